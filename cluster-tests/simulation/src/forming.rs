@@ -3,9 +3,8 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use flotilla::raft::{MemoryDisk, PlantedBug, Status};
@@ -16,9 +15,7 @@ use turmoil::Sim;
 
 use super::checks::Violation;
 use super::faults::{MAX_LATENCY, simulated_network};
-use super::history::History;
 use super::machine::{Machine, name};
-use super::traffic::Town;
 
 /// How many machines make a cluster. In some runs there is one more, which joins it.
 const EXPECTED: usize = 3;
@@ -269,17 +266,7 @@ fn is_only_pledged(machine: &Machine) -> bool {
 
 fn machine(number: usize, count: usize, bug: Option<PlantedBug>) -> Arc<Machine> {
     let disk = MemoryDisk::slow(Duration::from_millis(3)).with_planted_bug(bug);
-    Arc::new(Machine {
-        number,
-        count,
-        expected: EXPECTED,
-        disk: Mutex::new(disk),
-        skew_ms: 0,
-        history: History::default(),
-        town: Town::default(),
-        raft: Mutex::default(),
-        processes: AtomicUsize::default(),
-    })
+    Machine::idle(number, count, EXPECTED, disk)
 }
 
 /// The first one last. All machines have been started at `started_ms`.

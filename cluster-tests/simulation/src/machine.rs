@@ -53,6 +53,26 @@ pub(super) fn name(machine: usize) -> String {
 }
 
 impl Machine {
+    /// A machine for a simulation without clients.
+    pub(super) fn idle(
+        number: usize,
+        count: usize,
+        expected: usize,
+        disk: MemoryDisk,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            number,
+            count,
+            expected,
+            disk: Mutex::new(disk),
+            skew_ms: 0,
+            history: History::default(),
+            town: Town::default(),
+            raft: Mutex::default(),
+            processes: AtomicUsize::default(),
+        })
+    }
+
     /// The process: it runs until the machine crashes.
     pub(super) async fn run(self: Arc<Self>) -> turmoil::Result {
         let tasks = TaskTracker::new();

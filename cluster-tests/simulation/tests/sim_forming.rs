@@ -1,4 +1,4 @@
-//! The simulation of how a cluster forms: many seeds and always one cluster; and a planted bug that is found.
+//! Simulations without clients: a cluster forms, and survives rolling restarts.
 //!
 //! `FLOTILLA_SIM_SEED=7 cargo test -p simulation --test sim_forming` replays one seed.
 
@@ -10,7 +10,8 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-use simulation::{Formed, Violation};
+use serde::de::DeserializeOwned;
+use simulation::{Formed, Restarted, Violation};
 
 /// Each takes a fifth of a second.
 const SEEDS: RangeInclusive<u64> = 1..=80;
@@ -22,10 +23,15 @@ fn seeds() -> RangeInclusive<u64> {
     seed..=seed
 }
 
-/// Forms one cluster, in a process of its own.
 fn form(seed: u64, options: &[&str]) -> Formed {
-    let output = Command::new(env!("CARGO_BIN_EXE_simulate"))
-        .args(["--forming", "--seed", &seed.to_string()])
+    simulate("--forming", seed, options)
+}
+
+/// Runs one simulation, in a process of its own. `make sim-test` names an optimised program.
+fn simulate<T: DeserializeOwned>(kind: &str, seed: u64, options: &[&str]) -> T {
+    let program = env::var_os("FLOTILLA_SIMULATE");
+    let output = Command::new(program.unwrap_or_else(|| env!("CARGO_BIN_EXE_simulate").into()))
+        .args([kind, "--seed", &seed.to_string()])
         .args(options)
         .stderr(Stdio::inherit())
         .output()
@@ -74,6 +80,20 @@ fn machines_form_one_cluster_whatever_happens() {
     // A series in which something never happened shows nothing about it.
     assert!(deaths > 30 && deaths_of_pledged > 5, "hardly anybody died while a cluster formed");
     assert!(latecomers > 5, "hardly ever one machine was left over");
+}
+
+#[test]
+fn cluster_survives_restarts_at_the_pace_of_readiness() {
+    let (mut drains, mut kills, mut lost_disks) = (0, 0, 0);
+    for seed in seeds().take(40) {
+        let restarted: Restarted = simulate("--restarts", seed, &[]);
+        assert_eq!(restarted.failure, None, "replay with FLOTILLA_SIM_SEED={seed}");
+        drains += restarted.drains;
+        kills += restarted.kills;
+        lost_disks += restarted.lost_disks;
+    }
+    let is_varied = drains > 40 && kills > 40 && lost_disks > 80;
+    assert!(is_varied || seeds() != SEEDS, "{drains} drains, {kills} kills, {lost_disks} disks");
 }
 
 #[test]

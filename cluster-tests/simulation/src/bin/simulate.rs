@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
-use simulation::{At, Forming, PlantedBug, Report, Run};
+use simulation::{At, Forming, PlantedBug, Report, Run, restart_all};
 
 /// Simulates a cluster with faults, and prints what came of it as one line of JSON.
 #[derive(Debug, Parser)]
@@ -22,6 +22,9 @@ struct Arguments {
     /// Only that a cluster forms, without clients, and with faults of its own.
     #[arg(long, conflicts_with_all = ["trouble_seconds", "history"])]
     forming: bool,
+    /// Only a rolling restart of all machines, without clients.
+    #[arg(long, conflicts_with_all = ["trouble_seconds", "history", "forming", "bug"])]
+    restarts: bool,
     /// A rule of ours that the machines leave out.
     #[arg(long)]
     bug: Option<Bug>,
@@ -60,6 +63,10 @@ fn main() -> io::Result<()> {
     let (seed, bug) = (arguments.seed, arguments.bug.map(PlantedBug::from));
     if arguments.forming {
         println!("{}", serde_json::to_string(&Forming { seed, bug }.execute())?);
+        return Ok(());
+    }
+    if arguments.restarts {
+        println!("{}", serde_json::to_string(&restart_all(seed))?);
         return Ok(());
     }
     let run = Run { seed, trouble: Duration::from_secs(arguments.trouble_seconds), bug };
