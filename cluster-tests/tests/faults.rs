@@ -5,9 +5,13 @@
 
 use std::time::Duration;
 
+use cluster_tests::client::Client;
 use cluster_tests::cluster::Cluster;
 use cluster_tests::random::Random;
+use cluster_tests::wait;
+use serde_json::json;
 use tokio::task::LocalSet;
+use tokio::time::Instant;
 
 use crate::load::{LoadedCluster, with_recovery};
 
@@ -54,32 +58,50 @@ async fn story(mut random: Random, faults: u64) {
         let id = random.choose(&load.cluster.ids()).clone();
         let fault = *random.choose(&ALL);
         println!("{durability}: {fault:?} {id}");
-        match fault {
-            Fault::Stop => {
-                let status = load.cluster.terminate(&id).await;
-                assert!(status.success(), "{id} ended with {status}\n{}", load.cluster.logs());
+        let restarts_at_once = random.below(2) == 0;
+        let pause = LEASE + Duration::from_secs(random.below(3));
+        load.work_during(async |cluster| {
+            let other = cluster.ids().into_iter().find(|other| *other != id).unwrap();
+            let probe = cluster.client(&other, "/").await;
+            begin(cluster, &id, fault).await;
+            let began = Instant::now();
+            if let Fault::Pause = fault {
+                tokio::join!(wait_for_agreement(&probe, began), tokio::time::sleep(pause));
+                cluster.process(&id).resume();
+            } else if restarts_at_once {
+                cluster.start_node(&id);
+                wait_for_agreement(&probe, began).await;
+            } else {
+                wait_for_agreement(&probe, began).await;
+                cluster.start_node(&id);
             }
-            Fault::Kill => load.cluster.kill(&id),
-            Fault::Replace => {
-                load.cluster.kill(&id);
-                load.cluster.wipe(&id);
-            }
-            Fault::Pause => {
-                load.cluster.process(&id).pause();
-                tokio::time::sleep(LEASE + Duration::from_secs(random.below(3))).await;
-                load.cluster.process(&id).resume();
-            }
-        }
-        if !matches!(fault, Fault::Pause) {
-            if random.below(2) == 0 {
-                load.work().await;
-            }
-            load.cluster.start_node(&id);
-        }
-        load.cluster.wait_all_ready().await;
+            cluster.wait_all_ready().await;
+        })
+        .await;
         load.work().await;
     }
     load.cluster.wait_peers().await;
     load.assert_all_hear().await;
     load.assert_nothing_lost().await;
+}
+
+async fn begin(cluster: &mut Cluster, id: &str, fault: Fault) {
+    match fault {
+        Fault::Stop => {
+            let status = cluster.terminate(id).await;
+            assert!(status.success(), "{id} ended with {status}\n{}", cluster.logs());
+        }
+        Fault::Kill => cluster.kill(id),
+        Fault::Replace => {
+            cluster.kill(id);
+            cluster.wipe(id);
+        }
+        Fault::Pause => cluster.process(id).pause(),
+    }
+}
+
+/// Waits until the cluster commits an emit of `probe`, and prints how long after the fault that was.
+async fn wait_for_agreement(probe: &Client, began: Instant) {
+    wait::until("agreement", async || probe.confirm("bcast", &[json!("probe")]).await).await;
+    println!("agreement after {} ms", began.elapsed().as_millis());
 }

@@ -1,8 +1,10 @@
 //! A cluster with clients that work all the time, and check that nothing is lost.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use cluster_tests::client::reconnecting::{RECOVERABLE, ReconnectingClient, Sender};
 use cluster_tests::cluster::{Builder, Cluster};
@@ -17,6 +19,8 @@ const CLIENTS: usize = 60;
 
 /// Emits, joins and session writes between two steps of a story.
 const PROGRESS: usize = 40;
+
+const WORK_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Settings that the clients need.
 pub(crate) fn with_recovery(builder: Builder) -> Builder {
@@ -97,6 +101,23 @@ impl LoadedCluster {
     /// A number of emits, joins and session writes, until they are acknowledged.
     pub(crate) async fn work(&mut self) {
         tokio::join!(self.sender.send(PROGRESS), self.member.work(PROGRESS));
+    }
+
+    /// Emits, joins and writes sessions for as long as `story` runs.
+    pub(crate) async fn work_during<T>(&mut self, story: impl AsyncFnOnce(&mut Cluster) -> T) -> T {
+        let is_over = Cell::new(false);
+        let work = async {
+            let mut ticks = tokio::time::interval(WORK_INTERVAL);
+            while !is_over.get() {
+                tokio::join!(self.sender.send(1), self.member.work(1), ticks.tick());
+            }
+        };
+        let story = async {
+            let result = story(&mut self.cluster).await;
+            is_over.set(true);
+            result
+        };
+        tokio::join!(work, story).1
     }
 
     /// Nodes understand each other's replicated and direct packets, acks and questions.
