@@ -177,7 +177,7 @@ async fn build(
         options.dialer.clone(),
     ));
     let batcher = Arc::new(Batcher::new(options.raft.gather_interval));
-    let network = Network { directory: directory.clone(), batcher: batcher.clone() };
+    let network = Network { directory: directory.clone() };
     let StartedConsensus { consensus, log_released, settler, compaction } =
         start_consensus(&options, &storage, &identity, network, &deliveries, &view).await?;
     let (lead_sender, lead) = watch::channel(Lead::default());

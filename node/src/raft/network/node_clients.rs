@@ -1,8 +1,6 @@
 //! Calls other nodes: the network client that openraft uses, and connections for all other
 //! requests.
 
-mod merging;
-
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
@@ -35,10 +33,8 @@ use tonic::{Request, Status};
 use super::wire;
 use crate::net::Dialer;
 use crate::raft::apply::view::AgreedLevel;
-use crate::raft::proposals::batcher::Batcher;
 use crate::raft::types::{Member, Snapshot, TypeConfig, Vote};
 use crate::state::NodeId;
-use merging::merge_commit_notices;
 
 pub(crate) const CLUSTER_KEY: &str = "flotilla-cluster";
 pub(crate) const TO_KEY: &str = "flotilla-to";
@@ -192,14 +188,13 @@ impl Directory {
 #[derive(Clone, Debug)]
 pub(crate) struct Network {
     pub(crate) directory: Arc<Directory>,
-    pub(crate) batcher: Arc<Batcher>,
 }
 
 impl Network {
     fn connection(&self, target: NodeId, member: &Member, lane: ConnectionKind) -> Connection {
         let address = member.address.clone();
-        let (directory, batcher) = (self.directory.clone(), self.batcher.clone());
-        Connection { directory, batcher, target, address, lane, heartbeats: None }
+        let directory = self.directory.clone();
+        Connection { directory, target, address, lane, heartbeats: None }
     }
 }
 
@@ -223,7 +218,6 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 #[derive(Debug)]
 pub(crate) struct Connection {
     directory: Arc<Directory>,
-    batcher: Arc<Batcher>,
     target: NodeId,
     /// The node's address in the membership.
     address: String,
@@ -363,7 +357,6 @@ impl NetStreamAppend<TypeConfig> for Connection {
                 let result = result.map_err(|elapsed| unreachable(&elapsed))??;
                 return Ok(stream::iter([Ok(result)]).boxed());
             }
-            let input = merge_commit_notices(input, self.batcher.clone());
             match open_append(self.client(self.lane), input, option.soft_ttl()).await {
                 Ok(results) => Ok(results),
                 Err(error) => {

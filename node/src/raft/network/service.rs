@@ -19,7 +19,7 @@ use super::wire;
 use super::wire::WireError;
 use crate::raft::lifecycle::core::Core;
 use crate::raft::membership;
-use crate::raft::proposals::batcher::Proposer;
+use crate::raft::proposals::batching::Proposer;
 use crate::raft::proposals::leader_client::{Failed, propose_here};
 use crate::raft::types::{Consensus, LogId, Snapshot, TypeConfig};
 use crate::state::FeatureLevel;

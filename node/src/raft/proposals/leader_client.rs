@@ -13,7 +13,8 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::batcher::{Batcher, Proposer, WriteError};
+use super::batcher::{Batcher, WriteError};
+use super::batching::Proposer;
 use crate::fairness::yield_to_ready;
 use crate::metrics;
 use crate::raft::network::node_clients::{ConnectionKind, Directory};

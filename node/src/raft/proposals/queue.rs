@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use tracing::error;
 
 use super::QueueLimits;
+use super::batching::MAX_DEFERRAL;
 use super::receipt::{ProposeError, Waiter};
 use crate::metrics;
 use crate::raft::apply::view::AgreedLevel;
@@ -21,10 +22,6 @@ const MAX_BATCH_BYTES: usize = 900 << 10;
 /// The queue refuses larger changes. Their log entry would not fit into a message to a follower, so
 /// neither that entry nor any later one could be replicated.
 pub(super) const MAX_CHANGE_BYTES: usize = 16 << 20;
-
-/// How long a deferrable change waits for others. Sharing pays because a replication round costs
-/// almost the same, whatever it carries.
-pub(super) const MAX_DEFERRAL: Duration = Duration::from_millis(5);
 
 /// `withdraw` searches only this many changes, the newest ones.
 const MAX_WITHDRAW_SCAN: usize = 512;

@@ -1,16 +1,4 @@
 //! Proposes the queued changes, and repeats each proposal until its outcome is known.
-//!
-//! # Waiting for more changes
-//!
-//! A replication round costs almost the same, whatever it carries. So it is cheaper if a burst,
-//! which is many changes that come together, shares one round. Measured with 64 clients that join
-//! rooms on three nodes:
-//!
-//! - Waiting for a number of changes pays for itself. After a burst, the next proposal waits until
-//!   as many changes are queued again. A join then takes 30 % less CPU time.
-//! - Waiting for a fixed time does not. Longer pauses between rounds (2 to 5 ms) save no CPU time
-//!   for a join, and lower the throughput to two thirds. Only changes that come one by one gain
-//!   from a pause: see `batcher`.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -25,7 +13,7 @@ use tracing::{debug, warn};
 
 use super::ProposalQueue;
 use super::awaited::PendingWaiter;
-use super::batcher::BURST;
+use super::batching::{LastProposal, MAX_WAIT};
 use super::leader_client::{Batching, Failed, Propose};
 use super::queue::{Queue, Queued};
 use super::receipt::ProposeError;
@@ -41,13 +29,6 @@ use crate::state::{Incarnation, NodeId, Owner, Proposal};
 /// leader.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long after the answer to a burst the next burst is expected. The clients that were answered
-/// together usually send their next changes together too.
-const EXPECTED_WITHIN: Duration = Duration::from_millis(10);
-
-/// How long a proposal waits, at most, until as many changes are queued as in the last burst.
-const MAX_WAIT: Duration = Duration::from_millis(1);
-
 /// Takes changes from the queue and proposes them. One proposal is in flight at a time.
 pub(crate) struct ProposeTask<P> {
     me: NodeId,
@@ -60,13 +41,7 @@ pub(crate) struct ProposeTask<P> {
     /// `next_seq` numbers the changes of this incarnation.
     incarnation: Incarnation,
     next_seq: u64,
-    last: LastEntry,
-}
-
-/// What the task knows about its last proposal. It recognises bursts by this.
-struct LastEntry {
-    changes: usize,
-    answered: Instant,
+    last: LastProposal,
 }
 
 /// A proposal that has its sequence numbers, and whose outcome is not known yet.
@@ -110,7 +85,7 @@ impl<P: Propose> ProposeTask<P> {
             clock,
             incarnation: 0,
             next_seq: 1,
-            last: LastEntry { changes: 0, answered: Instant::now() },
+            last: LastProposal { changes: 0, answered: Instant::now() },
         }
     }
 
@@ -164,10 +139,8 @@ impl<P: Propose> ProposeTask<P> {
 
     /// How many changes the next proposal should wait for. `None` if no burst is expected.
     fn expected_burst(&self) -> Option<usize> {
-        let LastEntry { changes, answered } = self.last;
         let is_live = self.registration.borrow().live.is_some();
-        let is_burst = changes >= BURST as usize && answered.elapsed() < EXPECTED_WITHIN;
-        (is_live && is_burst).then_some(changes)
+        self.last.expected_burst(Instant::now()).filter(|_| is_live)
     }
 
     /// Answers the changes whose deadline has passed: queued ones, and sent ones with a sequence
