@@ -27,7 +27,8 @@ use bytestring::ByteString;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
-use super::local::recipient::{Phase, Recipient};
+use super::local::phase::Phase;
+use super::local::recipient::Recipient;
 use super::namespace::{Adapter, DeliveryMode};
 use super::recovery::Recovery;
 use crate::raft::{ProposeError, Receipt};

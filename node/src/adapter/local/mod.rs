@@ -543,6 +543,7 @@ fn own_id(room: &ByteString) -> Option<SocketId> {
 }
 
 pub(super) mod orphaned;
+pub(super) mod phase;
 pub(super) mod recipient;
 pub(super) mod room_events;
 #[cfg(test)]

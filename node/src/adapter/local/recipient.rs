@@ -1,38 +1,14 @@
 //! One local socket, shared by its connection and the adapter.
 
 use std::any::Any;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 
+use super::phase::{Phase, SharedPhase};
 use crate::adapter::acks::{PendingAcks, Requester};
 use crate::adapter::packets::outbox::Outbox;
 use crate::socketio::Payload;
 use crate::state::{SessionId, SocketId};
-
-/// How far a socket has come. The phase only moves forward.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[repr(u8)]
-pub enum Phase {
-    /// Middleware runs, or the `SocketUp` or `SocketClaim` of the socket is not committed yet.
-    Connecting = 0,
-    /// The CONNECT has been queued, but the `SocketUp` is not committed yet. The socket takes part
-    /// in direct packets.
-    Provisional = 1,
-    /// The CONNECT has been queued, and the socket takes part in everything. Its `SocketUp` is
-    /// committed, or it [continues without it](crate::adapter::Adapter::accept_without_commit).
-    Connected = 2,
-    /// The application has disconnected the socket. The DISCONNECT has been queued, and the
-    /// connection cleans up.
-    Disconnected = 3,
-    /// The same as `Disconnected`, and the connection is to be closed too.
-    Closed = 4,
-    /// The namespace has refused the socket. The CONNECT_ERROR has been queued.
-    Rejected = 5,
-    /// The cluster has refused to recover the socket. The client gets a new one.
-    NotRecovered = 6,
-    /// The socket has ended.
-    Gone = 7,
-}
 
 /// The server part's object for a socket. The adapter calls it, and other code finds it through the
 /// recipient.
@@ -62,7 +38,7 @@ pub struct Recipient {
     pub claim: u64,
     /// The session of a recovered socket.
     session: OnceLock<SessionId>,
-    phase: AtomicU8,
+    phase: SharedPhase,
     has_outgoing_listeners: AtomicBool,
     pending_acks: Mutex<PendingAcks>,
     handler: OnceLock<Weak<dyn SocketHandler>>,
@@ -75,13 +51,12 @@ impl Recipient {
 
     /// A socket that its client wants to recover.
     pub fn claiming(id: SocketId, outbox: Arc<Outbox>, claim: u64) -> Self {
-        let phase = AtomicU8::new(Phase::Connecting as u8);
         Self {
             id,
             outbox,
             claim,
             session: OnceLock::new(),
-            phase,
+            phase: SharedPhase::default(),
             has_outgoing_listeners: AtomicBool::new(false),
             pending_acks: Mutex::default(),
             handler: OnceLock::new(),
@@ -122,16 +97,7 @@ impl Recipient {
     }
 
     pub fn phase(&self) -> Phase {
-        match self.phase.load(Ordering::Acquire) {
-            0 => Phase::Connecting,
-            1 => Phase::Provisional,
-            2 => Phase::Connected,
-            3 => Phase::Disconnected,
-            4 => Phase::Closed,
-            5 => Phase::Rejected,
-            6 => Phase::NotRecovered,
-            _ => Phase::Gone,
-        }
+        self.phase.get()
     }
 
     /// Whether the socket may still connect, and its connect handlers have not run yet.
@@ -141,7 +107,7 @@ impl Recipient {
 
     /// Moves the socket to `phase`. Returns false if it is there already, or further.
     pub fn advance(&self, phase: Phase) -> bool {
-        let is_new = self.phase.fetch_max(phase as u8, Ordering::AcqRel) < phase as u8;
+        let is_new = self.phase.advance(phase);
         if is_new {
             self.outbox.count_phase_change();
         }

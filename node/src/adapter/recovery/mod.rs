@@ -23,7 +23,8 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use super::local::recipient::{Phase, Recipient};
+use super::local::phase::Phase;
+use super::local::recipient::Recipient;
 use super::namespace::Adapter;
 use super::new_sockets::Connecting;
 use super::packets::encoded::Encoded;

@@ -18,7 +18,8 @@ use std::sync::atomic::Ordering;
 use tracing::{info, warn};
 
 use crate::adapter::cluster::PROPOSE_RETRY;
-use crate::adapter::local::recipient::{Phase, Recipient};
+use crate::adapter::local::phase::Phase;
+use crate::adapter::local::recipient::Recipient;
 use crate::adapter::namespace::Adapter;
 use crate::adapter::packets::projection::OutgoingEvents;
 use crate::engineio::CloseReason;

@@ -69,11 +69,8 @@ struct SocketEntry {
     socket: Socket,
     /// The sockets of a connection are numbered in the order in which the client asked for them.
     number: u32,
-    /// The protocol core has been told that the socket is provisional.
-    is_provisional: bool,
-    /// The protocol core has been told that the socket is connected, and the connect handlers have
-    /// been called.
-    is_accepted: bool,
+    /// The last phase of the socket that this connection has acted on.
+    handled: Phase,
     /// How much of `limits.event_rate` the client has used up.
     events: RateUsage,
     /// Keeps a dynamic namespace alive.
@@ -87,12 +84,12 @@ impl SocketEntry {
 
     /// Whether the socket has reached a phase that the connection has not handled.
     fn has_new_phase(&self) -> bool {
-        match self.socket.recipient().phase() {
-            Phase::Connecting => false,
-            Phase::Provisional => !self.is_provisional,
-            Phase::Connected => !self.is_accepted,
-            _ => true,
-        }
+        self.socket.recipient().phase() > self.handled
+    }
+
+    /// Whether the connect handlers have been called.
+    fn is_accepted(&self) -> bool {
+        self.handled == Phase::Connected
     }
 }
 
@@ -313,8 +310,7 @@ impl Connection {
         let entry = SocketEntry {
             socket: socket.clone(),
             number,
-            is_provisional: false,
-            is_accepted: false,
+            handled: Phase::Connecting,
             events: RateUsage::default(),
             guard,
         };
@@ -354,7 +350,7 @@ impl Connection {
     }
 
     fn report_error(&self, error: &EventError) {
-        for entry in self.sockets.iter().filter(|entry| entry.is_accepted) {
+        for entry in self.sockets.iter().filter(|entry| entry.is_accepted()) {
             dispatch::report_error(&entry.socket, error);
         }
     }
@@ -386,7 +382,7 @@ impl Connection {
         match phase {
             Phase::Connecting => {}
             Phase::Provisional => {
-                entry.is_provisional = true;
+                entry.handled = phase;
                 self.core.handle_provisional(namespace);
                 if self.core.has_queued_events() {
                     self.flush();
@@ -394,8 +390,8 @@ impl Connection {
                 return true;
             }
             Phase::Connected => {
-                entry.is_accepted = true;
-                let was_provisional = entry.is_provisional;
+                let was_provisional = entry.handled == Phase::Provisional;
+                entry.handled = phase;
                 self.accept(&socket);
                 return !was_provisional;
             }
@@ -412,8 +408,8 @@ impl Connection {
                 self.start_connect(namespace, guard, socket.auth_text(), None);
             }
             Phase::Disconnected | Phase::Closed | Phase::Gone => {
-                if !entry.is_accepted {
-                    entry.is_accepted = true;
+                if !entry.is_accepted() {
+                    entry.handled = Phase::Connected;
                     self.accept(&socket);
                 }
                 self.core.handle_left(namespace);
@@ -486,8 +482,9 @@ impl Connection {
         leave: fn(&Adapter, &Recipient),
     ) {
         let Some(entry) = self.remove_socket(namespace) else { return };
+        let is_accepted = entry.is_accepted();
         // The guard is dropped last, because this may remove the dynamic namespace.
-        let SocketEntry { socket, is_accepted, guard: _guard, .. } = entry;
+        let SocketEntry { socket, guard: _guard, .. } = entry;
         let context = Context { socket: &socket, occasion: Occasion::Disconnect { reason } };
         if is_accepted {
             for handler in &socket.disconnecting_handlers() {
@@ -499,8 +496,6 @@ impl Connection {
             for handler in &socket.disconnect_handlers() {
                 handler::run(handler, &context, self.io.cluster());
             }
-        }
-        if is_accepted {
             companions::ended(&socket, reason);
         }
         socket.drop_handlers();
@@ -515,12 +510,12 @@ impl Connection {
     /// Accepts a provisional socket before its commit, because its client is leaving.
     fn accept_provisional(&mut self, namespace: &str) {
         let Some(entry) = self.sockets.get_mut(namespace) else { return };
-        if entry.is_accepted {
+        if entry.is_accepted() {
             return;
         }
         let socket = entry.socket.clone();
         if socket.namespace_inner().adapter.accept_without_commit(socket.recipient()) {
-            entry.is_accepted = true;
+            entry.handled = Phase::Connected;
             self.accept(&socket);
         }
     }
@@ -597,7 +592,7 @@ impl Client for Connection {
     }
 
     fn handle_close(&mut self, reason: CloseReason) {
-        for name in self.names(|entry| !entry.is_accepted) {
+        for name in self.names(|entry| !entry.is_accepted()) {
             if self.core.has_queued_events() {
                 self.accept_provisional(&name);
             } else {
