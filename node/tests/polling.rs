@@ -178,13 +178,14 @@ async fn post_that_never_ends_is_given_up() {
 }
 
 #[tokio::test]
-async fn body_beyond_the_limit_is_refused_and_the_connection_goes_on() {
+async fn body_beyond_the_limit_is_refused_and_ends_the_connection() {
     let node = Node::start().await;
     let sid = node.open().await;
     let response = node.post(&sid, &"4".repeat(1_000_001)).await;
     assert_eq!((response.status, response.body.as_str()), (413, ""));
 
     // The same body without a `Content-Length` header.
+    let sid = node.open().await;
     let mut stream = TcpStream::connect(node.address).await.unwrap();
     let head = format!(
         "POST /socket.io/?EIO=4&transport=polling&sid={sid} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n"
@@ -196,7 +197,9 @@ async fn body_beyond_the_limit_is_refused_and_the_connection_goes_on() {
     }
     stream.write_all(b"0\r\n\r\n").await.unwrap();
     assert_eq!(receive(stream).await.status, 413);
+    assert_eq!(node.echo.closed(2).await, [CloseReason::TransportError; 2]);
 
+    let sid = node.open().await;
     assert_eq!(node.post(&sid, &format!("4{}", "x".repeat(999_999))).await.body, "ok");
     assert_eq!(node.poll(&sid).await.body.len(), 1_000_000);
     node.stop().await;

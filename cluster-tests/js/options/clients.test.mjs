@@ -113,7 +113,8 @@ const OPTIONS = {
         const gone = new Promise((resolve) => socket.once("disconnect", resolve));
         socket.emit("echo", "x".repeat(2100));
         const reason = await within("the end", gone);
-        assert.equal(reason, transports === POLLING ? "transport error" : "transport close");
+        // A client that polls gets the 413 and the close packet on two connections, in either order.
+        assert.match(reason, transports === POLLING ? /^transport (error|close)$/ : /^transport close$/);
       }
     },
   },

@@ -128,7 +128,7 @@ describe("polling", () => {
     await session.gone();
   });
 
-  test("a body over maxPayload is answered 413 and the session goes on", async () => {
+  test("a body over maxPayload is answered 413 and ends the session", async () => {
     const session = await Polling.join(first);
     const { maxPayload } = session.handshake;
     const exact = `420["echo","${"x".repeat(maxPayload - 14)}"]`;
@@ -139,8 +139,9 @@ describe("polling", () => {
     const tooLong = `${exact} `;
     assert.equal(await statusOf(session.post(tooLong)), 413);
     const chunks = Array.from({ length: 20 }, () => tooLong.slice(0, 60_000));
-    assert.equal(await statusOf(session.post(chunks)), 413);
-    await session.works();
+    const other = await Polling.join(first);
+    assert.equal(await statusOf(other.post(chunks)), 413);
+    await Promise.all([session.gone(), other.gone()]);
   });
 
   test("a packet of no known type ends the session", async () => {

@@ -42,7 +42,7 @@ pub(crate) type ProbeSender = oneshot::Sender<OpenedWebSocket>;
 pub(crate) type OpenedWebSocket = (Box<WebSocket>, Bytes);
 
 pub(crate) struct Post {
-    pub(crate) body: oneshot::Receiver<PostBody>,
+    pub(crate) body: oneshot::Receiver<Bytes>,
     pub(crate) answer: oneshot::Sender<PostAnswer>,
 }
 
@@ -62,13 +62,6 @@ pub(crate) enum PollAnswer {
     Packets(PacketsBody),
     /// Another poll is already open.
     Overlap,
-}
-
-#[derive(Debug)]
-pub(crate) enum PostBody {
-    Complete(Bytes),
-    /// The body was too long and was dropped. The connection continues.
-    Refused,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,8 +92,8 @@ pub(crate) struct Polling {
 /// An event on the requests of a polling connection.
 pub(crate) enum PollingEvent {
     Command(Command),
-    /// The body of the open POST, or `None` if its client went away.
-    PostBody(Option<PostBody>),
+    /// The body of the open POST, or `None` if it was refused or its client went away.
+    PostBody(Option<Bytes>),
     PollAborted,
     /// The announced WebSocket has come, with the bytes that its client has already sent. `None` if
     /// the client went away.
@@ -319,11 +312,10 @@ pub(crate) async fn post(
     match tokio::time::timeout(timeout, read_body(headers, body, config.max_payload_bytes)).await {
         Ok(Ok(body)) => {
             metrics::RECEIVED_BYTES.add(body.len() as u64);
-            let _ = body_sender.send(PostBody::Complete(body));
+            let _ = body_sender.send(body);
         }
         Ok(Err(BodyError::TooLong)) => {
             metrics::PROTOCOL_ERRORS.too_long.add(1);
-            let _ = body_sender.send(PostBody::Refused);
             return Some(empty(StatusCode::PAYLOAD_TOO_LARGE));
         }
         Ok(Err(BodyError::Lost)) => return Some(empty(StatusCode::BAD_REQUEST)),

@@ -13,7 +13,7 @@ use crate::engineio::{CloseReason, Packet, TransportKind};
 use crate::metrics;
 
 use super::super::polling::{
-    Command, PollAnswer, Polling, PollingEvent, Post, PostAnswer, PostBody, ProbeSender,
+    Command, PollAnswer, Polling, PollingEvent, Post, PostAnswer, ProbeSender,
 };
 use super::super::websocket::{WebSocket, encoded};
 use super::{ConnectionTask, Transport};
@@ -75,10 +75,9 @@ impl ConnectionTask {
         self.polling().open_post(post);
     }
 
-    fn handle_post_body(&mut self, body: Option<PostBody>) {
+    fn handle_post_body(&mut self, body: Option<Bytes>) {
         let answer = match body {
-            Some(PostBody::Complete(body)) => self.handle_payload(&body),
-            Some(PostBody::Refused) => PostAnswer::Refused,
+            Some(body) => self.handle_payload(&body),
             None => {
                 self.core.close(CloseReason::TransportError);
                 PostAnswer::Refused
