@@ -144,6 +144,15 @@ fn file_names_are_unique() {
 }
 
 #[test]
+fn folders_of_the_large_parts_have_at_most_ten_entries() {
+    for (path, _) in ["server", "transport", "adapter", "raft"].into_iter().flat_map(sources) {
+        let folder = path.parent().unwrap();
+        let entries = fs::read_dir(folder).unwrap().count();
+        assert!(entries <= 10, "{} has {entries} entries", folder.display());
+    }
+}
+
+#[test]
 fn comments_are_at_most_100_columns_wide() {
     for (path, text) in sources("") {
         for (line, number) in text.lines().zip(1..) {

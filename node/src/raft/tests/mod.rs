@@ -1,7 +1,6 @@
 //! Runs several nodes in one process, which are connected by real TCP over the loopback interface.
 
 mod cluster;
-mod compaction;
 mod faults;
 mod feature_level;
 mod harness;
@@ -9,5 +8,4 @@ mod links;
 mod membership;
 mod names;
 mod restarts;
-mod slow_disks;
-mod storage_suite;
+mod storage;

@@ -27,9 +27,9 @@ use crate::peers::Tunnels;
 
 use super::body::RequestBody;
 use super::cors::Cors;
-use super::http_stream::HttpStream;
-use super::idle_timer::{IdleTimer, KEEP_ALIVE};
 use super::stream::Stream;
+use super::stream::http_stream::HttpStream;
+use super::stream::idle_timer::{IdleTimer, KEEP_ALIVE};
 use crate::transport::client_handler::Accept;
 use crate::transport::connection::connection_registry::Connections;
 use crate::transport::embedding::engine_hooks::Engine;

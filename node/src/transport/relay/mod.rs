@@ -39,9 +39,9 @@ use crate::peers::{Accepted, OpenError, StopNotifier, Tunnel, Tunnels};
 
 use super::connection::connection_registry::{Connections, Handle};
 use super::http::body::RequestBody;
-use super::http::http_stream::HttpStream;
 use super::http::listener::Transport;
 use super::http::stream::Stream;
+use super::http::stream::http_stream::HttpStream;
 use super::polling::Command;
 use super::websocket;
 use splice::Splice;

@@ -25,8 +25,8 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Control
 use crate::adapter::Encoded;
 use crate::engineio::{Encoding, Packet};
 
-use super::http::http_stream::HttpStream;
 use super::http::stream::Stream;
+use super::http::stream::http_stream::HttpStream;
 use frames::{FrameReader, FrameWriter, Scratch, close_content};
 
 /// An open WebSocket. While it is idle, it holds no buffer.

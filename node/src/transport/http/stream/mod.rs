@@ -1,5 +1,9 @@
 //! The byte stream of a client: TCP as a rule, or TLS or any other stream in a box.
 
+pub(in crate::transport) mod http_stream;
+pub(in crate::transport) mod idle_timer;
+mod tls_handshake;
+
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,5 +1,7 @@
 //! The phases in which clients leave a node that stops: draining, then forced.
 
+pub(super) mod pacing;
+
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 

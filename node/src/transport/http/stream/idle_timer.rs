@@ -17,14 +17,14 @@ pub const KEEP_ALIVE: Duration = Duration::from_secs(75);
 /// hyper has a single timeout, which runs while the connection waits for a request's head. Before
 /// the first request, this timer keeps hyper's deadline. Later, the connection may have been idle,
 /// and gets `keep_alive` instead.
-pub(super) struct IdleTimer {
+pub(in crate::transport) struct IdleTimer {
     keep_alive: Duration,
     /// The time for the first request has begun.
     has_begun: AtomicBool,
 }
 
 impl IdleTimer {
-    pub(super) fn new(keep_alive: Duration) -> Self {
+    pub(in crate::transport) fn new(keep_alive: Duration) -> Self {
         Self { keep_alive, has_begun: AtomicBool::new(false) }
     }
 }

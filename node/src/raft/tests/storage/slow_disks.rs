@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use super::harness::{Machines, leader, packet};
 use crate::raft::MemoryDisk;
+use crate::raft::tests::harness::{Machines, leader, packet};
 use crate::state::Outcome;
 
 #[tokio::test(flavor = "multi_thread")]

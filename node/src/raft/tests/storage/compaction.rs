@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::harness::{Machines, eventually, packet};
+use crate::raft::tests::harness::{Machines, eventually, packet};
 use crate::state::Outcome;
 
 const MIB: u64 = 1 << 20;

@@ -9,10 +9,10 @@ use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 use tracing::debug;
 
-use super::listener::Transport;
-use super::stream::Stream;
+use super::Stream;
 use crate::metrics;
 use crate::net::{ClientTls, begins_with_tls};
+use crate::transport::http::listener::Transport;
 
 /// The answer to clients that use HTTP without TLS.
 const NEEDS_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\n\
@@ -24,7 +24,7 @@ const MAX_PLAIN_BYTES: usize = 16 * 1024;
 
 impl Transport {
     /// Serves the requests of one stream after the handshake of TLS.
-    pub(super) async fn serve_tls(
+    pub(in crate::transport) async fn serve_tls(
         self: Arc<Self>,
         stream: TcpStream,
         address: SocketAddr,

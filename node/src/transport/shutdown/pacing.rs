@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::http::listener::Transport;
 use crate::peers::Tunnels;
+use crate::transport::http::listener::Transport;
 
 /// How fast clients leave a node that stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

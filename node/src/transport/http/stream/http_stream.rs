@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
-use super::stream::Stream;
+use super::Stream;
 
 /// hyper limits how long a request's head may take. This type limits how long a response may make
 /// no progress.

@@ -1,0 +1,5 @@
+//! Tests of the log and the disk.
+
+mod compaction;
+mod slow_disks;
+mod storage_suite;
