@@ -75,8 +75,7 @@ debian = { [ "$$(id -u)" = 0 ] || { echo "the tests need: apt-get install $(1)" 
 
 # The browser client and the page for admins are part of the program, if npm has installed them.
 build: $(if $(shell command -v npm),$(JS_INSTALLED)) ## Builds the node and the tools, optimised.
-	$(if $(shell command -v npm),FLOTILLA_CLIENT_DIR=$(CURDIR)/$(CLIENT_DIR)) \
-		$(if $(shell ls $(ADMIN_UI_DIR)/index.html 2> /dev/null),FLOTILLA_ADMIN_UI_DIR=$(CURDIR)/$(ADMIN_UI_DIR)) \
+	$(if $(shell command -v npm),FLOTILLA_CLIENT_DIR=$(CURDIR)/$(CLIENT_DIR) FLOTILLA_ADMIN_UI_DIR=$(CURDIR)/$(ADMIN_UI_DIR)) \
 		cargo build --release --package flotilla --package cluster-tests --bins
 
 cluster: build $(JS_INSTALLED) ## Starts a local cluster until Ctrl-C; NODES=3 PORT=3001 DELIVERY=replicated.
@@ -96,7 +95,7 @@ format:
 
 # What `make test` runs. The second line mostly waits for timers and clients, so the third runs beside it.
 PARTS := setup format test-build programs unit-test doc-test released-test started-test cluster-test sim-build fuzz-build
-WAITING_PARTS := client-test differential-test matrix-test balancer-test browser-test dialects-test
+WAITING_PARTS := client-test differential-test matrix-test balancer-test browser-test dialects-test deploy-test
 BUSY_PARTS := rust-client sim-run fuzz-run
 
 # The linter compiles as well: it stands in for the compiler, so that our crates are not compiled twice.
@@ -122,7 +121,7 @@ programs: ## Builds the programs that the suites run.
 # Most of them wait most of the time, so that three to a core get through in half the time.
 SIDE_BY_SIDE := --test-threads=$$((3 * $$(nproc)))
 
-unit-test: ## The node's own tests: cores, properties, one node at its public door.
+unit-test: ## The node's own tests: cores, properties, one node at its public API.
 	$(TEST) --lib --test node --test whole_process -- $(SIDE_BY_SIDE)
 
 # Of the node's package alone: nothing else has to be compiled again for them.
@@ -135,10 +134,10 @@ doc-test: ## The code blocks of the documentation.
 released-test: ## The last release's examples and the programs in its docs, built against this version.
 	env -u RUSTC_WORKSPACE_WRAPPER cluster-tests/released/programs.sh
 
-# Each story starts several nodes, and has to be able to tell a lost lease from a busy machine: so no more than two at once.
 started-test: $(JS_INSTALLED) $(CHROMIUM) ## docs/getting-started.md, as a newcomer follows it.
 	env -u RUSTC_WORKSPACE_WRAPPER node --test --test-reporter=spec --test-timeout=900000 $(JS)/examples/getting-started.test.mjs
 
+# Each story starts several nodes, and has to tell a lost lease from a busy machine: so no more than two at once.
 cluster-test: programs ## Stories of several real nodes with faults.
 	$(TEST) --test stories -- --test-threads=2
 
@@ -169,6 +168,16 @@ differential-test: programs $(JS_INSTALLED) ## Raw scripts against a node and th
 		FLOTILLA_ENGINE__ALLOW_EIO3=$$eio3 $(CALM) $(TEST_CLUSTER) --exec bash $(JS)/reference/differential.sh || exit 1; \
 	done
 
+# Debian has no package of Helm. Without Helm and without micromamba, the tests of the chart are skipped.
+.PHONY: deploy-test
+deploy-test: export PATH := $(PATH):$(CURDIR)/target/helm/bin
+deploy-test: programs $(JS_INSTALLED) $(PY_INSTALLED) ## The files in deploy/, with a running cluster and Prometheus.
+	@command -v promtool > /dev/null || $(call debian,prometheus)
+	@command -v helm > /dev/null || ! command -v micromamba > /dev/null || \
+		micromamba create --quiet --yes --prefix $(CURDIR)/target/helm --channel conda-forge kubernetes-helm
+	$(PY)/.venv/bin/ruff check --no-cache --select E4,E7,E9,F,B cluster-tests/deploy
+	$(CALM) $(TEST_CLUSTER) --exec $(PY)/.venv/bin/python cluster-tests/deploy/run.py
+
 # A package of its own, with a target directory of its own: the crate under test brings a TLS library along.
 .PHONY: rust-client
 rust-client:
@@ -185,8 +194,10 @@ matrix-test: programs rust-client $(JS_INSTALLED) $(PY_INSTALLED) $(CHROMIUM) ##
 balancer-test: programs $(JS_INSTALLED) $(HAPROXY) ## The client suites through a round-robin HAProxy before the nodes, for connections and for requests.
 	$(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent balancer
 
-browser-test: programs $(JS_INSTALLED) $(CHROMIUM) ## The chat page in Chromium; UPDATE_SCREENSHOT=1 renews docs/chat.png.
+browser-test: programs $(JS_INSTALLED) $(CHROMIUM) ## The chat page and the admin UI in Chromium; UPDATE_SCREENSHOT=1 renews docs/chat.png.
 	$(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent browser
+	FLOTILLA_APPS=relay,admin FLOTILLA_ADMIN_UI__PASSWORD=password-of-the-test FLOTILLA_ADMIN_UI__DIR=$(CURDIR)/$(ADMIN_UI_DIR) \
+		$(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent admin
 
 # Nodes of an application of their own: no other one is served beside it.
 DIALECT = FLOTILLA_APPS='[]' $(call NODES_OF,$(1))

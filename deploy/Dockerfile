@@ -10,7 +10,8 @@ RUN npm ci --omit=dev --ignore-scripts --no-audit --no-fund
 FROM rust:1.95-bookworm AS build
 WORKDIR /flotilla
 COPY --from=client /client/node_modules/socket.io-client/dist /client
-ENV FLOTILLA_CLIENT_DIR=/client
+COPY --from=client /client/node_modules/@socket.io/admin-ui/ui/dist /admin-ui
+ENV FLOTILLA_CLIENT_DIR=/client FLOTILLA_ADMIN_UI_DIR=/admin-ui
 COPY . .
 # Without the line numbers for backtraces, the program is much smaller.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \

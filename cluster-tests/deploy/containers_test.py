@@ -1,9 +1,10 @@
 """Compose, the Kubernetes manifests and the Helm chart: a node accepts their settings, and they fit together."""
 
+import shutil
+import subprocess
 import tomllib
 import unittest
 
-import helm_python
 import kubernetes_validate
 import yaml
 
@@ -24,12 +25,16 @@ def manifests():
     return by_name(each for path in (DEPLOY / "kubernetes").glob("*.yaml") for each in documents(path))
 
 
+def helm(*arguments, given=""):
+    if not shutil.which("helm"):
+        raise unittest.SkipTest("needs helm")
+    return subprocess.run(["helm", *arguments], input=given, stdout=subprocess.PIPE, text=True, check=True, timeout=60).stdout
+
+
 def rendered(values=None):
     """The objects that the chart makes for a release with the name flotilla."""
-    with helm_python.Chart.load(CHART) as chart:
-        files = chart.render(values or {}, name="flotilla", namespace="default")
-    texts = [text for name, text in files.items() if name.endswith(".yaml")]
-    return by_name(each for text in texts for each in yaml.safe_load_all(text) if each)
+    text = helm("template", "flotilla", CHART, "--values=-", given=yaml.safe_dump(values or {}))
+    return by_name(each for each in yaml.safe_load_all(text) if each)
 
 
 def pod(objects):
@@ -80,16 +85,20 @@ class Kubernetes(unittest.TestCase):
         self.assertEqual(rendered({"serviceMonitor": {"enabled": True}}), manifests())
 
     def test_objects_fit_the_schemas(self):
-        secret = rendered({"clusterSecret": "a", "adminToken": "b"})["Secret flotilla"]
         # The schema of a ServiceMonitor belongs to the Prometheus Operator.
         known = [each for each in manifests().values() if each["kind"] != "ServiceMonitor"]
-        for each in [*known, secret]:
+        for each in known:
             for release in RELEASES:
                 with self.subTest(each["kind"], release=release):
                     kubernetes_validate.validate(each, release, strict=True)
 
+    def test_secret_of_the_chart_fits_the_schema(self):
+        secret = rendered({"clusterSecret": "a", "adminToken": "b"})["Secret flotilla"]
+        for release in RELEASES:
+            kubernetes_validate.validate(secret, release, strict=True)
+
     def test_chart_has_no_errors(self):
-        self.assertFalse(helm_python.lint(CHART)["errors"])
+        self.assertIn("0 chart(s) failed", helm("lint", "--strict", CHART))
 
     def test_versions_are_those_of_the_program(self):
         version = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]

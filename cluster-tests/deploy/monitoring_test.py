@@ -119,7 +119,7 @@ class RunningCluster(unittest.TestCase):
             client.connect(NODES[0]["url"], transports=["websocket"])
             self.assertEqual(client.call("echo", "hello"), "hello")
         for place, query in queries():
-            until(f"data for {place}: {query}", lambda: self.query(query))
+            until(f"data for {place}: {query}", lambda query=query: self.query(query))
 
     def test_alert_rules_can_be_evaluated(self):
         def evaluated():
