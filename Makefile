@@ -33,7 +33,9 @@ CLUSTER := target/release/cluster --nodes $(NODES) --delivery $(DELIVERY) --flot
 
 # The suites run what is built for tests, with debug assertions.
 BUILT := target/debug
-NODES_OF = $(BUILT)/cluster --nodes $(NODES) --client-dir $(CLIENT_DIR) --config deploy/local.toml --flotilla $(BUILT)/$(1) --dir target/$@
+# They run copies, because other builds replace the programs in $(BUILT) meanwhile.
+PROGRAMS := target/programs
+NODES_OF = $(PROGRAMS)/cluster --nodes $(NODES) --client-dir $(CLIENT_DIR) --config deploy/local.toml --flotilla $(PROGRAMS)/$(1) --dir target/$@
 TEST_CLUSTER = $(call NODES_OF,flotilla) --delivery $(DELIVERY)
 
 # Of the suites that tell of no deaths: no node is taken for dead because the machine stood still for a moment.
@@ -94,15 +96,16 @@ format:
 	cargo fmt --all --check
 
 # What `make test` runs. The second line mostly waits for timers and clients, so the third runs beside it.
-PARTS := setup format test-build programs unit-test doc-test released-test started-test cluster-test sim-build fuzz-build
-WAITING_PARTS := client-test differential-test matrix-test balancer-test browser-test dialects-test deploy-test
-BUSY_PARTS := rust-client sim-run fuzz-run
+PARTS := setup deploy-tools format test-build programs unit-test doc-test cluster-test
+WAITING_PARTS := client-test differential-test balancer-test browser-test dialects-test deploy-test matrix-test
+BUSY_PARTS := rust-client sim-build sim-run fuzz-build fuzz-run released-build
+LAST_PARTS := released-test started-test
 
 # The linter compiles as well: it stands in for the compiler, so that our crates are not compiled twice.
 test: export RUSTC_WORKSPACE_WRAPPER := clippy-driver
 test: export CLIPPY_ARGS := -Dwarnings__CLIPPY_HACKERY__
 test: ## Everything that CI runs, and how long each part of it took.
-	@cluster-tests/run_parts.sh $(PARTS) -- $(WAITING_PARTS) -- $(BUSY_PARTS)
+	@cluster-tests/run_parts.sh $(PARTS) -- $(WAITING_PARTS) -- $(BUSY_PARTS) -- $(LAST_PARTS)
 
 # All parts name the whole workspace, and build what tests need: cargo would compile the dependencies again for other
 # packages, whose features differ.
@@ -117,6 +120,8 @@ EXAMPLES := api controllers routes mixed
 
 programs: ## Builds the programs that the suites run.
 	cargo build --locked --workspace --bins --examples
+	@rm -rf $(PROGRAMS) && mkdir -p $(PROGRAMS)
+	@cd $(BUILT) && find . examples -maxdepth 1 -type f -executable ! -name '*-*' -exec cp --link --parents -t $(CURDIR)/$(PROGRAMS) {} +
 
 # Most of them wait most of the time, so that three to a core get through in half the time.
 SIDE_BY_SIDE := --test-threads=$$((3 * $$(nproc)))
@@ -130,6 +135,10 @@ part-test: ## The unit tests of one part of the node, after a change to it: make
 
 doc-test: ## The code blocks of the documentation.
 	$(TEST) --doc
+
+.PHONY: released-build
+released-build:
+	env -u RUSTC_WORKSPACE_WRAPPER cluster-tests/released/programs.sh --no-run
 
 released-test: ## The last release's examples and the programs in its docs, built against this version.
 	env -u RUSTC_WORKSPACE_WRAPPER cluster-tests/released/programs.sh
@@ -161,7 +170,7 @@ client-test: programs $(JS_INSTALLED) ## Official and raw clients against real c
 	$(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent grpc
 	. $(JS)/timers/settings.sh && $(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent timers
 	. $(JS)/msgpack/settings.sh && $(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent msgpack
-	. $(JS)/options/settings.sh && FLOTILLA_BIN=$(CURDIR)/$(BUILT)/flotilla $(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent options
+	. $(JS)/options/settings.sh && FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla $(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent options
 
 differential-test: programs $(JS_INSTALLED) ## Raw scripts against a node and the official server: the same answers, byte for byte.
 	@for eio3 in false true; do \
@@ -169,12 +178,14 @@ differential-test: programs $(JS_INSTALLED) ## Raw scripts against a node and th
 	done
 
 # Debian has no package of Helm. Without Helm and without micromamba, the tests of the chart are skipped.
-.PHONY: deploy-test
-deploy-test: export PATH := $(PATH):$(CURDIR)/target/helm/bin
-deploy-test: programs $(JS_INSTALLED) $(PY_INSTALLED) ## The files in deploy/, with a running cluster and Prometheus.
+.PHONY: deploy-tools deploy-test
+deploy-tools deploy-test: export PATH := $(PATH):$(CURDIR)/target/helm/bin
+deploy-tools:
 	@command -v promtool > /dev/null || $(call debian,prometheus)
 	@command -v helm > /dev/null || ! command -v micromamba > /dev/null || \
 		micromamba create --quiet --yes --prefix $(CURDIR)/target/helm --channel conda-forge kubernetes-helm
+
+deploy-test: programs deploy-tools $(JS_INSTALLED) $(PY_INSTALLED) ## The files in deploy/, with a running cluster and Prometheus.
 	$(PY)/.venv/bin/ruff check --no-cache --select E4,E7,E9,F,B cluster-tests/deploy
 	$(CALM) $(TEST_CLUSTER) --exec $(PY)/.venv/bin/python cluster-tests/deploy/run.py
 
@@ -211,8 +222,7 @@ dialects-test: programs $(JS_INSTALLED) $(CHROMIUM) ## Applications in each dial
 		$(CALM) $(call DIALECT,examples/$$example) --exec npm --prefix $(JS) run --silent $$example-example || exit 1; \
 	done
 
-example-%: $(JS_INSTALLED) ## Runs an example of node/examples on three nodes until Ctrl-C: make example-routes.
-	cargo build --locked --workspace --bins --example $*
+example-%: programs $(JS_INSTALLED) ## Runs an example of node/examples on three nodes until Ctrl-C: make example-routes.
 	@exec env $(call DIALECT,examples/$*) --port $(PORT)
 
 # Without a sanitizer the stable compiler will do, and there is no unsafe code for one to watch. What is found on

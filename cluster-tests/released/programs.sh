@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Builds the released version's examples, and the code in its docs, against the current crate, and runs their tests.
+# With --no-run it only builds them.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 commit=c4527106
@@ -17,9 +18,11 @@ cp Cargo.lock "$programs/node/"
 for page in "${pages[@]}"; do
     printf '#[doc = include_str!("../../docs/%s.md")]\npub mod %s {}\n' "$page" "${page//-/_}"
 done > "$programs/node/src/lib.rs"
+# An unchanged time lets cargo use what it has built.
+touch --reference=cluster-tests/released/programs.sh "$programs/node/src/lib.rs"
 
 cd "$programs/node"
 target=(--target-dir ../../..)
 cargo build --examples "${target[@]}"
-cargo test --test '*' "${target[@]}"
-cargo test --doc "${target[@]}"
+cargo test --test '*' "${target[@]}" "$@"
+[ "${1-}" = --no-run ] || cargo test --doc "${target[@]}"
