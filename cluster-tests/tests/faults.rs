@@ -62,12 +62,13 @@ async fn story(mut random: Random, faults: u64) {
         let pause = LEASE + Duration::from_secs(random.below(3));
         load.work_during(async |cluster| {
             let other = cluster.ids().into_iter().find(|other| *other != id).unwrap();
-            let probe = cluster.client(&other, "/").await;
+            let probe = served_client(cluster, &other).await;
             begin(cluster, &id, fault).await;
             let began = Instant::now();
             if let Fault::Pause = fault {
                 tokio::join!(wait_for_agreement(&probe, began), tokio::time::sleep(pause));
                 cluster.process(&id).resume();
+                served_client(cluster, &id).await;
             } else if restarts_at_once {
                 cluster.start_node(&id);
                 wait_for_agreement(&probe, began).await;
@@ -98,6 +99,17 @@ async fn begin(cluster: &mut Cluster, id: &str, fault: Fault) {
         }
         Fault::Pause => cluster.process(id).pause(),
     }
+}
+
+/// Connects a client as soon as the node serves it. A node that was paused counts as ready until it
+/// notices that its lease has ended.
+async fn served_client(cluster: &Cluster, id: &str) -> Client {
+    wait::until("a client to be served", async || {
+        let client = Client::connect(&cluster.url(id)).await.map_err(|error| error.to_string())?;
+        client.confirm("join", &[json!("probes")]).await.map_err(|error| format!("{error:?}"))?;
+        Ok::<_, String>(client)
+    })
+    .await
 }
 
 /// Waits until the cluster commits an emit of `probe`, and prints how long after the fault that was.
