@@ -40,6 +40,11 @@ enum State {
     AwaitingPing {
         ping_by: Instant,
     },
+    /// The client is not read. It still gets heartbeats, so that it does not give up.
+    Paused {
+        beat_at: Instant,
+        revision: Revision,
+    },
     Closed,
 }
 
@@ -147,6 +152,7 @@ impl Connection {
             State::Idle { ping_at } => ping_at,
             State::AwaitingPong { pong_by, .. } => pong_by,
             State::AwaitingPing { ping_by } => ping_by,
+            State::Paused { beat_at, .. } => beat_at,
             State::Closed => return None,
         };
         let upgrade = match &self.transport {
@@ -167,15 +173,47 @@ impl Connection {
                 let pong_by = soonest.max(ping_at + self.config.ping_timeout);
                 self.state = State::AwaitingPong { pong_by, is_extended: false };
             }
+            State::Paused { beat_at, revision } if beat_at <= now => {
+                self.outputs.push_back(Output::Send(match revision {
+                    Revision::V4 => Packet::Ping("".into()),
+                    Revision::V3 => Packet::Pong("".into()),
+                }));
+                self.state = State::Paused { beat_at: now + self.config.ping_interval, revision };
+            }
             State::AwaitingPong { pong_by: end, .. } | State::AwaitingPing { ping_by: end }
                 if end <= now =>
             {
                 return self.close(CloseReason::PingTimeout);
             }
-            State::Idle { .. } | State::AwaitingPong { .. } | State::AwaitingPing { .. } => {}
+            State::Idle { .. }
+            | State::AwaitingPong { .. }
+            | State::AwaitingPing { .. }
+            | State::Paused { .. } => {}
             State::Closed => return,
         }
         self.handle_upgrade_deadline(now);
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        matches!(self.state, State::Paused { .. })
+    }
+
+    /// Call this when the server stops reading from the client, or continues. There is no ping
+    /// timeout in between.
+    pub(crate) fn set_paused(&mut self, is_paused: bool, now: Instant) {
+        let paused = |beat_at, revision| State::Paused { beat_at, revision };
+        self.state = match (&self.state, is_paused) {
+            (&State::Idle { ping_at }, true) => paused(ping_at, Revision::V4),
+            (State::AwaitingPong { .. }, true) => paused(now, Revision::V4),
+            (&State::AwaitingPing { ping_by }, true) => {
+                paused(ping_by - self.config.ping_timeout, Revision::V3)
+            }
+            (&State::Paused { beat_at, revision: Revision::V4 }, false) => {
+                State::Idle { ping_at: beat_at }
+            }
+            (State::Paused { .. }, false) => self.awaiting_ping(now),
+            _ => return,
+        };
     }
 
     fn handle_upgrade_deadline(&mut self, now: Instant) {
@@ -206,7 +244,10 @@ impl Connection {
                 *pong_by = now + self.config.ping_timeout;
                 *is_extended = true;
             }
-            State::Idle { .. } | State::AwaitingPong { .. } | State::AwaitingPing { .. } => {}
+            State::Idle { .. }
+            | State::AwaitingPong { .. }
+            | State::AwaitingPing { .. }
+            | State::Paused { .. } => {}
         }
         match packet {
             Packet::Message(message) => self.outputs.push_back(Output::Message(message)),
@@ -235,6 +276,7 @@ impl Connection {
                 self.state = State::Idle { ping_at: now + self.config.ping_interval };
                 self.outputs.push_back(Output::Heartbeat);
             }
+            (_, State::Paused { .. }) => {}
             _ => self.close(CloseReason::TransportError),
         }
     }
@@ -328,7 +370,7 @@ impl Connection {
                         *pong_by = now + self.config.ping_timeout
                     }
                     State::AwaitingPing { .. } => self.state = self.awaiting_ping(now),
-                    State::Idle { .. } | State::Closed => {}
+                    State::Idle { .. } | State::Paused { .. } | State::Closed => {}
                 }
             }
             _ => self.handle_probe_lost(),

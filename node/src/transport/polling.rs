@@ -124,7 +124,12 @@ impl Polling {
         self.encoding
     }
 
-    pub(crate) fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<PollingEvent> {
+    /// Unless `takes_post` is true, an open POST waits with its body.
+    pub(crate) fn poll_event(
+        &mut self,
+        context: &mut Context<'_>,
+        takes_post: bool,
+    ) -> Poll<PollingEvent> {
         if let Some(announced) = &mut self.announced
             && let Poll::Ready(opened) = Pin::new(announced).poll(context)
         {
@@ -138,7 +143,8 @@ impl Polling {
         if let Poll::Ready(Some(command)) = self.commands.poll_recv(context) {
             return Poll::Ready(PollingEvent::Command(command));
         }
-        if let Some(post) = &mut self.post
+        if takes_post
+            && let Some(post) = &mut self.post
             && let Poll::Ready(body) = Pin::new(&mut post.body).poll(context)
         {
             return Poll::Ready(PollingEvent::PostBody(body.ok()));

@@ -72,6 +72,7 @@ pub struct Outbox {
     limits: OutboxLimits,
     revision: Revision,
     is_websocket: AtomicBool,
+    is_input_paused: AtomicBool,
     phase_changes: AtomicU32,
     pub(in crate::adapter) pending_answers: PendingAnswers,
 }
@@ -146,7 +147,16 @@ impl Outbox {
         let phase_changes = AtomicU32::new(0);
         let pending_answers = PendingAnswers::default();
         let inner = Mutex::new(inner);
-        Self { inner, limits, revision, is_websocket, phase_changes, pending_answers }
+        let is_input_paused = AtomicBool::new(false);
+        Self {
+            inner,
+            limits,
+            revision,
+            is_websocket,
+            is_input_paused,
+            phase_changes,
+            pending_answers,
+        }
     }
 
     /// The client's revision of Engine.IO. A few packets differ for revision 3.
@@ -235,6 +245,17 @@ impl Outbox {
         let mut inner = self.lock();
         inner.nudged = true;
         wake(inner);
+    }
+
+    /// Tells the connection's task to stop reading from its client, or to continue.
+    pub(crate) fn pause_input(&self, is_paused: bool) {
+        if self.is_input_paused.swap(is_paused, Ordering::AcqRel) && !is_paused {
+            self.nudge();
+        }
+    }
+
+    pub(crate) fn is_input_paused(&self) -> bool {
+        self.is_input_paused.load(Ordering::Acquire)
     }
 
     /// Ready when there is something to send, a nudge or a reason to close. The value is true if

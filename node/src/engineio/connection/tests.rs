@@ -354,3 +354,26 @@ fn client_of_revision_3_may_ping_by_its_new_transport() {
     );
     assert_eq!(connection.deadline(), Some(upgraded + INTERVAL + TIMEOUT));
 }
+
+#[test]
+fn paused_client_gets_heartbeats_and_times_out_only_after_the_pause() {
+    for (revision, beat) in
+        [(Revision::V4, Packet::Ping("".into())), (Revision::V3, Packet::Pong("".into()))]
+    {
+        let mut now = Instant::now();
+        let mut connection =
+            Connection::new(TransportKind::WebSocket, revision, Arc::default(), now);
+        connection.set_paused(true, now);
+        for _ in 0..5 {
+            now = connection.deadline().unwrap();
+            connection.handle_deadline(now);
+            assert_eq!(connection.poll_output(), Some(Output::Send(beat.clone())));
+        }
+        connection.set_paused(false, now);
+        while let Some(deadline) = connection.deadline() {
+            connection.handle_deadline(deadline);
+        }
+        let last = std::iter::from_fn(|| connection.poll_output()).last();
+        assert_eq!(last, Some(Output::Close(CloseReason::PingTimeout)));
+    }
+}

@@ -73,6 +73,15 @@ impl Conn {
         self.0.recipient().outbox.close(CloseReason::ForcedClose);
     }
 
+    /// Stops reading from the client, or continues. Packets that the node has read already are
+    /// still handled, and packets to the client are still sent.
+    ///
+    /// TCP holds back a WebSocket. A polling client waits for the answer to its POST. A paused
+    /// connection has no ping timeout, because the node cannot see its pongs.
+    pub fn pause(&self, is_paused: bool) {
+        self.0.recipient().outbox.pause_input(is_paused);
+    }
+
     /// Adds a handler that runs when the connection has been upgraded to another transport. The
     /// handler can take a [`Transport`](crate::server::Transport).
     pub fn on_upgrade<Args>(&self, handler: impl Handler<Args>) {

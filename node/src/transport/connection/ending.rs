@@ -107,7 +107,7 @@ async fn flush_polling(polling: &mut Polling, queued: &mut VecDeque<Arc<Encoded>
 /// ended.
 async fn next_poll(polling: &mut Polling) {
     while !polling.has_poll() {
-        match poll_fn(|context| polling.poll_event(context)).await {
+        match poll_fn(|context| polling.poll_event(context, true)).await {
             PollingEvent::Command(Command::Poll(answer)) => polling.open_poll(answer),
             PollingEvent::Command(Command::Post(post)) => {
                 polling.open_post(post);

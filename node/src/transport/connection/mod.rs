@@ -144,6 +144,7 @@ impl ConnectionTask {
                 return Box::pin(self.end(ending)).await;
             }
             let wake = self.wake().await;
+            self.follow_input_pause();
             if !matches!(wake, Wake::Outbox { .. }) {
                 self.outbox.unwatch();
             }
@@ -205,6 +206,7 @@ impl ConnectionTask {
     }
 
     fn poll_transport(&mut self, context: &mut Context<'_>) -> Poll<Wake> {
+        let is_paused = self.outbox.is_input_paused();
         match &mut self.transport {
             Transport::Polling(polling) => {
                 // The probing WebSocket comes first: a client that has sent its upgrade packet may
@@ -214,15 +216,26 @@ impl ConnectionTask {
                 {
                     return Poll::Ready(Wake::Received(received));
                 }
-                polling.poll_event(context).map(Wake::Requests)
+                polling.poll_event(context, !is_paused).map(Wake::Requests)
             }
             Transport::WebSocket(websocket) => {
                 if websocket.is_stalled() && websocket.poll_writable(context).is_ready() {
                     // If the stream has failed, the next write reports it.
                     return Poll::Ready(Wake::Writable);
                 }
+                if is_paused {
+                    return Poll::Pending;
+                }
                 websocket.poll_read(context).map(Wake::Received)
             }
+        }
+    }
+
+    /// Tells the core when the layer above has paused or resumed reading.
+    fn follow_input_pause(&mut self) {
+        let is_paused = self.outbox.is_input_paused();
+        if is_paused != self.core.is_paused() {
+            self.core.set_paused(is_paused, Instant::now());
         }
     }
 

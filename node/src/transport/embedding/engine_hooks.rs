@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Request, Response, header};
+use http::{Extensions, HeaderMap, HeaderValue, Request, Response, header};
 
 use crate::engineio::RequestError;
 
@@ -36,6 +36,7 @@ pub(crate) struct Hooks {
     pub(crate) allow_origin: Option<Arc<AllowOrigin>>,
     middleware: Vec<Arc<Middleware>>,
     allow_request: Option<Arc<AllowRequest>>,
+    pub(crate) check_handshake: Option<Arc<CheckHandshake>>,
     initial_headers: Vec<Arc<EditHeaders>>,
     headers: Vec<Arc<EditHeaders>>,
     connection: Vec<Arc<OnConnection>>,
@@ -45,6 +46,8 @@ pub(crate) struct Hooks {
 
 type Middleware = dyn Fn(Exchange) -> BoxFuture<'static, Result<Exchange, Halt>> + Send + Sync;
 type AllowRequest = dyn Fn(Parts) -> BoxFuture<'static, Result<(), Forbidden>> + Send + Sync;
+type CheckHandshake =
+    dyn Fn(Handshake) -> BoxFuture<'static, Result<Extensions, Forbidden>> + Send + Sync;
 type EditHeaders = dyn Fn(&mut HeaderMap, &Parts) + Send + Sync;
 type OnConnection = dyn Fn(&Arc<Handshake>) + Send + Sync;
 type OnError = dyn Fn(&ConnectionError) + Send + Sync;
@@ -233,6 +236,12 @@ impl Engine {
     /// The number of open connections of this node.
     pub fn clients_count(&self) -> usize {
         self.connections.get().map_or(0, |connections| connections.len())
+    }
+
+    /// Sets the gateway's check of handshakes. It runs after the application's hooks and the rate
+    /// limits, and returns extensions for the handshake. The `sid` that it sees is not final.
+    pub(crate) fn check_handshake(&self, check: Arc<CheckHandshake>) {
+        self.register(|hooks| hooks.check_handshake = Some(check.clone()));
     }
 
     fn register(&self, register: impl Fn(&mut Hooks)) -> &Self {

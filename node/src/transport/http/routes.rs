@@ -140,7 +140,7 @@ impl Transport {
         }
         match parsed? {
             engineio::Request::Open { transport, encoding } => {
-                self.open(request, transport, encoding, address).await
+                self.open(request, transport, encoding, address, hooks).await
             }
             engineio::Request::Continue { sid, transport, encoding } => {
                 Ok(self.continue_connection(request, is_upgrade, sid, transport, encoding).await?)
@@ -155,12 +155,18 @@ impl Transport {
         transport: TransportKind,
         encoding: Encoding,
         address: SocketAddr,
+        hooks: &Hooks,
     ) -> Result<Response<Full<Bytes>>, RejectedRequest> {
         if let Err(refusal) = self.accept.ready() {
             return Ok(refuse_for_now(refusal));
         }
         if let Err(exceeded) = self.count_new(&request, address) {
             return refuse_excess(exceeded);
+        }
+        if let Some(check) = &hooks.check_handshake {
+            let mut copy = Request::from_parts(head(&request), ());
+            let extensions = check(self.handshake(self.new_sid(), &mut copy, address)).await?;
+            request.extensions_mut().extend(extensions);
         }
         let mut headers = HeaderMap::new();
         if self.accept.admits() {
