@@ -3,7 +3,7 @@
 
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock};
 use std::time::Duration;
 
 use foldhash::fast::FixedState;
@@ -16,6 +16,7 @@ use tracing::error;
 
 use super::acks::Requester;
 use super::acks::ack_collectors::AckCollectors;
+use super::acks::notices::NoticeHandler;
 use super::acks::questions::Questions;
 use super::delivery;
 use super::namespace::{Adapter, DeliveryMode};
@@ -33,6 +34,7 @@ pub struct Cluster {
     pub(super) peers: Peers,
     pub(super) ack_collectors: Arc<AckCollectors>,
     pub(super) questions: Questions,
+    pub(super) notice_handler: OnceLock<NoticeHandler>,
     adapters: RwLock<HashMap<Namespace, Arc<Adapter>, FixedState>>,
     /// The ends of sockets that could not be proposed. Their number is bounded by the number of
     /// sockets, because a node without a quorum accepts no new ones.
@@ -68,6 +70,7 @@ impl Cluster {
             peers,
             ack_collectors: Arc::default(),
             questions: Questions::default(),
+            notice_handler: OnceLock::new(),
             adapters: RwLock::default(),
             postponed_ends: Mutex::default(),
             encoder,
@@ -177,6 +180,7 @@ impl Cluster {
             .get(&broadcast.namespace)
             .cloned();
         let Some(adapter) = adapter else {
+            self.handle_notice(from, &broadcast.target, &broadcast.payload);
             if let Some(request) = broadcast.ack {
                 let _ = self.peers.send(from, Message::AckCount { request, sockets: 0 });
             }

@@ -105,6 +105,9 @@ fn handle_effect(adapter: &Arc<Adapter>, place: LogPosition, effect: Effect) -> 
         Effect::Disconnect { socket, close, .. } => adapter.disconnect_local(&socket, close),
         Effect::SessionChanged { socket, value, .. } => adapter.local.set_session(&socket, value),
         Effect::Packet(packet, origin) => {
+            if adapter.cluster.handle_notice(origin.node, &packet.target, &packet.payload) {
+                return OutgoingEvents::default();
+            }
             let requester = packet.ack.map(|key| Requester { node: origin.node, key });
             if let Some(key) = packet.ack
                 && origin.node == adapter.cluster.raft.node_id()
@@ -131,6 +134,9 @@ fn handle_effect(adapter: &Arc<Adapter>, place: LogPosition, effect: Effect) -> 
 }
 
 fn handle_broadcast(adapter: &Adapter, from: NodeId, broadcast: &Broadcast) {
+    if adapter.cluster.handle_notice(from, &broadcast.target, &broadcast.payload) {
+        return;
+    }
     let requester = broadcast.ack.map(|key| Requester { node: from, key });
     let Broadcast { volatile, uncompressed, .. } = *broadcast;
     let flags = EmitFlags { volatile, uncompressed, ..EmitFlags::default() };

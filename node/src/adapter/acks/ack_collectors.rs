@@ -1,7 +1,10 @@
 //! Waits for the acks of this node's emits.
 
+use std::ops::ControlFlow;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use foldhash::fast::FixedState;
@@ -9,6 +12,7 @@ use hashbrown::HashMap;
 use tokio::sync::oneshot;
 
 use super::{AckCollector, Answers};
+use crate::socketio::Payload;
 use crate::state::NodeId;
 
 /// The open collectors by key. A collector is removed when it is complete, or when its
@@ -23,6 +27,8 @@ pub(in crate::adapter) struct AckCollectors {
 struct OpenCollector {
     collector: AckCollector,
     done: oneshot::Sender<Answers>,
+    /// The task that reads the answers as they come, if there is one.
+    reader: Option<Waker>,
 }
 
 impl AckCollectors {
@@ -30,7 +36,8 @@ impl AckCollectors {
     pub(in crate::adapter) fn open(self: &Arc<Self>) -> (u64, AnswersFuture) {
         let key = self.next_key.fetch_add(1, Ordering::Relaxed);
         let (done, answers) = oneshot::channel();
-        self.lock().insert(key, OpenCollector { collector: AckCollector::new(), done });
+        self.lock()
+            .insert(key, OpenCollector { collector: AckCollector::new(), done, reader: None });
         (key, AnswersFuture { key, ack_collectors: self.clone(), answers })
     }
 
@@ -39,6 +46,9 @@ impl AckCollectors {
         let mut open = self.lock();
         let Some(entry) = open.get_mut(&key) else { return };
         feed(&mut entry.collector);
+        if let Some(reader) = entry.reader.take() {
+            reader.wake();
+        }
         if entry.collector.is_over()
             && let Some(mut entry) = open.remove(&key)
         {
@@ -74,6 +84,21 @@ pub struct AnswersFuture {
 }
 
 impl AnswersFuture {
+    /// Takes the answers that have come since the last call. Breaks with the last ones.
+    pub(crate) fn poll_more(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<ControlFlow<Answers, Vec<Payload>>> {
+        if let Some(open) = self.ack_collectors.lock().get_mut(&self.key) {
+            if !open.collector.answers.is_empty() {
+                return Poll::Ready(ControlFlow::Continue(open.collector.take().answers));
+            }
+            open.reader = Some(context.waker().clone());
+        }
+        let last = Pin::new(&mut self.answers).poll(context);
+        last.map(|last| ControlFlow::Break(last.unwrap_or_default()))
+    }
+
     /// Waits until all recipients have answered, but not longer than `timeout`. Returns the answers
     /// that have come.
     pub async fn answers(mut self, timeout: Duration) -> Answers {

@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytestring::ByteString;
@@ -64,16 +65,31 @@ struct MemberCounts {
     members: HashMap<ByteString, usize, FixedState>,
     queue: mpsc::Sender<RoomEvent>,
     is_behind: bool,
+    /// Set when an event is dropped, until the listener has been told.
+    has_dropped: Arc<AtomicBool>,
 }
 
 impl RoomEventWatcher {
-    /// The watcher, and the future that calls the listener.
+    /// The watcher, and the future that calls the listener. After events were dropped, the future
+    /// calls `on_dropped` once the listener has caught up.
     pub(in crate::adapter) fn new(
         listener: Listener,
+        on_dropped: impl Fn() + Send,
     ) -> (Arc<Self>, impl Future<Output = ()> + Send) {
         let (queue, events) = mpsc::channel(WAITING_EVENTS);
-        let counts = MemberCounts { members: HashMap::default(), queue, is_behind: false };
-        (Arc::new(Self(Mutex::new(counts))), run_listener(events, listener))
+        let has_dropped = Arc::new(AtomicBool::new(false));
+        let counts = MemberCounts {
+            members: HashMap::default(),
+            queue,
+            is_behind: false,
+            has_dropped: has_dropped.clone(),
+        };
+        let caught_up = move || {
+            if has_dropped.swap(false, Ordering::AcqRel) {
+                on_dropped();
+            }
+        };
+        (Arc::new(Self(Mutex::new(counts))), run_listener(events, listener, caught_up))
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, MemberCounts> {
@@ -114,6 +130,7 @@ impl MemberCounts {
     fn send(&mut self, event: RoomEvent) {
         let is_full = self.queue.try_send(event).is_err();
         if is_full && !self.is_behind {
+            self.has_dropped.store(true, Ordering::Release);
             warn!("a listener to rooms is too slow; events are dropped");
         }
         self.is_behind = is_full;
@@ -121,10 +138,39 @@ impl MemberCounts {
 }
 
 /// Calls the listener for each event until the namespace ends. No lock is held during the call.
-async fn run_listener(mut events: mpsc::Receiver<RoomEvent>, listener: Listener) {
+async fn run_listener(
+    mut events: mpsc::Receiver<RoomEvent>,
+    listener: Listener,
+    caught_up: impl Fn(),
+) {
     while let Some(event) = events.recv().await {
         if catch_unwind(AssertUnwindSafe(|| listener(event))).is_err() {
             error!("a listener to rooms panicked");
+        }
+        if events.is_empty() {
+            caught_up();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::AtomicUsize;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn listener_is_told_once_that_events_were_dropped() {
+        for (joins, expected) in [(10, 0), (WAITING_EVENTS + 10, 1)] {
+            let told = AtomicUsize::new(0);
+            let (watcher, listening) = RoomEventWatcher::new(Box::new(drop), || {
+                told.fetch_add(1, Ordering::Relaxed);
+            });
+            let (room, socket) = ("deck".into(), SocketId::random());
+            (0..joins).for_each(|_| watcher.joined(&room, socket));
+            drop(watcher);
+            listening.await;
+            assert_eq!(told.into_inner(), expected);
         }
     }
 }

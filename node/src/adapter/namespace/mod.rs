@@ -222,7 +222,17 @@ impl Adapter {
     /// Calls `listener` for each change in this node's rooms from now on, in order, in a task of
     /// its own.
     pub fn watch_rooms(&self, listener: impl Fn(RoomEvent) + Send + Sync + 'static) {
-        let (watcher, run_listener) = RoomEventWatcher::new(Box::new(listener));
+        self.watch_rooms_and_drops(listener, || {});
+    }
+
+    /// The same. If the listener was so slow that events were dropped, calls `on_dropped` once it
+    /// has caught up.
+    pub(crate) fn watch_rooms_and_drops(
+        &self,
+        listener: impl Fn(RoomEvent) + Send + Sync + 'static,
+        on_dropped: impl Fn() + Send + 'static,
+    ) {
+        let (watcher, run_listener) = RoomEventWatcher::new(Box::new(listener), on_dropped);
         self.local.watch(watcher);
         self.cluster.spawn(run_listener);
     }
@@ -304,7 +314,7 @@ impl Adapter {
         }
     }
 
-    fn is_direct(&self, flags: EmitFlags) -> bool {
+    pub(crate) fn is_direct(&self, flags: EmitFlags) -> bool {
         self.mode == DeliveryMode::Direct || flags.direct || flags.volatile || flags.local
     }
 

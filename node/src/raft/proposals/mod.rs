@@ -106,6 +106,13 @@ impl ProposalQueue {
         self.queue.withdraw(socket)
     }
 
+    /// Puts the changes that `propose` proposes into one log entry, unless the entry gets full. No
+    /// entry is made meanwhile, so `propose` must be short.
+    pub(crate) fn together<R>(&self, propose: impl FnOnce() -> R) -> R {
+        let _group = self.queue.group();
+        propose()
+    }
+
     pub(crate) fn open(&self) {
         self.queue.open();
     }

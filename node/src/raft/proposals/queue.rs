@@ -36,6 +36,8 @@ const CHANGE_BYTES: usize = 96;
 #[derive(Debug)]
 pub(super) struct Queue {
     contents: Mutex<Contents>,
+    /// Held while a caller adds changes that belong into one log entry.
+    group: Mutex<()>,
     pub(super) filled: Notify,
     /// False while a proposal is in flight, and while a closed queue still has changes. It turns
     /// true only after the effects of the applied changes are in the queues of the namespaces.
@@ -93,7 +95,14 @@ impl Queue {
             refusal: Some(ProposeError::NoQuorum),
         };
         let idle = watch::Sender::new(true);
-        Self { contents: Mutex::new(contents), filled: Notify::new(), idle, limits, agreed_level }
+        Self {
+            contents: Mutex::new(contents),
+            group: Mutex::default(),
+            filled: Notify::new(),
+            idle,
+            limits,
+            agreed_level,
+        }
     }
 
     /// Adds a change. If the queue refuses it, the waiter is returned with the error.
@@ -278,6 +287,7 @@ impl Queue {
     /// Takes the changes of the next log entry. This changes `idle` under the same lock, so that a
     /// drain finds each change either queued or in flight.
     pub(super) fn take(&self) -> Vec<Queued> {
+        let _group = self.group();
         let mut queue = self.lock();
         let mut bytes = 0;
         let mut count = 0;
@@ -293,6 +303,10 @@ impl Queue {
         queue.deferred_until = None;
         self.idle.send_replace(batch.is_empty());
         batch
+    }
+
+    pub(super) fn group(&self) -> MutexGuard<'_, ()> {
+        self.group.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
     fn lock(&self) -> MutexGuard<'_, Contents> {
