@@ -192,6 +192,15 @@ impl Io {
         self.add_parent(Rule::when(allows))
     }
 
+    /// Like [`of_when`](Self::of_when). If `allows` cannot decide, the client gets its error.
+    pub(crate) fn try_of_when<F, Fut>(&self, allows: F) -> ParentNamespace
+    where
+        F: Fn(String, Value) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<bool, ConnectError>> + Send + 'static,
+    {
+        self.add_parent(Rule::When(Box::new(move |name, auth| Box::pin(allows(name, auth)))))
+    }
+
     fn add_parent(&self, rule: Rule) -> ParentNamespace {
         let parent = Arc::new(ParentInner::new(rule));
         self.0.parents.rcu(|parents| {

@@ -46,6 +46,7 @@ pub use handlers::handler::{Handler, HandlerArgs, HandlerFn};
 pub use handlers::handler_result::HandlerResult;
 pub use handlers::listeners::{Event, EventError, ListenerId};
 pub(crate) use handlers::warning_limit::WarningLimit;
+pub(crate) use io::NamespaceGuard;
 pub use io::{Io, Settings};
 pub use namespace::NamespaceHandle;
 pub use namespace::dynamic::{InvalidPattern, ParentNamespace, ParentOperator};

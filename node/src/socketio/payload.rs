@@ -114,7 +114,7 @@ pub struct Elements<'a> {
 }
 
 impl<'a> Elements<'a> {
-    fn of(array: &'a str) -> Self {
+    pub(crate) fn of(array: &'a str) -> Self {
         let array = array.trim_ascii();
         let inner = array.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
         Self { rest: inner.unwrap_or_default() }

@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use super::receipts::EmitError;
+use super::receipts::{Agreed, EmitError};
 use crate::adapter::AnswersFuture;
 use crate::raft::Receipt;
 use crate::server::handlers::extract::{Args, Occasion};
@@ -169,6 +169,22 @@ impl Ack {
     }
 }
 
+impl Socket {
+    /// Answers the event with the ack id `id`, behind the events that this node has emitted.
+    pub(crate) fn answer(&self, id: u64, payload: &Payload) {
+        Ack::new(self.clone(), Some(id), None).send_payload(payload);
+    }
+
+    /// Answers at once. The caller has waited for the events that come before the answer.
+    pub(crate) fn answer_now(&self, id: u64, payload: &Payload) {
+        if self.is_connected() {
+            let adapter = self.namespace_inner();
+            let packet = adapter.encoder().packet(Kind::Ack, adapter.name(), Some(id), payload);
+            self.recipient().outbox.push_own(packet);
+        }
+    }
+}
+
 /// Answers an event with the error of a handler, unless another handler answers it.
 #[derive(Debug)]
 pub(in crate::server) struct ErrorAck {
@@ -252,6 +268,14 @@ impl AckEmit {
             Ok(answers.answers)
         } else {
             Err(AckError::Partial { answers: answers.answers })
+        }
+    }
+
+    /// Separates the outcome of the emit from its answers, which can then be read as they come.
+    pub(crate) fn into_parts(self) -> (Agreed, Option<AnswersFuture>) {
+        match self.sent {
+            Ok((receipt, answers)) => (receipt.into(), Some(answers)),
+            Err(error) => (Agreed::refused(error), None),
         }
     }
 

@@ -168,6 +168,16 @@ impl Operator {
         AckEmit::new(sent, timeout)
     }
 
+    /// Like [`emit_with_ack`](Self::emit_with_ack), for an event that is encoded already.
+    pub fn emit_payload_with_ack(self, payload: Payload) -> AckEmit {
+        let checked = match self.invalid {
+            Some(error) => Err(EmitError::Filter(error)),
+            None => check_event(&payload),
+        };
+        let sent = checked.map(|()| self.adapter.emit_with_ack(self.target, payload, self.flags));
+        AckEmit::new(sent, self.timeout)
+    }
+
     fn payload(&self, event: &str, args: &impl Serialize) -> Result<Payload, EmitError> {
         if let Some(error) = &self.invalid {
             return Err(EmitError::Filter(error.clone()));

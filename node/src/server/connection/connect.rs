@@ -194,6 +194,13 @@ fn is_temporary(error: ProposeError) -> bool {
     matches!(error, ProposeError::NoQuorum | ProposeError::Overloaded)
 }
 
+impl Socket {
+    /// Refuses the client now, before its waiting middleware continues.
+    pub(crate) fn refuse(&self, error: &ConnectError) {
+        reject(self, error);
+    }
+}
+
 /// Answers the CONNECT with an error.
 fn reject(socket: &Socket, error: &ConnectError) {
     // The phase changes before the answer is sent, because the client may connect again at once.

@@ -61,6 +61,12 @@ fn handle(name: &str, context: &Context<'_>) {
     let handlers = socket.namespace_inner().handlers();
     let (shared, own) = (handlers.events.of(name), socket.take_own_handlers(name));
     let is_handled = !shared.is_empty() || !own.is_empty();
+    if !is_handled
+        && let Some(sink) = &handlers.sink
+        && let Occasion::Event { payload, ack_id, .. } = context.occasion
+    {
+        return sink(socket, ack_id, payload);
+    }
     let fallbacks = if is_handled { 0 } else { handlers.fallbacks.iter().count() };
     let handler_count = shared.len() + own.len() + fallbacks + handlers.companions.len();
     let answered = (handler_count > 1).then(Answered::default);

@@ -26,7 +26,7 @@ use super::handlers::handler;
 use super::handlers::listeners::EventError;
 use super::io::{Io, NamespaceGuard};
 use super::namespace::NamespaceInner;
-use super::namespace::dynamic::{ParentInner, ParentSearch};
+use super::namespace::dynamic::{FoundParent, ParentSearch};
 use super::namespace::middleware::ConnectError;
 use super::session::{FoundSession, NoSession};
 use super::socket::Socket;
@@ -195,23 +195,27 @@ impl Connection {
     fn handle_parent_searches(&mut self) {
         let is_over = |search: &mut ParentSearch| search.result().is_some();
         for search in self.parent_searches.extract_if(.., is_over).collect::<Vec<_>>() {
-            let parent = search.result().flatten();
+            let parent = search.result().unwrap_or(Ok(None));
             self.handle_parent(search, parent);
         }
     }
 
     /// Continues a CONNECT after the search for a parent.
-    fn handle_parent(&mut self, search: ParentSearch, parent: Option<Arc<ParentInner>>) {
+    fn handle_parent(&mut self, search: ParentSearch, parent: FoundParent) {
         match parent {
-            Some(_) if self.dynamic_count >= MAX_DYNAMIC_NAMESPACES => {
+            Ok(Some(_)) if self.dynamic_count >= MAX_DYNAMIC_NAMESPACES => {
                 let max = format!("{MAX_DYNAMIC_NAMESPACES} dynamic ones");
                 self.reject_excess(&search.name, ProtocolError::TooManyNamespaces, &max);
             }
-            Some(parent) => {
+            Ok(Some(parent)) => {
                 let (namespace, guard) = self.io.enter_child_namespace(&search.name, &parent);
                 self.connect_to(namespace, guard, search.auth);
             }
-            None => self.handle_unclaimed(&search.name, search.auth),
+            Ok(None) => self.handle_unclaimed(&search.name, search.auth),
+            Err(error) => {
+                metrics::CONNECTS_REFUSED.unavailable.add(1);
+                self.reject(&search.name, &error);
+            }
         }
     }
 

@@ -45,7 +45,7 @@ impl fmt::Debug for InvalidPattern {
     }
 }
 
-type Allowed = Pin<Box<dyn Future<Output = bool> + Send>>;
+type Allowed = Pin<Box<dyn Future<Output = Result<bool, ConnectError>> + Send>>;
 
 /// Decides which names a parent allows.
 pub(crate) enum Rule {
@@ -59,19 +59,19 @@ impl Rule {
         F: Fn(String, Value) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = bool> + Send + 'static,
     {
-        Self::When(Box::new(move |name, auth| Box::pin(allows(name, auth))))
+        Self::When(Box::new(move |name, auth| Box::pin(allows(name, auth).map(Ok))))
     }
 
-    async fn allows(&self, name: &str, auth: Option<&ByteString>) -> bool {
+    async fn allows(&self, name: &str, auth: Option<&ByteString>) -> Result<bool, ConnectError> {
         match self {
-            Self::Pattern(pattern) => pattern.is_match(name),
+            Self::Pattern(pattern) => Ok(pattern.is_match(name)),
             Self::When(allows) => {
                 let auth = auth.and_then(|auth| serde_json::from_str(auth).ok());
                 let auth = auth.unwrap_or_default();
                 let allowed = AssertUnwindSafe(async { allows(name.to_owned(), auth).await });
                 allowed.catch_unwind().await.unwrap_or_else(|_panic| {
                     error!("a predicate of dynamic namespaces panicked");
-                    false
+                    Ok(false)
                 })
             }
         }
@@ -146,8 +146,11 @@ impl Io {
 pub(crate) struct ParentSearch {
     pub(crate) name: ByteString,
     pub(crate) auth: Option<ByteString>,
-    found: Arc<OnceLock<Option<Arc<ParentInner>>>>,
+    found: Arc<OnceLock<FoundParent>>,
 }
+
+/// The parent that allows a name, if there is one. An error if a parent could not decide.
+pub(crate) type FoundParent = Result<Option<Arc<ParentInner>>, ConnectError>;
 
 impl ParentSearch {
     /// Starts the search. It asks the parents in the order of their registration, and ends at the
@@ -162,10 +165,11 @@ impl ParentSearch {
         let (parents, result) = (io.parents(), found.clone());
         let (wanted_name, client_auth) = (name.clone(), auth.clone());
         let search = async move {
-            let mut first = None;
+            let mut first = Ok(None);
             for parent in parents.iter() {
-                if parent.rule.allows(&wanted_name, client_auth.as_ref()).await {
-                    first = Some(parent.clone());
+                let allowed = parent.rule.allows(&wanted_name, client_auth.as_ref()).await;
+                if allowed != Ok(false) {
+                    first = allowed.map(|_| Some(parent.clone()));
                     break;
                 }
             }
@@ -177,9 +181,8 @@ impl ParentSearch {
         Self { name, auth, found }
     }
 
-    /// Returns `None` while the search runs. Then returns the parent, or `Some(None)` if no parent
-    /// allows the name.
-    pub(crate) fn result(&self) -> Option<Option<Arc<ParentInner>>> {
+    /// Returns `None` while the search runs.
+    pub(crate) fn result(&self) -> Option<FoundParent> {
         self.found.get().cloned()
     }
 }

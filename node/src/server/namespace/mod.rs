@@ -27,6 +27,7 @@ use super::handlers::listeners::{EventListeners, Listener, ListenerId, Listeners
 use super::socket::Socket;
 use super::socket::companions::MakeCompanion;
 use crate::adapter::{Adapter, Phase, Projector, RoomEvent};
+use crate::socketio::Payload;
 use crate::state::{SocketId, Target};
 use dynamic::ParentInner;
 use middleware::{BoxMiddleware, ConnectError};
@@ -45,7 +46,12 @@ pub(crate) struct Handlers {
     pub(crate) server_events: ServerHandlers,
     pub(crate) middleware: Vec<BoxMiddleware>,
     pub(crate) companions: Vec<MakeCompanion>,
+    /// Gets the events that have no handler, in place of companions and fallbacks.
+    pub(crate) sink: Option<EventSink>,
 }
+
+/// Takes an event as it came, with its ack id. Unlike a handler, it needs no allocation.
+pub(crate) type EventSink = Arc<dyn Fn(&Socket, Option<u64>, &Payload) + Send + Sync>;
 
 /// Holds the [`Handlers`], which can change while events are handled.
 #[derive(Default)]
@@ -209,6 +215,14 @@ impl NamespaceInner {
 pub struct NamespaceHandle(pub(crate) Arc<NamespaceInner>);
 
 impl NamespaceHandle {
+    pub(crate) fn set_sink(&self, sink: EventSink) {
+        self.0.registry.change(|handlers| handlers.sink = Some(sink));
+    }
+
+    pub(crate) fn is_child_of(&self, parent: &dynamic::ParentNamespace) -> bool {
+        self.0.parent.as_ref().is_some_and(|own| Arc::ptr_eq(own, &parent.0))
+    }
+
     pub fn name(&self) -> &str {
         self.0.adapter.name()
     }

@@ -192,7 +192,7 @@ impl Socket {
     /// data back, unless its node has failed or the data is longer than 16 KiB as JSON text. For
     /// data that all nodes share, use the [session](Self::session).
     pub fn data(&self) -> Arc<Map<String, Value>> {
-        self.own().map(|own| own.data.clone()).unwrap_or_default()
+        self.own().map(|mut own| own.current_data().clone()).unwrap_or_default()
     }
 
     /// Decodes the [data](Self::data) of the socket.
@@ -204,7 +204,18 @@ impl Socket {
     ///
     /// `change` must not use this socket, because the socket is locked meanwhile.
     pub fn update_data<R>(&self, change: impl FnOnce(&mut Map<String, Value>) -> R) -> R {
-        self.change_own(|own| change(Arc::make_mut(&mut own.data)))
+        self.change_own(|own| change(Arc::make_mut(own.current_data())))
+    }
+
+    /// Replaces the [data](Self::data) by the text of a JSON object, without parsing it.
+    pub(crate) fn set_data_text(&self, text: &str) {
+        self.change_own(|own| text.clone_into(own.data_text.get_or_insert_default()));
+    }
+
+    /// Returns the [data](Self::data) as JSON text.
+    pub(crate) fn data_text(&self) -> String {
+        let text = self.own().and_then(|own| own.data_text.clone());
+        text.unwrap_or_else(|| serde_json::to_string(&*self.data()).expect("an object is JSON"))
     }
 
     /// Stores a Rust value in the socket, one for each type. Returns the previous value of this

@@ -12,6 +12,7 @@ use super::restore_data::PreviousSocket;
 use crate::server::handlers::listeners::{
     BoxEventMiddleware, EventListeners, HandlerList, Listeners,
 };
+use crate::socketio::to_well_formed;
 
 #[derive(Default)]
 pub(crate) struct OwnState {
@@ -26,6 +27,8 @@ pub(crate) struct OwnState {
     pub(crate) middleware: Vec<BoxEventMiddleware>,
     pub(crate) extensions: HashMap<TypeId, Arc<dyn Any + Send + Sync>>,
     pub(crate) data: Arc<Map<String, Value>>,
+    /// If set, this JSON text is newer than `data`. It is parsed only when someone reads the data.
+    pub(crate) data_text: Option<String>,
     /// Set while the client recovers a socket that another connection still has.
     pub(in crate::server) previous: Option<PreviousSocket>,
 }
@@ -37,11 +40,19 @@ pub(crate) struct Interceptors {
 }
 
 impl OwnState {
+    pub(crate) fn current_data(&mut self) -> &mut Arc<Map<String, Value>> {
+        if let Some(text) = self.data_text.take() {
+            self.data = Arc::new(serde_json::from_str(&to_well_formed(&text)).unwrap_or_default());
+        }
+        &mut self.data
+    }
+
     /// Removes and returns all handlers. The data and the extensions of the socket stay.
     pub(crate) fn take_handlers(&mut self) -> Self {
         let values = Self {
             extensions: take(&mut self.extensions),
             data: take(&mut self.data),
+            data_text: self.data_text.take(),
             ..Self::default()
         };
         std::mem::replace(self, values)
