@@ -1,0 +1,3 @@
+import flotilla from "./index.js";
+
+export const { Server, Namespace, Socket } = flotilla;

@@ -1,0 +1,248 @@
+// The adapter of a namespace: keeps the rooms of this worker's sockets, and sends everything else to the cluster.
+"use strict";
+
+const { Adapter } = require("socket.io-adapter");
+const { flagBits } = require("./handle");
+const { encode } = require("./payload");
+const { hookNamespace } = require("./socket");
+
+/** @import { BroadcastOptions } from "socket.io-adapter" */
+/** @import { Packet } from "./engine" */
+/** @import { SocketHandle } from "./handle" */
+
+/** Ends a question that no node answers. A node that works ends it earlier. */
+const QUESTION_TIMEOUT_MS = 30_000;
+
+/**
+ * Applications also use numbers as rooms, and values from clients. The cluster takes only valid Unicode.
+ * @param {unknown} room
+ */
+function roomName(room) {
+  try {
+    return String(room).toWellFormed();
+  } catch {
+    // A client can send `{"toString": 1}`.
+    return String({});
+  }
+}
+
+/** @param {Iterable<unknown>} rooms */
+const roomNames = (rooms = []) => Array.from(rooms, roomName);
+
+class ClusterAdapter extends Adapter {
+  /** @type {Map<string, SocketHandle>} by socket id, including the sockets in the middleware */
+  handles = new Map();
+  #worker;
+  #lastBroadcast = { target: "", step: -1 };
+
+  /**
+   * @param {any} namespace
+   * @param {import("./worker").Worker} worker
+   */
+  constructor(namespace, worker) {
+    super(namespace);
+    this.#worker = worker;
+    hookNamespace(namespace);
+  }
+
+  async serverCount() {
+    return this.#worker.workerCount;
+  }
+
+  /** @param {SocketHandle} handle */
+  register(handle) {
+    this.handles.set(handle.id, handle);
+    if (handle.initialRooms.length > 0) this.mirrorRooms(handle.id, handle.initialRooms);
+  }
+
+  /**
+   * Applies a change that the cluster has made.
+   * @param {string} id
+   * @param {string} room
+   * @param {boolean} isMember
+   */
+  mirrorRoom(id, room, isMember) {
+    if (isMember) super.addAll(id, new Set([room]));
+    else super.del(id, room);
+  }
+
+  /**
+   * @param {string} id
+   * @param {string[]} rooms
+   */
+  mirrorRooms(id, rooms) {
+    const all = new Set([id, ...rooms]);
+    for (const room of this.sids.get(id) ?? []) if (!all.has(room)) super.del(id, room);
+    super.addAll(id, all);
+  }
+
+  /** @type {Adapter["addAll"]} */
+  addAll(id, rooms) {
+    const names = roomNames(rooms).filter((room) => room !== id);
+    if (names.length > 0) this.handles.get(id)?.send("join", names);
+    super.addAll(id, rooms);
+  }
+
+  /** @type {Adapter["del"]} */
+  del(id, room) {
+    if (room !== id) this.handles.get(id)?.send("leave", roomNames([room]));
+    super.del(id, room);
+  }
+
+  /** @type {Adapter["delAll"]} */
+  delAll(id) {
+    const handle = this.handles.get(id);
+    // A socket that ends keeps its rooms in the cluster, for a recovery. Otherwise this is `socket.leaveAll()`.
+    if (!handle || handle.hasEnded || handle.connection.readyState !== "open") this.handles.delete(id);
+    else
+      handle.send(
+        "leave",
+        roomNames(this.sids.get(id)).filter((room) => room !== id),
+      );
+    super.delAll(id);
+  }
+
+  /**
+   * @param {BroadcastOptions} options
+   * @returns {any[]} the matching sockets of this worker
+   */
+  #ownSockets(options) {
+    /** @type {unknown[]} */
+    const sockets = [];
+    this["apply"](options, (/** @type {unknown} */ socket) => sockets.push(socket));
+    return sockets;
+  }
+
+  /**
+   * @param {BroadcastOptions} options
+   * @returns {string | undefined} the fields `ns, rooms, except`, unless no socket can match
+   */
+  #target(options) {
+    const isLocal = options.flags?.local;
+    const rooms = isLocal ? this.#ownSockets(options).map(({ id }) => id) : roomNames(options.rooms);
+    if (isLocal && rooms.length === 0) return undefined;
+    return JSON.stringify([this.nsp.name, rooms, roomNames(options.except)]).slice(1, -1);
+  }
+
+  /**
+   * @param {string} target
+   * @param {Packet} packet
+   * @param {BroadcastOptions} options
+   */
+  #emit(target, packet, options, ask = 0, timeout = 0) {
+    const { flags = {} } = options;
+    const { json, attachments } = encode(packet.data);
+    this.#worker.write(
+      `["emit",${target},${json},${attachments.length},${flagBits(flags)},${ask},${timeout}]`,
+      attachments,
+    );
+    // Without such listeners, a broadcast costs the worker nothing for each recipient.
+    if (!this.#worker.hasOutgoingListeners) return;
+    packet.nsp = this.nsp.name;
+    for (const socket of this.#ownSockets(options)) {
+      socket.notifyOutgoingListeners(packet);
+      socket.conn.notifyPacket(packet, flags);
+    }
+  }
+
+  /** @type {Adapter["broadcast"]} */
+  broadcast(packet, options) {
+    if (packet.id !== undefined) {
+      // With `connectionStateRecovery`, `socket.emit` comes here, also when it wants an ack.
+      const handle = this.handles.get([...options.rooms][0]);
+      handle?.socket.notifyOutgoingListeners(packet);
+      return handle?.write(packet, options.flags ?? {});
+    }
+    const target = this.#target(options);
+    if (target === undefined) return;
+    const step = this.#worker.link?.step;
+    // Socket.IO drops a volatile packet while it is writing the previous packet.
+    const isBusy = step === undefined || (step === this.#lastBroadcast.step && target === this.#lastBroadcast.target);
+    if (options.flags?.volatile && isBusy) return;
+    this.#lastBroadcast = { target, step: step ?? -1 };
+    this.#emit(target, packet, options);
+  }
+
+  /** @type {Adapter["broadcastWithAck"]} */
+  broadcastWithAck(packet, options, reportClients, ack) {
+    const servers = this.#worker.workerCount;
+    let answers = 0;
+    /** @param {unknown[]} args */
+    const answer = (args) => {
+      answers += 1;
+      ack(args[0]);
+    };
+    // Socket.IO expects one report for each server. Without them it reports a timeout, with the answers so far.
+    const end = (/** @type {boolean} */ isComplete) => {
+      for (let i = 0; isComplete && i < servers; i++) reportClients(i === 0 ? answers : 0);
+    };
+    const target = this.#target(options);
+    if (target === undefined) return end(true);
+    const timeout = Math.min(Math.max(Math.ceil(options.flags?.timeout ?? 1) || 1, 1), 2 ** 31 - 1);
+    this.#emit(target, packet, options, this.#worker.questions.ask({ answer, end }, timeout), timeout);
+  }
+
+  /** @type {Adapter["fetchSockets"]} */
+  fetchSockets(options) {
+    if (options.flags?.local) return super.fetchSockets(options);
+    return new Promise((resolve, reject) => {
+      const ask = this.#worker.questions.ask(
+        {
+          answer: (sockets) => resolve(sockets.map((details) => this.nsp.sockets.get(details.id) ?? details)),
+          end: (isComplete) => isComplete || reject(new Error("fetchSockets: not all nodes have answered")),
+        },
+        options.flags?.timeout ?? QUESTION_TIMEOUT_MS,
+      );
+      this.#worker.write(`["fetch",${this.#target(options)},${ask}]`);
+    });
+  }
+
+  /** @param {Set<string>} rooms */
+  async sockets(rooms) {
+    return new Set((await this.fetchSockets({ rooms })).map(({ id }) => id));
+  }
+
+  /** @type {Adapter["addSockets"]} */
+  addSockets(options, rooms) {
+    super.addSockets(options, rooms);
+    this.#changeOthers("sockets_join", options, roomNames(rooms));
+  }
+
+  /** @type {Adapter["delSockets"]} */
+  delSockets(options, rooms) {
+    super.delSockets(options, rooms);
+    this.#changeOthers("sockets_leave", options, roomNames(rooms));
+  }
+
+  /** @type {Adapter["disconnectSockets"]} */
+  disconnectSockets(options, close) {
+    super.disconnectSockets(options, close);
+    this.#changeOthers("sockets_disconnect", options, Boolean(close));
+  }
+
+  /**
+   * @param {string} kind
+   * @param {BroadcastOptions} options
+   * @param {unknown} argument
+   */
+  #changeOthers(kind, options, argument) {
+    if (!options.flags?.local) this.#worker.write(`["${kind}",${this.#target(options)},${JSON.stringify(argument)}]`);
+  }
+
+  /** @type {Adapter["serverSideEmit"]} */
+  serverSideEmit(args) {
+    const callback = typeof args.at(-1) === "function" ? args.pop() : undefined;
+    /** @type {unknown[]} */
+    const answers = [];
+    /** @type {import("./questions").Question} */
+    const question = {
+      answer: ([value]) => answers.push(value),
+      end: (isComplete) =>
+        callback(isComplete ? null : new Error("serverSideEmit: not all workers have answered"), answers),
+    };
+    const ask = callback ? this.#worker.questions.ask(question, QUESTION_TIMEOUT_MS) : 0;
+    this.#worker.write(JSON.stringify(["server_emit", this.nsp.name, args, ask]));
+  }
+}
+
+module.exports = { ClusterAdapter };

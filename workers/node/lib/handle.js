@@ -1,0 +1,177 @@
+// The link's side of one socket: its admission, the packets in both directions, its `data`, and its end.
+"use strict";
+
+const { PacketType } = require("./engine");
+const { warn } = require("./options");
+const { encode } = require("./payload");
+
+/** The stages of the frame `connect`. */
+const Stage = { NEW: 0, CONNECTED: 1, RECOVERED: 2 };
+
+/** @typedef {{ volatile?: boolean, compress?: boolean, timeout?: number }} Flags */
+
+/** @param {Flags} flags */
+const flagBits = ({ volatile, compress }) => (volatile ? 1 : 0) | (compress === false ? 2 : 0);
+
+class SocketHandle {
+  /** @type {any} the application's socket, whose private methods have no types */
+  socket;
+  hasEnded = false;
+  /** Acks and middlewares that the application has not finished. A handover waits for them. */
+  unfinished = 0;
+  /** @type {((error?: Error) => void) | undefined} continues behind the middleware */
+  #proceed;
+  #savedData;
+
+  /**
+   * @param {import("./dispatcher").Dispatcher} dispatcher
+   * @param {import("./engine").Connection} connection
+   * @param {{ number: number, id: string, namespace: string, stage: number, rooms: string[], data: unknown }} details
+   */
+  constructor(dispatcher, connection, { number, id, namespace, stage, rooms, data }) {
+    this.dispatcher = dispatcher;
+    this.link = dispatcher.link;
+    this.connection = connection;
+    this.number = number;
+    this.id = id;
+    this.namespace = namespace;
+    this.stage = stage;
+    this.initialRooms = rooms;
+    this.data = data ?? {};
+    this.#savedData = JSON.stringify(this.data);
+    dispatcher.handles.set(number, this);
+    connection.handles.add(this);
+  }
+
+  /**
+   * Sends a frame about this socket, unless the socket has ended.
+   * @param {string} kind
+   * @param {unknown[]} fields
+   */
+  send(kind, ...fields) {
+    if (!this.hasEnded) this.link.send(kind, this.number, ...fields);
+  }
+
+  /**
+   * Tells the node the result of the middleware. A new socket proceeds when the cluster has connected it.
+   * @param {Error | undefined} error
+   * @param {(error?: Error) => void} proceed
+   */
+  decide(error, proceed) {
+    if (error) this.refuse(error);
+    if (this.hasEnded) return proceed(error ?? new Error("the socket has ended"));
+    if (this.stage !== Stage.NEW) return proceed();
+    this.#proceed = proceed;
+    this.send("accept");
+  }
+
+  /** @param {Error} [error] */
+  proceed(error) {
+    this.#proceed?.(error);
+    this.#proceed = undefined;
+  }
+
+  /** @param {{ message?: string, data?: unknown }} error */
+  refuse({ message = "", data }) {
+    this.send("refuse", { message: String(message), data });
+    this.#remove();
+  }
+
+  /**
+   * @param {unknown[]} args
+   * @param {number} ack
+   */
+  receive(args, ack) {
+    if (ack !== 0) this.unfinished += 1;
+    this.touch();
+    this.socket._onpacket({ type: PacketType.EVENT, data: args, id: ack === 0 ? undefined : ack });
+  }
+
+  /**
+   * Sends a packet of the socket. The node itself writes CONNECT and CONNECT_ERROR.
+   * @param {import("./engine").Packet} packet
+   * @param {Flags} flags
+   */
+  write(packet, flags) {
+    if (packet.type === PacketType.DISCONNECT) return this.disconnect(false);
+    if (this.hasEnded || (packet.type !== PacketType.EVENT && packet.type !== PacketType.ACK)) return;
+    const { connection, link } = this;
+    // Socket.IO drops a volatile packet while it is writing the previous packet.
+    if (flags.volatile && connection.writtenAt === link.step) return;
+    connection.writtenAt = link.step;
+    this.touch();
+    const { json, attachments } = encode(packet.data);
+    const fields = `${this.number},${json},${attachments.length}`;
+    if (packet.type === PacketType.ACK) {
+      this.unfinished -= 1;
+      link.write(`["ack",${fields},${packet.id}]`, attachments);
+    } else {
+      link.write(`["send",${fields},${flagBits(flags)},${this.#ask(packet.id, flags)}]`, attachments);
+    }
+    packet.nsp = this.namespace;
+    connection.notifyPacket(packet, flags);
+  }
+
+  /**
+   * @param {number | undefined} id Socket.IO's number for the ack
+   * @param {Flags} flags
+   */
+  #ask(id, { timeout }) {
+    if (id === undefined) return 0;
+    return this.dispatcher.questions.ask(
+      { answer: (data) => this.socket._onpacket({ type: PacketType.ACK, id, data }) },
+      timeout,
+    );
+  }
+
+  /** Notes that `data` may have changed. */
+  touch() {
+    this.dispatcher.touched.add(this);
+    this.link.scheduleFlush();
+  }
+
+  saveData() {
+    if (this.hasEnded) return;
+    try {
+      const json = JSON.stringify(this.data) ?? "{}";
+      if (json !== this.#savedData) this.link.write(`["data",${this.number},${json}]`);
+      this.#savedData = json;
+    } catch (error) {
+      if (this.#savedData !== "")
+        warn(`socket.data cannot be saved for the next worker. Keep only JSON in it: ${error}`);
+      this.#savedData = "";
+    }
+  }
+
+  /** @param {boolean} close whether the connection ends, too */
+  disconnect(close) {
+    this.send("disconnect", close);
+    for (const handle of close ? this.connection.handles : [this]) handle.#remove();
+  }
+
+  /** @param {string} reason */
+  end(reason) {
+    this.#remove();
+    this.proceed(new Error(reason));
+    this.socket?._onclose(reason);
+  }
+
+  /** Removes a socket that lives on in another worker, without `disconnect`. */
+  forget() {
+    this.#remove();
+    this.proceed(new Error("handover"));
+    if (!this.socket?.connected) return;
+    this.socket.connected = false;
+    this.socket._cleanup();
+    // The `_cleanup` of Socket.IO 4.6.0 leaves it there.
+    this.socket.nsp.sockets.delete(this.id);
+  }
+
+  #remove() {
+    this.hasEnded = true;
+    this.dispatcher.handles.delete(this.number);
+    this.connection.handles.delete(this);
+  }
+}
+
+module.exports = { SocketHandle, Stage, flagBits };

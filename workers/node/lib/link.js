@@ -1,0 +1,202 @@
+// The WebSocket to one node: reads frames one by one, and writes all frames of one turn of the event loop as one message.
+"use strict";
+
+const { WebSocket } = require("ws");
+const { warn } = require("./options");
+const { NO_ATTACHMENTS, decode } = require("./payload");
+
+/**
+ * @typedef {{ port: number, tls: boolean, path: string, heartbeat_ms: number, timeout_ms: number, max_message_bytes: number }} Welcome
+ * @typedef {{ status?: number, reason: string }} Failure `status` is that of HTTP, or a close code
+ * @typedef {{ receive(frame: any[]): void, saveData(): void }} Receiver
+ */
+
+const DIAL_TIMEOUT_MS = 10_000;
+const CLOSE_TIMEOUT_MS = 5000;
+/** Room in a message for its brackets and its `done` frame. */
+const ENVELOPE_BYTES = 64;
+const RESOLVED = Promise.resolve();
+
+/**
+ * @param {string} frame
+ * @param {readonly Buffer[]} attachments
+ */
+function frameBytes(frame, attachments) {
+  let bytes = Buffer.byteLength(frame) + 1;
+  for (const attachment of attachments) bytes += attachment.length;
+  return bytes;
+}
+
+class Link {
+  /** Changes with each frame read and each flush. Two writes in the same step follow each other at once. */
+  step = 0;
+  #ws;
+  #receiver;
+  #maxBytes = Infinity;
+  #silentMs = 0;
+  /** @type {any[]} the last text message, which may wait for its attachments */
+  #message = [];
+  /** @type {Buffer[]} */
+  #messageAttachments = [];
+  /** @type {any[][]} */
+  #inbox = [];
+  #position = 0;
+  #handled = 0;
+  #frames = "";
+  /** @type {Buffer[]} */
+  #attachments = [];
+  #bytes = 0;
+  #isFlushScheduled = false;
+
+  /**
+   * @param {URL} url
+   * @param {import("./options").Options} options
+   * @param {object} hello
+   * @param {Receiver} receiver
+   */
+  constructor(url, { key, tls }, hello, receiver) {
+    this.#receiver = receiver;
+    const ws = (this.#ws = new WebSocket(url, {
+      ...tls,
+      headers: { authorization: `Bearer ${key}` },
+      perMessageDeflate: false,
+      maxPayload: 0,
+    }));
+    /** @type {Failure | undefined} */
+    this.failure = undefined;
+    this.timer = setTimeout(() => this.#fail({ reason: "it does not answer" }), DIAL_TIMEOUT_MS);
+    ws.on("open", () => ws.send(JSON.stringify(hello)));
+    ws.on("ping", () => (this.#silentMs = 0));
+    ws.on("message", (data, isBinary) => this.#read(/** @type {Buffer} */ (data), isBinary));
+    ws.on("error", (error) => this.#fail({ reason: error.message || String(error) }));
+    ws.on("unexpected-response", (_request, { statusCode: status }) =>
+      this.#fail({ status, reason: `HTTP ${status}` }),
+    );
+    /** @type {Promise<Failure>} */
+    this.closed = new Promise((resolve) => {
+      ws.on("close", (status, reason) => {
+        clearTimeout(this.timer);
+        // The frames that were read before are handled first.
+        setImmediate(resolve, this.failure ?? { status, reason: String(reason) || "the connection ended" });
+      });
+    });
+  }
+
+  get isOpen() {
+    return this.#ws.readyState === WebSocket.OPEN;
+  }
+
+  /** @param {Welcome} welcome */
+  configure({ heartbeat_ms, timeout_ms, max_message_bytes }) {
+    this.#maxBytes = max_message_bytes - ENVELOPE_BYTES;
+    clearTimeout(this.timer);
+    // Counts intervals and reads no clock, so that a blocked event loop does not look like a silent node.
+    this.timer = setInterval(() => {
+      this.#silentMs += heartbeat_ms;
+      if (this.#silentMs > timeout_ms) this.#fail({ reason: `it was silent for ${timeout_ms} ms` });
+    }, heartbeat_ms);
+  }
+
+  /** @param {Failure} failure */
+  #fail(failure) {
+    this.failure ??= failure;
+    this.#ws.terminate();
+  }
+
+  /**
+   * @param {Buffer} data
+   * @param {boolean} isBinary
+   */
+  #read(data, isBinary) {
+    this.#silentMs = 0;
+    // The node gives these frames to another worker, because no `done` can follow.
+    if (!this.isOpen) return;
+    const wasIdle = this.#inbox.length === 0;
+    try {
+      if (isBinary) this.#messageAttachments.push(data);
+      else this.#message = JSON.parse(data.toString());
+      if (this.#messageAttachments.length < this.#message[0]) return;
+      for (const frame of this.#message.splice(1)) {
+        if ((frame[0] === "event" || frame[0] === "answer") && frame[3] > 0)
+          decode(frame[2], this.#messageAttachments.splice(0, frame[3]));
+        this.#inbox.push(frame);
+      }
+    } catch {
+      return this.#fail({ reason: "it sent a malformed message" });
+    }
+    if (wasIdle) this.#handleNext();
+  }
+
+  /**
+   * Socket.IO calls handlers by `process.nextTick`. The next frame waits for all these ticks, so it cannot overtake the
+   * handler, and `done` is exact when a handler crashes the process.
+   */
+  #handleNext = () => {
+    if (this.#position === this.#inbox.length) {
+      this.#inbox.length = this.#position = 0;
+      return;
+    }
+    if (this.#bytes > this.#maxBytes / 2) this.flush();
+    this.step += 1;
+    this.#handled += 1;
+    this.scheduleFlush();
+    process.nextTick(this.#continueAfterTicks);
+    this.#receiver.receive(this.#inbox[this.#position++]);
+  };
+
+  #continueAfterTicks = () => RESOLVED.then(this.#handleNext);
+
+  /** @param {unknown[]} frame */
+  send(...frame) {
+    this.write(JSON.stringify(frame));
+  }
+
+  /** @param {string} frame as JSON text */
+  write(frame, attachments = NO_ATTACHMENTS) {
+    const bytes = frameBytes(frame, attachments);
+    if (bytes > this.#maxBytes)
+      return warn(`A packet of ${bytes} bytes was dropped. Raise gateway.max_message_bytes on the nodes`);
+    if (this.#bytes + bytes > this.#maxBytes) this.#sendMessage();
+    this.#bytes += bytes;
+    this.#frames += `,${frame}`;
+    for (const attachment of attachments) this.#attachments.push(attachment);
+    this.scheduleFlush();
+  }
+
+  scheduleFlush() {
+    if (this.#isFlushScheduled) return;
+    this.#isFlushScheduled = true;
+    setImmediate(() => {
+      this.flush();
+      this.#isFlushScheduled = false;
+    });
+  }
+
+  /** Sends effects, `socket.data` and `done` together: the node applies all of them or none. */
+  flush() {
+    this.step += 1;
+    this.#receiver.saveData();
+    if (this.#handled > 0) this.#frames += `,["done",${this.#handled}]`;
+    this.#handled = 0;
+    if (this.#frames !== "") this.#sendMessage();
+  }
+
+  #sendMessage() {
+    if (this.isOpen) {
+      this.#ws.send(`[${this.#attachments.length}${this.#frames}]`);
+      for (const attachment of this.#attachments) this.#ws.send(attachment);
+    }
+    this.#frames = "";
+    this.#attachments.length = this.#bytes = 0;
+  }
+
+  async close() {
+    this.flush();
+    this.#ws.close(1000);
+    const timer = setTimeout(() => this.#ws.terminate(), CLOSE_TIMEOUT_MS);
+    await this.closed;
+    clearTimeout(timer);
+  }
+}
+
+module.exports = { Link, frameBytes };

@@ -1,0 +1,47 @@
+// The questions of this worker that wait for answers from the cluster.
+"use strict";
+
+/** @typedef {{ answer(values: any[]): void, end?(isComplete: boolean): void }} Question */
+
+class Questions {
+  /** @type {Map<number, Question & { timer?: NodeJS.Timeout }>} */
+  #open = new Map();
+  #last = 0;
+
+  /**
+   * @param {Question} question
+   * @param {number} [timeoutMs]
+   * @returns {number} the `ask` of the frame
+   */
+  ask(question, timeoutMs) {
+    const ask = ++this.#last;
+    const timer = timeoutMs === undefined ? undefined : setTimeout(() => this.end(ask, false), timeoutMs).unref();
+    this.#open.set(ask, { ...question, timer });
+    return ask;
+  }
+
+  /**
+   * @param {number} ask
+   * @param {unknown[]} values
+   */
+  answer(ask, values) {
+    this.#open.get(ask)?.answer(values);
+  }
+
+  /**
+   * @param {number} ask
+   * @param {boolean} isComplete
+   */
+  end(ask, isComplete) {
+    const question = this.#open.get(ask);
+    this.#open.delete(ask);
+    clearTimeout(question?.timer);
+    question?.end?.(isComplete);
+  }
+
+  abandonAll() {
+    for (const ask of [...this.#open.keys()]) this.end(ask, false);
+  }
+}
+
+module.exports = { Questions };

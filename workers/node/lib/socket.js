@@ -1,0 +1,170 @@
+// Hooks into Socket.IO's sockets and namespaces, so that they get their ids from nodes and write to the link.
+"use strict";
+
+const { setTimeout: delay } = require("node:timers/promises");
+const { handlesByAuth } = require("./engine");
+const { Stage } = require("./handle");
+
+/** @import { SocketHandle } from "./handle" */
+
+/** @type {new (...args: unknown[]) => any} Its types hide the private methods that are replaced here. */
+const BaseSocket = /** @type {any} */ (require("socket.io").Socket);
+
+/** After a handover, events wait this long for async `connection` handlers, and then for a first listener. */
+const HANDLER_WAIT_MS = 5000;
+const LISTENER_WAIT_MS = 1000;
+const RESERVED_EVENTS = new Set(["error", "disconnect", "disconnecting"]);
+
+/** @type {WeakMap<object, SocketHandle>} */
+const handles = new WeakMap();
+
+/** @param {object} socket */
+const handleOf = (socket) => /** @type {SocketHandle} */ (handles.get(socket));
+
+class Socket extends BaseSocket {
+  get data() {
+    const handle = handleOf(this);
+    handle.touch();
+    return handle.data;
+  }
+
+  set data(data) {
+    const handle = handles.get(this);
+    // The constructor assigns an empty object before there is a handle.
+    if (!handle) return;
+    handle.touch();
+    handle.data = data;
+  }
+
+  /** @param {import("./engine").Packet} packet */
+  packet(packet, flags = {}) {
+    handleOf(this).write(packet, flags);
+  }
+
+  disconnect(close = false) {
+    if (close && this.connected) {
+      // One frame for both steps. A client that only saw its connection end would connect again.
+      handleOf(this).disconnect(true);
+      this.conn.readyState = "closing";
+    }
+    return super.disconnect(close);
+  }
+
+  /**
+   * Counts an async handler as unfinished until it returns.
+   * @param {string} event
+   * @param {Function} listener
+   */
+  on(event, listener) {
+    const handle = handles.get(this);
+    if (!handle || typeof listener !== "function" || "listener" in listener) return super.on(event, listener);
+    /** @param {unknown[]} args */
+    const counted = (...args) => {
+      const result = listener.apply(this, args);
+      if (!(result instanceof Promise)) return result;
+      handle.dispatcher.runningHandlers += 1;
+      return result.finally(() => {
+        handle.dispatcher.runningHandlers -= 1;
+        handle.touch();
+      });
+    };
+    // `off` and `listeners` look through a wrapper that has this property.
+    return super.on(event, Object.assign(counted, { listener }));
+  }
+
+  /**
+   * Counts an event as unfinished while it is in the middleware of `socket.use`.
+   * @param {unknown[]} event
+   * @param {(error?: Error) => void} proceed
+   */
+  run(event, proceed) {
+    const handle = handleOf(this);
+    handle.unfinished += 1;
+    super.run(event, (/** @type {Error | undefined} */ error) => {
+      handle.unfinished -= 1;
+      proceed(error);
+    });
+  }
+
+  /** @param {Function} listener */
+  onAnyOutgoing(listener) {
+    this.conn.server.emit("outgoing_listener");
+    return super.onAnyOutgoing(listener);
+  }
+
+  /** @param {Function} listener */
+  prependAnyOutgoing(listener) {
+    this.conn.server.emit("outgoing_listener");
+    return super.prependAnyOutgoing(listener);
+  }
+}
+
+/**
+ * @param {any} namespace
+ * @param {unknown} client
+ * @param {object} auth
+ */
+function createSocket(namespace, client, auth) {
+  const handle = /** @type {SocketHandle} */ (handlesByAuth.get(auth));
+  // A client can recover its socket before the node of its old connection has reported the end.
+  namespace.adapter.handles.get(handle.id)?.end("transport close");
+  const socket = new Socket(namespace, client, auth);
+  const { issued } = handle.connection.details;
+  Object.assign(socket, { id: handle.id, recovered: handle.stage === Stage.RECOVERED });
+  Object.assign(socket.handshake, { issued, time: String(new Date(issued)) });
+  handles.set(socket, handle);
+  handle.socket = socket;
+  namespace.adapter.register(handle);
+  return socket;
+}
+
+/**
+ * Asks for the events of a socket that was taken over. Many applications look something up before they call `socket.on`.
+ * @param {SocketHandle} handle
+ * @param {Promise<unknown>[]} handlers the `connection` handlers that have not returned
+ */
+async function acceptWhenListening(handle, handlers) {
+  const { socket } = handle;
+  const isListening = () =>
+    socket.listenersAny().length > 0 ||
+    socket.eventNames().some((/** @type {string} */ name) => !RESERVED_EVENTS.has(name));
+  if (handlers.length > 0) {
+    // `finally` leaves a rejection unhandled, as it is without this package.
+    const returned = handlers.map((handler) => new Promise((resolve) => handler.finally(() => resolve(undefined))));
+    await Promise.race([Promise.all(returned), delay(HANDLER_WAIT_MS, undefined, { ref: false })]);
+  }
+  for (let pause = 1; pause < LISTENER_WAIT_MS && !isListening(); pause *= 2)
+    await delay(pause, undefined, { ref: false });
+  // Also if a handler has disconnected the socket: the node holds back the whole connection.
+  handle.link.send("accept", handle.number);
+}
+
+/** @param {any} namespace */
+function hookNamespace(namespace) {
+  const { run, emitReserved } = Object.getPrototypeOf(namespace);
+  /** @type {Promise<unknown>[]} collected from "connect" and from "connection", which follows at once */
+  const handlers = [];
+
+  /** @type {(client: unknown, auth: object) => Socket} */
+  namespace._createSocket = (client, auth) => createSocket(namespace, client, auth);
+
+  /** @type {(socket: Socket, proceed: (error?: Error) => void) => void} */
+  namespace.run = (socket, proceed) =>
+    run.call(namespace, socket, (/** @type {Error | undefined} */ error) => handleOf(socket).decide(error, proceed));
+
+  /** @type {(event: string, subject: object) => void} */
+  namespace.emitReserved = (event, subject) => {
+    const handle = handles.get(subject);
+    if (!handle || handle.stage === Stage.NEW) return emitReserved.call(namespace, event, subject);
+    try {
+      for (const listener of namespace.rawListeners(event)) {
+        const result = listener.call(namespace, subject);
+        if (result instanceof Promise) handlers.push(result);
+      }
+    } finally {
+      if (event === "connection") acceptWhenListening(handle, handlers.splice(0));
+    }
+  };
+}
+
+module.exports = { hookNamespace };
