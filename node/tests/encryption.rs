@@ -4,11 +4,12 @@
 
 use std::fs;
 use std::io;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
-use flotilla::config::Config;
+use flotilla::config::{App, Config};
 use flotilla::net::{ClusterTls, ListenTls};
 use futures_util::{SinkExt, StreamExt};
 use tempfile::TempDir;
@@ -88,7 +89,7 @@ async fn client_connects_by_tls_and_sees_a_replaced_certificate() {
     let change = |config: &mut Config| config.listen_options.tls = Some(tls);
     let node = start_with("n1", Vec::new(), change, |io| drop(io.of("/"))).await;
 
-    let stream = connect_by_tls(&node, dir.path()).await.unwrap();
+    let stream = connect_by_tls(node.node.addresses().listen, dir.path()).await.unwrap();
     let url = format!("ws://{}/socket.io/?EIO=4&transport=websocket", node.node.addresses().listen);
     let (mut client, _) = tokio_tungstenite::client_async(url, stream).await.unwrap();
     client.send(Message::text("40")).await.unwrap();
@@ -106,16 +107,39 @@ async fn client_connects_by_tls_and_sees_a_replaced_certificate() {
     assert_eq!(answer.body, "This port needs TLS: use https:// or wss://\n");
 
     let newer = new_certificate();
-    assert!(connect_by_tls(&node, newer.path()).await.is_err());
+    assert!(connect_by_tls(node.node.addresses().listen, newer.path()).await.is_err());
     for name in ["key.pem", "certificate.pem"] {
         fs::copy(newer.path().join(name), dir.path().join(name)).unwrap();
     }
-    until("the new certificate", async || connect_by_tls(&node, newer.path()).await.ok()).await;
+    until("the new certificate", async || {
+        connect_by_tls(node.node.addresses().listen, newer.path()).await.ok()
+    })
+    .await;
     client.send(Message::text("41")).await.unwrap();
 }
 
-/// Opens a stream to the port for clients. The client trusts the certificate in `dir`.
-async fn connect_by_tls(node: &TestNode, dir: &Path) -> io::Result<TlsStream<TcpStream>> {
+#[tokio::test]
+async fn worker_connects_by_tls_with_the_certificate_for_clients() {
+    let dir = new_certificate();
+    let (certificate, key) = files(dir.path());
+    let change = |config: &mut Config| {
+        config.apps = vec![App::Gateway];
+        config.gateway.address.set_port(0);
+        config.listen_options.tls = Some(ListenTls { certificate, key });
+    };
+    let node = start_with("n1", Vec::new(), change, |_io| {}).await;
+    let address = node.node.gateway_address().unwrap();
+    let stream = connect_by_tls(address, dir.path()).await.unwrap();
+    let url = format!("ws://{address}/v1/workers");
+    let (mut worker, _) = tokio_tungstenite::client_async(url, stream).await.unwrap();
+    worker.send(Message::text(r#"{"version":1}"#)).await.unwrap();
+    let mut texts =
+        worker.map(Result::unwrap).filter(|message| std::future::ready(message.is_text()));
+    assert!(texts.next().await.unwrap().to_text().unwrap().contains(r#""tls":true"#));
+}
+
+/// Opens a stream with TLS. The client trusts the certificate in `dir`.
+async fn connect_by_tls(address: SocketAddr, dir: &Path) -> io::Result<TlsStream<TcpStream>> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(files(dir).0).unwrap()).unwrap();
     let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
@@ -123,7 +147,6 @@ async fn connect_by_tls(node: &TestNode, dir: &Path) -> io::Result<TlsStream<Tcp
         .unwrap()
         .with_root_certificates(roots)
         .with_no_client_auth();
-    let address = node.node.addresses().listen;
     let stream = TcpStream::connect(address).await.unwrap();
     TlsConnector::from(Arc::new(config)).connect(ServerName::from(address.ip()), stream).await
 }

@@ -25,6 +25,7 @@ mod engine_hooks;
 mod engine_options;
 mod examples;
 mod fuzz_short;
+mod gateway;
 mod header_fields;
 mod isolation;
 mod limits;
