@@ -8,17 +8,21 @@ import argparse
 import contextlib
 import json
 import os
+import re
+import secrets
 import socket
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
+import urllib.request
 from pathlib import Path
 
 HERE = Path(__file__).parent
-SCENARIOS = "idle,connect,echo,bcast,bcast-max,burst,room,rooms-max,dm,join"
+SCENARIOS = "idle,connect,echo,lone,bcast,bcast-max,burst,room,rooms-max,dm,join"
 FAULTS = ("lost", "doubled", "misordered", "split", "refused", "broken")
+LONE = ["--scenario", "echo", "--clients", "1"]
 DIRECT = ["--namespace", "/relay-direct", "--direct"]
 
 
@@ -56,11 +60,10 @@ class Contestant:
 
     def measure(self, scenario, options):
         with contextlib.ExitStack() as running, tempfile.NamedTemporaryFile(suffix=".json") as report:
-            bench = [options.bench, "--scenario", scenario, "--seconds", str(options.seconds), "--json", report.name]
+            bench = [options.bench, "--seconds", str(options.seconds), "--json", report.name]
+            bench += LONE if scenario == "lone" else ["--scenario", scenario]
             bench += self.servers(running, options)
-            done = subprocess.run(
-                bench, env=environment(), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
-            )
+            done = subprocess.run(bench, env=environment(), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
             # 1 is for losses and the like, which the report counts.
             if done.returncode > 1:
                 sys.exit(f"{self.name}: {done.stdout}")
@@ -83,6 +86,40 @@ class Contestant:
         return ["--urls", ",".join(urls), "--pids", ",".join(map(str, pids)), "--direct"]
 
 
+class Gateway(Contestant):
+    """Nodes that each have the official server's application as their worker. The CPU time of both counts."""
+
+    def servers(self, running, options):
+        key = secrets.token_hex(16)
+        ports = [{part: free_port() for part in ("listen", "admin", "cluster", "gateway")} for _ in range(self.nodes)]
+        seeds = ",".join(f"127.0.0.1:{own['cluster']}" for own in ports)
+        env, pids = environment() | {"FLOTILLA_GATEWAY__KEYS": json.dumps([key]), "FLOTILLA_KEY": key}, []
+        for number, own in enumerate(ports, 1):
+            node = [options.flotilla, "--apps", "gateway", "--name", f"n{number}", "--log", "off"]
+            node += ["--data-dir", running.enter_context(tempfile.TemporaryDirectory())]
+            node += ["--seeds", seeds, "--bootstrap-expect", str(self.nodes), "--set=drain_timeout=1s"]
+            node += [f"--set={part}.address=127.0.0.1:{port}" for part, port in own.items()]
+            pids.append(running.enter_context(started(node, own["admin"], env)))
+        for own in ports:
+            wait_for_page(own["admin"], "/readyz", "")
+            port, link = free_port(), {"FLOTILLA_URL": f"ws://127.0.0.1:{own['gateway']}"}
+            pids.append(running.enter_context(started([*official(options), str(port)], port, env | link)))
+            wait_for_page(own["admin"], "/metrics", "\nflotilla_workers 1")
+        urls = ",".join(f"http://127.0.0.1:{own['listen']}" for own in ports)
+        return ["--urls", urls, "--pids", ",".join(map(str, pids))]
+
+
+def wait_for_page(port, path, text):
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    deadline = time.monotonic() + 60
+    while time.monotonic() < deadline:
+        with contextlib.suppress(OSError), opener.open(f"http://127.0.0.1:{port}{path}", timeout=5) as page:
+            if text in page.read().decode():
+                return
+        time.sleep(0.05)
+    sys.exit(f"waited a minute for {path} of a node to show {text!r}")
+
+
 def environment():
     """Flotilla's logs are written, not synced, and threads do not interrupt one another, as in the local cluster."""
     return {"FLOTILLA_RAFT__DURABILITY": "os", "FLOTILLA_NODE__SCHEDULING": "batch"} | os.environ
@@ -101,16 +138,25 @@ CONTESTANTS = [
     Contestant("1 Flotilla, replicated", 1),
     Contestant("1 socketioxide", 1, socketioxide),
     Contestant("1 Node", 1, official),
+    Gateway("1 Flotilla, Node worker", 1),
     Contestant("3 Flotilla, direct", 3, namespace=DIRECT),
     Contestant("3 socketioxide, Redis", 3, socketioxide),
     Contestant("3 Flotilla, replicated", 3),
     Contestant("3 Node, Redis", 3, official),
+    Gateway("3 Flotilla, Node workers", 3),
 ]
 
 
-def cell(rows):
-    each = [row.get("server_cpu_micros_each") or row.get("server_kib_each") or 0 for row in rows]
-    text = f"{statistics.median(each):.3g}"
+def figure(scenario, row):
+    if scenario == "lone":
+        return row["latency_micros"]["p50"]
+    return row.get("server_cpu_micros_each") or row.get("server_kib_each") or 0
+
+
+def cell(scenario, rows):
+    each = [figure(scenario, row) for row in rows]
+    median = statistics.median(each)
+    text = f"{median:.3g}" if median < 100 else f"{median:.0f}"
     faults = {fault: sum(row.get(fault) or 0 for row in rows) for fault in FAULTS}
     return text + "".join(f" ({count} {fault})" for fault, count in faults.items() if count)
 
@@ -123,15 +169,17 @@ def main():
     parser.add_argument("--scenario", default=SCENARIOS, help="names, with commas between them")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=3)
+    parser.add_argument("--only", default="", help="a regular expression for the names of the columns")
     options = parser.parse_args()
-    print("| µs of server CPU each (idle: KiB) |", " | ".join(c.name for c in CONTESTANTS), "|")
-    print("| --- |", " --- |" * len(CONTESTANTS))
+    contestants = [c for c in CONTESTANTS if re.search(options.only, c.name)]
+    print("| µs of server CPU each (idle: KiB, lone: µs until the ack) |", " | ".join(c.name for c in contestants), "|")
+    print("| --- |", " --- |" * len(contestants))
     for scenario in options.scenario.split(","):
-        rows = {contestant: [] for contestant in CONTESTANTS}
+        rows = {contestant: [] for contestant in contestants}
         for turn in range(options.rounds):
-            for contestant in CONTESTANTS if turn % 2 == 0 else CONTESTANTS[::-1]:
+            for contestant in contestants if turn % 2 == 0 else contestants[::-1]:
                 rows[contestant].append(contestant.measure(scenario, options))
-        print(f"| `{scenario}` |", " | ".join(cell(rows[c]) for c in CONTESTANTS), "|", flush=True)
+        print(f"| `{scenario}` |", " | ".join(cell(scenario, rows[c]) for c in contestants), "|", flush=True)
 
 
 if __name__ == "__main__":

@@ -1,10 +1,11 @@
 // Flotilla's relay application on the official server; with REDIS_URL, on its Redis adapter. The argument is the port.
+// With FLOTILLA_URL, the same application is a worker of a node.
 
 import { createServer } from "node:http";
 import { createAdapter } from "@socket.io/redis-adapter";
 import { createClient } from "redis";
-import { Server } from "socket.io";
 
+const { Server } = await import(process.env.FLOTILLA_URL ? "../../workers/node/index.mjs" : "socket.io");
 const { REDIS_URL: url } = process.env;
 const http = createServer();
 const options = {};
