@@ -30,6 +30,7 @@ pub use sources::ConfigError;
 use crate::adapter::{DeliveryMode, OutboxLimits, OutboxPolicy, RecoveryConfig};
 use crate::admin::AdminToken;
 use crate::apps::admin_ui::AdminUiConfig;
+use crate::apps::gateway::GatewayConfig;
 use crate::engineio::EngineConfig;
 use crate::limits::RateLimits;
 use crate::net::{ClientTls, FileError, NodeTls};
@@ -77,6 +78,7 @@ pub struct Config {
     pub outbox: OutboxConfig,
     pub log: LogConfig,
     pub admin_ui: AdminUiConfig,
+    pub gateway: GatewayConfig,
 }
 
 impl Default for Config {
@@ -102,6 +104,7 @@ impl Default for Config {
             outbox: OutboxConfig::default(),
             log: LogConfig::default(),
             admin_ui: AdminUiConfig::default(),
+            gateway: GatewayConfig::default(),
         }
     }
 }
@@ -118,6 +121,8 @@ pub enum App {
     Conformance,
     /// The test server of Engine.IO's conformance suite. It replaces Socket.IO.
     EngineEcho,
+    /// Passes clients on to workers: processes of an application in any language.
+    Gateway,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -321,6 +326,14 @@ impl Config {
         session.map_err(|e| invalid(format!("session.{}", e.key), e.reason.to_owned()))?;
         let admin_ui = self.admin_ui.check(self.apps.contains(&App::Admin));
         admin_ui.map_err(|e| invalid(format!("admin_ui.{}", e.key), e.reason.to_owned()))?;
+        let gateway = self.gateway.check();
+        gateway.map_err(|e| invalid(format!("gateway.{}", e.key), e.reason.to_owned()))?;
+        let fits_gateway = |app: &App| matches!(app, App::Gateway | App::Admin);
+        require(
+            !self.apps.contains(&App::Gateway) || self.apps.iter().all(fits_gateway),
+            "apps",
+            "gateway can be combined only with admin, because its workers serve the namespace /",
+        )?;
         self.log.check_filter().map_err(|problem| invalid("log.filter".to_owned(), problem))?;
         for (name, namespace) in &self.namespaces {
             let key = format!("namespaces.{name}");

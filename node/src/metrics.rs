@@ -3,6 +3,7 @@
 mod gauges;
 mod refused;
 mod samples;
+pub(crate) mod worker_metrics;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

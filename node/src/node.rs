@@ -22,6 +22,7 @@ use tracing::{info, warn};
 
 use crate::adapter::{Encoder, OutboxLimits};
 use crate::admin::Admin;
+use crate::apps::gateway::{Gateway, NodeDetails};
 use crate::apps::{admin_ui, api, conformance, relay};
 use crate::backbone::Backbone;
 use crate::config::{App, Config};
@@ -48,6 +49,7 @@ pub struct Node {
     io: Io,
     backbone: Backbone,
     transport: Arc<Transport>,
+    gateway: Option<Arc<Gateway>>,
     tasks: TaskTracker,
     /// Stops the transport.
     transport_shutdown: CancellationToken,
@@ -115,6 +117,9 @@ impl Node {
         let drain_requested = CancellationToken::new();
 
         let operators = listen("admin.address", config.admin.address)?;
+        let has_gateway = config.apps.contains(&App::Gateway);
+        let workers =
+            has_gateway.then(|| listen("gateway.address", config.gateway.address)).transpose()?;
         let (address, nodes) =
             net::bind(&config.cluster.address).await.map_err(|source| StartError::Listen {
                 setting: "cluster.address",
@@ -190,7 +195,18 @@ impl Node {
             cluster: address,
             pid: std::process::id(),
         };
+        let gateway = workers.map(|(listener, address)| {
+            let details = NodeDetails {
+                name: addresses.name.clone(),
+                address,
+                client_port: addresses.listen.port(),
+                client_path: config.engine.path.clone(),
+                tls: client_tls.clone(),
+            };
+            Gateway::start(&io, config.gateway.clone(), details, listener)
+        });
         let node = Self {
+            gateway,
             addresses,
             io,
             backbone,
@@ -245,6 +261,11 @@ impl Node {
         &self.addresses
     }
 
+    /// The address for workers, if the node runs the application `gateway`.
+    pub fn gateway_address(&self) -> Option<SocketAddr> {
+        self.gateway.as_deref().map(Gateway::address)
+    }
+
     /// The number of client streams that this node relays to the owners of their connections, plus
     /// the number that other nodes relay to this one.
     pub fn relayed_count(&self) -> usize {
@@ -271,6 +292,7 @@ impl Node {
 
     fn admin(&self, has_client_port: bool) -> Arc<Admin> {
         let shown = Shown {
+            gateway: self.gateway.clone(),
             backbone: self.backbone.clone(),
             transport: self.transport.clone(),
             health: self.health.clone(),
@@ -290,7 +312,11 @@ impl Node {
         let path = self.config.data_dir.join("addresses.json");
         let made = std::fs::create_dir_all(&self.config.data_dir);
         let partial = self.config.data_dir.join("addresses.json.partial");
-        let json = serde_json::to_vec_pretty(&self.addresses).expect("addresses are plain values");
+        let mut addresses = serde_json::json!(self.addresses);
+        if let Some(address) = self.gateway_address() {
+            addresses["gateway"] = address.to_string().into();
+        }
+        let json = serde_json::to_vec_pretty(&addresses).expect("addresses are plain values");
         made.and_then(|()| std::fs::write(&partial, json))
             .and_then(|()| std::fs::rename(&partial, &path))
             .map_err(|source| StartError::Write { path, source })

@@ -1,5 +1,5 @@
 //! Dialects in which applications can be written (`api`, `controllers`, `routes`), and the built-in
-//! applications (`relay`, `admin_ui`, `conformance`).
+//! applications (`gateway`, `relay`, `admin_ui`, `conformance`).
 //!
 //! The attribute macros of the dialects are in `node/macros`.
 
@@ -8,5 +8,6 @@ pub mod api;
 mod by_type;
 pub mod conformance;
 pub mod controllers;
+pub mod gateway;
 pub mod relay;
 pub mod routes;

@@ -11,7 +11,7 @@ const EXAMPLES: &str = "\
 Settings have four sources; the later weighs more:
   1. defaults
   2. the file: TOML, with sections [node] [listen] [admin] [cluster] [raft] [engine]
-     [socketio] [session] [namespaces.\"/\"] [outbox] [limits] [log] [admin_ui]
+     [socketio] [session] [namespaces.\"/\"] [outbox] [limits] [log] [admin_ui] [gateway]
   3. the environment: FLOTILLA_ENGINE__PING_INTERVAL=10s sets engine.ping_interval
   4. flags: --set engine.ping_interval=10s, and the ones above for what is set often
 
@@ -68,7 +68,7 @@ pub struct Args {
     #[arg(long, value_name = "DIR", help_heading = "This node")]
     pub data_dir: Option<String>,
 
-    /// Built-in applications to serve, by comma: relay, admin, conformance, engine-echo
+    /// Built-in applications to serve, by comma: relay, admin, conformance, engine-echo, gateway
     #[arg(long, value_name = "APPS", help_heading = "This node")]
     pub apps: Option<String>,
 

@@ -42,13 +42,14 @@ const PREFIX: &str = "FLOTILLA_";
 const TOP_LEVEL: [&str; 5] = ["apps", "data_dir", "drain_delay", "drain_rate", "drain_timeout"];
 
 /// Keys whose values are lists. In the environment and in flags, commas separate the items.
-const LISTS: [&str; 8] = [
+const LISTS: [&str; 9] = [
     "apps",
     "cluster.secret",
     "cluster.seeds",
     "engine.cors_origins",
     "engine.transports",
     "session.index",
+    "gateway.keys",
     "session.secrets",
     "session.sources",
 ];

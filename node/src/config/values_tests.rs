@@ -28,6 +28,7 @@ fn refused(key: &str, value: &str) -> String {
 const SWITCHES: &[&str] = &[
     "cluster.allow_plain",
     "admin_ui.readonly",
+    "gateway.redeliver",
     "engine.add_trailing_slash",
     "engine.allow_eio3",
     "engine.allow_upgrades",
@@ -64,6 +65,8 @@ const DURATIONS: &[&str] = &[
     "raft.replace_voter_after",
     "session.cookie.max_age",
     "session.max_age",
+    "gateway.no_worker_timeout",
+    "gateway.worker_timeout",
     "socketio.connect_timeout",
 ];
 const NUMBERS: &[&str] = &[
@@ -79,6 +82,13 @@ const NUMBERS: &[&str] = &[
     "limits.event_rate",
     "namespaces.\"/\".recovery.max_bytes",
     "node.threads",
+    "gateway.max_data_bytes",
+    "gateway.max_message_bytes",
+    "gateway.max_pending_bytes",
+    "gateway.max_pending_frames",
+    "gateway.max_waiting_bytes",
+    "gateway.max_waiting_events",
+    "gateway.max_workers",
     "outbox.max_bytes",
     "outbox.max_packets",
     "outbox.max_total_bytes",
@@ -102,7 +112,7 @@ const WORDS: &[&str] = &[
     "socketio.parser",
 ];
 const ADDRESSES: &[&str] =
-    &["admin.address", "cluster.address", "cluster.advertise", "listen.address"];
+    &["admin.address", "cluster.address", "cluster.advertise", "gateway.address", "listen.address"];
 const TEXTS: &[&str] = &[
     "admin.token",
     "cluster.tls.ca",
@@ -134,12 +144,14 @@ const LISTS: &[&str] = &[
     "engine.cors.methods",
     "engine.transports",
     "session.index",
+    "gateway.keys",
     "session.secrets",
     "session.sources",
 ];
 const SECTIONS: &[&str] = &[
     "admin",
     "admin_ui",
+    "gateway",
     "cluster",
     "engine",
     "engine.cookie",
@@ -245,7 +257,11 @@ fn error_names_the_expected_value() {
         ("drain_timeout", "20", "20 is not a duration with its unit, such as 300ms, 25s or 2m"),
         ("listen.address", "3001", "3001 is not an address with a port, such as 127.0.0.1:3001"),
         ("listen.address", "\"x\"", "must be an address with a port, such as 127.0.0.1:3001"),
-        ("apps", "[\"chess\"]", "\"chess\" is none of relay, admin, conformance, engine-echo"),
+        (
+            "apps",
+            "[\"chess\"]",
+            "\"chess\" is none of relay, admin, conformance, engine-echo, gateway",
+        ),
         ("engine.cookie", "7", "7 is not true, false or a table"),
         ("raft", "\"on\"", "\"on\" is not a table of settings"),
         ("node.name", "true", "must be a text"),
@@ -274,6 +290,10 @@ const UNUSABLE: &[(&str, &str, &str)] = &[
     ("admin_ui.dir", "\"\"", "has no index.html"),
     ("admin_ui.password", "\"short\"", "at least 12 characters"),
     ("admin_ui.username", "\"\"", "must not be empty"),
+    ("apps", "['gateway', 'relay']", "only with admin"),
+    ("gateway.keys", "['short']", "at least 16"),
+    ("gateway.keys", "['sha256:0123456789abcdef']", "64 hexadecimal"),
+    ("gateway.max_pending_frames", "0", "more than zero"),
     ("cluster.address", "\"http://10.0.0.1:5001\"", "host:port"),
     ("cluster.address", "\"::1:5001\"", "host:port"),
     ("cluster.address", "\"10.0.0.1:99999\"", "host:port"),
@@ -376,6 +396,7 @@ fn errors_never_contain_secrets() {
         "[session]\nsecrets = ['hunter7274']\nmax_age = 7\n",
         "admin.token = 7274",
         "admin_ui.password = 7274",
+        "gateway.keys = ['hunter7274']",
         "admin_ui = 'hunter7274'",
         "admin.token = 'hunter7274'",
         "[admin]\ntoken = 'hunter7274'\naddress = 7\n",

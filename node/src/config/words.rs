@@ -7,8 +7,13 @@ use figment::error::{Actual, Kind};
 use super::options;
 
 /// The sections with secrets, and the key of each that holds them.
-const SECRETS: [(&str, &str); 4] =
-    [("admin", "token"), ("admin_ui", "password"), ("cluster", "secret"), ("session", "secrets")];
+const SECRETS: [(&str, &str); 5] = [
+    ("admin", "token"),
+    ("admin_ui", "password"),
+    ("cluster", "secret"),
+    ("gateway", "keys"),
+    ("session", "secrets"),
+];
 
 /// Whether the value of a key, or a part of it, is secret.
 pub(super) fn is_secret(key: &str) -> bool {

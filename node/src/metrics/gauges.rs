@@ -35,6 +35,12 @@ pub struct Gauges {
     pub window_packets: u64,
     pub window_bytes: u64,
     pub detached_data_bytes: u64,
+    pub workers: u64,
+    pub remote_workers: u64,
+    pub worker_sockets: u64,
+    pub worker_pending_frames: u64,
+    pub worker_waiting_connections: u64,
+    pub worker_paused_connections: u64,
 }
 
 impl Gauges {
@@ -54,7 +60,7 @@ impl Gauges {
         })
     }
 
-    fn plain(&self) -> [Sample<u64>; 23] {
+    fn plain(&self) -> [Sample<u64>; 29] {
         let gauge = |name, unit, help, value| Sample { name, unit, help, label: None, value };
         let count = |name, help, value| gauge(name, Unit::Count, help, value);
         [
@@ -146,6 +152,32 @@ impl Gauges {
                 Unit::Bytes,
                 "What applications keep with sockets whose clients are away, of all nodes.",
                 self.detached_data_bytes,
+            ),
+            count("flotilla_workers", "Workers with a link to this node.", self.workers),
+            count(
+                "flotilla_remote_workers",
+                "Workers of other nodes that this node can use.",
+                self.remote_workers,
+            ),
+            count(
+                "flotilla_worker_sockets",
+                "Sockets of this node that workers serve.",
+                self.worker_sockets,
+            ),
+            count(
+                "flotilla_worker_pending_frames",
+                "Frames that workers have not handled yet.",
+                self.worker_pending_frames,
+            ),
+            count(
+                "flotilla_worker_waiting_connections",
+                "Connections without a worker.",
+                self.worker_waiting_connections,
+            ),
+            count(
+                "flotilla_worker_paused_connections",
+                "Connections that are not read, because too much waits for a worker.",
+                self.worker_paused_connections,
             ),
         ]
     }

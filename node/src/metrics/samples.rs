@@ -9,7 +9,7 @@ use super::{
     PEER_MESSAGES_SENT, PEER_SENT_BYTES, PROPOSAL_DURATION, PROPOSALS_REFUSED, PROPOSALS_REPEATED,
     PROTOCOL_ERRORS, QUERIES_GIVEN_UP, RECEIVED_BYTES, RECOVERIES, RELAY_FAILURES,
     RELAYED_REQUESTS, RELAYED_TO_CLIENT_BYTES, RELAYED_TO_OWNER_BYTES, SENT_BYTES,
-    STRANGERS_REFUSED, STREAMS_REFUSED, lock_closed, lock_errors, refused,
+    STRANGERS_REFUSED, STREAMS_REFUSED, lock_closed, lock_errors, refused, worker_metrics,
 };
 
 /// One value of a metric, as a scrape shows it.
@@ -126,6 +126,7 @@ pub fn counters() -> Vec<Sample<u64>> {
     samples.extend(relays());
     samples.extend(pending_connections());
     samples.extend(refused::samples());
+    samples.extend(worker_metrics::samples());
     samples.extend(protocol_errors());
     samples
 }
@@ -262,7 +263,7 @@ fn protocol_errors() -> impl Iterator<Item = Sample<u64>> {
 }
 
 /// All histograms: name, help text, and the values in seconds.
-pub fn histograms() -> [(&'static str, &'static str, &'static Delays); 2] {
+pub fn histograms() -> [(&'static str, &'static str, &'static Delays); 3] {
     [
         (
             "flotilla_delivery_delay_seconds",
@@ -273,6 +274,11 @@ pub fn histograms() -> [(&'static str, &'static str, &'static Delays); 2] {
             "flotilla_raft_proposal_duration_seconds",
             "From the encoding of a batch of changes until it is known to be agreed.",
             &PROPOSAL_DURATION,
+        ),
+        (
+            "flotilla_worker_delay_seconds",
+            "From reading an event until its worker has handled it.",
+            &worker_metrics::DELAY,
         ),
     ]
 }

@@ -78,10 +78,18 @@ impl Node {
         let raft = self.backbone.raft.clone();
         let drained = tokio::time::timeout(timeout, async {
             raft.announce_drain().await;
+            if let Some(gateway) = &self.gateway {
+                gateway.move_workers();
+            }
             let leaving = timeout_at(clients_until, self.disconnect_clients(window, refuse_from));
             if leaving.await.is_err() {
                 self.transport_shutdown.cancel();
                 self.transport.cut_off();
+            }
+            if let Some(gateway) = &self.gateway
+                && timeout_at(begun + timeout * 3 / 4, gateway.finish()).await.is_err()
+            {
+                warn!("there was no time left for workers to finish");
             }
             if timeout_at(nodes_until, raft.drain()).await.is_err() {
                 warn!("there was no time left to settle proposals");

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
 use super::health::Health;
+use crate::apps::gateway::Gateway;
 use crate::backbone::Backbone;
 use crate::limits;
 use crate::metrics::Gauges;
@@ -16,6 +17,7 @@ use crate::transport::Transport;
 pub(super) struct Shown {
     pub(super) backbone: Backbone,
     pub(super) transport: Arc<Transport>,
+    pub(super) gateway: Option<Arc<Gateway>>,
     pub(super) health: Health,
     /// Cancelled once the node is to stop.
     pub(super) drain_requested: CancellationToken,
@@ -54,6 +56,7 @@ impl Shown {
             window_packets: windows.packets as u64,
             window_bytes: windows.bytes,
             detached_data_bytes: windows.data_bytes,
+            ..self.gateway.as_deref().map(Gateway::gauges).unwrap_or_default()
         }
     }
 

@@ -1,0 +1,143 @@
+//! Turns the items in a worker's queue into frames.
+
+use bytestring::ByteString;
+use serde_json::json;
+
+use super::{Item, Question, RoutedSocket, Router, Stage, WorkerId};
+use crate::apps::gateway::Map;
+use crate::apps::gateway::protocol::{Batch, Frames, Json, Note, OWN_SLOT, Slot};
+use crate::server::Socket;
+
+/// A batch takes no more items at this size.
+const BATCH_BYTES: usize = 256 << 10;
+const BATCH_NOTES: usize = 1024;
+
+impl Router {
+    /// Takes the items that the worker may get now. Wakes the caller again if more are ready.
+    pub(crate) fn next_batch(&mut self, id: WorkerId) -> Batch {
+        let mut batch = Batch::default();
+        let Some(worker) = self.workers.get_mut(&id) else { return batch };
+        while worker.may_send(&self.config)
+            && let Some((connection, item)) = worker.unsent.pop_front()
+        {
+            if let Item::Note(note) = item {
+                batch.notes.push(*note);
+                continue;
+            }
+            let before = batch.frames.count;
+            let mut writer =
+                ItemWriter { batch: &mut batch, slot: worker.slot, sockets: &mut self.sockets };
+            writer.write(connection.unwrap_or_default() + worker.slot, &item);
+            if batch.frames.count > before {
+                worker.sent_bytes += item.bytes();
+                worker.sent.push_back((connection, item));
+            }
+            if batch.frames.bytes() >= BATCH_BYTES || batch.notes.len() >= BATCH_NOTES {
+                worker.wake.notify_one();
+                break;
+            }
+        }
+        // Items without a frame leave the queue here. No `done` will come for them.
+        self.resume_clients(id);
+        batch
+    }
+}
+
+struct ItemWriter<'a> {
+    batch: &'a mut Batch,
+    slot: Slot,
+    sockets: &'a mut Map<u64, RoutedSocket>,
+}
+
+impl ItemWriter<'_> {
+    fn write(&mut self, connection: u64, item: &Item) {
+        let (Batch { frames, notes }, slot) = (&mut *self.batch, self.slot);
+        match item {
+            Item::Event { socket, payload, ack, .. } => {
+                let (socket, args, count) =
+                    (socket + slot, &payload.json, payload.attachments.len());
+                frames.push("event", format_args!("{socket},{args},{count},{ack}"));
+                frames.attach(&payload.attachments);
+            }
+            Item::Connect(socket, stage) => self.connect(*socket, connection, *stage),
+            Item::Connected(socket) => {
+                frames.push("connected", format_args!("{}", socket + slot));
+                notes.push(Note::Connected(socket + slot));
+            }
+            Item::Error(socket, message) => {
+                frames.push("error", format_args!("{},{}", socket + slot, Json(message)))
+            }
+            &Item::Room(socket, ref room, is_member) => {
+                notes.push(Note::Room { socket: socket + slot, room: room.clone(), is_member })
+            }
+            Item::Rooms(socket) => {
+                let Some(routed) = self.sockets.get_mut(socket) else { return };
+                routed.has_stale_rooms = false;
+                if routed.socket.is_connected() {
+                    notes.push(Note::Rooms { socket: socket + slot, rooms: rooms(&routed.socket) });
+                }
+            }
+            Item::Disconnected(socket, reason) => {
+                frames.push("disconnected", format_args!("{},{}", socket + slot, Json(reason)));
+                notes.push(Note::Disconnected(socket + slot));
+            }
+            Item::Upgraded => frames.push("upgraded", format_args!("{connection},\"websocket\"")),
+            Item::Closed(reason) => {
+                frames.push("closed", format_args!("{connection},{}", Json(reason)));
+                notes.push(Note::Closed(connection));
+            }
+            Item::Question { number, question } => {
+                write_question(frames, number.map_or(0, |number| number + slot), question)
+            }
+            Item::Announce(_) | Item::Note(_) => {}
+        }
+    }
+
+    fn connect(&mut self, number: u64, connection: u64, stage: Stage) {
+        let Some(RoutedSocket { socket, .. }) = self.sockets.get(&number) else { return };
+        let (handshake, conn) = (socket.handshake_details(), socket.conn());
+        let details = json!({
+            "id": conn.id(),
+            "protocol": conn.protocol(),
+            "transport": conn.transport().as_str(),
+            "address": handshake.address,
+            "secure": handshake.secure,
+            "issued": handshake.issued,
+            "url": handshake.url,
+            "headers": handshake.headers,
+            "query": handshake.query,
+            "remote": self.slot != OWN_SLOT,
+        });
+        let number = number + self.slot;
+        let (id, namespace) = (socket.id().to_string(), socket.namespace_name().to_owned());
+        let rooms = if stage == Stage::Asking { Vec::new() } else { rooms(socket) };
+        self.batch.frames.push(
+            "connect",
+            format_args!(
+                "{number},{connection},\"{id}\",{},{},{},{details},{},{}",
+                Json(&namespace),
+                stage as u8,
+                handshake.auth,
+                Json(&rooms),
+                socket.data_text()
+            ),
+        );
+        self.batch.notes.push(Note::Socket { socket: number, connection, id, namespace, rooms });
+        if stage != Stage::Asking {
+            self.batch.notes.push(Note::Connected(number));
+        }
+    }
+}
+
+fn write_question(frames: &mut Frames, number: u64, question: &Question) {
+    match question {
+        Question::Request(text) => frames.push("request", format_args!("{number},{text}")),
+        Question::Namespace(text) => frames.push("namespace", format_args!("{number},{text}")),
+        Question::ServerEvent(text) => frames.push("server_event", format_args!("{text},{number}")),
+    }
+}
+
+/// The rooms of a socket, without the one that is named after its id.
+fn rooms(socket: &Socket) -> Vec<ByteString> {
+    socket.rooms().split_off(1)
+}

@@ -1,0 +1,129 @@
+//! The router's end of a channel: lets a worker of another node serve clients of this one.
+
+use std::sync::Arc;
+
+use tokio::sync::Notify;
+use tracing::warn;
+
+use super::WorkerId;
+use crate::apps::gateway::protocol::{
+    Batch, ChannelId, Content, InOrder, Notice, TICK, TICKS_UNTIL_LOST, Unconfirmed, parse_message,
+};
+use crate::apps::gateway::{Gateway, Map, lock, ticks};
+use crate::fairness::yield_to_ready;
+use crate::socketio::Payload;
+use crate::state::Incarnation;
+
+pub(crate) type RemoteWorkers = Map<ChannelId, RemoteWorker>;
+
+pub(crate) struct RemoteWorker {
+    id: WorkerId,
+    /// The incarnation of the worker's node.
+    incarnation: Incarnation,
+    frames: Unconfirmed<Payload>,
+    replies: InOrder<Notice>,
+    silent_ticks: u32,
+    /// Whether the worker's node was dead at the last tick.
+    was_dead: bool,
+}
+
+impl Gateway {
+    /// Handles a notice from a link. Its replies take effect before this returns, so that acks keep
+    /// their place among the packets.
+    pub(crate) fn handle_link_notice(self: &Arc<Self>, notice: Notice) {
+        let (mut workers, channel) = (lock(&self.remote_workers), notice.channel);
+        let Some(worker) = workers.get_mut(&channel) else {
+            let Content::Offer { incarnation, checks_requests } = notice.content else {
+                return self.refuse_notice(channel.node, &notice);
+            };
+            let (id, wake) = self.router().add_worker(channel.slot, checks_requests);
+            let (frames, replies) = (Unconfirmed::new(), InOrder::new());
+            workers.insert(
+                channel,
+                RemoteWorker { id, incarnation, frames, replies, silent_ticks: 0, was_dead: false },
+            );
+            return self.io.cluster().spawn(self.clone().run_channel(channel, wake));
+        };
+        worker.silent_ticks = 0;
+        worker.frames.confirm(notice.received);
+        let mut has_ended = matches!(notice.content, Content::Closed);
+        if let Content::Replies { number, .. } = notice.content {
+            worker.replies.insert(number, notice);
+        }
+        while let Some(Notice { content, text, attachments, .. }) = worker.replies.pop() {
+            has_ended |= matches!(content, Content::Replies { is_last: true, .. });
+            let frames = parse_message(&text, attachments).into_iter().flatten();
+            for command in frames.filter_map(|frame| frame.command) {
+                self.router().handle_command(worker.id, command);
+            }
+            if matches!(content, Content::Replies { needs_confirmation: true, .. }) {
+                self.notify(channel.node, channel, worker.replies.received(), Content::Heartbeat);
+            }
+        }
+        if has_ended {
+            self.close_channel(&mut workers, channel);
+        }
+    }
+
+    fn close_channel(&self, workers: &mut RemoteWorkers, channel: ChannelId) {
+        if let Some(worker) = workers.remove(&channel) {
+            self.router().remove_worker(worker.id);
+            self.notify(channel.node, channel, 0, Content::Closed);
+        }
+    }
+
+    /// Sends frames and heartbeats until the channel ends.
+    async fn run_channel(self: Arc<Self>, channel: ChannelId, wake: Arc<Notify>) {
+        let mut ticks = ticks(TICK);
+        loop {
+            let is_tick = tokio::select! {
+                () = wake.notified() => false,
+                _ = ticks.tick() => true,
+            };
+            yield_to_ready().await;
+            let mut workers = lock(&self.remote_workers);
+            let Some(worker) = workers.get_mut(&channel) else { return };
+            if !is_tick {
+                self.send_frames(channel, worker);
+            } else if !self.check_channel(channel, worker) {
+                warn!(peer = channel.node, "lost the node of a worker");
+                return self.close_channel(&mut workers, channel);
+            }
+        }
+    }
+
+    fn send_frames(&self, channel: ChannelId, worker: &mut RemoteWorker) {
+        let Batch { frames, notes } = self.router().next_batch(worker.id);
+        if frames.count == 0 && notes.is_empty() {
+            return;
+        }
+        let content =
+            Content::Frames { number: worker.frames.next_number(), count: frames.count, notes };
+        let notice = Notice::new(channel, worker.replies.received(), content);
+        let payload = notice.with(frames.text, frames.attachments).encode();
+        worker.frames.push(payload.clone());
+        self.io.cluster().send_notice(channel.node, None, payload);
+    }
+
+    /// Sends a heartbeat, and repeats lost frames. Returns false if the worker is lost.
+    ///
+    /// A broken stream is not enough for that: the log may still bring effects of the worker, with
+    /// the `done` for their events. None follow the death of its node. The delivery tasks then get
+    /// one more tick for the last ones.
+    fn check_channel(&self, channel: ChannelId, worker: &mut RemoteWorker) -> bool {
+        let cluster = self.io.cluster();
+        let is_reachable = cluster.is_in_reach(channel.node);
+        self.router().set_reachable(worker.id, is_reachable);
+        self.notify(channel.node, channel, worker.replies.received(), Content::Heartbeat);
+        if worker.frames.handle_tick() && is_reachable {
+            for (_, payload) in worker.frames.since(0) {
+                cluster.send_notice(channel.node, None, payload.clone());
+            }
+        }
+        let alive = cluster.raft().read_state(|state| state.alive(channel.node));
+        let is_dead = alive != Some(worker.incarnation);
+        let was_dead = std::mem::replace(&mut worker.was_dead, is_dead);
+        worker.silent_ticks += 1;
+        !(is_dead && was_dead) && worker.silent_ticks < TICKS_UNTIL_LOST
+    }
+}

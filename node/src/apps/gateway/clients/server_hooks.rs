@@ -1,0 +1,231 @@
+//! Connects the router to the server: middleware, handlers, and the checks that ask a worker.
+
+use std::future::ready;
+use std::sync::{Arc, Weak};
+
+use http::Extensions;
+use serde_json::{Value, json};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
+
+use super::{Item, Progress, Question, WorkerId};
+use crate::apps::gateway::Gateway;
+use crate::apps::gateway::protocol::Json;
+use crate::server::{
+    ConnectError, EventError, Forbidden, Handshake, HandshakeDetails, Io, NamespaceHandle,
+    ParentNamespace, Reason, RoomEvent, Socket,
+};
+
+/// Marks a handshake that no worker could check. Each CONNECT of the connection makes up for it.
+#[derive(Clone)]
+struct Unchecked;
+
+/// `None` allows, and a message refuses.
+type Refusal = Option<String>;
+
+/// The time varies, so that the refused clients do not return together.
+fn no_backend() -> ConnectError {
+    let retry_after_ms = 1000 + crate::random::number() % 1000;
+    ConnectError::with_data(
+        "no backend",
+        json!({"code": "NoBackend", "retry_after_ms": retry_after_ms}),
+    )
+}
+
+/// Adds the parent that creates a namespace only if a worker says that it exists.
+pub(crate) fn add_parent(io: &Io, gateway: Weak<Gateway>) -> ParentNamespace {
+    io.try_of_when(move |name, auth| {
+        let gateway = gateway.upgrade();
+        let auth = if auth.is_null() { json!({}) } else { auth };
+        let question = Question::Namespace(format!("{},{auth}", Json(name)).into());
+        async move { Ok(gateway.ok_or_else(no_backend)?.verdict(question).await?.is_none()) }
+    })
+}
+
+fn request_question(handshake: &Handshake) -> Question {
+    let HandshakeDetails { url, headers, address, .. } =
+        HandshakeDetails::new(handshake, Value::Null);
+    let request = json!({"url": url, "method": "GET", "headers": headers, "address": address});
+    Question::Request(request.to_string().into())
+}
+
+impl Gateway {
+    pub(crate) fn add_hooks(self: &Arc<Self>) {
+        let gateway = self.clone();
+        self.io.engine().check_handshake(Arc::new(move |handshake| {
+            Box::pin(gateway.clone().check_handshake(handshake))
+        }));
+        let gateway = self.clone();
+        self.io.on_new_namespace(move |namespace| {
+            if namespace.is_child_of(&gateway.parent) {
+                gateway.serve_namespace(&namespace);
+            }
+        });
+        self.serve_namespace(&self.io.of("/"));
+    }
+
+    fn serve_namespace(self: &Arc<Self>, namespace: &NamespaceHandle) {
+        let gateway = self.clone();
+        namespace.with(move |socket| gateway.clone().admit(socket));
+        let gateway = self.clone();
+        namespace.on_connect(move |socket: Socket| {
+            gateway.handle_connected(&socket);
+            ready(())
+        });
+        let gateway = self.clone();
+        namespace.set_sink(Arc::new(move |socket, ack_id, payload| {
+            let (payload, now) = (payload.clone(), Instant::now());
+            gateway.router().handle_event(socket, ack_id, payload, now);
+        }));
+        let gateway = self.clone();
+        namespace.on_error(move |socket: Socket, error: EventError| {
+            let mut router = gateway.router();
+            if let Some(number) = router.number_of(&socket) {
+                router.push_for(number, Item::Error(number, error.to_string()));
+            }
+            ready(())
+        });
+        let gateway = self.clone();
+        namespace.on_disconnect(move |socket: Socket, Reason(reason): Reason| {
+            let mut router = gateway.router();
+            if let Some(number) = router.number_of(&socket) {
+                router.end_socket(number, reason);
+            }
+            ready(())
+        });
+        self.watch_rooms(namespace);
+    }
+
+    fn watch_rooms(self: &Arc<Self>, namespace: &NamespaceHandle) {
+        let gateway = self.clone();
+        let on_event = move |event| {
+            let (socket, room, is_member) = match event {
+                RoomEvent::Joined { room, socket } => (socket, room, true),
+                RoomEvent::Left { room, socket } => (socket, room, false),
+                RoomEvent::Created { .. } | RoomEvent::Deleted { .. } => return,
+            };
+            if room != socket.as_str() {
+                gateway.router().handle_room(socket, Some((room, is_member)));
+            }
+        };
+        let (gateway, watched) = (self.clone(), Arc::downgrade(&namespace.0));
+        namespace.0.watch_rooms_and_drops(on_event, move || {
+            let Some(namespace) = watched.upgrade().map(NamespaceHandle) else { return };
+            for socket in namespace.sockets() {
+                gateway.router().handle_room(socket.id(), None);
+            }
+        });
+    }
+
+    async fn check_handshake(
+        self: Arc<Self>,
+        handshake: Handshake,
+    ) -> Result<Extensions, Forbidden> {
+        let mut extensions = Extensions::new();
+        let worker = self.router().choose_worker();
+        let verdict = match worker {
+            Some(worker) if !self.checks_requests(worker) => Ok(None),
+            Some(_) => self.verdict(request_question(&handshake)).await,
+            None => Err(no_backend()),
+        };
+        match verdict {
+            Ok(None) => {}
+            Ok(Some(message)) => {
+                return Err(Forbidden { message: (!message.is_empty()).then_some(message) });
+            }
+            Err(_no_backend) => drop(extensions.insert(Unchecked)),
+        }
+        Ok(extensions)
+    }
+
+    fn checks_requests(&self, worker: WorkerId) -> bool {
+        self.router().workers.get(&worker).is_none_or(|worker| worker.checks_requests)
+    }
+
+    /// Asks any worker, and the next one if that is lost.
+    async fn verdict(&self, question: Question) -> Result<Refusal, ConnectError> {
+        let available = self.router().worker_available.clone();
+        let asking = async {
+            loop {
+                let changed = available.notified();
+                let worker = self.router().choose_worker();
+                let Some(worker) = worker else {
+                    changed.await;
+                    continue;
+                };
+                if matches!(question, Question::Request(_)) && !self.checks_requests(worker) {
+                    return None;
+                }
+                let (sender, answer) = oneshot::channel();
+                self.router().ask(worker, question.clone(), Some(sender));
+                if let Ok(text) = answer.await {
+                    return serde_json::from_str(&text).unwrap_or_else(|_| Some(String::new()));
+                }
+            }
+        };
+        timeout(self.config.no_worker_timeout, asking).await.map_err(|_elapsed| no_backend())
+    }
+
+    /// The middleware: waits for the verdict of the worker's middleware.
+    async fn admit(self: Arc<Self>, socket: Socket) -> Result<(), ConnectError> {
+        let handshake = socket.handshake();
+        if handshake.extensions.get::<Unchecked>().is_some()
+            && let Some(message) = self.verdict(request_question(handshake)).await?
+        {
+            return Err(ConnectError::new(message));
+        }
+        // The worker gets a recovered socket when it has its rooms and data again.
+        if socket.recovered() || !socket.recipient().is_coming() {
+            return Ok(());
+        }
+        let (sender, mut answer) = oneshot::channel();
+        let (number, is_first) = self.add_socket(&socket, Progress::Asking(sender));
+        // This may run outside of the connection's task, and so after its close handlers.
+        if is_first && !socket.conn().is_open() {
+            self.router().handle_closed(number, "transport close");
+        }
+        let verdict = loop {
+            match timeout(self.config.no_worker_timeout, &mut answer).await {
+                Ok(Ok(verdict)) => break verdict,
+                // Slow middleware is no reason to refuse a client.
+                Err(_) if socket.recipient().is_coming() && !self.router().lacks_worker(number) => {
+                }
+                Ok(Err(_)) | Err(_) => break Err(no_backend()),
+            }
+        };
+        if verdict.is_err() || !socket.recipient().is_coming() {
+            self.router().end_socket(number, Reason::SERVER);
+        }
+        verdict
+    }
+
+    fn handle_connected(self: &Arc<Self>, socket: &Socket) {
+        let number = self.router().number_of(socket);
+        match number {
+            Some(number) => self.router().handle_connected(number),
+            None if socket.recovered() => {
+                self.add_socket(socket, Progress::Served);
+            }
+            None => {
+                self.add_socket(socket, Progress::Connected);
+            }
+        }
+    }
+
+    fn add_socket(self: &Arc<Self>, socket: &Socket, progress: Progress) -> (u64, bool) {
+        let (number, is_first) = self.router().add_socket(socket, progress);
+        if is_first {
+            let gateway = self.clone();
+            socket.conn().on_upgrade(move || {
+                gateway.router().push(number, Item::Upgraded);
+                ready(())
+            });
+            let gateway = self.clone();
+            socket.conn().on_close(move |Reason(reason): Reason| {
+                gateway.router().handle_closed(number, reason);
+                ready(())
+            });
+        }
+        (number, is_first)
+    }
+}

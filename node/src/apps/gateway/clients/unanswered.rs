@@ -1,0 +1,64 @@
+//! Remembers the events of a socket whose ack is missing.
+//!
+//! A node that stops waits for these acks, and `gateway.redeliver` repeats these events. The ack
+//! itself needs no entry, so the oldest entries are dropped at the limits.
+
+use std::collections::VecDeque;
+
+use super::worker_queue::payload_bytes;
+use crate::server::Ack;
+use crate::socketio::Payload;
+
+const MAX_EVENTS: usize = 1024;
+
+#[derive(Default)]
+pub(super) struct Unanswered {
+    events: VecDeque<UnansweredEvent>,
+    bytes: usize,
+}
+
+struct UnansweredEvent {
+    ack: u64,
+    /// Only with `gateway.redeliver`, once a worker has handled the event.
+    kept: Option<Payload>,
+    _keeps_connection_open: Ack,
+}
+
+impl Unanswered {
+    pub(super) fn add(&mut self, ack: u64, guard: Ack) {
+        if self.events.len() == MAX_EVENTS {
+            self.remove_at(0);
+        }
+        self.events.push_back(UnansweredEvent { ack, kept: None, _keeps_connection_open: guard });
+    }
+
+    pub(super) fn remove(&mut self, ack: u64) {
+        if let Some(place) = self.events.iter().position(|event| event.ack == ack) {
+            self.remove_at(place);
+        }
+    }
+
+    /// Keeps a handled event, unless it is answered already.
+    pub(super) fn keep(&mut self, ack: u64, payload: Payload, max_bytes: usize) {
+        let mut events = self.events.iter_mut();
+        let Some(event) = events.find(|event| event.ack == ack && event.kept.is_none()) else {
+            return;
+        };
+        self.bytes += payload_bytes(&payload);
+        event.kept = Some(payload);
+        while self.bytes > max_bytes {
+            self.remove_at(0);
+        }
+    }
+
+    /// Takes the kept events, with their acks.
+    pub(super) fn take_kept(&mut self) -> Vec<(u64, Payload)> {
+        self.bytes = 0;
+        self.events.iter_mut().filter_map(|event| Some((event.ack, event.kept.take()?))).collect()
+    }
+
+    fn remove_at(&mut self, place: usize) {
+        let kept = self.events.remove(place).and_then(|event| event.kept);
+        self.bytes -= kept.as_ref().map_or(0, payload_bytes);
+    }
+}

@@ -1,0 +1,181 @@
+//! Acts on the replies of a worker, and asks it questions.
+
+use bytestring::ByteString;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::{Item, Progress, Question, RoutedSocket, Router, WorkerId};
+use crate::apps::gateway::protocol::{Action, Command, Reply, without_slot};
+use crate::metrics::worker_metrics::DELAY;
+use crate::server::{ConnectError, Socket};
+use crate::socketio::Payload;
+
+impl Router {
+    /// Handles a command that a link has passed on.
+    pub(crate) fn handle_command(&mut self, worker: WorkerId, command: Command) {
+        match command {
+            Command::Reply(number, reply) => self.handle_reply(worker, without_slot(number), reply),
+            Command::Socket(number, action) => self.act_early(worker, without_slot(number), action),
+            Command::Done(count) => self.handle_done(worker, count),
+            Command::Drain => self.drain_worker(worker),
+            Command::Release => self.release_worker(worker),
+            // The link carries these out.
+            Command::Selected(..) | Command::Fetch(..) | Command::ServerEmit { .. } => {}
+        }
+    }
+
+    fn handle_reply(&mut self, worker: WorkerId, number: u64, reply: Reply) {
+        match reply {
+            Reply::Ack(answer, ack) => self.answer_now(number, ack, &answer),
+            Reply::Accept => self.handle_verdict(worker, number, Ok(())),
+            Reply::Refuse(error) => self.handle_verdict(worker, number, Err(*error)),
+            Reply::Data(text) => {
+                if let Some(routed) = self.socket_of(worker, number) {
+                    routed.socket.set_data_text(&text);
+                }
+            }
+            Reply::Answer(text) => {
+                let worker = self.workers.get_mut(&worker);
+                if let Some(asker) = worker.and_then(|worker| worker.questions.remove(&number)) {
+                    // This fails if the answer comes too late.
+                    let _ = asker.send(text);
+                }
+            }
+            Reply::Close => {
+                if let Some(connection) = self.connections.get(&number) {
+                    connection.conn.close();
+                }
+            }
+        }
+    }
+
+    /// Sends an ack whose place among the emits has come.
+    pub(crate) fn answer_now(&mut self, socket: u64, ack: u64, answer: &Payload) {
+        self.answer_with(socket, ack, |socket, id| socket.answer_now(id, answer));
+    }
+
+    /// Sends an ack behind the emits that this node has proposed.
+    pub(crate) fn answer(&mut self, socket: u64, ack: u64, answer: &Payload) {
+        self.answer_with(socket, ack, |socket, id| socket.answer(id, answer));
+    }
+
+    fn answer_with(&mut self, socket: u64, ack: u64, send: impl FnOnce(&Socket, u64)) {
+        if let Some(routed) = self.sockets.get_mut(&socket)
+            && let Some(id) = ack.checked_sub(1)
+        {
+            send(&routed.socket, id);
+            routed.unanswered.remove(ack);
+        }
+    }
+
+    /// The socket, unless the worker has released it.
+    fn socket_of(&mut self, worker: WorkerId, number: u64) -> Option<&mut RoutedSocket> {
+        let socket = self.sockets.get_mut(&number)?;
+        (self.connections.get(&socket.connection)?.worker == Some(worker)).then_some(socket)
+    }
+
+    fn handle_verdict(&mut self, worker: WorkerId, number: u64, verdict: Result<(), ConnectError>) {
+        let Some(routed) = self.socket_of(worker, number) else { return };
+        match std::mem::replace(&mut routed.progress, Progress::Decided) {
+            Progress::Asking(middleware) => {
+                // At once, because the worker's next frame may close the connection.
+                if let Err(error) = &verdict {
+                    routed.socket.refuse(error);
+                }
+                // This fails if the client has left.
+                return drop(middleware.send(verdict));
+            }
+            Progress::Decided => return,
+            Progress::Connected | Progress::Served => routed.progress = Progress::Served,
+        }
+        if verdict.is_err() && !routed.has_ended {
+            routed.socket.disconnect(false);
+        }
+        let owner = routed.connection;
+        if let Some(connection) = self.connections.get_mut(&owner) {
+            connection.adopting.take_if(|socket| *socket == number);
+        }
+        self.forward(owner);
+    }
+
+    /// Carries out an action of middleware. Only this node can, because the cluster does not know
+    /// the socket yet.
+    fn act_early(&mut self, worker: WorkerId, number: u64, action: Action) {
+        let Some(RoutedSocket { socket, .. }) = self.socket_of(worker, number) else { return };
+        match action {
+            Action::Emit { event, .. } => socket.emit_payload(event),
+            Action::Rooms { rooms, joins: true } => socket.join(rooms),
+            Action::Rooms { rooms, joins: false } => socket.leave(rooms),
+            Action::Disconnect { close } => socket.disconnect(close),
+        };
+    }
+
+    fn handle_done(&mut self, id: WorkerId, count: usize) {
+        let Some(worker) = self.workers.get_mut(&id) else { return };
+        let now = Instant::now();
+        DELAY.record_all(worker.sent.iter().take(count).filter_map(|(_, item)| match item {
+            Item::Event { read_at, .. } => Some(now - *read_at),
+            _ => None,
+        }));
+        for _ in 0..count.min(worker.sent.len()) {
+            self.finish_oldest(id);
+        }
+        let Some(worker) = self.workers.get_mut(&id) else { return };
+        if !worker.unsent.is_empty() {
+            worker.wake.notify_one();
+        }
+        self.resume_clients(id);
+    }
+
+    /// Reads the clients of a worker again, and gives it new ones, if its queue has room.
+    pub(super) fn resume_clients(&mut self, id: WorkerId) {
+        if let Some(worker) = self.workers.get_mut(&id)
+            && !worker.is_full(&self.config)
+        {
+            std::mem::take(&mut worker.paused).into_iter().for_each(|number| self.forward(number));
+            self.assign_waiting();
+        }
+    }
+
+    fn finish_oldest(&mut self, worker: WorkerId) -> Option<()> {
+        let worker = self.workers.get_mut(&worker)?;
+        let (connection, item) = worker.sent.pop_front()?;
+        worker.bytes -= item.bytes();
+        worker.sent_bytes -= item.bytes();
+        match item {
+            Item::Event { socket, payload, ack, .. } if self.config.redeliver && ack != 0 => {
+                let unanswered = &mut self.sockets.get_mut(&socket)?.unanswered;
+                unanswered.keep(ack, payload, self.config.max_waiting_bytes);
+            }
+            Item::Connected(socket) => self.sockets.get_mut(&socket)?.progress = Progress::Served,
+            Item::Disconnected(socket, _) => self.remove_socket(socket),
+            Item::Closed(_) => self.remove_connection(connection?),
+            _ => {}
+        }
+        Some(())
+    }
+
+    /// Sends a question to a worker. Returns false if too much waits for the worker. `answer` is
+    /// dropped in this case, and if the worker is lost.
+    pub(crate) fn ask(
+        &mut self,
+        worker: WorkerId,
+        question: Question,
+        answer: Option<oneshot::Sender<ByteString>>,
+    ) -> bool {
+        let number = answer.is_some().then(|| self.next_number());
+        let Some(worker) = self.workers.get_mut(&worker) else { return false };
+        // Clients fill the queue of a busy worker up to the limits. Questions need room beyond.
+        if worker.pending() / 4 >= self.config.max_pending_frames
+            || worker.bytes / 4 >= self.config.max_pending_bytes
+        {
+            return false;
+        }
+        if worker.questions.len() == worker.questions.capacity() {
+            worker.questions.retain(|_, asker| !asker.is_closed());
+        }
+        worker.questions.extend(number.zip(answer));
+        worker.push(None, Item::Question { number, question });
+        true
+    }
+}

@@ -1,0 +1,185 @@
+//! The gateway: passes clients on to *workers*, the processes of an application in any language.
+//!
+//! ```text
+//! client -- router ----- channel ----- link == WebSocket == worker
+//!           (the client's node)        (the worker's node, often the same one)
+//! ```
+//!
+//! - `protocol`: the frames of `docs/worker-protocol.md`, and the messages of channels. No I/O.
+//! - `clients`: the *router* gives each connection of this node to a worker. It keeps each event
+//!   until the worker has handled it, so that another worker can take over.
+//! - `workers`: a *link* serves one worker. It carries out the worker's *effects* (emits, joins,
+//!   disconnects) for clients of all nodes, so that they have one order. It passes the worker's
+//!   *replies* (acks, verdicts, `data`, `done`) to the router of the client.
+//!
+//! A link calls the router of its own node directly. It has a *channel* to each other router.
+
+mod clients;
+mod config;
+mod protocol;
+mod workers;
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::time::Duration;
+
+use hashbrown::HashMap;
+use tokio::net::TcpListener;
+use tokio::sync::mpsc;
+use tokio::time::{Interval, MissedTickBehavior};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use crate::metrics::Gauges;
+use crate::net::ClientTls;
+use crate::server::{Io, ParentNamespace};
+use crate::socketio::Payload;
+use crate::state::NodeId;
+use clients::{RemoteWorkers, Router};
+pub use config::GatewayConfig;
+use protocol::{ChannelId, Content, Notice};
+
+type Map<K, V> = HashMap<K, V, foldhash::fast::RandomState>;
+
+/// How often a node that stops checks whether its workers have left.
+const FINISH_POLL: Duration = Duration::from_millis(10);
+
+/// How long a node that stops waits for its workers, after its clients have left.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The gateway of one node.
+pub(crate) struct Gateway {
+    io: Io,
+    config: Arc<GatewayConfig>,
+    node: NodeDetails,
+    /// The parent of all namespaces that workers serve, except `/`.
+    parent: ParentNamespace,
+    router: Mutex<Router>,
+    /// Locked before `router`, if both are needed.
+    remote_workers: Mutex<RemoteWorkers>,
+    /// For each link, its queue of notices from other nodes.
+    links: Mutex<Map<u64, mpsc::Sender<(NodeId, Notice)>>>,
+    /// Cancelled when the workers of this node shall dial another one.
+    stopping: CancellationToken,
+}
+
+/// The facts about its node that the gateway needs.
+pub(crate) struct NodeDetails {
+    pub(crate) name: String,
+    /// Where workers connect.
+    pub(crate) address: SocketAddr,
+    pub(crate) client_port: u16,
+    pub(crate) client_path: String,
+    pub(crate) tls: Option<ClientTls>,
+}
+
+impl Gateway {
+    /// Serves `/` and all namespaces that nobody has registered, and accepts workers at `listener`.
+    pub(crate) fn start(
+        io: &Io,
+        config: GatewayConfig,
+        node: NodeDetails,
+        listener: TcpListener,
+    ) -> Arc<Self> {
+        let config = Arc::new(config);
+        let gateway = Arc::new_cyclic(|gateway: &Weak<Self>| Self {
+            io: io.clone(),
+            parent: clients::add_parent(io, gateway.clone()),
+            router: Mutex::new(Router::new(config.clone())),
+            config,
+            node,
+            remote_workers: Mutex::default(),
+            links: Mutex::default(),
+            stopping: CancellationToken::new(),
+        });
+        gateway.add_hooks();
+        let weak = Arc::downgrade(&gateway);
+        io.cluster().on_notice(move |from, payload| {
+            if let Some(gateway) = weak.upgrade() {
+                gateway.handle_notice(from, payload);
+            }
+        });
+        io.cluster().spawn(gateway.clone().accept_workers(listener));
+        gateway
+    }
+
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.node.address
+    }
+
+    /// The gauges of the gateway. All others are zero.
+    pub(crate) fn gauges(&self) -> Gauges {
+        self.router().gauges()
+    }
+
+    /// Asks the workers to dial another node, if there is one. Called when this node begins to
+    /// stop.
+    pub(crate) fn move_workers(&self) {
+        if !self.io.cluster().other_nodes().is_empty() {
+            self.stopping.cancel();
+        }
+    }
+
+    /// Lets the workers handle the last disconnects and leave. Called when all clients have left.
+    pub(crate) async fn finish(&self) {
+        self.stopping.cancel();
+        let finished = async {
+            while !lock(&self.links).is_empty() || self.gauges().worker_pending_frames > 0 {
+                tokio::time::sleep(FINISH_POLL).await;
+            }
+        };
+        if tokio::time::timeout(FINISH_TIMEOUT, finished).await.is_err() {
+            warn!("workers have not left in time");
+        }
+    }
+
+    fn handle_notice(self: &Arc<Self>, from: NodeId, payload: &Payload) {
+        let Some(notice) = Notice::decode(payload) else {
+            return warn!(peer = from, "cannot read a message for the gateway");
+        };
+        if let Content::Ack { socket, ack } = notice.content {
+            let answer = Payload { json: notice.text, attachments: notice.attachments };
+            return self.router().answer_now(socket, ack, &answer);
+        }
+        if notice.channel.node == from {
+            return self.handle_link_notice(notice);
+        }
+        let link = lock(&self.links).get(&notice.channel.link).cloned();
+        match link {
+            // If the queue is full, the other node sends its frames again.
+            Some(link) => drop(link.try_send((from, notice))),
+            None => self.refuse_notice(from, &notice),
+        }
+    }
+
+    /// Tells the other end that this node does not have the channel of `notice`.
+    fn refuse_notice(&self, from: NodeId, notice: &Notice) {
+        if !matches!(notice.content, Content::Closed) {
+            self.notify(from, notice.channel, 0, Content::Closed);
+        }
+    }
+
+    /// Sends a notice that has no frames and may get lost.
+    fn notify(&self, to: NodeId, channel: ChannelId, received: u64, content: Content) {
+        let cluster = self.io.cluster();
+        if cluster.is_in_reach(to) {
+            cluster.send_notice(to, None, Notice::new(channel, received, content).encode());
+        }
+    }
+
+    fn router(&self) -> MutexGuard<'_, Router> {
+        lock(&self.router)
+    }
+}
+
+fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
+    state.lock().expect("nothing panics while it holds a lock of the gateway")
+}
+
+/// Timeouts are counted in ticks, and missed ticks do not count. So a node that stood still does
+/// not take the others for dead.
+fn ticks(period: Duration) -> Interval {
+    let mut ticks = tokio::time::interval(period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
+}

@@ -1,0 +1,91 @@
+//! The notices of a channel between a link and the router of another node.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use bytestring::ByteString;
+use serde::{Deserialize, Serialize};
+
+use super::{Note, Slot};
+use crate::socketio::Payload;
+use crate::state::{Incarnation, NodeId};
+
+/// How often each end of a channel sends a heartbeat.
+pub(crate) const TICK: Duration = Duration::from_millis(500);
+
+/// A channel ends after so many ticks without a notice, even if the cluster takes both nodes for
+/// alive.
+pub(crate) const TICKS_UNTIL_LOST: u32 = 40;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct ChannelId {
+    /// The node of the link.
+    pub(crate) node: NodeId,
+    pub(crate) link: u64,
+    pub(crate) slot: Slot,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Notice {
+    pub(crate) channel: ChannelId,
+    /// How many numbered notices the sender has taken from this channel.
+    pub(crate) received: u64,
+    pub(crate) content: Content,
+    /// Travels as the first attachment, so that it is not encoded again.
+    #[serde(skip)]
+    pub(crate) text: ByteString,
+    #[serde(skip)]
+    pub(crate) attachments: Vec<Bytes>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Content {
+    /// From a link: its worker takes clients. Repeated until the router answers.
+    Offer {
+        incarnation: Incarnation,
+        checks_requests: bool,
+    },
+    /// From a router: the text has `count` frames for the worker.
+    Frames {
+        number: u64,
+        count: usize,
+        notes: Vec<Note>,
+    },
+    /// From a link: the text is a message with replies of the worker.
+    Replies {
+        number: u64,
+        is_last: bool,
+        /// The router answers with a heartbeat at once.
+        needs_confirmation: bool,
+    },
+    /// From a link to its own router, through the log: the text has the arguments of an ack.
+    Ack {
+        socket: u64,
+        ack: u64,
+    },
+    Heartbeat,
+    /// The sender does not have this channel any more.
+    Closed,
+}
+
+impl Notice {
+    pub(crate) fn new(channel: ChannelId, received: u64, content: Content) -> Self {
+        Self { channel, received, content, text: ByteString::new(), attachments: Vec::new() }
+    }
+
+    pub(crate) fn with(self, text: impl Into<ByteString>, attachments: Vec<Bytes>) -> Self {
+        Self { text: text.into(), attachments, ..self }
+    }
+
+    pub(crate) fn encode(mut self) -> Payload {
+        let json = serde_json::to_string(&[&self]).expect("a notice has only plain values");
+        self.attachments.insert(0, self.text.into_bytes());
+        Payload { json: json.into(), attachments: self.attachments }
+    }
+
+    pub(crate) fn decode(payload: &Payload) -> Option<Self> {
+        let [notice]: [Self; 1] = serde_json::from_str(&payload.json).ok()?;
+        let (text, attachments) = payload.attachments.split_first()?;
+        Some(notice.with(ByteString::try_from(text.clone()).ok()?, attachments.to_vec()))
+    }
+}

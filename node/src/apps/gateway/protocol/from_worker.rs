@@ -1,0 +1,241 @@
+//! Parses the messages of a worker. The arguments of events and acks are checked, but stay text.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use bytestring::ByteString;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+use crate::adapter::EmitFlags;
+use crate::server::ConnectError;
+use crate::socketio::{Elements, Payload, to_well_formed};
+
+/// The first message of a worker.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Hello {
+    pub(crate) version: u32,
+    #[serde(default)]
+    pub(crate) name: String,
+    #[serde(default)]
+    pub(crate) allow_request: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Frame {
+    pub(crate) text: ByteString,
+    /// `None` if the frame is unknown or invalid.
+    pub(crate) command: Option<Command>,
+}
+
+#[derive(Debug)]
+pub(crate) enum Command {
+    /// For the router that has the socket, connection or question with this number.
+    Reply(u64, Reply),
+    Socket(u64, Action),
+    Selected(Selection, Action),
+    Fetch(Selection, u64),
+    ServerEmit {
+        namespace: String,
+        args: ByteString,
+        ask: u64,
+    },
+    Done(usize),
+    Drain,
+    Release,
+}
+
+#[derive(Debug)]
+pub(crate) enum Reply {
+    Ack(Payload, u64),
+    Accept,
+    Refuse(Box<ConnectError>),
+    Data(ByteString),
+    /// The JSON text of a `verdict` or a `server_answer`.
+    Answer(ByteString),
+    Close,
+}
+
+#[derive(Debug)]
+pub(crate) enum Action {
+    Emit { event: Payload, flags: EmitFlags, ask: u64, timeout: Duration },
+    Rooms { rooms: Vec<ByteString>, joins: bool },
+    Disconnect { close: bool },
+}
+
+#[derive(Debug)]
+pub(crate) struct Selection {
+    pub(crate) namespace: String,
+    pub(crate) rooms: Vec<ByteString>,
+    pub(crate) except: Vec<ByteString>,
+}
+
+impl Frame {
+    pub(crate) fn attachments(&self) -> &[Bytes] {
+        match &self.command {
+            Some(Command::Reply(_, Reply::Ack(payload, _))) => &payload.attachments,
+            Some(Command::Socket(_, Action::Emit { event, .. })) => &event.attachments,
+            _ => &[],
+        }
+    }
+}
+
+/// How many binary messages follow this text.
+pub(crate) fn attachment_count(text: &str) -> Option<usize> {
+    let (count, _) = text.trim_ascii_start().strip_prefix('[')?.split_once([',', ']'])?;
+    count.trim_ascii().parse().ok()
+}
+
+/// Returns `None` if the text is not a JSON array.
+pub(crate) fn parse_message(
+    text: &ByteString,
+    attachments: Vec<Bytes>,
+) -> Option<impl Iterator<Item = Frame>> {
+    let frames: Vec<&RawValue> = serde_json::from_str(text).ok()?;
+    let mut attachments = attachments.into_iter();
+    Some(frames.into_iter().skip(1).map(move |frame| {
+        let elements = Elements::of(frame.get());
+        let mut reader = FrameReader { message: text, elements, attachments: &mut attachments };
+        Frame { text: text.slice_ref(frame.get()), command: reader.command() }
+    }))
+}
+
+struct FrameReader<'a> {
+    message: &'a ByteString,
+    elements: Elements<'a>,
+    attachments: &'a mut std::vec::IntoIter<Bytes>,
+}
+
+impl FrameReader<'_> {
+    fn command(&mut self) -> Option<Command> {
+        Some(match self.elements.next()?.trim_matches('"') {
+            "ack" => {
+                let (socket, answer) = (self.number(), self.payload());
+                Command::Reply(socket?, Reply::Ack(answer?, self.number()?))
+            }
+            "done" => Command::Done(self.value()?),
+            // The attachments are taken even if the target is invalid. The next frame must not get
+            // them.
+            "send" => {
+                let (socket, emit) = (self.number(), self.emit());
+                Command::Socket(socket?, emit?)
+            }
+            "emit" => {
+                let (selection, emit) = (self.selection(), self.emit());
+                Command::Selected(selection?, emit?)
+            }
+            "data" => Command::Reply(self.number()?, Reply::Data(self.text("{")?)),
+            "accept" => Command::Reply(self.number()?, Reply::Accept),
+            "refuse" => Command::Reply(self.number()?, self.refusal()),
+            "verdict" => Command::Reply(self.number()?, Reply::Answer(self.text("")?)),
+            "server_answer" => Command::Reply(self.number()?, Reply::Answer(self.text("[")?)),
+            "close" => Command::Reply(self.number()?, Reply::Close),
+            "join" => Command::Socket(self.number()?, self.change(true)?),
+            "leave" => Command::Socket(self.number()?, self.change(false)?),
+            "disconnect" => Command::Socket(self.number()?, self.disconnect()?),
+            "sockets_join" => Command::Selected(self.selection()?, self.change(true)?),
+            "sockets_leave" => Command::Selected(self.selection()?, self.change(false)?),
+            "sockets_disconnect" => Command::Selected(self.selection()?, self.disconnect()?),
+            "fetch" => Command::Fetch(self.selection()?, self.number()?),
+            "server_emit" => Command::ServerEmit {
+                namespace: self.value()?,
+                args: self.text("[")?,
+                ask: self.number()?,
+            },
+            "drain" => Command::Drain,
+            "release" => Command::Release,
+            _ => return None,
+        })
+    }
+
+    fn number(&mut self) -> Option<u64> {
+        self.elements.next()?.parse().ok()
+    }
+
+    fn value<T: DeserializeOwned>(&mut self) -> Option<T> {
+        serde_json::from_str(&to_well_formed(self.elements.next()?)).ok()
+    }
+
+    fn text(&mut self, start: &str) -> Option<ByteString> {
+        let element = self.elements.next().filter(|element| element.starts_with(start))?;
+        Some(self.message.slice_ref(element))
+    }
+
+    fn payload(&mut self) -> Option<Payload> {
+        let (json, count) = (self.text("["), self.number()? as usize);
+        let attachments = self.attachments.take(count).collect();
+        Payload::parse(json?, attachments).ok().filter(|payload| payload.attachments.len() == count)
+    }
+
+    fn emit(&mut self) -> Option<Action> {
+        let event = self.payload().filter(|event| event.event_name().is_some())?;
+        let (bits, ask) = (self.number()?, self.number()?);
+        let flags = EmitFlags {
+            volatile: bits & 1 != 0,
+            uncompressed: bits & 2 != 0,
+            ..EmitFlags::default()
+        };
+        let millis = self.number().filter(|millis| *millis > 0);
+        let timeout = millis.map_or(Duration::MAX, Duration::from_millis);
+        Some(Action::Emit { event, flags, ask, timeout })
+    }
+
+    fn selection(&mut self) -> Option<Selection> {
+        let (namespace, rooms, except) = (self.value::<String>(), self.value(), self.value());
+        let namespace = namespace.filter(|name| name.starts_with('/'))?;
+        Some(Selection { namespace, rooms: rooms?, except: except? })
+    }
+
+    fn change(&mut self, joins: bool) -> Option<Action> {
+        Some(Action::Rooms { rooms: self.value()?, joins })
+    }
+
+    fn disconnect(&mut self) -> Option<Action> {
+        Some(Action::Disconnect { close: self.value()? })
+    }
+
+    /// A refusal counts even if its error is malformed.
+    fn refusal(&mut self) -> Reply {
+        let error: Value = self.value().unwrap_or_default();
+        let message = error["message"].as_str().unwrap_or_default().to_owned();
+        Reply::Refuse(Box::new(ConnectError { message, data: error.get("data").cloned() }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(text: &str, attachments: &[&'static str]) -> Option<Vec<Frame>> {
+        let attachments = attachments.iter().copied().map(Bytes::from).collect();
+        Some(parse_message(&text.into(), attachments)?.collect())
+    }
+
+    #[test]
+    fn invalid_frame_does_not_shift_the_attachments_of_the_next() {
+        let args = r#"["a",{"_placeholder":true,"num":0}]"#;
+        let text =
+            format!(r#"[2, ["emit","/",[7],[],{args},1,0,0,0], [ "ack", 5, {args}, 1, 9 ]]"#);
+        assert_eq!(attachment_count(&text), Some(2));
+        let frames = parse(&text, &["first", "second"]).unwrap();
+        assert!(frames[0].command.is_none());
+        assert_eq!(frames[1].attachments(), ["second"]);
+    }
+
+    #[test]
+    fn malformed_frames_are_no_commands() {
+        let text =
+            r#"[0,7,[],{},["x"],["done",-1],["data",1,[]],["send",1,[{}],0,0,0],["ack",1,[],1,1]]"#;
+        assert!(parse(text, &[]).unwrap().iter().all(|frame| frame.command.is_none()));
+        assert!((0..text.len()).all(|end| parse(&text[..end], &[]).is_none()));
+    }
+
+    #[test]
+    fn lone_surrogates_are_accepted() {
+        let frames =
+            parse(r#"[0,["join",1,["\ud800"]],["send",1,["\ud800"],0,0,0]]"#, &[]).unwrap();
+        assert!(frames.iter().all(|frame| frame.command.is_some()));
+    }
+}

@@ -1,0 +1,103 @@
+//! Makes a channel reliable and ordered. Its notices can get lost when the stream between two nodes
+//! breaks, and can overtake one another because some go through the log.
+
+use std::collections::{BTreeMap, VecDeque};
+
+/// After so many ticks without a confirmation, messages are sent again.
+const TICKS_UNTIL_RESEND: u32 = 3;
+
+/// Further early messages are dropped. Their sender repeats them.
+const MAX_EARLY: usize = 16_384;
+
+/// The messages that the other end has not confirmed. They are numbered from 0.
+pub(crate) struct Unconfirmed<T> {
+    first: u64,
+    messages: VecDeque<T>,
+    idle_ticks: u32,
+}
+
+impl<T> Unconfirmed<T> {
+    pub(crate) fn new() -> Self {
+        Self { first: 0, messages: VecDeque::new(), idle_ticks: 0 }
+    }
+
+    pub(crate) fn next_number(&self) -> u64 {
+        self.first + self.messages.len() as u64
+    }
+
+    pub(crate) fn push(&mut self, message: T) {
+        self.messages.push_back(message);
+    }
+
+    /// The other end has all messages before number `received`.
+    pub(crate) fn confirm(&mut self, received: u64) {
+        while self.first < received && self.messages.pop_front().is_some() {
+            self.first += 1;
+            self.idle_ticks = 0;
+        }
+    }
+
+    /// The messages from number `start` on, with their numbers.
+    pub(crate) fn since(&self, start: u64) -> impl Iterator<Item = (u64, &T)> {
+        let start = start.clamp(self.first, self.next_number());
+        (start..).zip(self.messages.range((start - self.first) as usize..))
+    }
+
+    /// Returns whether the messages must be sent again now.
+    pub(crate) fn handle_tick(&mut self) -> bool {
+        if self.messages.is_empty() {
+            return false;
+        }
+        self.idle_ticks += 1;
+        self.idle_ticks.is_multiple_of(TICKS_UNTIL_RESEND)
+    }
+}
+
+/// Puts received messages in order, and drops repeated ones.
+pub(crate) struct InOrder<T> {
+    received: u64,
+    early: BTreeMap<u64, T>,
+}
+
+impl<T> InOrder<T> {
+    pub(crate) fn new() -> Self {
+        Self { received: 0, early: BTreeMap::new() }
+    }
+
+    /// How many messages have been taken.
+    pub(crate) fn received(&self) -> u64 {
+        self.received
+    }
+
+    pub(crate) fn insert(&mut self, number: u64, message: T) {
+        if number == self.received || (number > self.received && self.early.len() < MAX_EARLY) {
+            self.early.insert(number, message);
+        }
+    }
+
+    pub(crate) fn pop(&mut self) -> Option<T> {
+        self.early.remove(&self.received).inspect(|_| self.received += 1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lost_message_is_sent_again_and_each_is_taken_once_in_order() {
+        let (mut sender, mut receiver) = (Unconfirmed::new(), InOrder::new());
+        "abc".chars().for_each(|message| sender.push(message));
+        receiver.insert(2, 'c');
+        receiver.insert(0, 'a');
+        assert_eq!([receiver.pop(), receiver.pop()], [Some('a'), None]);
+        sender.confirm(receiver.received());
+        assert_eq!([(); 3].map(|()| sender.handle_tick()), [false, false, true]);
+        receiver.insert(0, 'a');
+        sender.since(0).for_each(|(number, message)| receiver.insert(number, *message));
+        assert_eq!([(); 3].map(|()| receiver.pop()), [Some('b'), Some('c'), None]);
+        sender.confirm(receiver.received());
+        assert_eq!([(); 3].map(|()| sender.handle_tick()), [false; 3]);
+        assert_eq!(sender.next_number(), 3);
+    }
+}

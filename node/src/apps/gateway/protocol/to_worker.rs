@@ -1,0 +1,97 @@
+//! Writes frames, and joins them into messages.
+
+use std::fmt::{self, Write as _};
+
+use bytes::Bytes;
+use bytestring::ByteString;
+use serde::{Deserialize, Serialize};
+
+/// Frames that will travel in one message.
+#[derive(Debug, Default)]
+pub(crate) struct Frames {
+    /// Each frame with a comma before it.
+    pub(crate) text: String,
+    pub(crate) attachments: Vec<Bytes>,
+    pub(crate) count: usize,
+    attached_bytes: usize,
+}
+
+impl Frames {
+    pub(crate) fn one(kind: &str, elements: fmt::Arguments<'_>) -> Self {
+        let mut frames = Self::default();
+        frames.push(kind, elements);
+        frames
+    }
+
+    /// Adds a frame. `elements` are JSON values with commas between them.
+    pub(crate) fn push(&mut self, kind: &str, elements: fmt::Arguments<'_>) {
+        let after_kind = if elements.as_str() == Some("") { "\"" } else { "\"," };
+        self.text.extend([",[\"", kind, after_kind]);
+        self.text.write_fmt(elements).expect("the elements of a frame are plain values");
+        self.text.push(']');
+        self.count += 1;
+    }
+
+    /// Adds a frame that is written already.
+    pub(crate) fn push_text(&mut self, frame: &str) {
+        self.text.extend([",", frame]);
+        self.count += 1;
+    }
+
+    /// Adds the attachments of the last frame.
+    pub(crate) fn attach(&mut self, attachments: &[Bytes]) {
+        self.attached_bytes += attachments.iter().map(Bytes::len).sum::<usize>();
+        self.attachments.extend_from_slice(attachments);
+    }
+
+    pub(crate) fn append(&mut self, other: Self) {
+        if self.count == 0 {
+            *self = other;
+        } else {
+            self.append_parts(&other.text, other.count, &other.attachments);
+        }
+    }
+
+    pub(crate) fn append_parts(&mut self, text: &str, count: usize, attachments: &[Bytes]) {
+        self.text.push_str(text);
+        self.count += count;
+        self.attach(attachments);
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.text.len() + self.attached_bytes
+    }
+
+    pub(crate) fn into_message(self) -> (String, Vec<Bytes>) {
+        let count = self.attachments.len().to_string();
+        (["[", &count, &self.text, "]"].concat(), self.attachments)
+    }
+}
+
+/// Frames of a router, and the facts that the link needs, because it does not read the frames.
+#[derive(Debug, Default)]
+pub(crate) struct Batch {
+    pub(crate) frames: Frames,
+    pub(crate) notes: Vec<Note>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Note {
+    Socket { socket: u64, connection: u64, id: String, namespace: String, rooms: Vec<ByteString> },
+    Connected(u64),
+    Disconnected(u64),
+    Closed(u64),
+    Room { socket: u64, room: ByteString, is_member: bool },
+    Rooms { socket: u64, rooms: Vec<ByteString> },
+    Drained,
+    Released,
+}
+
+/// Shows a value as JSON.
+pub(crate) struct Json<T>(pub(crate) T);
+
+impl<T: Serialize> fmt::Display for Json<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&serde_json::to_string(&self.0).map_err(|_| fmt::Error)?)
+    }
+}

@@ -1,0 +1,144 @@
+//! Answers the questions of a worker: acks of clients, `fetch`, and `server_emit`.
+
+use std::future::poll_fn;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use serde_json::{Value, json};
+use tokio::sync::oneshot;
+
+use super::Link;
+use super::channels::Confirmation;
+use super::link_sockets::UsedNamespace;
+use crate::adapter::AnswersFuture;
+use crate::apps::gateway::clients::Question;
+use crate::apps::gateway::protocol::{Frames, Json, Selection};
+use crate::server::{RemoteSocket, SocketDetails};
+
+/// How long a `server_emit` waits for answers, as with the official adapters.
+const SERVER_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How many questions of one worker may be open. Further ones end at once, as incomplete.
+const MAX_OPEN_ASKS: usize = 100_000;
+
+/// An emit whose recipients answer.
+pub(super) struct OpenAsk {
+    pub(super) ask: u64,
+    /// `None` if the emit was refused.
+    pub(super) answers: Option<AnswersFuture>,
+    pub(super) timeout: Duration,
+    pub(super) namespace: Arc<UsedNamespace>,
+}
+
+impl Link {
+    pub(super) fn stream_answers(&mut self, OpenAsk { ask, answers, timeout, namespace }: OpenAsk) {
+        let link = self.answers.clone();
+        self.spawn_ask(timeout, answered(ask, false), async move {
+            let (mut answers, _in_use) = (answers?, namespace);
+            loop {
+                let (more, end) = match poll_fn(|context| answers.poll_more(context)).await {
+                    ControlFlow::Continue(more) => (more, None),
+                    ControlFlow::Break(last) => (last.answers, Some(last.is_complete)),
+                };
+                let mut frames = Frames::default();
+                for answer in more {
+                    let count = answer.attachments.len();
+                    frames.push("answer", format_args!("{ask},{},{count}", answer.json));
+                    frames.attach(&answer.attachments);
+                }
+                if let Some(is_complete) = end {
+                    frames.append(answered(ask, is_complete));
+                    return Some(frames);
+                }
+                link.send(frames).await.ok()?;
+            }
+        });
+    }
+
+    /// Fetches sockets once the other nodes have the `data` that the worker has written before.
+    pub(super) fn fetch(&mut self, selection: Selection, ask: u64, confirmed: Vec<Confirmation>) {
+        let (operator, _in_use) = self.select(selection);
+        let failed = Frames::one("sockets", format_args!("{ask},[],false"));
+        // The operator has a timeout of its own.
+        self.spawn_ask(Duration::MAX, failed, async move {
+            // A node that does not confirm will not answer either. The result then says so.
+            let _ = tokio::time::timeout(CONFIRM_TIMEOUT, join_all(confirmed)).await;
+            let fetched = operator.fetch_details().await;
+            let sockets: Value = fetched.sockets.into_iter().filter_map(describe).collect();
+            Some(Frames::one("sockets", format_args!("{ask},{sockets},{}", fetched.is_complete)))
+        });
+    }
+
+    pub(super) fn server_emit(&mut self, namespace: &str, args: &str, ask: u64) {
+        let question = Question::ServerEvent(format!("{},{args}", Json(namespace)).into());
+        let (mut answers, mut is_complete) = (FuturesUnordered::new(), true);
+        let mut router = self.gateway.router();
+        let others: Vec<_> =
+            router.active_workers().filter(|other| *other != self.worker).collect();
+        for worker in others {
+            let (sender, answer) = (ask != 0).then(oneshot::channel).unzip();
+            is_complete &= router.ask(worker, question.clone(), sender);
+            answers.extend(answer);
+        }
+        drop(router);
+        if !is_complete {
+            self.warn("a worker has missed a server-side event, because too much waits for it");
+        }
+        if ask == 0 {
+            return;
+        }
+        let link = self.answers.clone();
+        self.spawn_ask(SERVER_ANSWER_TIMEOUT, answered(ask, false), async move {
+            while let Some(answer) = answers.next().await {
+                let Ok(args) = answer else {
+                    is_complete = false;
+                    continue;
+                };
+                let frame = Frames::one("answer", format_args!("{ask},{args},0"));
+                link.send(frame).await.ok()?;
+            }
+            Some(answered(ask, is_complete))
+        });
+    }
+
+    /// Runs `work` until the link ends. The worker gets its result, or else `failed`.
+    fn spawn_ask(
+        &mut self,
+        timeout: Duration,
+        failed: Frames,
+        work: impl Future<Output = Option<Frames>> + Send + 'static,
+    ) {
+        // A task has up to two senders.
+        if self.answers.strong_count() > 2 * MAX_OPEN_ASKS {
+            self.warn("too many questions of this worker wait for answers");
+            return self.queue(None, failed);
+        }
+        let link = self.answers.clone();
+        self.gateway.io.cluster().spawn(async move {
+            let result = tokio::select! {
+                result = tokio::time::timeout(timeout, work) => result.ok().flatten(),
+                () = link.closed() => return,
+            };
+            // This fails if the link has ended.
+            let _ = link.send(result.unwrap_or(failed)).await;
+        });
+    }
+}
+
+fn answered(ask: u64, is_complete: bool) -> Frames {
+    Frames::one("answered", format_args!("{ask},{is_complete}"))
+}
+
+/// `None` if the socket has just ended, or its node has not answered.
+fn describe((socket, details): (RemoteSocket, Option<SocketDetails>)) -> Option<Value> {
+    let SocketDetails { handshake, data } = details?;
+    let mut rooms = socket.rooms;
+    rooms.insert(0, socket.id.as_str().into());
+    Some(json!({"id": socket.id, "handshake": handshake, "rooms": rooms, "data": data}))
+}

@@ -1,0 +1,258 @@
+//! The link's end of a channel: passes the worker's replies to the router of another node.
+//!
+//! While none of the worker's changes is pending, replies go over the stream between the nodes.
+//! Otherwise they go through the log, in the same entry as the changes. This has two results:
+//!
+//! - An ack reaches its client exactly between the emits before and after it.
+//! - If this node dies, the other node has the `done` of an event if and only if the cluster has
+//!   its changes. So the next worker gets exactly the events that had no effect.
+
+use std::collections::BTreeSet;
+use std::mem::take;
+
+use tokio::sync::oneshot;
+
+use super::pending_changes::{PendingChanges, Step};
+use super::{Link, LinkPhase};
+use crate::adapter::{Adapter, Cluster, EmitFlags};
+use crate::apps::gateway::protocol::{
+    Batch, ChannelId, Content, Frames, InOrder, Notice, SLOTS, Slot, TICKS_UNTIL_LOST, Unconfirmed,
+    slot_of,
+};
+use crate::socketio::Payload;
+use crate::state::{Incarnation, Namespace, NodeId};
+
+/// Resolves when a router has handled certain replies, or is lost.
+pub(super) type Confirmation = oneshot::Receiver<()>;
+
+pub(super) struct Channel {
+    id: ChannelId,
+    /// The node of the router.
+    node: NodeId,
+    incarnation: Incarnation,
+    /// Whether the router has answered the offer.
+    pub(super) is_open: bool,
+    silent_ticks: u32,
+    pub(super) connections: BTreeSet<u64>,
+    frames: InOrder<Notice>,
+    /// The replies for the next notice.
+    pub(super) replies: Frames,
+    /// The namespace of the acks among them, and whether its delivery is direct.
+    namespace: Option<(Namespace, bool)>,
+    notices: Unconfirmed<(Namespace, Payload)>,
+    /// The notices before this number are in the log, or are confirmed.
+    logged: u64,
+    /// The notices before this number wait for no change.
+    released: u64,
+    /// Each sender is dropped when the notice with this number is confirmed.
+    confirmations: Vec<(u64, oneshot::Sender<()>)>,
+}
+
+impl Channel {
+    /// Makes the next reply follow the packets of a namespace. A notice can follow only one.
+    pub(super) fn follow(&mut self, adapter: &Adapter, pending: &mut PendingChanges) {
+        if self.namespace.as_ref().is_some_and(|(name, _)| name != adapter.name()) {
+            self.flush(adapter.cluster(), pending);
+        }
+        self.namespace.get_or_insert_with(|| {
+            (adapter.name().clone(), adapter.is_direct(EmitFlags::default()))
+        });
+    }
+
+    /// Sends the replies, behind the pending changes.
+    pub(super) fn flush(&mut self, cluster: &Cluster, pending: &mut PendingChanges) {
+        if self.replies.count == 0 && !self.needs_confirmation() {
+            return;
+        }
+        let is_direct = self.has_direct_acks();
+        let number = self.seal(false);
+        if !pending.has(pending.last_effect) {
+            self.release(cluster, number, true);
+        } else if is_direct {
+            // In the log, the acks could overtake direct emits.
+            let step = Step::Replies { slot: self.id.slot, number, is_logged: false };
+            pending.last_before_direct = pending.push(None, step);
+        } else {
+            self.log(cluster, pending);
+        }
+    }
+
+    /// Puts all unconfirmed replies into the log, so that the next change cannot overtake them.
+    pub(super) fn flush_to_log(&mut self, cluster: &Cluster, pending: &mut PendingChanges) {
+        if self.replies.count > 0 {
+            self.seal(false);
+        }
+        self.log(cluster, pending);
+    }
+
+    /// Tells the router that the worker is gone. No change may be pending.
+    pub(super) fn finish(&mut self, cluster: &Cluster) {
+        let number = self.seal(true);
+        self.release(cluster, number, true);
+    }
+
+    fn needs_confirmation(&self) -> bool {
+        self.confirmations.last().is_some_and(|(number, _)| *number == self.notices.next_number())
+    }
+
+    fn has_direct_acks(&self) -> bool {
+        matches!(self.namespace, Some((_, true)))
+    }
+
+    /// Makes a notice of the replies, and returns its number.
+    fn seal(&mut self, is_last: bool) -> u64 {
+        let number = self.notices.next_number();
+        let (text, attachments) = take(&mut self.replies).into_message();
+        let notice = Notice::new(
+            self.id,
+            self.frames.received(),
+            Content::Replies { number, is_last, needs_confirmation: self.needs_confirmation() },
+        );
+        let namespace =
+            self.namespace.take().map_or_else(|| Namespace::from_static("/"), |(name, _)| name);
+        self.notices.push((namespace, notice.with(text, attachments).encode()));
+        number
+    }
+
+    fn log(&mut self, cluster: &Cluster, pending: &mut PendingChanges) {
+        for (number, (namespace, payload)) in self.notices.since(self.logged) {
+            let receipt = cluster.propose_notice(self.node, namespace.clone(), payload.clone());
+            pending.push(
+                Some(receipt.into()),
+                Step::Replies { slot: self.id.slot, number, is_logged: true },
+            );
+        }
+        self.logged = self.notices.next_number();
+    }
+
+    /// The changes before a notice are over.
+    pub(super) fn release(&mut self, cluster: &Cluster, number: u64, must_send: bool) {
+        self.released = self.released.max(number + 1);
+        if must_send {
+            self.send(cluster, number, number + 1);
+        }
+    }
+
+    fn send(&self, cluster: &Cluster, start: u64, end: u64) {
+        for (_, (namespace, payload)) in
+            self.notices.since(start).take_while(|(number, _)| *number < end)
+        {
+            cluster.send_notice(self.node, Some(namespace.clone()), payload.clone());
+        }
+    }
+}
+
+impl Link {
+    /// Sends the replies so far, and asks their routers to confirm them at once.
+    pub(super) fn confirm_replies(&mut self) -> Vec<Confirmation> {
+        let used = self.channels.values_mut().filter(|channel| !channel.connections.is_empty());
+        let ask = |channel: &mut Channel| {
+            let (sender, confirmation) = oneshot::channel();
+            channel.confirmations.push((channel.notices.next_number(), sender));
+            channel.flush(self.gateway.io.cluster(), &mut self.pending);
+            confirmation
+        };
+        used.map(ask).collect()
+    }
+
+    pub(super) fn handle_notice(&mut self, from: NodeId, notice: Notice) {
+        let slot = notice.channel.slot;
+        let Some(channel) = self.channels.get_mut(&slot).filter(|channel| channel.node == from)
+        else {
+            return self.gateway.refuse_notice(from, &notice);
+        };
+        (channel.is_open, channel.silent_ticks) = (true, 0);
+        channel.notices.confirm(notice.received);
+        channel.confirmations.retain(|(number, _)| *number >= notice.received);
+        match notice.content {
+            Content::Frames { number, .. } => channel.frames.insert(number, notice),
+            Content::Closed => self.close_channel(slot),
+            _ => {}
+        }
+        while let Some(notice) =
+            self.channels.get_mut(&slot).and_then(|channel| channel.frames.pop())
+        {
+            let Content::Frames { count, notes, .. } = notice.content else { continue };
+            let mut frames = Frames::default();
+            frames.append_parts(&notice.text, count, &notice.attachments);
+            self.handle_batch(slot, Batch { frames, notes });
+        }
+    }
+
+    /// Offers the worker to new nodes, sends heartbeats, and repeats lost notices.
+    pub(super) fn check_channels(&mut self) {
+        if self.phase == LinkPhase::Serving {
+            self.add_channels();
+        }
+        let cluster = self.gateway.io.cluster();
+        let mut lost = Vec::new();
+        for (slot, channel) in &mut self.channels {
+            channel.silent_ticks += u32::from(channel.is_open);
+            let alive = cluster.raft().read_state(|state| state.alive(channel.node));
+            if alive != Some(channel.incarnation) || channel.silent_ticks >= TICKS_UNTIL_LOST {
+                lost.push(*slot);
+                continue;
+            }
+            let content = match cluster.raft().incarnation() {
+                _ if channel.is_open => Content::Heartbeat,
+                Some(incarnation) => {
+                    Content::Offer { incarnation, checks_requests: self.hello.allow_request }
+                }
+                None => continue,
+            };
+            self.gateway.notify(channel.node, channel.id, channel.frames.received(), content);
+            if channel.notices.handle_tick() && cluster.is_in_reach(channel.node) {
+                channel.send(cluster, 0, channel.released);
+            }
+        }
+        lost.into_iter().for_each(|slot| self.close_channel(slot));
+    }
+
+    fn add_channels(&mut self) {
+        let cluster = self.gateway.io.cluster();
+        for node in cluster.other_nodes() {
+            if self.channels.values().any(|channel| channel.node == node) {
+                continue;
+            }
+            let Some(incarnation) = cluster.raft().read_state(|state| state.alive(node)) else {
+                continue;
+            };
+            // Slots are used in turn, because the worker may still name sockets of a lost router.
+            let mut slots = (self.last_slot + 1..SLOTS).chain(1..self.last_slot);
+            let Some(slot) = slots.find(|slot| !self.channels.contains_key(slot)) else { return };
+            self.last_slot = slot;
+            let channel = Channel {
+                id: self.channel_id(slot),
+                node,
+                incarnation,
+                is_open: false,
+                silent_ticks: 0,
+                connections: BTreeSet::new(),
+                frames: InOrder::new(),
+                replies: Frames::default(),
+                namespace: None,
+                notices: Unconfirmed::new(),
+                logged: 0,
+                released: 0,
+                confirmations: Vec::new(),
+            };
+            self.channels.insert(slot, channel);
+        }
+    }
+
+    /// A router is lost, and so are its clients for this worker.
+    fn close_channel(&mut self, slot: Slot) {
+        let Some(channel) = self.channels.remove(&slot) else { return };
+        let sockets: Vec<_> =
+            self.sockets.extract_if(|number, _| slot_of(*number) == slot).collect();
+        if !matches!(self.phase, LinkPhase::Releasing(_)) {
+            for (socket, _) in sockets {
+                self.tell("disconnected", format_args!("{socket},\"transport close\""));
+            }
+            for connection in channel.connections {
+                self.tell("closed", format_args!("{connection},\"transport close\""));
+            }
+        }
+        self.confirm_phase(slot);
+    }
+}

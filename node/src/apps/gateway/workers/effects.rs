@@ -1,0 +1,122 @@
+//! Carries out the emits, joins, leaves and disconnects of a worker, for clients of any node.
+
+use std::sync::Arc;
+
+use super::Link;
+use super::asks::OpenAsk;
+use super::link_sockets::UsedNamespace;
+use super::pending_changes::{Step, Ticket};
+use crate::adapter::EmitFlags;
+use crate::apps::gateway::protocol::{Action, OWN_SLOT, Selection, slot_of};
+use crate::server::{Agreed, Operator};
+
+/// How many emits with an ack may wait for their socket to connect. Further ones get no answer.
+const MAX_DEFERRED: usize = 64;
+
+impl Link {
+    pub(super) fn act_on_socket(&mut self, number: u64, mut action: Action) {
+        let socket = match self.sockets.get_mut(&number) {
+            Some(socket) if socket.is_connected => socket,
+            Some(socket) if socket.deferred.len() < MAX_DEFERRED => {
+                return socket.deferred.push(action);
+            }
+            _ => return self.skip(&action),
+        };
+        let (id, namespace) = (socket.id, socket.namespace.clone());
+        if let Action::Rooms { rooms, joins } = &mut action {
+            rooms.retain(|room| *room != id.as_str());
+            if rooms.is_empty() {
+                return;
+            }
+            rooms.iter().for_each(|room| socket.rooms.handle_own_change(room, *joins));
+        }
+        let adapter = &namespace.adapter;
+        match action {
+            // The direct emits of this node see such a change at once, so they need not wait.
+            Action::Rooms { rooms, joins } if slot_of(number) == OWN_SLOT => {
+                let receipt = if joins {
+                    adapter.join(id, rooms.into())
+                } else {
+                    adapter.leave(id, rooms.into())
+                };
+                self.pending.last_room_change = self.follow(receipt.into(), None);
+            }
+            action => self.act(Operator::new(adapter.clone()).to(id), namespace, action),
+        }
+    }
+
+    /// Drops an action whose socket is gone.
+    pub(super) fn skip(&mut self, action: &Action) {
+        if let Action::Emit { ask: ask @ 1.., .. } = action {
+            self.tell("answered", format_args!("{ask},false"));
+        }
+    }
+
+    pub(super) fn act_on_selection(&mut self, selection: Selection, action: Action) {
+        let (operator, namespace) = self.select(selection);
+        self.act(operator, namespace, action);
+    }
+
+    pub(super) fn select(
+        &self,
+        Selection { namespace, rooms, except }: Selection,
+    ) -> (Operator, Arc<UsedNamespace>) {
+        let namespace = self.gateway.use_namespace(&namespace);
+        (Operator::new(namespace.adapter.clone()).to(rooms).except(except), namespace)
+    }
+
+    fn act(&mut self, operator: Operator, namespace: Arc<UsedNamespace>, action: Action) {
+        match action {
+            Action::Emit { event, flags, ask, timeout } => {
+                self.send_earlier_replies(namespace.adapter.is_direct(flags));
+                let operator = with_flags(operator, flags);
+                if ask == 0 {
+                    self.follow(operator.emit_payload(event), None);
+                } else {
+                    let (emit, answers) = operator.emit_payload_with_ack(event).into_parts();
+                    self.follow(emit, Some(Box::new(OpenAsk { ask, answers, timeout, namespace })));
+                }
+            }
+            Action::Rooms { rooms, joins } => {
+                let change = if joins {
+                    operator.sockets_join(rooms)
+                } else {
+                    operator.sockets_leave(rooms)
+                };
+                let ticket = self.follow(change, None);
+                (self.pending.last_room_change, self.pending.last_before_direct) = (ticket, ticket);
+            }
+            Action::Disconnect { close } => {
+                self.send_earlier_replies(false);
+                self.pending.last_before_direct =
+                    self.follow(operator.disconnect_sockets(close), None);
+            }
+        }
+    }
+
+    /// Sends the acks for other nodes on the way that the next packet takes.
+    fn send_earlier_replies(&mut self, is_direct: bool) {
+        let cluster = self.gateway.io.cluster();
+        for channel in self.channels.values_mut() {
+            if is_direct {
+                channel.flush(cluster, &mut self.pending);
+            } else {
+                channel.flush_to_log(cluster, &mut self.pending);
+            }
+        }
+    }
+
+    fn follow(&mut self, effect: Agreed, ask: Option<Box<OpenAsk>>) -> Ticket {
+        let is_pending = effect.is_pending();
+        let ticket = self.pending.push(Some(effect), ask.map_or(Step::Effect, Step::Ask));
+        if is_pending {
+            self.pending.last_effect = ticket;
+        }
+        ticket
+    }
+}
+
+fn with_flags(operator: Operator, flags: EmitFlags) -> Operator {
+    let operator = operator.compress(!flags.uncompressed);
+    if flags.volatile { operator.volatile() } else { operator }
+}

@@ -1,0 +1,185 @@
+//! The sockets of a worker as its link knows them, from the notes of the routers.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use bytestring::ByteString;
+
+use super::pending_changes::Ticket;
+use super::{Link, LinkPhase};
+use crate::adapter::Adapter;
+use crate::apps::gateway::Gateway;
+use crate::apps::gateway::protocol::{Action, Json, Note, Slot};
+use crate::server::NamespaceGuard;
+use crate::state::{MAX_ROOMS, SocketId};
+
+pub(super) struct LinkSocket {
+    pub(super) id: SocketId,
+    pub(super) namespace: Arc<UsedNamespace>,
+    pub(super) is_connected: bool,
+    /// Emits with an ack, which cannot be sent before the socket is connected.
+    pub(super) deferred: Vec<Action>,
+    pub(super) rooms: KnownRooms,
+    /// The last ack for the socket that goes through the log.
+    pub(super) last_ack: Ticket,
+}
+
+/// A namespace that this node keeps, even if it has no client in it.
+pub(super) struct UsedNamespace {
+    pub(super) adapter: Arc<Adapter>,
+    _guard: Option<NamespaceGuard>,
+}
+
+impl Gateway {
+    pub(super) fn use_namespace(&self, name: &str) -> Arc<UsedNamespace> {
+        let existing = self.io.enter_namespace(name);
+        let (namespace, guard) =
+            existing.unwrap_or_else(|| self.io.enter_child_namespace(name, &self.parent.0));
+        Arc::new(UsedNamespace { adapter: namespace.adapter.clone(), _guard: guard })
+    }
+}
+
+impl Link {
+    /// Returns whether this has queued a frame.
+    pub(super) fn tell_stale_rooms(&mut self) -> bool {
+        let before = self.outgoing.count;
+        while self.has_room()
+            && let Some(socket) = self.stale_rooms.pop_first()
+        {
+            let Some(known) = self.sockets.get(&socket) else { continue };
+            let rooms = Json(&known.rooms.rooms).to_string();
+            self.tell("rooms", format_args!("{socket},{rooms}"));
+        }
+        self.outgoing.count > before
+    }
+
+    pub(super) fn handle_note(&mut self, slot: Slot, note: Note) {
+        match note {
+            Note::Socket { socket, connection, id, namespace, rooms } => {
+                let Ok(id) = id.parse() else { return };
+                let namespace = self.gateway.use_namespace(&namespace);
+                let rooms =
+                    KnownRooms { rooms: rooms.into_iter().collect(), own_changes: VecDeque::new() };
+                self.sockets.insert(
+                    socket,
+                    LinkSocket {
+                        id,
+                        namespace,
+                        is_connected: false,
+                        deferred: Vec::new(),
+                        rooms,
+                        last_ack: 0,
+                    },
+                );
+                if let Some(channel) = self.channels.get_mut(&slot) {
+                    channel.connections.insert(connection);
+                }
+            }
+            Note::Connected(number) => {
+                let Some(socket) = self.sockets.get_mut(&number) else { return };
+                socket.is_connected = true;
+                for action in std::mem::take(&mut socket.deferred) {
+                    self.act_on_socket(number, action);
+                }
+            }
+            Note::Disconnected(number) => {
+                let Some(socket) = self.sockets.remove(&number) else { return };
+                socket.deferred.iter().for_each(|action| self.skip(action));
+            }
+            Note::Closed(connection) => {
+                if let Some(channel) = self.channels.get_mut(&slot) {
+                    channel.connections.remove(&connection);
+                }
+            }
+            Note::Room { socket, room, is_member } => {
+                let Some(known) = self.sockets.get_mut(&socket) else { return };
+                let is_news = known.rooms.handle_report(&room, is_member);
+                if is_news && !self.has_room() {
+                    self.stale_rooms.insert(socket);
+                } else if is_news {
+                    self.tell("room", format_args!("{socket},{},{is_member}", Json(room)));
+                }
+            }
+            Note::Rooms { socket, rooms } => {
+                let Some(known) = self.sockets.get_mut(&socket) else { return };
+                known.rooms.replace(rooms);
+                self.stale_rooms.insert(socket);
+            }
+            Note::Drained if matches!(self.phase, LinkPhase::Releasing(_)) => {}
+            Note::Drained | Note::Released => self.confirm_phase(slot),
+        }
+    }
+}
+
+/// The rooms of a socket as its worker knows them.
+///
+/// The router reports every change, also those of the worker itself. These must not reach the
+/// worker, because a late report of a join would undo the leave that followed it.
+#[derive(Default)]
+pub(super) struct KnownRooms {
+    rooms: BTreeSet<ByteString>,
+    /// The changes of the worker that the router has not reported yet.
+    own_changes: VecDeque<(ByteString, bool)>,
+}
+
+impl KnownRooms {
+    /// Returns whether this changes the rooms.
+    pub(super) fn set(&mut self, room: &ByteString, is_member: bool) -> bool {
+        if is_member {
+            self.rooms.len() < MAX_ROOMS && self.rooms.insert(room.clone())
+        } else {
+            self.rooms.remove(room)
+        }
+    }
+
+    pub(super) fn handle_own_change(&mut self, room: &ByteString, is_member: bool) {
+        if self.set(room, is_member) {
+            self.own_changes.push_back((room.clone(), is_member));
+        }
+        // A change that failed is never reported.
+        if self.own_changes.len() > 2 * MAX_ROOMS {
+            self.own_changes.pop_front();
+        }
+    }
+
+    /// Returns whether the worker must be told.
+    fn handle_report(&mut self, room: &ByteString, is_member: bool) -> bool {
+        let Some(place) = self.own_changes.iter().position(|(own, _)| own == room) else {
+            return self.set(room, is_member);
+        };
+        if self.own_changes[place].1 == is_member {
+            self.own_changes.remove(place);
+        }
+        false
+    }
+
+    fn replace(&mut self, rooms: Vec<ByteString>) {
+        self.rooms = rooms.into_iter().collect();
+        for (room, is_member) in std::mem::take(&mut self.own_changes) {
+            self.set(&room, is_member);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn worker_is_told_only_the_changes_of_others() {
+        let (mut known, deck) = (KnownRooms::default(), "deck".into());
+        for is_member in [true, true, false] {
+            known.handle_own_change(&deck, is_member);
+        }
+        let told = [true, false, true, true].map(|is_member| known.handle_report(&deck, is_member));
+        assert_eq!(told, [false, false, true, false]);
+    }
+
+    #[test]
+    fn list_of_all_rooms_keeps_the_changes_that_are_on_their_way() {
+        let mut known = KnownRooms::default();
+        known.handle_own_change(&"deck".into(), true);
+        known.replace(vec!["hold".into()]);
+        assert!(known.rooms.iter().eq(["deck", "hold"]));
+    }
+}

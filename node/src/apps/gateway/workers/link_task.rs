@@ -1,0 +1,167 @@
+//! The task of a link: waits for the worker, the routers, the cluster and the clock.
+
+use std::collections::BTreeSet;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures_util::FutureExt as _;
+use serde_json::json;
+use tokio::sync::{Notify, mpsc};
+use tokio::time::Interval;
+use tracing::{info, warn};
+
+use super::worker_stream::{LinkEnd, WorkerMessage, WorkerStream};
+use super::{Link, LinkPhase};
+use crate::apps::gateway::protocol::{
+    Frames, Hello, Notice, OWN_SLOT, TICK, VERSION, parse_message,
+};
+use crate::apps::gateway::{Gateway, lock, ticks};
+use crate::fairness::yield_to_ready;
+use crate::state::NodeId;
+
+/// How many notices may wait for a link. Further ones are dropped, and their routers repeat them.
+const QUEUED_NOTICES: usize = 4096;
+
+/// How many answers may wait for a link. The tasks with further ones wait.
+const QUEUED_ANSWERS: usize = 64;
+
+/// A worker is not read while it has so many pending changes, or while it has one and so much
+/// waits to be proposed. Otherwise a fast worker would fill the proposal queue and lose emits.
+const MAX_PENDING_CHANGES: usize = 4096;
+const MAX_PROPOSED_BYTES: usize = 4 << 20;
+
+/// The sources of work for a link, other than its worker.
+struct Inputs {
+    router: Arc<Notify>,
+    notices: mpsc::Receiver<(NodeId, Notice)>,
+    answers: mpsc::Receiver<Frames>,
+    ticks: Interval,
+}
+
+/// Serves a worker until its link has ended and other workers can take over.
+pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerStream) {
+    let (notice_sender, notices) = mpsc::channel(QUEUED_NOTICES);
+    let (answer_sender, answers) = mpsc::channel(QUEUED_ANSWERS);
+    let (worker, router) = gateway.router().add_worker(OWN_SLOT, hello.allow_request);
+    let mut inputs = Inputs { router, notices, answers, ticks: ticks(TICK) };
+    let mut link = Link::new(gateway.clone(), hello, worker, answer_sender);
+    lock(&gateway.links).insert(link.id, notice_sender);
+    info!(worker = link.hello.name, "worker has connected");
+    link.welcome();
+    link.check_channels();
+    let Err(end) = link.serve(&mut stream, &mut inputs).await;
+    if matches!(link.phase, LinkPhase::Releasing(_)) {
+        info!(worker = link.hello.name, "worker has left");
+    } else {
+        warn!(worker = link.hello.name, reason = %end, "worker is lost");
+    }
+    tokio::join!(stream.close(end), link.finish(inputs));
+    lock(&gateway.links).remove(&link.id);
+}
+
+impl Link {
+    fn welcome(&mut self) {
+        let Gateway { config, node, .. } = &*self.gateway;
+        let welcome = json!({
+            "version": VERSION,
+            "node": node.name,
+            "port": node.client_port,
+            "tls": node.tls.is_some(),
+            "path": node.client_path,
+            "heartbeat_ms": config.heartbeat().as_millis() as u64,
+            "timeout_ms": config.worker_timeout.as_millis() as u64,
+            "max_message_bytes": config.max_message_bytes,
+            "max_data_bytes": config.max_data_bytes,
+        });
+        self.tell("welcome", format_args!("{welcome}"));
+    }
+
+    async fn serve(
+        &mut self,
+        stream: &mut WorkerStream,
+        inputs: &mut Inputs,
+    ) -> Result<std::convert::Infallible, LinkEnd> {
+        let mut pings = ticks(self.gateway.config.heartbeat());
+        let mut stopping = pin!(self.gateway.stopping.clone().cancelled_owned().fuse());
+        loop {
+            let has_room = self.has_room();
+            tokio::select! {
+                progress = poll_fn(|context| self.poll_worker(context, stream, has_room)) => {
+                    progress?;
+                }
+                () = inputs.router.notified(), if has_room => {
+                    // The other connections that are ready add their events to the same message.
+                    yield_to_ready().await;
+                    self.take_from_own_router();
+                }
+                Some((from, notice)) = inputs.notices.recv() => self.handle_notice(from, notice),
+                Some(frames) = inputs.answers.recv(), if has_room => self.queue(None, frames),
+                _ = inputs.ticks.tick() => self.check_channels(),
+                _ = pings.tick() => stream.ping(self.may_read())?,
+                () = &mut stopping => self.tell("stopping", format_args!("")),
+            }
+        }
+    }
+
+    /// Writes to the worker, and carries out its next message. Ready after a message, and when
+    /// `has_room` is out of date.
+    fn poll_worker(
+        &mut self,
+        context: &mut Context<'_>,
+        stream: &mut WorkerStream,
+        has_room: bool,
+    ) -> Poll<Result<(), LinkEnd>> {
+        self.finish_steps(context);
+        // After a failed write, the last messages of the worker are still read. Then the read
+        // fails.
+        let _ = stream.poll_write(context, &mut self.outgoing);
+        if self.may_read()
+            && let Poll::Ready(message) = stream.poll_message(context)
+        {
+            let WorkerMessage { text, attachments, .. } = message?;
+            self.incoming.extend(parse_message(&text, attachments).ok_or(LinkEnd::Malformed)?);
+            self.run_incoming();
+            return Poll::Ready(Ok(()));
+        }
+        let is_idle = !self.tell_stale_rooms() && has_room == self.has_room();
+        if is_idle { Poll::Pending } else { Poll::Ready(Ok(())) }
+    }
+
+    fn finish_steps(&mut self, context: &mut Context<'_>) {
+        while let Poll::Ready((step, outcome)) = self.pending.poll_next(context) {
+            self.finish_step(step, outcome);
+            self.run_incoming();
+        }
+    }
+
+    fn may_read(&self) -> bool {
+        let proposed_bytes = || self.gateway.io.cluster().raft().proposals().queued().1;
+        self.incoming.is_empty()
+            && self.pending.len() < MAX_PENDING_CHANGES
+            && (self.pending.is_empty() || proposed_bytes() < MAX_PROPOSED_BYTES)
+    }
+
+    /// Completes the worker's effects, so that those of the next worker follow them. Then tells all
+    /// routers that the worker is gone, until they confirm it or are lost.
+    async fn finish(&mut self, mut inputs: Inputs) {
+        inputs.answers.close();
+        self.gateway.router().drain_worker(self.worker);
+        poll_fn(|context| {
+            self.finish_steps(context);
+            if self.pending.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+        self.gateway.router().remove_worker(self.worker);
+        self.phase = LinkPhase::Releasing(BTreeSet::new());
+        self.channels.values_mut().for_each(|channel| channel.finish(self.gateway.io.cluster()));
+        self.channels.retain(|_, channel| channel.is_open);
+        while !self.channels.is_empty() {
+            tokio::select! {
+                Some((from, notice)) = inputs.notices.recv() => self.handle_notice(from, notice),
+                _ = inputs.ticks.tick() => self.check_channels(),
+            }
+        }
+    }
+}

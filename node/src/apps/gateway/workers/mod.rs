@@ -1,0 +1,149 @@
+//! The link of one worker. One task owns it, and passes frames in both directions.
+
+mod asks;
+mod channels;
+mod effects;
+mod link_sockets;
+mod link_task;
+mod pending_changes;
+mod worker_commands;
+mod worker_port;
+mod worker_stream;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt;
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
+use tracing::debug;
+
+use super::clients::WorkerId;
+use super::protocol::{Batch, ChannelId, Frame, Frames, Hello, Json, OWN_SLOT, Slot};
+use super::{Gateway, Map};
+use crate::metrics::worker_metrics::FRAMES_REFUSED;
+use channels::Channel;
+use link_sockets::LinkSocket;
+use pending_changes::PendingChanges;
+
+/// While so much waits to be written to a worker, its link takes no answers and no frames of its
+/// own router, and drops warnings. Other routers are limited by `gateway.max_pending_bytes`.
+const MAX_OUTGOING_BYTES: usize = 256 << 10;
+
+struct Link {
+    gateway: Arc<Gateway>,
+    /// Random, so that a restarted node does not use it again.
+    id: u64,
+    hello: Hello,
+    /// The worker in the router of this node.
+    worker: WorkerId,
+    phase: LinkPhase,
+    channels: BTreeMap<Slot, Channel>,
+    last_slot: Slot,
+    /// The sockets of the worker, by the numbers that it knows.
+    sockets: Map<u64, LinkSocket>,
+    /// The sockets for which the worker gets a `rooms` frame as soon as there is room for it.
+    stale_rooms: BTreeSet<u64>,
+    /// The frames of the worker's last message that are not carried out yet.
+    incoming: VecDeque<Frame>,
+    pending: PendingChanges,
+    outgoing: Frames,
+    /// Where the frames came from that the worker has not handled: so many from this router, or
+    /// (`None`) from the link itself.
+    origins: VecDeque<(Option<Slot>, usize)>,
+    /// Each task that waits for answers has a clone.
+    answers: mpsc::Sender<Frames>,
+    /// The number of workers that the worker was last told.
+    worker_count: usize,
+}
+
+/// The sets have the routers that have not confirmed the phase yet.
+#[derive(PartialEq, Eq)]
+enum LinkPhase {
+    Serving,
+    Draining(BTreeSet<Slot>),
+    Releasing(BTreeSet<Slot>),
+}
+
+impl Link {
+    fn new(
+        gateway: Arc<Gateway>,
+        hello: Hello,
+        worker: WorkerId,
+        answers: mpsc::Sender<Frames>,
+    ) -> Self {
+        Self {
+            gateway,
+            id: crate::random::number(),
+            hello,
+            worker,
+            phase: LinkPhase::Serving,
+            channels: BTreeMap::new(),
+            last_slot: OWN_SLOT,
+            sockets: Map::default(),
+            stale_rooms: BTreeSet::new(),
+            incoming: VecDeque::new(),
+            pending: PendingChanges::default(),
+            outgoing: Frames::default(),
+            origins: VecDeque::new(),
+            answers,
+            worker_count: 0,
+        }
+    }
+
+    fn channel_id(&self, slot: Slot) -> ChannelId {
+        ChannelId { node: self.gateway.io.cluster().raft().node_id(), link: self.id, slot }
+    }
+
+    fn has_room(&self) -> bool {
+        self.outgoing.bytes() < MAX_OUTGOING_BYTES
+    }
+
+    fn queue(&mut self, origin: Option<Slot>, frames: Frames) {
+        match self.origins.back_mut() {
+            _ if frames.count == 0 => return,
+            Some((last, count)) if *last == origin => *count += frames.count,
+            _ => self.origins.push_back((origin, frames.count)),
+        }
+        self.outgoing.append(frames);
+    }
+
+    fn tell(&mut self, kind: &str, elements: fmt::Arguments<'_>) {
+        self.queue(None, Frames::one(kind, elements));
+    }
+
+    /// Tells the worker that one of its frames had no effect.
+    fn warn(&mut self, problem: &str) {
+        FRAMES_REFUSED.add(1);
+        debug!(worker = self.hello.name, problem, "frame of a worker refused");
+        if self.has_room() {
+            self.tell("warning", format_args!("{}", Json(problem)));
+        }
+    }
+
+    fn take_from_own_router(&mut self) {
+        let mut router = self.gateway.router();
+        let (batch, count) = (router.next_batch(self.worker), router.active_workers().count());
+        drop(router);
+        if std::mem::replace(&mut self.worker_count, count) != count {
+            self.tell("workers", format_args!("{count}"));
+        }
+        self.handle_batch(OWN_SLOT, batch);
+    }
+
+    fn handle_batch(&mut self, slot: Slot, Batch { frames, notes }: Batch) {
+        self.queue(Some(slot), frames);
+        notes.into_iter().for_each(|note| self.handle_note(slot, note));
+    }
+
+    /// A router has confirmed the phase, or is lost. The worker is told after the last one.
+    fn confirm_phase(&mut self, slot: Slot) {
+        let (kind, awaited) = match &mut self.phase {
+            LinkPhase::Serving => return,
+            LinkPhase::Draining(awaited) => ("drained", awaited),
+            LinkPhase::Releasing(awaited) => ("released", awaited),
+        };
+        if awaited.remove(&slot) && awaited.is_empty() {
+            self.tell(kind, format_args!(""));
+        }
+    }
+}

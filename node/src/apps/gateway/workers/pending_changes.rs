@@ -1,0 +1,98 @@
+//! Follows the changes that a link has proposed, and holds the steps that must come after them.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use super::asks::OpenAsk;
+use super::channels::Confirmation;
+use crate::apps::gateway::protocol::{Selection, Slot};
+use crate::server::{Agreed, EmitError};
+use crate::socketio::Payload;
+
+/// The place of a step, counted from 1.
+pub(super) type Ticket = u64;
+
+pub(super) enum Step {
+    /// An emit, a change of rooms or a disconnect.
+    Effect,
+    /// An emit whose answers are passed on from now.
+    Ask(Box<OpenAsk>),
+    /// A notice for another router. It is sent directly now, unless the log has carried it.
+    Replies {
+        slot: Slot,
+        number: u64,
+        is_logged: bool,
+    },
+    /// An ack for this node in the log. It is sent directly now if the log has refused it.
+    Ack {
+        socket: u64,
+        ack: u64,
+        answer: Payload,
+    },
+    Fetch(Selection, u64, Vec<Confirmation>),
+}
+
+#[derive(Default)]
+pub(super) struct PendingChanges {
+    steps: VecDeque<(Option<Agreed>, Step)>,
+    finished: Ticket,
+    pub(super) last_effect: Ticket,
+    pub(super) last_room_change: Ticket,
+    /// The last step that a direct emit must not overtake.
+    pub(super) last_before_direct: Ticket,
+}
+
+impl PendingChanges {
+    pub(super) fn push(&mut self, change: Option<Agreed>, step: Step) -> Ticket {
+        self.steps.push_back((change, step));
+        self.finished + self.steps.len() as u64
+    }
+
+    pub(super) fn has(&self, ticket: Ticket) -> bool {
+        ticket > self.finished
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.steps.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.steps.is_empty()
+    }
+
+    /// Takes the oldest step once its change is committed or has failed.
+    pub(super) fn poll_next(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<(Step, Result<(), EmitError>)> {
+        let outcome = match self.steps.front_mut() {
+            Some((Some(change), _)) => ready!(Pin::new(change).poll(context)),
+            Some((None, _)) => Ok(()),
+            None => return Poll::Pending,
+        };
+        self.finished += 1;
+        Poll::Ready((self.steps.pop_front().expect("it was just polled").1, outcome))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use super::*;
+    use crate::raft::{ProposeError, Receipt};
+
+    #[test]
+    fn step_waits_for_all_earlier_changes_even_if_they_fail() {
+        let context = &mut Context::from_waker(Waker::noop());
+        let (mut pending, (waiter, receipt)) = (PendingChanges::default(), Receipt::pending());
+        let first = pending.push(Some(receipt.into()), Step::Effect);
+        let second = pending.push(None, Step::Effect);
+        assert!(pending.poll_next(context).is_pending() && pending.has(first));
+        waiter.answer(Err(ProposeError::NoQuorum));
+        assert!(matches!(pending.poll_next(context), Poll::Ready((_, Err(_)))));
+        assert!(!pending.has(first) && pending.has(second));
+        assert!(matches!(pending.poll_next(context), Poll::Ready((_, Ok(())))));
+    }
+}

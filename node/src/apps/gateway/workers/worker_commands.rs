@@ -1,0 +1,191 @@
+//! Carries out the frames of a worker in their order, and passes its replies to the routers.
+
+use std::collections::BTreeSet;
+
+use super::pending_changes::Step;
+use super::{Link, LinkPhase};
+use crate::apps::gateway::protocol::{
+    Action, Command, Content, Frame, Notice, OWN_SLOT, Reply, Slot, slot_of,
+};
+use crate::server::EmitError;
+use crate::socketio::Payload;
+
+/// How much of an invalid frame a warning quotes.
+const QUOTED_CHARS: usize = 80;
+
+impl Link {
+    /// Carries out the incoming frames, up to one that must wait for pending changes.
+    pub(super) fn run_incoming(&mut self) {
+        if self.incoming.front().is_none_or(|frame| self.must_wait(frame)) {
+            return;
+        }
+        let cluster = self.gateway.io.cluster().clone();
+        let has_remote_clients =
+            self.channels.values().any(|channel| !channel.connections.is_empty());
+        let mut run = || {
+            while self.incoming.front().is_some_and(|frame| !self.must_wait(frame))
+                && let Some(frame) = self.incoming.pop_front()
+            {
+                self.run_frame(frame);
+            }
+            for channel in self.channels.values_mut() {
+                channel.flush(&cluster, &mut self.pending);
+            }
+        };
+        if has_remote_clients { cluster.raft().proposals().together(run) } else { run() }
+    }
+
+    /// Whether a frame would overtake pending changes, because it does not go through the log.
+    fn must_wait(&self, frame: &Frame) -> bool {
+        match &frame.command {
+            Some(Command::Release | Command::Reply(_, Reply::Close)) => !self.pending.is_empty(),
+            _ if !self.pending.has(self.pending.last_before_direct) => false,
+            Some(Command::Socket(number, Action::Emit { flags, .. })) => self
+                .sockets
+                .get(number)
+                .is_some_and(|socket| socket.namespace.adapter.is_direct(*flags)),
+            Some(Command::Selected(selection, Action::Emit { flags, .. })) => {
+                self.gateway.use_namespace(&selection.namespace).adapter.is_direct(*flags)
+            }
+            _ => false,
+        }
+    }
+
+    fn run_frame(&mut self, frame: Frame) {
+        let max_data_bytes = self.gateway.config.max_data_bytes;
+        match frame.command {
+            Some(Command::Reply(socket, Reply::Ack(answer, ack)))
+                if slot_of(socket) == OWN_SLOT =>
+            {
+                self.answer_own(socket, ack, answer)
+            }
+            Some(Command::Reply(_, Reply::Data(text))) if text.len() > max_data_bytes => {
+                self.warn("socket.data exceeds gateway.max_data_bytes, and is not kept")
+            }
+            Some(Command::Reply(number, _)) => self.pass_on(number, frame),
+            Some(Command::Socket(number, ref action)) if self.note_if_early(number, action) => {
+                self.pass_on(number, frame)
+            }
+            Some(Command::Socket(number, action)) => self.act_on_socket(number, action),
+            Some(Command::Selected(selection, action)) => self.act_on_selection(selection, action),
+            Some(Command::Fetch(selection, ask)) => {
+                let confirmed = self.confirm_replies();
+                self.pending.push(None, Step::Fetch(selection, ask, confirmed));
+            }
+            Some(Command::ServerEmit { namespace, args, ask }) => {
+                self.server_emit(&namespace, &args, ask)
+            }
+            Some(Command::Done(count)) => self.pass_done(count),
+            Some(Command::Drain) => self.phase = LinkPhase::Draining(self.pass_to_all(frame)),
+            Some(Command::Release) => self.phase = LinkPhase::Releasing(self.pass_to_all(frame)),
+            None => {
+                let start: String = frame.text.chars().take(QUOTED_CHARS).collect();
+                self.warn(&format!("unknown or invalid frame: {start}"));
+            }
+        }
+    }
+
+    /// Whether the router must carry out an action, because the socket is not connected yet. If
+    /// so, notes its change of rooms.
+    fn note_if_early(&mut self, number: u64, action: &Action) -> bool {
+        let Some(socket) = self.sockets.get_mut(&number).filter(|socket| !socket.is_connected)
+        else {
+            return false;
+        };
+        if let Action::Rooms { rooms, joins } = action {
+            for room in rooms {
+                socket.rooms.set(room, *joins);
+            }
+        }
+        !matches!(action, Action::Emit { ask: 1.., .. })
+    }
+
+    /// Passes a frame to the router that `number` belongs to.
+    fn pass_on(&mut self, number: u64, frame: Frame) {
+        if let Some(channel) = self.channels.get_mut(&slot_of(number)) {
+            // A connection has the number of its first socket.
+            if let Some(Command::Reply(_, Reply::Ack(..) | Reply::Close)) = frame.command
+                && let Some(socket) = self.sockets.get(&number)
+            {
+                channel.follow(&socket.namespace.adapter, &mut self.pending);
+            }
+            channel.replies.push_text(&frame.text);
+            channel.replies.attach(frame.attachments());
+        } else if slot_of(number) == OWN_SLOT
+            && let Some(command) = frame.command
+        {
+            self.gateway.router().handle_command(self.worker, command);
+        }
+    }
+
+    /// Returns the slots of the routers.
+    fn pass_to_all(&mut self, frame: Frame) -> BTreeSet<Slot> {
+        self.channels.retain(|_, channel| channel.is_open);
+        self.channels.values_mut().for_each(|channel| channel.replies.push_text(&frame.text));
+        self.pass_on(OWN_SLOT, frame);
+        self.channels.keys().copied().chain([OWN_SLOT]).collect()
+    }
+
+    /// Tells each router how many of its frames are among the next `left` ones.
+    fn pass_done(&mut self, mut left: usize) {
+        while left > 0
+            && let Some((origin, count)) = self.origins.pop_front()
+        {
+            let done = count.min(left);
+            left -= done;
+            if done < count {
+                self.origins.push_front((origin, count - done));
+            }
+            if origin == Some(OWN_SLOT) {
+                self.gateway.router().handle_command(self.worker, Command::Done(done));
+            } else if let Some(channel) = origin.and_then(|slot| self.channels.get_mut(&slot)) {
+                channel.replies.push("done", format_args!("{done}"));
+            }
+        }
+    }
+
+    /// Answers a client of this node. The adapter keeps an ack behind emits, but not behind changes
+    /// of rooms. While one is pending, the ack follows it through the log.
+    fn answer_own(&mut self, socket: u64, ack: u64, answer: Payload) {
+        let channel = self.channel_id(OWN_SLOT);
+        let Some(known) = self.sockets.get_mut(&socket) else { return };
+        if !self.pending.has(self.pending.last_room_change.max(known.last_ack)) {
+            return self.gateway.router().answer(socket, ack, &answer);
+        }
+        let notice = Notice::new(channel, 0, Content::Ack { socket, ack });
+        let payload = notice.with(answer.json.clone(), answer.attachments.clone()).encode();
+        let adapter = &known.namespace.adapter;
+        let receipt =
+            adapter.cluster().propose_notice(channel.node, adapter.name().clone(), payload);
+        known.last_ack = self.pending.push(Some(receipt.into()), Step::Ack { socket, ack, answer });
+        self.pending.last_before_direct = known.last_ack;
+    }
+
+    /// Takes a step whose earlier changes are over.
+    pub(super) fn finish_step(&mut self, step: Step, outcome: Result<(), EmitError>) {
+        match (step, outcome) {
+            (Step::Effect, Ok(()) | Err(EmitError::Gone)) | (Step::Ack { .. }, Ok(())) => {}
+            (Step::Effect, Err(error)) => {
+                self.warn(&format!("an emit, join, leave or disconnect has failed: {error}"))
+            }
+            (Step::Ack { socket, ack, answer }, Err(_)) => {
+                self.gateway.router().answer_now(socket, ack, &answer)
+            }
+            (Step::Replies { slot, number, is_logged }, outcome) => {
+                if let Some(channel) = self.channels.get_mut(&slot) {
+                    channel.release(
+                        self.gateway.io.cluster(),
+                        number,
+                        !is_logged || outcome.is_err(),
+                    );
+                }
+            }
+            (Step::Ask(open), Ok(())) => self.stream_answers(*open),
+            (Step::Ask(open), Err(error)) => {
+                self.warn(&format!("an emit has failed: {error}"));
+                self.tell("answered", format_args!("{},false", open.ask));
+            }
+            (Step::Fetch(selection, ask, confirmed), _) => self.fetch(selection, ask, confirmed),
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Accepts workers at `gateway.address`: TLS, the key, and the hello.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use http::{StatusCode, header};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio_tungstenite::accept_hdr_async_with_config;
+use tokio_tungstenite::tungstenite::Error;
+use tokio_tungstenite::tungstenite::handshake::server::{
+    Callback, ErrorResponse, Request, Response,
+};
+use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
+use tokio_util::either::Either;
+use tracing::{debug, info, warn};
+
+use super::link_task;
+use super::worker_stream::{LinkEnd, WorkerStream};
+use crate::apps::gateway::Gateway;
+use crate::apps::gateway::protocol::{Hello, VERSION};
+use crate::metrics::worker_metrics::LINKS_REFUSED;
+use crate::net;
+use crate::transport::Accept as _;
+
+const PATH: &str = "/v1/workers";
+
+/// How long a worker may take from its TCP connection to its hello.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How many streams may be before their hello. A further one replaces the oldest, so that silent
+/// streams cannot keep workers out.
+const MAX_OPENING: usize = 256;
+
+/// The pause after a failed accept, for example with too many open files.
+const ACCEPT_RETRY: Duration = Duration::from_secs(1);
+
+/// The WebSocket library clears this much before each read. Its default is eight times as large.
+const READ_BUFFER_BYTES: usize = 16 << 10;
+
+impl Gateway {
+    pub(crate) async fn accept_workers(self: Arc<Self>, listener: TcpListener) {
+        info!(address = %self.node.address, "gateway accepts workers");
+        let places = Arc::new(Semaphore::new(self.config.max_workers.min(Semaphore::MAX_PERMITS)));
+        let mut opening = VecDeque::<oneshot::Sender<()>>::new();
+        loop {
+            let (stream, address) = match net::accept(&listener).await {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    warn!(%error, "cannot accept a worker");
+                    tokio::time::sleep(ACCEPT_RETRY).await;
+                    continue;
+                }
+            };
+            opening.retain(|stream| !stream.is_closed());
+            if opening.len() == MAX_OPENING {
+                opening.pop_front();
+            }
+            let (sender, replaced) = oneshot::channel();
+            opening.push_back(sender);
+            let admission =
+                Admission { gateway: self.clone(), address, places: places.clone(), place: None };
+            self.io.cluster().spawn(admission.serve(stream, replaced));
+        }
+    }
+}
+
+/// Decides whether one stream becomes a link.
+struct Admission {
+    gateway: Arc<Gateway>,
+    address: SocketAddr,
+    places: Arc<Semaphore>,
+    /// One of `gateway.max_workers`, once the key is checked.
+    place: Option<OwnedSemaphorePermit>,
+}
+
+impl Admission {
+    async fn serve(mut self, stream: TcpStream, replaced: oneshot::Receiver<()>) {
+        let address = self.address;
+        let opened = tokio::select! {
+            opened = self.open(stream) => opened,
+            () = tokio::time::sleep(HELLO_TIMEOUT) => return debug!(%address, "no hello in time"),
+            _ = replaced => return debug!(%address, "too many streams without a hello"),
+        };
+        match opened {
+            Ok((stream, Some(hello))) if hello.version == VERSION => {
+                link_task::run(self.gateway, hello, stream).await
+            }
+            Ok((stream, _)) => {
+                LINKS_REFUSED.add(1);
+                stream.close(LinkEnd::Hello).await;
+            }
+            Err(error) => {
+                LINKS_REFUSED.add(1);
+                debug!(%address, %error, "worker refused");
+            }
+        }
+    }
+
+    async fn open(
+        &mut self,
+        stream: TcpStream,
+    ) -> Result<(WorkerStream, Option<Hello>), Box<Error>> {
+        stream.set_nodelay(true).map_err(Error::Io)?;
+        let stream = match &self.gateway.node.tls {
+            Some(tls) => Either::Right(Box::new(tls.accept(stream).await.map_err(Error::Io)?)),
+            None => Either::Left(stream),
+        };
+        let max_bytes = self.gateway.config.max_message_bytes;
+        let limits = WebSocketConfig::default()
+            .read_buffer_size(READ_BUFFER_BYTES)
+            .max_message_size(Some(max_bytes))
+            .max_frame_size(Some(max_bytes));
+        let mut socket = accept_hdr_async_with_config(stream, self, Some(limits)).await?;
+        let hello = socket.next().await.ok_or(Error::ConnectionClosed)??;
+        Ok((WorkerStream::new(socket, max_bytes), serde_json::from_slice(&hello.into_data()).ok()))
+    }
+
+    fn check(&self, request: &Request) -> Result<OwnedSemaphorePermit, (StatusCode, &'static str)> {
+        let (config, headers) = (&self.gateway.config, request.headers());
+        if request.uri().path() != PATH {
+            return Err((StatusCode::NOT_FOUND, "this port is for workers, at /v1/workers"));
+        }
+        let key = headers
+            .get(header::AUTHORIZATION)
+            .and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
+        // Any web page can make a browser open a WebSocket to a loopback address.
+        let needs_key = !config.keys.is_empty() || headers.contains_key(header::ORIGIN);
+        if needs_key && !key.is_some_and(|key| config.has_key(key)) {
+            return Err((
+                StatusCode::UNAUTHORIZED,
+                "the key is missing, or is none of gateway.keys",
+            ));
+        }
+        let unavailable = |reason| (StatusCode::SERVICE_UNAVAILABLE, reason);
+        if self.gateway.io.ready().is_err() || self.gateway.stopping.is_cancelled() {
+            return Err(unavailable("the node is not ready, or is stopping"));
+        }
+        let place = self.places.clone().try_acquire_owned();
+        place.map_err(|_full| unavailable("the node has gateway.max_workers"))
+    }
+}
+
+impl Callback for &mut Admission {
+    fn on_request(self, request: &Request, response: Response) -> Result<Response, ErrorResponse> {
+        match self.check(request) {
+            Ok(place) => {
+                self.place = Some(place);
+                Ok(response)
+            }
+            Err((status, reason)) => {
+                let mut refusal = ErrorResponse::new(Some(reason.to_owned()));
+                *refusal.status_mut() = status;
+                refusal.headers_mut().insert(header::CONTENT_LENGTH, reason.len().into());
+                Err(refusal)
+            }
+        }
+    }
+}

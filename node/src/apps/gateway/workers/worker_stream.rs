@@ -1,0 +1,175 @@
+//! The WebSocket of a worker: reads and writes whole messages with their attachments.
+
+use std::collections::VecDeque;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use bytestring::ByteString;
+use futures_util::{SinkExt as _, StreamExt as _};
+use tokio::net::TcpStream;
+use tokio_rustls::server::TlsStream;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::protocol::CloseFrame;
+use tokio_tungstenite::tungstenite::{Error, Message};
+use tokio_util::either::Either;
+
+use crate::apps::gateway::config::PINGS_UNTIL_LOST;
+use crate::apps::gateway::protocol::{Frames, attachment_count};
+
+pub(super) type WorkerSocket = WebSocketStream<Either<TcpStream, Box<TlsStream<TcpStream>>>>;
+
+const VIOLATION_CODE: u16 = 4400;
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Why a link ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum LinkEnd {
+    #[error("the worker has closed its link")]
+    Closed,
+    #[error("the worker has sent nothing for gateway.worker_timeout")]
+    Silent,
+    #[error("the first message must be a hello with version 1, which this node speaks")]
+    Hello,
+    #[error("a message must be a JSON array [k, frame, ...], followed by k binary messages")]
+    Malformed,
+    #[error("a message exceeds gateway.max_message_bytes")]
+    TooLarge,
+}
+
+impl From<Error> for LinkEnd {
+    fn from(error: Error) -> Self {
+        if matches!(error, Error::Capacity(_)) { Self::TooLarge } else { Self::Closed }
+    }
+}
+
+pub(super) struct WorkerMessage {
+    pub(super) text: ByteString,
+    pub(super) attachments: Vec<Bytes>,
+    expected: usize,
+    bytes: usize,
+}
+
+pub(super) struct WorkerStream {
+    socket: WorkerSocket,
+    max_message_bytes: usize,
+    /// A message whose attachments have not all come.
+    partial: Option<WorkerMessage>,
+    unwritten: VecDeque<Message>,
+    needs_flush: bool,
+    unanswered_pings: u32,
+}
+
+impl WorkerStream {
+    pub(super) fn new(socket: WorkerSocket, max_message_bytes: usize) -> Self {
+        Self {
+            socket,
+            max_message_bytes,
+            partial: None,
+            unwritten: VecDeque::new(),
+            needs_flush: false,
+            unanswered_pings: 0,
+        }
+    }
+
+    pub(super) fn poll_message(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<WorkerMessage, LinkEnd>> {
+        loop {
+            let received =
+                ready!(self.socket.poll_next_unpin(context)).ok_or(LinkEnd::Closed)??;
+            self.unanswered_pings = 0;
+            self.add(received)?;
+            if let Some(message) =
+                self.partial.take_if(|message| message.attachments.len() == message.expected)
+            {
+                return Poll::Ready(Ok(message));
+            }
+        }
+    }
+
+    fn add(&mut self, received: Message) -> Result<(), LinkEnd> {
+        match (received, &mut self.partial) {
+            (Message::Text(text), None) => {
+                let text =
+                    ByteString::try_from(Bytes::from(text)).map_err(|_| LinkEnd::Malformed)?;
+                // Each attachment has a placeholder in the text.
+                let expected = attachment_count(&text).filter(|count| *count < text.len());
+                let expected = expected.ok_or(LinkEnd::Malformed)?;
+                self.partial = Some(WorkerMessage {
+                    bytes: text.len(),
+                    text,
+                    attachments: Vec::new(),
+                    expected,
+                });
+            }
+            (Message::Binary(attachment), Some(message)) => {
+                message.bytes += attachment.len();
+                if message.bytes > self.max_message_bytes {
+                    return Err(LinkEnd::TooLarge);
+                }
+                message.attachments.push(attachment);
+            }
+            (Message::Text(_) | Message::Binary(_), _) => return Err(LinkEnd::Malformed),
+            (Message::Close(_), _) => return Err(LinkEnd::Closed),
+            (Message::Ping(_) | Message::Pong(_) | Message::Frame(_), _) => {}
+        }
+        Ok(())
+    }
+
+    /// Takes `frames` as one message once the previous one is written.
+    pub(super) fn poll_write(
+        &mut self,
+        context: &mut Context<'_>,
+        frames: &mut Frames,
+    ) -> Poll<Result<(), Error>> {
+        loop {
+            while !self.unwritten.is_empty() {
+                ready!(self.socket.poll_ready_unpin(context))?;
+                self.socket
+                    .start_send_unpin(self.unwritten.pop_front().expect("it is not empty"))?;
+                self.needs_flush = true;
+            }
+            if self.needs_flush {
+                ready!(self.socket.poll_flush_unpin(context))?;
+                self.needs_flush = false;
+            }
+            if frames.count == 0 {
+                return Poll::Ready(Ok(()));
+            }
+            let (text, attachments) = std::mem::take(frames).into_message();
+            self.unwritten.push_back(Message::text(text));
+            self.unwritten.extend(attachments.into_iter().map(Message::Binary));
+        }
+    }
+
+    /// Queues a ping. Silence does not count against the worker while the link does not read.
+    pub(super) fn ping(&mut self, is_reading: bool) -> Result<(), LinkEnd> {
+        self.unanswered_pings += u32::from(is_reading);
+        if self.unwritten.is_empty() {
+            self.unwritten.push_back(Message::Ping(Bytes::new()));
+        }
+        if self.unanswered_pings > PINGS_UNTIL_LOST { Err(LinkEnd::Silent) } else { Ok(()) }
+    }
+
+    /// Tells the worker why its link ends, if it still listens.
+    pub(super) async fn close(mut self, end: LinkEnd) {
+        let closing = async {
+            match end {
+                LinkEnd::Silent => Ok(()),
+                LinkEnd::Closed => self.socket.flush().await,
+                LinkEnd::Hello | LinkEnd::Malformed | LinkEnd::TooLarge => {
+                    let frame =
+                        CloseFrame { code: VIOLATION_CODE.into(), reason: end.to_string().into() };
+                    self.socket.close(Some(frame)).await?;
+                    // Unread bytes would reset the stream, and the worker could lose the reason.
+                    tokio::io::copy(self.socket.get_mut(), &mut tokio::io::sink()).await?;
+                    Ok(())
+                }
+            }
+        };
+        // The stream is dropped in any case.
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, closing).await;
+    }
+}
