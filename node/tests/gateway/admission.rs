@@ -1,0 +1,127 @@
+//! Tests which workers, handshakes, namespaces and sockets are accepted.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio_tungstenite::tungstenite::Message;
+
+use super::raw_worker::RawWorker;
+use super::{KEY, gauge, start, start_two};
+use crate::common::roaming;
+
+#[tokio::test]
+async fn refusal_of_a_worker_names_the_setting() {
+    let node = start(|config| config.gateway.max_workers = 1).await;
+    let _first = RawWorker::open(&node).await;
+    for (key, status, setting) in
+        [("wrong", 401, "gateway.keys"), (KEY, 503, "gateway.max_workers")]
+    {
+        let refusal = RawWorker::dial(&node, ("authorization", &format!("Bearer {key}")))
+            .await
+            .err()
+            .unwrap();
+        assert!(refusal.0 == status && refusal.1.contains(setting), "{refusal:?}");
+    }
+}
+
+#[tokio::test]
+async fn node_without_keys_accepts_programs_but_no_web_page() {
+    let node = start(|config| config.gateway.keys.clear()).await;
+    RawWorker::open(&node).await;
+    assert!(matches!(RawWorker::dial(&node, ("origin", "http://page.test")).await, Err((401, _))));
+}
+
+async fn expect_close(mut worker: RawWorker, reason: &str) {
+    loop {
+        if let Message::Close(Some(close)) = worker.read().await {
+            return assert!(
+                u16::from(close.code) == 4400 && close.reason.contains(reason),
+                "{close}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn invalid_message_ends_the_link_and_an_invalid_frame_does_not() {
+    let node = start(|config| config.gateway.max_message_bytes = 100).await;
+    expect_close(RawWorker::with_hello(&node, json!({"version": 2})).await, "version 1").await;
+    for (message, reason) in [("[0,[".to_owned(), "JSON"), ("0".repeat(101), "max_message_bytes")] {
+        let mut worker = RawWorker::open(&node).await;
+        worker.send([json!(["dance"])]).await;
+        worker.take("warning").await;
+        worker.write(message).await;
+        expect_close(worker, reason).await;
+    }
+}
+
+#[tokio::test]
+async fn client_without_a_worker_is_told_when_to_return_and_leaves_nothing() {
+    let node = start(|config| config.gateway.no_worker_timeout = Duration::from_millis(20)).await;
+    let mut client = node.open().await;
+    for namespace in ["/", "/chat"] {
+        client.ask(namespace, "").await;
+        let text = client.text().await;
+        assert!(text.contains(r#""code":"NoBackend","retry_after_ms":"#), "{text}");
+    }
+    assert!(!node.io().has_namespace("/chat"));
+    drop(client);
+    gauge(&node, "worker_sockets", 0).await;
+    gauge(&node, "worker_waiting_connections", 0).await;
+}
+
+#[tokio::test]
+async fn namespace_is_made_only_if_a_worker_knows_it() {
+    let nodes = start_two(|_config| {}).await;
+    let (mut worker, mut client) = (RawWorker::open(&nodes[0]).await, nodes[1].open().await);
+    client.ask("/invented", "").await;
+    let question = worker.take("namespace").await;
+    worker.send([json!(["verdict", question[1], "no"])]).await;
+    client.expect(r#"4/invented,{"message":"Invalid namespace"}"#).await;
+    assert!(nodes.iter().all(|node| !node.io().has_namespace("/invented")));
+
+    client.ask("/chat", r#"{"name":"ann"}"#).await;
+    let question = worker.take("namespace").await;
+    assert_eq!(question, json!(["namespace", question[1], "/chat", {"name": "ann"}]));
+    worker.send([json!(["verdict", question[1], null])]).await;
+    worker.accept().await;
+    client.accepted().await;
+}
+
+#[tokio::test]
+async fn worker_checks_handshakes_also_those_from_before_its_start() {
+    let node = start(|_config| {}).await;
+    let mut early = node.open().await;
+    let mut worker =
+        RawWorker::with_hello(&node, json!({"version": 1, "allow_request": true})).await;
+    worker.take("welcome").await;
+    let mut refuse = async || {
+        let question: Value = worker.take("request").await;
+        assert_eq!(question[2]["address"], "127.0.0.1");
+        worker.send([json!(["verdict", question[1], "not you"])]).await;
+    };
+    let head = "GET /socket.io/?EIO=4&transport=polling HTTP/1.1\r\n";
+    let request = roaming::send(node.node.addresses().listen, head, b"").await;
+    refuse().await;
+    let answer = roaming::receive(request).await;
+    assert!(answer.status == 403 && answer.body.contains("not you"), "{}", answer.body);
+    early.ask("/", "").await;
+    refuse().await;
+    early.expect(r#"4{"message":"not you"}"#).await;
+}
+
+#[tokio::test]
+async fn refusal_reaches_the_client_before_the_close_that_follows_it() {
+    let node = start(|_config| {}).await;
+    let (mut worker, mut client) = (RawWorker::open(&node).await, node.open().await);
+    client.ask("/", "").await;
+    let connect = worker.take("connect").await;
+    let error = json!({"message": "no", "data": 7});
+    worker.send([json!(["refuse", connect[1], error]), json!(["close", connect[2]])]).await;
+    client.expect(&format!("4{error}")).await;
+    client.expect_closed().await;
+    worker.take("disconnected").await;
+    worker.take("closed").await;
+    worker.send([]).await;
+    gauge(&node, "worker_sockets", 0).await;
+}

@@ -1,0 +1,57 @@
+//! Tests the application `gateway`. The tests play the workers, frame by frame.
+
+mod admission;
+mod effects;
+mod handover;
+mod pausing;
+mod raw_worker;
+
+use flotilla::adapter::DeliveryMode;
+use flotilla::config::{App, Config, NamespaceConfig};
+
+use crate::common::{PATIENCE, TestNode, roaming, start_with, until};
+
+const KEY: &str = "the-key-of-the-tests";
+
+async fn start_node(name: &str, seeds: Vec<String>, change: impl FnOnce(&mut Config)) -> TestNode {
+    let change = |config: &mut Config| {
+        config.apps = vec![App::Gateway];
+        config.gateway.address.set_port(0);
+        config.gateway.keys = vec![KEY.into()];
+        config.gateway.no_worker_timeout = PATIENCE;
+        config.gateway.worker_timeout = PATIENCE * 4;
+        change(config);
+    };
+    start_with(name, seeds, change, |_io| {}).await
+}
+
+async fn start(change: impl FnOnce(&mut Config)) -> TestNode {
+    start_node("n1", Vec::new(), change).await
+}
+
+async fn start_two(change: impl Fn(&mut Config)) -> [TestNode; 2] {
+    let first = start(&change).await;
+    let seeds = vec![first.node.addresses().cluster.to_string()];
+    let join = |config: &mut Config| {
+        config.cluster.bootstrap_expect = 3;
+        change(config);
+    };
+    [first, start_node("n2", seeds, join).await]
+}
+
+fn with_delivery(delivery: DeliveryMode) -> impl Fn(&mut Config) {
+    move |config| {
+        config.namespaces.insert("/".to_owned(), NamespaceConfig { delivery, recovery: None });
+    }
+}
+
+/// Waits until the gauge `flotilla_<name>` has this value.
+async fn gauge(node: &TestNode, name: &str, value: u64) {
+    let (line, admin) = (format!("flotilla_{name} {value}"), node.node.addresses().admin);
+    until(&line, async || {
+        let answer =
+            roaming::receive(roaming::send(admin, "GET /metrics HTTP/1.1\r\n", b"").await).await;
+        answer.body.lines().any(|shown| shown == line).then_some(())
+    })
+    .await;
+}

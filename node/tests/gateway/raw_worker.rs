@@ -1,0 +1,121 @@
+//! A worker that sends and receives single frames.
+
+use std::collections::VecDeque;
+
+use futures_util::{SinkExt, StreamExt};
+use serde_json::{Value, json};
+use tokio::net::TcpStream;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
+use tokio_tungstenite::tungstenite::{Error, Message};
+
+use super::KEY;
+use crate::common::client::Client;
+use crate::common::{PATIENCE, TestNode};
+
+pub(super) struct RawWorker {
+    stream: WebSocketStream<TcpStream>,
+    frames: VecDeque<Value>,
+    /// How many frames the test has taken since the last `done`.
+    taken: usize,
+}
+
+impl RawWorker {
+    /// Opens the WebSocket, or returns the status and the body of the refusal.
+    pub(super) async fn dial(
+        node: &TestNode,
+        header: (&'static str, &str),
+    ) -> Result<Self, (u16, String)> {
+        let address = node.node.gateway_address().unwrap();
+        let mut request = format!("ws://{address}/v1/workers").into_client_request().unwrap();
+        request.headers_mut().insert(header.0, header.1.parse().unwrap());
+        let stream = TcpStream::connect(address).await.unwrap();
+        stream.set_nodelay(true).unwrap();
+        match tokio_tungstenite::client_async(request, stream).await {
+            Ok((stream, _)) => Ok(Self { stream, frames: VecDeque::new(), taken: 0 }),
+            Err(Error::Http(refusal)) => Err((
+                refusal.status().as_u16(),
+                String::from_utf8(refusal.into_body().unwrap()).unwrap(),
+            )),
+            Err(error) => panic!("{error}"),
+        }
+    }
+
+    pub(super) async fn with_hello(node: &TestNode, hello: Value) -> Self {
+        let mut worker =
+            Self::dial(node, ("authorization", &format!("Bearer {KEY}"))).await.unwrap();
+        worker.write(hello.to_string()).await;
+        worker
+    }
+
+    pub(super) async fn open(node: &TestNode) -> Self {
+        let mut worker = Self::with_hello(node, json!({"version": 1})).await;
+        worker.take("welcome").await;
+        worker
+    }
+
+    pub(super) async fn write(&mut self, message: impl Into<Message>) {
+        self.stream.send(message.into()).await.unwrap();
+    }
+
+    /// Sends these frames as one message, with a `done` for all taken frames.
+    pub(super) async fn send(&mut self, frames: impl IntoIterator<Item = Value>) {
+        let done = json!(["done", std::mem::take(&mut self.taken)]);
+        let message: Value = [json!(0)].into_iter().chain(frames).chain([done]).collect();
+        self.write(message.to_string()).await;
+    }
+
+    pub(super) async fn read(&mut self) -> Message {
+        let next = async {
+            loop {
+                let message = self.stream.next().await.unwrap().unwrap();
+                if !message.is_ping() {
+                    return message;
+                }
+            }
+        };
+        tokio::time::timeout(PATIENCE, next).await.expect("the node should send something")
+    }
+
+    /// Takes the next frame other than `workers`. It must be of this kind.
+    pub(super) async fn take(&mut self, kind: &str) -> Value {
+        loop {
+            let Some(frame) = self.frames.pop_front() else {
+                self.frames = serde_json::from_slice(&self.read().await.into_data()).unwrap();
+                self.frames.pop_front();
+                continue;
+            };
+            self.taken += 1;
+            if frame[0] != "workers" {
+                assert_eq!(frame[0], kind, "{frame}");
+                return frame;
+            }
+        }
+    }
+
+    pub(super) async fn expect(&mut self, frame: Value) {
+        assert_eq!(self.take(frame[0].as_str().unwrap()).await, frame);
+    }
+
+    /// Accepts the next socket, and returns its number.
+    pub(super) async fn accept(&mut self) -> Value {
+        let socket = self.take("connect").await[1].take();
+        self.send([json!(["accept", socket])]).await;
+        self.expect(json!(["connected", socket])).await;
+        self.send([]).await;
+        socket
+    }
+
+    /// Connects a client to `node`. This worker must be the one that gets it.
+    pub(super) async fn serve(&mut self, node: &TestNode) -> (Client, Value) {
+        tokio::join!(node.connect(), self.accept())
+    }
+
+    /// Accepts a socket that had another worker. Returns its `connect` frame.
+    pub(super) async fn take_over(&mut self) -> Value {
+        let connect = self.take("connect").await;
+        assert_eq!(connect[5], 2, "{connect}");
+        self.send([json!(["accept", connect[1]])]).await;
+        connect
+    }
+}
