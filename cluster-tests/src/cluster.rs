@@ -126,6 +126,7 @@ impl Cluster {
             url: format!("http://{}", node.settings.listen),
             admin: format!("http://{}", node.settings.admin),
             grpc: node.settings.cluster.to_string(),
+            gateway: node.settings.gateway.map(|address| format!("ws://{address}")),
             pid: node.process.as_ref().expect("the node runs").pid(),
             cmd: node.command(&self.binary),
         };
@@ -407,11 +408,14 @@ impl Cluster {
             Some(links) => links.open(&name, own.cluster)?,
             None => own.cluster,
         };
+        let apps = self.base.get("apps").and_then(toml::Value::as_array);
+        let has_gateway = apps.is_some_and(|apps| apps.contains(&"gateway".into()));
         let settings = NodeSettings {
             name: name.clone(),
             listen: own.listen,
             admin: own.admin,
             cluster: own.cluster,
+            gateway: has_gateway.then(|| own.gateway.unwrap_or_else(crate::ports::free_address)),
             advertise,
             seeds: Vec::new(),
             bootstrap_expect: self.bootstrap_expect,

@@ -15,6 +15,9 @@ pub struct NodeEntry {
     pub admin: String,
     /// Where peers connect, `127.0.0.1:port`.
     pub grpc: String,
+    /// Where workers connect, `ws://127.0.0.1:port`, if the node runs the application `gateway`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gateway: Option<String>,
     pub pid: u32,
     /// The argument list that starts this node again.
     pub cmd: Vec<String>,
@@ -45,6 +48,7 @@ mod tests {
             url: "http://127.0.0.1:3001".to_owned(),
             admin: "http://127.0.0.1:4001".to_owned(),
             grpc: "127.0.0.1:5001".to_owned(),
+            gateway: None,
             pid: 7,
             cmd: vec!["flotilla".to_owned(), "--config".to_owned(), "n1.toml".to_owned()],
         }];

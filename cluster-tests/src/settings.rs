@@ -12,6 +12,8 @@ pub struct NodeSettings {
     pub listen: SocketAddr,
     pub admin: SocketAddr,
     pub cluster: SocketAddr,
+    /// Where workers connect, if the node runs the application `gateway`.
+    pub gateway: Option<SocketAddr>,
     /// The address that peers dial, if it is not `cluster` itself.
     pub advertise: SocketAddr,
     pub seeds: Vec<SocketAddr>,
@@ -32,6 +34,9 @@ impl NodeSettings {
         set(&mut table, &["cluster", "advertise"], self.advertise.to_string());
         set(&mut table, &["cluster", "seeds"], seeds);
         set(&mut table, &["cluster", "bootstrap_expect"], expect);
+        if let Some(gateway) = self.gateway {
+            set(&mut table, &["gateway", "address"], gateway.to_string());
+        }
         set(&mut table, &["data_dir"], self.data_dir.display().to_string());
         table
     }
@@ -65,6 +70,7 @@ mod tests {
             listen: at(1),
             admin: at(2),
             cluster: at(3),
+            gateway: None,
             advertise: at(4),
             seeds: vec![at(4), at(5)],
             bootstrap_expect: 3,

@@ -33,6 +33,7 @@ struct Arguments {
     #[arg(long, default_value_t = 3, value_parser = RangedU64ValueParser::<usize>::new().range(1..=100))]
     nodes: usize,
     /// The first node's port for clients; the admin ports are 1000, the gRPC ports 2000 above.
+    /// With the application gateway, the ports for workers are 3000 above.
     #[arg(long, default_value_t = 3001, value_parser = value_parser!(u16).range(1..=63_000))]
     port: u16,
     /// How messages of the namespace / are delivered.
@@ -266,6 +267,10 @@ fn addresses(entries: &[NodeEntry], list: &Path) -> String {
         format!("\n{count}\n\n  {:<6}{:<32}{:<32}peers\n", "node", "clients, chat page", "admin");
     for NodeEntry { id, url, admin, grpc, .. } in entries {
         text.push_str(&format!("  {id:<6}{url:<32}{admin:<32}{grpc}\n"));
+    }
+    let gateways: Vec<&str> = entries.iter().filter_map(|node| node.gateway.as_deref()).collect();
+    if !gateways.is_empty() {
+        text.push_str(&format!("\nFor workers: FLOTILLA_URL={}", gateways.join(",")));
     }
     text.push_str(&format!("\nFor tools: {}; logs and data lie beside it.", list.display()));
     text

@@ -63,6 +63,7 @@ impl Builder {
     }
 
     /// Clients connect at this port and the following ones, admin is 1000 and gRPC 2000 above.
+    /// Workers connect 3000 above.
     pub fn first_port(mut self, port: u16) -> Self {
         self.first_port = Some(port);
         self
@@ -118,21 +119,24 @@ impl Builder {
     }
 }
 
-/// The three ports of one node.
+/// The ports of one node.
 pub(super) struct Addresses {
     pub(super) listen: SocketAddr,
     pub(super) admin: SocketAddr,
     pub(super) cluster: SocketAddr,
+    /// `None` stands for any free port.
+    pub(super) gateway: Option<SocketAddr>,
 }
 
 impl Addresses {
     pub(super) fn pick(first_port: Option<u16>, index: usize) -> Self {
         let Some(first) = first_port else {
             let [listen, admin, cluster] = std::array::from_fn(|_| ports::free_address());
-            return Self { listen, admin, cluster };
+            return Self { listen, admin, cluster, gateway: None };
         };
         let index = u16::try_from(index).expect("a small number of nodes");
         let at = |offset| SocketAddr::from(([127, 0, 0, 1], first + offset + index));
-        Self { listen: at(0), admin: at(1000), cluster: at(2000) }
+        let gateway = first.checked_add(3000 + index).map(|_fits| at(3000));
+        Self { listen: at(0), admin: at(1000), cluster: at(2000), gateway }
     }
 }
