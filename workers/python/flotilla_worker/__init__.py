@@ -1,0 +1,8 @@
+"""Handles the Socket.IO events of a Flotilla cluster with asyncio."""
+
+from .dispatcher import RefusedError
+from .link import ConfigurationError
+from .socket import Socket
+from .worker import Worker
+
+__all__ = ["ConfigurationError", "RefusedError", "Socket", "Worker"]
