@@ -20,6 +20,8 @@ JS := cluster-tests/js
 JS_INSTALLED := $(JS)/node_modules/.package-lock.json
 PY := cluster-tests/py
 PY_INSTALLED := $(PY)/.venv/installed
+WORKERS_INSTALLED := workers/node_modules/.package-lock.json
+WORKERS_PY_INSTALLED := workers/.venv/installed
 CLIENT_DIR := $(JS)/node_modules/socket.io-client/dist
 ADMIN_UI_DIR := $(JS)/node_modules/@socket.io/admin-ui/ui/dist
 CHROMIUM ?= /usr/bin/chromium
@@ -46,16 +48,20 @@ CALM := FLOTILLA_CLUSTER__LEASE=20s FLOTILLA_RAFT__PROPOSE_TIMEOUT=20s
 help: ## Lists these commands.
 	@awk -F ':.*## ' '/^[a-z-]+%?:.*## / { sub("%", "NAME", $$1); sub(":.*", "", $$1); printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-setup: $(JS_INSTALLED) $(PY_INSTALLED) $(CHROMIUM) $(HAPROXY) ## Installs what the tests need: npm and Python packages, Chromium, HAProxy.
+setup: $(JS_INSTALLED) $(PY_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) $(CHROMIUM) $(HAPROXY) ## Installs what the tests need: npm and Python packages, Chromium, HAProxy.
 
 $(JS_INSTALLED): $(JS)/package.json $(JS)/package-lock.json
 	npm --prefix $(JS) ci --no-audit --no-fund
 	@touch $@
 
-$(PY_INSTALLED): $(PY)/requirements.txt
+$(WORKERS_INSTALLED): workers/package.json workers/package-lock.json workers/node/package.json
+	cd workers && npm ci
+	@touch $@
+
+$(PY_INSTALLED) $(WORKERS_PY_INSTALLED): %/.venv/installed: %/requirements.txt
 	@python3 -c 'import ensurepip' 2> /dev/null || $(call debian,python3-venv)
-	python3 -m venv $(PY)/.venv
-	$(PY)/.venv/bin/pip install --quiet --disable-pip-version-check --requirement $(PY)/requirements.txt
+	python3 -m venv $(@D)
+	$(@D)/bin/pip install --quiet --disable-pip-version-check --requirement $<
 	@touch $@
 
 # Installs Debian packages, or says that someone has to.
@@ -200,6 +206,20 @@ dialects-test: programs $(JS_INSTALLED) $(CHROMIUM) ## Applications in each dial
 		$(CALM) $(call DIALECT,examples/$$example) --exec npm --prefix $(JS) run --silent $$example-example || exit 1; \
 	done
 
+.PHONY: workers-check workers-test example-node
+workers-check: $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## Format, lints and types of the workers for Node.js and Python.
+	cd workers && npm run --silent check
+	cd workers && .venv/bin/ruff check --config ruff.toml . ../cluster-tests/compare
+	cd workers && .venv/bin/ruff format --check --config ruff.toml . ../cluster-tests/compare
+	cd workers && .venv/bin/mypy --strict python
+
+workers-test: programs workers-check $(CHROMIUM) ## Workers for Node.js and Python on real clusters, under load and with restarts.
+	@command -v openssl > /dev/null || $(call debian,openssl)
+	cd workers && npm test --silent
+
+example-node: programs $(WORKERS_INSTALLED) ## Runs a Node.js chat as two processes on three nodes until Ctrl-C.
+	@PORT=$(PORT) exec node workers/example/run.mjs
+
 example-%: $(JS_INSTALLED) ## Runs an example of node/examples on three nodes until Ctrl-C: make example-routes.
 	cargo build --locked --workspace --bins --example $*
 	@exec env $(call DIALECT,examples/$*) --port $(PORT)
@@ -227,7 +247,7 @@ bench: build ## Measures a cluster of its own, set as the local one: deliveries,
 
 # A package of its own, as rust-client is.
 .PHONY: compare
-compare: build ## The same load on socketioxide and the official server, with Redis: COMPARE_ARGS="--scenario join"
+compare: build $(WORKERS_INSTALLED) ## The same load on socketioxide and the official server, with Redis: COMPARE_ARGS="--scenario join"
 	@command -v redis-server > /dev/null || $(call debian,redis-server)
 	npm --prefix cluster-tests/compare ci --no-audit --no-fund
 	cargo build --locked --release --manifest-path cluster-tests/compare/Cargo.toml --target-dir target/compare

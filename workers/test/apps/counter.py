@@ -1,0 +1,64 @@
+"""The application for `lib/load.mjs` and `python.test.mjs`."""
+
+import asyncio
+import os
+
+from flotilla_worker import RefusedError, Worker
+
+worker = Worker()
+
+
+@worker.on("connect")
+async def check(socket):
+    await asyncio.sleep(0.001)
+    if socket.auth.get("banned"):
+        raise RefusedError("banned", {"days": 3})
+
+
+@worker.on("enter")
+def enter(socket):
+    socket.join("all")
+    return os.getpid()
+
+
+@worker.on("count")
+async def count(socket, number):
+    room = f"{socket.id}/{number}"
+    socket.data["count"] = socket.data.get("count", 0) + 1
+    socket.emit("own", number)
+    socket.join(room)
+    worker.emit("room", number, to=room)
+    socket.leave(room)
+    worker.emit("stray", number, to=room)
+    worker.emit("all", socket.id, number, to="all")
+    return socket.data["count"], os.getpid()
+
+
+@worker.on("echo")
+@worker.on("echo", namespace="/other")
+def echo(_socket, value):
+    return value
+
+
+@worker.on("ask me")
+async def ask(socket, value):
+    return await socket.call("question", value)
+
+
+@worker.on("kick me")
+def kick(socket):
+    socket.disconnect()
+
+
+@worker.on("disconnect")
+def left(_socket, reason):
+    worker.emit("left", reason)
+
+
+async def main():
+    linked = asyncio.create_task(worker.linked.wait())
+    linked.add_done_callback(lambda task: task.cancelled() or print("ready", flush=True))
+    await worker.run()
+
+
+asyncio.run(main())

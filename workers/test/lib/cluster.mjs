@@ -1,0 +1,146 @@
+// Starts nodes and workers as processes on free ports, for the tests and the example.
+
+import { spawn } from "node:child_process";
+import { randomBytes } from "node:crypto";
+import { existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { fileURLToPath } from "node:url";
+import { until, within } from "../../../cluster-tests/js/lib/until.mjs";
+
+export { until, within };
+
+/** The absolute form of a path below `workers/`. */
+export const path = (relative) => fileURLToPath(new URL(`../../${relative}`, import.meta.url));
+
+export const FLOTILLA = process.env.FLOTILLA_BIN ?? path("../target/debug/flotilla");
+const ENVIRONMENT = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith("FLOTILLA_")));
+const ANY_PORT = "127.0.0.1:0";
+
+/** The long times keep a busy machine from looking like a failure. */
+const SETTINGS = {
+  apps: "gateway",
+  "listen.address": ANY_PORT,
+  "admin.address": ANY_PORT,
+  "gateway.address": ANY_PORT,
+  "cluster.lease": "20s",
+  "gateway.worker_timeout": "2m",
+  "gateway.no_worker_timeout": "30s",
+  "raft.durability": "memory",
+  "raft.propose_timeout": "30s",
+  "raft.election_timeout_min": "1s",
+  "raft.election_timeout_max": "2s",
+};
+
+export class Process {
+  output = "";
+
+  constructor(command, args, env) {
+    this.child = spawn(command, args, { env: { ...ENVIRONMENT, ...env }, stdio: ["ignore", "pipe", "pipe"] });
+    this.pid = this.child.pid;
+    for (const stream of [this.child.stdout, this.child.stderr]) stream.on("data", (text) => (this.output += text));
+    this.ended = new Promise((resolve) => this.child.on("close", (code, signal) => resolve(code ?? signal)));
+  }
+
+  /** Waits for `probe`, and fails at once if the process ends. */
+  until(what, probe) {
+    const check = () => {
+      if (this.child.exitCode !== null) throw new Error(`the process ended before ${what}:\n${this.output}`);
+      return probe();
+    };
+    return until(what, check, () => this.output.split("\n").slice(-10));
+  }
+
+  /** Resolves to the exit code, or to the signal that ended the process. */
+  stop(signal) {
+    this.child.kill(signal);
+    return within("the end of a process", this.ended, () => this.output);
+  }
+}
+
+class Node extends Process {
+  async started(directory) {
+    const file = join(directory, "addresses.json");
+    await this.until("the addresses of a node", () => existsSync(file));
+    this.addresses = JSON.parse(readFileSync(file, "utf8"));
+    this.url = `http://${this.addresses.listen}`;
+    this.workersUrl = `ws://${this.addresses.gateway}`;
+    await this.until("a ready node", async () => (await this.status()).ready);
+    return this;
+  }
+
+  async status() {
+    return (await fetch(`http://${this.addresses.admin}/status`)).json();
+  }
+
+  /** The sum of all series of a metric. */
+  async metric(name) {
+    const text = await (await fetch(`http://${this.addresses.admin}/metrics`)).text();
+    const series = text.split("\n").filter((line) => line.startsWith(`${name} `) || line.startsWith(`${name}{`));
+    if (series.length === 0) throw new Error(`the node has no metric ${name}`);
+    return series.reduce((sum, line) => sum + Number(line.split(" ").at(-1)), 0);
+  }
+
+  residentMiB() {
+    return Number(/RssAnon:\s+(\d+)/.exec(readFileSync(`/proc/${this.pid}/status`, "utf8"))[1]) / 1024;
+  }
+}
+
+export class Cluster {
+  key = randomBytes(24).toString("hex");
+  directory = mkdtempSync(join(tmpdir(), "flotilla-workers-"));
+  nodes = [];
+  #processes = [];
+
+  /** Starts one node or three, and waits until all of them vote. */
+  async start(count, settings = {}) {
+    const first = await this.#addNode(settings);
+    while (this.nodes.length < count) await this.#addNode({ ...settings, "cluster.seeds": first.addresses.cluster });
+    const voters = async () => (await first.status()).members.filter(({ role }) => role !== "learner").length;
+    await first.until(`${count} voters`, async () => (await voters()) === count);
+    return this;
+  }
+
+  #addNode(settings) {
+    const name = `n${this.nodes.length + 1}`;
+    const all = { ...SETTINGS, "node.name": name, data_dir: join(this.directory, name), ...settings };
+    const args = Object.entries(all).flatMap(([key, value]) => ["--set", `${key}=${value}`]);
+    const node = new Node(FLOTILLA, args, { FLOTILLA_GATEWAY__KEYS: `["${this.key}"]` });
+    this.nodes.push(node);
+    this.#processes.push(node);
+    return node.started(all.data_dir);
+  }
+
+  /** Starts a program in JavaScript or Python that knows the addresses of `nodes`. */
+  spawn(file, nodes = this.nodes, env = {}) {
+    const command = file.endsWith(".py") ? path(".venv/bin/python") : process.execPath;
+    const url = nodes.map((node) => node.workersUrl).join(",");
+    const worker = new Process(command, [file], {
+      FLOTILLA_URL: url,
+      FLOTILLA_KEY: this.key,
+      PYTHONPATH: path("python"),
+      ...env,
+    });
+    this.#processes.push(worker);
+    return worker;
+  }
+
+  /** Starts a program of `test/apps`, and waits until it is linked. */
+  async worker(app, nodes, env) {
+    const worker = this.spawn(path(`test/apps/${app}`), nodes, env);
+    await worker.until("a linked worker", () => /^ready$/m.test(worker.output));
+    return worker;
+  }
+
+  async stop() {
+    await Promise.all(this.#processes.map((running) => running.stop("SIGKILL")));
+    rmSync(this.directory, { recursive: true, force: true });
+  }
+}
+
+/** A cluster that ends with the test `t`. */
+export function startCluster(t, count, settings) {
+  const cluster = new Cluster();
+  t.after(() => cluster.stop());
+  return cluster.start(count, settings);
+}

@@ -1,0 +1,21 @@
+// Servers inside the test's process, for tests that look at both sides.
+
+import { once } from "node:events";
+import { createServer } from "node:http";
+import { Server } from "@flotilla/socket.io";
+import { connect, next } from "./clients.mjs";
+import { within } from "./cluster.mjs";
+
+/** Resolves to a server that is linked to `node`. Its `url` is the application's own port. */
+export async function serve(t, cluster, { node = cluster.nodes[0], app, flotilla, ...options } = {}) {
+  const http = createServer(app).listen(0, "127.0.0.1");
+  const io = new Server(http, { ...options, flotilla: { url: node.workersUrl, key: cluster.key, ...flotilla } });
+  t.after(() => io.close());
+  await once(http, "listening");
+  await within("a link", io.start());
+  return Object.assign(io, { url: `http://127.0.0.1:${http.address().port}` });
+}
+
+/** Resolves to both ends of a new socket: `[client, socket]`. */
+export const pair = (t, namespace, url, options) =>
+  Promise.all([connect(t, url, options), next(namespace, "connection")]);

@@ -1,0 +1,101 @@
+// What an application sees when it starts, stops or crashes, and when its node does.
+
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { readFileSync } from "node:fs";
+import { createServer } from "node:http";
+import { join } from "node:path";
+import { test } from "node:test";
+import { Server } from "@flotilla/socket.io";
+import { ask, connect, next } from "./lib/clients.mjs";
+import { Cluster, startCluster, within } from "./lib/cluster.mjs";
+import { pair, serve } from "./lib/servers.mjs";
+
+const RECONNECTING = { reconnection: true, reconnectionDelay: 10 };
+
+test("a server takes no clients before its HTTP server listens", async (t) => {
+  const cluster = await startCluster(t, 1, { "gateway.no_worker_timeout": "500ms" });
+  const [node] = cluster.nodes;
+  const io = new Server(createServer(), { flotilla: { url: node.workersUrl, key: cluster.key } });
+  t.after(() => io.close());
+  await assert.rejects(connect(t, node.url), ({ data }) => data.code === "NoBackend");
+});
+
+test("close hands over id, rooms and data, and waits for a running handler", async (t) => {
+  const cluster = await startCluster(t, 1);
+  const old = await serve(t, cluster, { flotilla: { drainTimeout: 40_000 } });
+  const [client, socket] = await pair(t, old, cluster.nodes[0].url);
+  const takenOver = next(await serve(t, cluster), "connection");
+  socket.join("deck");
+  socket.data.name = "ann";
+  socket.on("disconnect", assert.fail);
+  socket.on("slow", async () => {
+    await takenOver;
+    await old.fetchSockets();
+    socket.emit("finished");
+  });
+  client.emit("slow");
+  await next(socket, "slow");
+  const [{ id, rooms, data, recovered }, reason] = await Promise.all([
+    takenOver,
+    next(socket.conn, "close"),
+    next(client, "finished"),
+    old.close(),
+  ]);
+  assert.deepEqual([id, [...rooms], data, recovered], [client.id, [client.id, "deck"], { name: "ann" }, true]);
+  assert.deepEqual([reason, old.engine.clientsCount, old.of("/").adapter.rooms.size], ["handover", 0, 0]);
+});
+
+test('with handover "reconnect", clients get new sockets after a kill and after a close', async (t) => {
+  const cluster = await startCluster(t, 1);
+  const killed = await cluster.worker("counter.js");
+  const client = await connect(t, cluster.nodes[0].url, RECONNECTING);
+  await ask(client, "enter");
+  const second = await serve(t, cluster, { flotilla: { handover: "reconnect" } });
+  const [socket] = await Promise.all([next(second, "connection"), killed.stop("SIGKILL")]);
+  const third = await serve(t, cluster, { flotilla: { handover: "reconnect" } });
+  const [last, reason] = await Promise.all([next(third, "connection"), next(socket, "disconnect"), second.close()]);
+  assert.deepEqual([socket.recovered, last.recovered, reason], [false, false, "server shutting down"]);
+});
+
+test("an event that crashes a worker is not given to the next one", async (t) => {
+  const cluster = await startCluster(t, 1);
+  const first = await cluster.worker("counter.js");
+  const client = await connect(t, cluster.nodes[0].url);
+  const second = await cluster.worker("counter.js");
+  client.emit("echo", "the handler calls an ack that is missing");
+  assert.equal(await ask(client, "enter"), second.pid);
+  assert.equal(await within("the crash", first.ended), 1);
+});
+
+for (const handover of ["seamless", "reconnect"]) {
+  test(`a client recovers its socket and the packets that it missed, with handover "${handover}"`, async (t) => {
+    const cluster = await startCluster(t, 1, { "namespaces./.recovery.max_age": "2m" });
+    const io = await serve(t, cluster, { connectionStateRecovery: {}, flotilla: { handover } });
+    const [client, socket] = await pair(t, io, cluster.nodes[0].url);
+    socket.join("deck");
+    socket.data.name = "ann";
+    socket.emit("first");
+    await next(client, "first");
+    client.io.engine.close();
+    await next(socket, "disconnect");
+    io.to("deck").emit("missed");
+    const [again] = await Promise.all([next(io, "connection"), next(client.connect(), "missed")]);
+    assert.deepEqual(
+      [again.id, again.recovered, again.data, again.rooms.has("deck")],
+      [socket.id, true, { name: "ann" }, true],
+    );
+  });
+}
+
+test("the link and the application's port reach a node with TLS", async (t) => {
+  const cluster = new Cluster();
+  t.after(() => cluster.stop());
+  const [certificate, key] = ["certificate.pem", "key.pem"].map((name) => join(cluster.directory, name));
+  const request = "req -x509 -newkey ed25519 -nodes -subj /CN=node -addext subjectAltName=IP:127.0.0.1".split(" ");
+  execFileSync("openssl", [...request, "-out", certificate, "-keyout", key], { stdio: "pipe" });
+  await cluster.start(1, { "listen.tls.certificate": certificate, "listen.tls.key": key });
+  const url = cluster.nodes[0].workersUrl.replace("ws:", "wss:");
+  const io = await serve(t, cluster, { flotilla: { url, tls: { ca: readFileSync(certificate) } } });
+  for (const transport of ["polling", "websocket"]) await pair(t, io, io.url, { transports: [transport] });
+});
