@@ -110,7 +110,9 @@ impl Exporter {
             gauge.set(sample.value as f64);
         }
         let mut text = self.recorder.handle().render();
-        for (name, help, delays) in ours::histograms() {
+        for (name, help, delays) in
+            ours::histograms().into_iter().chain([ours::worker_metrics::histogram()])
+        {
             write_histogram(name, help, delays, &mut text);
         }
         text

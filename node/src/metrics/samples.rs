@@ -263,7 +263,7 @@ fn protocol_errors() -> impl Iterator<Item = Sample<u64>> {
 }
 
 /// All histograms: name, help text, and the values in seconds.
-pub fn histograms() -> [(&'static str, &'static str, &'static Delays); 3] {
+pub fn histograms() -> [(&'static str, &'static str, &'static Delays); 2] {
     [
         (
             "flotilla_delivery_delay_seconds",
@@ -274,11 +274,6 @@ pub fn histograms() -> [(&'static str, &'static str, &'static Delays); 3] {
             "flotilla_raft_proposal_duration_seconds",
             "From the encoding of a batch of changes until it is known to be agreed.",
             &PROPOSAL_DURATION,
-        ),
-        (
-            "flotilla_worker_delay_seconds",
-            "From reading an event until its worker has handled it.",
-            &worker_metrics::DELAY,
         ),
     ]
 }

@@ -11,6 +11,14 @@ pub(crate) static MOVES_LOST: Counter = Counter::new();
 pub(crate) static LINKS_REFUSED: Counter = Counter::new();
 pub(crate) static FRAMES_REFUSED: Counter = Counter::new();
 
+pub(crate) fn histogram() -> (&'static str, &'static str, &'static Delays) {
+    (
+        "flotilla_worker_delay_seconds",
+        "From reading an event until its worker has handled it.",
+        &DELAY,
+    )
+}
+
 pub(super) fn samples() -> [Sample<u64>; 4] {
     let count = |name, help, counter: &Counter| Sample {
         name,

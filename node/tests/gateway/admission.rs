@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use flotilla::adapter::RecoveryConfig;
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::Message;
 
@@ -124,4 +125,43 @@ async fn refusal_reaches_the_client_before_the_close_that_follows_it() {
     worker.take("closed").await;
     worker.send([]).await;
     gauge(&node, "worker_sockets", 0).await;
+}
+
+#[tokio::test]
+async fn client_is_refused_after_two_workers_were_lost_over_it() {
+    let node = start(|config| config.gateway.no_worker_timeout *= 10).await;
+    for (namespace, kind) in [("/chat", "namespace"), ("/", "connect")] {
+        let mut client = node.open().await;
+        client.ask(namespace, "").await;
+        for _ in 0..2 {
+            RawWorker::open(&node).await.take(kind).await;
+        }
+        assert!(client.text().await.contains("NoBackend"));
+    }
+}
+
+#[tokio::test]
+async fn recovery_waits_for_the_verdict_if_middleware_is_not_skipped() {
+    let recovery = Some(RecoveryConfig { skip_middlewares: false, ..RecoveryConfig::default() });
+    let node =
+        start(|config| config.namespaces.entry("/".into()).or_default().recovery = recovery).await;
+    let (mut worker, mut client) = (RawWorker::open(&node).await, node.open().await);
+    client.ask("/", "").await;
+    worker.accept().await;
+    let accepted: Value = serde_json::from_str(&client.text().await[1..]).unwrap();
+    node.io().emit("seen", ());
+    let seen: Value = serde_json::from_str(&client.text().await[1..]).unwrap();
+    drop(client);
+    worker.take("disconnected").await;
+    worker.take("closed").await;
+
+    let mut client = node.open().await;
+    for (verdict, packet_type) in [("refuse", '4'), ("accept", '0')] {
+        client.ask("/", &json!({"pid": accepted["pid"], "offset": seen[1]}).to_string()).await;
+        let connect = worker.take("connect").await;
+        worker.send([json!([verdict, connect[1], {"message": "no"}])]).await;
+        assert!(client.text().await.starts_with(packet_type));
+        worker.take("disconnected").await;
+    }
+    assert_eq!(worker.take_over().await[3], accepted["sid"]);
 }

@@ -116,3 +116,50 @@ async fn server_side_event_reaches_the_other_workers() {
     asker.expect(json!(["answer", 5, [3], 0])).await;
     asker.expect(json!(["answered", 5, true])).await;
 }
+
+#[tokio::test]
+async fn member_of_a_sockets_room_gets_nothing_that_is_for_the_socket_alone() {
+    let nodes = start_two(|_config| {}).await;
+    let mut worker = RawWorker::open(&nodes[0]).await;
+    let (mut ann, socket) = worker.serve(&nodes[1]).await;
+    let (mut bob, member) = worker.serve(&nodes[1]).await;
+    let emit = |room: &str, name: &str| json!(["emit", "/", [room], [], [name], 0, 0, 0, 0]);
+    worker
+        .send([
+            json!(["join", member, [ann.id]]),
+            json!(["join", socket, ["cabin"]]),
+            json!(["fetch", "/", [bob.id], [], 1]),
+        ])
+        .await;
+    assert_eq!(worker.take("sockets").await[2][0]["rooms"], json!([bob.id, ann.id]));
+    worker
+        .send([
+            json!(["send", socket, ["private"], 0, 0, 0]),
+            emit("cabin", "private"),
+            emit(&ann.id, "both"),
+            json!(["disconnect", socket, false]),
+            emit(&ann.id, "still here"),
+        ])
+        .await;
+    for packet in [r#"2["private"]"#, r#"2["private"]"#, r#"2["both"]"#, "1"] {
+        ann.expect(packet).await;
+    }
+    bob.expect(r#"2["both"]"#).await;
+    bob.expect(r#"2["still here"]"#).await;
+}
+
+#[tokio::test]
+async fn answer_of_a_client_comes_before_its_next_event() {
+    let nodes = start_two(|_config| {}).await;
+    let mut worker = RawWorker::open(&nodes[0]).await;
+    let mut clients = [worker.serve(&nodes[0]).await, worker.serve(&nodes[1]).await];
+    for ask in 1..20 {
+        let (client, socket) = &mut clients[ask % 2];
+        worker.send([json!(["send", socket, ["ready?"], 0, 0, ask])]).await;
+        client.answer(r#"["ready?"]"#, "[]").await;
+        client.send(r#"2["after"]"#).await;
+        for kind in ["answer", "answered", "event"] {
+            worker.take(kind).await;
+        }
+    }
+}

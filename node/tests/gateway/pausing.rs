@@ -74,3 +74,11 @@ async fn client_is_read_again_after_changes_of_its_rooms_have_filled_the_queue()
     worker.send([]).await;
     worker.expect(json!(["rooms", socket, ["deck", "hold", "mast"]])).await;
 }
+
+#[tokio::test]
+async fn auth_counts_towards_the_limit_of_bytes() {
+    let node = start(|config| config.gateway.max_pending_bytes = 2000).await;
+    let (_worker, mut client) = (RawWorker::open(&node).await, node.open().await);
+    client.ask("/", &json!({"token": "x".repeat(2000)}).to_string()).await;
+    gauge(&node, "worker_paused_connections", 1).await;
+}

@@ -100,6 +100,7 @@ impl Gateway {
             }
         });
         io.cluster().spawn(gateway.clone().accept_workers(listener));
+        io.cluster().spawn(gateway.clone().watch_adoptions());
         gateway
     }
 

@@ -18,12 +18,14 @@ impl Router {
     /// number of its first socket.
     pub(super) fn add_socket(&mut self, socket: &Socket, progress: Progress) -> (u64, bool) {
         let number = self.next_number();
+        let only_asks_to_recover = socket.recovered() && matches!(progress, Progress::Asking(_));
         let connection = *self.by_sid.entry(socket.handshake().sid.clone()).or_insert(number);
         let routed = self.connections.entry(connection).or_insert_with(|| RoutedConnection {
             conn: socket.conn(),
             sockets: Vec::new(),
             worker: None,
             adopting: None,
+            adopting_checks: 0,
             held: VecDeque::new(),
             held_bytes: 0,
             is_paused: false,
@@ -45,6 +47,7 @@ impl Router {
             progress,
             announced: None,
             has_ended: false,
+            lost_workers: 0,
             has_stale_rooms: false,
             unanswered: Unanswered::default(),
         };
@@ -55,7 +58,7 @@ impl Router {
             self.assign_waiting();
         }
         self.push(connection, Item::Announce(number));
-        if let Some(previous) = self.by_id.insert(socket.id(), number) {
+        if !only_asks_to_recover && let Some(previous) = self.by_id.insert(socket.id(), number) {
             self.inherit_events(previous, number);
         }
         (number, connection == number)

@@ -3,15 +3,45 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::mem::take;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::{Item, Router, Worker, WorkerId};
+use super::{Item, MAX_LOST_WORKERS, Progress, Router, Worker, WorkerId};
 use crate::apps::gateway::protocol::{Note, Slot};
+use crate::apps::gateway::{Gateway, ticks};
 use crate::metrics::worker_metrics::{MOVES_LOST, MOVES_RELEASED};
 
+/// A worker has 30 to 45 seconds to accept a socket that it takes over.
+const ADOPTION_CHECK: Duration = Duration::from_secs(15);
+const MAX_ADOPTION_CHECKS: u32 = 3;
+
+impl Gateway {
+    pub(crate) async fn watch_adoptions(self: Arc<Self>) {
+        let mut checks = ticks(ADOPTION_CHECK);
+        loop {
+            checks.tick().await;
+            self.router().end_late_adoptions();
+        }
+    }
+}
+
 impl Router {
+    /// Stops holding items for an `accept` that does not come. Their connection could never end.
+    fn end_late_adoptions(&mut self) {
+        let mut late = Vec::new();
+        for (number, connection) in &mut self.connections {
+            connection.adopting_checks += u32::from(connection.adopting.is_some());
+            if connection.adopting_checks >= MAX_ADOPTION_CHECKS
+                && connection.adopting.take().is_some()
+            {
+                late.push(*number);
+            }
+        }
+        late.into_iter().for_each(|number| self.forward(number));
+    }
+
     /// The caller must call [`next_batch`](Self::next_batch) each time it is notified.
     pub(crate) fn add_worker(
         &mut self,
@@ -105,7 +135,7 @@ impl Router {
                 continue;
             };
             connection.held.push_front(match item {
-                Item::Connect(socket, _) | Item::Connected(socket) => Item::Announce(socket),
+                Item::Connect(socket, ..) | Item::Connected(socket) => Item::Announce(socket),
                 item => item,
             });
         }
@@ -128,6 +158,16 @@ impl Router {
         let (mut items, read_at) = (VecDeque::new(), Instant::now());
         for &socket in &connection.sockets {
             let Some(routed) = self.sockets.get_mut(&socket) else { continue };
+            if is_lost
+                && routed.announced.is_some()
+                && matches!(routed.progress, Progress::Asking(_))
+            {
+                routed.lost_workers += 1;
+                if routed.lost_workers == MAX_LOST_WORKERS {
+                    // Without a verdict, the middleware refuses the client.
+                    routed.progress = Progress::Decided;
+                }
+            }
             (routed.announced, routed.has_stale_rooms) = (None, false);
             if !announced.contains(&socket) {
                 items.push_back(Item::Announce(socket));

@@ -30,6 +30,10 @@ use unanswered::Unanswered;
 use worker_queue::{Item, Stage, Worker};
 pub(super) use worker_queue::{Question, WorkerId};
 
+/// A new client is refused after so many workers were lost before their verdict. It may be the
+/// cause, and must not crash all workers in turn.
+const MAX_LOST_WORKERS: u32 = 2;
+
 /// The connections and sockets of this node by their numbers, and the workers of the cluster.
 pub(super) struct Router {
     config: Arc<GatewayConfig>,
@@ -55,6 +59,7 @@ struct RoutedConnection {
     worker: Option<WorkerId>,
     /// A connected socket that the worker has not accepted yet. Items are held meanwhile.
     adopting: Option<u64>,
+    adopting_checks: u32,
     held: VecDeque<Item>,
     held_bytes: usize,
     is_paused: bool,
@@ -67,6 +72,8 @@ struct RoutedSocket {
     /// The stage with which the present worker got the socket.
     announced: Option<Stage>,
     has_ended: bool,
+    /// How many workers were lost while they had to give their verdict.
+    lost_workers: u32,
     /// Whether an [`Item::Rooms`] waits.
     has_stale_rooms: bool,
     unanswered: Unanswered,
@@ -136,8 +143,9 @@ impl Router {
             {
                 connection.held_bytes -= item.bytes();
                 let Some(item) = announce(item, &mut self.sockets) else { continue };
-                if let Item::Connect(socket, Stage::Connected | Stage::Recovered) = item {
+                if let Item::Connect(socket, Stage::Connected | Stage::Recovered, _) = item {
                     connection.adopting = Some(socket);
+                    connection.adopting_checks = 0;
                 }
                 worker.push(Some(number), item);
             }
@@ -186,7 +194,13 @@ fn announce(item: Item, sockets: &mut Map<u64, RoutedSocket>) -> Option<Item> {
         (None, Progress::Decided) | (Some(_), _) => return None,
     };
     socket.announced = Some(stage);
-    Some(Item::Connect(number, stage))
+    Some(Item::Connect(number, stage, handshake_bytes(&socket.socket)))
+}
+
+fn handshake_bytes(socket: &Socket) -> usize {
+    let handshake = socket.handshake();
+    let headers = handshake.headers.iter().map(|(name, value)| name.len() + value.len());
+    handshake.url.len() + headers.sum::<usize>() + socket.auth_text().map_or(0, |auth| auth.len())
 }
 
 fn claim_key(socket: &Socket) -> (SocketId, u64) {

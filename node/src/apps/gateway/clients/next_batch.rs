@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::{Item, Question, RoutedSocket, Router, Stage, WorkerId};
 use crate::apps::gateway::Map;
-use crate::apps::gateway::protocol::{Batch, Frames, Json, Note, OWN_SLOT, Slot};
+use crate::apps::gateway::protocol::{Batch, Frames, Json, Note, OWN_SLOT, Slot, shown_rooms};
 use crate::server::Socket;
 
 /// A batch takes no more items at this size.
@@ -59,7 +59,7 @@ impl ItemWriter<'_> {
                 frames.push("event", format_args!("{socket},{args},{count},{ack}"));
                 frames.attach(&payload.attachments);
             }
-            Item::Connect(socket, stage) => self.connect(*socket, connection, *stage),
+            Item::Connect(socket, stage, _) => self.connect(*socket, connection, *stage),
             Item::Connected(socket) => {
                 frames.push("connected", format_args!("{}", socket + slot));
                 notes.push(Note::Connected(socket + slot));
@@ -118,7 +118,7 @@ impl ItemWriter<'_> {
                 Json(&namespace),
                 stage as u8,
                 handshake.auth,
-                Json(&rooms),
+                Json(shown_rooms(&rooms)),
                 socket.data_text()
             ),
         );

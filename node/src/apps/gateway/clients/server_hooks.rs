@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-use super::{Item, Progress, Question, WorkerId};
+use super::{Item, MAX_LOST_WORKERS, Progress, Question, WorkerId};
 use crate::apps::gateway::Gateway;
 use crate::apps::gateway::protocol::Json;
 use crate::server::{
@@ -133,6 +133,7 @@ impl Gateway {
             Ok(Some(message)) => {
                 return Err(Forbidden { message: (!message.is_empty()).then_some(message) });
             }
+            Err(error) if worker.is_some() => return Err(error.message.into()),
             Err(_no_backend) => drop(extensions.insert(Unchecked)),
         }
         Ok(extensions)
@@ -146,7 +147,8 @@ impl Gateway {
     async fn verdict(&self, question: Question) -> Result<Refusal, ConnectError> {
         let available = self.router().worker_available.clone();
         let asking = async {
-            loop {
+            let mut lost_workers = 0;
+            while lost_workers < MAX_LOST_WORKERS {
                 let changed = available.notified();
                 let worker = self.router().choose_worker();
                 let Some(worker) = worker else {
@@ -154,16 +156,18 @@ impl Gateway {
                     continue;
                 };
                 if matches!(question, Question::Request(_)) && !self.checks_requests(worker) {
-                    return None;
+                    return Ok(None);
                 }
                 let (sender, answer) = oneshot::channel();
                 self.router().ask(worker, question.clone(), Some(sender));
                 if let Ok(text) = answer.await {
-                    return serde_json::from_str(&text).unwrap_or_else(|_| Some(String::new()));
+                    return Ok(serde_json::from_str(&text).unwrap_or_else(|_| Some(String::new())));
                 }
+                lost_workers += 1;
             }
+            Err(no_backend())
         };
-        timeout(self.config.no_worker_timeout, asking).await.map_err(|_elapsed| no_backend())
+        timeout(self.config.no_worker_timeout, asking).await.map_err(|_elapsed| no_backend())?
     }
 
     /// The middleware: waits for the verdict of the worker's middleware.
@@ -174,8 +178,7 @@ impl Gateway {
         {
             return Err(ConnectError::new(message));
         }
-        // The worker gets a recovered socket when it has its rooms and data again.
-        if socket.recovered() || !socket.recipient().is_coming() {
+        if !socket.recipient().is_coming() {
             return Ok(());
         }
         let (sender, mut answer) = oneshot::channel();
@@ -193,7 +196,8 @@ impl Gateway {
                 Ok(Err(_)) | Err(_) => break Err(no_backend()),
             }
         };
-        if verdict.is_err() || !socket.recipient().is_coming() {
+        // The worker gets a recovered socket anew, when it has its rooms and data again.
+        if verdict.is_err() || socket.recovered() || !socket.recipient().is_coming() {
             self.router().end_socket(number, Reason::SERVER);
         }
         verdict

@@ -26,7 +26,8 @@ pub(super) enum Stage {
 pub(super) enum Item {
     /// Becomes `Connect` or `Connected` when it is passed to a worker.
     Announce(u64),
-    Connect(u64, Stage),
+    /// With the size of the handshake and the `auth`.
+    Connect(u64, Stage, usize),
     Connected(u64),
     Event {
         socket: u64,
@@ -65,6 +66,7 @@ impl Item {
                 | Question::ServerEvent(text)) = question;
                 text.len()
             }
+            Self::Connect(.., bytes) => *bytes,
             _ => 0,
         }
     }

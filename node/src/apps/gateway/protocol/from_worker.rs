@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
+use super::room_names::{to_join, to_select};
 use crate::adapter::EmitFlags;
 use crate::server::ConnectError;
 use crate::socketio::{Elements, Payload, to_well_formed};
@@ -185,11 +186,11 @@ impl FrameReader<'_> {
     fn selection(&mut self) -> Option<Selection> {
         let (namespace, rooms, except) = (self.value::<String>(), self.value(), self.value());
         let namespace = namespace.filter(|name| name.starts_with('/'))?;
-        Some(Selection { namespace, rooms: rooms?, except: except? })
+        Some(Selection { namespace, rooms: to_select(rooms?), except: to_select(except?) })
     }
 
     fn change(&mut self, joins: bool) -> Option<Action> {
-        Some(Action::Rooms { rooms: self.value()?, joins })
+        Some(Action::Rooms { rooms: to_join(self.value()?), joins })
     }
 
     fn disconnect(&mut self) -> Option<Action> {

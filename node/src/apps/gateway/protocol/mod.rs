@@ -3,6 +3,7 @@
 mod between_nodes;
 mod from_worker;
 mod resending;
+mod room_names;
 mod to_worker;
 
 pub(super) use between_nodes::{ChannelId, Content, Notice, TICK, TICKS_UNTIL_LOST};
@@ -10,6 +11,7 @@ pub(super) use from_worker::{
     Action, Command, Frame, Hello, Reply, Selection, attachment_count, parse_message,
 };
 pub(super) use resending::{InOrder, Unconfirmed};
+pub(super) use room_names::{shown_room, shown_rooms};
 pub(super) use to_worker::{Batch, Frames, Json, Note};
 
 /// The version of `docs/worker-protocol.md`.

@@ -16,8 +16,9 @@ use super::channels::Confirmation;
 use super::link_sockets::UsedNamespace;
 use crate::adapter::AnswersFuture;
 use crate::apps::gateway::clients::Question;
-use crate::apps::gateway::protocol::{Frames, Json, Selection};
+use crate::apps::gateway::protocol::{Frames, Json, Selection, shown_rooms};
 use crate::server::{RemoteSocket, SocketDetails};
+use crate::socketio::Payload;
 
 /// How long a `server_emit` waits for answers, as with the official adapters.
 const SERVER_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,10 +35,24 @@ pub(super) struct OpenAsk {
     pub(super) answers: Option<AnswersFuture>,
     pub(super) timeout: Duration,
     pub(super) namespace: Arc<UsedNamespace>,
+    /// Whether the emit is a `send`.
+    pub(super) is_single: bool,
 }
 
 impl Link {
-    pub(super) fn stream_answers(&mut self, OpenAsk { ask, answers, timeout, namespace }: OpenAsk) {
+    pub(super) fn stream_answers(&mut self, open: OpenAsk) {
+        let OpenAsk { ask, mut answers, timeout, namespace, is_single } = open;
+        if is_single
+            && self.sends.len() < MAX_OPEN_ASKS
+            && let Some(answers) = answers.take()
+        {
+            return self.sends.push(Box::pin(async move {
+                let all = answers.answers(timeout).await;
+                let mut frames = answer_frames(ask, all.answers);
+                frames.append(answered(ask, all.is_complete));
+                frames
+            }));
+        }
         let link = self.answers.clone();
         self.spawn_ask(timeout, answered(ask, false), async move {
             let (mut answers, _in_use) = (answers?, namespace);
@@ -46,12 +61,7 @@ impl Link {
                     ControlFlow::Continue(more) => (more, None),
                     ControlFlow::Break(last) => (last.answers, Some(last.is_complete)),
                 };
-                let mut frames = Frames::default();
-                for answer in more {
-                    let count = answer.attachments.len();
-                    frames.push("answer", format_args!("{ask},{},{count}", answer.json));
-                    frames.attach(&answer.attachments);
-                }
+                let mut frames = answer_frames(ask, more);
                 if let Some(is_complete) = end {
                     frames.append(answered(ask, is_complete));
                     return Some(frames);
@@ -138,7 +148,17 @@ fn answered(ask: u64, is_complete: bool) -> Frames {
 /// `None` if the socket has just ended, or its node has not answered.
 fn describe((socket, details): (RemoteSocket, Option<SocketDetails>)) -> Option<Value> {
     let SocketDetails { handshake, data } = details?;
-    let mut rooms = socket.rooms;
-    rooms.insert(0, socket.id.as_str().into());
+    let mut rooms = shown_rooms(&socket.rooms);
+    rooms.insert(0, socket.id.as_str());
     Some(json!({"id": socket.id, "handshake": handshake, "rooms": rooms, "data": data}))
+}
+
+fn answer_frames(ask: u64, answers: Vec<Payload>) -> Frames {
+    let mut frames = Frames::default();
+    for answer in answers {
+        let count = answer.attachments.len();
+        frames.push("answer", format_args!("{ask},{},{count}", answer.json));
+        frames.attach(&answer.attachments);
+    }
+    frames
 }

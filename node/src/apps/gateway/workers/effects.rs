@@ -7,7 +7,7 @@ use super::asks::OpenAsk;
 use super::link_sockets::UsedNamespace;
 use super::pending_changes::{Step, Ticket};
 use crate::adapter::EmitFlags;
-use crate::apps::gateway::protocol::{Action, OWN_SLOT, Selection, slot_of};
+use crate::apps::gateway::protocol::{Action, OWN_SLOT, Selection, shown_room, slot_of};
 use crate::server::{Agreed, Operator};
 
 /// How many emits with an ack may wait for their socket to connect. Further ones get no answer.
@@ -24,7 +24,7 @@ impl Link {
         };
         let (id, namespace) = (socket.id, socket.namespace.clone());
         if let Action::Rooms { rooms, joins } = &mut action {
-            rooms.retain(|room| *room != id.as_str());
+            rooms.retain(|room| shown_room(room) != id.as_str());
             if rooms.is_empty() {
                 return;
             }
@@ -41,7 +41,7 @@ impl Link {
                 };
                 self.pending.last_room_change = self.follow(receipt.into(), None);
             }
-            action => self.act(Operator::new(adapter.clone()).to(id), namespace, action),
+            action => self.act(Operator::new(adapter.clone()).to(id), namespace, action, true),
         }
     }
 
@@ -54,7 +54,7 @@ impl Link {
 
     pub(super) fn act_on_selection(&mut self, selection: Selection, action: Action) {
         let (operator, namespace) = self.select(selection);
-        self.act(operator, namespace, action);
+        self.act(operator, namespace, action, false);
     }
 
     pub(super) fn select(
@@ -65,7 +65,13 @@ impl Link {
         (Operator::new(namespace.adapter.clone()).to(rooms).except(except), namespace)
     }
 
-    fn act(&mut self, operator: Operator, namespace: Arc<UsedNamespace>, action: Action) {
+    fn act(
+        &mut self,
+        operator: Operator,
+        namespace: Arc<UsedNamespace>,
+        action: Action,
+        is_single: bool,
+    ) {
         match action {
             Action::Emit { event, flags, ask, timeout } => {
                 self.send_earlier_replies(namespace.adapter.is_direct(flags));
@@ -74,7 +80,10 @@ impl Link {
                     self.follow(operator.emit_payload(event), None);
                 } else {
                     let (emit, answers) = operator.emit_payload_with_ack(event).into_parts();
-                    self.follow(emit, Some(Box::new(OpenAsk { ask, answers, timeout, namespace })));
+                    self.follow(
+                        emit,
+                        Some(Box::new(OpenAsk { ask, answers, timeout, namespace, is_single })),
+                    );
                 }
             }
             Action::Rooms { rooms, joins } => {

@@ -9,7 +9,7 @@ use super::pending_changes::Ticket;
 use super::{Link, LinkPhase};
 use crate::adapter::Adapter;
 use crate::apps::gateway::Gateway;
-use crate::apps::gateway::protocol::{Action, Json, Note, Slot};
+use crate::apps::gateway::protocol::{Action, Json, Note, Slot, shown_room, shown_rooms};
 use crate::server::NamespaceGuard;
 use crate::state::{MAX_ROOMS, SocketId};
 
@@ -47,7 +47,7 @@ impl Link {
             && let Some(socket) = self.stale_rooms.pop_first()
         {
             let Some(known) = self.sockets.get(&socket) else { continue };
-            let rooms = Json(&known.rooms.rooms).to_string();
+            let rooms = Json(shown_rooms(&known.rooms.rooms)).to_string();
             self.tell("rooms", format_args!("{socket},{rooms}"));
         }
         self.outgoing.count > before
@@ -97,7 +97,10 @@ impl Link {
                 if is_news && !self.has_room() {
                     self.stale_rooms.insert(socket);
                 } else if is_news {
-                    self.tell("room", format_args!("{socket},{},{is_member}", Json(room)));
+                    self.tell(
+                        "room",
+                        format_args!("{socket},{},{is_member}", Json(shown_room(&room))),
+                    );
                 }
             }
             Note::Rooms { socket, rooms } => {

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, StreamExt as _};
 use serde_json::json;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Interval;
@@ -129,10 +129,15 @@ impl Link {
         if is_idle { Poll::Pending } else { Poll::Ready(Ok(())) }
     }
 
-    fn finish_steps(&mut self, context: &mut Context<'_>) {
+    pub(super) fn finish_steps(&mut self, context: &mut Context<'_>) {
         while let Poll::Ready((step, outcome)) = self.pending.poll_next(context) {
             self.finish_step(step, outcome);
             self.run_incoming();
+        }
+        while !self.sends.is_empty()
+            && let Poll::Ready(Some(frames)) = self.sends.poll_next_unpin(context)
+        {
+            self.queue(None, frames);
         }
     }
 

@@ -13,7 +13,10 @@ mod worker_stream;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
+use std::task::{Context, Waker};
 
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 use tracing::debug;
 
@@ -52,6 +55,8 @@ struct Link {
     origins: VecDeque<(Option<Slot>, usize)>,
     /// Each task that waits for answers has a clone.
     answers: mpsc::Sender<Frames>,
+    /// The answers to `send`. No task waits for them, so that later events cannot overtake them.
+    sends: FuturesUnordered<BoxFuture<'static, Frames>>,
     /// The number of workers that the worker was last told.
     worker_count: usize,
 }
@@ -87,6 +92,7 @@ impl Link {
             origins: VecDeque::new(),
             answers,
             worker_count: 0,
+            sends: FuturesUnordered::new(),
         }
     }
 
@@ -131,6 +137,8 @@ impl Link {
     }
 
     fn handle_batch(&mut self, slot: Slot, Batch { frames, notes }: Batch) {
+        // Answers that came before these frames go first. The task polls again before it sleeps.
+        self.finish_steps(&mut Context::from_waker(Waker::noop()));
         self.queue(Some(slot), frames);
         notes.into_iter().for_each(|note| self.handle_note(slot, note));
     }

@@ -1,0 +1,39 @@
+//! Keeps other sockets out of the room that is named after a socket's id.
+//!
+//! A link addresses one socket by this room. But an application may let any socket join it. Such a
+//! member is put into a room with a prefix instead, which workers never see.
+
+use bytestring::ByteString;
+
+use crate::state::SocketId;
+
+const PREFIX: &str = "flotilla:room:";
+
+fn is_id(room: &str) -> bool {
+    room.parse::<SocketId>().is_ok()
+}
+
+fn prefixed(room: &str) -> Option<ByteString> {
+    is_id(room).then(|| [PREFIX, room].concat().into())
+}
+
+/// The rooms to join or leave for these names of a worker.
+pub(super) fn to_join(rooms: Vec<ByteString>) -> Vec<ByteString> {
+    rooms.into_iter().map(|room| prefixed(&room).unwrap_or(room)).collect()
+}
+
+/// The rooms that have all members of these rooms of a worker.
+pub(super) fn to_select(mut rooms: Vec<ByteString>) -> Vec<ByteString> {
+    let more: Vec<_> = rooms.iter().filter_map(|room| prefixed(room)).collect();
+    rooms.extend(more);
+    rooms
+}
+
+/// The name that workers have for a room.
+pub(crate) fn shown_room(room: &ByteString) -> &str {
+    room.strip_prefix(PREFIX).filter(|id| is_id(id)).unwrap_or(room)
+}
+
+pub(crate) fn shown_rooms<'a>(rooms: impl IntoIterator<Item = &'a ByteString>) -> Vec<&'a str> {
+    rooms.into_iter().map(shown_room).collect()
+}
