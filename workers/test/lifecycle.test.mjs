@@ -7,7 +7,7 @@ import { createServer } from "node:http";
 import { join } from "node:path";
 import { test } from "node:test";
 import { Server } from "@flotilla/socket.io";
-import { ask, connect, next } from "./lib/clients.mjs";
+import { ask, connect, next, open } from "./lib/clients.mjs";
 import { Cluster, startCluster, within } from "./lib/cluster.mjs";
 import { pair, serve } from "./lib/servers.mjs";
 
@@ -67,6 +67,39 @@ test("an event that crashes a worker is not given to the next one", async (t) =>
   assert.equal(await ask(client, "enter"), second.pid);
   assert.equal(await within("the crash", first.ended), 1);
 });
+
+test("a client that crashes the middleware is not given to the next worker", async (t) => {
+  const cluster = await startCluster(t, 1);
+  const [{ url }] = cluster.nodes;
+  const workers = [await cluster.worker("counter.js"), await cluster.worker("counter.js")];
+  const client = open(t, url, { auth: { name: 1 } });
+  await next(client.io, "close");
+  assert.ok(client.active, "a refused client would not connect again");
+  assert.equal(await within("the crash", Promise.race(workers.map(({ ended }) => ended))), 1);
+  assert.equal(await ask(await connect(t, url), "echo", 1), 1);
+});
+
+for (const [kind, register] of Object.entries({
+  connection: (_socket, handler) => handler(),
+  once: (socket, handler) => socket.once("slow", handler),
+  onAny: (socket, handler) => socket.onAny(handler),
+})) {
+  test(`close waits for an async ${kind} handler, but not for the ack of an unknown event`, async (t) => {
+    const cluster = await startCluster(t, 1);
+    const old = await serve(t, cluster, { flotilla: { drainTimeout: 120_000 } });
+    let finish;
+    const finishing = new Promise((resolve) => (finish = resolve));
+    old.on("connection", (socket) =>
+      register(socket, () => finishing.then(() => old.fetchSockets()).then(() => socket.emit("finished"))),
+    );
+    const [client, socket] = await pair(t, old, cluster.nodes[0].url);
+    if (kind !== "onAny") client.emit("unknown", assert.fail);
+    client.emit("slow");
+    await next(socket, "slow");
+    (await serve(t, cluster)).on("connection", finish);
+    await Promise.all([next(client, "finished"), within("the close", old.close())]);
+  });
+}
 
 for (const handover of ["seamless", "reconnect"]) {
   test(`a client recovers its socket and the packets that it missed, with handover "${handover}"`, async (t) => {

@@ -2,7 +2,7 @@
 "use strict";
 
 const { Adapter } = require("socket.io-adapter");
-const { flagBits } = require("./handle");
+const { flagBits, wholeMilliseconds } = require("./handle");
 const { encode } = require("./payload");
 const { hookNamespace } = require("./socket");
 
@@ -178,7 +178,7 @@ class ClusterAdapter extends Adapter {
     };
     const target = this.#target(options);
     if (target === undefined) return end(true);
-    const timeout = Math.min(Math.max(Math.ceil(options.flags?.timeout ?? 1) || 1, 1), 2 ** 31 - 1);
+    const timeout = wholeMilliseconds(options.flags?.timeout ?? 1);
     this.#emit(target, packet, options, this.#worker.questions.ask({ answer, end }, timeout), timeout);
   }
 

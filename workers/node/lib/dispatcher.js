@@ -132,6 +132,15 @@ class Dispatcher {
     this.touched.clear();
   }
 
+  /** Closes the connections of new sockets in the middleware. Their clients connect again by themselves. */
+  dropUndecided() {
+    for (const handle of this.handles.values()) {
+      if (handle.stage !== Stage.NEW || handle.hasVerdict) continue;
+      handle.connection.close();
+      handle.end("transport close");
+    }
+  }
+
   /** Gives the clients to other workers, and closes the link. */
   handOver() {
     return (this.#handover ??= this.#release().then(() => this.link.close()));
@@ -141,7 +150,8 @@ class Dispatcher {
     if (this.state === "dialling") return;
     const { handover, drainTimeout } = this.#worker.options;
     const isIdle = () =>
-      this.runningHandlers === 0 && [...this.handles.values()].every(({ unfinished }) => unfinished <= 0);
+      this.runningHandlers === 0 &&
+      ![...this.handles.values()].some((handle) => handle.isBusy(Date.now() - drainTimeout));
     this.link.send("drain");
     await this.#until(() => this.state === "drained", NODE_WAIT_MS);
     await this.#until(isIdle, Math.min(RELEASE_WAIT_MS, drainTimeout));

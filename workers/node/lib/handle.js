@@ -8,7 +8,15 @@ const { encode } = require("./payload");
 /** The stages of the frame `connect`. */
 const Stage = { NEW: 0, CONNECTED: 1, RECOVERED: 2 };
 
+const MAX_OWED_ACKS = 1024;
+
 /** @typedef {{ volatile?: boolean, compress?: boolean, timeout?: number }} Flags */
+
+/**
+ * Converts a timeout as `setTimeout` does.
+ * @param {number} timeout
+ */
+const wholeMilliseconds = (timeout) => (timeout >= 1 && timeout < 2 ** 31 ? Math.ceil(timeout) : 1);
 
 /** @param {Flags} flags */
 const flagBits = ({ volatile, compress }) => (volatile ? 1 : 0) | (compress === false ? 2 : 0);
@@ -17,8 +25,10 @@ class SocketHandle {
   /** @type {any} the application's socket, whose private methods have no types */
   socket;
   hasEnded = false;
-  /** Acks and middlewares that the application has not finished. A handover waits for them. */
-  unfinished = 0;
+  hasVerdict = false;
+  eventsInMiddleware = 0;
+  /** @type {Map<number | undefined, number>} the acks that the application owes, with the times of their events */
+  #owedAcks = new Map();
   /** @type {((error?: Error) => void) | undefined} continues behind the middleware */
   #proceed;
   #savedData;
@@ -62,7 +72,12 @@ class SocketHandle {
     if (this.hasEnded) return proceed(error ?? new Error("the socket has ended"));
     if (this.stage !== Stage.NEW) return proceed();
     this.#proceed = proceed;
-    this.send("accept");
+    this.accept();
+  }
+
+  accept() {
+    if (!this.hasVerdict) this.link.send("accept", this.number);
+    this.hasVerdict = true;
   }
 
   /** @param {Error} [error] */
@@ -73,7 +88,8 @@ class SocketHandle {
 
   /** @param {{ message?: string, data?: unknown }} error */
   refuse({ message = "", data }) {
-    this.send("refuse", { message: String(message), data });
+    if (!this.hasVerdict) this.link.send("refuse", this.number, { message: String(message), data });
+    this.hasVerdict = true;
     this.#remove();
   }
 
@@ -82,7 +98,10 @@ class SocketHandle {
    * @param {number} ack
    */
   receive(args, ack) {
-    if (ack !== 0) this.unfinished += 1;
+    if (ack !== 0 && (this.socket.listenerCount(args[0]) > 0 || this.socket.listenersAny().length > 0)) {
+      this.#owedAcks.set(ack, Date.now());
+      if (this.#owedAcks.size > MAX_OWED_ACKS) this.#owedAcks.delete(this.#owedAcks.keys().next().value);
+    }
     this.touch();
     this.socket._onpacket({ type: PacketType.EVENT, data: args, id: ack === 0 ? undefined : ack });
   }
@@ -103,10 +122,11 @@ class SocketHandle {
     const { json, attachments } = encode(packet.data);
     const fields = `${this.number},${json},${attachments.length}`;
     if (packet.type === PacketType.ACK) {
-      this.unfinished -= 1;
+      this.#owedAcks.delete(packet.id);
       link.write(`["ack",${fields},${packet.id}]`, attachments);
     } else {
-      link.write(`["send",${fields},${flagBits(flags)},${this.#ask(packet.id, flags)}]`, attachments);
+      const timeout = flags.timeout === undefined ? 0 : wholeMilliseconds(flags.timeout);
+      link.write(`["send",${fields},${flagBits(flags)},${this.#ask(packet.id, flags)},${timeout}]`, attachments);
     }
     packet.nsp = this.namespace;
     connection.notifyPacket(packet, flags);
@@ -122,6 +142,30 @@ class SocketHandle {
       { answer: (data) => this.socket._onpacket({ type: PacketType.ACK, id, data }) },
       timeout,
     );
+  }
+
+  /**
+   * Whether a handover should wait for this socket.
+   * @param {number} since the time before which an unanswered event counts as ignored
+   */
+  isBusy(since) {
+    return this.eventsInMiddleware > 0 || [...this.#owedAcks.values()].some((time) => time >= since);
+  }
+
+  /**
+   * Calls a handler. If it returns a promise, a handover waits for it.
+   * @param {Function} handler
+   * @param {unknown} self
+   * @param {unknown[]} args
+   */
+  call(handler, self, args) {
+    const result = handler.apply(self, args);
+    if (!(result instanceof Promise)) return result;
+    this.dispatcher.runningHandlers += 1;
+    return result.finally(() => {
+      this.dispatcher.runningHandlers -= 1;
+      this.touch();
+    });
   }
 
   /** Notes that `data` may have changed. */
@@ -168,10 +212,13 @@ class SocketHandle {
   }
 
   #remove() {
+    // The node holds back the whole connection until it has a verdict.
+    if (!this.hasVerdict) this.link.send("refuse", this.number, { message: "The socket has ended" });
+    this.hasVerdict = true;
     this.hasEnded = true;
     this.dispatcher.handles.delete(this.number);
     this.connection.handles.delete(this);
   }
 }
 
-module.exports = { SocketHandle, Stage, flagBits };
+module.exports = { SocketHandle, Stage, flagBits, wholeMilliseconds };

@@ -13,9 +13,9 @@ async function onSigterm() {
   process.exit();
 }
 
-/** Reports an event as done even if its handler has crashed the process. It would crash the next worker, too. */
-function onExit() {
-  for (const worker of workers) worker.link?.flush();
+/** @param {number} code */
+function onExit(code) {
+  for (const worker of workers) worker.exit(code);
 }
 
 /** @param {Worker} worker */

@@ -57,19 +57,31 @@ class Socket extends BaseSocket {
    */
   on(event, listener) {
     const handle = handles.get(this);
-    if (!handle || typeof listener !== "function" || "listener" in listener) return super.on(event, listener);
+    if (!handle || typeof listener !== "function") return super.on(event, listener);
     /** @param {unknown[]} args */
-    const counted = (...args) => {
-      const result = listener.apply(this, args);
-      if (!(result instanceof Promise)) return result;
-      handle.dispatcher.runningHandlers += 1;
-      return result.finally(() => {
-        handle.dispatcher.runningHandlers -= 1;
-        handle.touch();
-      });
-    };
+    const counted = (...args) => handle.call(listener, this, args);
     // `off` and `listeners` look through a wrapper that has this property.
     return super.on(event, Object.assign(counted, { listener }));
+  }
+
+  /**
+   * @param {string} event
+   * @param {Function} listener
+   */
+  once(event, listener) {
+    /** @param {unknown[]} args */
+    const counted = (...args) => {
+      this.off(event, counted);
+      return handleOf(this).call(listener, this, args);
+    };
+    return super.on(event, Object.assign(counted, { listener }));
+  }
+
+  /** @param {import("./engine").Packet} packet */
+  onevent({ data: args, id }) {
+    if (id !== undefined) args.push(this.ack(id));
+    for (const listener of [...this.listenersAny()]) handleOf(this).call(listener, this, args);
+    this.dispatch(args);
   }
 
   /**
@@ -79,9 +91,9 @@ class Socket extends BaseSocket {
    */
   run(event, proceed) {
     const handle = handleOf(this);
-    handle.unfinished += 1;
+    handle.eventsInMiddleware += 1;
     super.run(event, (/** @type {Error | undefined} */ error) => {
-      handle.unfinished -= 1;
+      handle.eventsInMiddleware -= 1;
       proceed(error);
     });
   }
@@ -135,8 +147,7 @@ async function acceptWhenListening(handle, handlers) {
   }
   for (let pause = 1; pause < LISTENER_WAIT_MS && !isListening(); pause *= 2)
     await delay(pause, undefined, { ref: false });
-  // Also if a handler has disconnected the socket: the node holds back the whole connection.
-  handle.link.send("accept", handle.number);
+  handle.accept();
 }
 
 /** @param {any} namespace */
@@ -155,14 +166,14 @@ function hookNamespace(namespace) {
   /** @type {(event: string, subject: object) => void} */
   namespace.emitReserved = (event, subject) => {
     const handle = handles.get(subject);
-    if (!handle || handle.stage === Stage.NEW) return emitReserved.call(namespace, event, subject);
+    if (!handle) return emitReserved.call(namespace, event, subject);
     try {
       for (const listener of namespace.rawListeners(event)) {
-        const result = listener.call(namespace, subject);
-        if (result instanceof Promise) handlers.push(result);
+        const result = handle.call(listener, namespace, [subject]);
+        if (!handle.hasVerdict && result instanceof Promise) handlers.push(result);
       }
     } finally {
-      if (event === "connection") acceptWhenListening(handle, handlers.splice(0));
+      if (event === "connection" && handle.stage !== Stage.NEW) acceptWhenListening(handle, handlers.splice(0));
     }
   };
 }

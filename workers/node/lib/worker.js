@@ -82,6 +82,15 @@ class Worker {
     await Promise.allSettled([this.#run?.ended, this.#dispatcher?.handOver()]);
   }
 
+  /**
+   * Sends the last message. An event or a new socket that has crashed the process must not reach the next worker.
+   * @param {number} code
+   */
+  exit(code) {
+    if (code !== 0) this.#dispatcher?.dropUndecided();
+    this.link?.flush();
+  }
+
   /** @param {AbortSignal} signal */
   async #keepLinked(signal) {
     const { urls } = this.options;

@@ -7,7 +7,11 @@ const { Server } = require("@flotilla/socket.io");
 
 const io = new Server();
 
-io.use((_socket, next) => lookUp(1).then(next));
+io.use(async (socket, next) => {
+  await lookUp(1);
+  socket.user = socket.handshake.auth.name?.trim();
+  next();
+});
 
 io.on("connection", async (socket) => {
   if (socket.recovered) await lookUp(3);
