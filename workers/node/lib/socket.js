@@ -1,0 +1,181 @@
+// Hooks into Socket.IO's sockets and namespaces, so that they get their ids from nodes and write to the link.
+"use strict";
+
+const { setTimeout: delay } = require("node:timers/promises");
+const { handlesByAuth } = require("./engine");
+const { Stage } = require("./handle");
+
+/** @import { SocketHandle } from "./handle" */
+
+/** @type {new (...args: unknown[]) => any} Its types hide the private methods that are replaced here. */
+const BaseSocket = /** @type {any} */ (require("socket.io").Socket);
+
+/** After a handover, events wait this long for async `connection` handlers, and then for a first listener. */
+const HANDLER_WAIT_MS = 5000;
+const LISTENER_WAIT_MS = 1000;
+const RESERVED_EVENTS = new Set(["error", "disconnect", "disconnecting"]);
+
+/** @type {WeakMap<object, SocketHandle>} */
+const handles = new WeakMap();
+
+/** @param {object} socket */
+const handleOf = (socket) => /** @type {SocketHandle} */ (handles.get(socket));
+
+class Socket extends BaseSocket {
+  get data() {
+    const handle = handleOf(this);
+    handle.touch();
+    return handle.data;
+  }
+
+  set data(data) {
+    const handle = handles.get(this);
+    // The constructor assigns an empty object before there is a handle.
+    if (!handle) return;
+    handle.touch();
+    handle.data = data;
+  }
+
+  /** @param {import("./engine").Packet} packet */
+  packet(packet, flags = {}) {
+    handleOf(this).write(packet, flags);
+  }
+
+  disconnect(close = false) {
+    if (close && this.connected) {
+      // One frame for both steps. A client that only saw its connection end would connect again.
+      handleOf(this).disconnect(true);
+      this.conn.readyState = "closing";
+    }
+    return super.disconnect(close);
+  }
+
+  /**
+   * Counts an async handler as unfinished until it returns.
+   * @param {string} event
+   * @param {Function} listener
+   */
+  on(event, listener) {
+    const handle = handles.get(this);
+    if (!handle || typeof listener !== "function") return super.on(event, listener);
+    /** @param {unknown[]} args */
+    const counted = (...args) => handle.call(listener, this, args);
+    // `off` and `listeners` look through a wrapper that has this property.
+    return super.on(event, Object.assign(counted, { listener }));
+  }
+
+  /**
+   * @param {string} event
+   * @param {Function} listener
+   */
+  once(event, listener) {
+    /** @param {unknown[]} args */
+    const counted = (...args) => {
+      this.off(event, counted);
+      return handleOf(this).call(listener, this, args);
+    };
+    return super.on(event, Object.assign(counted, { listener }));
+  }
+
+  /** @param {import("./engine").Packet} packet */
+  onevent({ data: args, id }) {
+    if (id !== undefined) args.push(this.ack(id));
+    for (const listener of [...this.listenersAny()]) handleOf(this).call(listener, this, args);
+    this.dispatch(args);
+  }
+
+  /**
+   * Counts an event as unfinished while it is in the middleware of `socket.use`.
+   * @param {unknown[]} event
+   * @param {(error?: Error) => void} proceed
+   */
+  run(event, proceed) {
+    const handle = handleOf(this);
+    handle.eventsInMiddleware += 1;
+    super.run(event, (/** @type {Error | undefined} */ error) => {
+      handle.eventsInMiddleware -= 1;
+      proceed(error);
+    });
+  }
+
+  /** @param {Function} listener */
+  onAnyOutgoing(listener) {
+    this.conn.server.emit("outgoing_listener");
+    return super.onAnyOutgoing(listener);
+  }
+
+  /** @param {Function} listener */
+  prependAnyOutgoing(listener) {
+    this.conn.server.emit("outgoing_listener");
+    return super.prependAnyOutgoing(listener);
+  }
+}
+
+/**
+ * @param {any} namespace
+ * @param {unknown} client
+ * @param {object} auth
+ */
+function createSocket(namespace, client, auth) {
+  const handle = /** @type {SocketHandle} */ (handlesByAuth.get(auth));
+  // A client can recover its socket before the node of its old connection has reported the end.
+  namespace.adapter.handles.get(handle.id)?.end("transport close");
+  const socket = new Socket(namespace, client, auth);
+  const { issued } = handle.connection.details;
+  Object.assign(socket, { id: handle.id, recovered: handle.stage === Stage.RECOVERED });
+  Object.assign(socket.handshake, { issued, time: String(new Date(issued)) });
+  handles.set(socket, handle);
+  handle.socket = socket;
+  namespace.adapter.register(handle);
+  return socket;
+}
+
+/**
+ * Asks for the events of a socket that was taken over. Many applications look something up before they call `socket.on`.
+ * @param {SocketHandle} handle
+ * @param {Promise<unknown>[]} handlers the `connection` handlers that have not returned
+ */
+async function acceptWhenListening(handle, handlers) {
+  const { socket } = handle;
+  const isListening = () =>
+    socket.listenersAny().length > 0 ||
+    socket.eventNames().some((/** @type {string} */ name) => !RESERVED_EVENTS.has(name));
+  if (handlers.length > 0) {
+    // `finally` leaves a rejection unhandled, as it is without this package.
+    const returned = handlers.map((handler) => new Promise((resolve) => handler.finally(() => resolve(undefined))));
+    await Promise.race([Promise.all(returned), delay(HANDLER_WAIT_MS, undefined, { ref: false })]);
+  }
+  for (let pause = 1; pause < LISTENER_WAIT_MS && !isListening(); pause *= 2)
+    await delay(pause, undefined, { ref: false });
+  handle.accept();
+}
+
+/** @param {any} namespace */
+function hookNamespace(namespace) {
+  const { run, emitReserved } = Object.getPrototypeOf(namespace);
+  /** @type {Promise<unknown>[]} collected from "connect" and from "connection", which follows at once */
+  const handlers = [];
+
+  /** @type {(client: unknown, auth: object) => Socket} */
+  namespace._createSocket = (client, auth) => createSocket(namespace, client, auth);
+
+  /** @type {(socket: Socket, proceed: (error?: Error) => void) => void} */
+  namespace.run = (socket, proceed) =>
+    run.call(namespace, socket, (/** @type {Error | undefined} */ error) => handleOf(socket).decide(error, proceed));
+
+  /** @type {(event: string, subject: object) => void} */
+  namespace.emitReserved = (event, subject) => {
+    const handle = handles.get(subject);
+    if (!handle) return emitReserved.call(namespace, event, subject);
+    try {
+      for (const listener of namespace.rawListeners(event)) {
+        const result = handle.call(listener, namespace, [subject]);
+        if (!handle.hasVerdict && result instanceof Promise) handlers.push(result);
+      }
+    } finally {
+      if (event === "connection" && handle.stage !== Stage.NEW) acceptWhenListening(handle, handlers.splice(0));
+    }
+  };
+}
+
+module.exports = { hookNamespace };
