@@ -95,14 +95,19 @@ run: build ## Starts one node in the foreground, with deploy/single.toml.
 dist: build ## Packs the node for other machines: target/dist/*.deb and *.tar.gz.
 	deploy/dist.sh $(FLOTILLA)
 
-check: format ## Format and lints; a warning is an error.
+check: format js-check workers-check ## Format and lints; a warning is an error.
 	cargo clippy --workspace --all-targets --locked -- -D warnings
 
 format:
 	cargo fmt --all --check
 
+.PHONY: js-check
+js-check: $(WORKERS_INSTALLED)
+	workers/node_modules/.bin/eslint --config workers/eslint.config.mjs --max-warnings 0 $(JS) cluster-tests/compare node/src
+	cd workers && node_modules/.bin/tsc --project tsconfig.page.json
+
 # What `make test` runs. The second line mostly waits for timers and clients, so the third runs beside it.
-PARTS := setup deploy-tools format test-build programs unit-test doc-test cluster-test
+PARTS := setup deploy-tools format js-check test-build programs unit-test doc-test cluster-test
 WAITING_PARTS := client-test differential-test balancer-test browser-test dialects-test deploy-test matrix-test workers-test
 BUSY_PARTS := rust-client sim-build sim-run fuzz-build fuzz-run released-build
 LAST_PARTS := released-test started-test

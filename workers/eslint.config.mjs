@@ -10,4 +10,10 @@ export default [
   },
   { files: ["**/*.js"], languageOptions: { sourceType: "commonjs" } },
   { files: ["example/page.mjs"], languageOptions: { globals: globals.browser } },
+  // `make js-check` runs from the root. Some functions of these tests run in a page.
+  {
+    files: ["cluster-tests/**/*.mjs", "node/src/**/*.js"],
+    languageOptions: { globals: globals.browser },
+    rules: { "no-unused-vars": ["error", { argsIgnorePattern: "^_", varsIgnorePattern: "^_" }] },
+  },
 ];

@@ -1,5 +1,7 @@
 // The chat page in Debian's Chromium: pages on different nodes see each other's messages.
 
+/* global socket -- a variable of the page */
+
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
 import { mkdirSync } from "node:fs";

@@ -1,6 +1,8 @@
 // docs/getting-started.md as a newcomer follows it: its commands and files, with free ports, and with this checkout in
 // place of the Git address.
 
+/* global socket -- a variable of the page */
+
 import { execFile, spawn } from "node:child_process";
 import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:net";

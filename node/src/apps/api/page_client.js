@@ -7,22 +7,34 @@
 //     apiIo.connect().then(() => apiIo.myApi.sum(1, 2)).then(console.log);
 //   </script>
 
-(function (root) {
+/**
+ * @typedef {(...args: any[]) => void} Listener
+ * @typedef {{name: string, query: object | boolean, listener: Listener, isKnown: boolean}} Entry
+ * @typedef {{entries: Entry[], dispose: () => void}} Subscription
+ * @typedef {{id?: string, query?: object}} Filter
+ */
+
+(function (/** @type {any} */ root) {
   "use strict";
 
   function create() {
     // The exports of the server become properties of this object. So everything else is a variable.
+    /** @type {Record<string, unknown>} */
     const api = { connect, disconnect, create };
-    let socket = null;
-    /** For each subscription to an event: its name, query and listener, and whether the server knows it. */
+    /** @type {import("socket.io-client").Socket} */
+    let socket;
+    /** @type {Set<Entry>} The subscriptions to events. `isKnown`: the server knows it. */
     const subscriptions = new Set();
-    /** The functions that reject the calls without an answer. */
+    /** @type {Set<(error: Error) => void>} The functions that reject the calls without an answer. */
     const calls = new Set();
 
     /**
      * Resolves when the exports are there. Without a hostname, connects to the server of the page.
      * `options` are those of Socket.IO's `io()`. `onStatus` gets `connect`, `reconnect`,
      * `disconnect`, or `error` with a message.
+     * @param {{hostname?: string, port?: number, secure?: boolean, namespace?: string, options?: object}} config
+     * @param {(status: string, message?: string) => void} onStatus
+     * @returns {Promise<void>}
      */
     function connect(config = {}, onStatus = () => {}) {
       const { hostname, port, secure, namespace = "/", options } = config;
@@ -63,20 +75,23 @@
       if (socket) socket.disconnect();
     }
 
+    /** @type {(name: string, items: Record<string, {type: string, value: any}>) => object} */
     function namespaceOf(name, items) {
-      const namespace = { on: (...args) => on(name, ...args), off };
+      /** @type {Record<string, (...args: any[]) => unknown>} */
+      const namespace = { on: on.bind(null, name), off };
       for (const [item, { type, value }] of Object.entries(items)) {
         namespace[item] = type === "function" ? (...args) => call(`${name}.${item}`, value, args) : value;
       }
       return namespace;
     }
 
+    /** @type {(method: string, names: string[], args: unknown[]) => Promise<unknown>} */
     function call(method, names, args) {
       const data = Object.fromEntries(names.map((name, place) => [name, args[place]]));
       return new Promise((resolve, reject) => {
         if (!socket.connected) return reject(new Error("not connected"));
         calls.add(reject);
-        socket.emit(method, data, (error, result) => {
+        socket.emit(method, data, (/** @type {Error | null} */ error, /** @type {unknown} */ result) => {
           calls.delete(reject);
           if (error) reject(new Error(error.message));
           else resolve(result);
@@ -84,7 +99,10 @@
       });
     }
 
-    /** Subscribes to one event, or to several: `event1|event2`. A query needs an id. */
+    /**
+     * Subscribes to one event, or to several: `event1|event2`. A query needs an id.
+     * @type {(namespace: string, events: string, listener: Listener, filter?: Filter) => Subscription}
+     */
     function on(namespace, events, listener, { id, query } = {}) {
       const suffix = id ? `#${id}` : "";
       const entries = events.split("|").map((event) => {
@@ -98,7 +116,10 @@
       return subscription;
     }
 
-    /** Ends one subscription, or a list of them. */
+    /**
+     * Ends one subscription, or a list of them.
+     * @param {Subscription | Subscription[]} ended
+     */
     function off(ended) {
       for (const entry of [ended].flat().flatMap((subscription) => subscription.entries)) {
         if (!subscriptions.delete(entry)) continue;
@@ -107,7 +128,10 @@
       }
     }
 
-    /** Tells the server of a subscription, now or when the client has connected. */
+    /**
+     * Tells the server of a subscription, now or when the client has connected.
+     * @param {Entry} entry
+     */
     function subscribe(entry) {
       if (entry.isKnown || !socket.connected) return;
       entry.isKnown = true;
