@@ -7,8 +7,9 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::batching::MAX_DEFERRAL;
 use super::leader_client::{Batching, Failed, Propose};
-use super::queue::{MAX_CHANGE_BYTES, MAX_DEFERRAL};
+use super::queue::MAX_CHANGE_BYTES;
 use super::*;
 use crate::raft::apply::deliveries::{Deliveries, Registration};
 use crate::raft::apply::view::AgreedLevel;
