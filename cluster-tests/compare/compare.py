@@ -22,6 +22,7 @@ from pathlib import Path
 HERE = Path(__file__).parent
 SCENARIOS = "idle,connect,echo,lone,bcast,bcast-max,burst,room,rooms-max,dm,join"
 FAULTS = ("lost", "doubled", "misordered", "split", "refused", "broken")
+CORES = sorted(os.sched_getaffinity(0))
 LONE = ["--scenario", "echo", "--clients", "1"]
 DIRECT = ["--namespace", "/relay-direct", "--direct"]
 
@@ -63,6 +64,8 @@ class Contestant:
             bench = [options.bench, "--seconds", str(options.seconds), "--json", report.name]
             bench += LONE if scenario == "lone" else ["--scenario", scenario]
             bench += self.servers(running, options)
+            if options.pin:
+                bench = ["taskset", "--cpu-list", str(CORES[-1]), *bench]
             done = subprocess.run(bench, env=environment(), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
             # 1 is for losses and the like, which the report counts.
             if done.returncode > 1:
@@ -170,8 +173,13 @@ def main():
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=3)
     parser.add_argument("--only", default="", help="a regular expression for the names of the columns")
+    parser.add_argument("--pin", action="store_true", help="servers on one core, the load generator on another")
     options = parser.parse_args()
     contestants = [c for c in CONTESTANTS if re.search(options.only, c.name)]
+    if options.pin:
+        if any("Node" not in c.name and c.command is None for c in contestants):
+            parser.error("--pin needs --only Node: the load generator starts the other nodes on its own core")
+        os.sched_setaffinity(0, CORES[:1])
     print("| µs of server CPU each (idle: KiB, lone: µs until the ack) |", " | ".join(c.name for c in contestants), "|")
     print("| --- |", " --- |" * len(contestants))
     for scenario in options.scenario.split(","):
