@@ -83,7 +83,7 @@ fn drop_rows(bench: &mut Bench) {
     let mut view = State::default();
     let (mut entries, mut sum, mut longest) = (0, Duration::ZERO, Duration::ZERO);
     while bench.state.has_ended_sockets() {
-        let change = Change::DropEndedSockets { max_dropped: 250, max_visited: 10_000 };
+        let change = Change::DropEndedSockets { max_dropped: 250 };
         let elapsed = bench.apply(vec![change], &mut view);
         (entries, sum, longest) = (entries + 1, sum + elapsed, longest.max(elapsed));
     }

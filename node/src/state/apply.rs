@@ -162,9 +162,7 @@ impl State {
                 self.feature_level = self.feature_level.max(level);
                 Outcome::Applied
             }
-            Change::DropEndedSockets { max_dropped, max_visited } => {
-                self.drop_ended_sockets(max_dropped, max_visited)
-            }
+            Change::DropEndedSockets { max_dropped } => self.drop_ended_sockets(max_dropped),
         }
     }
 

@@ -179,11 +179,9 @@ pub enum Change {
     RaiseFeatureLevel {
         level: FeatureLevel,
     },
-    /// The leader removes rows of sockets whose incarnation has ended. The change visits the next
-    /// `max_visited` rows at most, and removes `max_dropped` of them at most.
+    /// The leader removes up to `max_dropped` rows of sockets whose incarnation has ended.
     DropEndedSockets {
         max_dropped: u32,
-        max_visited: u32,
     },
 }
 

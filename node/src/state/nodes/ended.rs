@@ -8,9 +8,7 @@
 //! - A change that concerns such a socket removes its row first
 //!   ([`drop_affected`](State::drop_affected)).
 //!
-//! The leader proposes [`Change::DropEndedSockets`] until no such row is left. Each of these
-//! changes visits a range of all rows. An index of the rows by owner would be faster, but would
-//! make every row larger.
+//! The leader proposes [`Change::DropEndedSockets`] until no such row is left.
 
 use super::feature_level::FeatureLevel;
 use crate::state::State;
@@ -29,10 +27,6 @@ pub(in crate::state) struct EndedIncarnation {
     /// Whether any application had a hook for orphaned sockets when the incarnation ended. If so,
     /// the hook runs for these sockets.
     pub(in crate::state) had_listener: bool,
-    /// The last row that was visited. All rows of this incarnation up to this id are removed.
-    pub(in crate::state) visited: Option<SocketBits>,
-    /// The number of rows that are left.
-    pub(in crate::state) rows: usize,
 }
 
 impl State {
@@ -44,12 +38,11 @@ impl State {
     /// Ends an incarnation. Its sockets cause no effects of their own, because only their owner
     /// would act on them.
     pub(in crate::state) fn end_incarnation(&mut self, owner: Owner, stamp_ms: u64) {
-        let rows = self.sockets.count(|other| other == owner);
         let had_listener = self.departures.has_listeners();
-        let ended = EndedIncarnation { owner, stamp_ms, had_listener, visited: None, rows };
+        let ended = EndedIncarnation { owner, stamp_ms, had_listener };
         if self.feature_level < FeatureLevel::AGREED {
             self.drop_all(&ended);
-        } else if rows > 0 {
+        } else if self.sockets.has_owner(owner) {
             self.ended.push(ended);
         }
         self.departures.remove_listener(owner);
@@ -57,34 +50,17 @@ impl State {
 
     /// Removes all sockets of the incarnation at once, as feature level 1 requires.
     fn drop_all(&mut self, ended: &EndedIncarnation) {
-        let is_ended = |(_, row): &(&SocketBits, &SocketRow)| row.home.owner == ended.owner;
-        let gone: Vec<SocketBits> =
-            self.sockets.iter().filter(is_ended).map(|(id, _)| *id).collect();
+        let gone: Vec<SocketBits> = self.sockets.of_owner(ended.owner).collect();
         for id in gone {
             self.end_socket(&id, ended);
         }
     }
 
-    /// Removes sockets of the incarnation that ended first: `max_dropped` at most, among the next
-    /// `max_visited` rows.
-    pub(in crate::state) fn drop_ended_sockets(
-        &mut self,
-        max_dropped: u32,
-        max_visited: u32,
-    ) -> Outcome {
-        let Some(ended) = self.ended.first().copied() else { return Outcome::Applied };
-        let mut visited = ended.visited;
-        let mut gone = Vec::new();
-        for (id, row) in self.sockets.after(visited).take(max_visited as usize) {
-            if gone.len() == max_dropped as usize {
-                break;
-            }
-            visited = Some(*id);
-            if row.home.owner == ended.owner {
-                gone.push(*id);
-            }
-        }
-        self.ended[0].visited = visited;
+    /// Removes up to `max_dropped` sockets of the incarnation that ended first.
+    pub(in crate::state) fn drop_ended_sockets(&mut self, max_dropped: u32) -> Outcome {
+        let Some(ended) = self.ended.first() else { return Outcome::Applied };
+        let gone: Vec<SocketBits> =
+            self.sockets.of_owner(ended.owner).take(max_dropped as usize).collect();
         for id in gone {
             self.drop_if_ended(&id);
         }
@@ -98,8 +74,7 @@ impl State {
         let Some(at) = self.ended.iter().position(|ended| ended.owner == owner) else { return };
         let ended = self.ended[at];
         self.end_socket(id, &ended);
-        self.ended[at].rows -= 1;
-        if self.ended[at].rows == 0 {
+        if !self.sockets.has_owner(owner) {
             self.ended.remove(at);
         }
     }

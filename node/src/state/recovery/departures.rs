@@ -197,7 +197,7 @@ impl State {
             session: SessionId::from_bits(row.session),
             node,
             departure,
-            rooms: row.rooms.clone(),
+            rooms: row.rooms.iter().cloned().collect(),
             stamp_ms,
         });
     }

@@ -106,7 +106,7 @@ impl State {
         let Some(terms) = up.recovery else { return };
         let id = up.socket.to_bits();
         let mut kept = KeptSocket { start: by.place, ..KeptSocket::default() };
-        for room in self.sockets.get(&id).into_iter().flat_map(|row| &row.rooms) {
+        for room in self.sockets.get(&id).into_iter().flat_map(|row| row.rooms.iter()) {
             kept.join(room.clone(), by.place);
         }
         let namespace = self.sockets.get(&id).map(|row| row.home.namespace.clone());
@@ -214,7 +214,7 @@ impl State {
         let Some(window) = window_of(&mut self.windows, &row, id) else { return Some(row) };
         window.remove(id);
         let sockets = &self.sockets;
-        for room in &row.rooms {
+        for room in row.rooms.iter() {
             window.forget_room(room, |room| sockets.room(&row.home.namespace, room).is_some());
         }
         if window.is_unused() {

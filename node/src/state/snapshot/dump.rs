@@ -17,7 +17,7 @@ impl State {
             "sessions": self.dump_sessions(),
             "windows": self.dump_windows(),
             "departed_sockets": self.departures.waiting().count(),
-            "ended_sockets": self.ended.iter().map(|ended| ended.rows).sum::<usize>(),
+            "ended_sockets": self.sockets.count(|owner| self.is_ended(owner)),
             "applied_changes": self.dump_applied(),
         })
     }

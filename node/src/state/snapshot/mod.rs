@@ -111,9 +111,7 @@ impl State {
         for node in snapshot.nodes {
             state.nodes.restore(node.id, decode_node(node)?);
         }
-        for ended in snapshot.ended {
-            state.ended.push(decode_ended(ended)?);
-        }
+        state.ended = snapshot.ended.into_iter().map(decode_ended).collect();
         for session in snapshot.sessions {
             state.restore_session(session)?;
         }
@@ -189,9 +187,7 @@ impl State {
     ) -> Result<(SessionBits, SocketBits), DecodeError> {
         let (id, session) = (bits(&socket.id)?, bits(&socket.session)?);
         let owner = Owner { node: home.node, incarnation: home.incarnation };
-        if let Some(ended) = self.ended.iter_mut().find(|ended| ended.owner == owner) {
-            ended.rows += 1;
-        } else if !self.nodes.is_alive(owner) && owner != Owner::NOBODY {
+        if !self.is_ended(owner) && !self.nodes.is_alive(owner) && owner != Owner::NOBODY {
             return Err(DecodeError::Invalid("a socket's owner is not alive"));
         }
         if !self.sockets.insert(id, bits(&socket.pid)?, session, &home.namespace, owner) {
@@ -273,19 +269,15 @@ fn encode_ended(ended: &EndedIncarnation) -> proto::Ended {
         incarnation: ended.owner.incarnation,
         stamp_ms: ended.stamp_ms,
         is_heard: ended.had_listener,
-        visited: ended.visited.map(|id| Bytes::copy_from_slice(&id)),
     }
 }
 
-/// The number of rows starts at 0, and grows when the sockets are restored.
-fn decode_ended(ended: proto::Ended) -> Result<EndedIncarnation, DecodeError> {
-    Ok(EndedIncarnation {
+fn decode_ended(ended: proto::Ended) -> EndedIncarnation {
+    EndedIncarnation {
         owner: Owner { node: ended.node, incarnation: ended.incarnation },
         stamp_ms: ended.stamp_ms,
         had_listener: ended.is_heard,
-        visited: ended.visited.as_deref().map(bits).transpose()?,
-        rows: 0,
-    })
+    }
 }
 
 pub(super) fn bits(bytes: &[u8]) -> Result<[u8; 15], DecodeError> {

@@ -1,9 +1,10 @@
 //! The table of sockets on all nodes, with their namespaces and rooms.
 
+mod joined_rooms;
+mod owner_index;
 pub(super) mod rooms;
 pub(super) mod select;
 
-use std::ops::Bound;
 use std::sync::Arc;
 
 use bytestring::ByteString;
@@ -13,6 +14,8 @@ use smallvec::SmallVec;
 use super::change::id::SocketId;
 use super::change::{Namespace, Owner};
 use super::sessions::SessionBits;
+use joined_rooms::JoinedRooms;
+use owner_index::OwnerIndex;
 use rooms::{RoomRow, RoomTable, SocketBits};
 
 /// The row of one socket. Every node stores the rows of all sockets, so rows must be small. Ids are
@@ -24,7 +27,7 @@ pub(super) struct SocketRow {
     pub(super) home: Arc<Home>,
     /// The socket's rooms in the order in which it joined them, without the room named after its
     /// own id.
-    pub(super) rooms: SmallVec<[Arc<str>; 1]>,
+    pub(super) rooms: JoinedRooms,
 }
 
 /// A namespace on one node. All sockets that are there share this value.
@@ -38,9 +41,12 @@ pub(super) struct Home {
 /// clients can often cause joins.
 pub const MAX_ROOMS: usize = 4096;
 
+type Rows = OrdMap<SocketBits, SocketRow>;
+
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Sockets {
-    rows: OrdMap<SocketBits, SocketRow>,
+    rows: Rows,
+    by_owner: OwnerIndex,
     /// The namespaces that have sockets.
     namespaces: OrdMap<Namespace, Arc<NamespaceRow>>,
 }
@@ -74,15 +80,17 @@ impl Sockets {
             self.namespaces.get_key_value_mut(namespace).expect("it was there or inserted");
         let name = name.clone();
         let home = Arc::make_mut(row).add_to_home(name, owner);
-        self.rows.insert(id, SocketRow { pid, session, home, rooms: SmallVec::new() });
+        self.rows.insert(id, SocketRow { pid, session, home, rooms: JoinedRooms::default() });
+        self.by_owner.insert(owner, &id);
         true
     }
 
     pub(super) fn remove(&mut self, id: &SocketBits) -> Option<SocketRow> {
         let row = self.rows.remove(id)?;
         let owner = row.home.owner;
+        self.by_owner.remove(owner, id, &self.rows);
         let namespace = namespace_mut(&mut self.namespaces, &row.home);
-        for name in &row.rooms {
+        for name in row.rooms.iter() {
             namespace.rooms.leave(name, id, owner);
         }
         namespace.remove_from_home(owner);
@@ -97,12 +105,14 @@ impl Sockets {
         let Some(row) = self.rows.get_mut(id) else { return };
         let before = row.home.owner;
         let namespace = namespace_mut(&mut self.namespaces, &row.home);
-        for name in &row.rooms {
+        for name in row.rooms.iter() {
             namespace.rooms.change_owner(name, before, owner);
         }
         let home = namespace.add_to_home(row.home.namespace.clone(), owner);
         namespace.remove_from_home(before);
         row.home = home;
+        self.by_owner.insert(owner, id);
+        self.by_owner.remove(before, id, &self.rows);
     }
 
     /// Adds a socket to rooms. Ignores rooms that it has already joined.
@@ -139,8 +149,7 @@ impl Sockets {
         let row = owned(&mut self.rows, id, owner)?;
         let namespace = namespace_mut(&mut self.namespaces, &row.home);
         for name in rooms {
-            if let Some(at) = row.rooms.iter().position(|room| **room == **name) {
-                row.rooms.remove(at);
+            if row.rooms.remove(name) {
                 namespace.rooms.leave(name, id, row.home.owner);
             }
         }
@@ -155,14 +164,14 @@ impl Sockets {
         self.rows.iter()
     }
 
-    /// The sockets after `id`, in the order of their ids. Starts with the first socket if `id` is
-    /// None.
-    pub(super) fn after(
-        &self,
-        id: Option<SocketBits>,
-    ) -> impl Iterator<Item = (&SocketBits, &SocketRow)> {
-        let start = id.map_or(Bound::Unbounded, Bound::Excluded);
-        self.rows.range((start, Bound::Unbounded))
+    /// The sockets of an owner, in the order of their ids.
+    pub(super) fn of_owner(&self, owner: Owner) -> impl Iterator<Item = SocketBits> {
+        self.by_owner.sockets(owner, &self.rows)
+    }
+
+    /// Whether any socket has this owner.
+    pub(super) fn has_owner(&self, owner: Owner) -> bool {
+        self.by_owner.contains(owner)
     }
 
     pub(super) fn len(&self) -> usize {
@@ -260,7 +269,7 @@ pub(super) enum RoomChangeError {
 }
 
 fn owned<'a>(
-    rows: &'a mut OrdMap<SocketBits, SocketRow>,
+    rows: &'a mut Rows,
     id: &SocketBits,
     owner: Option<Owner>,
 ) -> Result<&'a mut SocketRow, RoomChangeError> {

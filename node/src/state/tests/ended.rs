@@ -4,7 +4,7 @@ use super::recovery::{LARGE_WINDOW, up};
 use super::*;
 
 fn drop_some(max_dropped: u32) -> Change {
-    Change::DropEndedSockets { max_dropped, max_visited: 100 }
+    Change::DropEndedSockets { max_dropped }
 }
 
 /// Node 1 had the sockets 1 to 5 and was declared dead. The client of socket 5 can come back.

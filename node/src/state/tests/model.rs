@@ -416,7 +416,7 @@ impl Model {
         // Sessions and the number of rooms are comparable only after all ended rows are removed.
         let mut state = state.clone();
         while state.has_ended_sockets() {
-            state.drop_ended_sockets(2, 3);
+            state.drop_ended_sockets(2);
         }
         self.assert_sockets_equal(&state);
         self.assert_sessions_equal(&state);
@@ -614,8 +614,8 @@ fn a_change() -> impl Strategy<Value = Change> {
         1 => (1..4_u64, 1..20_u64).prop_map(|(node, incarnation)| {
             Change::NodeDown { node, incarnation }
         }),
-        2 => (0..3_u32, 1..4_u32).prop_map(|(max_dropped, max_visited)| {
-            Change::DropEndedSockets { max_dropped, max_visited }
+        2 => (0..3_u32).prop_map(|max_dropped| {
+            Change::DropEndedSockets { max_dropped }
         }),
         1 => Just(Change::NodeDraining),
         1 => (0..3_u64).prop_map(node_up),

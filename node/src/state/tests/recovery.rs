@@ -616,7 +616,7 @@ impl History {
                 self.log.register(node, self.log.index);
             }
             Step::Drop(max_dropped) => {
-                self.propose(1, Change::DropEndedSockets { max_dropped, max_visited: 4 });
+                self.propose(1, Change::DropEndedSockets { max_dropped });
             }
             Step::Snapshot => {
                 let back = State::decode(self.log.state.encode()).unwrap();

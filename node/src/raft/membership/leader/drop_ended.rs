@@ -16,9 +16,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Pause between two entries, so that most of the time is left for other proposals.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// Removes up to 250 sockets. There is no index of sockets by node, so the change also limits the
-/// rows that it looks at. It takes one or two milliseconds to apply.
-const DROP_BATCH: Change = Change::DropEndedSockets { max_dropped: 250, max_visited: 10_000 };
+/// This change takes one or two milliseconds to apply.
+const DROP_BATCH: Change = Change::DropEndedSockets { max_dropped: 250 };
 
 pub(in crate::raft::membership) async fn drop_ended_sockets(core: &Core) {
     let mut ticks = every(CHECK_INTERVAL);

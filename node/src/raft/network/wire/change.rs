@@ -108,9 +108,8 @@ pub(super) fn change_to_wire(change: &Change) -> proto::Change {
         Change::RaiseFeatureLevel { level } => {
             Kind::RaiseFeatureLevel(proto::RaiseFeatureLevel { level: level.number() })
         }
-        Change::DropEndedSockets { max_dropped, max_visited } => {
-            let (max_dropped, max_visited) = (*max_dropped, *max_visited);
-            Kind::DropEndedSockets(proto::DropEndedSockets { max_dropped, max_visited })
+        Change::DropEndedSockets { max_dropped } => {
+            Kind::DropEndedSockets(proto::DropEndedSockets { max_dropped: *max_dropped })
         }
     };
     proto::Change { kind: Some(kind) }
@@ -210,8 +209,8 @@ pub(super) fn change_from_wire(change: proto::Change) -> Result<Change, WireErro
             }
             Change::RaiseFeatureLevel { level }
         }
-        Kind::DropEndedSockets(proto::DropEndedSockets { max_dropped, max_visited }) => {
-            Change::DropEndedSockets { max_dropped, max_visited }
+        Kind::DropEndedSockets(proto::DropEndedSockets { max_dropped }) => {
+            Change::DropEndedSockets { max_dropped }
         }
     })
 }
@@ -377,7 +376,7 @@ pub(super) mod tests {
             Change::HearDeparted,
             Change::DepartedTold { end: u64::MAX },
             Change::RaiseFeatureLevel { level: FeatureLevel::LATEST },
-            Change::DropEndedSockets { max_dropped: 1, max_visited: u32::MAX },
+            Change::DropEndedSockets { max_dropped: 1 },
         ]
     }
 
