@@ -228,11 +228,12 @@ async fn build(
         single_node.set_only_member(false);
     });
     tasks.spawn(run_until(stop.clone(), compaction.run()));
-    let proposer = LeaderClient::new(directory, consensus, batcher, lead);
+    let proposer = LeaderClient::new(directory, consensus, lead);
     let propose_task = ProposeTask::new(
         core.me,
         &proposals,
         deliveries,
+        batcher,
         proposer,
         Arc::new(move || clock.now_ms()),
     );

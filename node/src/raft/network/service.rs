@@ -262,7 +262,8 @@ impl Raft for Service {
 /// Proposes another node's changes. Returns a reply only if they were not applied: otherwise that
 /// node's own log shows the result.
 async fn propose(core: &Core, proposer: Proposer, request: proto::ProposeRequest) -> Option<Reply> {
-    match propose_here(&core.consensus, &core.batcher, proposer, request).await {
+    core.batcher.pass_remote(proposer, request.changes).await;
+    match propose_here(&core.consensus, request.proposal).await {
         Ok(applied) => applied.refused.then_some(Reply::Refused(true)),
         Err(Failed::NotSent) => Some(Reply::NotLeader(core.lead.borrow().id().unwrap_or(0))),
         Err(Failed::Unknown) => Some(Reply::Unknown(true)),

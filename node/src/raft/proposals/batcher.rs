@@ -1,72 +1,37 @@
-//! Batches proposals on the leader before they are written to the log.
+//! The batching stage: delays proposals so that they share a replication round.
 //!
-//! This file waits and writes. `batching.rs` decides how long a proposal waits.
+//! Every node has one `Batcher`. The node's own changes pass it, and on the leader also the
+//! proposals of the other nodes. It holds no data: it lets all callers continue at the same moment,
+//! so that openraft finds their proposals together. `batching.rs` decides on that moment.
 
-use std::fmt;
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use flotilla_proto::raft as proto;
-use openraft::alias::OneshotReceiverOf;
-use openraft::errors::ClientWriteError;
-use openraft::impls::ProgressResponder;
-use openraft::raft::ClientWriteResult;
-use proto::ProposeRequest;
-use tokio::time::Instant;
+use futures_util::FutureExt as _;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until};
 
-use super::batching::{JoinedRound, NextRound, Proposer};
-use crate::raft::types::{Applied, Consensus, Data, TypeConfig};
+use super::batching::{Destination, NextBatch, Proposer};
+use super::queue::Queue;
+use crate::fairness::yield_to_ready;
 
-type Written = ClientWriteResult<TypeConfig>;
-type Responder = ProgressResponder<TypeConfig, Written>;
-type Answer = OneshotReceiverOf<TypeConfig, Written>;
-
-/// Holds proposals until their replication round begins.
 #[derive(Debug)]
 pub(crate) struct Batcher {
-    interval: Duration,
-    next: Mutex<NextRound<Pending>>,
+    next: Mutex<NextBatch>,
+    /// Wakes all callers when their batch leaves.
+    released: Notify,
     next_proposer: AtomicU64,
-}
-
-struct Pending {
-    request: ProposeRequest,
-    responder: Responder,
-}
-
-impl fmt::Debug for Pending {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Pending").field("changes", &self.request.changes).finish_non_exhaustive()
-    }
-}
-
-/// Withdraws a proposal when its caller stops waiting for the answer, unless the round has begun.
-/// The proposer then treats the outcome as unknown. An old proposal must not be written later: it
-/// may concern a process that has ended since.
-struct WithdrawOnDrop<'a> {
-    batcher: &'a Batcher,
-    ticket: u64,
-}
-
-impl Drop for WithdrawOnDrop<'_> {
-    fn drop(&mut self) {
-        self.batcher.lock().withdraw(self.ticket);
-    }
-}
-
-/// Why a proposal has no result.
-#[derive(Debug)]
-pub(crate) enum WriteError {
-    Refused(ClientWriteError<TypeConfig>),
-    /// Consensus has ended on this node.
-    Ended,
 }
 
 impl Batcher {
     pub(crate) fn new(interval: Duration) -> Self {
-        let next = Mutex::new(NextRound::new(Instant::now()));
-        Self { interval, next, next_proposer: AtomicU64::new(Proposer::OWN.0 + 1) }
+        Self {
+            next: Mutex::new(NextBatch::new(interval)),
+            released: Notify::new(),
+            next_proposer: AtomicU64::new(Proposer::OWN.0 + 1),
+        }
     }
 
     /// Identifies a new stream of proposals from another node.
@@ -74,105 +39,95 @@ impl Batcher {
         Proposer(self.next_proposer.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Waits until the next round may begin.
-    pub(crate) async fn wait_for_round(&self) {
-        let earliest = self.lock().earliest;
-        if earliest > Instant::now() {
-            tokio::time::sleep_until(earliest).await;
+    /// Waits until this node's queued changes may be proposed.
+    pub(super) async fn pass_own(&self, queue: &Queue, destination: Destination) {
+        if destination == Destination::SingleLog {
+            // No other node takes part, so a round is cheap. Wait only for tasks that are about to
+            // propose too.
+            return yield_to_ready().await;
         }
+        let burst = async {
+            let expected = self.lock().expected_of(Proposer::OWN);
+            queue.wait_for_changes(expected as usize).await;
+        };
+        self.wait(Proposer::OWN, destination, burst).await;
+        let changes = u32::try_from(queue.size().0).unwrap_or(u32::MAX);
+        self.lock().note_sent(Proposer::OWN, changes, Instant::now());
     }
 
-    /// Whether proposals may wait for others: `raft.gather_interval` is not 0.
-    pub(crate) fn is_enabled(&self) -> bool {
-        !self.interval.is_zero()
+    /// Waits until another node's proposal may be written to this node's log.
+    pub(crate) async fn pass_remote(&self, proposer: Proposer, changes: u32) {
+        self.wait(proposer, Destination::ReplicatedLog, std::future::ready(())).await;
+        self.lock().note_sent(proposer, changes, Instant::now());
     }
 
-    /// Writes another node's proposal to the log, in the next round.
-    pub(crate) async fn write(
-        &self,
-        proposer: Proposer,
-        consensus: &Consensus,
-        request: ProposeRequest,
-    ) -> Result<Applied, WriteError> {
-        let (answer, round) = self.enqueue(proposer, request);
-        let begins = round.wait_until.max(Some(round.earliest));
-        self.write_in(round, begins, answer, consensus).await
+    /// Notes that this node's clients got the answers to a proposal. Their next burst is expected
+    /// from now on, however long the commit took.
+    pub(super) fn note_answered(&self, changes: u32) {
+        self.lock().expect_again(Proposer::OWN, changes, Instant::now());
     }
 
-    /// Writes this node's own proposal to the log, together with all that wait. The caller has
-    /// already waited for the round (`wait_for_round`), so this waits only for expected bursts.
-    pub(crate) async fn write_own(
-        &self,
-        consensus: &Consensus,
-        request: ProposeRequest,
-    ) -> Result<Applied, WriteError> {
-        let (answer, round) = self.enqueue(Proposer::OWN, request);
-        let begins = round.wait_until;
-        self.write_in(round, begins, answer, consensus).await
-    }
-
-    async fn write_in(
-        &self,
-        round: JoinedRound,
-        begins: Option<Instant>,
-        mut answer: Answer,
-        consensus: &Consensus,
-    ) -> Result<Applied, WriteError> {
-        let _withdrawal = WithdrawOnDrop { batcher: self, ticket: round.ticket };
-        if let Some(begins) = begins.filter(|begins| *begins > Instant::now()) {
-            tokio::select! {
-                biased;
-                // Another caller has begun the round.
-                result = &mut answer => return written(result),
-                () = tokio::time::sleep_until(begins) => {}
-            }
-            // This node's own `ProposeTask` may wait for the same moment. Let it add its changes
-            // first.
-            tokio::task::yield_now().await;
-        }
-        self.write_round(consensus, round.number).await?;
-        written(answer.await)
-    }
-
-    fn enqueue(&self, proposer: Proposer, request: ProposeRequest) -> (Answer, JoinedRound) {
-        let (responder, answer) = Responder::complete_only();
-        let changes = request.changes;
-        let waiting = Pending { request, responder };
-        let mut round = self.lock().add(proposer, changes, waiting, Instant::now());
-        round.wait_until = round.wait_until.filter(|_| self.is_enabled());
-        (answer, round)
-    }
-
-    /// Begins round `number`, if no other caller has, and hands all its proposals to openraft at
-    /// once, so that openraft replicates them together.
-    ///
-    /// Each caller hands over every proposal that is left. So none depends on another caller, which
-    /// may have stopped waiting.
-    async fn write_round(&self, consensus: &Consensus, number: u64) -> Result<(), WriteError> {
-        let next_unwritten = || self.lock().unwritten.pop_front();
-        {
+    /// Waits until the batch leaves. `arrived` resolves when all changes of the proposer are there.
+    /// Each caller can release the batch, so none depends on another that has stopped waiting.
+    async fn wait(&self, proposer: Proposer, to: Destination, arrived: impl Future<Output = ()>) {
+        let (window, released) = {
             let mut next = self.lock();
-            if next.number == number {
-                next.begin(Instant::now(), self.interval);
+            (next.open(to, Instant::now()), self.released.notified())
+        };
+        let mut released = pin!(released);
+        let complete = async {
+            arrived.await;
+            if !self.lock().add(proposer) {
+                std::future::pending().await
+            } else if window.earliest > Instant::now() {
+                sleep_until(window.earliest).await;
             }
+        };
+        tokio::select! {
+            biased;
+            () = &mut released => return,
+            () = complete => {}
+            () = sleep_until(window.latest) => {}
         }
-        while let Some(Pending { request, responder }) = next_unwritten() {
-            let data = Data(request.proposal);
-            let handed_over = consensus.client_write_ff(data, Some(responder)).await;
-            handed_over.map_err(|_fatal| WriteError::Ended)?;
+        let mut next = self.lock();
+        // A caller on another thread may have been faster.
+        if released.now_or_never().is_none() {
+            next.release(Instant::now());
+            self.released.notify_waiters();
         }
-        Ok(())
     }
 
-    fn lock(&self) -> MutexGuard<'_, NextRound<Pending>> {
-        self.next.lock().expect("nothing panics while it holds the waiting proposals")
+    fn lock(&self) -> MutexGuard<'_, NextBatch> {
+        self.next.lock().expect("nothing panics while it holds the next batch")
     }
 }
 
-fn written<E>(answer: Result<Written, E>) -> Result<Applied, WriteError> {
-    match answer {
-        Ok(Ok(written)) => Ok(written.data),
-        Ok(Err(error)) => Err(WriteError::Refused(error)),
-        Err(_dropped) => Err(WriteError::Ended),
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A batcher that expects bursts of three other nodes.
+    async fn expecting_three() -> (Batcher, [Proposer; 3]) {
+        let batcher = Batcher::new(Duration::from_millis(1));
+        let proposers = std::array::from_fn(|_| batcher.new_proposer());
+        for proposer in proposers {
+            batcher.pass_remote(proposer, 20).await;
+        }
+        (batcher, proposers)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn last_expected_burst_releases_all() {
+        let (batcher, proposers) = expecting_three().await;
+        let [mut a, mut b, c] = proposers.map(|proposer| batcher.pass_remote(proposer, 20).boxed());
+        assert!((&mut a).now_or_never().is_none() && (&mut b).now_or_never().is_none());
+        assert!([c, a, b].into_iter().all(|passing| passing.now_or_never().is_some()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn batch_leaves_although_its_first_proposer_has_given_up() {
+        let (batcher, [a, b, _missing]) = expecting_three().await;
+        assert!(batcher.pass_remote(a, 20).now_or_never().is_none());
+        tokio::time::timeout(Duration::from_secs(1), batcher.pass_remote(b, 20)).await.unwrap();
     }
 }

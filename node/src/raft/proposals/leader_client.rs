@@ -7,18 +7,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use flotilla_proto::raft as proto;
 use openraft::errors::ClientWriteError;
+use openraft::impls::ProgressResponder;
 use proto::propose_reply::Result as Reply;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::batcher::{Batcher, WriteError};
-use super::batching::Proposer;
-use crate::fairness::yield_to_ready;
+use super::batching::Destination;
 use crate::metrics;
 use crate::raft::network::node_clients::{ConnectionKind, Directory};
-use crate::raft::types::{Applied, Consensus, Member};
+use crate::raft::types::{Applied, Consensus, Data, Member};
 use crate::state::NodeId;
 
 /// The current leader, as far as this node knows.
@@ -45,19 +44,10 @@ pub(crate) enum Failed {
     Unknown,
 }
 
-/// Whether a proposal should wait for more changes, so that they share a replication round.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Batching {
-    /// No: no other node takes part in the round, so it is cheap, or `raft.gather_interval` is 0.
-    Off,
-    /// Yes: other nodes take part, and one round instead of two saves half the work.
-    On,
-}
-
 /// Sends proposals to the leader, and returns its answers.
 pub(crate) trait Propose: Send + 'static {
-    /// Waits until a replication round may begin. This never takes long.
-    fn wait_for_round(&mut self) -> impl Future<Output = Batching> + Send;
+    /// Where a proposal would go now.
+    fn destination(&self) -> Destination;
 
     /// Makes one attempt to propose `changes` changes, until `until` at the latest.
     ///
@@ -81,7 +71,6 @@ const REFUSED_PAUSE: Duration = Duration::from_millis(15);
 pub(crate) struct LeaderClient {
     directory: Arc<Directory>,
     consensus: Consensus,
-    batcher: Arc<Batcher>,
     lead: watch::Receiver<Lead>,
     stream: Option<ProposalStream>,
     /// The current attempt may have reached a log.
@@ -101,10 +90,9 @@ impl LeaderClient {
     pub(crate) fn new(
         directory: Arc<Directory>,
         consensus: Consensus,
-        batcher: Arc<Batcher>,
         lead: watch::Receiver<Lead>,
     ) -> Self {
-        Self { directory, consensus, batcher, lead, stream: None, sent: false }
+        Self { directory, consensus, lead, stream: None, sent: false }
     }
 
     async fn propose_to(
@@ -116,7 +104,7 @@ impl LeaderClient {
     ) -> Result<Applied, Failed> {
         if leader == self.directory.me {
             self.note_sent(again);
-            return pause_after(self.batcher.write_own(&self.consensus, request).await).await;
+            return propose_here(&self.consensus, request.proposal).await;
         }
         if self.stream.as_ref().is_none_or(|stream| stream.leader != leader) {
             self.stream = Some(self.open(leader, member).await?);
@@ -182,21 +170,13 @@ impl ProposalStream {
 }
 
 impl Propose for LeaderClient {
-    async fn wait_for_round(&mut self) -> Batching {
-        let (leads, is_single_node) = {
-            let lead = self.lead.borrow();
-            (lead.id() == Some(self.directory.me), lead.is_single_node)
-        };
-        if leads && is_single_node {
-            // No other node takes part, so a round is cheap. Wait only for tasks that are about to
-            // propose too.
-            yield_to_ready().await;
-            return Batching::Off;
+    fn destination(&self) -> Destination {
+        let lead = self.lead.borrow();
+        match (lead.id() == Some(self.directory.me), lead.is_single_node) {
+            (true, true) => Destination::SingleLog,
+            (true, false) => Destination::ReplicatedLog,
+            (false, _) => Destination::Leader,
         }
-        if leads {
-            self.batcher.wait_for_round().await;
-        }
-        if self.batcher.is_enabled() { Batching::On } else { Batching::Off }
     }
 
     async fn propose(
@@ -238,26 +218,26 @@ impl Propose for LeaderClient {
     }
 }
 
-/// Writes another node's proposal to this node's log. This node should be the leader.
+/// Writes a proposal to this node's log. This node should be the leader.
 pub(crate) async fn propose_here(
     consensus: &Consensus,
-    batcher: &Batcher,
-    proposer: Proposer,
-    request: proto::ProposeRequest,
+    proposal: Bytes,
 ) -> Result<Applied, Failed> {
-    pause_after(batcher.write(proposer, consensus, request).await).await
-}
-
-async fn pause_after(written: Result<Applied, WriteError>) -> Result<Applied, Failed> {
+    let (responder, answer) = ProgressResponder::complete_only();
+    let written = match consensus.client_write_ff(Data(proposal), Some(responder)).await {
+        Ok(()) => answer.await.ok(),
+        Err(_fatal) => None,
+    };
     match written {
-        Ok(applied) => Ok(applied),
-        Err(WriteError::Refused(ClientWriteError::LogEntryDiscarded(_))) => Err(Failed::Unknown),
-        Err(WriteError::Refused(_)) => {
+        Some(Ok(written)) => Ok(written.data),
+        Some(Err(ClientWriteError::LogEntryDiscarded(_))) => Err(Failed::Unknown),
+        Some(Err(_refused)) => {
             // Usually the leader has not heard from a quorum yet. That takes a moment.
             tokio::time::sleep(REFUSED_PAUSE).await;
             Err(Failed::NotSent)
         }
-        Err(WriteError::Ended) => {
+        None => {
+            // Consensus has ended on this node.
             tokio::time::sleep(NO_LEADER_PAUSE).await;
             Err(Failed::Unknown)
         }

@@ -9,7 +9,6 @@ use tokio::time::Instant;
 use tracing::error;
 
 use super::QueueLimits;
-use super::batching::MAX_DEFERRAL;
 use super::receipt::{ProposeError, Waiter};
 use crate::metrics;
 use crate::raft::apply::view::AgreedLevel;
@@ -22,6 +21,9 @@ const MAX_BATCH_BYTES: usize = 900 << 10;
 /// The queue refuses larger changes. Their log entry would not fit into a message to a follower, so
 /// neither that entry nor any later one could be replicated.
 pub(super) const MAX_CHANGE_BYTES: usize = 16 << 20;
+
+/// How long a deferrable change stays queued, at most, if no urgent change follows it.
+pub(super) const MAX_DEFERRAL: Duration = Duration::from_millis(5);
 
 /// `withdraw` searches only this many changes, the newest ones.
 const MAX_WITHDRAW_SCAN: usize = 512;
@@ -47,8 +49,7 @@ pub(super) struct Queue {
 struct Contents {
     changes: VecDeque<Queued>,
     bytes: usize,
-    /// The `ProposeTask` waits until this many changes are queued. `usize::MAX`: it does not wait
-    /// for a number.
+    /// The `Batcher` is woken when this many changes are queued.
     awaited_count: usize,
     /// If set, all queued changes are deferrable, and may wait until then.
     deferred_until: Option<Instant>,
@@ -87,7 +88,7 @@ impl Queue {
         let contents = Contents {
             changes: VecDeque::new(),
             bytes: 0,
-            awaited_count: usize::MAX,
+            awaited_count: 0,
             deferred_until: None,
             refusal: Some(ProposeError::NoQuorum),
         };
@@ -135,18 +136,17 @@ impl Queue {
         queue.changes.push_back(Queued { change, bytes, waiter, deadline });
         let was_empty = queue.changes.len() == 1;
         let has_enough = queue.changes.len() == queue.awaited_count;
-        let wakes = has_enough
-            || match urgency {
-                Urgency::Now => queue.deferred_until.take().is_some() || was_empty,
-                Urgency::Deferrable => {
-                    if was_empty {
-                        queue.deferred_until = Some(now + MAX_DEFERRAL);
-                    }
-                    was_empty
+        let wakes = match urgency {
+            Urgency::Now => queue.deferred_until.take().is_some() || was_empty,
+            Urgency::Deferrable => {
+                if was_empty {
+                    queue.deferred_until = Some(now + MAX_DEFERRAL);
                 }
-            };
+                was_empty
+            }
+        };
         drop(queue);
-        if wakes {
+        if wakes || has_enough {
             self.filled.notify_one();
         }
         Ok(())
@@ -240,22 +240,12 @@ impl Queue {
         self.lock().changes.is_empty()
     }
 
-    /// Waits until `count` changes are queued, but no longer than `max_wait`.
-    pub(super) async fn wait_for_changes(&self, count: usize, max_wait: Duration) {
-        let until = Instant::now() + max_wait;
-        loop {
-            {
-                let mut queue = self.lock();
-                if queue.changes.len() >= count {
-                    break;
-                }
-                queue.awaited_count = count;
-            }
-            if tokio::time::timeout_at(until, self.filled.notified()).await.is_err() {
-                break;
-            }
+    /// Waits until `count` changes are queued.
+    pub(super) async fn wait_for_changes(&self, count: usize) {
+        self.lock().awaited_count = count;
+        while self.size().0 < count {
+            self.filled.notified().await;
         }
-        self.lock().awaited_count = usize::MAX;
     }
 
     /// Until when the queued changes may wait, if all of them are deferrable.

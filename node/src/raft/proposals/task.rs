@@ -13,8 +13,8 @@ use tracing::{debug, warn};
 
 use super::ProposalQueue;
 use super::awaited::PendingWaiter;
-use super::batching::{LastProposal, MAX_WAIT};
-use super::leader_client::{Batching, Failed, Propose};
+use super::batcher::Batcher;
+use super::leader_client::{Failed, Propose};
 use super::queue::{Queue, Queued};
 use super::receipt::ProposeError;
 use crate::metrics;
@@ -35,13 +35,13 @@ pub(crate) struct ProposeTask<P> {
     queue: Arc<Queue>,
     deliveries: Arc<Deliveries>,
     registration: watch::Receiver<Registration>,
+    batcher: Arc<Batcher>,
     leader: P,
     /// Returns milliseconds since the Unix epoch.
     clock: Clock,
     /// `next_seq` numbers the changes of this incarnation.
     incarnation: Incarnation,
     next_seq: u64,
-    last: LastProposal,
 }
 
 /// A proposal that has its sequence numbers, and whose outcome is not known yet.
@@ -71,6 +71,7 @@ impl<P: Propose> ProposeTask<P> {
         me: NodeId,
         proposals: &ProposalQueue,
         deliveries: Arc<Deliveries>,
+        batcher: Arc<Batcher>,
         leader: P,
         clock: Clock,
     ) -> Self {
@@ -81,11 +82,11 @@ impl<P: Propose> ProposeTask<P> {
             queue,
             deliveries,
             registration,
+            batcher,
             leader,
             clock,
             incarnation: 0,
             next_seq: 1,
-            last: LastProposal { changes: 0, answered: Instant::now() },
         }
     }
 
@@ -113,16 +114,12 @@ impl<P: Propose> ProposeTask<P> {
             let deferred_until = self.queue.deferred_until(Instant::now());
             if deferred_until.is_none() {
                 if !self.queue.is_empty() {
-                    let batching = self.leader.wait_for_round().await;
-                    if let (Batching::On, Some(burst)) = (batching, self.expected_burst()) {
-                        self.queue.wait_for_changes(burst, MAX_WAIT).await;
-                    }
+                    self.batcher.pass_own(&self.queue, self.leader.destination()).await;
                 }
                 let live = self.registration.borrow_and_update().live;
                 if let Some(incarnation) = live {
                     let batch = self.queue.take();
                     if !batch.is_empty() {
-                        self.last.changes = batch.len();
                         return self.number(incarnation, batch);
                     }
                 } else if self.queue.is_empty() {
@@ -135,12 +132,6 @@ impl<P: Propose> ProposeTask<P> {
                 () = sleep_until(earlier(next_expiry, deferred_until)) => {}
             }
         }
-    }
-
-    /// How many changes the next proposal should wait for. `None` if no burst is expected.
-    fn expected_burst(&self) -> Option<usize> {
-        let is_live = self.registration.borrow().live.is_some();
-        self.last.expected_burst(Instant::now()).filter(|_| is_live)
     }
 
     /// Answers the changes whose deadline has passed: queued ones, and sent ones with a sequence
@@ -181,7 +172,7 @@ impl<P: Propose> ProposeTask<P> {
         match self.propose_until_settled(&batch).await {
             Settled::Applied => {
                 self.next_seq = batch.last_seq + 1;
-                self.last.answered = Instant::now();
+                self.batcher.note_answered(batch.changes);
                 metrics::PROPOSAL_DURATION.record_all([batch.started.elapsed()].into_iter());
             }
             Settled::NotSent => {

@@ -7,9 +7,11 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::batching::MAX_DEFERRAL;
-use super::leader_client::{Batching, Failed, Propose};
+use super::batcher::Batcher;
+use super::batching::Destination;
+use super::leader_client::{Failed, Propose};
 use super::queue::MAX_CHANGE_BYTES;
+use super::queue::MAX_DEFERRAL;
 use super::*;
 use crate::raft::apply::deliveries::{Deliveries, Registration};
 use crate::raft::apply::view::AgreedLevel;
@@ -51,7 +53,7 @@ struct World {
     /// While set, committed proposals are not applied on this node.
     lagging: bool,
     unapplied: VecDeque<Proposal>,
-    batching: Batching,
+    destination: Destination,
 }
 
 #[derive(Clone)]
@@ -88,8 +90,8 @@ impl Fake {
 }
 
 impl Propose for Fake {
-    async fn wait_for_round(&mut self) -> Batching {
-        self.world.lock().unwrap().batching
+    fn destination(&self) -> Destination {
+        self.world.lock().unwrap().destination
     }
 
     async fn propose(
@@ -173,14 +175,15 @@ fn bench_with(plan: &[Leader], otherwise: Leader, limits: QueueLimits) -> Bench 
         applied: Vec::new(),
         lagging: false,
         unapplied: VecDeque::new(),
-        batching: Batching::Off,
+        destination: Destination::SingleLog,
     };
     let fake = Fake { world: Arc::new(Mutex::new(world)), deliveries: deliveries.clone() };
     let proposals = ProposalQueue::new(limits, AgreedLevel::default());
     deliveries.registration.send_replace(Registration { live: Some(INCARNATION), last_seq: 0 });
     proposals.open();
     let stop = CancellationToken::new();
-    let task = ProposeTask::new(ME, &proposals, deliveries, fake.clone(), Arc::new(|| 0));
+    let batcher = Arc::new(Batcher::new(Duration::from_millis(1)));
+    let task = ProposeTask::new(ME, &proposals, deliveries, batcher, fake.clone(), Arc::new(|| 0));
     let tasks = tokio_util::task::TaskTracker::new();
     tasks.spawn(task.run(stop.clone()));
     Bench { proposals, fake, stop }
@@ -203,7 +206,7 @@ impl Bench {
 #[tokio::test(start_paused = true)]
 async fn proposal_after_a_burst_waits_for_as_many_changes() {
     let bench = bench(&[], Leader::Commits);
-    bench.world().batching = Batching::On;
+    bench.world().destination = Destination::Leader;
     let propose = |numbers: std::ops::Range<u64>| -> Vec<_> {
         changes(numbers).into_iter().map(|change| bench.proposals.propose(change)).collect()
     };

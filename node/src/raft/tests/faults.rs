@@ -251,7 +251,7 @@ async fn failed_proposal_without_a_leader_pauses_before_it_returns() {
     for lead in [Lead::default(), own] {
         let (_, closed) = watch::channel(lead);
         let (directory, consensus) = (core.directory.clone(), core.consensus.clone());
-        let mut proposer = LeaderClient::new(directory, consensus, core.batcher.clone(), closed);
+        let mut proposer = LeaderClient::new(directory, consensus, closed);
         // The first attempt may still see the leader from before the end.
         for _ in 0..2 {
             let began = Instant::now();

@@ -94,12 +94,8 @@ impl OwnLease {
 }
 
 pub(crate) async fn run_member_tasks(core: &Core, stop: CancellationToken) {
-    let proposer = LeaderClient::new(
-        core.directory.clone(),
-        core.consensus.clone(),
-        core.batcher.clone(),
-        core.lead.clone(),
-    );
+    let proposer =
+        LeaderClient::new(core.directory.clone(), core.consensus.clone(), core.lead.clone());
     tokio::select! {
         () = stay_registered(core, proposer) => {}
         () = warn_of_duplicates(core) => {}
