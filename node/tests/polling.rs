@@ -470,7 +470,7 @@ async fn pages_are_served_beside_the_connections() {
 #[tokio::test]
 async fn headers_that_proxies_and_browsers_add_do_not_matter() {
     let node = Node::start().await;
-    let many: String = (0..1000).map(|n| format!("X-{n}: y\r\n")).collect();
+    let many: String = (0..1997).map(|n| format!("X-{n}: y\r\n")).collect();
     for headers in [
         "Connection: upgrade",
         "Connection: upgrade\r\nUpgrade:",
@@ -487,10 +487,10 @@ async fn headers_that_proxies_and_browsers_add_do_not_matter() {
 #[tokio::test]
 async fn request_with_a_head_beyond_the_limit_is_refused() {
     let node = Node::start().await;
-    let head = format!("GET /socket.io/?{} HTTP/1.1", "x".repeat(20_000));
+    let head = format!("GET /socket.io/?{} HTTP/1.1", "x".repeat(40_000));
     let stream = send(node.address, &head, b"").await;
     assert!([414, 431].contains(&receive(stream).await.status));
-    let head = format!("GET /socket.io/?EIO=4 HTTP/1.1{}", "\r\nX: y".repeat(1024));
+    let head = format!("GET /socket.io/?EIO=4 HTTP/1.1{}", "\r\nX: y".repeat(2000));
     let stream = send(node.address, &head, b"").await;
     assert_eq!(receive(stream).await.status, 431, "there is also a Host");
     node.stop().await;

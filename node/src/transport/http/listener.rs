@@ -60,17 +60,12 @@ pub struct Transport {
     pub(in crate::transport) shutdown: CancellationToken,
 }
 
-/// The size of the buffer for each stream. The head of a request must fit in. By default hyper
-/// would use up to 400 KiB.
-const MAX_BUFFER_BYTES: usize = 16 * 1024;
-/// The number of header fields in a request. By default hyper refuses more than 100, and some
-/// proxies add many.
-///
-/// For each request, hyper allocates two arrays with 32 bytes for each field that may come. With
-/// this number, an array has 32 KiB. That is the largest size that jemalloc keeps in the cache of a
-/// thread, so the allocations cost little. Node.js takes 2,000 fields, but heads with more than
-/// this number hardly fit into [`MAX_BUFFER_BYTES`].
-const MAX_HEADERS: usize = 1024;
+/// The number of header fields in a request, as for Node.js. By default hyper refuses more than
+/// 100, and some proxies add many.
+const MAX_HEADERS: usize = 2000;
+/// The largest buffer of a stream. The head of a request must fit in. Node.js takes 16 KiB without
+/// the four bytes of separators in each field. By default hyper would use up to 400 KiB.
+const MAX_BUFFER_BYTES: usize = 24 * 1024;
 /// How long to wait after a failed accept. If the system has no file descriptors left, it takes a
 /// while until some are free again.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
