@@ -12,8 +12,11 @@ const MISTAKES: [(&str, &str); 8] = [
     (r#"io.of("/").on("a", async |socket: Socket| socket.id())"#, "a handler cannot return `"),
     (r#"io.of("/").on("a", "b")"#, "has to be an `async` function"),
     (r#"io.to(7).emit("a", ())"#, "does not name a room"),
-    // The compiler suggests to remove the filter. It also shows what `emit` takes.
-    (r#"let _ = |api: &ApiHandle| api.emit("a", 1, "filter")"#, "data_for_all"),
+    // The compiler offers to remove any extra argument. Before that, it quotes the signature.
+    (
+        r#"let _ = |api: &ApiHandle| api.emit("a", 1, "filter")"#,
+        "With a filter, call `emit_filtered`",
+    ),
 ];
 
 const HEAD: &str = "

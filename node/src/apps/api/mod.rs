@@ -367,9 +367,14 @@ impl ApiHandle {
     /// event once for each id.
     ///
     /// A client gets the event before the ack of the call that emitted it.
-    pub fn emit(&self, event: &str, data_for_all: impl Serialize) -> Agreed {
-        // The compiler shows the line above to authors who add a filter as in api.io.
-        self.emit_to(event, &data_for_all, None::<()>)
+    #[rustfmt::skip]
+    pub fn emit( // Sends to ALL subscribers. With a filter, call `emit_filtered`.
+        &self,
+        event: &str,
+        data: impl Serialize,
+    ) -> Agreed {
+        // The compiler quotes the comment above to authors who add a filter as in api.io.
+        self.emit_to(event, &data, None::<()>)
     }
 
     /// Like [`emit`](Self::emit), but only for clients whose session matches `filter`. `filter` is
