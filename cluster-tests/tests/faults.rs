@@ -101,8 +101,7 @@ async fn begin(cluster: &mut Cluster, id: &str, fault: Fault) {
     }
 }
 
-/// Connects a client as soon as the node serves it. A node that was paused counts as ready until it
-/// notices that its lease has ended.
+/// Connects a client as soon as the node serves it.
 async fn served_client(cluster: &Cluster, id: &str) -> Client {
     wait::until("a client to be served", async || {
         let client = Client::connect(&cluster.url(id)).await.map_err(|error| error.to_string())?;

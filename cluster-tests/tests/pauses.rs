@@ -20,7 +20,6 @@ async fn cluster_is_whole_again_after_all_nodes_stood_still() {
         for id in cluster.ids() {
             cluster.process(&id).resume();
         }
-        // A node may call itself ready until it looks at the time.
         let clients = wait::until("all nodes to take clients and agree", async || {
             let mut clients = Vec::new();
             for id in cluster.ids() {
@@ -38,4 +37,19 @@ async fn cluster_is_whole_again_after_all_nodes_stood_still() {
             traffic::last_word(client, &all).await;
         }
     }
+}
+
+#[tokio::test]
+async fn node_whose_lease_ran_out_in_a_pause_is_not_ready() {
+    let mut cluster = Cluster::builder(3).setting(&["cluster", "lease"], "1s").start().await;
+    let follower = cluster.follower().await;
+    for id in cluster.ids() {
+        cluster.process(&id).pause();
+    }
+    // The length of the pause is the subject of this test.
+    tokio::time::sleep(LEASE * 3 / 2).await;
+    cluster.process(&follower).resume();
+    let url = cluster.url(&follower);
+    let (ready, client) = tokio::join!(cluster.ready(&follower), Client::connect(&url));
+    assert!(ready.is_err() && client.is_err(), "{ready:?}");
 }

@@ -71,7 +71,7 @@ impl Shown {
         if self.drain_requested.is_cancelled() {
             return Err("draining".to_owned());
         }
-        status_reason(*self.backbone.raft.status().borrow())?;
+        status_reason(self.backbone.raft.current_status())?;
         if self.has_client_port && !limits::have_room_for_clients() {
             return Err("too many open files: no more clients fit".to_owned());
         }

@@ -214,6 +214,15 @@ impl Raft {
         self.core.deliveries.registration.borrow().live
     }
 
+    /// The [`status`](Self::status), but `Fenced` as soon as the lease has run out. After a pause
+    /// of the process, requests can come before the task that renews the lease has noticed that.
+    pub(crate) fn current_status(&self) -> Status {
+        match *self.core.status.borrow() {
+            Status::Ready if !self.core.own_lease.is_held(Instant::now()) => Status::Fenced,
+            status => status,
+        }
+    }
+
     /// Whether this node may choose the receivers of a message by its [`view`](Self::view).
     /// Otherwise it must send the message to every node.
     ///

@@ -458,8 +458,7 @@ impl Accept for Io {
         if self.0.is_closed.load(Ordering::Relaxed) {
             return Err(Refusal::Draining);
         }
-        let status = *self.0.cluster.raft().status().borrow();
-        match status {
+        match self.0.cluster.raft().current_status() {
             Status::Ready => Ok(()),
             Status::Draining => Err(Refusal::Draining),
             Status::Starting | Status::Fenced | Status::Down => Err(Refusal::NoQuorum),
