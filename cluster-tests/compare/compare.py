@@ -1,4 +1,4 @@
-"""Measures Flotilla beside socketioxide and the official server, each with its Redis adapter where there are three.
+"""Measures Flotilla beside socketioxide and the official server, without and with their Redis adapters.
 
 The same load, by `bench`, on servers of one small application. Runs alternate, so that what else the machine does
 meets all alike, and the medians are printed as a table; Redis counts to the servers that need it.
@@ -76,7 +76,7 @@ class Contestant:
         if self.command is None:
             return ["--start", str(self.nodes), "--flotilla", options.flotilla, *self.namespace]
         env, pids, urls = environment(), [], []
-        if self.nodes > 1:
+        if self.name.endswith("Redis"):
             port = free_port()
             redis = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", "", "--appendonly", "no"]
             pids.append(running.enter_context(started(redis, port, env)))
@@ -141,6 +141,7 @@ CONTESTANTS = [
     Contestant("1 Flotilla, replicated", 1),
     Contestant("1 socketioxide", 1, socketioxide),
     Contestant("1 Node", 1, official),
+    Contestant("1 Node, Redis", 1, official),
     Gateway("1 Flotilla, Node worker", 1),
     Contestant("3 Flotilla, direct", 3, namespace=DIRECT),
     Contestant("3 socketioxide, Redis", 3, socketioxide),

@@ -82,6 +82,27 @@ test("broadcasts and server-side events collect their answers", async (t) => {
   assert.deepEqual(await a.io.serverSideEmitWithAck("double", 21), [42]);
 });
 
+test("an emit to one socket times out, and its late answer is ignored", async (t) => {
+  const [{ client, socket }] = await twoWorkers(t);
+  const asked = next(client, "slow");
+  await assert.rejects(socket.timeout(200).emitWithAck("slow"), /timed out/);
+  const answerLate = await asked;
+  client.on("who", (ack) => {
+    answerLate("late");
+    ack("a");
+  });
+  assert.equal(await socket.timeout(40_000).emitWithAck("who"), "a");
+});
+
+test("a change of socket.data through a kept reference is saved with the next event", async (t) => {
+  const [a, b] = await twoWorkers(t);
+  const { data } = b.socket;
+  b.socket.on("name", (name, ack) => ack((data.name = name)));
+  await ask(b.client, "name", "bea");
+  const saved = async () => (await a.io.in(b.socket.id).fetchSockets())[0].data;
+  await until("the name on the node", async () => (await saved()).name === "bea");
+});
+
 test("the last event comes before the disconnect, in both directions", async (t) => {
   const io = await serve(t);
   for (const node of [nodes[0], nodes[2]]) {

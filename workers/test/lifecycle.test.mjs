@@ -58,6 +58,22 @@ test('with handover "reconnect", clients get new sockets after a kill and after 
   assert.deepEqual([socket.recovered, last.recovered, reason], [false, false, "server shutting down"]);
 });
 
+test("a client with retries loses no event when its node stops", async (t) => {
+  const cluster = await startCluster(t, 3);
+  const [staying, stopping] = cluster.nodes;
+  const handled = new Set();
+  const io = await serve(t, cluster, { node: staying });
+  io.on("connection", (socket) => socket.on("count", (number, ack) => ack(handled.add(number).size)));
+  const client = await connect(t, stopping.url, { ...RECONNECTING, retries: 10, ackTimeout: 40_000 });
+  // A load balancer would choose another node.
+  client.io.uri = staying.url;
+  const firstId = client.id;
+  const stopped = stopping.stop("SIGTERM");
+  for (let number = 1; !client.connected || client.id === firstId; number += 1)
+    assert.equal(await ask(client, "count", number), number);
+  await stopped;
+});
+
 test("an event that crashes a worker is not given to the next one", async (t) => {
   const cluster = await startCluster(t, 1);
   const first = await cluster.worker("counter.js");

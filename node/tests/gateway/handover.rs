@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::raw_worker::RawWorker;
 use super::{gauge, start, start_two};
-use crate::common::spawn;
+use crate::common::{PATIENCE, spawn};
 
 #[tokio::test]
 async fn next_worker_gets_rooms_data_and_exactly_the_unfinished_events() {
@@ -39,6 +39,21 @@ async fn next_worker_gets_rooms_data_and_exactly_the_unfinished_events() {
         client.expect("30[]").await;
         client.expect("32[]").await;
     }
+}
+
+#[tokio::test]
+async fn events_reach_a_worker_that_never_accepts_the_socket_it_takes_over() {
+    let node = start(|config| config.engine.ping_interval = PATIENCE * 10).await;
+    let mut old = RawWorker::open(&node).await;
+    let (mut client, _socket) = old.serve(&node).await;
+    drop(old);
+    gauge(&node, "worker_waiting_connections", 1).await;
+    let mut new = RawWorker::open(&node).await;
+    let connect = new.take("connect").await;
+    client.send(r#"2["held"]"#).await;
+    // The deadline is the subject of this test: 30 to 45 seconds.
+    tokio::time::sleep(Duration::from_secs(25)).await;
+    new.expect(json!(["event", connect[1], ["held"], 0, 0])).await;
 }
 
 #[tokio::test]

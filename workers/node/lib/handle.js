@@ -4,11 +4,10 @@
 const { PacketType } = require("./engine");
 const { warn } = require("./options");
 const { encode } = require("./payload");
+const { PendingAcks } = require("./pending-acks");
 
 /** The stages of the frame `connect`. */
 const Stage = { NEW: 0, CONNECTED: 1, RECOVERED: 2 };
-
-const MAX_OWED_ACKS = 1024;
 
 /** @typedef {{ volatile?: boolean, compress?: boolean, timeout?: number }} Flags */
 
@@ -27,11 +26,13 @@ class SocketHandle {
   hasEnded = false;
   hasVerdict = false;
   eventsInMiddleware = 0;
-  /** @type {Map<number | undefined, number>} the acks that the application owes, with the times of their events */
-  #owedAcks = new Map();
+  #pendingAcks = new PendingAcks();
   /** @type {((error?: Error) => void) | undefined} continues behind the middleware */
   #proceed;
+  #data;
   #savedData;
+  /** Whether the application has ever used `data`. Until then it cannot change. */
+  #isDataUsed = false;
 
   /**
    * @param {import("./dispatcher").Dispatcher} dispatcher
@@ -47,8 +48,8 @@ class SocketHandle {
     this.namespace = namespace;
     this.stage = stage;
     this.initialRooms = rooms;
-    this.data = data ?? {};
-    this.#savedData = JSON.stringify(this.data);
+    this.#data = data ?? {};
+    this.#savedData = JSON.stringify(this.#data);
     dispatcher.handles.set(number, this);
     connection.handles.add(this);
   }
@@ -99,11 +100,10 @@ class SocketHandle {
    */
   receive(args, ack) {
     if (ack !== 0 && (this.socket.listenerCount(args[0]) > 0 || this.socket.listenersAny().length > 0)) {
-      this.#owedAcks.set(ack, Date.now());
-      if (this.#owedAcks.size > MAX_OWED_ACKS) this.#owedAcks.delete(this.#owedAcks.keys().next().value);
+      this.#pendingAcks.add(ack, this.link.readAt);
     }
     this.touch();
-    this.socket._onpacket({ type: PacketType.EVENT, data: args, id: ack === 0 ? undefined : ack });
+    this.socket.onevent({ type: PacketType.EVENT, data: args, id: ack === 0 ? undefined : ack });
   }
 
   /**
@@ -122,14 +122,14 @@ class SocketHandle {
     const { json, attachments } = encode(packet.data);
     const fields = `${this.number},${json},${attachments.length}`;
     if (packet.type === PacketType.ACK) {
-      this.#owedAcks.delete(packet.id);
+      this.#pendingAcks.delete(packet.id);
       link.write(`["ack",${fields},${packet.id}]`, attachments);
     } else {
       const timeout = flags.timeout === undefined ? 0 : wholeMilliseconds(flags.timeout);
       link.write(`["send",${fields},${flagBits(flags)},${this.#ask(packet.id, flags)},${timeout}]`, attachments);
     }
-    packet.nsp = this.namespace;
-    connection.notifyPacket(packet, flags);
+    if (connection.listenerCount("packetCreate") > 0)
+      connection.notifyPacket({ ...packet, nsp: this.namespace }, flags);
   }
 
   /**
@@ -149,7 +149,7 @@ class SocketHandle {
    * @param {number} since the time before which an unanswered event counts as ignored
    */
   isBusy(since) {
-    return this.eventsInMiddleware > 0 || [...this.#owedAcks.values()].some((time) => time >= since);
+    return this.eventsInMiddleware > 0 || this.#pendingAcks.hasAnySince(since);
   }
 
   /**
@@ -168,8 +168,21 @@ class SocketHandle {
     });
   }
 
+  get data() {
+    this.#isDataUsed = true;
+    this.touch();
+    return this.#data;
+  }
+
+  set data(data) {
+    this.#isDataUsed = true;
+    this.touch();
+    this.#data = data;
+  }
+
   /** Notes that `data` may have changed. */
   touch() {
+    if (!this.#isDataUsed) return;
     this.dispatcher.touched.add(this);
     this.link.scheduleFlush();
   }
@@ -177,7 +190,7 @@ class SocketHandle {
   saveData() {
     if (this.hasEnded) return;
     try {
-      const json = JSON.stringify(this.data) ?? "{}";
+      const json = JSON.stringify(this.#data) ?? "{}";
       if (json !== this.#savedData) this.link.write(`["data",${this.number},${json}]`);
       this.#savedData = json;
     } catch (error) {

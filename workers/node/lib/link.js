@@ -23,13 +23,15 @@ const RESOLVED = Promise.resolve();
  */
 function frameBytes(frame, attachments) {
   let bytes = Buffer.byteLength(frame) + 1;
-  for (const attachment of attachments) bytes += attachment.length;
+  if (attachments.length > 0) for (const attachment of attachments) bytes += attachment.length;
   return bytes;
 }
 
 class Link {
   /** Changes with each frame read and each flush. Two writes in the same step follow each other at once. */
   step = 0;
+  /** When the last message was read, by `Date.now()`. */
+  readAt = 0;
   #ws;
   #receiver;
   #maxBytes = Infinity;
@@ -111,6 +113,7 @@ class Link {
     this.#silentMs = 0;
     // The node gives these frames to another worker, because no `done` can follow.
     if (!this.isOpen) return;
+    this.readAt = Date.now();
     const wasIdle = this.#inbox.length === 0;
     try {
       if (isBinary) this.#messageAttachments.push(data);
@@ -124,12 +127,12 @@ class Link {
     } catch {
       return this.#fail({ reason: "it sent a malformed message" });
     }
-    if (wasIdle) this.#handleNext();
+    if (wasIdle && this.#inbox.length > 0) this.#handleInTick();
   }
 
   /**
-   * Socket.IO calls handlers by `process.nextTick`. The next frame waits for all these ticks, so it cannot overtake the
-   * handler, and `done` is exact when a handler crashes the process.
+   * Each frame has a tick of its own, and waits for the ticks and settled promises of the previous one. So it cannot
+   * overtake a handler, and `done` is exact when a handler crashes the process.
    */
   #handleNext = () => {
     if (this.#position === this.#inbox.length) {
@@ -140,11 +143,11 @@ class Link {
     this.step += 1;
     this.#handled += 1;
     this.scheduleFlush();
-    process.nextTick(this.#continueAfterTicks);
+    RESOLVED.then(this.#handleInTick);
     this.#receiver.receive(this.#inbox[this.#position++]);
   };
 
-  #continueAfterTicks = () => RESOLVED.then(this.#handleNext);
+  #handleInTick = () => process.nextTick(this.#handleNext);
 
   /** @param {unknown[]} frame */
   send(...frame) {
@@ -159,7 +162,7 @@ class Link {
     if (this.#bytes + bytes > this.#maxBytes) this.#sendMessage();
     this.#bytes += bytes;
     this.#frames += `,${frame}`;
-    for (const attachment of attachments) this.#attachments.push(attachment);
+    if (attachments.length > 0) for (const attachment of attachments) this.#attachments.push(attachment);
     this.scheduleFlush();
   }
 

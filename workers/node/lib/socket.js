@@ -23,17 +23,13 @@ const handleOf = (socket) => /** @type {SocketHandle} */ (handles.get(socket));
 
 class Socket extends BaseSocket {
   get data() {
-    const handle = handleOf(this);
-    handle.touch();
-    return handle.data;
+    return handleOf(this).data;
   }
 
   set data(data) {
     const handle = handles.get(this);
     // The constructor assigns an empty object before there is a handle.
-    if (!handle) return;
-    handle.touch();
-    handle.data = data;
+    if (handle) handle.data = data;
   }
 
   /** @param {import("./engine").Packet} packet */
@@ -80,8 +76,18 @@ class Socket extends BaseSocket {
   /** @param {import("./engine").Packet} packet */
   onevent({ data: args, id }) {
     if (id !== undefined) args.push(this.ack(id));
-    for (const listener of [...this.listenersAny()]) handleOf(this).call(listener, this, args);
+    const catchAll = this.listenersAny();
+    if (catchAll.length > 0) for (const listener of [...catchAll]) handleOf(this).call(listener, this, args);
     this.dispatch(args);
+  }
+
+  /**
+   * Without middleware, calls the handlers at once. Socket.IO waits for a tick, but the link has done that.
+   * @param {unknown[]} event
+   */
+  dispatch(event) {
+    if (this.fns.length > 0) super.dispatch(event);
+    else if (this.connected) this.emitUntyped(...event);
   }
 
   /**
