@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::common::client::Client;
+use crate::common::client::{Client, Packet};
 use crate::common::roaming::{self, Roamer};
 use crate::common::{Notes, TestNode, note, noted, spawn, start_with, until};
 
@@ -168,6 +168,78 @@ async fn client_gets_its_pending_acks_before_it_is_disconnected() {
     client.expect_closed().await;
     assert_eq!(roaming::receive(poll).await.packets(), [r#"431["done"]"#]);
     assert_eq!(roamer.poll(address).await.packets(), ["1"]);
+    drained.await.unwrap().unwrap();
+}
+
+/// Answers each `overlap` when the next one or `finish` comes, so one ack is always due.
+pub(crate) fn answer_late(io: &Io) {
+    let previous = Arc::new(Mutex::new(None::<Ack>));
+    let last = previous.clone();
+    let answer = |ack: Option<Ack>| {
+        if let Some(ack) = ack {
+            ack.send("done").unwrap();
+        }
+        std::future::ready(())
+    };
+    io.of("/")
+        .on("overlap", move |ack: Ack| answer(previous.lock().unwrap().replace(ack)))
+        .on("finish", move || answer(last.lock().unwrap().take()));
+}
+
+pub(crate) const REFUSED: &str = r#"[{"error":{"message":"Draining"}}]"#;
+
+#[tokio::test]
+async fn client_whose_events_always_overlap_gets_an_answer_to_each() {
+    let node = start_with(
+        "n1",
+        Vec::new(),
+        |config| config.drain_timeout = DRAIN_TIMEOUT * 2,
+        answer_late,
+    )
+    .await;
+    let mut client = node.connect().await;
+    client.send(r#"20["overlap"]"#).await;
+    client.send(r#"21["overlap"]"#).await;
+    client.expect(r#"30["done"]"#).await;
+    let drained = spawn(node.node.drain());
+    let mut due = 1;
+    until("an event to be refused", async || {
+        client.send(&format!(r#"2{}["overlap"]"#, due + 1)).await;
+        let answer = client.text().await;
+        if answer == format!("3{}{REFUSED}", due + 1) {
+            return Some(());
+        }
+        assert_eq!(answer, format!(r#"3{due}["done"]"#));
+        due += 1;
+        None
+    })
+    .await;
+    client.send(r#"2["finish"]"#).await;
+    client.expect(&format!(r#"3{due}["done"]"#)).await;
+    client.expect_closed().await;
+    drained.await.unwrap().unwrap();
+}
+
+/// A client with the option `retries` would take a refusal for a confirmation.
+#[tokio::test]
+async fn events_that_do_not_overlap_are_served_until_the_cut_off() {
+    let node = start(|io: &Io| {
+        answer_late(io);
+        io.of("/").on("echo", async |args: Args, ack: Ack| ack.send_args(&args));
+    })
+    .await;
+    let mut client = node.connect().await;
+    client.send(r#"20["overlap"]"#).await;
+    client.send(r#"21["echo"]"#).await;
+    client.expect("31[]").await;
+    let drained = spawn(node.node.drain());
+    until("the cut-off", async || {
+        client.send(r#"21["echo"]"#).await;
+        let Packet::Text(answer) = client.next().await else { return Some(()) };
+        assert_eq!(answer, "31[]");
+        None
+    })
+    .await;
     drained.await.unwrap().unwrap();
 }
 

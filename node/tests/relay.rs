@@ -17,7 +17,8 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use crate::common::roaming::{Answer, Roamer, receive, send};
-use crate::common::{PATIENCE, TestNode, start_with, until};
+use crate::common::{PATIENCE, TestNode, spawn, start_with, until};
+use crate::drain::{REFUSED, answer_late};
 
 /// The reasons of all disconnects, on all nodes.
 type Ends = Arc<Mutex<Vec<String>>>;
@@ -468,6 +469,31 @@ async fn stopping_node_ends_relayed_polls_and_websockets() {
     first.node.drain().await.unwrap();
     assert_eq!(receive(poll).await.packets(), ["1"]);
     assert_unknown(&polling.poll(c).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn relayed_client_whose_events_always_overlap_gets_an_answer_to_each() {
+    let Cluster { nodes: [owner, relay, _third], at: [a, b, c], .. } = Cluster::start().await;
+    answer_late(owner.io());
+    let client = Roamer::open(a).await;
+    client.connect([b, c]).await;
+    let mut ws = Ws::upgrade(&client, b, c).await;
+    ws.send(r#"420["overlap"]"#).await;
+    ws.send(r#"421["overlap"]"#).await;
+    assert_eq!(ws.text().await, r#"430["done"]"#);
+    let drained = spawn(relay.node.drain());
+    let mut due = 1;
+    until("an event to be refused", async || {
+        ws.send(&format!(r#"42{}["overlap"]"#, due + 1)).await;
+        let is_refused = ws.text().await == format!("43{}{REFUSED}", due + 1);
+        due += u32::from(!is_refused);
+        is_refused.then_some(())
+    })
+    .await;
+    ws.send(r#"42["finish"]"#).await;
+    assert_eq!(ws.text().await, format!(r#"43{due}["done"]"#));
+    assert_eq!(ws.close_code().await, 1005);
+    drained.await.unwrap().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -6,14 +6,16 @@
 //!
 //! 1. `/readyz` answers 503. For `drain_delay`, the node serves clients as before, and accepts new
 //!    ones, so that no client is refused until the load balancer has noticed.
-//! 2. One after the other, the connections are asked to end (`transport/pacing.rs`). Many clients
+//! 2. One after the other, the connections are asked to end (`shutdown/pacing.rs`). Many clients
 //!    leave evenly over half of `drain_timeout`, so that they do not all connect to the other nodes
 //!    in the same moment. `transport/connection/draining.rs` describes how a connection ends.
 //! 3. The port stays open until the last polling client has left, because these clients come
 //!    through it.
 //! 4. A while after the last client was asked, the node refuses changes. So acks that wait for the
 //!    cluster's agreement come at once.
-//! 5. After half of `drain_timeout`, the node cuts off the remaining clients. If many clients
+//! 5. A sixteenth of `drain_timeout` before the cut-off, the connections become *overdue*: each
+//!    socket can begin only one event with ack at a time (`adapter/acks/pending_answers.rs`).
+//! 6. After half of `drain_timeout`, the node cuts off the remaining clients. If many clients
 //!    leave, this is up to an eighth of `drain_timeout` later.
 
 use std::fmt;
@@ -81,8 +83,9 @@ impl Node {
             if let Some(gateway) = &self.gateway {
                 gateway.move_workers();
             }
-            let leaving = timeout_at(clients_until, self.disconnect_clients(window, refuse_from));
-            if leaving.await.is_err() {
+            let overdue_from = clients_until - timeout / 16;
+            let leaving = self.disconnect_clients(window, refuse_from, overdue_from);
+            if timeout_at(clients_until, leaving).await.is_err() {
                 self.transport_shutdown.cancel();
                 self.transport.cut_off();
             }
@@ -122,8 +125,14 @@ impl Node {
     /// Asks all clients to leave within `window`, and waits until they have left.
     ///
     /// A client that always waits for some ack gives its connection no moment to end. From
-    /// `refuse_from` on, changes are refused as `Draining`, so that such acks come at once.
-    async fn disconnect_clients(&self, window: Duration, refuse_from: Instant) {
+    /// `refuse_from` on, changes are refused as `Draining`, so that such acks come at once. From
+    /// `overdue_from` on, its overlapping events are refused, too.
+    async fn disconnect_clients(
+        &self,
+        window: Duration,
+        refuse_from: Instant,
+        overdue_from: Instant,
+    ) {
         self.transport.leave_within(window).await;
         // Some may have connected since then.
         self.transport.leave_all();
@@ -137,8 +146,12 @@ impl Node {
                 tokio::time::sleep(DRAIN_POLL).await;
             }
         });
-        if timeout_at(refuse_from, &mut all_left).await.is_err() {
-            self.backbone.raft.refuse_changes();
+        if timeout_at(refuse_from, &mut all_left).await.is_ok() {
+            return;
+        }
+        self.backbone.raft.refuse_changes();
+        if timeout_at(overdue_from, &mut all_left).await.is_err() {
+            self.transport.mark_all_overdue();
             all_left.await;
         }
     }

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 
 use super::phase::{Phase, SharedPhase};
+use crate::adapter::acks::pending_answers::OverdueEvent;
 use crate::adapter::acks::{PendingAcks, Requester};
 use crate::adapter::packets::outbox::Outbox;
 use crate::socketio::Payload;
@@ -38,6 +39,7 @@ pub struct Recipient {
     pub claim: u64,
     /// The session of a recovered socket.
     session: OnceLock<SessionId>,
+    pub(in crate::adapter) overdue_event: OverdueEvent,
     phase: SharedPhase,
     has_outgoing_listeners: AtomicBool,
     pending_acks: Mutex<PendingAcks>,
@@ -56,6 +58,7 @@ impl Recipient {
             outbox,
             claim,
             session: OnceLock::new(),
+            overdue_event: OverdueEvent::default(),
             phase: SharedPhase::default(),
             has_outgoing_listeners: AtomicBool::new(false),
             pending_acks: Mutex::default(),

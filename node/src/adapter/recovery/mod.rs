@@ -299,6 +299,7 @@ impl Adapter {
         let Some(recipient) = self.local.get(socket) else { return };
         if recipient.claim == claim {
             self.local.remove_recipient(&recipient);
+            tracing::debug!(%socket, "another connection has recovered the socket");
             recipient.outbox.close(CloseReason::ForcedServerClose);
         }
     }
@@ -320,6 +321,7 @@ impl Adapter {
         // An old connection of this node may still have the socket, from before the cluster
         // declared the node dead.
         if let Some(before) = self.local.remove(&recipient.id) {
+            tracing::debug!(socket = %before.id, "another connection has recovered the socket");
             before.outbox.close(CloseReason::ForcedServerClose);
         }
         metrics::RECOVERIES.recovered.add(1);

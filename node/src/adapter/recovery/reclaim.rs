@@ -120,6 +120,7 @@ impl Adapter {
     /// the client connects again.
     fn close_lost(&self, recipient: &Recipient) {
         self.local.remove_recipient(recipient);
+        tracing::debug!(socket = %recipient.id, "socket was lost while this node counted as dead");
         recipient.outbox.close(CloseReason::ServerShutdown);
     }
 

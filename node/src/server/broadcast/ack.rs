@@ -164,6 +164,7 @@ impl Ack {
             let packet =
                 adapter.encoder().pieces(Kind::Ack, adapter.name(), Some(id), json, attachments);
             let recipient = socket.recipient().clone();
+            recipient.note_answer(id);
             adapter.push_ack(&recipient, packet, self.guard);
         }
     }
@@ -180,6 +181,7 @@ impl Socket {
         if self.is_connected() {
             let adapter = self.namespace_inner();
             let packet = adapter.encoder().packet(Kind::Ack, adapter.name(), Some(id), payload);
+            self.recipient().note_answer(id);
             self.recipient().outbox.push_own(packet);
         }
     }

@@ -55,6 +55,12 @@ pub(in crate::server) fn refuse_excess(socket: &Socket, ack_id: Option<u64>) {
     }
 }
 
+/// Refuses an event at once, so that its connection can end.
+pub(super) fn refuse_while_draining(socket: &Socket, ack_id: u64) {
+    let json = r#"[{"error":{"message":"Draining"}}]"#.into();
+    socket.answer_now(ack_id, &Payload { json, attachments: Vec::new() });
+}
+
 /// Calls the handlers of an event that the middleware has let pass.
 fn handle(name: &str, context: &Context<'_>) {
     let socket = context.socket;

@@ -37,12 +37,13 @@ use crate::engineio::{self, Sid};
 use crate::metrics::{self, Counter};
 use crate::peers::{Accepted, OpenError, StopNotifier, Tunnel, Tunnels};
 
-use super::connection::connection_registry::{Connections, Handle};
+use super::connection::connection_registry::Handle;
 use super::http::body::RequestBody;
 use super::http::listener::Transport;
 use super::http::stream::Stream;
 use super::http::stream::http_stream::HttpStream;
 use super::polling::Command;
+use super::shutdown::pacing::end_relayed;
 use super::websocket;
 use splice::Splice;
 
@@ -97,8 +98,8 @@ impl Transport {
     async fn serve_tunnels(self: Arc<Self>, tunnels: Tunnels) {
         while let Some(Some(accepted)) = self.shutdown.run_until_cancelled(tunnels.accept()).await {
             let Accepted { mut tunnel, sid, client } = accepted;
-            let connections = Arc::clone(&self.connections);
-            tunnel.on_stopping(move || handle_relay_stopping(&connections, sid));
+            let transport = Arc::clone(&self);
+            tunnel.on_stopping(move || transport.handle_relay_stopping(sid));
             let served = Arc::clone(&self).serve_http(Stream::boxed(tunnel), client, true);
             self.tasks.spawn(served);
         }
@@ -246,18 +247,18 @@ impl Transport {
         let left = tokio::time::timeout(LEAVE_TIMEOUT, left);
         self.connections.phases.until_forced(left).await;
     }
-}
 
-/// The node that relays requests of this connection is stopping. An open poll is answered, so that
-/// the next one comes through another node. A WebSocket must be closed.
-fn handle_relay_stopping(connections: &Connections, sid: Sid) {
-    let Some(Handle { outbox, commands }) = connections.get(sid) else { return };
-    match commands {
-        // If the command queue is full, the connection answers its polls anyway.
-        Some(commands) => {
+    /// The node that relays requests of this connection is stopping. An open poll is answered, so
+    /// that the next one comes through another node. A WebSocket must be closed.
+    fn handle_relay_stopping(&self, sid: Sid) {
+        let Some(Handle { outbox, commands }) = self.connections.get(sid) else { return };
+        if let Some(commands) = commands {
+            // If the command queue is full, the connection answers its polls anyway.
             let _ = commands.try_send(Command::EndPoll);
+        } else {
+            let ending = async move { end_relayed(&outbox).await };
+            self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(ending));
         }
-        None => outbox.end_when_answered(),
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::adapter::Outbox;
 use crate::peers::Tunnels;
 use crate::transport::http::listener::Transport;
 
@@ -44,6 +45,10 @@ impl Pace {
 /// client that gets no ack for so long is unlikely to send an event just when its connection ends.
 const ACK_WAIT: Duration = Duration::from_millis(100);
 
+/// How long a relayed connection may take to end before it is overdue. With the default
+/// `drain_timeout`, the relaying node cuts it off after 2.5 seconds at the earliest.
+const RELAYED_OVERDUE: Duration = Duration::from_secs(1);
+
 /// How often clients are asked to leave.
 const STEP: Duration = Duration::from_millis(10);
 
@@ -80,6 +85,21 @@ impl Transport {
             tokio::time::sleep(STEP).await;
         }
     }
+
+    /// Tells the remaining connections that they will be cut off soon.
+    pub(crate) fn mark_all_overdue(&self) {
+        self.connections.outboxes().iter().for_each(|outbox| outbox.mark_overdue());
+    }
+}
+
+/// Ends a connection whose WebSocket comes through a node that stops, in the same steps as that
+/// node ends its own connections.
+pub(in crate::transport) async fn end_relayed(outbox: &Outbox) {
+    outbox.end_after_answer();
+    tokio::time::sleep(ACK_WAIT).await;
+    outbox.end_when_answered();
+    tokio::time::sleep(RELAYED_OVERDUE).await;
+    outbox.mark_overdue();
 }
 
 /// How many of `count` clients have had their turn, if the turns are spread over `window`. The

@@ -1,0 +1,197 @@
+//! Handles a CONNECT packet: finds the namespace, and creates the socket or refuses the client.
+
+use std::sync::Arc;
+
+use bytestring::ByteString;
+use tracing::debug;
+
+use super::connect::{self, connect_error};
+use super::{Connection, SocketEntry, socketio4};
+use crate::adapter::{Claim, Phase, Recipient};
+use crate::engineio::Revision;
+use crate::limits::RateUsage;
+use crate::metrics;
+use crate::server::handlers::handler;
+use crate::server::io::NamespaceGuard;
+use crate::server::namespace::NamespaceInner;
+use crate::server::namespace::dynamic::{FoundParent, ParentSearch};
+use crate::server::namespace::middleware::ConnectError;
+use crate::server::session::NoSession;
+use crate::server::socket::Socket;
+use crate::socketio::{self, ProtocolError};
+use crate::state::SocketId;
+
+/// A client in so many dynamic namespaces cannot create more. Each takes about 15 KiB in addition
+/// to its socket, so the client takes less than 100 MiB in all.
+const MAX_DYNAMIC_NAMESPACES: u32 = 2000;
+
+impl Connection {
+    pub(super) fn handle_connect(&mut self, name: ByteString, auth: Option<ByteString>) {
+        if let Err(error) = self.core.check_limits(&name) {
+            let max = socketio::Limits::default().max_namespaces;
+            return self.reject_excess(&name, error, &max.to_string());
+        }
+        if let Some((namespace, guard)) = self.io.enter_namespace(&name) {
+            return self.connect_to(namespace, guard, auth);
+        }
+        if self.io.parents().is_empty() {
+            return self.handle_unclaimed(&name, auth);
+        }
+        let search = ParentSearch::start(&self.io, name, auth, self.outbox.clone());
+        match search.result() {
+            Some(parent) => self.handle_parent(search, parent),
+            None => self.parent_searches.push(search),
+        }
+    }
+
+    /// Continues the CONNECTs whose search for a parent has ended.
+    pub(super) fn handle_parent_searches(&mut self) {
+        let is_over = |search: &mut ParentSearch| search.result().is_some();
+        for search in self.parent_searches.extract_if(.., is_over).collect::<Vec<_>>() {
+            let parent = search.result().unwrap_or(Ok(None));
+            self.handle_parent(search, parent);
+        }
+    }
+
+    /// Continues a CONNECT after the search for a parent.
+    fn handle_parent(&mut self, search: ParentSearch, parent: FoundParent) {
+        match parent {
+            Ok(Some(_)) if self.dynamic_count >= MAX_DYNAMIC_NAMESPACES => {
+                let max = format!("{MAX_DYNAMIC_NAMESPACES} dynamic ones");
+                self.reject_excess(&search.name, ProtocolError::TooManyNamespaces, &max);
+            }
+            Ok(Some(parent)) => {
+                let (namespace, guard) = self.io.enter_child_namespace(&search.name, &parent);
+                self.connect_to(namespace, guard, search.auth);
+            }
+            Ok(None) => self.handle_unclaimed(&search.name, search.auth),
+            Err(error) => {
+                metrics::CONNECTS_REFUSED.unavailable.add(1);
+                self.reject(&search.name, &error);
+            }
+        }
+    }
+
+    /// Handles a CONNECT to a namespace that no parent allows. `/` exists in any case.
+    fn handle_unclaimed(&mut self, name: &str, auth: Option<ByteString>) {
+        match self.io.enter_unclaimed_namespace(name) {
+            Some((namespace, guard)) => self.connect_to(namespace, guard, auth),
+            None => self.reject_invalid(name),
+        }
+    }
+
+    fn reject_invalid(&mut self, name: &str) {
+        metrics::CONNECTS_REFUSED.invalid_namespace.add(1);
+        self.reject(name, &ConnectError::new("Invalid namespace"));
+    }
+
+    /// Refuses a CONNECT that exceeds a limit. `max` is the limit of namespaces.
+    fn reject_excess(&mut self, name: &str, error: ProtocolError, max: &str) {
+        metrics::protocol_error(error.as_str());
+        debug!(sid = %self.shared.handshake.sid, %error, "CONNECT refused");
+        let message = match error {
+            ProtocolError::TooManyNamespaces => format!("{error}: a connection can be in {max}"),
+            error => error.to_string(),
+        };
+        self.reject(name, &ConnectError::new(message));
+    }
+
+    fn reject(&mut self, name: &str, error: &ConnectError) {
+        self.outbox.push_own(connect_error(&self.io, name, error.to_json()));
+        self.core.handle_rejected(name);
+    }
+
+    /// Connects the client to an existing namespace. Its `auth` may claim an old socket (connection
+    /// state recovery).
+    fn connect_to(
+        &mut self,
+        namespace: Arc<NamespaceInner>,
+        guard: Option<NamespaceGuard>,
+        auth: Option<ByteString>,
+    ) {
+        // Clients of Engine.IO 3 cannot recover a socket: their CONNECT packet carries no `pid`.
+        let recoverable = auth.as_deref().filter(|_| self.outbox.revision() == Revision::V4);
+        let claim = recoverable.and_then(|auth| namespace.claim_of(auth));
+        self.start_connect(namespace, guard, auth, claim);
+    }
+
+    /// Creates the socket, with the id that `claim` names or with a new one, and starts its
+    /// [`connect`](connect::connect).
+    pub(super) fn start_connect(
+        &mut self,
+        namespace: Arc<NamespaceInner>,
+        guard: Option<NamespaceGuard>,
+        auth: Option<ByteString>,
+        claim: Option<Claim>,
+    ) {
+        let outbox = self.outbox.clone();
+        let (recipient, client_id) = match &claim {
+            Some(claim) => (Recipient::claiming(claim.socket, outbox, claim.key), None),
+            None => {
+                let (id, client_id) = self.new_socket_id(namespace.name());
+                (Recipient::new(id, outbox), client_id)
+            }
+        };
+        let recipient = Arc::new(recipient);
+        let token = match (&self.found_session, self.io.sessions()) {
+            // A recovered socket keeps the session that it had.
+            (Some(found_session), Some(sessions)) if claim.is_none() => {
+                let token =
+                    auth.as_deref().and_then(|auth| sessions.credentials_in(auth, found_session));
+                let is_missing = token.is_none() && sessions.needs_credentials(found_session);
+                if is_missing { Err(NoSession::Missing) } else { Ok(token) }
+            }
+            (_, _) => Ok(None),
+        };
+        let is_skipped =
+            claim.is_some() && namespace.recovery().is_some_and(|r| r.skip_middlewares);
+        let mut middleware = if is_skipped { Vec::new() } else { self.io.middleware() };
+        if !is_skipped {
+            middleware.extend_from_slice(&namespace.handlers().middleware);
+        }
+        let socket = Socket::new(
+            recipient,
+            namespace,
+            self.io.clone(),
+            self.shared.clone(),
+            auth,
+            (
+                self.session,
+                self.found_session.as_ref().map(|found_session| found_session.session_ref.clone()),
+            ),
+        );
+        if let Some(client_id) = client_id {
+            // Proposes nothing by itself: the rooms of a connecting socket are part of its
+            // `SocketUp`.
+            drop(socket.join(client_id));
+        }
+        let number = self.socket_count;
+        self.socket_count += 1;
+        let entry = SocketEntry {
+            socket: socket.clone(),
+            number,
+            handled: Phase::Connecting,
+            events: RateUsage::default(),
+            guard,
+        };
+        self.dynamic_count += u32::from(entry.is_dynamic());
+        self.sockets.insert(entry);
+        let connecting = connect::connect(socket, token, middleware, claim);
+        handler::run_in_place(Box::pin(connecting), self.io.cluster());
+    }
+
+    /// Returns the id of a new socket. If the client knows the socket by another id (Engine.IO 3),
+    /// also returns that id: the socket joins a room of this name.
+    fn new_socket_id(&mut self, namespace: &str) -> (SocketId, Option<ByteString>) {
+        if self.outbox.revision() == Revision::V4 {
+            return (SocketId::random(), None);
+        }
+        let client_id = socketio4::client_id(namespace, &self.shared.handshake.sid);
+        match client_id.parse() {
+            // Only the first socket in `/` gets the `sid` as its id. If the client leaves `/` and
+            // connects again, the cluster must not confuse the new socket with the old one.
+            Ok(id) if !std::mem::replace(&mut self.is_sid_used, true) => (id, None),
+            Ok(_) | Err(_) => (SocketId::random(), Some(client_id)),
+        }
+    }
+}

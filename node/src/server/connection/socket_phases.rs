@@ -1,0 +1,200 @@
+//! Follows the [`Phase`] of each socket of a connection, and runs the handlers for its connect and
+//! its disconnect.
+//!
+//! In a namespace with direct delivery, the adapter usually answers a CONNECT before the cluster
+//! has committed the socket. Until the commit, the socket is *provisional*: it receives direct
+//! packets, but its connect handlers have not run. The protocol core holds the client's events
+//! meanwhile, up to 10 MB. If the client leaves before the commit, the application still gets the
+//! connect, these events and the disconnect, in this order.
+
+use tracing::debug;
+
+use super::{Connection, SocketEntry};
+use crate::adapter::{Adapter, Phase, Recipient};
+use crate::engineio::CloseReason;
+use crate::server::handlers::extract::{Context, Occasion, Reason};
+use crate::server::handlers::handler;
+use crate::server::socket::{Socket, companions};
+use crate::transport::Client as _;
+
+/// A connection with more sockets and searches for parents than this does not look at all of them
+/// for each message.
+const MANY_SOCKETS: usize = 64;
+
+impl Connection {
+    /// Handles the phases that the sockets have reached since the last call: provisional,
+    /// connected, rejected, disconnected. Returns whether the CONNECT of any socket was accepted.
+    pub(super) fn handle_phases(&mut self) -> bool {
+        if !self.parent_searches.is_empty() {
+            self.handle_parent_searches();
+        }
+        let phase_changes = self.outbox.phase_changes();
+        if std::mem::replace(&mut self.phase_changes, phase_changes) == phase_changes {
+            return false;
+        }
+        let mut any_accepted = false;
+        for namespace in self.names(SocketEntry::has_new_phase) {
+            any_accepted |= self.handle_phase(&namespace);
+        }
+        any_accepted
+    }
+
+    /// Handles the phase of one socket, if it is new. Returns whether the CONNECT of the socket was
+    /// accepted.
+    fn handle_phase(&mut self, namespace: &str) -> bool {
+        let entry = self.sockets.get_mut(namespace).filter(|entry| entry.has_new_phase());
+        let Some(entry) = entry else { return false };
+        let socket = entry.socket.clone();
+        let phase = socket.recipient().phase();
+        match phase {
+            Phase::Connecting => {}
+            Phase::Provisional => {
+                entry.handled = phase;
+                self.core.handle_provisional(namespace);
+                if self.core.has_queued_events() {
+                    self.flush();
+                }
+                return true;
+            }
+            Phase::Connected => {
+                let was_provisional = entry.handled == Phase::Provisional;
+                entry.handled = phase;
+                self.accept(&socket);
+                return !was_provisional;
+            }
+            Phase::Rejected => {
+                drop(self.remove_socket(namespace));
+                socket.drop_handlers();
+                self.core.handle_rejected(namespace);
+            }
+            Phase::NotRecovered => {
+                // The client gets a new socket instead.
+                let guard = self.remove_socket(namespace).and_then(|entry| entry.guard);
+                socket.drop_handlers();
+                let namespace = socket.namespace_inner().clone();
+                self.start_connect(namespace, guard, socket.auth_text(), None);
+            }
+            Phase::Disconnected | Phase::Closed | Phase::Gone => {
+                if !entry.is_accepted() {
+                    entry.handled = Phase::Connected;
+                    self.accept(&socket);
+                }
+                self.core.handle_left(namespace);
+                self.end_socket(namespace, Reason::SERVER);
+                if phase == Phase::Closed {
+                    self.disconnect_all();
+                    self.outbox.close(CloseReason::ForcedServerClose);
+                }
+            }
+        }
+        false
+    }
+
+    /// Handles new phases before a message for `namespace`, because a message can follow the answer
+    /// to the CONNECT before this task has handled the new phase.
+    ///
+    /// One POST can bring tens of thousands of messages, and each may change a phase. If there are
+    /// many sockets, the others are handled when the outbox wakes this task, which is after the
+    /// POST.
+    pub(super) fn handle_phases_before_message(&mut self, namespace: &str) {
+        if self.sockets.len() + self.parent_searches.len() > MANY_SOCKETS {
+            self.handle_phase(namespace);
+            self.drain();
+        } else {
+            // The result is ignored: a client that already sends needs no pause after that answer.
+            self.handle_wake();
+        }
+    }
+
+    /// Disconnects the remaining sockets, after the application has called `disconnect(true)` on
+    /// one.
+    fn disconnect_all(&mut self) {
+        for name in self.names(|_entry| true) {
+            let Some(entry) = self.sockets.get(&name) else { continue };
+            let socket = entry.socket.clone();
+            socket.namespace_inner().disconnect_local(&socket.id(), false);
+            self.core.handle_left(socket.namespace_name());
+            self.end_socket(socket.namespace_name(), Reason::SERVER);
+        }
+    }
+
+    /// Tells the protocol core that the client is connected, and runs the connect handlers.
+    fn accept(&mut self, socket: &Socket) {
+        self.core.handle_accepted(socket.namespace_name());
+        // A client has one session: its next sockets share the session of the recovered one.
+        if socket.recovered() {
+            self.session = socket.session_id();
+        }
+        let context = Context { socket, occasion: Occasion::Connect };
+        let namespace = socket.namespace_inner();
+        for listener in namespace.handlers().connect.all() {
+            if namespace.registry().claim(listener) {
+                handler::run(&listener.handler, &context, self.io.cluster());
+            }
+        }
+        companions::connected(socket);
+    }
+
+    /// Ends the socket in `namespace` for good: its client cannot recover it.
+    pub(super) fn end_socket(&mut self, namespace: &str, reason: &'static str) {
+        self.end_socket_with(namespace, reason, Adapter::leave_namespace);
+    }
+
+    /// Runs the `disconnecting` handlers, takes the socket out of its rooms by calling `leave`, and
+    /// then runs the `disconnect` handlers.
+    pub(super) fn end_socket_with(
+        &mut self,
+        namespace: &str,
+        reason: &'static str,
+        leave: fn(&Adapter, &Recipient),
+    ) {
+        let Some(entry) = self.remove_socket(namespace) else { return };
+        let is_accepted = entry.is_accepted();
+        // The guard is dropped last, because this may remove the dynamic namespace.
+        let SocketEntry { socket, guard: _guard, .. } = entry;
+        debug!(sid = %self.shared.handshake.sid, socket = %socket.id(), reason, "socket ended");
+        let context = Context { socket: &socket, occasion: Occasion::Disconnect { reason } };
+        if is_accepted {
+            for handler in &socket.disconnecting_handlers() {
+                handler::run(handler, &context, self.io.cluster());
+            }
+        }
+        leave(socket.namespace_inner(), socket.recipient());
+        if is_accepted {
+            for handler in &socket.disconnect_handlers() {
+                handler::run(handler, &context, self.io.cluster());
+            }
+            companions::ended(&socket, reason);
+        }
+        socket.drop_handlers();
+    }
+
+    fn remove_socket(&mut self, namespace: &str) -> Option<SocketEntry> {
+        let entry = self.sockets.remove(namespace)?;
+        self.dynamic_count -= u32::from(entry.is_dynamic());
+        Some(entry)
+    }
+
+    /// Accepts a provisional socket before its commit, because its client is leaving.
+    pub(super) fn accept_provisional(&mut self, namespace: &str) {
+        let Some(entry) = self.sockets.get_mut(namespace) else { return };
+        if entry.is_accepted() {
+            return;
+        }
+        let socket = entry.socket.clone();
+        if socket.namespace_inner().adapter.accept_without_commit(socket.recipient()) {
+            entry.handled = Phase::Connected;
+            self.accept(&socket);
+        }
+    }
+
+    /// Calls [`accept_provisional`](Self::accept_provisional) if the namespace has handlers for the
+    /// connect or the disconnect of a socket.
+    pub(super) fn accept_if_observed(&mut self, namespace: &str) {
+        let is_observed =
+            |entry: &SocketEntry| entry.socket.namespace_inner().has_lifecycle_handlers();
+        if self.sockets.get(namespace).is_some_and(is_observed) {
+            self.accept_provisional(namespace);
+        }
+    }
+}
