@@ -1,7 +1,7 @@
-//! What Flotilla's nodes say to each other over gRPC: the types generated from `proto/*.proto`,
-//! one module for each package (`flotilla.raft` is `raft`). No logic.
+//! The gRPC messages and services that Flotilla's nodes use with each other, generated from
+//! `proto/*.proto`. Each package is one module (`flotilla.raft` is `raft`). The crate has no logic.
 
-// `pub mod flotilla { pub mod raft; … }`, for every package there is.
+// Declares `pub mod flotilla { pub mod raft; … }`, with one module for each package.
 include!(concat!(env!("OUT_DIR"), "/packages.rs"));
 
 pub use flotilla::*;
