@@ -3,20 +3,20 @@
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DELETE_ON_ERROR:
-# Clusters, builds and tests each want the whole machine.
+# Clusters, builds and tests each need the whole machine.
 .NOTPARALLEL:
 
-# Of `make cluster`: how many nodes, where, and how `/` delivers (replicated or direct).
+# Options of `make cluster`: the number of nodes, the first port, and the delivery mode of `/` (replicated or direct).
 NODES ?= 3
 PORT ?= 3001
 DELIVERY ?= replicated
-# Of `make bench`, `make compare` and `make fuzz-test`.
+# Options of `make bench`, `make compare` and `make fuzz-test`.
 BENCH_ARGS ?=
 COMPARE_ARGS ?=
 FUZZ_SECONDS ?= 20
 
 JS := cluster-tests/js
-# npm writes this file last, so that it is as new as the installation.
+# npm writes this file last, so its timestamp marks the end of the installation.
 JS_INSTALLED := $(JS)/node_modules/.package-lock.json
 PY := cluster-tests/py
 PY_INSTALLED := $(PY)/.venv/installed
@@ -33,14 +33,14 @@ FLOTILLA := target/release/flotilla
 CLUSTER := target/release/cluster --nodes $(NODES) --delivery $(DELIVERY) --flotilla $(FLOTILLA) \
 	--client-dir $(CLIENT_DIR) --config deploy/local.toml
 
-# The suites run what is built for tests, with debug assertions.
+# The suites run the test build, which has debug assertions.
 BUILT := target/debug
-# They run copies, because other builds replace the programs in $(BUILT) meanwhile.
+# The suites run copies, because other builds replace the programs in $(BUILT) at the same time.
 PROGRAMS := target/programs
 NODES_OF = $(PROGRAMS)/cluster --nodes $(NODES) --client-dir $(CLIENT_DIR) --config deploy/local.toml --flotilla $(PROGRAMS)/$(1) --dir target/$@
 TEST_CLUSTER = $(call NODES_OF,flotilla) --delivery $(DELIVERY)
 
-# Of the suites that tell of no deaths: no node is taken for dead because the machine stood still for a moment.
+# Long timeouts for suites that test no node failures, so that no node is declared dead when the machine stalls briefly.
 CALM := FLOTILLA_CLUSTER__LEASE=20s FLOTILLA_RAFT__PROPOSE_TIMEOUT=20s
 
 .PHONY: help setup build cluster run dist check format test test-build programs unit-test part-test doc-test released-test started-test \
@@ -66,7 +66,7 @@ $(PY_INSTALLED) $(WORKERS_PY_INSTALLED): %/.venv/installed: %/requirements.txt
 	$(@D)/bin/pip install --quiet --disable-pip-version-check --requirement $<
 	@touch $@
 
-# Installs Debian packages, or says that someone has to.
+# Installs Debian packages. Without root, prints the command to run and fails.
 debian = { [ "$$(id -u)" = 0 ] || { echo "the tests need: apt-get install $(1)" >&2; exit 1; }; \
 	apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $(1); }
 
@@ -81,7 +81,7 @@ debian = { [ "$$(id -u)" = 0 ] || { echo "the tests need: apt-get install $(1)" 
 	apt-get update -qq
 	DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends haproxy
 
-# The browser client and the page for admins are part of the program, if npm has installed them.
+# The binary embeds the browser client and the admin UI, if npm has installed them.
 build: $(if $(shell command -v npm),$(JS_INSTALLED)) ## Builds the node and the tools, optimised.
 	$(if $(shell command -v npm),FLOTILLA_CLIENT_DIR=$(CURDIR)/$(CLIENT_DIR) FLOTILLA_ADMIN_UI_DIR=$(CURDIR)/$(ADMIN_UI_DIR)) \
 		cargo build --release --package flotilla --package cluster-tests --bins
@@ -106,27 +106,27 @@ js-check: $(WORKERS_INSTALLED)
 	workers/node_modules/.bin/eslint --config workers/eslint.config.mjs --max-warnings 0 $(JS) cluster-tests/compare node/src
 	cd workers && node_modules/.bin/tsc --project tsconfig.page.json
 
-# What `make test` runs. The second line mostly waits for timers and clients, so the third runs beside it.
+# The parts of `make test`. WAITING_PARTS mostly wait for timers and clients, so BUSY_PARTS run in parallel with them.
 PARTS := setup deploy-tools format js-check test-build programs unit-test doc-test cluster-test
 WAITING_PARTS := client-test differential-test balancer-test browser-test dialects-test deploy-test matrix-test workers-test
 BUSY_PARTS := rust-client sim-build sim-run fuzz-build fuzz-run released-build
 LAST_PARTS := released-test started-test
 
-# The linter compiles as well: it stands in for the compiler, so that our crates are not compiled twice.
+# Clippy also compiles. It replaces rustc here, so that our crates are not compiled twice.
 test: export RUSTC_WORKSPACE_WRAPPER := clippy-driver
 test: export CLIPPY_ARGS := -Dwarnings__CLIPPY_HACKERY__
 test: ## Everything that CI runs, and how long each part of it took.
 	@cluster-tests/run_parts.sh $(PARTS) -- $(WAITING_PARTS) -- $(BUSY_PARTS) -- $(LAST_PARTS)
 
-# All parts name the whole workspace, and build what tests need: cargo would compile the dependencies again for other
-# packages, whose features differ.
+# All parts select the whole workspace and build what the tests need. Another selection of packages has other features,
+# so cargo would compile the dependencies again.
 TEST := cargo test --locked --workspace
 
 # Only libraries and tests/ hold tests.
 test-build: ## Builds the Rust tests.
 	$(TEST) --no-run --lib --test '*'
 
-# Those with a page and a suite.
+# The examples that have a web page and a test suite.
 EXAMPLES := api controllers routes mixed
 
 programs: ## Builds the programs that the suites run.
@@ -134,13 +134,13 @@ programs: ## Builds the programs that the suites run.
 	@rm -rf $(PROGRAMS) && mkdir -p $(PROGRAMS)
 	@cd $(BUILT) && find . examples -maxdepth 1 -type f -executable ! -name '*-*' -exec cp --link --parents -t $(CURDIR)/$(PROGRAMS) {} +
 
-# Most of them wait most of the time, so that three to a core get through in half the time.
+# Most tests spend most of their time waiting, so three threads per core halve the run time.
 SIDE_BY_SIDE := --test-threads=$$((3 * $$(nproc)))
 
 unit-test: ## The node's own tests: cores, properties, one node at its public API.
 	$(TEST) --lib --test node --test whole_process -- $(SIDE_BY_SIDE)
 
-# Of the node's package alone: nothing else has to be compiled again for them.
+# Selects only the node's package, so that no other package has to be compiled again.
 part-test: ## The unit tests of one part of the node, after a change to it: make part-test PART=raft
 	cargo test --locked --package flotilla --lib -- $(SIDE_BY_SIDE) $(PART)::
 
@@ -157,12 +157,12 @@ released-test: ## The last release's examples and the programs in its docs, buil
 started-test: $(JS_INSTALLED) $(CHROMIUM) ## docs/getting-started.md, as a newcomer follows it.
 	env -u RUSTC_WORKSPACE_WRAPPER node --test --test-reporter=spec --test-timeout=900000 $(JS)/examples/getting-started.test.mjs
 
-# Each story starts several nodes, and has to tell a lost lease from a busy machine: so no more than two at once.
-cluster-test: programs ## Stories of several real nodes with faults.
+# Each test starts several nodes, and a busy machine can look like a lost lease. So at most two tests run at once.
+cluster-test: programs ## Tests of several real nodes with faults.
 	$(TEST) --test stories -- --test-threads=2
 
-# An optimised build takes a sixth of the time for a seed. It has to lie elsewhere: the tests build `simulate` too, and
-# compare what both say of one seed.
+# An optimised build runs a seed in a sixth of the time. It needs its own path, because the tests also build `simulate`
+# and compare the output of both builds for one seed.
 SIMULATE := target/optimised/simulate
 
 sim-test: sim-build sim-run ## The deterministic simulation.
@@ -200,20 +200,20 @@ deploy-test: programs deploy-tools $(JS_INSTALLED) $(PY_INSTALLED) ## The files 
 	$(PY)/.venv/bin/ruff check --no-cache --select E4,E7,E9,F,B cluster-tests/deploy
 	$(CALM) $(TEST_CLUSTER) --exec $(PY)/.venv/bin/python cluster-tests/deploy/run.py
 
-# A package of its own, with a target directory of its own: the crate under test brings a TLS library along.
+# A separate package with its own target directory, because the crate under test depends on a TLS library.
 .PHONY: rust-client
 rust-client:
 	@pkg-config --exists openssl || $(call debian,pkg-config libssl-dev)
 	cargo build --locked --manifest-path cluster-tests/rust-client/Cargo.toml --target-dir target/rust-client
 
-# Nodes with an application of their own, which the official server has too: see cluster-tests/matrix/README.md.
-matrix-test: programs rust-client $(JS_INSTALLED) $(PY_INSTALLED) $(CHROMIUM) ## One list of scenarios, by every client library.
+# The nodes run a test application that also exists for the official server: see cluster-tests/matrix/README.md.
+matrix-test: programs rust-client $(JS_INSTALLED) $(PY_INSTALLED) $(CHROMIUM) ## Runs the same scenarios with every client library.
 	@for parser in default msgpack; do \
 		(. $(JS)/matrix/settings.sh && FLOTILLA_SOCKETIO__PARSER=$$parser $(CALM) $(call NODES_OF,scenarios) \
 			--exec bash $(JS)/matrix/run.sh) || exit 1; \
 	done
 
-balancer-test: programs $(JS_INSTALLED) $(HAPROXY) ## The client suites through a round-robin HAProxy before the nodes, for connections and for requests.
+balancer-test: programs $(JS_INSTALLED) $(HAPROXY) ## The client suites through HAProxy, with round-robin by connection and by request.
 	$(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent balancer
 
 browser-test: programs $(JS_INSTALLED) $(CHROMIUM) ## The chat page and the admin UI in Chromium; UPDATE_SCREENSHOT=1 renews docs/chat.png.
@@ -221,7 +221,7 @@ browser-test: programs $(JS_INSTALLED) $(CHROMIUM) ## The chat page and the admi
 	FLOTILLA_APPS=relay,admin FLOTILLA_ADMIN_UI__PASSWORD=password-of-the-test FLOTILLA_ADMIN_UI__DIR=$(CURDIR)/$(ADMIN_UI_DIR) \
 		$(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent admin
 
-# Nodes of an application of their own: no other one is served beside it.
+# Nodes that serve only the application of the given program, and none of the built-in ones.
 DIALECT = FLOTILLA_APPS='[]' $(call NODES_OF,$(1))
 
 dialects-test: programs $(JS_INSTALLED) $(CHROMIUM) ## Applications in each dialect, and the dialects' examples with their pages, on three nodes.
@@ -250,13 +250,13 @@ example-node: programs $(WORKERS_INSTALLED) ## Runs a Node.js chat as two proces
 example-%: programs $(JS_INSTALLED) ## Runs an example of node/examples on three nodes until Ctrl-C: make example-routes.
 	@exec env $(call DIALECT,examples/$*) --port $(PORT)
 
-# Without a sanitizer the stable compiler will do, and there is no unsafe code for one to watch. What is found on
-# the way goes to the first folder of inputs, beside the sources: those in the second are chosen by hand.
+# Fuzzing uses no sanitizer: there is no unsafe code to check, and the stable compiler is then enough. The fuzzer writes
+# new inputs to the first corpus folder, outside the sources. The second folder holds selected inputs.
 FUZZ_TARGETS := $(basename $(notdir $(wildcard node/fuzz/fuzz_targets/*.rs)))
 
 fuzz-test: fuzz-build fuzz-run ## Each fuzz target, of the codecs and of queries, for FUZZ_SECONDS; as many at once as there are cores.
 
-# Without default features: jemalloc would be compiled again.
+# Default features are off, because jemalloc would otherwise be compiled again.
 fuzz-build:
 	RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/node/fuzz/instrument.sh \
 		cargo build --locked --workspace --no-default-features --features flotilla-fuzz/fuzz $(FUZZ_TARGETS:%=--bin fuzz-%)
@@ -267,11 +267,11 @@ fuzz-run:
 			-verbosity=0 -print_final_stats=1 > $$found.log 2>&1; status=$$?; \
 		echo "fuzzing {} for $(FUZZ_SECONDS) s"; [ $$status = 0 ] && grep ^stat:: $$found.log || cat $$found.log; exit $$status'
 
-bench: build ## Measures a cluster of its own, set as the local one: deliveries, latencies, losses, server CPU. BENCH_ARGS="--scenario echo"
+bench: build ## Starts a cluster with the local settings and measures deliveries, latencies, losses, server CPU. BENCH_ARGS="--scenario echo"
 	FLOTILLA_RAFT__DURABILITY=os FLOTILLA_NODE__SCHEDULING=batch \
 		target/release/bench --start $(NODES) --flotilla $(FLOTILLA) $(BENCH_ARGS)
 
-# A package of its own, as rust-client is.
+# A separate package, like rust-client.
 .PHONY: compare
 compare: build $(WORKERS_INSTALLED) ## The same load on socketioxide and the official server, with Redis: COMPARE_ARGS="--scenario join"
 	@command -v redis-server > /dev/null || $(call debian,redis-server)
@@ -279,5 +279,5 @@ compare: build $(WORKERS_INSTALLED) ## The same load on socketioxide and the off
 	cargo build --locked --release --manifest-path cluster-tests/compare/Cargo.toml --target-dir target/compare
 	@python3 cluster-tests/compare/compare.py $(COMPARE_ARGS)
 
-reference: rust-client $(JS_INSTALLED) $(PY_INSTALLED) $(CHROMIUM) ## The client suites against the official server, which shows that they are right.
+reference: rust-client $(JS_INSTALLED) $(PY_INSTALLED) $(CHROMIUM) ## Validates the client suites by running them against the official server.
 	npm --prefix $(JS) run --silent reference
