@@ -1,4 +1,4 @@
-//! Checks a history against what the server promises.
+//! Checks a history against the server's guarantees.
 
 use std::fmt;
 
@@ -13,15 +13,15 @@ mod story;
 
 use story::Story;
 
-/// How a promise was broken.
+/// A broken guarantee.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Violation {
-    /// It was agreed, and one who was meant has not heard it.
+    /// The packet was committed, but a targeted client did not receive it.
     Lost {
         label: Label,
         by: ClientId,
     },
-    /// The machine's own client had not been sent it when its receipt was answered.
+    /// The packet's receipt resolved before the packet was sent to a client of the emitter's node.
     Late {
         label: Label,
         by: ClientId,
@@ -30,44 +30,45 @@ pub enum Violation {
         label: Label,
         by: ClientId,
     },
-    /// It was refused, and heard.
+    /// The packet was refused, but a client received it.
     Undead {
         label: Label,
         by: ClientId,
     },
-    /// Heard by one who was not meant.
+    /// A client received a packet that did not target it.
     Strayed {
         label: Label,
         by: ClientId,
     },
-    /// A connection that the client had lost was sent it, though another one had the socket by then.
+    /// The packet was sent to a lost connection of the client, although another connection already
+    /// had the socket.
     Shared {
         label: Label,
         by: ClientId,
     },
-    /// It was told that it cannot come back, though the window reached.
+    /// A recovery was refused, although the client was within the recovery window.
     Forsaken {
         client: ClientId,
     },
-    /// It came back to somebody else's socket or session.
+    /// The client recovered another client's socket or session.
     Mistaken {
         client: ClientId,
     },
-    /// Nobody emitted it.
+    /// A client received a packet that nobody emitted.
     Invented {
         label: Label,
         by: ClientId,
     },
-    /// A later packet of the same emitter was heard before it.
+    /// A client received the packet after a later packet of the same emitter.
     Overtaken {
         label: Label,
         by: ClientId,
     },
-    /// Two clients heard packets in different orders.
+    /// Two clients received packets in different orders.
     Disordered {
         packets: Vec<Label>,
     },
-    /// Between packets that two clients heard, one of them misses what the other heard.
+    /// The packet sequences of two clients overlap, but one lacks a packet that the other has.
     Gap {
         between: [ClientId; 2],
         at: [Option<Label>; 2],
@@ -77,17 +78,17 @@ pub enum Violation {
         index: u64,
         machines: [usize; 2],
     },
-    /// A node without its peers still called itself ready when its lease was over.
+    /// An isolated node still reported itself as ready after its lease had expired.
     NotFenced {
         machine: usize,
         ms: u64,
     },
-    /// A dead node's sockets were still there.
+    /// A dead node's sockets were still in the state.
     Ghosts {
         machine: usize,
         ms: u64,
     },
-    /// A node did not serve although all had been well for long.
+    /// A node was not ready after a long period without faults.
     Unavailable {
         machine: usize,
         ms: u64,
@@ -97,8 +98,8 @@ pub enum Violation {
         machine: usize,
         ms: u64,
     },
-    /// At the end, when nothing was on its way, a machine's state was not the first one's, or did not
-    /// have exactly the sockets that lived.
+    /// At the end, with no messages in flight, a machine's state differed from the first machine's,
+    /// or did not contain exactly the live sockets.
     Unrest {
         machine: usize,
         index: u64,
@@ -161,8 +162,8 @@ impl fmt::Display for Violation {
     }
 }
 
-/// All broken promises of a history, which has come to rest. `skew_ms`: how far the machines' clocks
-/// differ at most.
+/// Returns all violations in a finished history, with no messages in flight. `skew_ms` is the
+/// maximum difference between the machines' clocks.
 pub(super) fn check(events: &[At], skew_ms: u64) -> Vec<Violation> {
     let story = Story::of(events);
     let mut violations = delivery::check(&story);

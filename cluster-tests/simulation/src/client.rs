@@ -1,4 +1,4 @@
-//! A simulated client's connection: a socket of one machine, whose outbox it reads.
+//! Simulates a client's connection by reading the outbox of a socket on one machine.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
@@ -17,24 +17,24 @@ use super::travel::{self, Traveller};
 const LIMITS: OutboxLimits =
     OutboxLimits { max_bytes: 16 << 20, max_packets: 100_000, policy: OutboxPolicy::Disconnect };
 
-/// What is queued for a client that comes back reaches it after so long at most, or not at all.
+/// A packet queued for a recoverable client arrives within this time, or never.
 const LAG_MS: u64 = 40;
 
 pub(super) fn outbox() -> Arc<Outbox> {
     Arc::new(Outbox::new(LIMITS))
 }
 
-/// What a client has done, by whatever connection.
+/// The counters of a client, shared by all its connections.
 #[derive(Default)]
 pub(super) struct Counts {
     pub(super) emitted: AtomicU32,
-    /// Of its session.
+    /// The last known revision of the client's session.
     pub(super) revision: AtomicU64,
 }
 
 pub(super) struct Client {
     pub(super) id: ClientId,
-    /// How often it had come back when it got this connection.
+    /// The number of this connection: 0 for the client's first, plus 1 for each reconnect.
     visit: u32,
     pub(super) namespace: &'static str,
     pub(super) adapter: Arc<Adapter>,
@@ -42,9 +42,9 @@ pub(super) struct Client {
     pub(super) session: SessionId,
     pub(super) counts: Arc<Counts>,
     pub(super) history: History,
-    /// Itself, if it comes back to its socket when it loses a connection.
+    /// The state that outlives this connection, if the client can recover its socket.
     traveller: Option<Arc<Traveller>>,
-    /// It has been sent its CONNECT.
+    /// The node has sent CONNECT on this connection.
     is_connected: AtomicBool,
 }
 
@@ -92,7 +92,7 @@ impl Client {
         })
     }
 
-    /// Reads what comes, until the connection's end; that is not the client's, if it comes back.
+    /// Reads packets until the connection ends. A recoverable client may outlive the connection.
     pub(super) async fn read(self: Arc<Self>) {
         while self.is_open() {
             poll_fn(|context| self.recipient.outbox.poll_pending(context)).await;
@@ -115,7 +115,7 @@ impl Client {
         }
     }
 
-    /// Takes what is there.
+    /// Handles all packets that are in the outbox now.
     pub(super) fn listen(&self) {
         for encoded in self.take_pending() {
             self.take(&encoded);
@@ -163,8 +163,8 @@ impl Client {
         }
     }
 
-    /// The client loses its connection, which nobody else notices. Of what is on its way it gets a
-    /// part.
+    /// Drops the connection on the client's side, without the node noticing. The client receives a
+    /// random prefix of the packets in flight.
     pub(super) fn lose(&self, draw: &mut Sequence) {
         let Some(traveller) = self.traveller.as_ref().filter(|_| self.is_living()) else { return };
         let pending = self.take_pending();
@@ -175,7 +175,7 @@ impl Client {
         self.history.add(traveller.lose(now_ms()));
     }
 
-    /// The connection ends at its machine. A client that comes back is away by it.
+    /// Ends the connection on the node's side. A recoverable client may reconnect later.
     pub(super) fn end(&self) {
         let Some(traveller) = &self.traveller else { return self.leave() };
         if self.is_living() {
@@ -186,7 +186,7 @@ impl Client {
         self.recipient.outbox.nudge();
     }
 
-    /// The client leaves for good, and says so.
+    /// Leaves the namespace explicitly and permanently.
     pub(super) fn leave(&self) {
         if self.is_living() {
             self.listen();
@@ -196,7 +196,7 @@ impl Client {
         }
     }
 
-    /// Whether it is connected by this, or about to be.
+    /// Whether the client is connected, or is connecting, through this connection.
     pub(super) fn is_living(&self) -> bool {
         self.history.is_living(self.id, self.visit)
     }
@@ -216,7 +216,7 @@ fn label(text: &str) -> Label {
 #[derive(Clone, Default)]
 pub(super) struct Clients(Arc<Mutex<Connections>>);
 
-/// By client, and how often he had come back.
+/// The key is the client and the number of its connection.
 type Connections = BTreeMap<(ClientId, u32), Arc<Client>>;
 
 impl Clients {
@@ -228,7 +228,7 @@ impl Clients {
         self.lock().remove(&(client.id, client.visit));
     }
 
-    /// Has all of them take what is there.
+    /// Makes every client handle the packets in its outbox.
     pub(super) fn listen(&self) {
         for client in self.all() {
             client.listen();

@@ -1,4 +1,4 @@
-//! What goes wrong in a simulation, and how that is done to the machines.
+//! Defines the faults of a simulation and injects them into the network.
 
 use std::time::{Duration, SystemTime};
 
@@ -16,10 +16,11 @@ pub enum FaultKind {
     KillLeader,
     /// All processes die at about the same time.
     KillAll,
-    /// A machine vanishes without a word, and loses what its disk had not synced.
+    /// A machine stops without closing its connections, and loses its unsynced writes.
     PowerCut,
-    /// A process dies, and its disk is gone: the machine comes back as another node. A cluster of
-    /// three bears that once in so short a time; after that it is a [`Kill`](Self::Kill).
+    /// A process dies and loses its disk, so the machine comes back as a new node. A cluster of
+    /// three tolerates this only once in such a short run. Later faults of this kind act as a
+    /// [`Kill`](Self::Kill).
     DiskLoss,
     Isolate,
     IsolateLeader,
@@ -27,11 +28,11 @@ pub enum FaultKind {
     OneWay,
     /// Two machines cannot reach each other, the third reaches both.
     Bridge,
-    /// What two machines send each other waits, and comes all at once.
+    /// The network holds back a machine's traffic in both directions, then delivers it all at once.
     Hold,
     /// Packets get lost, so that connections break.
     Loss,
-    /// One machine is far away.
+    /// The links of one machine have a high latency.
     Latency,
     /// The leader is isolated, and another machine is killed.
     TwoAtOnce,
@@ -54,12 +55,12 @@ impl FaultKind {
         Self::TwoAtOnce,
     ];
 
-    /// A number's kind.
+    /// Maps any number to a kind.
     pub(super) fn of(number: u64) -> Self {
         Self::ALL[(number % Self::ALL.len() as u64) as usize]
     }
 
-    /// Whether it is the leader's.
+    /// Whether the fault targets the leader.
     pub(super) fn means_leader(self) -> bool {
         matches!(self, Self::KillLeader | Self::IsolateLeader | Self::TwoAtOnce)
     }
@@ -68,13 +69,13 @@ impl FaultKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Fault {
     pub kind: FaultKind,
-    /// Whom it hits, or hits first.
+    /// The machine that the fault hits, or hits first.
     pub machine: usize,
-    /// Of one-way faults: what it sends is lost, not what it is sent.
+    /// For one-way faults: true drops the machine's outgoing traffic, false its incoming traffic.
     pub outward: bool,
 }
 
-/// A fault to come: how long it lasts, and how long nothing else happens afterwards.
+/// A planned fault, with its duration and the fault-free time after it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Episode {
     pub(super) fault: Fault,
@@ -82,14 +83,14 @@ pub(super) struct Episode {
     pub(super) calm_ms: u64,
 }
 
-/// After so long a calm, all is as it should be.
+/// The cluster must be healthy after this time without faults.
 pub(super) const LONG_CALM_MS: u64 = 7_000;
 
 impl Episode {
     pub(super) fn draw(kind: FaultKind, draw: &mut Sequence, machines: usize) -> Self {
         let machine = draw.below(machines as u64) as usize;
         let outward = draw.below(2) == 0;
-        // Some are over before a lease is, some are not.
+        // Some faults are shorter than a lease, and some are longer.
         let lasts_ms =
             if draw.below(2) == 0 { 100 + draw.below(2_000) } else { 3_500 + draw.below(3_000) };
         let calm_ms = if draw.below(2) == 0 { LONG_CALM_MS } else { 100 + draw.below(2_000) };
@@ -97,7 +98,7 @@ impl Episode {
     }
 }
 
-/// The simulated network, and what is the matter with it.
+/// Tracks which links of the simulated network work.
 #[derive(Debug)]
 pub(super) struct Network {
     machines: usize,
@@ -181,7 +182,8 @@ impl Network {
 
 pub(super) const MAX_LATENCY: Duration = Duration::from_millis(8);
 
-/// A network of machines without faults so far, and its clock. What is sent arrives at the next tick, or a later one.
+/// Creates a simulated network without faults, and its clock. A message arrives at the next tick or
+/// later.
 pub(super) fn simulated_network(seed: u64, tick: Duration) -> Sim<'static> {
     turmoil::Builder::new()
         .rng_seed(seed)

@@ -1,5 +1,5 @@
-//! A simulation of how a cluster forms: from empty disks, by way of slow and broken links, of machines that start one
-//! after the other and die meanwhile.
+//! Simulates cluster formation from empty disks, with slow and broken links, staggered starts and
+//! crashes.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -20,41 +20,41 @@ use super::machine::{Machine, name};
 /// How many machines make a cluster. In some runs there is one more, which joins it.
 const EXPECTED: usize = 3;
 
-/// What is sent arrives at the next tick, or a later one.
+/// A message arrives at the next tick or later.
 const TICK_MS: u64 = 4;
 
-/// When links are calm at the soonest.
+/// The earliest time at which slow links return to normal.
 const CALM_FROM_MS: u64 = 1_200;
 
-/// Once all is well, the cluster must be there after so long. A founder that does not get its pledges gives up after
-/// ten seconds; then all begin anew.
+/// The cluster must form within this time after the last fault. A founder that does not get its
+/// pledges gives up after ten seconds, and then all nodes start over.
 const PATIENCE_MS: u64 = 15_000;
 
-/// The forming of a cluster, from a seed.
+/// A seeded simulation of cluster formation.
 #[derive(Clone, Copy, Debug)]
 pub struct Forming {
     pub seed: u64,
     pub bug: Option<PlantedBug>,
 }
 
-/// What came of it.
+/// The result of a simulated cluster formation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Formed {
     pub seed: u64,
-    /// The cluster's id, if all machines came to be members of one.
+    /// The cluster's id, if all machines became members of one cluster.
     pub cluster: Option<u64>,
-    /// When that was.
+    /// When all machines were ready.
     pub ms: u64,
-    /// Machines that died before.
+    /// The number of crashes before the cluster formed.
     pub deaths: usize,
-    /// Of these, those that had pledged themselves, and had no cluster yet.
+    /// How many of these crashes hit a machine that had pledged but had no cluster yet.
     pub deaths_of_pledged: usize,
-    /// A machine was not of the first ones.
+    /// The run has one more machine than the cluster needs to form.
     pub has_latecomer: bool,
     pub violations: Vec<Violation>,
 }
 
-/// What happens to machines, each at its time.
+/// A scheduled fault or repair.
 #[derive(Clone, Copy, Debug)]
 enum Trouble {
     Death {
@@ -94,11 +94,11 @@ struct World {
     ms: u64,
     draw: Sequence,
     machines: Vec<Arc<Machine>>,
-    /// When each happens: the first one last.
+    /// The schedule in reverse order of time: the next item is last.
     troubles: Vec<(u64, Trouble)>,
-    /// Who has been seen with a pledge and without a cluster.
+    /// The machines that were seen with a pledge and without a cluster.
     have_pledged: BTreeSet<usize>,
-    /// From then on all is well.
+    /// No fault is active after this time.
     calm_from_ms: u64,
     /// Clusters that a machine was a member of.
     clusters: BTreeSet<u64>,
@@ -113,7 +113,7 @@ impl World {
         let machines: Vec<_> = (0..count).map(|number| machine(number, count, bug)).collect();
         let mut started_ms = 0;
         for machine in &machines {
-            // Most are started at about the same time.
+            // Most machines start at about the same time.
             let range_ms = if draw.below(8) == 0 { 2_000 } else { 200 };
             let starts_at_ms = draw.below(range_ms);
             started_ms = started_ms.max(starts_at_ms);
@@ -206,7 +206,8 @@ impl World {
         }
     }
 
-    /// The moments after a pledge are short: few die in them by chance.
+    /// Schedules crashes for some machines that have just pledged. This phase is short, so random
+    /// crashes rarely hit it.
     fn aim_at_pledged(&mut self) {
         for machine in 0..self.machines.len() {
             let has_pledged = is_only_pledged(&self.machines[machine]);
@@ -222,7 +223,7 @@ impl World {
         }
     }
 
-    /// There is never a second cluster; and at some time all machines serve in one.
+    /// Checks that no second cluster exists, and records when all machines are ready.
     fn look(&mut self) {
         let mut serving = 0;
         for machine in &self.machines {
@@ -247,7 +248,7 @@ impl World {
         }
     }
 
-    /// Whoever does not serve.
+    /// Records a violation for each machine that is not ready.
     fn complain(&mut self) {
         for machine in &self.machines {
             let status = machine.raft().map(|raft| *raft.status().borrow());
@@ -259,7 +260,7 @@ impl World {
     }
 }
 
-/// It has pledged itself to a cluster that is not there yet, as far as it knows.
+/// Whether the machine has pledged itself to a cluster that, as far as it knows, has not formed.
 fn is_only_pledged(machine: &Machine) -> bool {
     machine.raft().is_some_and(|raft| raft.cluster_id().is_some() && raft.voters().is_empty())
 }
@@ -269,7 +270,7 @@ fn machine(number: usize, count: usize, bug: Option<PlantedBug>) -> Arc<Machine>
     Machine::idle(number, count, EXPECTED, disk)
 }
 
-/// The first one last. All machines have been started at `started_ms`.
+/// Returns a random schedule in reverse order of time. All machines have started by `started_ms`.
 fn draw_troubles(count: usize, started_ms: u64, draw: &mut Sequence) -> Vec<(u64, Trouble)> {
     let mut troubles = Vec::new();
     let mut dead_until = vec![0; count];
@@ -288,7 +289,8 @@ fn draw_troubles(count: usize, started_ms: u64, draw: &mut Sequence) -> Vec<(u64
         troubles.push((from_ms, Trouble::Cut { from, to }));
         troubles.push((from_ms + 200 + draw.below(1_300), Trouble::Repair { from, to }));
     }
-    // A cluster may come to be while a slow link is asked once, but not so slow that no answer comes in time.
+    // A slow link is slow enough that a cluster can form during one request, but not so slow that
+    // the request times out.
     for link in pairs(count) {
         if draw.below(6) == 0 {
             let latency_ms = 100 + draw.below(300);

@@ -1,4 +1,4 @@
-//! Reads what a client gets: WebSocket frames with Socket.IO packets, as the protocols' pages say.
+//! Parses the WebSocket frames and Socket.IO packets that a client receives, by the specifications.
 
 use serde::Deserialize;
 
@@ -6,13 +6,13 @@ use serde::Deserialize;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Packet {
     Connect(Connect),
-    /// The first argument after the event's name, a text; and in a recoverable namespace the
-    /// offset, which is the last one.
+    /// The string argument after the event's name, and the offset. The offset is the last argument,
+    /// and only a recoverable namespace sends it.
     Event(String, Option<String>),
     Disconnect,
 }
 
-/// What a CONNECT tells a client of its socket.
+/// The payload of the server's CONNECT.
 #[derive(Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub(super) struct Connect {
@@ -20,9 +20,9 @@ pub(super) struct Connect {
     pub(super) pid: Option<String>,
 }
 
-/// The packets of unmasked text frames, one after the other, for one namespace.
+/// Parses consecutive unmasked text frames into the packets of one namespace.
 ///
-/// It panics on everything that a server must not send here.
+/// Panics on anything that a server must not send here.
 pub(super) fn parse(mut frames: &[u8], namespace: &str) -> Vec<Packet> {
     let mut packets = Vec::new();
     while !frames.is_empty() {

@@ -1,4 +1,4 @@
-//! What happened in a simulation, in the order in which it happened.
+//! Records the events of a simulation in order.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -9,24 +9,24 @@ use flotilla::raft::state::Outcome;
 
 use super::faults::Fault;
 
-/// A simulated client: no two lives have the same number.
+/// Identifies a simulated client. Ids are never reused.
 pub type ClientId = u32;
 
-/// A packet: who emitted it, and which of his it is.
+/// Identifies a packet by its emitter and the emitter's sequence number.
 pub type Label = (ClientId, u32);
 
-/// Who is meant by a packet.
+/// The target of a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Aim {
     All,
     Room(u8),
-    /// Everyone whose session is of the group.
+    /// All clients whose session has this group.
     Group(u8),
     /// One socket, by its id.
     Client(ClientId),
 }
 
-/// What changes about a client, and thereby which aims mean it.
+/// A change of a client's rooms or session. It affects which packets target the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Alteration {
     Join(u8),
@@ -34,11 +34,11 @@ pub enum Alteration {
     Group(u8),
 }
 
-/// How a receipt was answered.
+/// The result of a proposal, as its receipt reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Answer {
     Agreed,
-    /// It will never be.
+    /// The change will never take effect.
     Refused,
     Unknown,
 }
@@ -71,36 +71,36 @@ pub enum Event {
         machine: usize,
         namespace: &'static str,
     },
-    /// The client got its CONNECT. If it had been [`Returning`](Self::Returning), its socket is its
-    /// own again.
+    /// The client got its CONNECT. After [`Returning`](Self::Returning), this means that it has
+    /// recovered its socket.
     Connected {
         client: ClientId,
     },
-    /// Its connection was lost: it hears nothing until it is back.
+    /// The client lost its connection. It receives nothing until it reconnects.
     Away {
         client: ClientId,
     },
-    /// It asks a machine for its socket.
+    /// The client asks a machine to recover its socket.
     Returning {
         client: ClientId,
         machine: usize,
     },
-    /// It was told that its socket is over, and is somebody else from now on.
+    /// The recovery was refused because the socket has ended. This client id ends too.
     Refused {
         client: ClientId,
     },
-    /// It was given the socket or the session of somebody else.
+    /// The client got another client's socket or session.
     Mistaken {
         client: ClientId,
     },
-    /// A machine sent it this by a connection that it had lost: its first one, or the one of so
-    /// many returns.
+    /// A machine sent a packet on a connection that the client had lost. `visit` is the number of
+    /// this connection, counted from 0.
     Wasted {
         client: ClientId,
         visit: u32,
         label: Label,
     },
-    /// It left, was closed, or died with its machine; it hears nothing more.
+    /// The client left, was disconnected, or died with its machine. It receives nothing more.
     Ended {
         client: ClientId,
     },
@@ -140,12 +140,12 @@ pub struct At {
     pub event: Event,
 }
 
-/// The simulated time, for whoever is on a simulated machine.
+/// The simulated time. Returns 0 outside a simulated machine.
 pub(super) fn now_ms() -> u64 {
     turmoil::sim_elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64)
 }
 
-/// The history that everything in a simulation adds to. Clones are the same.
+/// The event log of a whole simulation. Clones share the same log.
 #[derive(Clone, Debug, Default)]
 pub struct History(Arc<Mutex<Inner>>);
 
@@ -155,7 +155,7 @@ struct Inner {
     next_client: ClientId,
     /// The clients that are connected or about to be.
     living: BTreeMap<ClientId, Whereabouts>,
-    /// Those that have lost their connections, and may come back.
+    /// The clients that have lost their connections and may reconnect.
     away: BTreeMap<ClientId, Whereabouts>,
 }
 
@@ -163,7 +163,7 @@ struct Inner {
 #[derive(Clone, Copy, Debug)]
 struct Whereabouts {
     machine: usize,
-    /// How often the client has come back.
+    /// How often the client has reconnected.
     visit: u32,
 }
 
@@ -172,8 +172,8 @@ impl History {
         self.add_at(now_ms(), event);
     }
 
-    /// For whoever is outside the simulated machines. What a client did after its end is its
-    /// last words, which nobody hears.
+    /// Adds an event with an explicit time, for callers outside the simulated machines. Ignores
+    /// `Ended` and `Away` for a client that has already ended.
     pub(super) fn add_at(&self, ms: u64, event: Event) {
         let mut inner = self.lock();
         if inner.note(&event) {
@@ -191,13 +191,13 @@ impl History {
         client
     }
 
-    /// A client that was away is at a machine; how often it has come back.
+    /// Records that a client reconnects to `machine`. Returns how often it has reconnected.
     pub(super) fn return_client(&self, client: ClientId, machine: usize) -> u32 {
         self.add(Event::Returning { client, machine });
         self.lock().living[&client].visit
     }
 
-    /// Whether a client's connection, the one of so many returns, is its last, and not lost.
+    /// Whether connection number `visit` is the client's latest connection and is not lost.
     pub(super) fn is_living(&self, client: ClientId, visit: u32) -> bool {
         self.lock().living.get(&client).is_some_and(|now| now.visit == visit)
     }
@@ -206,7 +206,7 @@ impl History {
         self.lock().living.keys().copied().collect()
     }
 
-    /// The clients whose connections a machine has.
+    /// The clients that are connected to `machine`.
     pub(super) fn living_on(&self, machine: usize) -> Vec<ClientId> {
         let inner = self.lock();
         let on = inner.living.iter().filter(|(_, now)| now.machine == machine);
@@ -230,7 +230,7 @@ impl History {
 }
 
 impl Inner {
-    /// Keeps up with where clients are; false if the event says nothing new.
+    /// Updates where the clients are connected. Returns false if the event is redundant.
     fn note(&mut self, event: &Event) -> bool {
         match *event {
             Event::Ended { client } => {

@@ -1,10 +1,9 @@
-//! The deterministic simulation: the production modules of raft, peers and adapter, three machines
-//! of them in one thread, on a simulated network, under a clock and with random numbers that a seed
-//! repeats.
+//! Simulates a cluster deterministically. Three machines run the production raft, peers and adapter
+//! modules in one thread, with a simulated network, a simulated clock and seeded random numbers.
 //!
-//! A process has one simulation: when a simulated machine crashes, tokio drops its tasks in an order
-//! that follows from their ids, and ids are counted for the whole process. Two simulations beside
-//! each other would shift each other's.
+//! Run only one simulation per process. When a simulated machine crashes, tokio drops its tasks in
+//! an order that depends on their ids, and task ids are global to the process. Two concurrent
+//! simulations would change each other's ids.
 
 mod checks;
 mod client;

@@ -23,10 +23,10 @@ use super::travel::{self, Gate};
 
 const PORT: u16 = 7000;
 
-/// Where each process has clients that do not come back, and how many.
+/// The namespaces of a process's non-recoverable clients: one entry for each concurrent client.
 const SEATS: [&str; 3] = ["/", "/", "/other"];
 
-/// Few, so that every run has snapshots, and restarted machines are behind them.
+/// Small, so that every run takes snapshots and restarted machines lag behind them.
 const SNAPSHOT_INTERVAL: u64 = 250;
 
 /// Short, so that most runs in which a disk is lost see its node replaced.
@@ -35,16 +35,16 @@ const REPLACE_VOTER_AFTER: Duration = Duration::from_secs(10);
 pub(super) struct Machine {
     pub(super) number: usize,
     pub(super) count: usize,
-    /// How many make a cluster.
+    /// The number of machines needed to form a cluster.
     pub(super) expected: usize,
     pub(super) disk: Mutex<MemoryDisk>,
-    /// How far its clock is ahead of the others'.
+    /// How far this machine's clock is ahead of the simulated time.
     pub(super) skew_ms: u64,
     pub(super) history: History,
     pub(super) town: Town,
-    /// Of the process that runs, if one does.
+    /// The raft instance of the running process, if there is one.
     pub(super) raft: Mutex<Weak<Raft>>,
-    /// How many processes it has had.
+    /// How many processes have started on this machine.
     pub(super) processes: AtomicUsize,
 }
 
@@ -73,7 +73,7 @@ impl Machine {
         })
     }
 
-    /// The process: it runs until the machine crashes.
+    /// Runs a node and its clients until the machine crashes.
     pub(super) async fn run(self: Arc<Self>) -> turmoil::Result {
         let tasks = TaskTracker::new();
         let backbone = self.start(&tasks).await?;
@@ -91,7 +91,7 @@ impl Machine {
         std::future::pending().await
     }
 
-    /// What a process consists of, without clients.
+    /// Starts a node without clients.
     pub(super) async fn start(&self, tasks: &TaskTracker) -> turmoil::Result<Backbone> {
         let listener = TcpListener::bind(("0.0.0.0", PORT)).await?;
         let (options, stop) = (self.options(), CancellationToken::new());
@@ -103,7 +103,7 @@ impl Machine {
         Ok(backbone)
     }
 
-    /// One client after the other, while the node takes any.
+    /// Runs one client after another. Each client starts only when the node is ready.
     async fn fill_seat(
         self: Arc<Self>,
         namespace: &'static str,
@@ -130,7 +130,7 @@ impl Machine {
         }
     }
 
-    /// Where the clients of the recoverable namespace come in.
+    /// Creates the acceptor for clients of the recoverable namespace.
     fn gate(&self, backbone: &Backbone, clients: &Clients, tasks: &TaskTracker) -> Gate {
         let (name, mode) = (travel::NAMESPACE.into(), DeliveryMode::Replicated);
         Gate {
@@ -144,8 +144,8 @@ impl Machine {
         }
     }
 
-    /// The first process of the first machine stands for the released version: the cluster is upgraded when that machine
-    /// has crashed.
+    /// The first process of the first machine acts as the released version. So the cluster is
+    /// upgraded after that machine has crashed.
     fn max_feature_level(&self) -> Option<u32> {
         let is_first = self.processes.fetch_add(1, Ordering::Relaxed) == 0;
         (self.number == 0 && is_first).then_some(1)
@@ -154,7 +154,8 @@ impl Machine {
     fn options(&self) -> Options {
         let skew_ms = self.skew_ms;
         let clock = move || {
-            // Outside of the machines, where the run looks at a node's numbers, there is no time.
+            // There is no simulated time outside the machines, where the run reads a node's
+            // metrics.
             let now = turmoil::since_epoch().unwrap_or_default();
             now.as_millis() as u64 + skew_ms
         };
@@ -177,7 +178,8 @@ impl Machine {
             dialer: Dialer::new(dial),
             threads: Threads::Shared,
             disk: Some(self.disk().clone()),
-            // An index is a node's own affair: some have it, and all must do the same.
+            // A session index is local to a node. Only some nodes get one, and all must behave the
+            // same.
             session_keys: SessionKeys::new(self.number.is_multiple_of(2).then_some("group")),
             clock: Some(Arc::new(clock)),
         }
@@ -187,13 +189,13 @@ impl Machine {
         self.disk.lock().expect("nothing panics while it holds the disk")
     }
 
-    /// Of the process that runs, once it has started.
+    /// The raft instance of the running process, once it has started.
     pub(super) fn raft(&self) -> Option<Arc<Raft>> {
         self.raft.lock().expect("nothing panics while it holds it").upgrade()
     }
 }
 
-/// Until the process ends.
+/// Records each time that the node stops being ready. Runs until the process ends.
 async fn note_fences(machine: usize, raft: Arc<Raft>, history: History) {
     let mut status = raft.status();
     // The sender lives as long as the process.

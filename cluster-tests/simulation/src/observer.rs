@@ -1,4 +1,4 @@
-//! Looks at all machines after each simulated millisecond, for what no client can see.
+//! Checks all machines after each tick, for violations that no client can see.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,23 +13,23 @@ use super::machine::Machine;
 /// A node without its peers must fence itself within the lease.
 const LEASE_MS: u64 = 3_000;
 
-/// A state's digest costs as much as its snapshot, so not all are compared. States that have parted
-/// stay apart.
+/// A state's digest costs as much as its snapshot, so only some indexes are compared. That is
+/// enough, because states that have diverged stay different.
 const COMPARED_EVERY: u64 = 4;
 
-/// A dead node's sockets are gone after so long.
+/// A dead node's sockets must be gone after this time.
 const GHOSTS_GONE_MS: u64 = 5_000;
 
 #[derive(Debug)]
 pub(super) struct Observer {
-    /// What a replica had agreed on at an index: the first to come there says, the others must agree.
+    /// For each index, the first machine seen there and its digest. The other machines must match.
     digests: BTreeMap<u64, (usize, u64)>,
     pub(super) states_compared: usize,
     pub(super) fences_checked: usize,
     pub(super) deaths_checked: usize,
     /// The index that each machine was last seen at.
     seen: Vec<u64>,
-    /// Since when each machine has no link to another one that runs.
+    /// For each machine, since when it has had no link to a running peer.
     lonely_since: Vec<Option<u64>>,
     /// Incarnations that died, and when their sockets must be gone if nothing else happens.
     dead: Vec<(Owner, u64)>,
@@ -50,7 +50,7 @@ impl Observer {
         }
     }
 
-    /// Looks at everything at `ms`.
+    /// Runs the checks for the tick at `ms`.
     pub(super) fn look(&mut self, ms: u64, machines: &[Arc<Machine>], network: &Network) {
         let rafts: Vec<_> = machines.iter().map(|machine| machine.raft()).collect();
         for (machine, raft) in rafts.iter().enumerate() {
@@ -104,7 +104,7 @@ impl Observer {
         }
     }
 
-    /// A process is about to be killed at `ms`, while all is well otherwise.
+    /// Records that a process will be killed at `ms` in an otherwise healthy cluster.
     pub(super) fn note_death(&mut self, ms: u64, raft: &Raft) {
         if let Some(incarnation) = raft.incarnation() {
             let owner = Owner { node: raft.node_id(), incarnation };
@@ -112,7 +112,8 @@ impl Observer {
         }
     }
 
-    /// Something else goes wrong: when the dead are noticed is anybody's guess.
+    /// Cancels the pending checks of dead nodes. After another fault, there is no bound on when the
+    /// cluster detects a death.
     pub(super) fn forget_dead(&mut self) {
         self.dead.clear();
     }
@@ -121,7 +122,7 @@ impl Observer {
         let Some(at) = self.dead.iter().position(|(_, due)| *due <= ms) else { return };
         let (dead, _) = self.dead.remove(at);
         for (machine, raft) in rafts.iter().enumerate() {
-            // One that has just started does not know of anything yet.
+            // Skip a node that has just started, because its state is not current yet.
             let Some(raft) = raft else { continue };
             if *raft.status().borrow() != Status::Ready {
                 continue;
@@ -133,7 +134,7 @@ impl Observer {
         }
     }
 
-    /// All has been well for long.
+    /// Checks that all nodes are ready. Call this after a long period without faults.
     pub(super) fn check_available(&mut self, ms: u64, machines: &[Arc<Machine>]) {
         for machine in machines {
             let status = machine.raft().map(|raft| *raft.status().borrow());
@@ -143,8 +144,9 @@ impl Observer {
         }
     }
 
-    /// Nothing is on its way any more: all replicas are equal, and know exactly the sockets that live.
-    /// Those of `missing` clients may be there too, but nobody's: their window may not be over.
+    /// Checks that all replicas are equal and contain exactly the live sockets. Call this when no
+    /// messages are in flight. The `missing` sockets may also exist if they are detached, because
+    /// their recovery window may not have expired.
     pub(super) fn check_rest(
         &mut self,
         machines: &[Arc<Machine>],

@@ -1,4 +1,4 @@
-//! What a simulation's process tells of it.
+//! Builds the report that a simulation process prints.
 
 use std::collections::BTreeSet;
 
@@ -12,9 +12,9 @@ use super::run::{Coverage, Outcome};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Report {
     pub seed: u64,
-    /// How many there were.
+    /// The number of events in the history.
     pub events: usize,
-    /// Of the history: equal in two runs that went alike.
+    /// The hash of the history. Identical runs have the same hash.
     pub hash: u64,
     pub violations: Vec<Violation>,
     pub coverage: Coverage,
@@ -22,7 +22,7 @@ pub struct Report {
     pub returns: Returns,
 }
 
-/// How many emits were answered so.
+/// The number of emits with each result.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Answers {
     pub agreed: usize,
@@ -45,14 +45,14 @@ impl Report {
     }
 }
 
-/// How clients came back to their sockets.
+/// Statistics of socket recoveries.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Returns {
     pub recovered: usize,
     pub refused: usize,
-    /// Packets that they had missed, and got.
+    /// Missed packets that clients received during a recovery.
     pub replayed: usize,
-    /// Packets to connections that they had lost.
+    /// Packets sent to connections that the clients had lost.
     pub wasted: usize,
 }
 
@@ -82,7 +82,7 @@ impl Returns {
         returns
     }
 
-    /// Those of several runs together.
+    /// Adds the counts of another run.
     pub fn add(&mut self, other: &Self) {
         self.recovered += other.recovered;
         self.refused += other.refused;
@@ -105,7 +105,7 @@ impl Answers {
         answers
     }
 
-    /// Those of several runs together.
+    /// Adds the counts of another run.
     pub fn add(&mut self, other: &Self) {
         self.agreed += other.agreed;
         self.refused += other.refused;

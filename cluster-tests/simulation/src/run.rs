@@ -22,14 +22,14 @@ pub const MACHINES: usize = 3;
 /// How long a cluster may take to form.
 const FORMING_MS: u64 = 20_000;
 
-/// What is sent arrives at the next tick, or a later one.
+/// A message arrives at the next tick or later.
 const TICK_MS: u64 = 2;
 
-/// Of a disk that takes the place of one that was lost.
+/// The sync time of a disk that replaces a lost one.
 const SYNC_TIME: Duration = Duration::from_millis(3);
 
-/// At the end: to say the last word, and to hear what is on its way, which a proposal may be for
-/// several of its timeouts.
+/// The two final phases: clients send their last packets, then only receive the packets in flight.
+/// A proposal can stay in flight for several of its timeouts.
 const LAST_WORDS_MS: u64 = 2_000;
 const LISTENING_MS: u64 = 8_000;
 
@@ -37,12 +37,12 @@ const LISTENING_MS: u64 = 8_000;
 #[derive(Clone, Copy, Debug)]
 pub struct Run {
     pub seed: u64,
-    /// Faults begin as long as this lasts.
+    /// How long new faults are injected.
     pub trouble: Duration,
     pub bug: Option<PlantedBug>,
 }
 
-/// What came of it.
+/// The result of a run.
 #[derive(Debug)]
 pub struct Outcome {
     pub history: History,
@@ -50,23 +50,23 @@ pub struct Outcome {
     pub coverage: Coverage,
 }
 
-/// What a run has to say something about.
+/// Counts the faults and checks that a run exercised.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Coverage {
     /// How often each class of faults came up.
     pub faults: BTreeMap<FaultKind, usize>,
     /// States of two replicas that were compared at the same index.
     pub states_compared: usize,
-    /// Writes that a crash took from a disk before they were synced.
+    /// Unsynced writes that were lost in crashes.
     pub writes_lost: usize,
-    /// Nodes that were looked at when they had been without their peers for a lease.
+    /// Checks of a node that had been isolated for longer than a lease.
     pub fences_checked: usize,
-    /// Deaths after which it was seen whether the sockets had gone.
+    /// Checks that a dead node's sockets were gone.
     pub deaths_checked: usize,
 }
 
 impl Coverage {
-    /// That of several runs together.
+    /// Adds the counts of another run.
     pub fn add(&mut self, other: &Self) {
         for (kind, times) in &other.faults {
             *self.faults.entry(*kind).or_default() += times;
@@ -100,7 +100,7 @@ struct World {
     history: History,
     town: Town,
     coverage: Coverage,
-    /// All was well for long when the last fault began.
+    /// A long period without faults preceded the latest fault.
     was_settled: bool,
     lost_disk: bool,
     bug: Option<PlantedBug>,
@@ -114,11 +114,12 @@ impl World {
         let mut draw = Sequence::new(seed);
         let mut sim = simulated_network(seed, Duration::from_millis(TICK_MS));
         let (history, town) = (History::default(), Town::default());
-        // Only where clocks agree it is certain how long clients may be away.
+        // Half of the seeds have a small skew, because the time that a client may stay away is
+        // certain only if the clocks agree.
         let max_skew_ms = if seed.is_multiple_of(2) { 20_000 } else { 2_000 };
         let machines: Vec<_> = (0..MACHINES)
             .map(|number| {
-                // Many are told that a write is stored when it is made, as by an operating system.
+                // Many disks confirm a write immediately, like an operating system's page cache.
                 let sync_time = Duration::from_millis(draw.below(9).saturating_sub(3));
                 let disk = MemoryDisk::slow(sync_time).with_planted_bug(bug);
                 Arc::new(Machine {
@@ -159,7 +160,7 @@ impl World {
         self.form()?;
         self.pass(1_000)?;
         let until = self.ms + trouble_ms;
-        // A row of seeds has every kind of fault.
+        // The seed selects the first fault, so that consecutive seeds cover every kind.
         let mut next_kind = Some(FaultKind::of(self.seed));
         while self.ms < until {
             let kind = next_kind.take().unwrap_or_else(|| FaultKind::of(self.draw.next()));
@@ -190,7 +191,7 @@ impl World {
         Ok(())
     }
 
-    /// One fault, from its beginning to the end of the calm after it.
+    /// Runs one fault and the fault-free time after it.
     fn suffer(&mut self, Episode { mut fault, lasts_ms, calm_ms }: Episode) -> Result<(), Broken> {
         if fault.kind.means_leader() {
             fault.machine = self.leader().unwrap_or(fault.machine);
@@ -221,7 +222,7 @@ impl World {
         Ok(())
     }
 
-    /// Those whose processes die.
+    /// The machines whose processes the fault kills.
     fn victims(Fault { kind, machine, .. }: Fault) -> Vec<usize> {
         match kind {
             FaultKind::Kill | FaultKind::KillLeader | FaultKind::PowerCut | FaultKind::DiskLoss => {
@@ -265,7 +266,7 @@ impl World {
         self.machines.iter().find(leads).map(|machine| machine.number)
     }
 
-    /// Lets simulated time pass: at least so much.
+    /// Advances the simulated time by at least `ms`.
     fn pass(&mut self, ms: u64) -> Result<(), Broken> {
         for _ in 0..ms.div_ceil(TICK_MS) {
             self.sim.step().map_err(|error| error.to_string())?;
@@ -275,11 +276,11 @@ impl World {
         Ok(())
     }
 
-    /// The end: what clients saw is checked.
+    /// Ends the run and checks the clients' history.
     fn close(self) -> Outcome {
         let Self { sim, observer, history, mut coverage, machines, .. } = self;
         let skew_ms = machines.iter().map(|machine| machine.skew_ms).max().unwrap_or_default();
-        // The processes end before what they write to is judged.
+        // Stop the processes before the check, because they write to the history.
         drop(sim);
         let mut violations = observer.violations;
         violations.extend(checks::check(&history.events(), skew_ms));

@@ -1,4 +1,4 @@
-//! What simulated clients do: they come, talk, change rooms and sessions, and go.
+//! Drives simulated clients: they connect, emit, change rooms and sessions, and disconnect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,22 +18,22 @@ use super::client::{Client, Clients, text};
 use super::history::{Aim, Alteration, Answer, ClientId, Event};
 use super::travel::Travellers;
 
-/// Rooms and groups of sessions that clients are in or not.
+/// The number of rooms, and of session groups.
 const CIRCLES: u64 = 3;
 
-/// Between two acts of a client, about.
+/// The average pause between two actions of a client.
 const PAUSE_MS: u64 = 250;
 
-/// Acts of a client before another one takes its place.
+/// The average number of actions before a new client replaces a client.
 const ACTS: u64 = 100;
 
-/// What all machines' clients share.
+/// State that the clients of all machines share.
 #[derive(Clone, Default)]
 pub(super) struct Town {
-    /// Who can be written to.
+    /// The sockets that a packet can target.
     sockets: Arc<Mutex<BTreeMap<ClientId, (&'static str, SocketId)>>>,
     pub(super) travellers: Travellers,
-    /// Set when the last word has been said.
+    /// Set at the end of a run, when clients must stop sending.
     quiet: Arc<AtomicBool>,
 }
 
@@ -56,7 +56,7 @@ impl Town {
         clients.iter().filter_map(|client| Some(sockets.get(client)?.1)).collect()
     }
 
-    /// One of the namespace's sockets, dead or alive.
+    /// Picks one of the namespace's newest sockets, which may have ended.
     fn any(&self, namespace: &str, draw: &mut Sequence) -> Option<(ClientId, SocketId)> {
         let sockets = self.sockets.lock().expect("nothing panics while it holds the sockets");
         let mut recent = sockets.iter().rev().filter(|(_, (of, _))| *of == namespace);
@@ -65,7 +65,7 @@ impl Town {
     }
 }
 
-/// One client's life.
+/// Drives one client on one connection.
 pub(super) struct Life {
     pub(super) client: Arc<Client>,
     pub(super) neighbours: Clients,
@@ -75,7 +75,7 @@ pub(super) struct Life {
 }
 
 impl Life {
-    /// Lives until the client has had its turns, or its end has come otherwise.
+    /// Runs the client until it has done all its actions or its connection ends.
     pub(super) async fn live(self) {
         let client = &self.client;
         self.neighbours.add(client.clone());
@@ -90,7 +90,7 @@ impl Life {
         self.neighbours.remove(client);
     }
 
-    /// Until its connection ends, at most so often.
+    /// Performs up to `times` random actions. Stops when the connection ends.
     pub(super) async fn act(&self, times: u64) {
         let mut draw = Sequence::new(random::number());
         for _ in 0..times {
@@ -105,7 +105,8 @@ impl Life {
                 0 => self.move_about(&mut draw).await,
                 1 => self.change_group(&mut draw).await,
                 _ => {
-                    // Two at once now and then: what is written in one go keeps its order.
+                    // Sometimes emit twice without a pause, to test that such packets keep their
+                    // order.
                     for _ in 0..1 + draw.below(4) / 3 {
                         self.emit(&mut draw).await;
                     }
@@ -128,12 +129,13 @@ impl Life {
         let (history, neighbours) = (client.history.clone(), self.neighbours.clone());
         let answered = self.tasks.spawn(async move {
             let answer = Answer::from(&receipt.await);
-            // What was queued for this node's clients before the answer is heard before it.
+            // Record the packets already queued for this node's clients before recording the
+            // answer.
             neighbours.listen();
             history.add(Event::Emitted { label, answer });
         });
         if draw.below(2) == 0 {
-            // The task ends, or this one does with it.
+            // Either the spawned task completes, or this task is dropped together with it.
             let _ = answered.await;
         }
     }
@@ -174,7 +176,7 @@ impl Life {
         let value = json!({"group": circle}).to_string().into();
         let revision = &self.client.counts.revision;
         let expected = revision.load(Ordering::Relaxed);
-        // Without a salt, for each write is awaited: none builds on what another may make.
+        // No salt is needed: each write is awaited, so none builds on a pending write.
         let (session, salt) = (self.client.session, 0);
         let change = Change::SessionPut { session, expected, salt, value };
         let put = || self.raft.proposals().propose(change);
@@ -194,7 +196,8 @@ impl Life {
         let client = self.client.id;
         self.client.history.add(Event::Altering { client, alteration });
         let result = propose().await;
-        // By its next connection the client alters other things: this one is left open.
+        // If the connection is lost, record no result: the client may have begun other alterations
+        // on its next connection.
         if self.client.is_living() {
             let answer = Answer::from(&result);
             self.client.history.add(Event::Altered { client, alteration, answer });

@@ -1,4 +1,4 @@
-//! Clients that lose their connections, and come back to their sockets at any machine.
+//! Simulates clients that lose their connections and recover their sockets on any machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -20,26 +20,28 @@ use super::traffic::{Life, Town};
 /// The recoverable namespace.
 pub(super) const NAMESPACE: &str = "/recoverable";
 
-/// What it keeps: little, so that clients come back within it and beyond it, by age and by bytes.
+/// The recovery window. It is small, so that clients reconnect both within and beyond its age limit
+/// and its byte limit.
 pub(super) const WINDOW: RecoveryConfig =
     RecoveryConfig { max_age: Duration::from_secs(8), max_bytes: 40 << 10, skip_middlewares: true };
 
-/// How many of them there are, here or away.
+/// The number of recoverable clients, connected or not.
 const POPULATION: usize = 6;
 
-/// How long a machine has to let a client in before others do, as behind a balancer.
+/// How long a client waits for its chosen machine before any other may accept it, as behind a load
+/// balancer.
 const BALANCER_MS: u64 = 1_000;
 
-/// How often a machine looks for clients that want in.
+/// How often a machine looks for clients that want to connect.
 const GATE_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A connection that nobody is at the other end of any more is noticed after so long at most.
+/// The maximum time until a node notices a dead connection.
 const UNNOTICED_MS: u64 = 6_000;
 
-/// Acts of a client by one connection, at most.
+/// The maximum number of actions on one connection.
 const ACTS: u64 = 30;
 
-/// A client, and what it takes along from one connection to the next.
+/// A recoverable client, with the state that it keeps between connections.
 pub(super) struct Traveller {
     pub(super) id: ClientId,
     pub(super) socket: SocketId,
@@ -56,12 +58,12 @@ struct Luggage {
 
 #[derive(Clone, Copy)]
 enum Stage {
-    /// A machine has its connection.
+    /// The client is connected to a machine.
     Here,
     Away(Journey),
-    /// It never comes back, and did not say so: its socket waits for it.
+    /// The client never reconnects, and did not tell the node. Its socket waits for a recovery.
     Missing,
-    /// It left, or was told that it cannot come back.
+    /// The client left, or its recovery was refused.
     Over,
 }
 
@@ -72,7 +74,8 @@ struct Journey {
 }
 
 impl Journey {
-    /// Shorter than the window, or longer; None: for good.
+    /// Draws an absence that may be shorter or longer than the window. None: the client never
+    /// reconnects.
     fn draw(now_ms: u64) -> Option<Self> {
         let mut draw = Sequence::new(random::number());
         let lasts_ms = match draw.below(10) {
@@ -102,7 +105,7 @@ impl Traveller {
         }
     }
 
-    /// Its CONNECT; false if that is not what it had.
+    /// Handles the server's CONNECT. Returns false if the `sid` or `pid` is not this client's.
     pub(super) fn handle_connect(&self, connect: Connect) -> bool {
         let mut luggage = self.lock();
         let pid = luggage.pid.clone().or_else(|| connect.pid.clone());
@@ -116,7 +119,8 @@ impl Traveller {
         luggage.offset = offset.or_else(|| luggage.offset.take());
     }
 
-    /// Its connection was lost; what becomes of it. Without a pid it has nothing to come back with.
+    /// Decides whether the client reconnects after a lost connection, and returns the event to
+    /// record. A client without a `pid` cannot recover.
     pub(super) fn lose(&self, now_ms: u64) -> Event {
         let journey = Journey::draw(now_ms);
         let mut luggage = self.lock();
@@ -141,7 +145,7 @@ impl Traveller {
         self.lock().stage
     }
 
-    /// What it sends with its CONNECT.
+    /// The auth payload of the client's CONNECT.
     fn auth(&self) -> String {
         let luggage = self.lock();
         match &luggage.offset {
@@ -155,7 +159,7 @@ impl Traveller {
     }
 }
 
-/// All that ever were. Clones are the same.
+/// All recoverable clients of a run, including ended ones. Clones share the same map.
 #[derive(Clone, Default)]
 pub(super) struct Travellers(Arc<Mutex<BTreeMap<ClientId, Arc<Traveller>>>>);
 
@@ -164,14 +168,15 @@ impl Travellers {
         self.lock().get(&client).cloned()
     }
 
-    /// The sockets of those that went without a word, and do not come back.
+    /// The sockets of clients that disappeared silently and never reconnect.
     pub(super) fn missing(&self) -> BTreeSet<SocketId> {
         let travellers = self.lock();
         let missing = travellers.values().filter(|one| matches!(one.stage(), Stage::Missing));
         missing.map(|traveller| traveller.socket).collect()
     }
 
-    /// One that wants in at a machine. In a hurry, all do.
+    /// Takes a client that is due to reconnect to `machine`. With `hurry`, every client that is
+    /// away is due.
     fn arrival(&self, machine: usize, hurry: bool) -> Option<Arc<Traveller>> {
         let now_ms = now_ms();
         let wants_in = |traveller: &&Arc<Traveller>| matches!(traveller.stage(), Stage::Away(way) if hurry || way.ends_at(machine, now_ms));
@@ -180,7 +185,7 @@ impl Travellers {
         Some(traveller)
     }
 
-    /// Whether there is room for a new one, and it is the machine's turn.
+    /// Whether another client is needed, and `machine` is next to create one.
     fn want_another(&self, machine: usize) -> bool {
         let travellers = self.lock();
         let is_there = |one: &&Arc<Traveller>| matches!(one.stage(), Stage::Here | Stage::Away(_));
@@ -197,7 +202,7 @@ impl Travellers {
     }
 }
 
-/// Where a machine lets them in.
+/// Accepts recoverable clients on one machine.
 pub(super) struct Gate {
     pub(super) machine: usize,
     pub(super) adapter: Arc<Adapter>,
@@ -209,7 +214,7 @@ pub(super) struct Gate {
 }
 
 impl Gate {
-    /// Until the process ends.
+    /// Accepts clients until the process ends.
     pub(super) async fn keep(self) {
         let mut status = self.raft.status();
         let travellers = &self.town.travellers;
@@ -263,7 +268,7 @@ impl Gate {
     }
 }
 
-/// A client's time at a machine: one connection.
+/// One connection of a recoverable client.
 struct Visit {
     life: Life,
     traveller: Arc<Traveller>,
@@ -279,7 +284,7 @@ impl Visit {
         match self.ask().await {
             Ok(Outcome::UnknownSocket | Outcome::Lost) if self.claim.is_some() => self.give_up(),
             Ok(_) => self.stay().await,
-            // Its connection is closed, so that it tries elsewhere.
+            // Close the connection, so that the client tries another machine.
             Err(_) => client.end(),
         }
         neighbours.remove(client);
@@ -294,7 +299,7 @@ impl Visit {
         }
     }
 
-    /// The cluster does not give the socket back.
+    /// Ends the client after the cluster has refused the recovery.
     fn give_up(&self) {
         let client = &self.life.client;
         client.adapter.refuse_claim(&client.recipient);
@@ -321,7 +326,8 @@ impl Visit {
         client.end();
     }
 
-    /// The machine does not notice at once that the client is gone, unless its connection is closed.
+    /// Waits for `lasts_ms`, the time until the node notices that the client is gone. Returns early
+    /// if the connection is closed or the run is ending.
     async fn haunt(&self, lasts_ms: u64) {
         let recipient = &self.life.client.recipient;
         let until_ms = now_ms() + lasts_ms;

@@ -1,4 +1,4 @@
-//! One simulation in a process of its own, which is what makes its seed repeat it.
+//! Runs one simulation in its own process, so that the seed reproduces it.
 
 #![expect(clippy::print_stdout, reason = "the report")]
 
@@ -10,25 +10,25 @@ use std::time::Duration;
 use clap::{Parser, ValueEnum};
 use simulation::{At, Forming, PlantedBug, Report, Run, restart_all};
 
-/// Simulates a cluster with faults, and prints what came of it as one line of JSON.
+/// Simulates a cluster with faults, and prints the result as one line of JSON.
 #[derive(Debug, Parser)]
 #[command(name = "simulate")]
 struct Arguments {
     #[arg(long)]
     seed: u64,
-    /// Faults begin as long as this lasts, in simulated time.
+    /// How long new faults are injected, in simulated time.
     #[arg(long, default_value_t = 45)]
     trouble_seconds: u64,
-    /// Only that a cluster forms, without clients, and with faults of its own.
+    /// Simulates only cluster formation, without clients and with its own set of faults.
     #[arg(long, conflicts_with_all = ["trouble_seconds", "history"])]
     forming: bool,
-    /// Only a rolling restart of all machines, without clients.
+    /// Simulates only a rolling restart of all machines, without clients.
     #[arg(long, conflicts_with_all = ["trouble_seconds", "history", "forming", "bug"])]
     restarts: bool,
-    /// A rule of ours that the machines leave out.
+    /// A deliberate bug to enable in the nodes.
     #[arg(long)]
     bug: Option<Bug>,
-    /// Where the history goes, one event in each line.
+    /// Writes the history to this file, one event per line.
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
 }

@@ -1,4 +1,4 @@
-//! Who hears what: all that was agreed, once, and nothing else.
+//! Checks that clients receive each committed packet that targets them once, and nothing else.
 
 use std::collections::BTreeSet;
 
@@ -42,8 +42,9 @@ fn check_heard(story: &Story, life: &Life, violations: &mut Vec<Violation>) {
     }
 }
 
-/// Those who were connected when it was emitted have heard it if they are still there; those of
-/// the emitter's node even before it was acknowledged.
+/// Checks the targeted clients that were connected when the packet was emitted. Each must have
+/// received it, unless the client has ended. Clients of the emitter's node must have received it
+/// before it was acknowledged.
 fn check_agreed(story: &Story, label: Label, packet: &Packet, violations: &mut Vec<Violation>) {
     let Some((answered, _)) = packet.answered else { return };
     let Some(emitter) = story.clients.get(&label.0) else { return };
@@ -58,8 +59,8 @@ fn check_agreed(story: &Story, label: Label, packet: &Packet, violations: &mut V
         if life.ended.is_none() && heard.is_none() {
             violations.push(Violation::Lost { label, by });
         }
-        // A node that begins anew may keep connections that can come back, and must get their
-        // sockets back before these are its own again.
+        // A node that lost its lease may keep the connections of recoverable sockets. It does not
+        // own these sockets again until it has reclaimed them.
         let was_own =
             life.stayed_on(packet.machine, packet.emitted, answered).is_some_and(|since| {
                 life.namespace != NAMESPACE || story.held_lease(packet.machine, since, answered)

@@ -1,4 +1,4 @@
-//! One order for all, without gaps, and the order in which each emitter wrote.
+//! Checks that clients receive packets in one total order, without gaps, and in emit order.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -20,7 +20,7 @@ pub(super) fn check(story: &Story) -> Vec<Violation> {
     violations
 }
 
-/// What each emitter emitted by one connection was heard in that order.
+/// Checks that the packets emitted on one connection were received in the same order.
 fn check_written(story: &Story, life: &Life, violations: &mut Vec<Violation>) {
     let mut last: BTreeMap<(ClientId, Option<usize>), u32> = BTreeMap::new();
     for (_, label) in &life.heard {
@@ -33,7 +33,8 @@ fn check_written(story: &Story, life: &Life, violations: &mut Vec<Violation>) {
     }
 }
 
-/// There is one order that all have heard: else, packets that go round in a circle.
+/// Checks that one total order fits all clients. If the orders form a cycle, the violation lists
+/// some of the packets that cannot be sorted.
 fn disorder(lives: &[&Life]) -> Option<Violation> {
     let mut after: BTreeMap<Label, BTreeSet<Label>> = BTreeMap::new();
     let mut before: BTreeMap<Label, usize> = BTreeMap::new();
@@ -62,8 +63,8 @@ fn disorder(lives: &[&Life]) -> Option<Violation> {
     (!packets.is_empty()).then_some(Violation::Disordered { packets })
 }
 
-/// Of the packets that mean all, each client heard a piece of one sequence without a gap: where
-/// two pieces overlap, they are the same.
+/// Checks that each client received a contiguous part of one sequence of the packets that target
+/// all clients. Two parts must be equal where they overlap.
 fn check_gaps(story: &Story, lives: &[&Life], violations: &mut Vec<Violation>) {
     let means_all =
         |label: &Label| story.packets.get(label).is_some_and(|packet| packet.aim == Aim::All);
@@ -82,7 +83,7 @@ fn check_gaps(story: &Story, lives: &[&Life], violations: &mut Vec<Violation>) {
     }
 }
 
-/// What two pieces have at the first place where they overlap and differ.
+/// The packets of two sequences at the first position where they overlap and differ.
 fn difference(
     places: &HashMap<Label, usize>,
     piece: &[Label],
@@ -91,7 +92,7 @@ fn difference(
     let other_start = other.iter().position(|label| places.contains_key(label))?;
     let start = places[&other[other_start]];
     if start > 0 && other_start > 0 {
-        // Both had heard something before, but not the same.
+        // Both clients received a packet before the first common one, but not the same packet.
         return Some([Some(piece[start - 1]), Some(other[other_start - 1])]);
     }
     let mut pairs = piece[start..].iter().zip(&other[other_start..]);

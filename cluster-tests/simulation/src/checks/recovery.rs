@@ -1,4 +1,4 @@
-//! Who comes back: to his own socket, which nobody else has, and within the window always.
+//! Checks that a client recovers its own socket, exclusively, and is not refused within the window.
 
 use std::collections::BTreeSet;
 
@@ -9,10 +9,10 @@ use super::story::{Life, Packet, Refusal, Story};
 use crate::history::{Answer, Label};
 use crate::travel::WINDOW;
 
-/// What a packet of a simulated client counts for in the window, at most.
+/// The maximum size that a simulated client's packet takes in the recovery window.
 const PACKET_BYTES: u64 = KEPT_PACKET_BYTES + 64;
 
-/// `skew_ms`: how far the machines' clocks differ at most.
+/// `skew_ms` is the maximum difference between the machines' clocks.
 pub(super) fn check(story: &Story, skew_ms: u64) -> Vec<Violation> {
     let mut violations = Vec::new();
     for life in story.clients.values() {
@@ -27,8 +27,8 @@ pub(super) fn check(story: &Story, skew_ms: u64) -> Vec<Violation> {
     violations
 }
 
-/// What a client was sent live by one connection, it was sent by no other: which one has the socket
-/// is decided by the packet's place in the log.
+/// Checks that no packet was sent live on two connections of one client. The packet's log position
+/// decides which connection has the socket.
 fn check_one_socket(life: &Life, violations: &mut Vec<Violation>) {
     let mut live: BTreeSet<Label> =
         life.heard.iter().filter(|(at, _)| life.is_live(*at)).map(|(_, label)| *label).collect();
@@ -39,8 +39,8 @@ fn check_one_socket(life: &Life, violations: &mut Vec<Violation>) {
     }
 }
 
-/// Whether the window may not have reached back to what the client had last, by its age or by its
-/// bytes. All that it missed comes later in the log.
+/// Whether the window's age limit or byte limit may have evicted the client's last packet. All
+/// packets that the client missed come later in the log.
 fn is_excused(story: &Story, life: &Life, Refusal { at, ms }: Refusal, skew_ms: u64) -> bool {
     let last = life.heard.last().and_then(|(_, label)| story.packets.get(label));
     let (since, since_ms) = match last {

@@ -1,17 +1,17 @@
-//! A history, sorted by who and what it is about.
+//! Indexes a history by client and by packet.
 
 use std::collections::BTreeMap;
 
 use crate::history::{Aim, Alteration, Answer, At, ClientId, Event, Label};
 
-/// A place in the history: what comes before is smaller.
+/// The index of an event in the history.
 pub(super) type Place = usize;
 
 #[derive(Debug, Default)]
 pub(super) struct Story {
     pub(super) clients: BTreeMap<ClientId, Life>,
     pub(super) packets: BTreeMap<Label, Packet>,
-    /// When machines found themselves without their leases.
+    /// When and on which machine a node noticed that it had lost its lease.
     fences: Vec<(Place, usize)>,
 }
 
@@ -22,15 +22,15 @@ pub(super) struct Life {
     pub(super) started: Place,
     pub(super) started_ms: u64,
     pub(super) ended: Option<Place>,
-    /// When it was told that it does not get its socket back.
+    /// When the client's recovery was refused.
     pub(super) refused: Option<Refusal>,
-    /// It was given what is not its own.
+    /// The client got another client's socket or session.
     pub(super) is_mistaken: bool,
-    /// By all of its connections.
+    /// The packets that the client received, on all its connections.
     pub(super) heard: Vec<(Place, Label)>,
-    /// What was sent to it live by connections that it had lost; once for each of them.
+    /// The packets that were sent live to lost connections of the client, once per connection.
     pub(super) wasted: Vec<Label>,
-    /// One after the other; at least one.
+    /// In chronological order. Never empty.
     connections: Vec<Connection>,
     alterations: Vec<Altered>,
 }
@@ -46,7 +46,7 @@ struct Connection {
     machine: usize,
     begun: Place,
     connected: Option<Place>,
-    /// When the client lost it or ended itself.
+    /// When the client lost this connection, or the client ended.
     ended: Option<Place>,
 }
 
@@ -62,15 +62,15 @@ pub(super) struct Packet {
     pub(super) aim: Aim,
     pub(super) emitted: Place,
     pub(super) emitted_ms: u64,
-    /// Where its emitter was, and how often he had come back.
+    /// The emitter's machine. `visit` is the number of the emitter's connection, counted from 1.
     pub(super) machine: usize,
     pub(super) visit: usize,
-    /// The end of a process may leave it open.
+    /// May stay None if the process ends first.
     pub(super) answered: Option<(Place, Answer)>,
 }
 
 impl Packet {
-    /// When it was agreed on at the latest, if that is known.
+    /// The latest position at which the packet was committed, or `Place::MAX` if that is unknown.
     fn agreed_by(&self) -> Place {
         match self.answered {
             Some((place, Answer::Agreed)) => place,
@@ -140,7 +140,7 @@ impl Story {
         self.clients.get_mut(&client).expect("a client starts before it does anything")
     }
 
-    /// Whether a machine held its lease from one place to another.
+    /// Whether a machine held its lease for the whole range `from..to`.
     pub(super) fn held_lease(&self, machine: usize, from: Place, to: Place) -> bool {
         !self.fences.iter().any(|(place, fenced)| *fenced == machine && (from..to).contains(place))
     }
@@ -183,7 +183,8 @@ impl Life {
         connected.next().is_some_and(|connected| connected < place)
     }
 
-    /// Whether it had one connection, to `machine`, from one place to another; since when.
+    /// If the client kept one connection to `machine` from `from` to `to`, returns when this
+    /// connection began.
     pub(super) fn stayed_on(&self, machine: usize, from: Place, to: Place) -> Option<Place> {
         let stayed = |one: &&Connection| {
             one.machine == machine
@@ -193,7 +194,7 @@ impl Life {
         self.connections.iter().find(stayed).map(|connection| connection.begun)
     }
 
-    /// Whether what it heard at a place was live: not what it had missed before it came back.
+    /// Whether the packet received at `place` was live, and not replayed during a recovery.
     pub(super) fn is_live(&self, place: Place) -> bool {
         let heard_by = self.connections.iter().rev().find(|one| one.begun < place);
         let connected = heard_by.and_then(|connection| connection.connected);
@@ -204,8 +205,8 @@ impl Life {
         self.heard.iter().find(|(_, heard)| *heard == label).map(|(place, _)| *place)
     }
 
-    /// Whether a packet of the client's namespace meant it; None if that is open, because
-    /// something changed about the client at the same time, or may have.
+    /// Whether a packet of the client's namespace targeted the client. None if that is undecided,
+    /// because the client's rooms or session changed concurrently, or may have changed.
     pub(super) fn is_meant(&self, packet: &Packet) -> Option<bool> {
         let mut is_meant = match packet.aim {
             Aim::All => return Some(true),
@@ -229,7 +230,7 @@ impl Life {
     }
 }
 
-/// Whether a client is meant after an alteration; None if that has nothing to do with the aim.
+/// Whether `aim` targets a client after `alteration`. None if the alteration does not affect that.
 fn effect(alteration: Alteration, aim: Aim) -> Option<bool> {
     match (alteration, aim) {
         (Alteration::Join(joined), Aim::Room(room)) if joined == room => Some(true),

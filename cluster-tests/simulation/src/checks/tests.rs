@@ -1,4 +1,4 @@
-//! Small histories, each with one promise broken, or none.
+//! Tests the checks with small histories that each break one guarantee or none.
 
 use super::*;
 use crate::history::{Aim, Alteration, Answer, Event};
@@ -143,7 +143,7 @@ fn join_at_the_same_time_is_open() {
     assert_eq!(violations([begin].into_iter().chain(emitted).chain([end])), []);
 }
 
-/// Client 3 hears of `A`, and is away when the packets after it are emitted.
+/// Client 3 receives `A`, and is disconnected when the later packets are emitted.
 fn away_after(emitted: impl IntoIterator<Item = Label>) -> Vec<Event> {
     let mut events = vec![emit(A, Aim::All), hear(3, A), Event::Away { client: 3 }];
     events.extend(emitted.into_iter().map(|label| emit(label, Aim::All)));
@@ -188,7 +188,7 @@ fn two_live_connections_of_one_socket_are_found() {
         violations(events.chain(after).chain([wasted(one)]))
     };
     let connected = Event::Connected { client: 3 };
-    // What it is sent again is not live.
+    // A replayed packet is not live.
     assert_eq!(returned([hear(3, one), connected.clone()]), []);
     let shared = Violation::Shared { label: one, by: 3 };
     assert_eq!(returned([connected, hear(3, one)]), [shared]);
@@ -206,10 +206,10 @@ fn refusal_needs_a_reason() {
     };
     let forsaken = [Violation::Forsaken { client: 3 }];
     assert_eq!(refused(20, 5_000), forsaken);
-    // The window is over, or may be by another clock.
+    // The window has expired, or may have expired by another machine's clock.
     assert_eq!(refused(20, 8_000), []);
     assert_eq!(refused(20, 7_000), []);
-    // It has no room for so many.
+    // This many packets exceed the window's byte limit.
     assert_eq!(refused(200, 5_000), []);
 }
 
