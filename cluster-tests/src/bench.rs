@@ -1,8 +1,8 @@
 //! The load generator: a thousand light clients in one thread that count every delivery.
 //!
-//! It works against any Socket.IO server that implements the relay application's verbs. Every
-//! message carries its sender and number, so that losses, duplicates and disorder are counted
-//! exactly; what the servers spend is read from `/proc`.
+//! It works against any Socket.IO server that implements the relay application's events. Every
+//! message carries its sender and number, so that lost, duplicate and reordered messages are
+//! counted exactly. The servers' CPU time and memory come from `/proc`.
 
 mod fleet;
 mod frames;
@@ -24,17 +24,17 @@ pub use scenarios::{SCENARIOS, run};
 pub struct Plan {
     /// Where clients connect, `http://host:port` each.
     pub urls: Vec<String>,
-    /// The processes whose CPU time and memory are the servers'.
+    /// The server processes whose CPU time and memory are measured.
     pub pids: Vec<u32>,
     pub namespace: String,
     /// Whether all receivers must see one total order.
     pub one_order: bool,
-    /// How many clients, if a scenario's own number is not wanted.
+    /// Overrides each scenario's default number of clients.
     pub clients: Option<usize>,
     /// How long each scenario is measured.
     pub measured: Duration,
-    /// How long it runs before, unmeasured.
+    /// How long each scenario runs before it is measured.
     pub warm_up: Duration,
-    /// How long each message is, at least.
+    /// The minimum length of a message.
     pub payload_bytes: usize,
 }

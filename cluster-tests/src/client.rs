@@ -1,4 +1,4 @@
-//! A small Socket.IO 5 client that shares no code with the server: an independent witness.
+//! A small Socket.IO 5 client that shares no code with the server, so it checks it independently.
 
 mod packet;
 mod polling;
@@ -21,7 +21,7 @@ use crate::wait;
 use packet::Frame;
 use session::{Command, Session};
 
-/// How frames travel.
+/// The Engine.IO transport.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Transport {
     WebSocket,
@@ -38,7 +38,7 @@ pub struct Event {
     pub at: Instant,
 }
 
-/// What an event was acknowledged with.
+/// The payload of an ack.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Ack {
     pub arguments: Vec<Value>,
@@ -48,7 +48,7 @@ pub struct Ack {
 /// Why a client is not connected.
 #[derive(Debug)]
 pub enum ConnectError {
-    /// The server could not be reached, or broke off.
+    /// The server could not be reached, or closed the connection.
     Lost(String),
     /// The server answered the handshake with this HTTP status and body.
     Http(u16, String),
@@ -75,17 +75,17 @@ impl std::error::Error for ConnectError {}
 pub enum EmitError {
     /// The server acknowledged it with `{"error": …}`.
     Refused(String),
-    /// The connection ended before the ack: nobody knows what became of it.
+    /// The connection ended before the ack. The outcome is unknown.
     Lost,
-    /// No ack came in time: nobody knows what became of it.
+    /// No ack came in time. The outcome is unknown.
     TimedOut,
 }
 
-/// Who a client wants to be.
+/// The connection options of a client.
 #[derive(Debug, Clone)]
 pub struct Builder {
     url: String,
-    /// Where the requests of a polling client go after its first, in turn.
+    /// The URLs that a polling client uses round-robin after the handshake.
     roams: Vec<String>,
     namespace: String,
     auth: Option<Value>,
@@ -110,7 +110,8 @@ impl Builder {
         self
     }
 
-    /// Polls, each request at the next of these nodes, whoever owns the connection.
+    /// Uses polling and sends the requests round-robin to these nodes, no matter which node owns
+    /// the connection.
     pub fn roaming(mut self, urls: Vec<String>) -> Self {
         self.transport = Transport::Polling;
         self.roams = urls;
@@ -159,7 +160,7 @@ impl Builder {
     }
 }
 
-/// A connected client. It does not reconnect; dropping it breaks its connection off.
+/// A connected client. It does not reconnect. Dropping it aborts its connection.
 #[derive(Debug)]
 pub struct Client {
     id: String,
@@ -174,7 +175,7 @@ pub struct Client {
 #[derive(Debug, Clone, PartialEq)]
 enum State {
     Connecting,
-    /// With its id, and its private one if it may come back with that.
+    /// Holds the `sid`, and the `pid` if the socket is recoverable.
     Connected(String, Option<String>),
     Refused(Value),
     Closed(String),
@@ -195,7 +196,7 @@ impl Log {
 }
 
 impl Client {
-    /// A client over WebSocket in the main namespace, unless it is told otherwise.
+    /// The defaults are WebSocket and the main namespace.
     pub fn builder(url: &str) -> Builder {
         Builder {
             url: url.to_owned(),
@@ -216,7 +217,7 @@ impl Client {
         &self.id
     }
 
-    /// What to come back with, in a recoverable namespace.
+    /// The private id for recovering the socket. Only a recoverable namespace gives one.
     pub fn pid(&self) -> Option<&str> {
         self.pid.as_deref()
     }
@@ -225,7 +226,7 @@ impl Client {
         matches!(*self.states.borrow(), State::Connected(..))
     }
 
-    /// Waits until the connection has ended, and says how.
+    /// Waits until the connection has ended, and returns the reason.
     pub async fn closed(&self) -> String {
         wait::until("the client's connection to end", async || match &*self.states.borrow() {
             State::Closed(reason) => Ok(reason.clone()),
@@ -237,7 +238,7 @@ impl Client {
     /// Resolves once the connection has ended, however long that takes.
     pub async fn ended(&self) {
         let mut states = self.states.clone();
-        // The sender goes with the connection.
+        // An error also means that the connection has ended, because that drops the sender.
         let _ = states.wait_for(|state| matches!(state, State::Closed(_))).await;
     }
 
@@ -308,9 +309,9 @@ impl Client {
         .await
     }
 
-    /// Leaves the namespace and closes the connection in good order.
+    /// Leaves the namespace and closes the connection gracefully.
     pub async fn disconnect(self) {
-        // A connection that has ended already needs no goodbye.
+        // Sending fails if the connection has already ended. Then there is nothing to close.
         if self.commands.send(Command::Disconnect).await.is_ok() {
             self.closed().await;
         }
@@ -336,11 +337,11 @@ struct Wire {
     outgoing: mpsc::Sender<Frame>,
 }
 
-/// Frames that wait between a transport and the session; at the bound, the one that fills it
-/// waits, and TCP makes the server wait.
+/// The capacity of the frame queues between a transport and the session. When a queue is full, its
+/// producer waits, and TCP passes the backpressure on to the server.
 const WIRE_CAPACITY: usize = 1024;
 
-// The open packet's sid; the rest of the handshake is the server's own business.
+// Returns the open packet's `sid`, and ignores its other fields.
 fn parse_open(frame: &str) -> Result<String, ConnectError> {
     let broken = || ConnectError::Lost(format!("not an open packet: {frame}"));
     let open = frame.strip_prefix('0').ok_or_else(broken)?;

@@ -1,4 +1,4 @@
-//! A cluster of real `flotilla` processes: started, killed, restarted and asked from outside.
+//! Starts, kills, restarts and queries a cluster of real `flotilla` processes.
 
 mod binary;
 mod builder;
@@ -69,7 +69,7 @@ impl Cluster {
     }
 
     pub fn builder(nodes: usize) -> Builder {
-        // What the consensus library tells about each vote would hide what the node has to say.
+        // openraft's log lines about each vote would hide the node's own lines.
         let filter = "info,openraft=error";
         Builder::new(nodes).setting(&["apps"], vec!["relay"]).setting(&["log", "filter"], filter)
     }
@@ -104,7 +104,7 @@ impl Cluster {
         self.node(id).command(&self.binary)
     }
 
-    /// The faults between the nodes.
+    /// The links between the nodes, for injecting faults.
     ///
     /// # Panics
     ///
@@ -133,7 +133,7 @@ impl Cluster {
         self.nodes.iter().map(entry).collect()
     }
 
-    /// Starts a node that does not run, with the data it has, and does not wait for it.
+    /// Starts a stopped node with its existing data. Does not wait until it is ready.
     pub fn start_node(&mut self, id: &str) {
         self.write_config(id);
         let command = self.command(id);
@@ -148,7 +148,7 @@ impl Cluster {
         }
     }
 
-    /// Has the node run this program from its next start on; with `None`, the cluster's own.
+    /// Sets the program for the node's future starts. `None` selects the cluster's program.
     pub fn set_binary(&mut self, id: &str, binary: Option<PathBuf>) {
         self.node_mut(id).binary = binary;
     }
@@ -197,7 +197,7 @@ impl Cluster {
         }
         let mut ended = Vec::new();
         for id in running {
-            // A second signal would ask a node not to drain; this waits only.
+            // Only wait here: a second signal would make the node skip draining.
             let status = self.process(&id).wait_exit(DRAIN_PATIENCE).await;
             let status = status.unwrap_or_else(|error| panic!("{id}: {error}\n{}", self.logs()));
             self.node_mut(&id).process = None;
@@ -206,7 +206,7 @@ impl Cluster {
         ended
     }
 
-    /// Nodes that ended by themselves since the last look, and how. They count as dead now.
+    /// Returns the nodes that exited by themselves since the last call, and marks them as dead.
     pub fn take_ended(&mut self) -> Vec<(String, ExitStatus)> {
         let mut ended = Vec::new();
         for node in &mut self.nodes {
@@ -246,7 +246,7 @@ impl Cluster {
         }
     }
 
-    /// Adds a node with the next name that knows the others by its seeds, and waits for it.
+    /// Adds a node with the next name and all nodes as its seeds. Waits until it is ready.
     pub async fn add_node(&mut self) -> String {
         let id = self.settle(Addresses::pick(None, 0)).expect("a directory can be made");
         let seeds: Vec<_> = self.nodes.iter().map(|node| node.settings.advertise).collect();
@@ -256,7 +256,7 @@ impl Cluster {
         id
     }
 
-    /// Whether the node says that it serves, or else its reason.
+    /// Queries the node's `/readyz`. The error is the reason why the node is not ready.
     pub async fn ready(&self, id: &str) -> Result<(), String> {
         let answer = http::get(&self.admin(id, "/readyz")).await;
         match answer {
@@ -271,7 +271,7 @@ impl Cluster {
 
     /// # Panics
     ///
-    /// When the node ends or does not become ready in time; says what it logged last.
+    /// When the node exits or is not ready in time. The message includes the last log lines.
     pub async fn wait_ready(&mut self, id: &str) {
         let what = format!("{id} to be ready");
         let ready = wait::try_until(&what, wait::PATIENCE, async || {
@@ -296,7 +296,7 @@ impl Cluster {
         Ok(Metrics::parse(&answer.body))
     }
 
-    /// Waits until one running node says that it leads, and the running nodes are of one term.
+    /// Waits until exactly one running node is the leader and all running nodes have the same term.
     pub async fn leader(&self) -> String {
         wait::until("one leader that all running nodes follow", async || {
             let mut leaders = Vec::new();
@@ -398,7 +398,8 @@ impl Cluster {
         node.unwrap_or_else(|| panic!("no node {id}"))
     }
 
-    // Gives the next node its name, directory, and proxy; its seeds come once all are known.
+    // Assigns the next node's name, directory and proxy. The caller sets the seeds when all nodes
+    // are known.
     fn settle(&mut self, own: Addresses) -> io::Result<String> {
         let name = format!("n{}", self.nodes.len() + 1);
         let data_dir = self.directory.join(&name);

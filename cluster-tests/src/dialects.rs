@@ -1,4 +1,4 @@
-//! What the nodes of the dialects' suites serve: an application in each dialect.
+//! The test applications for the dialect suites, one for each dialect.
 
 pub mod api;
 pub mod controllers;

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::PathBuf;
 
-/// Reads a growing file from where the last look ended.
+/// Reads a growing file from where the last read ended.
 #[derive(Debug)]
 pub struct Follower {
     path: PathBuf,
@@ -18,14 +18,14 @@ impl Follower {
         Self { path, offset: 0, partial: String::new() }
     }
 
-    /// The warnings and errors that were written since the last look.
+    /// The warnings and errors that were written since the last call.
     pub fn news(&mut self) -> Vec<String> {
         let mut bytes = Vec::new();
         let read = File::open(&self.path).and_then(|mut file| {
             file.seek(SeekFrom::Start(self.offset))?;
             file.read_to_end(&mut bytes)
         });
-        // A log that is not there yet has no news.
+        // Treat a log that does not exist yet as empty.
         self.offset += read.unwrap_or(0) as u64;
         self.partial.push_str(&String::from_utf8_lossy(&bytes));
         let complete = self.partial.rfind('\n').map_or(0, |end| end + 1);
@@ -35,7 +35,7 @@ impl Follower {
     }
 }
 
-// The level stands near the beginning of a line, as text or as a JSON field. A panic has none.
+// The level is near the start of a line, as text or as a JSON field. A panic has no level.
 fn is_notable(line: &str) -> bool {
     let head: String = line.chars().take(120).collect();
     let levels = ["WARN", "ERROR", "panicked at"];

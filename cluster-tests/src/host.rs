@@ -1,4 +1,4 @@
-//! The main function of a node with an application of the tests' own.
+//! The main function of a node that runs a test application.
 
 use std::error::Error;
 use std::process::ExitCode;
@@ -13,7 +13,7 @@ use flotilla::server::Io;
 use flotilla::telemetry;
 use tokio::runtime::Builder;
 
-/// Runs a node with what `register` puts up, until SIGTERM; settings come as those of `flotilla` do.
+/// Runs a node with the handlers from `register` until SIGTERM. Loads settings as `flotilla` does.
 pub fn main(register: fn(&Io)) -> ExitCode {
     match run(register) {
         Ok(()) => ExitCode::SUCCESS,

@@ -15,7 +15,7 @@ pub struct Answer {
     pub body: String,
 }
 
-/// Asks for `url`, which is `http://host:port/…`.
+/// Sends a GET request to `url`, which is `http://host:port/…`.
 pub async fn get(url: &str) -> io::Result<Answer> {
     request(Method::GET, url, Bytes::new()).await
 }
@@ -47,8 +47,8 @@ async fn request(method: Method, url: &str, body: Bytes) -> io::Result<Answer> {
         let body = response.into_body().collect().await?.to_bytes();
         Ok::<_, hyper::Error>(Answer { status, body: String::from_utf8_lossy(&body).into_owned() })
     };
-    // The connection only moves bytes while it is polled; its own end says nothing that the
-    // exchange does not say better.
+    // The connection transfers bytes only while it is polled. Its result is ignored, because the
+    // exchange reports errors more precisely.
     let (answer, _ended) = tokio::join!(exchange, connection);
     answer.map_err(io::Error::other)
 }

@@ -1,8 +1,8 @@
-//! Several real nodes, real clients, injected faults: what the cluster stories, the runner of a
-//! local cluster and the load generator are made of.
+//! Runs real nodes and real clients with injected faults, for the cluster tests, the local cluster
+//! runner and the load generator.
 //!
-//! Nothing here uses the server's own codecs. The client and the load generator are witnesses: a
-//! mistake that both ends of a codec share would go unseen if they used it.
+//! The client and the load generator do not use the server's codecs. If both ends shared a codec, a
+//! mistake in it would go unnoticed.
 
 pub mod bench;
 pub mod client;

@@ -1,11 +1,11 @@
-//! The limits that the system sets to this process and to those that it starts.
+//! Raises the resource limits of this process and its children.
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-/// Allows as many open files as an unprivileged process may allow itself; children inherit it.
+/// Raises the soft limit of open files to the hard limit. Child processes inherit it.
 pub fn raise_open_files() {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
-    // At worst it stays as it was, and a test that needs more says so by failing to connect.
+    // On failure the old limit stays, and a test that needs more files fails to connect.
     setrlimit(Resource::Nofile, limit).ok();
 }

@@ -1,4 +1,4 @@
-//! A node's metrics, read from the text that Prometheus reads.
+//! Parses a node's metrics from the Prometheus text format.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ impl Metrics {
         self.series.get(series).copied().unwrap_or_default()
     }
 
-    /// Whether the node names this metric at all.
+    /// Whether the node exports this metric.
     pub fn has(&self, name: &str) -> bool {
         self.series.keys().any(|series| series.split('{').next() == Some(name))
     }

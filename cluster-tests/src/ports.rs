@@ -1,4 +1,4 @@
-//! Picks ports that stay a node's own while it is dead.
+//! Picks ports that stay available to a node while it is down.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -17,7 +17,7 @@ static NEXT: AtomicU16 = AtomicU16::new(0);
 /// When all ports of the range are taken.
 pub fn free_address() -> SocketAddr {
     let span = LAST - FIRST;
-    // Test programs run side by side; each starts its search at a place of its own.
+    // Test programs run in parallel, so each starts its search at a different port.
     let start = u16::try_from(std::process::id() * 97 % u32::from(span)).expect("below the span");
     for _ in 0..span {
         let step = NEXT.fetch_add(1, Ordering::Relaxed);

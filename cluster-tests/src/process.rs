@@ -60,7 +60,7 @@ impl Process {
         self.signal(Signal::CONT);
     }
 
-    /// Asks the process to end in good order; what it started itself is its own to end.
+    /// Sends SIGTERM to the process only. The process must stop its own children.
     pub fn terminate(&mut self) {
         if let Some(pid) = self.live_pid() {
             kill_process(pid, Signal::TERM).expect("a child of ours takes our signals");
@@ -96,7 +96,7 @@ impl Process {
         }
     }
 
-    // A child that was waited for may have left its id to somebody else: no signal goes there.
+    // None once the child has been reaped: its pid may be reused and must not be signalled.
     fn live_pid(&mut self) -> Option<Pid> {
         let runs = self.exit_status().is_none();
         runs.then(|| i32::try_from(self.pid()).ok().and_then(Pid::from_raw)).flatten()

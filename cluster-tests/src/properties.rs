@@ -1,4 +1,4 @@
-//! What every story keeps: each promise is checked by a plain function over what clients saw.
+//! Checks the guarantees of every cluster test, with plain functions over what clients received.
 
 pub mod exactly_once;
 pub mod no_ghosts;
@@ -8,9 +8,9 @@ pub mod written_order;
 
 use crate::traffic::{Heard, Sent};
 
-/// Ends the test when one of the promises about replicated messages was broken.
+/// Asserts the guarantees of replicated delivery.
 ///
-/// `heard` names listeners that were connected, in one namespace, all the time.
+/// All listeners in `heard` must have been connected to the same namespace the whole time.
 ///
 /// # Panics
 ///

@@ -1,4 +1,4 @@
-//! Faults between nodes: a TCP proxy before each node's gRPC port.
+//! Injects faults between nodes with a TCP proxy in front of each node's gRPC port.
 //!
 //! All peers dial the one address that a node advertises, so its proxy must find out who is
 //! calling: it looks up the process that owns the other end of the connection. Each pair of nodes
@@ -23,10 +23,10 @@ use tokio_util::task::TaskTracker;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flow {
     Pass,
-    /// They wait in the proxy, and go on when the link is healed.
+    /// The proxy holds the bytes back until the link is healed.
     Hold,
-    /// They are gone. The connection is closed when the link is healed, for what is left of it
-    /// would make no sense to its reader.
+    /// The proxy discards the bytes. It closes the connection when the link is healed, because the
+    /// reader could not parse the rest of the stream.
     Drop,
 }
 
@@ -82,13 +82,13 @@ impl Links {
         Ok(address)
     }
 
-    /// Tells which node the process `pid` is, before it dials anyone.
+    /// Registers the process `pid` as the node `name`. Call this before the process dials a peer.
     pub(crate) fn name_process(&self, pid: u32, name: &str) {
         let mut processes = self.table.processes.lock().expect("no panic under this lock");
         processes.insert(pid, name.to_owned());
     }
 
-    /// Ends all connections between the two nodes and refuses new ones, whoever dials.
+    /// Ends all connections between the two nodes and refuses new ones, in both directions.
     pub fn cut(&self, one: &str, other: &str) {
         self.table.change(one, other, |link| link.cut = true);
         self.table.change(other, one, |link| link.cut = true);
@@ -116,7 +116,7 @@ impl Links {
         self.table.dropped_bytes.load(Ordering::Relaxed)
     }
 
-    /// Makes all links whole again.
+    /// Removes all faults from all links.
     pub fn heal(&self) {
         let links = self.table.links.lock().expect("no panic under this lock");
         for link in links.values() {
@@ -151,7 +151,7 @@ impl Table {
         use_it(links.entry(key).or_insert_with(|| watch::Sender::new(WHOLE)))
     }
 
-    // A process that is no node (a test's own connection) gets the empty name: nothing cuts it.
+    // A process that is not a node (such as the test) gets the empty name, which no fault affects.
     fn dialler(&self, near: SocketAddr, far: SocketAddr) -> String {
         let processes = self.processes.lock().expect("no panic under this lock").clone();
         let owner = dialler::owner(near, far, processes.keys().copied());
@@ -181,7 +181,7 @@ impl Proxy {
     }
 }
 
-// Moves bytes both ways until either side closes, or a fault does.
+// Copies bytes both ways until either side or a fault closes the connection.
 async fn carry(
     caller: TcpStream,
     target: SocketAddr,
@@ -221,7 +221,7 @@ async fn copy(
         if state.cut || (lost && flow(&state) != Flow::Drop) {
             return;
         }
-        // `read` loses no bytes when the change of the link comes first.
+        // `read` is cancel-safe: it loses no bytes if the link changes first.
         let length = tokio::select! {
             biased;
             changed = link.changed() => match changed {

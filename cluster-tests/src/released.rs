@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
-/// The released program: as `FLOTILLA_RELEASED` names it, else built from its commit, which takes minutes.
+/// Returns the path in `FLOTILLA_RELEASED` if it is set. Otherwise builds the released program from
+/// its commit, which takes minutes.
 ///
 /// # Panics
 ///

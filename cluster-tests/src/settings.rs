@@ -42,7 +42,7 @@ impl NodeSettings {
     }
 }
 
-/// Puts `value` at the place that `path` names, making the tables on the way.
+/// Sets `value` at `path`, and creates missing parent tables.
 ///
 /// # Panics
 ///

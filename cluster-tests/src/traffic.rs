@@ -1,4 +1,4 @@
-//! Numbered messages that clients send while faults happen, and who heard which of them.
+//! Sends numbered messages during faults, and records which clients received them.
 
 use std::fmt;
 use std::time::Duration;
@@ -45,20 +45,20 @@ pub struct Sent {
     pub outcome: Result<(), EmitError>,
 }
 
-/// Everything that one client heard, in its order.
+/// The messages that one client received, in order of arrival.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Heard {
     pub by: String,
     pub labels: Vec<Label>,
 }
 
-/// What `client`, called `by` in messages, has heard so far.
+/// The messages that `client` has received so far. `by` is its name in failure reports.
 pub fn heard(by: &str, client: &Client) -> Heard {
     let labels = client.received("msg").iter().filter_map(Label::of).collect();
     Heard { by: by.to_owned(), labels }
 }
 
-/// A client that sends one message after the other to all, each when the last was answered.
+/// A client that broadcasts messages one at a time, each after the previous one was answered.
 #[derive(Debug)]
 pub struct Talker {
     task: JoinHandle<(Client, Vec<Sent>)>,
@@ -72,7 +72,7 @@ impl Talker {
         let stop = CancellationToken::new();
         let (count, acknowledged) = watch::channel(0);
         let talk = talk(name.to_owned(), client, stop.clone(), count);
-        // A tracker of its own: the handle is what we keep, and what ends the task is `stop`.
+        // The tracker is not kept: we await the handle, and `stop` ends the task.
         let task = TaskTracker::new().spawn(talk);
         Self { task, stop, acknowledged, name: name.to_owned() }
     }
@@ -94,7 +94,7 @@ impl Talker {
     }
 }
 
-/// A node without a quorum refuses at once: it is not asked as fast as it answers.
+/// The pause after a refusal. It avoids a busy loop, as a node without a quorum refuses at once.
 const REFUSED_PAUSE: Duration = Duration::from_millis(5);
 
 async fn talk(
@@ -120,7 +120,7 @@ async fn talk(
     (client, sent)
 }
 
-/// The ids that the client's node names for a room, from all nodes.
+/// Asks the client's node for the ids of a room's sockets in the whole cluster.
 pub async fn who(client: &Client, room: &str) -> Result<Vec<String>, String> {
     let answer = client.call("who", &[Value::from(room)]).await;
     let answer = answer.map_err(|error| format!("{error:?}"))?;
@@ -130,7 +130,7 @@ pub async fn who(client: &Client, room: &str) -> Result<Vec<String>, String> {
         .collect()
 }
 
-/// Waits until the node of each of `askers` names exactly the sockets `there` for a room.
+/// Waits until the node of each client in `askers` lists exactly the sockets `there` in a room.
 pub async fn expect_room(room: &str, askers: &[&Client], there: &[&Client]) {
     for asker in askers {
         wait::until(&format!("{} sockets in {room}", there.len()), async || {
@@ -145,8 +145,8 @@ pub async fn expect_room(room: &str, askers: &[&Client], there: &[&Client]) {
 
 /// Sends a last message from `speaker` and waits until all `listeners` have heard it.
 ///
-/// In a namespace with one order nothing that was committed before can come after it, so what
-/// the listeners have heard then is all there is.
+/// In a namespace with a total order, no earlier commit can arrive after this message. So the
+/// listeners have then received all messages.
 pub async fn last_word(speaker: &Client, listeners: &[&Client]) {
     let word = Value::from(format!("last word of {}", speaker.id()));
     speaker.confirm("bcast", std::slice::from_ref(&word)).await.expect("the cluster serves");

@@ -1,11 +1,11 @@
-//! Waits for a condition, and says what it saw last when the deadline passes.
+//! Waits for a condition, and reports the last observed value on a timeout.
 
 use std::fmt;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How long a cluster story waits for what should come soon, even on a busy machine.
+/// The default timeout of cluster tests. It is long enough for a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 const LOOK_EVERY: Duration = Duration::from_millis(10);
@@ -27,9 +27,9 @@ impl fmt::Display for TimedOut {
 
 impl std::error::Error for TimedOut {}
 
-/// Looks again and again until `look` returns `Ok`; an `Err` tells what was seen instead.
+/// Calls `look` repeatedly until it returns `Ok`. An `Err` holds the value observed instead.
 ///
-/// One look that hangs is cut off at the deadline, too.
+/// The deadline also cancels a call that hangs.
 pub async fn try_until<T, S: fmt::Debug>(
     what: &str,
     within: Duration,
@@ -50,7 +50,7 @@ pub async fn try_until<T, S: fmt::Debug>(
     }
 }
 
-/// As [`try_until`], with the usual patience, and ends the test when the condition stays away.
+/// Like [`try_until`] with the default timeout, but panics when the time is up.
 pub async fn until<T, S: fmt::Debug>(what: &str, look: impl AsyncFnMut() -> Result<T, S>) -> T {
     match try_until(what, PATIENCE, look).await {
         Ok(found) => found,
@@ -58,7 +58,7 @@ pub async fn until<T, S: fmt::Debug>(what: &str, look: impl AsyncFnMut() -> Resu
     }
 }
 
-/// Turns a condition into what [`until`] asks for: `Ok` if it holds, else what was seen.
+/// Converts a condition to the result that [`until`] expects: `Ok` if it holds, else `Err(seen)`.
 pub fn holds<S>(condition: bool, seen: S) -> Result<(), S> {
     if condition { Ok(()) } else { Err(seen) }
 }

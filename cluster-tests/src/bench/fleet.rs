@@ -1,4 +1,4 @@
-//! All clients of one scenario, spread over the servers in turn.
+//! Manages the clients of one scenario, spread round-robin over the servers.
 
 use std::io;
 use std::rc::Rc;
@@ -19,10 +19,10 @@ const CONNECTING: usize = 32;
 
 const AGREE: Duration = Duration::from_secs(1);
 
-/// After this long without any delivery, what is missing counts as lost.
+/// After this time without any delivery, missing messages count as lost.
 const QUIET: Duration = Duration::from_secs(5);
 
-/// How long a server may take to close a connection; then the client breaks it off.
+/// How long a server may take to close a connection before the client aborts it.
 const GOODBYE: Duration = Duration::from_secs(10);
 
 pub(super) struct Fleet {
@@ -73,16 +73,16 @@ impl Fleet {
         stream::iter(joining).buffer_unordered(CONNECTING).try_collect().await
     }
 
-    /// Gives the servers the moment that they need until all of them know all clients and rooms.
+    /// Waits briefly, so that all servers learn of all clients and rooms.
     ///
-    /// A direct message goes to the members that its sender's server knows of; what was
-    /// acknowledged at another server a moment ago may be news to it.
+    /// Direct delivery reaches only the members that the sender's server knows of. This server may
+    /// not yet know of a join that another server has just acknowledged.
     pub(super) async fn agree(&self) {
         tokio::time::sleep(AGREE).await;
     }
 
-    /// Emits the client's next message, which `audience` clients are to get. `before` is what
-    /// stands before the data among the arguments, with its comma.
+    /// Emits the client's next message, which `audience` clients should receive. `before` holds the
+    /// arguments that precede the data, with a trailing comma.
     pub(super) fn send(&self, client: usize, event: &str, before: &str, audience: u32) {
         let link = &self.links[client];
         let message = self.inbox.sending(link.index(), audience);
@@ -91,8 +91,8 @@ impl Fleet {
         link.emit(event, &format!("{before}\"{head}{:x<padding$}\"", ""));
     }
 
-    /// Waits until all that was sent has come, or nothing comes any more; returns the time since
-    /// which nothing came.
+    /// Waits until all sent messages have arrived, or deliveries stop. Returns the time of the last
+    /// delivery.
     pub(super) async fn settle(&self) -> Instant {
         let mut last = (self.inbox.counts(), Instant::now());
         while self.inbox.counts().lost() > 0 && last.1.elapsed() < QUIET {
@@ -117,7 +117,7 @@ impl Fleet {
     }
 }
 
-/// `host:port` of the server that this client is at.
+/// `host:port` of this client's server.
 pub(super) fn host(plan: &Plan, client: usize) -> &str {
     let url = &plan.urls[client % plan.urls.len()];
     url.trim_start_matches("http://").trim_end_matches('/')

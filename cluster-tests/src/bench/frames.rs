@@ -5,7 +5,7 @@
 pub(super) struct Frame<'a> {
     pub(super) opcode: u8,
     pub(super) payload: &'a [u8],
-    /// How many bytes it took, header included.
+    /// The frame's size in bytes, including the header.
     pub(super) length: usize,
 }
 
@@ -14,7 +14,7 @@ pub(super) const CLOSE: u8 = 8;
 pub(super) const PING: u8 = 9;
 pub(super) const PONG: u8 = 10;
 
-/// A frame that this reader does not take: a fragment, a compressed one or a masked one.
+/// An unsupported frame: fragmented, compressed or masked.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Unsupported;
 
@@ -41,7 +41,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<Option<Frame<'_>>, Unsupported> {
 
 /// Appends a masked frame.
 pub(super) fn write(opcode: u8, payload: &[u8], into: &mut Vec<u8>) {
-    // Any key will do, but not zero: the server is to pay for unmasking.
+    // Any key works, but it must not be zero, so that the server has the cost of unmasking.
     const KEY: [u8; 4] = [0x5a, 0xa5, 0x3c, 0xc3];
     into.push(0x80 | opcode);
     match payload.len() {

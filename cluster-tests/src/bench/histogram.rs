@@ -29,7 +29,7 @@ impl Histogram {
         self.max = 0;
     }
 
-    /// The value that a share of all values (0.5, 0.99) do not exceed; zero if there are none.
+    /// The quantile for `share` (for example 0.5 or 0.99). Zero if the histogram is empty.
     pub(super) fn percentile(&self, share: f64) -> u64 {
         let wanted = (self.count as f64 * share).ceil() as u64;
         let mut passed = 0;

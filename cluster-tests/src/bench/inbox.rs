@@ -19,16 +19,16 @@ pub(super) struct Message {
 /// What was counted so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Counts {
-    /// Different messages at different receivers; an ack counts as one, too.
+    /// Distinct pairs of message and receiver. An ack also counts as one.
     pub(super) delivered: u64,
     pub(super) expected: u64,
     pub(super) doubled: u64,
     pub(super) misordered: u64,
-    /// Arrivals that no order common to the whole group explains.
+    /// Arrivals that contradict the common order of the receiver's group.
     pub(super) split: u64,
     /// Acks that said `{error: …}`.
     pub(super) refused: u64,
-    /// Connections that ended although nobody asked for it.
+    /// Connections that ended unexpectedly.
     pub(super) broken: u64,
 }
 
@@ -53,7 +53,7 @@ pub(super) struct Inbox {
 
 #[derive(Debug, Default)]
 struct Receiver {
-    // Few senders reach one receiver: a list beats a map.
+    // A receiver has few senders, so a list is faster than a map.
     tracks: Vec<(u32, Track)>,
     group: Option<usize>,
     place: Place,
@@ -90,7 +90,7 @@ impl Inbox {
         u64::try_from(self.epoch.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// These receivers must from now on see all they get in one common order.
+    /// Requires these receivers to see all further messages in one common order.
     pub(super) fn group(&self, receivers: impl IntoIterator<Item = usize>) {
         let mut groups = self.groups.borrow_mut();
         groups.push(CommonOrder::new());
@@ -99,7 +99,7 @@ impl Inbox {
         }
     }
 
-    /// Announces the next message of `sender`, which `audience` clients are to get.
+    /// Registers the next message of `sender`, which `audience` clients should receive.
     pub(super) fn sending(&self, sender: u32, audience: u32) -> Message {
         let mut senders = self.senders.borrow_mut();
         let state = &mut senders[sender as usize];
@@ -110,7 +110,7 @@ impl Inbox {
         message
     }
 
-    /// A message has come to `receiver`; it was sent at `sent_at` and it is `now`.
+    /// Records that `receiver` got a message. `sent_at` and `now` are in microseconds.
     pub(super) fn arrived(&self, receiver: u32, message: Message, sent_at: u64, now: u64) {
         let mut receivers = self.receivers.borrow_mut();
         let state = &mut receivers[receiver as usize];
@@ -130,7 +130,7 @@ impl Inbox {
         self.close_one(message);
     }
 
-    /// One thing that was awaited has come: an ack, or a message at one receiver.
+    /// Records one expected delivery: an ack, or a message at one receiver.
     pub(super) fn delivered(&self, latency_micros: u64) {
         self.latencies.borrow_mut().record(latency_micros);
         self.count(|counts| counts.delivered += 1);

@@ -1,4 +1,4 @@
-//! One client of the load generator: a TCP stream, and as little else as can be.
+//! Implements one minimal client of the load generator directly on a TCP stream.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -28,7 +28,7 @@ pub(super) struct Link {
     pub(super) id: String,
     namespace: Rc<str>,
     writer: RefCell<OwnedWriteHalf>,
-    // What the stream did not take at once; the reading task sends it when the stream is ready.
+    // Bytes that could not be written yet. The reading task sends them when the stream is writable.
     backlog: RefCell<Vec<u8>>,
     reading_task: RefCell<Waker>,
     ack: RefCell<Option<oneshot::Sender<bool>>>,
@@ -41,11 +41,11 @@ pub(super) struct Link {
 pub(super) struct Receiving {
     link: Rc<Link>,
     reader: OwnedReadHalf,
-    // The beginning of a frame whose end has not come; empty at most times.
+    // The start of an incomplete frame. Usually empty.
     partial: Vec<u8>,
 }
 
-// Room for everything that a socket's receive buffer usually holds, shared by all links.
+// The size of the read buffer that all links share. It fits a typical TCP receive buffer.
 const SCRATCH_BYTES: usize = 256 * 1024;
 
 thread_local! {
@@ -97,7 +97,7 @@ pub(super) async fn connect(
     Ok((Rc::clone(&link), Receiving { link, reader, partial: opening.bytes }))
 }
 
-/// A stream on which the handshake goes on, and what was read beyond it.
+/// A stream during the handshake, with the bytes that are read but not parsed yet.
 struct Opening {
     stream: TcpStream,
     bytes: Vec<u8>,
@@ -169,12 +169,12 @@ impl Link {
     pub(super) async fn call(&self, event: &str, arguments: &str) -> bool {
         let (answer, answered) = oneshot::channel();
         self.ack.replace(Some(answer));
-        // One call at a time: each may have the same id.
+        // Only one call is pending at a time, so all calls can use the same ack id.
         self.send(&format!("42{}0[\"{event}\",{arguments}]", self.namespace));
         answered.await.unwrap_or(false)
     }
 
-    /// Says goodbye; the server closes the stream then.
+    /// Sends a WebSocket close frame. The server then closes the stream.
     pub(super) fn close(&self) {
         const NORMAL: [u8; 2] = 1000_u16.to_be_bytes();
         self.closing.set(true);
@@ -203,7 +203,7 @@ impl Link {
             match self.writer.borrow().try_write(backlog) {
                 Ok(written) => drop(backlog.drain(..written)),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-                // The reading task meets the same end, and counts it.
+                // The reading task also sees the broken stream, and counts it.
                 Err(_broken) => backlog.clear(),
             }
         }
@@ -222,7 +222,7 @@ impl Link {
         }
     }
 
-    // Reads only what it needs of `["msg","sender:number:micros:…"]`, where it must be.
+    // Parses only the needed fields of `["msg","sender:number:micros:…"]`, in this exact layout.
     fn handle_event(&self, packet: &[u8], now: u64) -> Result<(), Unexpected> {
         let data = packet.strip_prefix(self.namespace.as_bytes()).ok_or(Unexpected)?;
         let data = data.strip_prefix(b"[\"msg\",\"").ok_or(Unexpected)?;
@@ -242,16 +242,16 @@ impl Link {
             self.inbox.count(|counts| counts.refused += 1);
         }
         let waiting = self.ack.take().ok_or(Unexpected)?;
-        // Whoever waited may have been stopped.
+        // The caller may have been cancelled.
         waiting.send(!refused).ok();
         Ok(())
     }
 }
 
-/// A packet that the scenario does not lead to; the link is given up.
+/// A packet that the scenario does not expect. It ends the link.
 struct Unexpected;
 
-// Digits up to a colon, and what follows it.
+// Parses the digits before a colon. Returns their value and the bytes after the colon.
 fn number(bytes: &[u8]) -> Result<(u64, &[u8]), Unexpected> {
     let mut value = 0_u64;
     for (place, byte) in bytes.iter().enumerate() {
@@ -265,7 +265,7 @@ fn number(bytes: &[u8]) -> Result<(u64, &[u8]), Unexpected> {
 }
 
 impl Receiving {
-    /// Reads until the connection ends, and counts an end that nobody asked for.
+    /// Reads until the connection ends. An unexpected end counts as a broken connection.
     pub(super) async fn run(mut self) {
         poll_fn(|cx| {
             self.link.reading_task.replace(cx.waker().clone());

@@ -21,14 +21,14 @@ pub struct Row {
     /// Over the whole run, warm-up included.
     pub lost: u64,
     pub doubled: u64,
-    /// Came after a message that its sender wrote later.
+    /// Messages that arrived after a later message of the same sender.
     pub misordered: u64,
-    /// Came at a place that no common order explains; absent where none is promised.
+    /// Arrivals that contradict the common order. Absent if no such order is guaranteed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub split: Option<u64>,
     /// Acks that carried an error.
     pub refused: u64,
-    /// Connections that ended unasked.
+    /// Connections that ended unexpectedly.
     pub broken: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server_cpu_micros_each: Option<f64>,
@@ -51,7 +51,7 @@ impl Row {
         Self { scenario: scenario.to_owned(), clients, ..Self::default() }
     }
 
-    /// Puts in what was delivered within `span`.
+    /// Sets the number of deliveries and their rate over `span`.
     pub(super) fn rate(mut self, deliveries: u64, span: Duration) -> Self {
         self.deliveries = deliveries;
         self.per_second = deliveries as f64 / span.as_secs_f64();
@@ -100,7 +100,7 @@ pub struct Report {
     pub rows: Vec<Row>,
 }
 
-/// The table's head; each row prints itself below it.
+/// The table's header. `Row` prints the matching lines with `Display`.
 pub const HEAD: &str = "\
 scenario    clients   per second     p50 ms     p90 ms     p99 ms     max ms    lost doubled misord. split  failed  CPU µs each  KiB each  gen.";
 

@@ -1,14 +1,14 @@
-//! What each receiver has had from each sender: losses, duplicates and disorder, exactly.
+//! Tracks lost, duplicate and reordered messages exactly, for each receiver and sender.
 
 use std::collections::HashSet;
 
-/// What became of one arrival.
+/// The classification of an arrived message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Arrival {
     InOrder,
-    /// It comes after a message that its sender wrote later.
+    /// The message arrived after a later message of the same sender.
     Misordered,
-    /// It was there before.
+    /// The message is a duplicate.
     Doubled,
 }
 
@@ -36,13 +36,13 @@ impl Track {
     }
 }
 
-/// The order in which a group of receivers is to see all messages of all senders.
+/// The order in which a group of receivers must see all messages of all senders.
 ///
-/// It is a linked list that grows by what the receivers see: what is new to all comes directly
-/// after what its first receiver saw before.
+/// The order is a linked list. When the first receiver gets a message, the message is inserted
+/// directly after this receiver's previous one.
 #[derive(Debug)]
 pub(super) struct CommonOrder {
-    // The first stands for the beginning and is no message.
+    // The first entry is a sentinel, not a message.
     entries: Vec<Entry>,
     known: HashSet<u64>,
 }
@@ -66,8 +66,8 @@ impl CommonOrder {
         Self { entries: vec![beginning], known: HashSet::new() }
     }
 
-    /// Takes the arrival of `message` at a receiver, and says whether it fits: whether it lies
-    /// ahead of all that was seen there before. A gap fits: it is a loss, counted elsewhere.
+    /// Records that a receiver got `message`. Returns whether the common order has it after all
+    /// earlier messages of this receiver. A gap is accepted, because losses are counted elsewhere.
     pub(super) fn fits(&mut self, place: &mut Place, message: u64) -> bool {
         let next = self.entries[place.0].next;
         if let Some(next) = next.filter(|next| self.entries[*next].message == message) {

@@ -48,10 +48,10 @@ struct Arguments {
     /// How long each scenario runs before it is measured.
     #[arg(long, default_value_t = 1.0)]
     warm_up: f64,
-    /// The least length of a message.
+    /// The minimum length of a message.
     #[arg(long, default_value_t = 32)]
     payload_bytes: usize,
-    /// Scenarios, or `all`: idle, connect, echo, bcast, bcast-max, burst, room, rooms-max, dm, join.
+    /// `all`, or any of: idle, connect, echo, bcast, bcast-max, burst, room, rooms-max, dm, join.
     #[arg(long, value_delimiter = ',', default_value = "all", value_name = "NAME,…")]
     scenario: Vec<String>,
     /// Writes the figures to this file, too.
@@ -104,7 +104,7 @@ fn chosen(names: &[String]) -> Vec<&str> {
     names.iter().map(String::as_str).collect()
 }
 
-// The cluster, if the run has one of its own, lives as long as it is kept.
+// Also returns the cluster if this run started one. Dropping the cluster kills its nodes.
 async fn plan(arguments: &Arguments) -> io::Result<(Plan, Option<Cluster>)> {
     let mut cluster = None;
     let (urls, pids) = if !arguments.urls.is_empty() {

@@ -42,20 +42,21 @@ struct Arguments {
     /// The program to start; by default the build beside this one.
     #[arg(long, value_name = "PATH")]
     flotilla: Option<PathBuf>,
-    /// Where the client bundle lies: the directory dist of npm's socket.io-client.
+    /// The directory of the client bundle: dist in the npm package socket.io-client.
     #[arg(long, value_name = "DIR")]
     client_dir: Option<PathBuf>,
     /// Settings that all nodes share.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Where configs, logs, data and nodes.json go; with --exec, a temporary directory unless given.
+    /// The directory for configs, logs, data and nodes.json; with --exec, temporary by default.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Starts with the data that an earlier run left.
     #[arg(long)]
     keep: bool,
-    /// Runs this command against the cluster, at free ports, with FLOTILLA_NODES naming its
-    /// nodes.json; stops the cluster then, and exits as the command did. Takes all that follows.
+    /// Starts the cluster on free ports and runs this command, with the path of nodes.json in
+    /// FLOTILLA_NODES. Then stops the cluster and exits with the command's status. Takes all
+    /// remaining arguments.
     #[arg(long, value_name = "CMD", num_args = 1.., allow_hyphen_values = true)]
     exec: Vec<String>,
 }
@@ -92,7 +93,7 @@ async fn run(arguments: &Arguments) -> io::Result<ExitCode> {
     };
     let cluster = prepare(arguments, &directory)?;
     let mut watched = Watched::start(cluster);
-    // A terminal's Ctrl-C reaches the command, too, which may end before we have heard of it.
+    // A terminal's Ctrl-C also reaches the command, which may exit before we see the signal.
     let (code, asked) = tokio::select! {
         biased;
         () = stop.wait() => (ExitCode::SUCCESS, true),
@@ -117,7 +118,7 @@ async fn run(arguments: &Arguments) -> io::Result<ExitCode> {
 
 fn prepare(arguments: &Arguments, directory: &Path) -> io::Result<Cluster> {
     std::fs::create_dir_all(directory)?;
-    // Nodes are started with their paths, and tools restart them from wherever they are.
+    // The nodes' commands need absolute paths, because tools restart nodes from any directory.
     let directory = directory.canonicalize()?;
     if !arguments.keep {
         remove_data(&directory, arguments.nodes)?;
@@ -235,7 +236,7 @@ impl Watched {
         }
     }
 
-    // Waits a moment, reports what happened since the last look, and says how many nodes died.
+    // Sleeps briefly, reports new log lines and exits, and returns how many nodes died.
     async fn look(&mut self) -> usize {
         tokio::time::sleep(LOOK_EVERY).await;
         self.report()
@@ -276,7 +277,7 @@ fn addresses(entries: &[NodeEntry], list: &Path) -> String {
     text
 }
 
-// A command that a signal ended has no code of its own; shells say 128 and the signal's number.
+// A command killed by a signal has no exit code. Use 128 plus the signal's number, as shells do.
 fn exit_code(status: ExitStatus) -> ExitCode {
     use std::os::unix::process::ExitStatusExt;
     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));

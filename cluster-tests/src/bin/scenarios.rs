@@ -1,4 +1,5 @@
-//! A node with the application of the shared client scenarios (`cluster-tests/matrix`): the relay, and what it lacks.
+//! Runs a node for the shared client scenarios (`cluster-tests/matrix`): the relay application plus
+//! extra handlers.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use flotilla::server::{
 use flotilla::socketio::{Binary, Payload, Raw, from_ack};
 use serde_json::{Value, json};
 
-/// How long `ask` waits for its answer, and how long `ask briefly` does.
+/// The ack timeouts of `ask` and of `ask briefly`.
 const PATIENT: Duration = Duration::from_secs(15);
 const BRIEF: Duration = Duration::from_millis(200);
 
@@ -19,7 +20,7 @@ fn main() -> ExitCode {
     host::main(register)
 }
 
-/// The relay itself comes by configuration; the namespaces that only the scenarios know get it here.
+/// Adds the scenarios' own namespaces and handlers. The configuration enables the relay itself.
 fn register(io: &Io) {
     relay::serve(&io.of("/chat"));
     io.of("/guarded").with(async |socket: Socket| match socket.auth::<Value>() {
@@ -101,7 +102,7 @@ async fn ask_room(socket: &Socket, (room, data): (String, Raw), ack: Ack) {
     }
 }
 
-/// Passes one client's answer on as it came, binary or not.
+/// Forwards one client's answer unchanged, including binary data.
 async fn answer(asked: AckEmit, ack: Ack) {
     match asked.await {
         Ok(answers) if !answers.is_empty() => ack.send_payload(&answers[0]),

@@ -59,7 +59,7 @@ async fn poll(addresses: Vec<String>, deliver: mpsc::Sender<Frame>) {
 
 async fn post_all(addresses: Vec<String>, mut queue: mpsc::Receiver<Frame>) {
     let mut frames = Vec::new();
-    // Behind the polls, so that both meet in every mixture.
+    // Start one node after the polls, so that GETs and POSTs use every combination of nodes.
     let mut addresses = addresses.iter().cycle().skip(1);
     while queue.recv_many(&mut frames, POST_FRAMES).await > 0 {
         let address = addresses.next().expect("a cycle does not end");

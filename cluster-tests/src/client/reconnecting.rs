@@ -1,4 +1,4 @@
-//! A client that reconnects to its socket, at the next node, as the official one does.
+//! A client that reconnects to any node and recovers its socket, as the official client does.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::wait;
 /// The relay's recoverable namespace.
 pub const RECOVERABLE: &str = "/recoverable";
 
-/// A client in [`RECOVERABLE`]. It reconnects when it is told to, with its pid and the offset of its last event.
+/// A client in [`RECOVERABLE`]. It reconnects on request, with its `pid` and its last offset.
 #[derive(Debug)]
 pub struct ReconnectingClient {
     pub client: Client,
@@ -53,7 +53,7 @@ impl ReconnectingClient {
     ///
     /// # Panics
     ///
-    /// When it gets another socket than it had.
+    /// When the client gets a different socket than before.
     pub async fn reconnect(&mut self) {
         self.note_received();
         let auth = json!({ "pid": self.client.pid(), "offset": self.offset });
@@ -69,8 +69,8 @@ impl ReconnectingClient {
         self.recoveries += 1;
     }
 
-    /// Emits, and says whether the server confirmed it. Reconnects if the client was disconnected meanwhile: then nobody
-    /// knows whether it was done.
+    /// Emits, and returns whether the server confirmed it. Reconnects if the connection was lost
+    /// meanwhile. In that case the outcome of the emit is unknown.
     pub async fn confirm(&mut self, event: &str, arguments: &[Value]) -> bool {
         let is_confirmed = self.client.confirm(event, arguments).await.is_ok();
         if !is_confirmed && !self.client.is_connected() {
@@ -79,7 +79,8 @@ impl ReconnectingClient {
         is_confirmed
     }
 
-    /// Reconnects whenever it is disconnected, until `end`; `reconnects` counts these of all clients.
+    /// Reconnects after each disconnect until `end` is cancelled. `reconnects` counts the
+    /// reconnects of all clients.
     pub async fn stay_connected(
         mut self,
         end: CancellationToken,
@@ -95,7 +96,7 @@ impl ReconnectingClient {
         }
     }
 
-    /// Waits until the message `number` has come; returns all numbers that ever came, in their order.
+    /// Waits for message `number`. Returns the numbers received on all connections, in order.
     async fn received_up_to(&mut self, number: u64) -> &[u64] {
         let what = format!("message {number} at client {}", self.number);
         wait::until(&what, async || {
@@ -116,7 +117,7 @@ impl ReconnectingClient {
     }
 }
 
-/// Sends one number after the other to everyone in [`RECOVERABLE`], and reconnects where it is disconnected.
+/// Broadcasts consecutive numbers in [`RECOVERABLE`], and reconnects after a disconnect.
 #[derive(Debug)]
 pub struct Sender {
     pub client: ReconnectingClient,
@@ -140,7 +141,8 @@ impl Sender {
         }
     }
 
-    /// Checks that a client that was there all the time has each acknowledged number once, and all in order.
+    /// Checks that a client received each acknowledged number once, and all numbers in order. The
+    /// client must have had its socket the whole time.
     ///
     /// # Panics
     ///

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::packet::{Frame, Kind, Packet};
 use super::{Ack, Event, Log, State, Wire};
 
-/// What the client's user asks of it.
+/// A request from the `Client` to its task.
 #[derive(Debug)]
 pub(super) enum Command {
     Emit { data: Value, attachments: Vec<Bytes>, answer: Option<oneshot::Sender<Ack>> },
@@ -144,7 +144,7 @@ impl Session {
             (Kind::Ack, Some(Value::Array(arguments))) => {
                 let id = packet.ack.ok_or("an ack without id")?;
                 let answer = self.acks.remove(&id).ok_or("an ack that nobody awaits")?;
-                // Whoever awaited it may have given up.
+                // The caller may have timed out.
                 answer.send(Ack { arguments, attachments }).ok();
                 Ok(())
             }

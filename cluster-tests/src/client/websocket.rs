@@ -51,8 +51,8 @@ pub(super) async fn open(
         }
     }));
     let (outgoing, mut queue) = mpsc::channel(WIRE_CAPACITY);
-    // Not under the token: what was queued before the client was dropped may still leave. The
-    // task ends with the session, which owns the other end of the queue.
+    // `shutdown` does not cancel this task, so frames queued before the client was dropped can
+    // still be sent. The task ends with the session, which owns the other end of the queue.
     tasks.spawn(async move {
         while let Some(frame) = queue.recv().await {
             let message = match frame {

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-/// The program that `FLOTILLA_BIN` names, else the one that stands beside the running test or
-/// tool in the target directory; it is built once if it is not there.
+/// Returns the path in `FLOTILLA_BIN` if it is set. Otherwise returns the program in the target
+/// directory of the running test or tool, and builds it once if it is missing.
 ///
 /// # Panics
 ///

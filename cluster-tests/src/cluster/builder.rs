@@ -1,4 +1,4 @@
-//! What a cluster is to be like: its size, its settings, its ports and its place on disk.
+//! Configures a cluster: its size, settings, ports and directory.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,7 +10,7 @@ use super::{Cluster, binary};
 use crate::proxy::Links;
 use crate::{ports, settings};
 
-/// What a cluster is to be like, before it exists.
+/// The options of a cluster that has not been created yet.
 #[derive(Debug, Clone)]
 pub struct Builder {
     nodes: usize,
@@ -69,13 +69,15 @@ impl Builder {
         self
     }
 
-    /// Puts a proxy before each node's gRPC port, so that links can be cut: see [`Cluster::links`].
+    /// Puts a proxy in front of each node's gRPC port, so that links can be cut: see
+    /// [`Cluster::links`].
     pub fn proxied(mut self) -> Self {
         self.proxied = true;
         self
     }
 
-    /// Writes all configs and starts no node yet. An opened proxy needs a runtime.
+    /// Prepares the nodes' settings and directories, but starts no node. A proxied cluster needs a
+    /// tokio runtime.
     pub fn prepare(self) -> io::Result<Cluster> {
         let temporary = self.directory.is_none().then(tempfile::tempdir).transpose()?;
         let directory = match (&self.directory, &temporary) {

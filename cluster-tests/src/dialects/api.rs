@@ -1,4 +1,4 @@
-//! The API registry in `/`: the application of api.io's README, and what its suites ask for besides.
+//! Serves the API registry in `/`: the application from api.io's README, plus test functions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +32,7 @@ pub fn register(io: &Io) {
         let written = socket.session().update(|session| {
             session.insert("username".to_owned(), "guest".into());
         });
-        // A client without its name would only miss what is meant for guests.
+        // If the write fails, the client only misses the events for guests.
         let _ = written.await;
     });
 }
@@ -42,7 +42,7 @@ fn cookie(socket: &Socket) -> Option<&str> {
     headers.find(|(name, _)| &**name == "cookie").map(|(_, value)| &**value)
 }
 
-/// The README's, with the emits of its `run` behind a call.
+/// The API from the README. The emits of the README's `run` are triggered by a call here.
 struct MyApi;
 
 #[api]
@@ -113,8 +113,8 @@ impl MyApi2 {
     }
 }
 
-/// For the suites: what a query makes of values, names that are registered late, and a way to wait
-/// until all nodes know of a subscription.
+/// Test functions: evaluate a query, register a name late, and wait until all nodes know of a
+/// subscription.
 fn tools(api: &Api) -> Exports {
     let [late, waiting] = [api.clone(), api.clone()];
     Exports::new()
@@ -147,7 +147,7 @@ async fn emit(sent: impl Future<Output = Result<(), EmitError>>) -> Result<(), A
 
 type Pair = (String, Value);
 
-/// For each value whether it matches; or why the query is refused, as a text.
+/// Returns for each value whether it matches, or the error text if the query is refused.
 fn matches(query: &Value, values: Vec<Value>) -> Result<Value, ApiError> {
     Ok(match Query::parse(query, &QueryLimits::default()) {
         Ok(query) => {

@@ -1,4 +1,4 @@
-//! Controllers in `/controllers` and beside it: what a suite needs to see them from clients of three nodes.
+//! Serves test controllers in `/controllers` and related namespaces, for a suite on three nodes.
 
 use std::sync::Mutex;
 
@@ -30,7 +30,7 @@ fn serve(server: &SocketServer) -> Result<(), RouteError> {
     Ok(())
 }
 
-/// Answers, failures, rooms.
+/// Exercises acks, errors and rooms.
 struct Main {
     greeted: String,
     calls: Mutex<u32>,
@@ -125,7 +125,7 @@ impl Main {
     }
 }
 
-/// Beside it: sees every event, and takes no ack from it.
+/// A second controller in the same namespace. It sees every event but takes no ack from `Main`.
 #[derive(Default)]
 struct Observer {
     seen: Mutex<Vec<String>>,
@@ -144,13 +144,13 @@ impl Observer {
     }
 }
 
-/// Connects that wait for another client's word.
+/// Lets connect handlers wait for a signal from another client.
 #[derive(Default)]
 struct Gates {
     opened: Notify,
 }
 
-/// Waits in its connect until the client that was named in its auth opens the gate.
+/// Waits in its connect handler until another client connects with `opens: true` in its auth.
 #[derive(Default)]
 struct Slow {
     is_connected: Mutex<bool>,
@@ -176,7 +176,7 @@ impl Slow {
     }
 }
 
-/// All rooms, each a namespace.
+/// Serves all chat rooms. Each room is a namespace.
 #[derive(Default)]
 struct Room;
 

@@ -1,4 +1,4 @@
-//! Routes in the namespace `/routes`: what a suite needs to see each verb of them from clients of three nodes.
+//! Serves test routes in `/routes` that use each method of the dialect, for a suite on three nodes.
 
 use flotilla::apps::routes::{Group, Request, RouteError, Routes};
 use flotilla::server::{ConnectError, Io, Socket};

@@ -1,4 +1,4 @@
-//! Every acknowledged message reaches every listener once; no message comes twice or from nowhere.
+//! Checks that every listener receives each acknowledged message, and no duplicate or unsent one.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -6,7 +6,7 @@ use std::fmt;
 use crate::client::EmitError;
 use crate::traffic::{Heard, Label, Sent};
 
-/// How the promise was broken.
+/// How the guarantee was broken.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Violation {
     Lost {
@@ -18,7 +18,7 @@ pub enum Violation {
         by: String,
         times: usize,
     },
-    /// Its sender was told that it would never be delivered.
+    /// The message arrived, although its sender was told that it would never be delivered.
     Refused {
         label: Label,
         by: String,

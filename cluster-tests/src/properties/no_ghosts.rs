@@ -1,15 +1,15 @@
-//! Every node names the same sockets: those that are connected, and no dead one.
+//! Checks that every node lists exactly the connected sockets, and no dead ones.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// What one node says about a room, beside what is so.
+/// The difference between a room's members as one node lists them and the actual members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mismatch {
     pub node: String,
-    /// Named by the node although not there any more.
+    /// Sockets that the node lists but that are no longer in the room.
     pub ghosts: BTreeSet<String>,
-    /// There, but not named by the node.
+    /// Sockets that are in the room but that the node does not list.
     pub missing: BTreeSet<String>,
 }
 

@@ -5,7 +5,7 @@ use std::fmt;
 
 use crate::traffic::{Heard, Label};
 
-/// Messages that come before one another in a circle, each step with a listener who heard it so.
+/// A cycle in the order of messages. Each step names a listener that saw this order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Circle {
     /// `(earlier, later, heard by)`; the last step leads back to the first one's `earlier`.
@@ -22,10 +22,10 @@ impl fmt::Display for Circle {
     }
 }
 
-/// Checks any listeners of one namespace, also such as heard only a part.
+/// Checks any listeners of one namespace, including those that received only some messages.
 ///
-/// What a listener hears directly after a message is an edge; an order that fits all exists if
-/// and only if the edges of all listeners together make no circle.
+/// Two consecutive messages at a listener form an edge. A common order exists if and only if the
+/// edges of all listeners form no cycle.
 pub fn check(heard: &[Heard]) -> Result<(), Circle> {
     let mut graph = Graph::default();
     for heard in heard {
@@ -40,7 +40,7 @@ pub fn check(heard: &[Heard]) -> Result<(), Circle> {
 struct Graph<'a> {
     numbers: HashMap<&'a Label, usize>,
     labels: Vec<&'a Label>,
-    // For each message: what comes directly before it, and who heard it so.
+    // For each message: its direct predecessors, each with the listener that saw this order.
     before: Vec<Vec<(usize, &'a str)>>,
     after: Vec<Vec<usize>>,
 }
@@ -61,8 +61,8 @@ impl<'a> Graph<'a> {
         })
     }
 
-    // Takes away what nothing comes before, until nothing is left, or only circles and what
-    // follows them.
+    // Topological sort: repeatedly removes messages without a predecessor. Only cycles and the
+    // messages after them can remain.
     fn circle(&self) -> Option<Circle> {
         let mut waiting: Vec<usize> = self.before.iter().map(Vec::len).collect();
         let mut free: Vec<usize> = (0..waiting.len()).filter(|&one| waiting[one] == 0).collect();
@@ -78,7 +78,7 @@ impl<'a> Graph<'a> {
         Some(self.walk_back(start, &waiting))
     }
 
-    // Everything that is left has something left before it: walking back must come round.
+    // Every remaining message has a remaining predecessor, so walking back must reach a cycle.
     fn walk_back(&self, start: usize, waiting: &[usize]) -> Circle {
         let mut path = vec![start];
         let mut steps = Vec::new();

@@ -1,10 +1,10 @@
-//! A listener that was there for some of the time heard all of that time, without a gap.
+//! Checks that a listener received all messages from the time that it was connected, without a gap.
 
 use std::fmt;
 
 use crate::traffic::{Heard, Label};
 
-/// `part` is not a stretch of what was heard by one who was there all the time.
+/// A listener's sequence is not a contiguous part of the complete sequence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gap {
     pub by: String,

@@ -22,10 +22,10 @@ pub(super) fn owner(
     })
 }
 
-/// The inode of the socket, by asking the kernel for this one alone (sock_diag(7)).
+/// Queries the kernel for the inode of this one socket (sock_diag(7)).
 ///
-/// A cut off node is dialled some forty times a second, and to read the table of all sockets takes tens of
-/// milliseconds on some machines: the test would do nothing else.
+/// Peers dial an isolated node about forty times a second. Reading the table of all sockets takes
+/// tens of milliseconds on some machines, which would use up all of the test's time.
 fn asked(near: SocketAddrV4, far: SocketAddrV4) -> Option<u32> {
     let diag = Some(netlink::SOCK_DIAG);
     let (family, kind) = (AddressFamily::NETLINK, SocketType::DGRAM);
@@ -46,7 +46,7 @@ fn question(near: SocketAddrV4, far: SocketAddrV4) -> Vec<u8> {
     message.extend(72_u32.to_ne_bytes());
     message.extend(BY_FAMILY.to_ne_bytes());
     message.extend(REQUEST.to_ne_bytes());
-    // The sequence number, and whom it is from.
+    // The sequence number and the sender's port id.
     message.extend([0; 8]);
     // AF_INET, IPPROTO_TCP, no extensions, in any state.
     message.extend([2, 6, 0, 0]);
@@ -57,7 +57,7 @@ fn question(near: SocketAddrV4, far: SocketAddrV4) -> Vec<u8> {
         message.extend(address.octets());
         message.extend([0; 12]);
     }
-    // Any interface, whatever its cookie.
+    // Any interface, and no socket cookie.
     message.extend([0; 4]);
     message.extend([0xff; 8]);
     message
@@ -70,7 +70,7 @@ fn inode_of(answer: &[u8]) -> Option<u32> {
     (kind == BY_FAMILY && inode != 0).then_some(inode)
 }
 
-/// The same by the table of all sockets, for a kernel that cannot be asked.
+/// Finds the inode in the table of all sockets, for a kernel without sock_diag.
 fn read(near: SocketAddrV4, far: SocketAddrV4) -> Option<u32> {
     inode(&std::fs::read_to_string("/proc/net/tcp").ok()?, near, far)
 }
@@ -119,7 +119,7 @@ mod tests {
         let (SocketAddr::V4(near), SocketAddr::V4(far)) = (near, far) else { panic!("{near}") };
         let in_table = read(near, far);
         assert!(in_table.is_some());
-        // Some kernels cannot be asked, and then it is the table that serves.
+        // Some kernels have no sock_diag. Then `owner` falls back to the table.
         let answer = asked(near, far);
         assert!(answer.is_none() || answer == in_table, "{answer:?} {in_table:?}");
         assert_eq!(asked(near, near), None);

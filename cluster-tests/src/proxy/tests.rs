@@ -1,7 +1,7 @@
 use super::*;
 use crate::wait;
 
-/// A proxy before a listener of the test's own; the test itself is the node "a" that dials "b".
+/// A proxy in front of the test's own listener. The test acts as node "a" and dials node "b".
 struct Fixture {
     links: Links,
     listener: TcpListener,
@@ -34,7 +34,7 @@ async fn receive(stream: &mut TcpStream, length: usize) -> Vec<u8> {
 async fn expect_end(stream: &mut TcpStream) {
     let mut rest = Vec::new();
     let end = tokio::time::timeout(wait::PATIENCE, stream.read_to_end(&mut rest)).await;
-    // A reset is as good an end as any.
+    // A reset also counts as the end of the stream.
     drop(end.expect("the stream ends in time"));
     assert!(rest.is_empty(), "{rest:?}");
 }
@@ -74,7 +74,7 @@ async fn dropped_replies_are_gone_while_requests_arrive() {
     fixture.links.replies("a", "b", Flow::Drop);
     dialler.write_all(b"ask").await.unwrap();
     assert_eq!(receive(&mut dialled, 3).await, b"ask");
-    // More than all buffers on the way hold: once it is written, the proxy has dropped some.
+    // This exceeds all buffers on the path, so the proxy has dropped bytes when the write returns.
     dialled.write_all(&vec![b'x'; 32 << 20]).await.unwrap();
     dialler.write_all(b"again").await.unwrap();
     assert_eq!(receive(&mut dialled, 5).await, b"again");
@@ -91,7 +91,7 @@ async fn held_bytes_arrive_after_healing() {
     dialler.write_all(b"late").await.unwrap();
     dialled.write_all(b"answer").await.unwrap();
     assert_eq!(receive(&mut dialler, 6).await, b"answer");
-    // Asks the kernel itself: tokio would say "nothing" before its first look.
+    // Read from the kernel directly: tokio reports no data until it has polled for readiness.
     let mut std_stream = dialled.into_std().unwrap();
     let heard = io::Read::read(&mut std_stream, &mut [0; 16]);
     assert!(heard.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock));

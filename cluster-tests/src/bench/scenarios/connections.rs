@@ -1,4 +1,4 @@
-//! What connections cost by themselves.
+//! Measures the cost of connections without any messages.
 
 use std::cell::Cell;
 use std::io;
@@ -15,12 +15,12 @@ use crate::wait;
 const IDLE_CLIENTS: usize = 5000;
 const CONNECTING: usize = 32;
 
-/// Servers may tidy up after the handshakes before their memory is read.
+/// Time for the servers to clean up after the handshakes, before their memory is read.
 const SETTLE: Duration = Duration::from_secs(2);
 
 pub(super) async fn idle(plan: &Plan) -> io::Result<Row> {
     let clients = plan.clients.unwrap_or(IDLE_CLIENTS);
-    // What the first connections cost once (pools, caches, code) is no connection's own cost.
+    // Warm up first, so that one-time costs (pools, caches, code) do not count per connection.
     Fleet::connect(plan, CONNECTING).await?.close().await;
     let before = usage::resident_kib(&plan.pids)?;
     let fleet = Fleet::connect(plan, clients).await?;
@@ -35,7 +35,7 @@ pub(super) async fn idle(plan: &Plan) -> io::Result<Row> {
 }
 
 pub(super) async fn connect(plan: &Plan) -> io::Result<Row> {
-    // A fleet without clients: each loop makes its own, one after the other.
+    // The fleet is empty, because each loop connects its own clients, one at a time.
     let fleet = Fleet::connect(plan, 0).await?;
     let mut row = measure::steady("connect", plan, fleet, async |fleet, stop| {
         let loops = (0..CONNECTING).map(|place| one_loop(plan, fleet, place, stop));

@@ -10,10 +10,10 @@ use crate::bench::fleet::Fleet;
 use crate::bench::inbox::Message;
 use crate::bench::{Plan, Row, usage};
 
-/// After this long without its last recipient, a message in a closed loop is given up.
+/// A closed loop gives up on its messages if none reaches all its recipients within this time.
 const GIVE_UP: Duration = Duration::from_secs(2);
 
-/// What was spent and delivered up to a moment.
+/// The CPU time and the number of deliveries up to a point in time.
 pub(super) struct Snapshot {
     at: Instant,
     delivered: u64,
@@ -32,12 +32,12 @@ impl Snapshot {
         })
     }
 
-    /// As if it had been taken then: nothing was spent or delivered since.
+    /// Backdates the snapshot. Assumes no CPU use and no deliveries since `at`.
     pub(super) fn dated(self, at: Instant) -> Self {
         Self { at, ..self }
     }
 
-    /// Puts into `row` what was spent and delivered since `self`.
+    /// Writes the CPU time and deliveries between `self` and `end` into `row`.
     pub(super) fn until(&self, end: &Self, row: Row) -> Row {
         let span = end.at - self.at;
         let servers = end.servers.zip(self.servers).map(|(end, start)| end - start);
@@ -45,7 +45,7 @@ impl Snapshot {
     }
 }
 
-/// Runs `load` until it is told to stop, and measures it in between.
+/// Runs `load`, measures it after the warm-up, and then tells it to stop.
 pub(super) async fn steady(
     scenario: &str,
     plan: &Plan,
@@ -72,7 +72,7 @@ pub(super) async fn steady(
     Ok(row)
 }
 
-/// Calls `send` so many times a second, until it is told to stop.
+/// Calls `send` at the rate `per_second` until `stop` is set.
 pub(super) async fn paced(per_second: u32, stop: &Cell<bool>, mut send: impl FnMut(usize)) {
     let mut ticks = tokio::time::interval(Duration::from_secs(1) / per_second);
     // tokio's clock has a resolution of a millisecond; late ticks are made up for.
@@ -86,8 +86,8 @@ pub(super) async fn paced(per_second: u32, stop: &Cell<bool>, mut send: impl FnM
     }
 }
 
-/// Keeps `in_flight` messages on their way: whenever one has come to its whole audience, or is
-/// given up, calls `send` with the client whose message it was.
+/// Keeps one message in flight for each entry of `first`. When a message has reached all its
+/// recipients or is given up, calls `send` again with its sender.
 pub(super) async fn in_flight(
     fleet: &Fleet,
     first: impl IntoIterator<Item = usize>,
@@ -99,7 +99,7 @@ pub(super) async fn in_flight(
     while !stop.get() {
         match tokio::time::timeout(GIVE_UP, fleet.inbox.finished()).await {
             Ok(Message { sender, .. }) => send(sender as usize),
-            // Nothing moves: what is missing is lost, and the loop starts afresh.
+            // No progress: treat the missing messages as lost and restart the loop.
             Err(_elapsed) => senders.iter().for_each(|&sender| send(sender)),
         }
     }

@@ -1,4 +1,4 @@
-//! Emits that are answered with an ack, each client with one under way.
+//! Measures emits with an ack. Each client has one in flight.
 
 use std::cell::Cell;
 use std::io;
@@ -56,7 +56,7 @@ async fn one_loop(
         fleet.inbox.count(|counts| counts.expected += 1);
         match tokio::time::timeout(wait::PATIENCE, link.call(event, &arguments)).await {
             Ok(true) => fleet.inbox.delivered(fleet.inbox.micros() - start),
-            // Refused, broken off or never answered: it is missing among the deliveries.
+            // The request was refused, aborted or never answered. It counts as lost.
             Ok(false) | Err(_) => return,
         }
     }

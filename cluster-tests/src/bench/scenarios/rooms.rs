@@ -1,4 +1,4 @@
-//! Messages to few: rooms whose members are spread over the servers, and single clients.
+//! Measures messages to single clients, and to small rooms with members on several servers.
 
 use std::io;
 
@@ -16,7 +16,7 @@ pub(super) async fn paced(plan: &Plan) -> io::Result<Row> {
     let fleet = connect(plan).await?;
     let per_second = ROOM_DELIVERIES_PER_SECOND / ROOM_SIZE as u32;
     measure::steady("room", plan, fleet, async |fleet, stop| {
-        // Room after room; each time round, the next member of each.
+        // Cycle through the rooms. In each cycle, the next member of each room sends.
         let rooms = fleet.links.len() / ROOM_SIZE;
         measure::paced(per_second, stop, |turn| {
             let member = turn / rooms % ROOM_SIZE;
@@ -39,7 +39,7 @@ pub(super) async fn closed_loop(plan: &Plan) -> io::Result<Row> {
 
 pub(super) async fn direct_messages(plan: &Plan) -> io::Result<Row> {
     let pairs = plan.clients.map_or(PAIRS, |clients| (clients / 2).max(1));
-    // Neighbours are at different servers, if there is more than one.
+    // Consecutive clients connect to different servers, if there is more than one.
     let fleet = Fleet::connect(plan, pairs * 2).await?;
     measure::steady("dm", plan, fleet, async |fleet, stop| {
         measure::paced(DIRECT_PER_SECOND, stop, |turn| {
@@ -52,7 +52,7 @@ pub(super) async fn direct_messages(plan: &Plan) -> io::Result<Row> {
     .await
 }
 
-// Neighbours share a room, and are at different servers.
+// Consecutive clients share a room and connect to different servers.
 async fn connect(plan: &Plan) -> io::Result<Fleet> {
     let rooms = (plan.clients.unwrap_or(CLIENTS) / ROOM_SIZE).max(1);
     let fleet = Fleet::connect(plan, rooms * ROOM_SIZE).await?;
