@@ -267,7 +267,7 @@ impl Change {
             // Level 1, although only newer versions know this change: the leader proposes it only
             // when all members know the new level.
             Self::RaiseFeatureLevel { .. } => (20, FIRST),
-            Self::DropEndedSockets { .. } => (21, FeatureLevel::AGREED),
+            Self::DropEndedSockets { .. } => (21, FeatureLevel::SECOND),
         }
     }
 }

@@ -40,7 +40,7 @@ impl State {
     pub(in crate::state) fn end_incarnation(&mut self, owner: Owner, stamp_ms: u64) {
         let had_listener = self.departures.has_listeners();
         let ended = EndedIncarnation { owner, stamp_ms, had_listener };
-        if self.feature_level < FeatureLevel::AGREED {
+        if self.feature_level < FeatureLevel::SECOND {
             self.drop_all(&ended);
         } else if self.sockets.has_owner(owner) {
             self.ended.push(ended);

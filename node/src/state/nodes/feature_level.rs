@@ -18,10 +18,10 @@ impl FeatureLevel {
     /// Adds [`Change::RaiseFeatureLevel`](crate::state::Change::RaiseFeatureLevel) and snapshots of
     /// format 5. The end of an incarnation only marks it, and
     /// [`Change::DropEndedSockets`](crate::state::Change::DropEndedSockets) removes its sockets.
-    pub const AGREED: Self = Self(2);
+    pub const SECOND: Self = Self(2);
 
     /// The highest level that this version supports.
-    pub const LATEST: Self = Self::AGREED;
+    pub const LATEST: Self = Self::SECOND;
 
     /// The level with this number. A version without feature levels sends 0, which means level 1.
     pub const fn named(number: u32) -> Self {

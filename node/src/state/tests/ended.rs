@@ -22,7 +22,7 @@ fn ended(level: FeatureLevel) -> Log {
 
 #[test]
 fn ended_sockets_are_invisible_before_their_rows_are_dropped() {
-    let mut log = ended(FeatureLevel::AGREED);
+    let mut log = ended(FeatureLevel::SECOND);
     let mut rows = Vec::new();
     loop {
         assert_eq!(log.state.matching("/", &to(&["a"])), [socket(6)]);
@@ -47,7 +47,7 @@ fn first_level_drops_all_rows_at_once() {
 
 #[test]
 fn each_ended_socket_is_listed_once() {
-    let mut log = ended(FeatureLevel::AGREED);
+    let mut log = ended(FeatureLevel::SECOND);
     let mut told = Vec::new();
     while log.state.has_ended_sockets() {
         // In the meantime, a socket connects with an id that the dead node had.
@@ -63,7 +63,7 @@ fn each_ended_socket_is_listed_once() {
 
 #[test]
 fn sockets_of_the_last_node_with_a_hook_are_listed_too() {
-    let mut log = Log::at(FeatureLevel::AGREED);
+    let mut log = Log::at(FeatureLevel::SECOND);
     log.propose(1, Change::HearDeparted);
     log.propose(1, socket_up(1, "/", &[]));
     log.register(1, 9);
@@ -73,7 +73,7 @@ fn sockets_of_the_last_node_with_a_hook_are_listed_too() {
 
 #[test]
 fn decoded_snapshot_continues_to_drop_rows() {
-    let mut log = ended(FeatureLevel::AGREED);
+    let mut log = ended(FeatureLevel::SECOND);
     log.propose(2, drop_some(2));
     let mut copy = Log { state: State::decode(log.state.encode()).unwrap(), index: log.index };
     assert_eq!(copy.state, log.state);
@@ -85,7 +85,7 @@ fn decoded_snapshot_continues_to_drop_rows() {
 
 #[test]
 fn incarnation_without_sockets_leaves_nothing_to_drop() {
-    let mut log = Log::at(FeatureLevel::AGREED);
+    let mut log = Log::at(FeatureLevel::SECOND);
     log.propose(2, socket_up(1, "/", &[]));
     log.register(1, 9);
     assert!(!log.state.has_ended_sockets());

@@ -727,7 +727,7 @@ fn snapshot_has_the_format_that_the_feature_level_allows() {
     let decode = |state: &State| flotilla_proto::state::Snapshot::decode(&*state.encode()).unwrap();
     let before = decode(&log.state);
     assert_eq!((before.format, before.applied.len(), before.feature_level), (4, 20, 0));
-    log.propose(1, Change::RaiseFeatureLevel { level: FeatureLevel::AGREED });
+    log.propose(1, Change::RaiseFeatureLevel { level: FeatureLevel::SECOND });
     let after = decode(&log.state);
     assert_eq!((after.format, after.applied.len(), after.feature_level), (5, 21, 2));
 }

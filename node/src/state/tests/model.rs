@@ -558,7 +558,7 @@ fn a_session() -> impl Strategy<Value = SessionId> {
 }
 
 pub(super) fn a_level() -> impl Strategy<Value = FeatureLevel> {
-    prop::sample::select(vec![FeatureLevel::FIRST, FeatureLevel::AGREED])
+    prop::sample::select(vec![FeatureLevel::FIRST, FeatureLevel::SECOND])
 }
 
 /// How long a session is kept; 0 if it belongs to a connection.
