@@ -156,7 +156,7 @@ impl State {
             }
             Change::SocketClaim(claim) => self.socket_claim(by, &claim, effects),
             Change::WindowExpired { namespace } => self.window_expired(by, &namespace),
-            Change::HearDeparted => self.hear_departed(by),
+            Change::HearDeparted => self.add_orphan_listener(by),
             Change::DepartedTold { end } => self.departed_told(end),
             Change::RaiseFeatureLevel { level } => {
                 self.feature_level = self.feature_level.max(level);

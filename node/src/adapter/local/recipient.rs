@@ -15,7 +15,7 @@ use crate::state::{SessionId, SocketId};
 /// recipient.
 pub trait SocketHandler: Any + Send + Sync {
     /// An event was queued for the socket. Called only if
-    /// [`Adapter::hear`](crate::adapter::Adapter::hear) has turned it on.
+    /// `Adapter::set_outgoing_listeners` has turned it on.
     fn handle_outgoing(self: Arc<Self>, event: &Payload);
 
     /// The `socket.data` of the application as the text of a JSON object, to be kept while the

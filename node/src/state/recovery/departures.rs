@@ -157,7 +157,7 @@ impl State {
         (old > 0).then(|| Change::DepartedTold { end: self.departures.first + old })
     }
 
-    pub(in crate::state) fn hear_departed(&mut self, by: Proposer) -> Outcome {
+    pub(in crate::state) fn add_orphan_listener(&mut self, by: Proposer) -> Outcome {
         self.departures.listeners.insert(by.owner);
         Outcome::Applied
     }

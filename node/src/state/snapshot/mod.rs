@@ -268,7 +268,7 @@ fn encode_ended(ended: &EndedIncarnation) -> proto::Ended {
         node: ended.owner.node,
         incarnation: ended.owner.incarnation,
         stamp_ms: ended.stamp_ms,
-        is_heard: ended.had_listener,
+        had_listener: ended.had_listener,
     }
 }
 
@@ -276,7 +276,7 @@ fn decode_ended(ended: proto::Ended) -> EndedIncarnation {
     EndedIncarnation {
         owner: Owner { node: ended.node, incarnation: ended.incarnation },
         stamp_ms: ended.stamp_ms,
-        had_listener: ended.is_heard,
+        had_listener: ended.had_listener,
     }
 }
 
