@@ -107,14 +107,14 @@ async fn fetch_sees_the_joins_and_the_data_before_it() {
 #[tokio::test]
 async fn server_side_event_reaches_the_other_workers() {
     let nodes = start_two(|_config| {}).await;
-    let (mut asker, mut other) =
+    let (mut requester, mut other) =
         (RawWorker::open(&nodes[0]).await, RawWorker::open(&nodes[1]).await);
     gauge(&nodes[0], "remote_workers", 1).await;
-    asker.send([json!(["server_emit", "/", ["count"], 5])]).await;
+    requester.send([json!(["server_emit", "/", ["count"], 5])]).await;
     let event = other.take("server_event").await;
     other.send([json!(["server_answer", event[3], [3]])]).await;
-    asker.expect(json!(["answer", 5, [3], 0])).await;
-    asker.expect(json!(["answered", 5, true])).await;
+    requester.expect(json!(["answer", 5, [3], 0])).await;
+    requester.expect(json!(["answered", 5, true])).await;
 }
 
 #[tokio::test]

@@ -133,7 +133,7 @@ impl Cluster {
         namespace: &Namespace,
         asked: Vec<(NodeId, Question)>,
     ) -> AnswersFuture {
-        let (key, gathering) = self.ack_collectors.open();
+        let (key, collector) = self.ack_collectors.open();
         self.ack_collectors.feed(key, |collector| {
             for (node, _) in &asked {
                 collector.handle_question(*node);
@@ -147,6 +147,6 @@ impl Cluster {
             }
         }
         self.ack_collectors.feed(key, |collector| collector.handle_all_asked());
-        gathering
+        collector
     }
 }

@@ -300,12 +300,12 @@ impl Adapter {
         payload: Payload,
         flags: EmitFlags,
     ) -> (Receipt, AnswersFuture) {
-        let (key, gathering) = self.cluster.ack_collectors.open();
+        let (key, collector) = self.cluster.ack_collectors.open();
         if self.is_direct(flags) {
             self.emit_direct(target, payload, flags, Some(key));
-            return (Receipt::at_once(), gathering);
+            return (Receipt::at_once(), collector);
         }
-        (self.send_packet(self.packet(target, payload, flags, Some(key))), gathering)
+        (self.send_packet(self.packet(target, payload, flags, Some(key))), collector)
     }
 
     /// Passes a client's ack to the node that waits for it.

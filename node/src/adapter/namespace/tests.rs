@@ -195,7 +195,7 @@ async fn broadcast_of_a_peer_waits_until_this_node_has_applied_as_much_as_the_se
 async fn acks_are_collected_without_waiting_for_sockets_that_have_ended() {
     let node = Node::start(1).await;
     let [a, b] = [node.connect().await, node.connect().await];
-    let (sent, gathering) =
+    let (sent, collector) =
         node.adapter.emit_with_ack(Target::default(), event("ask"), EmitFlags::default());
     sent.await.unwrap();
     let asked = take(&a)[0].clone();
@@ -204,7 +204,7 @@ async fn acks_are_collected_without_waiting_for_sockets_that_have_ended() {
     node.adapter.handle_ack(&a, id, Payload::ack("1", Vec::new()));
     node.adapter.handle_ack(&a, id, Payload::ack("again", Vec::new()));
     node.adapter.leave_namespace(&b);
-    let answers = gathering.answers(PATIENCE).await;
+    let answers = collector.answers(PATIENCE).await;
     assert!(answers.is_complete);
     assert_eq!(answers.answers, [Payload::ack("1", Vec::new())]);
     node.adapter.handle_ack(&b, id, Payload::ack("late", Vec::new()));
@@ -214,11 +214,11 @@ async fn acks_are_collected_without_waiting_for_sockets_that_have_ended() {
 async fn collector_that_nobody_awaits_is_removed() {
     let node = Node::start(1).await;
     let socket = node.connect().await;
-    let (sent, gathering) =
+    let (sent, collector) =
         node.adapter.emit_with_ack(Target::default(), event("ask"), EmitFlags::default());
     sent.await.unwrap();
     assert_eq!(node.adapter.cluster.ack_collectors.len(), 1);
-    drop(gathering);
+    drop(collector);
     assert_eq!(node.adapter.cluster.ack_collectors.len(), 0);
     let answers = node.adapter.emit_with_ack(Target::default(), event("ask"), EmitFlags::default());
     answers.0.await.unwrap();

@@ -263,9 +263,9 @@ impl AckEmit {
     /// Does not wait for sockets that disconnect, nor for nodes that die. The timeout begins when
     /// the emit has been committed. When it ends, the result is [`AckError::Partial`].
     pub async fn answers(self) -> Result<Vec<Payload>, AckError> {
-        let (receipt, gathering) = self.sent?;
+        let (receipt, collector) = self.sent?;
         receipt.await.map_err(EmitError::from)?;
-        let answers = gathering.answers(self.timeout).await;
+        let answers = collector.answers(self.timeout).await;
         if answers.is_complete {
             Ok(answers.answers)
         } else {

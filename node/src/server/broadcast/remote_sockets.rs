@@ -112,9 +112,9 @@ pub(in crate::server) async fn fetch_details(
         let chunks: Vec<_> = ids.chunks(MAX_SOCKETS_PER_QUESTION).map(<[_]>::to_vec).collect();
         chunks.into_iter().map(move |ids| (node, Question::Details(ids)))
     });
-    let gathering = adapter.cluster().ask_nodes(adapter.name(), asked.collect());
+    let collector = adapter.cluster().ask_nodes(adapter.name(), asked.collect());
     let mut rows = local_details(adapter, &own);
-    for answer in gathering.answers(timeout).await.answers {
+    for answer in collector.answers(timeout).await.answers {
         // A node of a later version may answer in a format that this one cannot read. Its sockets
         // then have no details.
         rows.extend(from_ack::<Vec<DetailsRow>>(&answer).unwrap_or_default());

@@ -36,9 +36,10 @@ impl Router {
             }
             Reply::Answer(text) => {
                 let worker = self.workers.get_mut(&worker);
-                if let Some(asker) = worker.and_then(|worker| worker.questions.remove(&number)) {
+                if let Some(requester) = worker.and_then(|worker| worker.questions.remove(&number))
+                {
                     // This fails if the answer comes too late.
-                    let _ = asker.send(text);
+                    let _ = requester.send(text);
                 }
             }
             Reply::Close => {
@@ -172,7 +173,7 @@ impl Router {
             return false;
         }
         if worker.questions.len() == worker.questions.capacity() {
-            worker.questions.retain(|_, asker| !asker.is_closed());
+            worker.questions.retain(|_, requester| !requester.is_closed());
         }
         worker.questions.extend(number.zip(answer));
         worker.push(None, Item::Question { number, question });
