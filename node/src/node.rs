@@ -2,11 +2,11 @@
 //!
 //! `node/run.rs` waits for a reason to stop, and `node/drain.rs` then stops the parts.
 
+mod admin_view;
 mod drain;
 mod health;
 mod operations;
 mod run;
-mod shown;
 mod start_error;
 #[cfg(test)]
 mod tests;
@@ -33,9 +33,9 @@ use crate::server::{Io, SessionLayer, Settings};
 use crate::state::SessionKeys;
 use crate::telemetry::{Exporter, start_log_of_node};
 use crate::transport::{Accept, EngineLayer, Pages, Transport};
+use admin_view::AdminView;
 use health::Health;
 use operations::NodeOperations;
-use shown::Shown;
 
 pub use drain::DrainError;
 pub use run::{Drained, RunError, Signals};
@@ -291,7 +291,7 @@ impl Node {
     }
 
     fn admin(&self, has_client_port: bool) -> Arc<Admin> {
-        let shown = Shown {
+        let admin_view = AdminView {
             gateway: self.gateway.clone(),
             backbone: self.backbone.clone(),
             transport: self.transport.clone(),
@@ -299,10 +299,11 @@ impl Node {
             drain_requested: self.drain_requested.clone(),
             has_client_port,
         };
-        let (measured, ready, healthy) = (shown.clone(), shown.clone(), shown.clone());
+        let (measured, ready, healthy) =
+            (admin_view.clone(), admin_view.clone(), admin_view.clone());
         let exporter = Exporter::new(move || measured.gauges());
         let admin = Admin::new(exporter, move || ready.readiness(), self.drain_requested.clone());
-        let operations = NodeOperations { name: self.config.node.name.clone(), shown };
+        let operations = NodeOperations { name: self.config.node.name.clone(), admin_view };
         let admin = admin.with_health(move || healthy.health()).with_operations(operations);
         Arc::new(admin.with_token(self.config.admin_options.token.clone()))
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
-use super::shown::Shown;
+use super::admin_view::AdminView;
 use crate::admin::{ClusterReport, MemberReport, Operations};
 use crate::raft::{GroupMember, Numbers, Raft};
 use crate::state::{NodeId, NodeStatus, State};
@@ -12,26 +12,26 @@ use crate::state::{NodeId, NodeStatus, State};
 /// What operators see and change through the admin port of a node.
 pub(super) struct NodeOperations {
     pub(super) name: String,
-    pub(super) shown: Shown,
+    pub(super) admin_view: AdminView,
 }
 
 impl Operations for NodeOperations {
     fn report(&self) -> ClusterReport {
-        let raft = &self.shown.backbone.raft;
+        let raft = &self.admin_view.backbone.raft;
         let (view, numbers, leader) = (raft.view(), raft.numbers(), raft.leader());
         let members = raft.members();
         let members = members.into_iter().map(|member| {
             let is_reachable =
-                member.node == raft.node_id() || self.shown.backbone.peers.is_up(member.node);
+                member.node == raft.node_id() || self.admin_view.backbone.peers.is_up(member.node);
             member_report(member, &view, leader, is_reachable)
         });
         let members: Vec<MemberReport> = members.collect();
         let leader = members.iter().find(|member| member.role == LEADER);
-        let readiness = self.shown.readiness();
+        let readiness = self.admin_view.readiness();
         let mut report = ClusterReport {
             node: self.name.clone(),
             ready: readiness.is_ok(),
-            clients: self.shown.transport.connection_count(),
+            clients: self.admin_view.transport.connection_count(),
             feature_level: numbers.feature_level,
             leader: leader.map(|leader| leader.name.clone()),
             members,
@@ -42,7 +42,7 @@ impl Operations for NodeOperations {
     }
 
     fn remove(&self, member: String) -> BoxFuture<'static, Result<String, String>> {
-        Box::pin(remove(self.shown.backbone.raft.clone(), member))
+        Box::pin(remove(self.admin_view.backbone.raft.clone(), member))
     }
 }
 

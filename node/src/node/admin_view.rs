@@ -14,7 +14,7 @@ use crate::transport::Transport;
 
 /// The parts of a node that the admin port looks at. Clones share them.
 #[derive(Clone)]
-pub(super) struct Shown {
+pub(super) struct AdminView {
     pub(super) backbone: Backbone,
     pub(super) transport: Arc<Transport>,
     pub(super) gateway: Option<Arc<Gateway>>,
@@ -25,7 +25,7 @@ pub(super) struct Shown {
     pub(super) has_client_port: bool,
 }
 
-impl Shown {
+impl AdminView {
     pub(super) fn gauges(&self) -> Gauges {
         let Backbone { raft, peers, tunnels, .. } = &self.backbone;
         let (view, numbers) = (raft.view(), raft.numbers());
