@@ -57,7 +57,7 @@ const SNAPSHOT_CHUNK: usize = 1 << 20;
 /// How many channels are kept. When nodes change their addresses, channels to the old ones add up.
 const MAX_CHANNELS: usize = 1024;
 
-pub(crate) type Client = RaftClient<InterceptedService<Channel, Identify>>;
+pub(crate) type NodeClient = RaftClient<InterceptedService<Channel, Identify>>;
 
 /// Adds to each call which cluster and node the caller means, and the feature level that its
 /// messages may use.
@@ -138,7 +138,7 @@ impl Directory {
         node: NodeId,
         address: &str,
         lane: ConnectionKind,
-    ) -> io::Result<Client> {
+    ) -> io::Result<NodeClient> {
         let channel = self.channel(&self.address(node, address), lane)?;
         let identify = Identify {
             cluster: AsciiMetadataValue::from(self.cluster()),
@@ -191,32 +191,32 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    fn connection(&self, target: NodeId, member: &Member, lane: ConnectionKind) -> Connection {
+    fn connection(&self, target: NodeId, member: &Member, lane: ConnectionKind) -> RaftConnection {
         let address = member.address.clone();
         let directory = self.directory.clone();
-        Connection { directory, target, address, lane, heartbeats: None }
+        RaftConnection { directory, target, address, lane, heartbeats: None }
     }
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
-    type Network = Connection;
+    type Network = RaftConnection;
 
-    async fn new_client(&mut self, target: NodeId, member: &Member) -> Connection {
+    async fn new_client(&mut self, target: NodeId, member: &Member) -> RaftConnection {
         self.connection(target, member, ConnectionKind::Replication)
     }
 
-    async fn new_heartbeat_client(&mut self, target: NodeId, member: &Member) -> Connection {
+    async fn new_heartbeat_client(&mut self, target: NodeId, member: &Member) -> RaftConnection {
         self.connection(target, member, ConnectionKind::Heartbeat)
     }
 
-    async fn new_snapshot_client(&mut self, target: NodeId, member: &Member) -> Connection {
+    async fn new_snapshot_client(&mut self, target: NodeId, member: &Member) -> RaftConnection {
         self.connection(target, member, ConnectionKind::Snapshot)
     }
 }
 
 /// One of openraft's network clients. It calls one node for one purpose.
 #[derive(Debug)]
-pub(crate) struct Connection {
+pub(crate) struct RaftConnection {
     directory: Arc<Directory>,
     target: NodeId,
     /// The node's address in the membership.
@@ -235,7 +235,7 @@ struct HeartbeatStream {
 }
 
 impl HeartbeatStream {
-    async fn open(client: Result<Client, RpcError>) -> Result<Self, RpcError> {
+    async fn open(client: Result<NodeClient, RpcError>) -> Result<Self, RpcError> {
         let (requests, receiver) = mpsc::channel(1);
         let call = client?.heartbeat(ReceiverStream::new(receiver)).await;
         let replies = call.map_err(|status| unreachable(&status))?.into_inner();
@@ -251,8 +251,8 @@ impl HeartbeatStream {
 
 type RpcError = RPCError<TypeConfig>;
 
-impl Connection {
-    fn client(&self, lane: ConnectionKind) -> Result<Client, RpcError> {
+impl RaftConnection {
+    fn client(&self, lane: ConnectionKind) -> Result<NodeClient, RpcError> {
         self.directory.client(self.target, &self.address, lane).map_err(|e| unreachable(&e))
     }
 
@@ -312,14 +312,14 @@ async fn within<T>(
     }
 }
 
-impl NetBackoff<TypeConfig> for Connection {
+impl NetBackoff<TypeConfig> for RaftConnection {
     fn backoff(&self) -> Option<Backoff> {
         let growing = [20, 50, 100].into_iter().chain(std::iter::repeat(200));
         Some(Backoff::new(growing.map(Duration::from_millis)))
     }
 }
 
-impl NetVote<TypeConfig> for Connection {
+impl NetVote<TypeConfig> for RaftConnection {
     async fn vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
@@ -340,7 +340,7 @@ impl NetVote<TypeConfig> for Connection {
 type AppendResult = StreamAppendResult<TypeConfig>;
 type AppendResults<'s> = BoxStream<'s, Result<AppendResult, RpcError>>;
 
-impl NetStreamAppend<TypeConfig> for Connection {
+impl NetStreamAppend<TypeConfig> for RaftConnection {
     fn stream_append<'s, S>(
         &'s mut self,
         mut input: S,
@@ -369,7 +369,7 @@ impl NetStreamAppend<TypeConfig> for Connection {
 }
 
 async fn open_append<'s, S>(
-    client: Result<Client, RpcError>,
+    client: Result<NodeClient, RpcError>,
     input: S,
     ttl: Duration,
 ) -> Result<AppendResults<'s>, RpcError>
@@ -423,7 +423,7 @@ async fn next_result(
     }
 }
 
-impl NetSnapshot<TypeConfig> for Connection {
+impl NetSnapshot<TypeConfig> for RaftConnection {
     type SnapshotData = Bytes;
 
     async fn full_snapshot(
@@ -470,7 +470,7 @@ fn snapshot_chunks(vote: &Vote, snapshot: &Snapshot) -> Vec<proto::SnapshotChunk
     std::iter::once(first).chain(rest).collect()
 }
 
-impl NetTransferLeader<TypeConfig> for Connection {
+impl NetTransferLeader<TypeConfig> for RaftConnection {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<TypeConfig>,

@@ -20,7 +20,7 @@ use crate::engineio::CloseReason;
 
 use super::super::websocket::CLOSE_TIMEOUT;
 use super::ending::{Ending, FLUSH_TIMEOUT};
-use super::{ConnectionTask, Transport, Wake};
+use super::{ActiveTransport, ConnectionTask, Wake};
 
 const ORDERLY: Ending =
     Ending { reason: CloseReason::ServerShutdown, is_orderly: true, code: None };
@@ -34,8 +34,8 @@ impl ConnectionTask {
             && !self.client.holds_messages()
             && self.pause.deadline().is_none()
             && match &self.transport {
-                Transport::Polling(polling) => !polling.has_post() && polling.probe.is_none(),
-                Transport::WebSocket(websocket) => !websocket.is_stalled(),
+                ActiveTransport::Polling(polling) => !polling.has_post() && polling.probe.is_none(),
+                ActiveTransport::WebSocket(websocket) => !websocket.is_stalled(),
             }
     }
 
@@ -51,9 +51,9 @@ impl ConnectionTask {
         // Without this, requests and messages would be refused.
         self.ending = None;
         match &self.transport {
-            Transport::Polling(_) => self.await_last_poll().await,
-            Transport::WebSocket(_) if self.client.may_come_back() => {}
-            Transport::WebSocket(_) => self.close_and_drain().await,
+            ActiveTransport::Polling(_) => self.await_last_poll().await,
+            ActiveTransport::WebSocket(_) if self.client.may_come_back() => {}
+            ActiveTransport::WebSocket(_) => self.close_and_drain().await,
         }
     }
 
@@ -66,7 +66,7 @@ impl ConnectionTask {
         let phases = self.registration.phases();
         while self.ending.is_none() {
             self.answer_poll();
-            if matches!(&self.transport, Transport::Polling(polling) if polling.has_poll()) {
+            if matches!(&self.transport, ActiveTransport::Polling(polling) if polling.has_poll()) {
                 return;
             }
             let until = Instant::now() + phases.last_poll_timeout();
@@ -84,7 +84,7 @@ impl ConnectionTask {
     /// Writes the close frame, and handles what the client sends before its own close frame. Acks
     /// cannot reach the client any more.
     async fn close_and_drain(&mut self) {
-        let Transport::WebSocket(websocket) = &mut self.transport else { return };
+        let ActiveTransport::WebSocket(websocket) = &mut self.transport else { return };
         let phases = self.registration.phases();
         let mut queued = VecDeque::new();
         self.outbox.take_pending(&mut queued);

@@ -52,7 +52,7 @@ pub(crate) struct ConnectionTask {
     client: Box<dyn Client>,
     client_deadline: Option<Instant>,
     outbox: Arc<Outbox>,
-    transport: Transport,
+    transport: ActiveTransport,
     timer: Timer,
     /// If a stalled stream takes no bytes until then, the connection ends.
     progress_by: Option<Instant>,
@@ -68,12 +68,12 @@ pub(crate) struct ConnectionTask {
 }
 
 /// The transport that carries the packets now.
-pub(crate) enum Transport {
+pub(crate) enum ActiveTransport {
     Polling(Box<Polling>),
     WebSocket(WebSocket),
 }
 
-impl Transport {
+impl ActiveTransport {
     fn kind(&self) -> TransportKind {
         match self {
             Self::Polling(_) => TransportKind::Polling,
@@ -99,14 +99,14 @@ enum Wake {
 
 impl ConnectionTask {
     pub(crate) fn new(
-        transport: Transport,
+        transport: ActiveTransport,
         client: Box<dyn Client>,
         outbox: Arc<Outbox>,
         registration: Registration,
         config: Arc<EngineConfig>,
         tasks: TaskTracker,
     ) -> Self {
-        let is_writable = matches!(transport, Transport::WebSocket(_));
+        let is_writable = matches!(transport, ActiveTransport::WebSocket(_));
         outbox.mark_writable(is_writable);
         outbox.mark_transport(transport.kind());
         let revision = outbox.revision();
@@ -208,7 +208,7 @@ impl ConnectionTask {
     fn poll_transport(&mut self, context: &mut Context<'_>) -> Poll<Wake> {
         let is_paused = self.outbox.is_input_paused();
         match &mut self.transport {
-            Transport::Polling(polling) => {
+            ActiveTransport::Polling(polling) => {
                 // The probing WebSocket comes first: a client that has sent its upgrade packet may
                 // at once send a request, to see whether polling has ended.
                 if let Some(probe) = &mut polling.probe
@@ -218,7 +218,7 @@ impl ConnectionTask {
                 }
                 polling.poll_event(context, !is_paused).map(Wake::Requests)
             }
-            Transport::WebSocket(websocket) => {
+            ActiveTransport::WebSocket(websocket) => {
                 if websocket.is_stalled() && websocket.poll_writable(context).is_ready() {
                     // If the stream has failed, the next write reports it.
                     return Poll::Ready(Wake::Writable);
@@ -242,8 +242,8 @@ impl ConnectionTask {
     /// Whether the client can take packets now.
     fn takes_packets(&self) -> bool {
         match &self.transport {
-            Transport::Polling(polling) => polling.has_poll(),
-            Transport::WebSocket(websocket) => !websocket.is_stalled(),
+            ActiveTransport::Polling(polling) => polling.has_poll(),
+            ActiveTransport::WebSocket(websocket) => !websocket.is_stalled(),
         }
     }
 
@@ -305,8 +305,8 @@ impl ConnectionTask {
         metrics::RECEIVED_BYTES.add(input.len() as u64);
         while self.ending.is_none() {
             let (websocket, is_probe) = match &mut self.transport {
-                Transport::WebSocket(websocket) => (websocket, false),
-                Transport::Polling(polling) => match &mut polling.probe {
+                ActiveTransport::WebSocket(websocket) => (websocket, false),
+                ActiveTransport::Polling(polling) => match &mut polling.probe {
                     Some(probe) => (&mut **probe, true),
                     None => return,
                 },
@@ -362,7 +362,7 @@ impl ConnectionTask {
     }
 
     fn handle_close_frame(&mut self, code: Option<CloseCode>) {
-        if let Transport::WebSocket(websocket) = &mut self.transport {
+        if let ActiveTransport::WebSocket(websocket) = &mut self.transport {
             websocket.mark_client_closed();
             let reason = CloseReason::TransportClose;
             self.end_with(Ending { reason, is_orderly: false, code });
@@ -376,7 +376,7 @@ impl ConnectionTask {
         if let Some(error) = error {
             debug!(sid = %self.registration.sid(), %error, "stream failed");
         }
-        if let Transport::WebSocket(websocket) = &mut self.transport {
+        if let ActiveTransport::WebSocket(websocket) = &mut self.transport {
             match error {
                 Some(_) => websocket.mark_client_gone(),
                 None => websocket.mark_client_closed(),
@@ -388,7 +388,7 @@ impl ConnectionTask {
     }
 
     fn is_websocket(&self) -> bool {
-        matches!(self.transport, Transport::WebSocket(_))
+        matches!(self.transport, ActiveTransport::WebSocket(_))
     }
 
     fn drain_outputs(&mut self) {
@@ -413,8 +413,10 @@ impl ConnectionTask {
     /// Sends a packet of the Engine.IO protocol itself, over the current transport.
     fn send(&mut self, packet: &Packet) {
         match &mut self.transport {
-            Transport::Polling(polling) => polling.pending.push_back(encoded(packet)),
-            Transport::WebSocket(websocket) => websocket.writer.pending.push_back(encoded(packet)),
+            ActiveTransport::Polling(polling) => polling.pending.push_back(encoded(packet)),
+            ActiveTransport::WebSocket(websocket) => {
+                websocket.writer.pending.push_back(encoded(packet))
+            }
         }
         self.write();
     }
@@ -422,14 +424,14 @@ impl ConnectionTask {
     /// Sends all queued packets, as far as the client takes them.
     fn write(&mut self) {
         match &mut self.transport {
-            Transport::Polling(_) => self.answer_poll(),
-            Transport::WebSocket(websocket) if websocket.is_stalled() => {}
-            Transport::WebSocket(_) => self.write_frames(),
+            ActiveTransport::Polling(_) => self.answer_poll(),
+            ActiveTransport::WebSocket(websocket) if websocket.is_stalled() => {}
+            ActiveTransport::WebSocket(_) => self.write_frames(),
         }
     }
 
     fn write_frames(&mut self) {
-        let Transport::WebSocket(websocket) = &mut self.transport else { return };
+        let ActiveTransport::WebSocket(websocket) = &mut self.transport else { return };
         let now = Instant::now();
         let mut result = Ok(());
         if !websocket.writer.pending.is_empty() {
@@ -496,7 +498,7 @@ impl ConnectionTask {
         drop(client);
         let phases = registration.phases();
         match transport {
-            Transport::Polling(mut polling) if is_asked => {
+            ActiveTransport::Polling(mut polling) if is_asked => {
                 drop(registration);
                 polling.answer_poll(
                     VecDeque::new(),
@@ -504,10 +506,10 @@ impl ConnectionTask {
                     Instant::now(),
                 );
             }
-            Transport::Polling(polling) => {
+            ActiveTransport::Polling(polling) => {
                 end_polling(polling, &outbox, registration, &phases, ending).await;
             }
-            Transport::WebSocket(websocket) => {
+            ActiveTransport::WebSocket(websocket) => {
                 drop(registration);
                 phases.until_forced(end_websocket(websocket, &outbox, ending)).await;
             }

@@ -16,7 +16,7 @@ use super::super::polling::{
     Command, PollAnswer, Polling, PollingEvent, Post, PostAnswer, ProbeSender,
 };
 use super::super::websocket::{WebSocket, encoded};
-use super::{ConnectionTask, Transport};
+use super::{ActiveTransport, ConnectionTask};
 
 impl ConnectionTask {
     pub(super) fn handle_requests(&mut self, event: PollingEvent) {
@@ -45,8 +45,8 @@ impl ConnectionTask {
 
     fn polling(&mut self) -> &mut Polling {
         match &mut self.transport {
-            Transport::Polling(polling) => polling,
-            Transport::WebSocket(_) => unreachable!("a connection that polls has requests"),
+            ActiveTransport::Polling(polling) => polling,
+            ActiveTransport::WebSocket(_) => unreachable!("a connection that polls has requests"),
         }
     }
 
@@ -84,7 +84,7 @@ impl ConnectionTask {
             }
         };
         self.core.handle_post_answered();
-        if let Transport::Polling(polling) = &mut self.transport {
+        if let ActiveTransport::Polling(polling) = &mut self.transport {
             // A client that closes may have sent a poll together with this POST. Both are then
             // answered at the same time, when the connection ends.
             let is_close = self.ending.is_some_and(|e| e.reason == CloseReason::TransportClose);
@@ -116,7 +116,7 @@ impl ConnectionTask {
     /// Sends the queued packets to the open poll, if there are any.
     pub(super) fn answer_poll(&mut self) {
         let packets = self.take_for_poll();
-        let Transport::Polling(polling) = &mut self.transport else { return };
+        let ActiveTransport::Polling(polling) = &mut self.transport else { return };
         if !packets.is_empty() {
             polling.answer_poll(packets, None, Instant::now());
             self.core.handle_poll_answered();
@@ -127,7 +127,7 @@ impl ConnectionTask {
     /// Answers the open poll with the queued packets, or with a noop if there are none.
     pub(super) fn end_poll(&mut self) {
         let packets = self.take_for_poll();
-        let Transport::Polling(polling) = &mut self.transport else { return };
+        let ActiveTransport::Polling(polling) = &mut self.transport else { return };
         let noop = packets.is_empty().then(|| encoded(&Packet::Noop));
         polling.answer_poll(packets, noop.as_deref(), Instant::now());
         self.core.handle_poll_answered();
@@ -136,7 +136,7 @@ impl ConnectionTask {
 
     /// Takes all queued packets, if a poll is open for them.
     fn take_for_poll(&mut self) -> VecDeque<Arc<Encoded>> {
-        let Transport::Polling(polling) = &mut self.transport else { return VecDeque::new() };
+        let ActiveTransport::Polling(polling) = &mut self.transport else { return VecDeque::new() };
         if !polling.has_poll() {
             return VecDeque::new();
         }
@@ -161,7 +161,7 @@ impl ConnectionTask {
     }
 
     pub(super) fn send_probe(&mut self, packet: &Packet) {
-        let Transport::Polling(polling) = &mut self.transport else { return };
+        let ActiveTransport::Polling(polling) = &mut self.transport else { return };
         let Some(probe) = &mut polling.probe else { return };
         probe.writer.pending.push_back(encoded(packet));
         self.write_probe();
@@ -170,7 +170,7 @@ impl ConnectionTask {
     /// Writes to the probing WebSocket. The packets are so small that a stream which does not take
     /// them at once is useless.
     pub(super) fn write_probe(&mut self) {
-        let Transport::Polling(polling) = &mut self.transport else { return };
+        let ActiveTransport::Polling(polling) = &mut self.transport else { return };
         let Some(probe) = &mut polling.probe else { return };
         let result = probe.write(Instant::now());
         if result.is_err() || probe.is_stalled() {
@@ -180,7 +180,7 @@ impl ConnectionTask {
     }
 
     pub(super) fn close_probe(&mut self) {
-        let Transport::Polling(polling) = &mut self.transport else { return };
+        let ActiveTransport::Polling(polling) = &mut self.transport else { return };
         if let Some(probe) = polling.take_probe() {
             self.dismiss(*probe);
         }
@@ -201,7 +201,7 @@ impl ConnectionTask {
         let polling = self.polling();
         let mut websocket = polling.probe.take().expect("only a WebSocket that probes upgrades");
         websocket.writer.pending.append(&mut polling.pending);
-        self.transport = Transport::WebSocket(*websocket);
+        self.transport = ActiveTransport::WebSocket(*websocket);
         self.registration.stop_polling();
         self.outbox.mark_transport(TransportKind::WebSocket);
         self.call_client(|client| client.handle_upgrade(TransportKind::WebSocket));

@@ -203,7 +203,8 @@ impl Transport {
         };
         let (commands, receiver) = mpsc::channel(polling::COMMANDS);
         let registration = self.register(sid, &outbox, Some(commands));
-        let transport = connection::Transport::Polling(Box::new(Polling::new(receiver, encoding)));
+        let transport =
+            connection::ActiveTransport::Polling(Box::new(Polling::new(receiver, encoding)));
         self.run(transport, client, outbox, registration, Bytes::new());
         let open = open_packet(sid, TransportKind::Polling, &self.config);
         metrics::PACKETS_SENT.add(1);
@@ -247,7 +248,7 @@ impl Transport {
         let open = open_packet(sid, TransportKind::WebSocket, &self.config);
         websocket.writer.pending.push_back(Encoded::engine_text(&open));
         let registration = self.register(sid, &outbox, None);
-        let transport = connection::Transport::WebSocket(websocket);
+        let transport = connection::ActiveTransport::WebSocket(websocket);
         self.run(transport, client, outbox, registration, read_ahead);
     }
 
@@ -396,7 +397,7 @@ impl Transport {
     /// request remains in use.
     fn run(
         &self,
-        transport: connection::Transport,
+        transport: connection::ActiveTransport,
         client: Box<dyn Client>,
         outbox: Arc<Outbox>,
         registration: Registration,
