@@ -242,8 +242,8 @@ impl World {
 
     fn kill(&mut self, machine: usize, kind: FaultKind) {
         let victim = self.machines[machine].clone();
-        let is_single_node = !matches!(kind, FaultKind::KillAll | FaultKind::TwoAtOnce);
-        if let (true, Some(raft)) = (is_single_node && self.was_settled, victim.raft()) {
+        let is_only_fault = !matches!(kind, FaultKind::KillAll | FaultKind::TwoAtOnce);
+        if let (true, Some(raft)) = (is_only_fault && self.was_settled, victim.raft()) {
             self.observer.note_death(self.ms, &raft);
         }
         self.sim.crash(name(machine));

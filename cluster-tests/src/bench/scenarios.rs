@@ -19,7 +19,7 @@ pub const SCENARIOS: [(&str, &str); 10] = [
     ("bcast-max", "16 broadcasts in flight, to all clients"),
     ("burst", "300 broadcasts at once, to all clients"),
     ("room", "rooms of 10, 10,000 deliveries a second"),
-    ("rooms-max", "rooms of 10, one message in flight in each"),
+    ("rooms-max", "rooms of 10, one message in flight for each member"),
     ("dm", "1,000 messages a second, to a client at another server"),
     ("join", "each client joins and leaves a room when its last ack came"),
 ];

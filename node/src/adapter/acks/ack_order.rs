@@ -27,7 +27,7 @@ use crate::state::{Change, SocketId, Target};
 
 /// How long an ack waits at most. A commit usually takes a few milliseconds.
 const MAX_WAIT: Duration = Duration::from_secs(1);
-/// How often acks are looked for that have waited for too long.
+/// How often the node looks for acks that have waited too long.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How many acks of a namespace wait at most. Further ones are sent at once.
 const MAX_WAITING: usize = 10_000;
