@@ -5,6 +5,7 @@ meets all alike, and the medians are printed as a table; Redis counts to the ser
 """
 
 import argparse
+import collections
 import contextlib
 import json
 import os
@@ -25,12 +26,18 @@ FAULTS = ("lost", "doubled", "misordered", "split", "refused", "broken")
 CORES = sorted(os.sched_getaffinity(0))
 LONE = ["--scenario", "echo", "--clients", "1"]
 DIRECT = ["--namespace", "/relay-direct", "--direct"]
+RECENT_PORTS: collections.deque[int] = collections.deque(maxlen=64)
 
 
-def free_port():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
+def free_port() -> int:
+    """The system may offer a port again before the server that got it listens, so recent ports are skipped."""
+    while True:
+        with socket.socket() as probe:
+            probe.bind(("127.0.0.1", 0))
+            port = probe.getsockname()[1]
+        if port not in RECENT_PORTS:
+            RECENT_PORTS.append(port)
+            return port
 
 
 def wait_for(port, process):
