@@ -73,7 +73,7 @@ async fn garbage_and_bad_requests_on_the_client_port_are_counted_by_kind() {
     let websocket = "EIO=4&transport=websocket";
     let bad_key = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
                    Sec-WebSocket-Key: short\r\n";
-    let long = format!("X: {}\r\n", "x".repeat(20_000));
+    let long = format!("X: {}\r\n", "x".repeat(40_000));
     let cases = [
         ("text", b"hello, is this the printer?\r\n\r\n".to_vec(), "http"),
         ("a TLS greeting", b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03".to_vec(), "http"),
