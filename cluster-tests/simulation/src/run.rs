@@ -172,9 +172,24 @@ impl World {
         self.pass(LAST_WORDS_MS)?;
         self.town.hush();
         self.pass(LISTENING_MS)?;
+        self.await_same_index()?;
         let living = self.town.sockets_of(&self.history.living());
         let missing = self.town.travellers.missing();
         self.observer.check_rest(&self.machines, &living, &missing);
+        Ok(())
+    }
+
+    /// Waits up to a second until all machines have applied the same entries. The leader proposes
+    /// changes even without clients, for example when a recovery window expires.
+    fn await_same_index(&mut self) -> Result<(), Broken> {
+        for _ in 0..1_000 / TICK_MS {
+            let rafts = self.machines.iter().filter_map(|machine| machine.raft());
+            let indexes: Vec<u64> = rafts.map(|raft| raft.view().index()).collect();
+            if indexes.iter().all(|index| *index == indexes[0]) {
+                break;
+            }
+            self.pass(TICK_MS)?;
+        }
         Ok(())
     }
 
