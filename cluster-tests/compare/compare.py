@@ -1,7 +1,7 @@
 """Measures Flotilla beside socketioxide and the official server, without and with their Redis adapters.
 
-The same load, by `bench`, on servers of one small application. Runs alternate, so that what else the machine does
-meets all alike, and the medians are printed as a table; Redis counts to the servers that need it.
+`bench` puts the same load on one small application for each server. The runs alternate, so that other work on the
+machine affects all servers alike. The table shows medians, and includes the CPU time of Redis.
 """
 
 import argparse
@@ -41,7 +41,7 @@ def free_port() -> int:
 
 
 def wait_for(port, process):
-    """Until the server listens; one that has ended never will."""
+    """Waits until the server listens. Exits if the server ends first."""
     while process.poll() is None:
         with contextlib.suppress(OSError):
             return socket.create_connection(("127.0.0.1", port), 0.2).close()
@@ -61,10 +61,14 @@ def started(command, port, env):
 
 
 class Contestant:
-    """So many servers of one kind, and how `bench` is told of them."""
+    """One column of the table: a number of servers of one kind."""
 
-    def __init__(self, name, nodes, command=None, namespace=()):
+    def __init__(self, name, nodes, command=None, namespace=(), binary: str | None = None):
         self.name, self.nodes, self.command, self.namespace = name, nodes, command, namespace
+        self.binary = binary
+
+    def is_started_by_bench(self) -> bool:
+        return self.command is None
 
     def measure(self, scenario, options):
         with contextlib.ExitStack() as running, tempfile.NamedTemporaryFile(suffix=".json") as report:
@@ -74,14 +78,14 @@ class Contestant:
             if options.pin:
                 bench = ["taskset", "--cpu-list", str(CORES[-1]), *bench]
             done = subprocess.run(bench, env=environment(), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
-            # 1 is for losses and the like, which the report counts.
+            # Exit code 1 means lost or misordered messages. The report counts them.
             if done.returncode > 1:
                 sys.exit(f"{self.name}: {done.stdout}")
             return json.load(report)["rows"][0]
 
     def servers(self, running, options):
-        if self.command is None:
-            return ["--start", str(self.nodes), "--flotilla", options.flotilla, *self.namespace]
+        if self.is_started_by_bench():
+            return ["--start", str(self.nodes), "--flotilla", self.binary or options.flotilla, *self.namespace]
         env, pids, urls = environment(), [], []
         if self.name.endswith("Redis"):
             port = free_port()
@@ -92,12 +96,15 @@ class Contestant:
             port = free_port()
             pids.append(running.enter_context(started([*self.command(options), str(port)], port, env)))
             urls.append(f"http://127.0.0.1:{port}")
-        # No order of all receivers is promised by either.
+        # Neither server promises that all clients receive messages in the same order.
         return ["--urls", ",".join(urls), "--pids", ",".join(map(str, pids)), "--direct"]
 
 
 class Gateway(Contestant):
     """Nodes that each have the official server's application as their worker. The CPU time of both counts."""
+
+    def is_started_by_bench(self) -> bool:
+        return False
 
     def servers(self, running, options):
         key = secrets.token_hex(16)
@@ -131,7 +138,7 @@ def wait_for_page(port, path, text):
 
 
 def environment():
-    """Flotilla's logs are written, not synced, and threads do not interrupt one another, as in the local cluster."""
+    """The settings of `make cluster`: the log is not synced, and a thread that wakes does not preempt another."""
     return {"FLOTILLA_RAFT__DURABILITY": "os", "FLOTILLA_NODE__SCHEDULING": "batch"} | os.environ
 
 
@@ -158,6 +165,16 @@ CONTESTANTS = [
 ]
 
 
+def with_baseline(contestants: list[Contestant], binary: str) -> list[Contestant]:
+    """Adds a column for another build of the node after each column of Flotilla without workers."""
+    columns = []
+    for own in contestants:
+        columns.append(own)
+        if own.is_started_by_bench():
+            columns.append(Contestant(f"{own.name} (baseline)", own.nodes, namespace=own.namespace, binary=binary))
+    return columns
+
+
 def figure(scenario, row):
     if scenario == "lone":
         return row["latency_micros"]["p50"]
@@ -176,6 +193,8 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--bench", default="target/release/bench")
     parser.add_argument("--flotilla", default="target/release/flotilla")
+    parser.add_argument("--baseline", help="another build of the node, measured beside --flotilla")
+    parser.add_argument("--json", type=Path, help="a file for the reports of all rounds")
     parser.add_argument("--socketioxide", default="target/compare/release/compare")
     parser.add_argument("--scenario", default=SCENARIOS, help="names, with commas between them")
     parser.add_argument("--rounds", type=int, default=3)
@@ -184,18 +203,24 @@ def main():
     parser.add_argument("--pin", action="store_true", help="servers on one core, the load generator on another")
     options = parser.parse_args()
     contestants = [c for c in CONTESTANTS if re.search(options.only, c.name)]
+    if options.baseline:
+        contestants = with_baseline(contestants, options.baseline)
     if options.pin:
-        if any("Node" not in c.name and c.command is None for c in contestants):
+        if any(c.is_started_by_bench() for c in contestants):
             parser.error("--pin needs --only Node: the load generator starts the other nodes on its own core")
         os.sched_setaffinity(0, CORES[:1])
     print("| µs of server CPU each (idle: KiB, lone: µs until the ack) |", " | ".join(c.name for c in contestants), "|")
     print("| --- |", " --- |" * len(contestants))
+    reports = {}
     for scenario in options.scenario.split(","):
         rows = {contestant: [] for contestant in contestants}
         for turn in range(options.rounds):
             for contestant in contestants if turn % 2 == 0 else contestants[::-1]:
                 rows[contestant].append(contestant.measure(scenario, options))
         print(f"| `{scenario}` |", " | ".join(cell(scenario, rows[c]) for c in contestants), "|", flush=True)
+        reports[scenario] = {c.name: rows[c] for c in contestants}
+        if options.json:
+            options.json.write_text(json.dumps(reports))
 
 
 if __name__ == "__main__":
