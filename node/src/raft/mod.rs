@@ -16,6 +16,7 @@ mod lifecycle;
 mod membership;
 pub(crate) mod network;
 mod proposals;
+mod stats;
 mod storage;
 mod types;
 
@@ -31,36 +32,37 @@ use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
 use tracing::{error, warn};
 
+use crate::state::{Change, Incarnation, Namespace, NodeId, NodeStatus, State};
+use lifecycle::core::Core;
+use lifecycle::threads::OwnThreads;
+
 /// [`crate::state`], for applications that use it by this path.
 pub use crate::state;
-use crate::state::{Incarnation, Namespace, NodeId, State};
 pub use apply::deliveries::Peer;
-use lifecycle::core::Core;
+pub use apply::delivery_batch::{BatchGuard, UnhandledBatches};
+pub use apply::delivery_batch::{Delivery, DeliveryBatch, DeliveryEvent};
 #[cfg(feature = "planted-bugs")]
 pub use lifecycle::planted::PlantedBug;
-pub use lifecycle::start::{Options, StartError, Threads};
-use lifecycle::threads::OwnThreads;
+pub use lifecycle::start_options::{Options, StartError, Threads};
 pub use membership::cluster_clock::Clock;
-use membership::duplicate_names;
 pub use membership::leader_watch::LeaderWatch;
 pub use membership::member::role::Role;
+pub use membership::member::status::Status;
 pub use membership::members::{GroupMember, RemoveError};
 pub use proposals::ProposalQueue;
-pub use proposals::receipt::{
-    Answer, Delivery, DeliveryBatch, DeliveryEvent, ProposeError, Receipt, Status, Waiter,
-};
-pub use proposals::single_node::{BatchGuard, UnhandledBatches};
+pub use proposals::receipt::{Answer, ProposeError, Receipt, Waiter};
+pub use stats::Numbers;
 pub use storage::MemoryDisk;
 pub use storage::inspect::{inspect, last_entry};
 pub use storage::recover::{Recovered, recover};
 
 // The names of version 0.1.0.
 #[doc(hidden)]
+pub use apply::delivery_batch::{BatchGuard as BeingHandled, UnhandledBatches as Unhandled};
+#[doc(hidden)]
+pub use apply::delivery_batch::{DeliveryBatch as Handed, DeliveryEvent as News};
+#[doc(hidden)]
 pub use proposals::ProposalQueue as Pump;
-#[doc(hidden)]
-pub use proposals::receipt::{DeliveryBatch as Handed, DeliveryEvent as News};
-#[doc(hidden)]
-pub use proposals::single_node::{BatchGuard as BeingHandled, UnhandledBatches as Unhandled};
 
 /// How often [`Raft::failed`] checks whether consensus still runs.
 const FAILURE_POLL: Duration = Duration::from_millis(250);
@@ -77,41 +79,7 @@ pub struct Raft {
     own_threads: Mutex<Option<OwnThreads>>,
 }
 
-/// Values for the metrics.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Numbers {
-    pub term: u64,
-    pub is_leader: bool,
-    /// None once consensus has ended.
-    pub role: Option<Role>,
-    pub commit_index: u64,
-    pub applied_index: u64,
-    pub last_log_index: u64,
-    pub snapshot_index: u64,
-    pub voters: usize,
-    pub learners: usize,
-    /// Nodes that are registered and not declared dead.
-    pub nodes_up: usize,
-    /// The cluster's feature level.
-    pub feature_level: u32,
-    /// The highest feature level that this node agrees to.
-    pub known_feature_level: u32,
-    /// How far this machine's clock is ahead of the cluster's time.
-    pub clock_difference_ms: i64,
-    /// Other live nodes with the same name.
-    pub namesakes: usize,
-    pub queued_changes: usize,
-    pub queued_bytes: usize,
-}
-
 impl Raft {
-    /// Opens the data of the node, and starts to look for its cluster. [`status`](Self::status)
-    /// tells when the node has joined one. For this, the caller must serve
-    /// [`routes`](Self::routes).
-    pub async fn start(options: Options) -> Result<Self, StartError> {
-        lifecycle::start::start(options).await
-    }
-
     /// The gRPC services of consensus. Serve them at the address of the node, on
     /// [`handle`](Self::handle).
     pub fn routes(&self) -> Routes {
@@ -242,31 +210,6 @@ impl Raft {
         }
     }
 
-    pub fn numbers(&self) -> Numbers {
-        let metrics = self.core.consensus.metrics().borrow_watched().clone();
-        let membership = metrics.membership_config.membership();
-        let (queued_changes, queued_bytes) = self.core.proposals.queued();
-        let view = self.core.view.load();
-        Numbers {
-            term: metrics.current_term,
-            is_leader: self.core.leads(),
-            role: Role::of(metrics.state),
-            commit_index: metrics.local_committed.map_or(0, |id| id.index),
-            applied_index: view.index(),
-            last_log_index: metrics.last_log_index.unwrap_or(0),
-            snapshot_index: metrics.snapshot.map_or(0, |id| id.index),
-            voters: membership.voter_ids().count(),
-            learners: membership.learner_ids().count(),
-            nodes_up: view.nodes().filter(|(node, _)| view.alive(*node).is_some()).count(),
-            feature_level: view.feature_level().number(),
-            known_feature_level: self.core.cluster.feature_level().number(),
-            clock_difference_ms: self.core.clock.difference_ms(),
-            namesakes: duplicate_names(&view, self.core.me, &self.core.member.name).count(),
-            queued_changes,
-            queued_bytes,
-        }
-    }
-
     pub fn voters(&self) -> Vec<NodeId> {
         let membership =
             self.core.consensus.server_metrics().borrow_watched().membership_config.clone();
@@ -341,6 +284,37 @@ impl Raft {
 impl Drop for Raft {
     fn drop(&mut self) {
         self.abort();
+    }
+}
+
+impl Raft {
+    /// Whether no other node is a member of the cluster, and only this process can admit one. The
+    /// check is cheap if the answer is no.
+    pub fn is_single_node(&self) -> bool {
+        let core = &self.core;
+        let is_elsewhere =
+            |peer: &Peer| peer.owner.node != core.me && peer.status != NodeStatus::Down;
+        core.single_node.is_only_member()
+            && !core.deliveries.peers.borrow().iter().any(is_elsewhere)
+    }
+
+    /// Whether this node may deliver `change`, a packet, without the log. All of these must hold:
+    ///
+    /// - The node is a [single node](Self::is_single_node) and serves clients.
+    /// - All that it has proposed is applied and in the queues of the namespaces, so the packet
+    ///   overtakes nothing.
+    /// - The state does not keep the packet for clients that recover their connection.
+    pub fn may_skip_log(&self, change: &Change) -> bool {
+        let is_kept = match change {
+            Change::Packet(packet) => {
+                self.core.view.read_state(|state| state.keeps_packets_of(&packet.namespace))
+            }
+            _ => true,
+        };
+        !is_kept
+            && self.is_single_node()
+            && self.incarnation().is_some()
+            && self.core.proposals.is_settled(change)
     }
 }
 

@@ -5,7 +5,6 @@ use std::fmt;
 use bytes::Bytes;
 use openraft::impls::leader_id_std;
 
-use super::apply::state_machine::StateMachine;
 use super::lifecycle::runtime::Runtime;
 
 openraft::declare_raft_types!(
@@ -18,9 +17,6 @@ openraft::declare_raft_types!(
         LeaderId = leader_id_std::LeaderId<Self::Term, Self::NodeId>,
         AsyncRuntime = Runtime,
 );
-
-/// The handle of openraft.
-pub(crate) type Consensus = openraft::Raft<TypeConfig, StateMachine>;
 
 pub(crate) type LogId = openraft::alias::LogIdOf<TypeConfig>;
 pub(crate) type Entry = openraft::alias::EntryOf<TypeConfig>;

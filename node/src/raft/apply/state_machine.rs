@@ -1,8 +1,7 @@
 //! The state machine that openraft drives: applies entries, takes snapshots and installs them.
 
-use std::io;
-use std::mem;
 use std::sync::Arc;
+use std::{io, mem};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -258,3 +257,6 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         Ok(snapshot)
     }
 }
+
+/// The handle of openraft.
+pub(crate) type Consensus = openraft::Raft<TypeConfig, StateMachine>;

@@ -1,6 +1,6 @@
 //! The state that the tasks of consensus share.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, Once};
 
@@ -11,21 +11,21 @@ use tokio_util::sync::CancellationToken;
 use tracing::error;
 
 use crate::raft::apply::deliveries::Deliveries;
+use crate::raft::apply::state_machine::Consensus;
 use crate::raft::apply::view::View;
 use crate::raft::config::{ClusterConfig, RaftConfig};
 use crate::raft::membership::cluster_clock::ClusterClock;
-use crate::raft::membership::quorum_watch::QuorumWatch;
+use crate::raft::membership::member::status::Status;
 use crate::raft::membership::{KnownLevels, LeaderNotes, Leases, OwnLease};
 use crate::raft::network::node_clients::Directory;
 use crate::raft::proposals::ProposalQueue;
 use crate::raft::proposals::batcher::Batcher;
 use crate::raft::proposals::leader_client::Lead;
-use crate::raft::proposals::receipt::Status;
 use crate::raft::proposals::single_node::SingleNode;
 use crate::raft::storage::Storage;
 use crate::raft::storage::identity::Identity;
 use crate::raft::storage::log::SyncWaiter;
-use crate::raft::types::{Consensus, Member};
+use crate::raft::types::Member;
 use crate::state::{FeatureLevel, NodeId};
 
 pub(crate) struct Core {
@@ -116,4 +116,14 @@ impl Core {
         let lately = |acked| Instant::elapsed(&acked) < self.settings.election_timeout_max;
         single_node || leader.last_quorum_acked().is_some_and(lately)
     }
+}
+
+/// What a draining node knows about the other voters. Only the task of `watch_quorum` writes it.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct QuorumWatch {
+    /// The voters that answered in the last round, and this node. None until the first round has
+    /// ended.
+    pub(crate) answering: Option<BTreeSet<NodeId>>,
+    /// Nothing can be committed any more: too few voters are left, or consensus has failed.
+    pub(crate) is_lost: bool,
 }

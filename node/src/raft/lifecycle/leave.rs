@@ -13,8 +13,8 @@ use tracing::{info, warn};
 
 use crate::raft::Raft;
 use crate::raft::config::Durability;
+use crate::raft::membership::member::status::Status;
 use crate::raft::membership::{report_exit, still_votes};
-use crate::raft::proposals::receipt::Status;
 use crate::state::{Change, NodeId, NodeStatus};
 
 /// How long a draining node waits for each step that needs other nodes.

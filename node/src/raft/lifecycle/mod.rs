@@ -5,4 +5,5 @@ pub(super) mod leave;
 pub(super) mod planted;
 pub(super) mod runtime;
 pub(super) mod start;
+pub(super) mod start_options;
 pub(super) mod threads;

@@ -3,35 +3,33 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Once};
 use std::time::Duration;
 
 use openraft::SnapshotPolicy;
-use openraft::async_runtime::watch::WatchReceiver;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tracing::{info, warn};
+use tracing::info;
 
-use super::core::Core;
+use super::core::{Core, QuorumWatch};
+use super::start_options::{Options, StartError, Threads};
 use super::threads::OwnThreads;
-use crate::metrics;
-use crate::net::Dialer;
 use crate::raft::Raft;
 use crate::raft::apply::deliveries::Deliveries;
-use crate::raft::apply::state_machine::StateMachine;
+use crate::raft::apply::state_machine::{Consensus, StateMachine};
 use crate::raft::apply::view::View;
-use crate::raft::config::{ClusterConfig, Durability, InvalidSetting, RaftConfig};
-use crate::raft::membership::cluster_clock::{Clock, ClusterClock};
+use crate::raft::config::{Durability, RaftConfig};
+use crate::raft::membership::cluster_clock::ClusterClock;
 use crate::raft::membership::election_timeout::ElectionTimeouts;
-use crate::raft::membership::quorum_watch::{QuorumWatch, watch_quorum};
+use crate::raft::membership::leader_watch::follow_lead;
+use crate::raft::membership::member::status::Status;
+use crate::raft::membership::quorum_watch::watch_quorum;
 use crate::raft::membership::{Leases, OwnLease, run_leader_tasks, run_member_tasks};
 use crate::raft::network::node_clients::{Directory, Network};
 use crate::raft::proposals::batcher::Batcher;
 use crate::raft::proposals::leader_client::{Lead, LeaderClient};
-use crate::raft::proposals::receipt::Status;
 use crate::raft::proposals::single_node::SingleNode;
 use crate::raft::proposals::{ProposalQueue, ProposeTask, QueueLimits};
 use crate::raft::storage::compaction::Compaction;
@@ -39,85 +37,12 @@ use crate::raft::storage::identity::Identity;
 use crate::raft::storage::log::{LogStore, SyncWaiter};
 use crate::raft::storage::snapshot_files::Snapshots;
 use crate::raft::storage::{MemoryDisk, Storage};
-use crate::raft::types::{Consensus, Member};
-use crate::state::{SessionKeys, State};
-
-/// The threads on which consensus runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Threads {
-    /// As many threads as `raft.threads` says. With a thread of its own, consensus sends and
-    /// answers heartbeats in time, however busy the other threads are.
-    Own,
-    /// The threads of the caller, for simulations, which have only one.
-    Shared,
-}
-
-/// Everything that consensus needs to start.
-#[derive(Clone)]
-pub struct Options {
-    pub raft: RaftConfig,
-    pub cluster: ClusterConfig,
-    /// The operator's name for the node.
-    pub name: String,
-    pub version: String,
-    /// `host:port` at which other nodes reach the gRPC services of this node.
-    pub address: String,
-    pub data_dir: PathBuf,
-    pub dialer: Dialer,
-    pub threads: Threads,
-    /// Used in place of `data_dir`. It outlives the node, as the disk of a simulated machine.
-    pub disk: Option<MemoryDisk>,
-    /// The session keys that applications often filter by. This node keeps an index of them.
-    pub session_keys: SessionKeys,
-    /// Used in place of the system clock.
-    pub clock: Option<Clock>,
-}
-
-/// Why consensus did not start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    #[error(transparent)]
-    InvalidSetting(#[from] InvalidSetting),
-    #[error(
-        "{} is in use by another process; stop that process, or set another data_dir",
-        directory.display()
-    )]
-    InUse { directory: PathBuf },
-    #[error(
-        "the data in {} is damaged; to let this node rejoin its cluster as a new member, \
-         move the directory away and start again",
-        directory.display()
-    )]
-    Damaged {
-        directory: PathBuf,
-        #[source]
-        source: io::Error,
-    },
-    #[error("{} cannot be used as data_dir", directory.display())]
-    Storage {
-        directory: PathBuf,
-        #[source]
-        source: io::Error,
-    },
-    #[error("consensus could not be started: {reason}")]
-    Consensus { reason: String },
-}
-
-impl StartError {
-    pub(in crate::raft) fn storage(directory: PathBuf, source: io::Error) -> Self {
-        match source.kind() {
-            io::ErrorKind::WouldBlock => Self::InUse { directory },
-            io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
-                Self::Damaged { directory, source }
-            }
-            _ => Self::Storage { directory, source },
-        }
-    }
-}
+use crate::raft::types::Member;
+use crate::state::State;
 
 /// Builds the parts of consensus and starts their tasks, on separate threads if the settings say
 /// so.
-pub(in crate::raft) async fn start(options: Options) -> Result<Raft, StartError> {
+async fn start(options: Options) -> Result<Raft, StartError> {
     options.raft.check()?;
     options.cluster.check()?;
     let threads = match options.threads {
@@ -358,42 +283,11 @@ fn openraft_config(
     config.validate().map_err(|error| StartError::Consensus { reason: error.to_string() })
 }
 
-/// Publishes the leader whenever it changes.
-async fn follow_lead(
-    consensus: Consensus,
-    lead: watch::Sender<Lead>,
-    single_node: Arc<SingleNode>,
-) {
-    let mut metrics = consensus.server_metrics();
-    loop {
-        // Clone at once: openraft's core task blocks while a metric is borrowed.
-        let now = metrics.borrow_watched().clone();
-        let leader = now.current_leader.and_then(|node| {
-            let member = now.membership_config.get_node(&node)?.clone();
-            Some((node, member))
-        });
-        let is_single_node = now.membership_config.voter_ids().eq([now.id]);
-        let next = Lead { leader, term: now.vote.leader_id.term, is_single_node };
-        let members = now.membership_config.nodes().map(|(node, _)| *node);
-        single_node.set_only_member(next.id() == Some(now.id) && members.eq([now.id]));
-        lead.send_if_modified(|lead| {
-            let changed = *lead != next;
-            if next.id().is_some() && next.id() != lead.id() {
-                metrics::LEADER_CHANGES.add(1);
-                info!(leader = next.id(), term = next.term, "leader changed");
-            } else if next.id().is_none() && lead.id().is_some() {
-                warn!(term = next.term, "no leader");
-            }
-            *lead = next.clone();
-            changed
-        });
-        if metrics.changed().await.is_err() {
-            break;
-        }
+impl Raft {
+    /// Opens the data of the node, and starts to look for its cluster. [`status`](Self::status)
+    /// tells when the node has joined one. For this, the caller must serve
+    /// [`routes`](Self::routes).
+    pub async fn start(options: Options) -> Result<Self, StartError> {
+        start(options).await
     }
-    // Consensus has ended on this node, so it knows no leader any more. Keep the sender: tasks that
-    // wait for a leader would return from a closed channel at once, again and again.
-    single_node.set_only_member(false);
-    lead.send_replace(Lead::default());
-    std::future::pending().await
 }

@@ -1,8 +1,15 @@
-//! Tells other parts when the leader changes, without the types of openraft.
+//! Publishes each change of the leader, without the types of openraft.
 
+use std::sync::Arc;
+
+use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
+use tracing::{info, warn};
 
+use crate::metrics;
+use crate::raft::apply::state_machine::Consensus;
 use crate::raft::proposals::leader_client::Lead;
+use crate::raft::proposals::single_node::SingleNode;
 
 /// Resolves when the leader changes.
 #[derive(Debug)]
@@ -17,4 +24,44 @@ impl LeaderWatch {
     pub async fn changed(&mut self) -> Result<(), watch::error::RecvError> {
         self.0.changed().await
     }
+}
+
+/// Publishes the leader whenever it changes.
+pub(in crate::raft) async fn follow_lead(
+    consensus: Consensus,
+    lead: watch::Sender<Lead>,
+    single_node: Arc<SingleNode>,
+) {
+    let mut metrics = consensus.server_metrics();
+    loop {
+        // Clone at once: openraft's core task blocks while a metric is borrowed.
+        let now = metrics.borrow_watched().clone();
+        let leader = now.current_leader.and_then(|node| {
+            let member = now.membership_config.get_node(&node)?.clone();
+            Some((node, member))
+        });
+        let is_single_node = now.membership_config.voter_ids().eq([now.id]);
+        let next = Lead { leader, term: now.vote.leader_id.term, is_single_node };
+        let members = now.membership_config.nodes().map(|(node, _)| *node);
+        single_node.set_only_member(next.id() == Some(now.id) && members.eq([now.id]));
+        lead.send_if_modified(|lead| {
+            let changed = *lead != next;
+            if next.id().is_some() && next.id() != lead.id() {
+                metrics::LEADER_CHANGES.add(1);
+                info!(leader = next.id(), term = next.term, "leader changed");
+            } else if next.id().is_none() && lead.id().is_some() {
+                warn!(term = next.term, "no leader");
+            }
+            *lead = next.clone();
+            changed
+        });
+        if metrics.changed().await.is_err() {
+            break;
+        }
+    }
+    // Consensus has ended on this node, so it knows no leader any more. Keep the sender: tasks that
+    // wait for a leader would return from a closed channel at once, again and again.
+    single_node.set_only_member(false);
+    lead.send_replace(Lead::default());
+    std::future::pending().await
 }

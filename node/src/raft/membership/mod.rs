@@ -17,10 +17,12 @@ pub(super) mod members;
 pub(super) mod quorum_watch;
 
 pub(crate) use bootstrap::{meet, pledge};
+pub(crate) use leader::known_levels::KnownLevels;
+pub(crate) use leader::leader_notes::LeaderNotes;
 pub(crate) use leader::leases::Leases;
-pub(crate) use leader::raise_level::KnownLevels;
-pub(crate) use leader::voters_task::{LeaderNotes, remove_member};
+pub(crate) use leader::voters_task::remove_member;
 pub(crate) use leader::{join, renew, run_leader_tasks};
 pub(crate) use member::duplicate_names::duplicate_names;
 pub(crate) use member::leave_notice::{report_exit, still_votes};
-pub(crate) use member::registration::{OwnLease, run_member_tasks};
+pub(crate) use member::own_lease::OwnLease;
+pub(crate) use member::registration::run_member_tasks;

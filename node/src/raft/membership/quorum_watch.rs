@@ -14,8 +14,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
-use crate::raft::lifecycle::core::Core;
-use crate::raft::proposals::receipt::Status;
+use super::member::status::Status;
+use crate::raft::lifecycle::core::{Core, QuorumWatch};
 use crate::raft::types::Member;
 use crate::state::{NodeId, NodeStatus};
 
@@ -28,16 +28,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a voter may be silent before it counts as lost, if it did not say that it drains.
 const SILENCE_LIMIT: Duration = Duration::from_secs(1);
-
-/// What a draining node knows about the other voters. Only the task of [`watch_quorum`] writes it.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct QuorumWatch {
-    /// The voters that answered in the last round, and this node. None until the first round has
-    /// ended.
-    pub(crate) answering: Option<BTreeSet<NodeId>>,
-    /// Nothing can be committed any more: too few voters are left, or consensus has failed.
-    pub(crate) is_lost: bool,
-}
 
 /// Watches the other voters from the moment when this node drains until it stops.
 pub(in crate::raft) async fn watch_quorum(core: &Core, stop: CancellationToken) {

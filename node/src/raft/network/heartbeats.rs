@@ -12,7 +12,8 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
 };
 
-use crate::raft::types::{Consensus, TypeConfig, Vote};
+use crate::raft::apply::state_machine::Consensus;
+use crate::raft::types::{TypeConfig, Vote};
 
 /// How long openraft has for its own answer. It is faster if the disk is not busy, and if it
 /// refuses.

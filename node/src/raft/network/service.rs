@@ -13,15 +13,15 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::debug;
 
-use super::heartbeats;
 use super::node_clients::{CLUSTER_KEY, FEATURE_LEVEL_KEY, MAX_MESSAGE_BYTES, TO_KEY};
-use super::wire;
 use super::wire::WireError;
+use super::{heartbeats, wire};
+use crate::raft::apply::state_machine::Consensus;
 use crate::raft::lifecycle::core::Core;
 use crate::raft::membership;
 use crate::raft::proposals::batching::Proposer;
 use crate::raft::proposals::leader_client::{Failed, propose_here};
-use crate::raft::types::{Consensus, LogId, Snapshot, TypeConfig};
+use crate::raft::types::{LogId, Snapshot, TypeConfig};
 use crate::state::FeatureLevel;
 
 /// The largest snapshot that a node accepts. It is held in memory.

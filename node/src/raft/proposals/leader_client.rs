@@ -16,8 +16,9 @@ use tonic::Streaming;
 
 use super::batching::Destination;
 use crate::metrics;
+use crate::raft::apply::state_machine::Consensus;
 use crate::raft::network::node_clients::{ConnectionKind, Directory};
-use crate::raft::types::{Applied, Consensus, Data, Member};
+use crate::raft::types::{Applied, Data, Member};
 use crate::state::NodeId;
 
 /// The current leader, as far as this node knows.

@@ -18,22 +18,14 @@ pub(super) mod single_node;
 mod task;
 
 use std::sync::Arc;
-use std::time::Duration;
-
-use queue::{Accept, Queue, Urgency};
-pub(crate) use task::ProposeTask;
 
 use super::apply::view::AgreedLevel;
 use crate::state::{Change, SocketId};
+pub(crate) use queue::QueueLimits;
+use queue::{Accept, Queue, Urgency};
 use receipt::{ProposeError, Receipt, Waiter};
 
-/// How much may wait in the queue, and for how long.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct QueueLimits {
-    pub(crate) changes: usize,
-    pub(crate) bytes: usize,
-    pub(crate) timeout: Duration,
-}
+pub(crate) use task::ProposeTask;
 
 /// What this node wants to propose. Changes are proposed in the order in which they were added.
 ///

@@ -8,7 +8,6 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tracing::error;
 
-use super::QueueLimits;
 use super::receipt::{ProposeError, Waiter};
 use crate::metrics;
 use crate::raft::apply::view::AgreedLevel;
@@ -340,4 +339,12 @@ fn texts_len(change: &Change) -> usize {
                 + packet.target.bytes()
         }
     }
+}
+
+/// How much may wait in the queue, and for how long.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct QueueLimits {
+    pub(crate) changes: usize,
+    pub(crate) bytes: usize,
+    pub(crate) timeout: Duration,
 }

@@ -1,21 +1,19 @@
-//! Answers to proposed changes, and what the delivery tasks of namespaces are given.
+//! Answers to proposed changes.
 //!
 //! A receipt is answered after the delivery task has acted on the change. So an ack that a handler
 //! sends after awaiting the receipt of a packet arrives after that packet.
 
-use std::fmt;
 use std::future::Future;
-use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker, ready};
+use std::{fmt, mem};
 
 use tokio::task::coop;
 use tracing::error;
 
-use super::single_node::BatchGuard;
-use crate::state::{Effect, LogPosition, Outcome};
+use crate::state::Outcome;
 
 /// Why a change was not agreed, or may not have been.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -238,50 +236,6 @@ impl fmt::Debug for Waiter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Waiter").finish_non_exhaustive()
     }
-}
-
-/// One batch for the delivery task of a namespace.
-#[derive(Debug)]
-pub struct DeliveryBatch {
-    pub batch: Vec<Delivery>,
-    /// Keep this until the task has acted on the whole batch.
-    pub handled: BatchGuard,
-}
-
-/// One message to the delivery task of a namespace. Messages arrive in the order of the log.
-#[derive(Debug)]
-pub struct Delivery {
-    pub news: DeliveryEvent,
-    /// The task answers this after it has acted on `news`. Changes of other nodes have no waiter
-    /// here.
-    pub waiter: Option<(Waiter, Outcome)>,
-}
-
-#[derive(Debug)]
-pub enum DeliveryEvent {
-    /// A change was applied, at its place in the log.
-    Applied(LogPosition, Effect),
-    /// This process has a new incarnation from here on. For the cluster, none of its open sockets
-    /// belongs to it any more.
-    Registered,
-    /// This process is about to accept proposals again. The changes for its open sockets come
-    /// first.
-    Opening,
-}
-
-/// The status of this node in its cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Status {
-    /// The node is not registered yet, or its cluster has no leader.
-    Starting,
-    /// The node is registered and holds its lease.
-    Ready,
-    /// The lease has run out, or is about to. The node must act as if the cluster had declared it
-    /// dead.
-    Fenced,
-    /// The cluster has declared this node dead, and the agreed state no longer has its sockets.
-    Down,
-    Draining,
 }
 
 #[cfg(test)]

@@ -12,11 +12,7 @@
 //!   through the log until the process ends.
 //! - Namespaces with recovery keep their packets, so these always go through the log.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-
-use crate::raft::{Peer, Raft};
-use crate::state::{Change, NodeStatus};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Whether this node is the only member of the raft group.
 #[derive(Debug, Default)]
@@ -39,63 +35,7 @@ impl SingleNode {
         self.had_others.store(true, Ordering::Release);
     }
 
-    fn is_only_member(&self) -> bool {
+    pub(in crate::raft) fn is_only_member(&self) -> bool {
         self.leads_nobody.load(Ordering::Acquire) && !self.had_others.load(Ordering::Acquire)
-    }
-}
-
-impl Raft {
-    /// Whether no other node is a member of the cluster, and only this process can admit one. The
-    /// check is cheap if the answer is no.
-    pub fn is_single_node(&self) -> bool {
-        let core = &self.core;
-        let is_elsewhere =
-            |peer: &Peer| peer.owner.node != core.me && peer.status != NodeStatus::Down;
-        core.single_node.is_only_member()
-            && !core.deliveries.peers.borrow().iter().any(is_elsewhere)
-    }
-
-    /// Whether this node may deliver `change`, a packet, without the log. All of these must hold:
-    ///
-    /// - The node is a [single node](Self::is_single_node) and serves clients.
-    /// - All that it has proposed is applied and in the queues of the namespaces, so the packet
-    ///   overtakes nothing.
-    /// - The state does not keep the packet for clients that recover their connection.
-    pub fn may_skip_log(&self, change: &Change) -> bool {
-        let is_kept = match change {
-            Change::Packet(packet) => {
-                self.core.view.read_state(|state| state.keeps_packets_of(&packet.namespace))
-            }
-            _ => true,
-        };
-        !is_kept
-            && self.is_single_node()
-            && self.incarnation().is_some()
-            && self.core.proposals.is_settled(change)
-    }
-}
-
-/// Counts the batches that the delivery task of a namespace was given and is not done with.
-#[derive(Clone, Debug, Default)]
-pub struct UnhandledBatches(Arc<AtomicUsize>);
-
-impl UnhandledBatches {
-    pub fn is_none(&self) -> bool {
-        self.0.load(Ordering::Acquire) == 0
-    }
-
-    pub(in crate::raft) fn begin(&self) -> BatchGuard {
-        self.0.fetch_add(1, Ordering::Release);
-        BatchGuard(self.0.clone())
-    }
-}
-
-/// Counts one batch until this is dropped.
-#[derive(Debug)]
-pub struct BatchGuard(Arc<AtomicUsize>);
-
-impl Drop for BatchGuard {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Release);
     }
 }

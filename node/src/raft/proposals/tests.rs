@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -10,8 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::batcher::Batcher;
 use super::batching::Destination;
 use super::leader_client::{Failed, Propose};
-use super::queue::MAX_CHANGE_BYTES;
-use super::queue::MAX_DEFERRAL;
+use super::queue::{MAX_CHANGE_BYTES, MAX_DEFERRAL};
 use super::*;
 use crate::raft::apply::deliveries::{Deliveries, Registration};
 use crate::raft::apply::view::AgreedLevel;

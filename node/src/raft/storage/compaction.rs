@@ -16,7 +16,7 @@ use tokio::time::MissedTickBehavior;
 use tracing::debug;
 
 use super::log::Gauge;
-use crate::raft::types::Consensus;
+use crate::raft::apply::state_machine::Consensus;
 use crate::random;
 
 /// How often a node checks the length of its log.

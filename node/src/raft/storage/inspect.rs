@@ -9,7 +9,8 @@ use super::log::LogStore;
 use super::snapshot_files::decode_state;
 use crate::raft::apply::state_machine::replay;
 use crate::raft::config::Durability;
-use crate::raft::lifecycle::start::{StartError, check_log_covers_snapshot};
+use crate::raft::lifecycle::start::check_log_covers_snapshot;
+use crate::raft::lifecycle::start_options::StartError;
 use crate::raft::types::LogId;
 use crate::state::State;
 

@@ -1,9 +1,9 @@
 //! Makes a new cluster from the data of one node, after the majority was lost for good.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io;
+use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use bytes::Bytes;
 
@@ -11,7 +11,7 @@ use super::identity::Identity;
 use super::inspect::{Entries, NodeData, read};
 use super::{LOG_DIRECTORY, SNAPSHOT_DIRECTORY, Storage};
 use crate::raft::config::Durability;
-use crate::raft::lifecycle::start::StartError;
+use crate::raft::lifecycle::start_options::StartError;
 use crate::raft::types::{Member, Membership, Snapshot, SnapshotMeta, StoredMembership, Vote};
 use crate::random;
 

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use super::every;
 use crate::raft::lifecycle::core::Core;
+use crate::raft::lifecycle::runtime::every;
 use crate::state::{Change, State};
 
 /// How often the leader checks whether there are such sockets.

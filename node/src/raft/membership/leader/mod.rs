@@ -2,6 +2,8 @@
 //! chooses the voters, and removes expired data.
 
 pub(super) mod drop_ended;
+pub(super) mod known_levels;
+pub(super) mod leader_notes;
 pub(super) mod leases;
 pub(super) mod raise_level;
 pub(super) mod voters;
@@ -13,17 +15,17 @@ use std::time::Duration;
 use flotilla_proto::raft as proto;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use super::member::status::Status;
 use crate::raft::lifecycle::core::Core;
+use crate::raft::lifecycle::runtime::every;
 use crate::raft::network::wire::{WireError, member_from_wire, member_to_wire};
-use crate::raft::proposals::receipt::Status;
 use crate::state::{Change, FeatureLevel, NodeStatus, Owner, State};
 use drop_ended::drop_ended_sockets;
 use raise_level::raise_feature_level;
-
 use voters_task::maintain_membership;
 
 /// How often the leader looks for leases that have run out.
@@ -137,12 +139,6 @@ pub(crate) async fn run_leader_tasks(core: &Core, stop: CancellationToken) {
         () = raise_feature_level(core) => {}
         () = stop.cancelled() => {}
     }
-}
-
-pub(super) fn every(interval: Duration) -> tokio::time::Interval {
-    let mut ticks = tokio::time::interval(interval);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    ticks
 }
 
 /// Declares nodes dead that did not renew their leases.

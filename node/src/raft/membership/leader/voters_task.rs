@@ -1,7 +1,7 @@
 //! Keeps the membership of the raft group as `voters` decides, and collects the reports of the
 //! nodes that it needs for this.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use flotilla_proto::raft as proto;
@@ -10,60 +10,18 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::every;
+use super::leader_notes::LeaderNotes;
 use super::voters::{MemberHealth, MembershipChange, VoterPlanner};
 use crate::raft::lifecycle::core::Core;
+use crate::raft::lifecycle::runtime::every;
 use crate::raft::types::{Member, TypeConfig};
-use crate::state::{Change, Incarnation, NodeId, Owner, State};
+use crate::state::{Change, NodeId, Owner, State};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// A follower has nearly all of the log if it lacks at most this many entries, or if it has all
 /// entries that the log had at the check before the last one.
 const MAX_LAG: u64 = 250;
-
-/// What the nodes have reported to this leader. A new leader starts without this, because the nodes
-/// repeat their reports.
-#[derive(Debug, Default)]
-pub(crate) struct LeaderNotes {
-    /// When this node became the leader; None while it does not lead.
-    leading_since: Option<Instant>,
-    /// The nodes that start, and when each first reported this.
-    waiting: BTreeMap<Owner, Instant>,
-    /// The nodes that stop, and will not come back with their ids.
-    leaving: BTreeSet<Owner>,
-    /// Members that an operator removes, because they are gone for good.
-    removed: BTreeSet<NodeId>,
-    /// How far the clock of each node is ahead of this one's. None: the node runs a version that
-    /// does not report its clock.
-    clocks: BTreeMap<NodeId, Option<i64>>,
-    /// The index of the last log entry at the last check, and at the one before.
-    log_ends: [u64; 2],
-}
-
-impl LeaderNotes {
-    /// Notes that a node waits to become ready. A voter that has not answered this leader then
-    /// counts as silent for at least as long as the node waits.
-    fn note_starting(&mut self, owner: Owner, now: Instant) {
-        self.leading_since.get_or_insert(now);
-        self.waiting.entry(owner).or_insert(now);
-    }
-
-    /// Notes that a node becomes a member. If an operator has removed it before, it is back.
-    pub(super) fn note_joining(&mut self, node: NodeId) {
-        self.removed.remove(&node);
-    }
-
-    /// Forgets starting processes that have ended, and nodes that left or were removed if another
-    /// process now has their id.
-    fn forget_ended(&mut self, alive: impl Fn(NodeId) -> Option<Incarnation>) {
-        self.leading_since.get_or_insert_with(Instant::now);
-        self.waiting.retain(|owner, _| alive(owner.node) == Some(owner.incarnation));
-        self.removed.retain(|node| alive(*node).is_none());
-        self.leaving
-            .retain(|owner| alive(owner.node).is_none_or(|alive| alive == owner.incarnation));
-    }
-}
 
 /// Notes the clock and the stage that a node reports when it renews its lease. Returns whether the
 /// node has to wait: a starting node until it may become ready, and a node that leaves for good

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tracing::warn;
 
 use crate::raft::lifecycle::core::Core;
-use crate::raft::membership::leader::every;
+use crate::raft::lifecycle::runtime::every;
 use crate::state::{NodeId, State};
 
 /// How long after the end of its lease a replaced node may still count as alive.

@@ -2,5 +2,7 @@
 
 pub(super) mod duplicate_names;
 pub(super) mod leave_notice;
+pub(super) mod own_lease;
 pub(super) mod registration;
 pub(in crate::raft) mod role;
+pub(in crate::raft) mod status;

@@ -9,7 +9,6 @@
 //! another node is missing.
 
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use flotilla_proto::raft as proto;
@@ -18,13 +17,13 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::duplicate_names::warn_of_duplicates;
+use super::status::Status;
 use crate::raft::lifecycle::core::Core;
 use crate::raft::lifecycle::planted::PlantedBug;
 use crate::raft::membership::bootstrap::{become_member, rejoin_if_removed};
 use crate::raft::network::node_clients::ConnectionKind;
 use crate::raft::network::wire::encode_proposal;
 use crate::raft::proposals::leader_client::{LeaderClient, Propose};
-use crate::raft::proposals::receipt::Status;
 use crate::raft::storage::identity::Identity;
 use crate::random;
 use crate::state::{Change, Incarnation, NodeUp, Proposal};
@@ -36,62 +35,6 @@ const REGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before the next renewal, if the last one brought no lease, or if this node waits to become
 /// ready.
 const RENEW_PAUSE: Duration = Duration::from_millis(50);
-
-/// The lease that this node holds. The task that renews it writes it; all others read it.
-#[derive(Debug)]
-pub(crate) struct OwnLease {
-    start: Instant,
-    lease: Duration,
-    /// The node must renew its lease before this time, or fence itself. In microseconds after
-    /// `start`; 0: the lease has ended.
-    until_micros: AtomicU64,
-    /// Index of the last entry in the leader's log at the last renewal.
-    log_end: AtomicU64,
-}
-
-impl OwnLease {
-    pub(crate) fn new(lease: Duration) -> Self {
-        Self {
-            start: Instant::now(),
-            lease,
-            until_micros: AtomicU64::new(0),
-            log_end: AtomicU64::new(u64::MAX),
-        }
-    }
-
-    pub(crate) fn is_held(&self, now: Instant) -> bool {
-        now < self.until()
-    }
-
-    /// Index of the last entry in the leader's log at the last renewal. Nothing beyond it was
-    /// committed at that time.
-    pub(crate) fn log_end(&self) -> u64 {
-        self.log_end.load(Ordering::Acquire)
-    }
-
-    fn until(&self) -> Instant {
-        self.start + Duration::from_micros(self.until_micros.load(Ordering::Acquire))
-    }
-
-    /// Extends the lease from the time of the request, not of the reply, and lets it end a fifth
-    /// early. So this node fences itself before another node can take it for dead, even if their
-    /// clocks do not run at the same speed.
-    fn renew(&self, asked: Instant, log_end: u64) {
-        let margin = self.lease / 5;
-        let until = asked + self.lease - margin;
-        let micros = until.saturating_duration_since(self.start).as_micros() as u64;
-        self.log_end.store(log_end, Ordering::Release);
-        self.until_micros.store(micros, Ordering::Release);
-    }
-
-    fn end(&self) {
-        self.until_micros.store(0, Ordering::Release);
-    }
-
-    fn interval(&self) -> Duration {
-        self.lease / 6
-    }
-}
 
 pub(crate) async fn run_member_tasks(core: &Core, stop: CancellationToken) {
     let proposer =

@@ -5,13 +5,13 @@ mod disk_gauge;
 mod sync_waiter;
 
 use std::collections::VecDeque;
-use std::fmt;
-use std::fs::{self, File, TryLockError};
-use std::io::{self, Write};
+use std::fs::{File, TryLockError};
+use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::{fmt, fs, io};
 
 use bytes::Bytes;
 use openraft::storage::IOFlushed;
@@ -19,10 +19,11 @@ use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::files::{Files, MAGIC, WriteWaiter, Writer, later_format, path_of};
+use super::read_limit::{entry_len, take_bytes};
 use super::record;
 use super::record::{Found, LogState, Record, damaged, of_later_version};
-use super::{entry_len, take_bytes};
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
+
 pub(crate) use disk_gauge::DiskGauge;
 pub(crate) use sync_waiter::SyncWaiter;
 

@@ -1,6 +1,7 @@
 //! Measures how large a log is, without keeping it open.
 
-use super::{LogStore, MemoryLog, disk};
+use super::disk;
+use super::memory::MemoryLog;
 
 /// Clones measure the same log.
 #[derive(Clone, Debug)]
@@ -10,13 +11,6 @@ pub(crate) enum Gauge {
 }
 
 impl Gauge {
-    pub(super) fn of(log: &LogStore) -> Self {
-        match log {
-            LogStore::Disk(log) => Self::Disk(log.gauge()),
-            LogStore::Memory(log) => Self::Memory(log.clone()),
-        }
-    }
-
     /// The size in bytes of the entries from `start` to before `end`, as far as the log has them. 0
     /// once the log is closed.
     pub(crate) fn bytes(&self, start: u64, end: u64) -> u64 {

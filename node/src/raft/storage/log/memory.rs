@@ -8,7 +8,7 @@ use std::time::Duration;
 use openraft::storage::IOFlushed;
 use tokio_util::task::TaskTracker;
 
-use super::{entry_len, take_bytes};
+use super::read_limit::{entry_len, take_bytes};
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
 
 /// Clones share one log: a simulated machine gives it to its next process.

@@ -4,6 +4,7 @@ mod disk;
 mod files;
 mod gauge;
 mod memory;
+pub(super) mod read_limit;
 mod record;
 
 use std::fmt::Debug;
@@ -17,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
 use disk::DiskLog;
+
 pub(crate) use disk::{SyncWaiter, is_lock, lock};
 pub(crate) use gauge::Gauge;
 pub(crate) use memory::MemoryLog;
@@ -55,7 +57,10 @@ impl LogStore {
     }
 
     pub(crate) fn gauge(&self) -> Gauge {
-        Gauge::of(self)
+        match self {
+            Self::Disk(log) => Gauge::Disk(log.gauge()),
+            Self::Memory(log) => Gauge::Memory(log.clone()),
+        }
     }
 
     /// `None` for a log in memory, where nothing waits for a disk.
@@ -146,32 +151,6 @@ impl RaftLogReader<TypeConfig> for LogStore {
             Self::Disk(log) => log.read(start, end, MAX_READ_BYTES),
             Self::Memory(log) => Ok(log.read(start, end, MAX_READ_BYTES)),
         }
-    }
-}
-
-/// Takes entries until they have `max_bytes`. The last one may exceed this, so there is at least
-/// one.
-fn take_bytes<E>(
-    entries: impl Iterator<Item = Result<Entry, E>>,
-    max_bytes: usize,
-) -> Result<Vec<Entry>, E> {
-    let mut bytes = 0;
-    let mut taken = Vec::new();
-    for entry in entries {
-        let entry = entry?;
-        bytes += entry_len(&entry);
-        taken.push(entry);
-        if bytes >= max_bytes {
-            break;
-        }
-    }
-    Ok(taken)
-}
-
-fn entry_len(entry: &Entry) -> usize {
-    match &entry.payload {
-        openraft::EntryPayload::Normal(data) => data.0.len(),
-        openraft::EntryPayload::Blank | openraft::EntryPayload::Membership(_) => 0,
     }
 }
 

@@ -1,0 +1,61 @@
+//! The messages from the apply task to the delivery task of a namespace.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use crate::raft::proposals::receipt::Waiter;
+use crate::state::{Effect, LogPosition, Outcome};
+
+/// One batch for the delivery task of a namespace.
+#[derive(Debug)]
+pub struct DeliveryBatch {
+    pub batch: Vec<Delivery>,
+    /// Keep this until the task has acted on the whole batch.
+    pub handled: BatchGuard,
+}
+
+/// One message to the delivery task of a namespace. Messages arrive in the order of the log.
+#[derive(Debug)]
+pub struct Delivery {
+    pub news: DeliveryEvent,
+    /// The task answers this after it has acted on `news`. Changes of other nodes have no waiter
+    /// here.
+    pub waiter: Option<(Waiter, Outcome)>,
+}
+
+#[derive(Debug)]
+pub enum DeliveryEvent {
+    /// A change was applied, at its place in the log.
+    Applied(LogPosition, Effect),
+    /// This process has a new incarnation from here on. For the cluster, none of its open sockets
+    /// belongs to it any more.
+    Registered,
+    /// This process is about to accept proposals again. The changes for its open sockets come
+    /// first.
+    Opening,
+}
+
+/// Counts the batches that the delivery task of a namespace was given and is not done with.
+#[derive(Clone, Debug, Default)]
+pub struct UnhandledBatches(Arc<AtomicUsize>);
+
+impl UnhandledBatches {
+    pub fn is_none(&self) -> bool {
+        self.0.load(Ordering::Acquire) == 0
+    }
+
+    pub(in crate::raft) fn begin(&self) -> BatchGuard {
+        self.0.fetch_add(1, Ordering::Release);
+        BatchGuard(self.0.clone())
+    }
+}
+
+/// Counts one batch until this is dropped.
+#[derive(Debug)]
+pub struct BatchGuard(Arc<AtomicUsize>);
+
+impl Drop for BatchGuard {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Release);
+    }
+}

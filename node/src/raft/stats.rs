@@ -1,0 +1,61 @@
+//! Collects the values of consensus that the metrics show.
+
+use openraft::async_runtime::watch::WatchReceiver;
+
+use super::Raft;
+use super::membership::duplicate_names;
+use super::membership::member::role::Role;
+
+/// Values for the metrics.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Numbers {
+    pub term: u64,
+    pub is_leader: bool,
+    /// None once consensus has ended.
+    pub role: Option<Role>,
+    pub commit_index: u64,
+    pub applied_index: u64,
+    pub last_log_index: u64,
+    pub snapshot_index: u64,
+    pub voters: usize,
+    pub learners: usize,
+    /// Nodes that are registered and not declared dead.
+    pub nodes_up: usize,
+    /// The cluster's feature level.
+    pub feature_level: u32,
+    /// The highest feature level that this node agrees to.
+    pub known_feature_level: u32,
+    /// How far this machine's clock is ahead of the cluster's time.
+    pub clock_difference_ms: i64,
+    /// Other live nodes with the same name.
+    pub namesakes: usize,
+    pub queued_changes: usize,
+    pub queued_bytes: usize,
+}
+
+impl Raft {
+    pub fn numbers(&self) -> Numbers {
+        let metrics = self.core.consensus.metrics().borrow_watched().clone();
+        let membership = metrics.membership_config.membership();
+        let (queued_changes, queued_bytes) = self.core.proposals.queued();
+        let view = self.core.view.load();
+        Numbers {
+            term: metrics.current_term,
+            is_leader: self.core.leads(),
+            role: Role::of(metrics.state),
+            commit_index: metrics.local_committed.map_or(0, |id| id.index),
+            applied_index: view.index(),
+            last_log_index: metrics.last_log_index.unwrap_or(0),
+            snapshot_index: metrics.snapshot.map_or(0, |id| id.index),
+            voters: membership.voter_ids().count(),
+            learners: membership.learner_ids().count(),
+            nodes_up: view.nodes().filter(|(node, _)| view.alive(*node).is_some()).count(),
+            feature_level: view.feature_level().number(),
+            known_feature_level: self.core.cluster.feature_level().number(),
+            clock_difference_ms: self.core.clock.difference_ms(),
+            namesakes: duplicate_names(&view, self.core.me, &self.core.member.name).count(),
+            queued_changes,
+            queued_bytes,
+        }
+    }
+}
