@@ -16,10 +16,10 @@ use tracing::error;
 
 use super::acks::Requester;
 use super::acks::ack_collectors::AckCollectors;
-use super::acks::notices::NoticeHandler;
 use super::acks::questions::Questions;
 use super::delivery;
-use super::namespace::{Adapter, DeliveryMode};
+use super::namespace::Adapter;
+use super::packets::emit_flags::DeliveryMode;
 use super::packets::encoder::Encoder;
 use super::recovery::RecoveryConfig;
 use crate::metrics;
@@ -277,3 +277,6 @@ pub(super) enum AckReport {
     /// The answer of one socket, or `None` if the socket has ended without one.
     Answer(Option<Payload>),
 }
+
+/// Must not wait, because it runs in the tasks that deliver packets.
+pub(super) type NoticeHandler = Box<dyn Fn(NodeId, &Payload) + Send + Sync>;

@@ -14,8 +14,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::acks::Requester;
 use super::local::Plane;
-use super::namespace::{Adapter, EmitFlags};
-use super::packets::projection::{Outgoing, OutgoingEvents};
+use super::namespace::Adapter;
+use super::namespace::fan_out::{Outgoing, OutgoingEvents};
+use super::packets::emit_flags::EmitFlags;
 use crate::peers::Broadcast;
 use crate::raft::{Delivery, DeliveryBatch, DeliveryEvent};
 use crate::state::{Effect, LogPosition, NodeId};

@@ -19,10 +19,8 @@ mod cluster;
 mod delivery;
 mod local;
 mod namespace;
-mod new_sockets;
 mod packets;
 mod recovery;
-mod without_log;
 
 pub use acks::Answers;
 pub use acks::ack_collectors::AnswersFuture;
@@ -32,13 +30,15 @@ pub use local::phase::Phase;
 pub use local::recipient::{Recipient, SocketHandler};
 pub use local::room_events::RoomEvent;
 pub use local::{Local, Plane};
-pub use namespace::{Adapter, DeliveryMode, EmitFlags};
-pub use new_sockets::ConnectSession;
+pub use namespace::Adapter;
+pub use namespace::new_sockets::ConnectSession;
+pub use packets::emit_flags::{DeliveryMode, EmitFlags};
 pub use packets::encoded::Encoded;
 pub use packets::encoder::Encoder;
 pub use packets::outbox::{Outbox, OutboxLimits, OutboxPolicy, OutboxSize, Pushed};
 pub use packets::projection::{Part, Projector};
-pub use recovery::{Claim, RecoveryConfig};
+pub use recovery::RecoveryConfig;
+pub use recovery::claim::Claim;
 
 // The names of version 0.1.0.
 #[doc(hidden)]
@@ -46,4 +46,4 @@ pub use acks::ack_collectors::AnswersFuture as Gathering;
 #[doc(hidden)]
 pub use local::recipient::SocketHandler as Above;
 #[doc(hidden)]
-pub use new_sockets::ConnectSession as Brought;
+pub use namespace::new_sockets::ConnectSession as Brought;

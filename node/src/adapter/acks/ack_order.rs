@@ -20,15 +20,11 @@ use tokio::time::Instant;
 
 use crate::adapter::local::Local;
 use crate::adapter::local::recipient::Recipient;
-use crate::adapter::namespace::Adapter;
 use crate::adapter::packets::encoded::Encoded;
-use crate::raft::Receipt;
-use crate::state::{Change, SocketId, Target};
+use crate::state::{SocketId, Target};
 
 /// How long an ack waits at most. A commit usually takes a few milliseconds.
 const MAX_WAIT: Duration = Duration::from_secs(1);
-/// How often the node looks for acks that have waited too long.
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How many acks of a namespace wait at most. Further ones are sent at once.
 const MAX_WAITING: usize = 10_000;
 
@@ -39,7 +35,7 @@ pub(in crate::adapter) struct PendingPackets {
     count: AtomicUsize,
     /// How many changes are pending that let other sockets join rooms. The rooms of a socket are
     /// not known for certain until then.
-    joins: AtomicUsize,
+    pub(in crate::adapter) joins: AtomicUsize,
     packets: Mutex<Packets>,
 }
 
@@ -158,14 +154,14 @@ impl Packets {
 }
 
 impl PendingPackets {
-    fn begin(&self, target: Target) -> u64 {
+    pub(in crate::adapter) fn begin(&self, target: Target) -> u64 {
         let mut packets = self.lock();
         let number = packets.begin(target);
         self.count.store(packets.pending.len(), Ordering::Release);
         number
     }
 
-    fn end(&self, local: &Local, number: u64) {
+    pub(in crate::adapter) fn end(&self, local: &Local, number: u64) {
         let mut packets = self.lock();
         let guards = packets.end(number, |id| self.receiver(local, id));
         self.count.store(packets.pending.len(), Ordering::Release);
@@ -180,8 +176,8 @@ impl PendingPackets {
     }
 
     /// Queues an ack, behind the pending packets for the same socket. `guard` is kept until then.
-    /// Returns true if the caller must start [`send_late_acks`](Adapter::send_late_acks).
-    fn push_ack(
+    /// Returns true if the caller must start `Adapter::send_late_acks`.
+    pub(in crate::adapter) fn push_ack(
         &self,
         local: &Local,
         recipient: &Arc<Recipient>,
@@ -205,7 +201,7 @@ impl PendingPackets {
     }
 
     /// Sends the acks that have waited for too long. Returns false if no ack waits any more.
-    fn send_late(&self, now: Instant) -> bool {
+    pub(in crate::adapter) fn send_late(&self, now: Instant) -> bool {
         let mut packets = self.lock();
         let guards = packets.send_late(now);
         packets.is_checked = packets.waiting > 0;
@@ -217,72 +213,6 @@ impl PendingPackets {
 
     fn lock(&self) -> MutexGuard<'_, Packets> {
         self.packets.lock().expect("nothing panics while it holds the pending packets")
-    }
-}
-
-/// Ends a pending packet when it is dropped: with its answer, or with the node.
-struct EndOnDrop {
-    adapter: Arc<Adapter>,
-    number: u64,
-}
-
-impl Drop for EndOnDrop {
-    fn drop(&mut self) {
-        self.adapter.pending_packets.end(&self.adapter.local, self.number);
-    }
-}
-
-/// The same for a change that lets sockets join rooms.
-struct JoinedOnDrop(Arc<Adapter>);
-
-impl Drop for JoinedOnDrop {
-    fn drop(&mut self) {
-        self.0.pending_packets.joins.fetch_sub(1, Ordering::AcqRel);
-    }
-}
-
-impl Adapter {
-    /// Proposes a packet. Acks for its recipients wait until it is delivered.
-    pub(in crate::adapter) fn propose_packet(self: &Arc<Self>, packet: Change) -> Receipt {
-        let Change::Packet(content) = &packet else { return self.propose(packet) };
-        let number = self.pending_packets.begin(content.target.clone());
-        self.propose_until_done(packet, EndOnDrop { adapter: self.clone(), number })
-    }
-
-    /// Proposes a change that lets other sockets than one join rooms.
-    pub(in crate::adapter) fn propose_joins(self: &Arc<Self>, joins: Change) -> Receipt {
-        self.pending_packets.joins.fetch_add(1, Ordering::AcqRel);
-        self.propose_until_done(joins, JoinedOnDrop(self.clone()))
-    }
-
-    /// Proposes a change, and drops `pending` once the change is done or has failed.
-    fn propose_until_done(&self, change: Change, pending: impl Send + 'static) -> Receipt {
-        let (waiter, receipt) = Receipt::pending();
-        let waiter = waiter.then(move |_answer| drop(pending));
-        self.cluster.raft.proposals().propose_with(change, waiter);
-        receipt
-    }
-
-    /// Sends the ack of a handler, after all packets for the same client that this node emitted
-    /// before. `guard` is dropped once the ack is queued.
-    pub fn push_ack(
-        self: &Arc<Self>,
-        recipient: &Arc<Recipient>,
-        packet: Arc<Encoded>,
-        guard: impl Any + Send,
-    ) {
-        if self.pending_packets.push_ack(&self.local, recipient, packet, guard) {
-            self.cluster.spawn_anywhere(self.clone().send_late_acks());
-        }
-    }
-
-    async fn send_late_acks(self: Arc<Self>) {
-        loop {
-            tokio::time::sleep(CHECK_INTERVAL).await;
-            if !self.pending_packets.send_late(Instant::now()) {
-                return;
-            }
-        }
     }
 }
 

@@ -10,6 +10,7 @@
 
 pub(super) mod ack_collectors;
 pub(super) mod ack_order;
+pub(super) mod asking;
 pub(super) mod notices;
 pub(super) mod pending_answers;
 pub(super) mod questions;

@@ -13,9 +13,6 @@ use crate::raft::Receipt;
 use crate::socketio::Payload;
 use crate::state::{Change, Namespace, NodeId, Packet, Target};
 
-/// Must not wait, because it runs in the tasks that deliver packets.
-pub(in crate::adapter) type NoticeHandler = Box<dyn Fn(NodeId, &Payload) + Send + Sync>;
-
 const ROOM: &str = "flotilla:notice";
 
 /// No namespace has a comma in its name. So a notice with this name waits for no delivery task.

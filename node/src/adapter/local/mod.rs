@@ -542,6 +542,7 @@ fn own_id(room: &ByteString) -> Option<SocketId> {
     room.parse().ok()
 }
 
+pub(super) mod connecting;
 pub(super) mod orphaned;
 pub(super) mod phase;
 pub(super) mod recipient;

@@ -14,14 +14,14 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::*;
-use crate::adapter::OutboxLimits;
-use crate::adapter::new_sockets::Connecting;
+use crate::adapter::local::connecting::Connecting;
 use crate::adapter::packets::outbox::Outbox;
+use crate::adapter::{EmitFlags, OutboxLimits};
 use crate::net::Dialer;
 use crate::peers::{Peers, PeersConfig};
 use crate::raft::config::{ClusterConfig, Durability, RaftConfig};
 use crate::raft::{Options, ProposeError, Raft, Status, Threads};
-use crate::state::{SessionId, SessionKeys};
+use crate::state::{Rooms, SessionId, SessionKeys};
 
 /// Much longer than any wait in these tests. A wait that takes this long has failed.
 const PATIENCE: Duration = Duration::from_secs(20);

@@ -9,14 +9,9 @@ use bytestring::ByteString;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
-use super::encoded::Encoded;
-use crate::adapter::acks::Requester;
-use crate::adapter::local::Plane;
-use crate::adapter::local::recipient::Recipient;
 use crate::adapter::local::room_events::RoomWatcher;
-use crate::adapter::namespace::{Adapter, EmitFlags};
 use crate::socketio::Payload;
-use crate::state::{Backlog, KeptPacket, LogPosition, Rooms, SocketId, Target};
+use crate::state::{Rooms, SocketId};
 
 /// Replaces packets to certain rooms by *parts*, each of them for the members of other rooms.
 ///
@@ -53,9 +48,9 @@ pub struct Part {
 
 /// A projector with its prefix. It handles the rooms whose names begin with this prefix.
 pub(in crate::adapter) struct Projection {
-    prefix: Box<str>,
-    projector: Arc<dyn Projector>,
-    members: Mutex<HashMap<ByteString, usize, FixedState>>,
+    pub(in crate::adapter) prefix: Box<str>,
+    pub(in crate::adapter) projector: Arc<dyn Projector>,
+    pub(in crate::adapter) members: Mutex<HashMap<ByteString, usize, FixedState>>,
 }
 
 impl Projection {
@@ -95,162 +90,5 @@ impl RoomWatcher for Projection {
             members.remove(room);
             self.projector.handle_room(room, false);
         }
-    }
-}
-
-/// The outgoing events that listeners must be told of. The caller tells them after it has released
-/// all locks, because a listener may emit.
-#[derive(Default)]
-#[must_use]
-pub(in crate::adapter) struct OutgoingEvents(Vec<(Arc<Recipient>, Payload)>);
-
-impl OutgoingEvents {
-    pub(in crate::adapter) fn add(&mut self, recipient: &Arc<Recipient>, payload: Payload) {
-        self.0.push((recipient.clone(), payload));
-    }
-
-    pub(in crate::adapter) fn notify(self) {
-        for (recipient, payload) in self.0 {
-            if let Some(handler) = recipient.handler() {
-                handler.handle_outgoing(&payload);
-            }
-        }
-    }
-}
-
-/// A packet that is to be delivered to this node's sockets.
-#[derive(Clone, Copy)]
-pub(in crate::adapter) struct Outgoing<'a> {
-    /// Its position in the log. `None` for a direct packet.
-    pub(in crate::adapter) place: Option<LogPosition>,
-    pub(in crate::adapter) target: &'a Target,
-    pub(in crate::adapter) payload: &'a Payload,
-    pub(in crate::adapter) plane: Plane,
-    pub(in crate::adapter) flags: EmitFlags,
-    pub(in crate::adapter) requester: Option<Requester>,
-}
-
-impl Adapter {
-    /// Lets `projector` replace the packets to all rooms whose names begin with `prefix`.
-    pub fn project(&self, prefix: &str, projector: Arc<dyn Projector>) {
-        let projection =
-            Arc::new(Projection { prefix: prefix.into(), projector, members: Mutex::default() });
-        self.local.watch(projection.clone());
-        self.projections.rcu(|projections| {
-            let mut projections = Vec::clone(projections);
-            projections.push(projection.clone());
-            projections
-        });
-    }
-
-    /// Delivers a packet to this node's sockets that match its target, or the parts that replace
-    /// it.
-    pub(in crate::adapter) fn deliver(&self, outgoing: Outgoing<'_>) -> OutgoingEvents {
-        let Outgoing { place, target, payload, plane, flags, requester } = outgoing;
-        let projected = if requester.is_none() { self.parts(target, payload) } else { None };
-        let Some((parts, rest)) = projected else {
-            let payload = match place {
-                Some(place) => self.stamped_at(place, payload, requester.is_some()),
-                None => self.stamped_now(payload, requester.is_some()),
-            };
-            let listening = self.push_to_sockets(target, &payload, plane, flags, requester);
-            return OutgoingEvents(
-                listening.into_iter().map(|recipient| (recipient, payload.clone())).collect(),
-            );
-        };
-        let mut events = OutgoingEvents::default();
-        if !parts.is_empty() {
-            events = self.deliver_parts(parts, outgoing);
-        }
-        if !rest.rooms.is_empty() {
-            events.0.extend(self.deliver(Outgoing { target: &rest, ..outgoing }).0);
-        }
-        events
-    }
-
-    /// The parts that replace a packet, and the target of the remaining rooms, whose members get
-    /// the packet itself. `None` if no projector handles any of its rooms.
-    fn parts(&self, target: &Target, payload: &Payload) -> Option<(Vec<Part>, Target)> {
-        let projections = self.projections.load();
-        let projection_of = |room: &ByteString| {
-            projections.iter().find(|projection| room.starts_with(&*projection.prefix))
-        };
-        if projections.is_empty() || !target.rooms.iter().any(|room| projection_of(room).is_some())
-        {
-            return None;
-        }
-        let mut rest = Target { rooms: Rooms::new(), ..target.clone() };
-        let mut parts = Vec::new();
-        for room in &target.rooms {
-            match projection_of(room) {
-                Some(projection) => parts.extend(projection.projector.project(room, payload)),
-                None => rest.rooms.push(room.clone()),
-            }
-        }
-        parts.sort_by_key(|part| part.key);
-        Some((parts, rest))
-    }
-
-    /// Delivers the parts of a packet. Each part is encoded once. In a namespace with recovery it
-    /// may be encoded twice, because the offset of a socket's last part says that the client has
-    /// the whole packet.
-    fn deliver_parts(&self, parts: Vec<Part>, outgoing: Outgoing<'_>) -> OutgoingEvents {
-        let Outgoing { place, target, plane, flags, .. } = outgoing;
-        let stamp = self.stamp(place);
-        let mut encoded: Vec<[Option<Arc<Encoded>>; 2]> = vec![[None, None]; parts.len()];
-        let tells_apart = self.recovery.is_some();
-        let any_outgoing_listeners = self.any_outgoing_listeners();
-        let mut events = OutgoingEvents::default();
-        let rooms: Vec<&[ByteString]> = parts.iter().map(|part| part.rooms.as_slice()).collect();
-        let excluding = Target { rooms: Rooms::new(), ..target.clone() };
-        self.local.visit_parts(&rooms, &excluding, plane, |recipient, part, is_last| {
-            let is_last = is_last || !tells_apart;
-            let packet = encoded[part][usize::from(is_last)].get_or_insert_with(|| {
-                let payload = stamp.of_part(&parts[part], is_last);
-                self.encode_event(None, &payload, flags)
-            });
-            if flags.volatile {
-                recipient.outbox.push_volatile(packet.clone());
-            } else {
-                recipient.outbox.push(packet.clone());
-            }
-            if any_outgoing_listeners && recipient.has_outgoing_listeners() {
-                events.add(recipient, parts[part].payload.clone());
-            }
-        });
-        events
-    }
-
-    /// The parts of a packet that a socket missed. `has` is the key of the last part that its
-    /// client has already. `None` if the socket gets the packet itself.
-    pub(in crate::adapter) fn missed_parts(
-        &self,
-        packet: &KeptPacket,
-        backlog: &Backlog,
-        has: Option<u32>,
-    ) -> Option<Vec<Payload>> {
-        let projections = self.projections.load();
-        if projections.is_empty() {
-            return None;
-        }
-        let rooms = backlog.rooms_at(packet.place);
-        let mut parts = Vec::new();
-        let mut is_projected = false;
-        for room in packet.target.rooms.iter().filter(|room| rooms.contains(&&***room)) {
-            let of_room = |projection: &&Arc<Projection>| room.starts_with(&*projection.prefix);
-            // If another of the packet's rooms has no projector, the socket gets the packet itself.
-            let projection = projections.iter().find(of_room)?;
-            is_projected = true;
-            parts.extend(projection.projector.project_for(room, &packet.payload, &rooms));
-        }
-        if !is_projected {
-            return None;
-        }
-        parts.sort_by_key(|part| part.key);
-        parts.retain(|part| has.is_none_or(|has| part.key > has));
-        let stamp = self.stamp(Some(packet.place));
-        let last = parts.len().saturating_sub(1);
-        let stamped = parts.iter().enumerate();
-        Some(stamped.map(|(at, part)| stamp.of_part(part, at == last).into_owned()).collect())
     }
 }

@@ -21,7 +21,7 @@ use crate::adapter::cluster::PROPOSE_RETRY;
 use crate::adapter::local::phase::Phase;
 use crate::adapter::local::recipient::Recipient;
 use crate::adapter::namespace::Adapter;
-use crate::adapter::packets::projection::OutgoingEvents;
+use crate::adapter::namespace::fan_out::OutgoingEvents;
 use crate::engineio::CloseReason;
 use crate::metrics;
 use crate::raft::{Answer, ProposeError, Receipt};

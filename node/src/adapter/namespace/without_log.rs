@@ -17,10 +17,11 @@
 
 use std::sync::atomic::Ordering;
 
-use super::acks::Requester;
-use super::local::Plane;
-use super::namespace::{Adapter, EmitFlags};
-use super::packets::projection::Outgoing;
+use super::Adapter;
+use super::fan_out::Outgoing;
+use crate::adapter::acks::Requester;
+use crate::adapter::local::Plane;
+use crate::adapter::packets::emit_flags::EmitFlags;
 use crate::state::Change;
 
 impl Adapter {
@@ -35,7 +36,7 @@ impl Adapter {
     ///   packets;
     /// - packets for which there may be a projector, because a projector can take long and must not
     ///   block the emitter.
-    pub(super) fn deliver_without_log(&self, change: &Change) -> bool {
+    pub(in crate::adapter) fn deliver_without_log(&self, change: &Change) -> bool {
         let Change::Packet(packet) = change else { return false };
         let raft = &self.cluster.raft;
         if !raft.is_single_node() || self.recovery.is_some() {

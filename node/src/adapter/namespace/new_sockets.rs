@@ -24,17 +24,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytestring::ByteString;
-use foldhash::fast::FixedState;
-use hashbrown::HashMap;
 
-use super::local::phase::Phase;
-use super::local::recipient::Recipient;
-use super::namespace::{Adapter, DeliveryMode};
-use super::recovery::Recovery;
+use super::Adapter;
+use crate::adapter::local::connecting::Connecting;
+use crate::adapter::local::phase::Phase;
+use crate::adapter::local::recipient::Recipient;
+use crate::adapter::packets::emit_flags::DeliveryMode;
+use crate::adapter::packets::encoded::Encoded;
+use crate::adapter::recovery::Recovery;
+use crate::adapter::recovery::claim::pid_text;
+use crate::engineio::Revision;
 use crate::raft::{ProposeError, Receipt};
-use crate::state::{
-    Change, LogPosition, Pid, Rooms, SessionId, SessionValue, SocketId, SocketUp, State, Target,
-};
+use crate::socketio::Payload;
+use crate::socketio::codec::Kind;
+use crate::state::{Change, Rooms, SessionId, SessionValue, SocketId, SocketUp, State, Target};
 
 /// The session of a new socket.
 #[derive(Clone, Copy, Debug)]
@@ -46,27 +49,6 @@ pub struct ConnectSession {
     /// This node has a pending write to the session.
     pub is_written: bool,
 }
-
-/// A socket that the delivery task has not connected yet.
-pub(super) struct Connecting {
-    pub(super) recipient: Arc<Recipient>,
-    /// The secret with which its client can recover the socket later.
-    pub(super) pid: Pid,
-    /// For a recovery: the packet of which the client has received only some parts, and the key of
-    /// the last part that it has.
-    pub(super) partial_packet: Option<(LogPosition, u32)>,
-    /// Its session. `None` for a recovery, because the socket then keeps the session that it had.
-    pub(super) session: Option<SessionId>,
-}
-
-impl Connecting {
-    pub(super) fn new(recipient: Arc<Recipient>, session: SessionId) -> Self {
-        Self { recipient, pid: Pid::random(), partial_packet: None, session: Some(session) }
-    }
-}
-
-/// Connecting sockets by socket id and claim (0 for a new socket).
-pub(super) type ConnectingMap = HashMap<(SocketId, u64), Connecting, FixedState>;
 
 impl Adapter {
     /// Proposes a new socket to the cluster. When the change is committed, the delivery task queues
@@ -123,7 +105,7 @@ impl Adapter {
     /// no session by which a filter could select it. Then it misses no packet: this node's own
     /// packets find it, and other nodes send packets that may be for it [to all
     /// nodes](Self::may_be_unknown).
-    pub(super) fn propose_connecting(
+    pub(in crate::adapter) fn propose_connecting(
         &self,
         socket: Connecting,
         change: Change,
@@ -159,7 +141,7 @@ impl Adapter {
     }
 
     /// Whether this namespace accepts sockets before their `SocketUp` is committed.
-    pub(super) fn accepts_early(&self) -> bool {
+    pub(in crate::adapter) fn accepts_early(&self) -> bool {
         self.mode == DeliveryMode::Direct && self.recovery.is_none()
     }
 
@@ -181,7 +163,7 @@ impl Adapter {
     /// Proposes the sockets that were accepted early and that the cluster does not know yet, ahead
     /// of everything else. Called just before the node may propose again, so that the next changes
     /// of these sockets find them committed.
-    pub(super) fn propose_unknown_sockets(&self) {
+    pub(in crate::adapter) fn propose_unknown_sockets(&self) {
         if !self.accepts_early() {
             return;
         }
@@ -204,7 +186,7 @@ impl Adapter {
     }
 
     /// This node's sockets that match `target` and that the cluster does not know yet.
-    pub(super) fn unknown_sockets(&self, target: &Target) -> Vec<SocketId> {
+    pub(in crate::adapter) fn unknown_sockets(&self, target: &Target) -> Vec<SocketId> {
         if !self.accepts_early() || self.connecting().is_empty() {
             return Vec::new();
         }
@@ -223,7 +205,7 @@ impl Adapter {
 
     /// Connects a socket whose `SocketUp` is committed: adds it to the local sockets, and queues
     /// its CONNECT unless it was accepted early.
-    pub(super) fn complete_connect(
+    pub(in crate::adapter) fn complete_connect(
         &self,
         id: &SocketId,
         rooms: &[ByteString],
@@ -254,7 +236,7 @@ impl Adapter {
 
     /// Whether `target` may match a provisional socket of another node. Such a socket is only in
     /// the room of its own id, and its session is empty.
-    pub(super) fn may_be_unknown(&self, view: &State, target: &Target) -> bool {
+    pub(in crate::adapter) fn may_be_unknown(&self, view: &State, target: &Target) -> bool {
         let is_unknown = |room: &ByteString| {
             room.parse::<SocketId>()
                 .is_ok_and(|id| view.socket(id).is_none() && self.local.get(&id).is_none())
@@ -262,5 +244,21 @@ impl Adapter {
         let is_for_all = target.rooms.is_empty()
             && target.filter.as_ref().is_none_or(|filter| filter.pairs().is_empty());
         self.accepts_early() && (is_for_all || target.rooms.iter().any(is_unknown))
+    }
+}
+
+impl Adapter {
+    pub(in crate::adapter) fn connect_packet(&self, socket: &Connecting) -> Arc<Encoded> {
+        let id = socket.recipient.id;
+        let json = match (socket.recipient.outbox.revision(), &self.recovery) {
+            // The client knows its id already, and its protocol has no payload here.
+            (Revision::V3, _) => String::new(),
+            (Revision::V4, None) => format!(r#"{{"sid":"{id}"}}"#),
+            (Revision::V4, Some(_)) => {
+                format!(r#"{{"sid":"{id}","pid":"{}"}}"#, pid_text(id, socket.pid))
+            }
+        };
+        let payload = Payload { json: json.into(), attachments: Vec::new() };
+        self.encode(Kind::Connect, None, &payload)
     }
 }

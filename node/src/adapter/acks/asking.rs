@@ -1,0 +1,78 @@
+//! Sends questions to other nodes, and queues the questions that they send.
+
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
+
+use super::ack_collectors::AnswersFuture;
+use super::questions::{Asked, Reply};
+use crate::adapter::cluster::Cluster;
+use crate::metrics;
+use crate::peers::{Message, Question};
+use crate::state::{Namespace, NodeId};
+
+impl Cluster {
+    /// The questions of other nodes, for the server part to answer. Returns `None` after the first
+    /// call.
+    pub fn questions(&self) -> Option<mpsc::Receiver<Asked>> {
+        self.questions.receiver.lock().expect("nothing panics while it holds the receiver").take()
+    }
+
+    pub(in crate::adapter) fn handle_question(
+        &self,
+        from: NodeId,
+        request: Option<u64>,
+        namespace: Namespace,
+        question: Question,
+    ) {
+        let reply = Reply { peers: self.peers.clone(), to: from, request };
+        let asked = Asked { from, namespace, question, reply };
+        if self.questions.sender.try_send(asked).is_err() {
+            metrics::DROPS_INBOUND_FULL.add(1);
+        }
+    }
+
+    /// All other live nodes.
+    pub fn other_nodes(&self) -> Vec<NodeId> {
+        let (view, me) = (self.view(), self.raft.node_id());
+        let nodes = view.nodes().map(|(node, _)| node);
+        nodes.filter(|node| *node != me && view.alive(*node).is_some()).collect()
+    }
+
+    /// Whether there is a connection to the node now.
+    pub fn is_in_reach(&self, node: NodeId) -> bool {
+        self.peers.is_up(node)
+    }
+
+    /// Sends a question that needs no answer. The node gets it after everything that this node has
+    /// sent before.
+    pub fn tell_node(&self, node: NodeId, namespace: Namespace, question: Question) {
+        // Delivery is at most once. If the queue for the peer is full, `send` counts the refused
+        // message.
+        let _ = self.peers.send(node, Message::Ask { request: None, namespace, question });
+    }
+
+    /// Sends questions to other nodes, and collects one answer to each. Must not be used for this
+    /// node.
+    pub fn ask_nodes(
+        self: &Arc<Self>,
+        namespace: &Namespace,
+        asked: Vec<(NodeId, Question)>,
+    ) -> AnswersFuture {
+        let (key, collector) = self.ack_collectors.open();
+        self.ack_collectors.feed(key, |collector| {
+            for (node, _) in &asked {
+                collector.handle_question(*node);
+            }
+        });
+        for (node, question) in asked {
+            let message =
+                Message::Ask { request: Some(key), namespace: namespace.clone(), question };
+            if self.peers.send(node, message).is_err() {
+                self.ack_collectors.feed(key, |collector| collector.handle_reply(node, None));
+            }
+        }
+        self.ack_collectors.feed(key, |collector| collector.handle_all_asked());
+        collector
+    }
+}

@@ -1,0 +1,30 @@
+//! Sockets whose `SocketUp` or `SocketClaim` is proposed, but not yet committed.
+
+use std::sync::Arc;
+
+use foldhash::fast::FixedState;
+use hashbrown::HashMap;
+
+use super::recipient::Recipient;
+use crate::state::{LogPosition, Pid, SessionId, SocketId};
+
+/// A socket that the delivery task has not connected yet.
+pub(in crate::adapter) struct Connecting {
+    pub(in crate::adapter) recipient: Arc<Recipient>,
+    /// The secret with which its client can recover the socket later.
+    pub(in crate::adapter) pid: Pid,
+    /// For a recovery: the packet of which the client has received only some parts, and the key of
+    /// the last part that it has.
+    pub(in crate::adapter) partial_packet: Option<(LogPosition, u32)>,
+    /// Its session. `None` for a recovery, because the socket then keeps the session that it had.
+    pub(in crate::adapter) session: Option<SessionId>,
+}
+
+impl Connecting {
+    pub(in crate::adapter) fn new(recipient: Arc<Recipient>, session: SessionId) -> Self {
+        Self { recipient, pid: Pid::random(), partial_packet: None, session: Some(session) }
+    }
+}
+
+/// Connecting sockets by socket id and claim (0 for a new socket).
+pub(in crate::adapter) type ConnectingMap = HashMap<(SocketId, u64), Connecting, FixedState>;

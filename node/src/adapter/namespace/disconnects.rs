@@ -1,0 +1,86 @@
+//! Ends sockets, because their client has left or the application disconnects them.
+
+use std::sync::Arc;
+
+use super::Adapter;
+use crate::adapter::cluster::AckReport;
+use crate::adapter::local::Plane;
+use crate::adapter::local::phase::Phase;
+use crate::adapter::local::recipient::Recipient;
+use crate::raft::Receipt;
+use crate::socketio::Payload;
+use crate::socketio::codec::Kind;
+use crate::state::{Change, SocketId, Target};
+
+impl Adapter {
+    /// Ends a socket of this node. Its client cannot recover it.
+    pub fn leave_namespace(&self, recipient: &Recipient) {
+        let socket = recipient.id;
+        self.end(recipient, Change::SocketGone { socket, claim: recipient.claim });
+    }
+
+    /// Removes a socket from this node, and proposes `end`, the change that ends or detaches it.
+    pub(in crate::adapter) fn end(&self, recipient: &Recipient, end: Change) {
+        let mut connecting = self.connecting();
+        let was_connecting = connecting.remove(&(recipient.id, recipient.claim)).is_some();
+        let was_connected = (Phase::Connected..Phase::Rejected).contains(&recipient.phase());
+        recipient.advance(Phase::Gone);
+        // The end is urgent only if clients can recover sockets: then the cluster must know at once
+        // that this socket has ended or is free.
+        let is_deferrable = self.recovery.is_none();
+        if was_connecting {
+            // If its `SocketUp` is still deferred, the cluster never learns of the socket.
+            if !(self.accepts_early() && self.cluster.raft.proposals().withdraw(recipient.id)) {
+                self.cluster.end_socket(end, is_deferrable);
+            }
+        } else if was_connected {
+            self.cluster.end_socket(end, is_deferrable);
+        }
+        drop(connecting);
+        self.local.remove_recipient(recipient);
+        self.set_outgoing_listeners(recipient, false);
+        for requester in recipient.take_pending_acks() {
+            self.cluster.report_ack(requester, AckReport::Answer(None));
+        }
+    }
+
+    /// Disconnects all sockets that match `target`, in order with the packets. If the change is
+    /// refused, this node still disconnects its own sockets.
+    pub fn disconnect_matching(self: &Arc<Self>, target: Target, close: bool) -> Receipt {
+        let (waiter, receipt) = Receipt::pending();
+        let (adapter, mine) = (self.clone(), target.clone());
+        // Only sockets that exist now are disconnected, not those that connect before the change is
+        // committed.
+        let unknown = self.unknown_sockets(&target);
+        let waiter = waiter.then(move |answer| {
+            if matches!(answer, Err(error) if error.is_final()) {
+                for id in adapter.local.matching(&mine, Plane::Direct) {
+                    adapter.disconnect_local(&id, close);
+                }
+                return;
+            }
+            for id in unknown {
+                if adapter.connecting().contains_key(&(id, 0)) {
+                    adapter.disconnect_local(&id, close);
+                }
+            }
+        });
+        let change = Change::DisconnectMatching {
+            namespace: self.name.clone(),
+            target: target.into(),
+            close,
+        };
+        self.cluster.raft.proposals().propose_with(change, waiter);
+        receipt
+    }
+
+    /// Disconnects a socket of this node. Its connection's task does the rest when it wakes up.
+    pub fn disconnect_local(&self, id: &SocketId, close: bool) {
+        let Some(recipient) = self.local.remove(id) else { return };
+        // The phase first: the client may connect again as soon as it gets the packet.
+        if recipient.advance(if close { Phase::Closed } else { Phase::Disconnected }) {
+            let packet = self.encode(Kind::Disconnect, None, &Payload::default());
+            recipient.outbox.push_and_nudge(packet);
+        }
+    }
+}

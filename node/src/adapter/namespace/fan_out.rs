@@ -1,0 +1,229 @@
+//! Puts a packet into the outboxes of this node's sockets that match its target.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+
+use bytestring::ByteString;
+
+use super::Adapter;
+use crate::adapter::acks::Requester;
+use crate::adapter::cluster::AckReport;
+use crate::adapter::local::Plane;
+use crate::adapter::local::recipient::Recipient;
+use crate::adapter::packets::emit_flags::EmitFlags;
+use crate::adapter::packets::encoded::Encoded;
+use crate::adapter::packets::projection::{Part, Projection, Projector};
+use crate::socketio::Payload;
+use crate::socketio::codec::Kind;
+use crate::state::{Backlog, KeptPacket, LogPosition, Rooms, Target};
+
+/// The outgoing events that listeners must be told of. The caller tells them after it has released
+/// all locks, because a listener may emit.
+#[derive(Default)]
+#[must_use]
+pub(in crate::adapter) struct OutgoingEvents(Vec<(Arc<Recipient>, Payload)>);
+
+impl OutgoingEvents {
+    pub(in crate::adapter) fn add(&mut self, recipient: &Arc<Recipient>, payload: Payload) {
+        self.0.push((recipient.clone(), payload));
+    }
+
+    pub(in crate::adapter) fn notify(self) {
+        for (recipient, payload) in self.0 {
+            if let Some(handler) = recipient.handler() {
+                handler.handle_outgoing(&payload);
+            }
+        }
+    }
+}
+
+/// A packet that is to be delivered to this node's sockets.
+#[derive(Clone, Copy)]
+pub(in crate::adapter) struct Outgoing<'a> {
+    /// Its position in the log. `None` for a direct packet.
+    pub(in crate::adapter) place: Option<LogPosition>,
+    pub(in crate::adapter) target: &'a Target,
+    pub(in crate::adapter) payload: &'a Payload,
+    pub(in crate::adapter) plane: Plane,
+    pub(in crate::adapter) flags: EmitFlags,
+    pub(in crate::adapter) requester: Option<Requester>,
+}
+
+impl Adapter {
+    /// Lets `projector` replace the packets to all rooms whose names begin with `prefix`.
+    pub fn project(&self, prefix: &str, projector: Arc<dyn Projector>) {
+        let projection =
+            Arc::new(Projection { prefix: prefix.into(), projector, members: Mutex::default() });
+        self.local.watch(projection.clone());
+        self.projections.rcu(|projections| {
+            let mut projections = Vec::clone(projections);
+            projections.push(projection.clone());
+            projections
+        });
+    }
+
+    /// Delivers a packet to this node's sockets that match its target, or the parts that replace
+    /// it.
+    pub(in crate::adapter) fn deliver(&self, outgoing: Outgoing<'_>) -> OutgoingEvents {
+        let Outgoing { place, target, payload, plane, flags, requester } = outgoing;
+        let projected = if requester.is_none() { self.parts(target, payload) } else { None };
+        let Some((parts, rest)) = projected else {
+            let payload = match place {
+                Some(place) => self.stamped_at(place, payload, requester.is_some()),
+                None => self.stamped_now(payload, requester.is_some()),
+            };
+            let listening = self.push_to_sockets(target, &payload, plane, flags, requester);
+            return OutgoingEvents(
+                listening.into_iter().map(|recipient| (recipient, payload.clone())).collect(),
+            );
+        };
+        let mut events = OutgoingEvents::default();
+        if !parts.is_empty() {
+            events = self.deliver_parts(parts, outgoing);
+        }
+        if !rest.rooms.is_empty() {
+            events.0.extend(self.deliver(Outgoing { target: &rest, ..outgoing }).0);
+        }
+        events
+    }
+
+    /// The parts that replace a packet, and the target of the remaining rooms, whose members get
+    /// the packet itself. `None` if no projector handles any of its rooms.
+    fn parts(&self, target: &Target, payload: &Payload) -> Option<(Vec<Part>, Target)> {
+        let projections = self.projections.load();
+        let projection_of = |room: &ByteString| {
+            projections.iter().find(|projection| room.starts_with(&*projection.prefix))
+        };
+        if projections.is_empty() || !target.rooms.iter().any(|room| projection_of(room).is_some())
+        {
+            return None;
+        }
+        let mut rest = Target { rooms: Rooms::new(), ..target.clone() };
+        let mut parts = Vec::new();
+        for room in &target.rooms {
+            match projection_of(room) {
+                Some(projection) => parts.extend(projection.projector.project(room, payload)),
+                None => rest.rooms.push(room.clone()),
+            }
+        }
+        parts.sort_by_key(|part| part.key);
+        Some((parts, rest))
+    }
+
+    /// Delivers the parts of a packet. Each part is encoded once. In a namespace with recovery it
+    /// may be encoded twice, because the offset of a socket's last part says that the client has
+    /// the whole packet.
+    fn deliver_parts(&self, parts: Vec<Part>, outgoing: Outgoing<'_>) -> OutgoingEvents {
+        let Outgoing { place, target, plane, flags, .. } = outgoing;
+        let stamp = self.stamp(place);
+        let mut encoded: Vec<[Option<Arc<Encoded>>; 2]> = vec![[None, None]; parts.len()];
+        let tells_apart = self.recovery.is_some();
+        let any_outgoing_listeners = self.any_outgoing_listeners();
+        let mut events = OutgoingEvents::default();
+        let rooms: Vec<&[ByteString]> = parts.iter().map(|part| part.rooms.as_slice()).collect();
+        let excluding = Target { rooms: Rooms::new(), ..target.clone() };
+        self.local.visit_parts(&rooms, &excluding, plane, |recipient, part, is_last| {
+            let is_last = is_last || !tells_apart;
+            let packet = encoded[part][usize::from(is_last)].get_or_insert_with(|| {
+                let payload = stamp.of_part(&parts[part], is_last);
+                self.encode_event(None, &payload, flags)
+            });
+            if flags.volatile {
+                recipient.outbox.push_volatile(packet.clone());
+            } else {
+                recipient.outbox.push(packet.clone());
+            }
+            if any_outgoing_listeners && recipient.has_outgoing_listeners() {
+                events.add(recipient, parts[part].payload.clone());
+            }
+        });
+        events
+    }
+
+    /// The parts of a packet that a socket missed. `has` is the key of the last part that its
+    /// client has already. `None` if the socket gets the packet itself.
+    pub(in crate::adapter) fn missed_parts(
+        &self,
+        packet: &KeptPacket,
+        backlog: &Backlog,
+        has: Option<u32>,
+    ) -> Option<Vec<Payload>> {
+        let projections = self.projections.load();
+        if projections.is_empty() {
+            return None;
+        }
+        let rooms = backlog.rooms_at(packet.place);
+        let mut parts = Vec::new();
+        let mut is_projected = false;
+        for room in packet.target.rooms.iter().filter(|room| rooms.contains(&&***room)) {
+            let of_room = |projection: &&Arc<Projection>| room.starts_with(&*projection.prefix);
+            // If another of the packet's rooms has no projector, the socket gets the packet itself.
+            let projection = projections.iter().find(of_room)?;
+            is_projected = true;
+            parts.extend(projection.projector.project_for(room, &packet.payload, &rooms));
+        }
+        if !is_projected {
+            return None;
+        }
+        parts.sort_by_key(|part| part.key);
+        parts.retain(|part| has.is_none_or(|has| part.key > has));
+        let stamp = self.stamp(Some(packet.place));
+        let last = parts.len().saturating_sub(1);
+        let stamped = parts.iter().enumerate();
+        Some(stamped.map(|(at, part)| stamp.of_part(part, at == last).into_owned()).collect())
+    }
+}
+
+impl Adapter {
+    /// Pushes a packet to this node's sockets that match `target`. It is encoded once for all of
+    /// them. Returns the recipients that have outgoing listeners.
+    pub(in crate::adapter) fn push_to_sockets(
+        &self,
+        target: &Target,
+        payload: &Payload,
+        plane: Plane,
+        flags: EmitFlags,
+        requester: Option<Requester>,
+    ) -> Vec<Arc<Recipient>> {
+        let volatile = flags.volatile;
+        let ack_id = requester.map(|_| self.next_ack_id.fetch_add(1, Ordering::Relaxed));
+        let mut encoded = None;
+        let mut sent = 0;
+        let mut forgotten = Vec::new();
+        let any_outgoing_listeners = self.any_outgoing_listeners();
+        let mut listening = Vec::new();
+        self.local.visit(target, plane, |recipient| {
+            let packet = encoded.get_or_insert_with(|| self.encode_event(ack_id, payload, flags));
+            if let (Some(requester), Some(id)) = (requester, ack_id) {
+                forgotten.extend(recipient.add_pending_ack(id, requester));
+                sent += 1;
+            }
+            if volatile {
+                recipient.outbox.push_volatile(packet.clone());
+            } else {
+                recipient.outbox.push(packet.clone());
+            }
+            if any_outgoing_listeners && recipient.has_outgoing_listeners() {
+                listening.push(recipient.clone());
+            }
+        });
+        for requester in forgotten {
+            self.cluster.report_ack(requester, AckReport::Answer(None));
+        }
+        if let Some(requester) = requester {
+            self.cluster.report_ack(requester, AckReport::Count(sent));
+        }
+        listening
+    }
+
+    pub(in crate::adapter) fn encode_event(
+        &self,
+        ack_id: Option<u64>,
+        payload: &Payload,
+        flags: EmitFlags,
+    ) -> Arc<Encoded> {
+        let packet = self.encode(Kind::Event, ack_id, payload);
+        let packet = if flags.uncompressed { packet.into_uncompressed() } else { packet };
+        if flags.volatile { packet.into_volatile() } else { packet }
+    }
+}

@@ -1,0 +1,66 @@
+//! Proposes joins and leaves.
+//!
+//! A join counts for the direct packets of this node from its call on. When it is committed, the
+//! delivery task makes it count for replicated packets too, and then answers the receipt.
+
+use std::sync::Arc;
+
+use super::Adapter;
+use crate::adapter::local::room_events::{RoomEvent, RoomEventWatcher};
+use crate::raft::Receipt;
+use crate::state::{Change, Rooms, SocketId, Target};
+
+impl Adapter {
+    pub fn join(self: &Arc<Self>, socket: SocketId, rooms: Rooms) -> Receipt {
+        self.propose_rooms(socket, rooms, true)
+    }
+
+    pub fn leave(self: &Arc<Self>, socket: SocketId, rooms: Rooms) -> Receipt {
+        self.propose_rooms(socket, rooms, false)
+    }
+
+    fn propose_rooms(self: &Arc<Self>, socket: SocketId, rooms: Rooms, joins: bool) -> Receipt {
+        self.local.begin_call(&socket, &rooms, joins);
+        let (waiter, receipt) = Receipt::pending();
+        let called = (self.clone(), rooms.clone());
+        let waiter = waiter.then(move |_answer| called.0.local.end_call(&socket, &called.1));
+        let change =
+            if joins { Change::Join { socket, rooms } } else { Change::Leave { socket, rooms } };
+        self.cluster.raft.proposals().propose_with(change, waiter);
+        receipt
+    }
+
+    pub fn join_matching(self: &Arc<Self>, target: Target, rooms: Rooms) -> Receipt {
+        self.propose_joins(Change::JoinMatching {
+            namespace: self.name.clone(),
+            target: target.into(),
+            rooms,
+        })
+    }
+
+    pub fn leave_matching(&self, target: Target, rooms: Rooms) -> Receipt {
+        self.propose(Change::LeaveMatching {
+            namespace: self.name.clone(),
+            target: target.into(),
+            rooms,
+        })
+    }
+
+    /// Calls `listener` for each change in this node's rooms from now on, in order, in a task of
+    /// its own.
+    pub fn watch_rooms(&self, listener: impl Fn(RoomEvent) + Send + Sync + 'static) {
+        self.watch_rooms_and_drops(listener, || {});
+    }
+
+    /// The same. If the listener was so slow that events were dropped, calls `on_dropped` once it
+    /// has caught up.
+    pub(crate) fn watch_rooms_and_drops(
+        &self,
+        listener: impl Fn(RoomEvent) + Send + Sync + 'static,
+        on_dropped: impl Fn() + Send + 'static,
+    ) {
+        let (watcher, run_listener) = RoomEventWatcher::new(Box::new(listener), on_dropped);
+        self.local.watch(watcher);
+        self.cluster.spawn(run_listener);
+    }
+}

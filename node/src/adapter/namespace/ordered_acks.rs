@@ -1,0 +1,85 @@
+//! Sends the acks of handlers, and tracks the proposed changes that they must follow.
+//!
+//! `acks/ack_order.rs` decides which ack waits for which packet.
+
+use std::any::Any;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::Adapter;
+use crate::adapter::local::recipient::Recipient;
+use crate::adapter::packets::encoded::Encoded;
+use crate::raft::Receipt;
+use crate::state::Change;
+
+/// How often the node looks for acks that have waited too long.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Ends a pending packet when it is dropped: with its answer, or with the node.
+struct EndOnDrop {
+    adapter: Arc<Adapter>,
+    number: u64,
+}
+
+impl Drop for EndOnDrop {
+    fn drop(&mut self) {
+        self.adapter.pending_packets.end(&self.adapter.local, self.number);
+    }
+}
+
+/// The same for a change that lets sockets join rooms.
+struct JoinedOnDrop(Arc<Adapter>);
+
+impl Drop for JoinedOnDrop {
+    fn drop(&mut self) {
+        self.0.pending_packets.joins.fetch_sub(1, Ordering::AcqRel);
+    }
+}
+
+impl Adapter {
+    /// Proposes a packet. Acks for its recipients wait until it is delivered.
+    pub(in crate::adapter) fn propose_packet(self: &Arc<Self>, packet: Change) -> Receipt {
+        let Change::Packet(content) = &packet else { return self.propose(packet) };
+        let number = self.pending_packets.begin(content.target.clone());
+        self.propose_until_done(packet, EndOnDrop { adapter: self.clone(), number })
+    }
+
+    /// Proposes a change that lets other sockets than one join rooms.
+    pub(in crate::adapter) fn propose_joins(self: &Arc<Self>, joins: Change) -> Receipt {
+        self.pending_packets.joins.fetch_add(1, Ordering::AcqRel);
+        self.propose_until_done(joins, JoinedOnDrop(self.clone()))
+    }
+
+    /// Proposes a change, and drops `pending` once the change is done or has failed.
+    fn propose_until_done(&self, change: Change, pending: impl Send + 'static) -> Receipt {
+        let (waiter, receipt) = Receipt::pending();
+        let waiter = waiter.then(move |_answer| drop(pending));
+        self.cluster.raft.proposals().propose_with(change, waiter);
+        receipt
+    }
+
+    /// Sends the ack of a handler, after all packets for the same client that this node emitted
+    /// before. `guard` is dropped once the ack is queued.
+    pub fn push_ack(
+        self: &Arc<Self>,
+        recipient: &Arc<Recipient>,
+        packet: Arc<Encoded>,
+        guard: impl Any + Send,
+    ) {
+        if self.pending_packets.push_ack(&self.local, recipient, packet, guard) {
+            self.cluster.spawn_anywhere(self.clone().send_late_acks());
+        }
+    }
+
+    async fn send_late_acks(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            if !self.pending_packets.send_late(Instant::now()) {
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,26 @@
+//! How a packet travels: the mode of its namespace, and the flags of its emit.
+
+/// How packets of a namespace travel, unless the flags of an emit say otherwise.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum DeliveryMode {
+    /// Through the raft log: all clients see one order, and no committed packet is lost.
+    #[default]
+    Replicated,
+    /// Directly to the nodes that have a matching socket: at most once, and in order for each
+    /// sender.
+    Direct,
+}
+
+/// How one emit travels.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct EmitFlags {
+    /// Use direct delivery, also in a replicated namespace.
+    pub direct: bool,
+    /// Drop the packet for clients that cannot take it now. Implies direct delivery.
+    pub volatile: bool,
+    /// Send only to sockets of this node. Implies direct delivery.
+    pub local: bool,
+    /// This packet alone is no reason to compress the HTTP response that contains it.
+    pub uncompressed: bool,
+}

@@ -1,0 +1,188 @@
+//! Adds an offset to each event, as its last argument. An event with its offset is *stamped*.
+
+use std::borrow::Cow;
+use std::ops::Deref;
+use std::sync::MutexGuard;
+
+use super::claim::{offset_text, part_offset_text};
+use crate::adapter::namespace::Adapter;
+use crate::adapter::packets::projection::Part;
+use crate::socketio::Payload;
+use crate::state::LogPosition;
+
+/// A packet with its offset. For a direct packet, it keeps [`Recovery::delivered`] locked until it
+/// is dropped.
+pub(in crate::adapter) struct Stamped<'a> {
+    payload: Cow<'a, Payload>,
+    _delivered: Option<MutexGuard<'a, LogPosition>>,
+}
+
+impl Deref for Stamped<'_> {
+    type Target = Payload;
+
+    fn deref(&self) -> &Payload {
+        &self.payload
+    }
+}
+
+/// Adds offsets to the parts of one packet. For a direct packet, it keeps [`Recovery::delivered`]
+/// locked until it is dropped.
+pub(in crate::adapter) struct Stamp<'a> {
+    adapter: &'a Adapter,
+    offset: Offset<'a>,
+}
+
+impl Stamp<'_> {
+    /// `is_last`: after this part, the client has the whole packet.
+    pub(in crate::adapter) fn of_part<'p>(
+        &self,
+        part: &'p Part,
+        is_last: bool,
+    ) -> Cow<'p, Payload> {
+        let adapter = self.adapter;
+        let payload = &part.payload;
+        match &self.offset {
+            Offset::Replicated(place) if is_last => {
+                Cow::Owned(adapter.with_offset(payload, *place))
+            }
+            Offset::Replicated(place) => {
+                let offset = part_offset_text(adapter.cluster_id(), *place, part.key);
+                Cow::Owned(with_text_argument(payload, &offset))
+            }
+            Offset::Direct(place) if ends_in_text(payload) => {
+                Cow::Owned(adapter.with_delivered_offset(payload, **place))
+            }
+            Offset::Direct(_) | Offset::Omitted => Cow::Borrowed(payload),
+        }
+    }
+}
+
+enum Offset<'a> {
+    /// The namespace has no recovery.
+    Omitted,
+    Replicated(LogPosition),
+    /// A direct packet repeats the current offset, so that the client's position does not change.
+    Direct(MutexGuard<'a, LogPosition>),
+}
+
+impl Adapter {
+    /// For the parts of a packet at this position in the log, or (`None`) of a direct packet.
+    pub(in crate::adapter) fn stamp(&self, place: Option<LogPosition>) -> Stamp<'_> {
+        let offset = match (&self.recovery, place) {
+            (None, _) => Offset::Omitted,
+            (Some(_), Some(place)) => Offset::Replicated(place),
+            (Some(recovery), None) => Offset::Direct(recovery.delivered()),
+        };
+        Stamp { adapter: self, offset }
+    }
+
+    /// Called before the delivery task handles the change at `place`. The task keeps the returned
+    /// guard until it has finished.
+    pub(in crate::adapter) fn advance_delivered(
+        &self,
+        place: LogPosition,
+    ) -> Option<MutexGuard<'_, LogPosition>> {
+        let mut delivered = self.recovery.as_ref()?.delivered();
+        *delivered = place;
+        Some(delivered)
+    }
+
+    /// Adds the offset to a replicated packet. A packet that expects an ack gets none, because the
+    /// client takes its last argument for the callback.
+    pub(in crate::adapter) fn stamped_at<'a>(
+        &self,
+        place: LogPosition,
+        payload: &'a Payload,
+        wants_ack: bool,
+    ) -> Stamped<'a> {
+        let payload = if self.recovery.is_some() && !wants_ack {
+            Cow::Owned(self.with_offset(payload, place))
+        } else {
+            Cow::Borrowed(payload)
+        };
+        Stamped { payload, _delivered: None }
+    }
+
+    /// Adds the current offset to a direct packet that ends with a text. Otherwise the client would
+    /// take this text for an offset.
+    pub(in crate::adapter) fn stamped_now<'a>(
+        &'a self,
+        payload: &'a Payload,
+        wants_ack: bool,
+    ) -> Stamped<'a> {
+        match &self.recovery {
+            Some(recovery) if !wants_ack && ends_in_text(payload) => {
+                let delivered = recovery.delivered();
+                let payload = Cow::Owned(self.with_delivered_offset(payload, *delivered));
+                Stamped { payload, _delivered: Some(delivered) }
+            }
+            Some(_) | None => Stamped { payload: Cow::Borrowed(payload), _delivered: None },
+        }
+    }
+
+    /// Adds an offset to an event that middleware sends before the CONNECT. The client gets the
+    /// offset that it has sent, so that its position does not change.
+    pub fn stamped_early(&self, payload: Payload, auth: Option<&str>) -> Payload {
+        if self.recovery.is_none() || !ends_in_text(&payload) {
+            return payload;
+        }
+        let claim = auth.and_then(|auth| self.claim_of(auth));
+        self.with_offset(&payload, claim.map(|claim| claim.offset).unwrap_or_default())
+    }
+
+    pub(super) fn with_offset(&self, payload: &Payload, place: LogPosition) -> Payload {
+        with_text_argument(payload, &offset_text(self.cluster_id(), place))
+    }
+
+    /// Adds the current offset to a direct packet. While there are orphaned sockets, `delivered` is
+    /// not correct for all recipients. Then the additional argument is `null`, which clients do not
+    /// take for an offset.
+    fn with_delivered_offset(&self, payload: &Payload, delivered: LogPosition) -> Payload {
+        if self.local.has_orphaned() {
+            with_argument(payload, "null")
+        } else {
+            self.with_offset(payload, delivered)
+        }
+    }
+
+    /// The node knows the cluster's id before it applies the first change, so the default is never
+    /// used.
+    pub(super) fn cluster_id(&self) -> u64 {
+        self.cluster.raft().cluster_id().unwrap_or_default()
+    }
+}
+
+/// Adds a text as the last argument.
+fn with_text_argument(payload: &Payload, offset: &str) -> Payload {
+    with_argument(payload, &format!("\"{offset}\""))
+}
+
+/// Adds a last argument, which must be JSON.
+fn with_argument(payload: &Payload, argument: &str) -> Payload {
+    let text = payload.json.trim_end().strip_suffix(']').unwrap_or(&payload.json);
+    Payload {
+        json: [text, ",", argument, "]"].concat().into(),
+        attachments: payload.attachments.clone(),
+    }
+}
+
+/// Whether the last element is a text. This may be the event's name.
+fn ends_in_text(payload: &Payload) -> bool {
+    let text = payload.json.trim_end();
+    text.strip_suffix(']').is_some_and(|rest| rest.trim_end().ends_with('"'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_text_at_the_end_can_be_taken_for_an_offset() {
+        let ends =
+            |json: &str| ends_in_text(&Payload { json: json.into(), attachments: Vec::new() });
+        assert!(ends(r#"["tick","now"]"#) && ends(r#"["tick"]"#) && ends("[\"a\", \"b\" ] "));
+        assert!(
+            !ends(r#"["tick",1]"#) && !ends(r#"["tick",["a"]]"#) && !ends(r#"["t",{"a":"b"}]"#)
+        );
+    }
+}

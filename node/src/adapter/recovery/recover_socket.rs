@@ -1,0 +1,177 @@
+//! Detaches a socket whose connection is lost, and recovers it when its client claims it.
+
+use std::sync::Arc;
+
+use super::claim::Claim;
+use super::{Recovery, RecoveryConfig};
+use crate::adapter::local::connecting::Connecting;
+use crate::adapter::local::phase::Phase;
+use crate::adapter::local::recipient::Recipient;
+use crate::adapter::namespace::Adapter;
+use crate::adapter::namespace::fan_out::OutgoingEvents;
+use crate::adapter::packets::encoded::Encoded;
+use crate::engineio::{CloseReason, Revision};
+use crate::metrics;
+use crate::raft::Receipt;
+use crate::socketio::codec::Kind;
+use crate::state::{
+    Backlog, Change, KeptPacket, LogPosition, NodeId, Recovered, SocketClaim, SocketId,
+};
+
+impl Adapter {
+    /// The settings of the namespace's recovery, if it has one.
+    pub fn recovery(&self) -> Option<&RecoveryConfig> {
+        self.recovery.as_ref().map(|recovery| &recovery.config)
+    }
+
+    /// Reads which socket a client wants to recover from the payload of its CONNECT.
+    pub fn claim_of(&self, auth: &str) -> Option<Claim> {
+        self.recovery.as_ref()?;
+        Claim::parse(auth, self.cluster_id())
+    }
+
+    /// The node that has the claimed socket, according to this node's view. `None` if the socket is
+    /// detached or does not belong to the client.
+    pub fn owner_of(&self, claim: &Claim) -> Option<NodeId> {
+        let view = self.view();
+        let socket = view.socket(claim.socket)?;
+        let is_its = socket.pid() == claim.pid && *socket.namespace() == self.name;
+        (is_its && !socket.is_detached()).then(|| socket.owner().node)
+    }
+
+    /// Proposes to recover a socket. When the claim is committed, the delivery task queues the
+    /// missed packets and the CONNECT, and moves the socket to [`Phase::Connected`].
+    pub fn claim(&self, recipient: Arc<Recipient>, claim: &Claim) -> Receipt {
+        let change = SocketClaim {
+            socket: claim.socket,
+            pid: claim.pid,
+            namespace: self.name.clone(),
+            offset: claim.offset,
+            key: claim.key,
+            renews: false,
+        };
+        let Claim { pid, partial_packet, .. } = *claim;
+        let connecting = Connecting { recipient, pid, partial_packet, session: None };
+        self.propose_connecting(connecting, Change::SocketClaim(Box::new(change)), false)
+    }
+
+    /// The cluster has refused the recovery. Returns false if the client has left.
+    pub fn refuse_claim(&self, recipient: &Recipient) -> bool {
+        metrics::RECOVERIES.refused.add(1);
+        self.connecting().remove(&(recipient.id, recipient.claim));
+        recipient.advance(Phase::NotRecovered)
+    }
+
+    /// Handles the loss of a socket's connection. With recovery, the socket is detached together
+    /// with its `socket.data`, and its client can come back. Otherwise the socket ends.
+    pub fn lose_connection(&self, recipient: &Recipient) {
+        let was_seen = match recipient.phase() {
+            Phase::Connected => true,
+            // The claim may still be committed. The client had this socket before.
+            Phase::Connecting => recipient.claim != 0,
+            // The application has disconnected the socket, but the connection ended before it could
+            // act on that.
+            _ => false,
+        };
+        // Clients of Engine.IO 3 get no `pid`.
+        let may_return = was_seen && recipient.outbox.revision() == Revision::V4;
+        if self.recovery.is_none() || !may_return {
+            return self.leave_namespace(recipient);
+        }
+        let (socket, claim) = (recipient.id, recipient.claim);
+        let data = recipient.handler().and_then(|handler| handler.data()).map(Into::into);
+        self.end(recipient, Change::SocketDetached { socket, claim, data });
+    }
+
+    /// Another connection has claimed the socket. Closes the old connection, which is probably
+    /// broken already.
+    pub(in crate::adapter) fn handle_taken(&self, socket: &SocketId, claim: u64) {
+        let Some(recipient) = self.local.get(socket) else { return };
+        if recipient.claim == claim {
+            self.local.remove_recipient(&recipient);
+            tracing::debug!(%socket, "another connection has recovered the socket");
+            recipient.outbox.close(CloseReason::ForcedServerClose);
+        }
+    }
+
+    /// Connects a recovered socket: queues the missed packets, then the CONNECT. The client expects
+    /// this order, which is that of the official server.
+    pub(in crate::adapter) fn complete_recovery(&self, recovered: Recovered) -> OutgoingEvents {
+        // The lock is held, so that the end of the connection is handled either before or after all
+        // of this.
+        let mut connecting = self.connecting();
+        let Some(socket) = connecting.remove(&(recovered.socket, recovered.claim)) else {
+            drop(connecting);
+            // Either this node reclaims a socket that is still connected, or the client's new
+            // connection has ended and has proposed that already.
+            return self.complete_reclaim(recovered);
+        };
+        let Recovered { rooms, session, value, data, backlog, .. } = recovered;
+        let recipient = &socket.recipient;
+        // An old connection of this node may still have the socket, from before the cluster
+        // declared the node dead.
+        if let Some(before) = self.local.remove(&recipient.id) {
+            tracing::debug!(socket = %before.id, "another connection has recovered the socket");
+            before.outbox.close(CloseReason::ForcedServerClose);
+        }
+        metrics::RECOVERIES.recovered.add(1);
+        let events = self.replay(recipient, &backlog, socket.partial_packet);
+        recipient.set_session(session);
+        if let Some(handler) = recipient.handler() {
+            handler.restore(data.as_deref());
+        }
+        let connect = self.connect_packet(&socket);
+        self.local.insert(socket.recipient, &rooms, value, |recipient| {
+            recipient.advance(Phase::Connected);
+            recipient.outbox.push_and_nudge(connect);
+        });
+        events
+    }
+
+    /// Queues the packets that a socket missed, and returns them if it has outgoing listeners.
+    /// `partial_packet` is the packet of which the client has only some parts, and the key of the
+    /// last part that it has.
+    pub(in crate::adapter) fn replay(
+        &self,
+        recipient: &Arc<Recipient>,
+        backlog: &Backlog,
+        partial_packet: Option<(LogPosition, u32)>,
+    ) -> OutgoingEvents {
+        let missed = backlog.packets();
+        metrics::RECOVERIES.replayed.add(missed.len() as u64);
+        let has_listeners = recipient.has_outgoing_listeners();
+        let mut events = OutgoingEvents::default();
+        for packet in missed {
+            let partial = partial_packet.filter(|(place, _)| *place == packet.place);
+            let has = partial.map(|(_, key)| key);
+            let Some(parts) = self.missed_parts(&packet, backlog, has) else {
+                recipient.outbox.push(self.replay_frames(&packet));
+                if has_listeners {
+                    events.add(recipient, self.with_offset(&packet.payload, packet.place));
+                }
+                continue;
+            };
+            for part in parts {
+                recipient.outbox.push(self.encode(Kind::Event, None, &part));
+                if has_listeners {
+                    events.add(recipient, part);
+                }
+            }
+        }
+        events
+    }
+
+    /// The frames of a missed packet with its offset, encoded once for all clients that missed it.
+    fn replay_frames(&self, packet: &KeptPacket) -> Arc<Encoded> {
+        let encode = || {
+            let payload = self.with_offset(&packet.payload, packet.place);
+            self.encode(Kind::Event, None, &payload).into_replay()
+        };
+        let Some(Recovery { replays, .. }) = &self.recovery else { return encode() };
+        let frames = replays.frames(packet.place, encode);
+        if replays.needs_expiry_task() {
+            self.cluster.spawn(replays.clone().clear_when_idle());
+        }
+        frames
+    }
+}
