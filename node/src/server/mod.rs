@@ -31,32 +31,33 @@ mod namespace;
 mod session;
 mod socket;
 
-pub use broadcast::ack::{Ack, AckEmit, AckError, Answered};
+pub use broadcast::ack_emit::{AckEmit, AckError};
 pub use broadcast::into_rooms::IntoRooms;
 pub use broadcast::operator::Operator;
 pub use broadcast::receipts::{Agreed, EmitError};
-pub use broadcast::remote_sockets::{FetchedSockets, RemoteSocket, SocketDetails};
+pub use broadcast::remote_sockets::RemoteSocket;
 pub use broadcast::server_side::ServerEvent;
+pub use broadcast::socket_details::{FetchedSockets, SocketDetails};
 pub use connection::conn::Conn;
 pub use connection::handshake_details::HandshakeDetails;
-pub use handlers::extract::{
-    Args, Auth, Context, Data, EventName, ExtractError, FromContext, Occasion, Reason, Transport,
-};
+pub use handlers::extract::{Args, Auth, Data, EventName, Reason, Transport};
 pub use handlers::handler::{Handler, HandlerArgs, HandlerFn};
+pub use handlers::handler_context::{Context, ExtractError, FromContext, Occasion};
 pub use handlers::handler_result::HandlerResult;
 pub use handlers::listeners::{Event, EventError, ListenerId};
 pub(crate) use handlers::warning_limit::WarningLimit;
-pub(crate) use io::NamespaceGuard;
 pub use io::{Io, Settings};
 pub use namespace::NamespaceHandle;
+pub use namespace::connect_error::ConnectError;
 pub use namespace::dynamic::{InvalidPattern, ParentNamespace, ParentOperator};
-pub use namespace::middleware::ConnectError;
+pub(crate) use namespace::namespace_table::NamespaceGuard;
 pub use namespace::orphaned_sockets::GoneSocket;
 pub use session::{
     Reading, Secret, Session, SessionConfig, SessionCookieConfig, SessionError, SessionLayer,
     SessionService, SessionSource, SessionUpdate,
 };
 pub use socket::Socket;
+pub use socket::ack::{Ack, Answered};
 pub(crate) use socket::companions::{Companion, SharedAck};
 
 pub use crate::adapter::{Part, Projector, RoomEvent};

@@ -1,8 +1,9 @@
 //! Emits to sockets on any nodes, their outcomes and their acks.
 
-pub(super) mod ack;
+pub(super) mod ack_emit;
 pub(super) mod into_rooms;
 pub(super) mod operator;
 pub(super) mod receipts;
 pub(super) mod remote_sockets;
 pub(super) mod server_side;
+pub(super) mod socket_details;

@@ -7,11 +7,10 @@ use std::time::Duration;
 use bytestring::ByteString;
 use serde::Serialize;
 
-use super::ack::AckEmit;
+use super::ack_emit::AckEmit;
 use super::into_rooms::IntoRooms;
 use super::receipts::{Agreed, EmitError};
-use super::remote_sockets;
-use super::remote_sockets::{FetchedSockets, RemoteSocket};
+use super::remote_sockets::RemoteSocket;
 use crate::adapter::{Adapter, EmitFlags};
 use crate::raft::Receipt;
 use crate::socketio::{Payload, to_payload};
@@ -40,10 +39,10 @@ pub(crate) const DEFAULT_ACK_TIMEOUT: Duration = Duration::from_secs(5);
 /// several of the selected rooms gets an event once.
 #[derive(Clone)]
 pub struct Operator {
-    adapter: Arc<Adapter>,
+    pub(super) adapter: Arc<Adapter>,
     target: Target,
     flags: EmitFlags,
-    timeout: Duration,
+    pub(super) timeout: Duration,
     /// An invalid session filter. The emit returns this error.
     invalid: Option<crate::state::FilterError>,
 }
@@ -218,15 +217,6 @@ impl Operator {
         rows.filter(|(_, row)| !self.flags.local || row.owner().node == me)
             .map(|(id, row)| read(id, row))
             .collect()
-    }
-
-    /// Returns the selected sockets with their handshake and [`data`](crate::server::Socket::data).
-    ///
-    /// Only the node of a socket knows these details, so this call asks the other nodes. Resolves
-    /// when all nodes have answered or the [timeout](Self::timeout) has ended. The details of a
-    /// socket are `None` if its node did not answer.
-    pub async fn fetch_details(&self) -> FetchedSockets {
-        remote_sockets::fetch_details(&self.adapter, self.fetch_sockets(), self.timeout).await
     }
 
     /// Makes the selected sockets join the rooms.

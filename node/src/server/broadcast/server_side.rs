@@ -13,15 +13,16 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
-use super::ack::AckEmit;
+use super::ack_emit::AckEmit;
 use super::receipts::EmitError;
-use super::remote_sockets;
+use super::socket_details;
 use crate::adapter::{Adapter, Asked, Reply};
 use crate::peers::Question;
 use crate::raft::Receipt;
-use crate::server::handlers::extract::{Args, ExtractError};
+use crate::server::handlers::extract::Args;
 use crate::server::handlers::handler;
 use crate::server::handlers::handler::HandlerFuture;
+use crate::server::handlers::handler_context::ExtractError;
 use crate::server::io::Io;
 use crate::server::namespace::NamespaceHandle;
 use crate::socketio::{Payload, from_event, to_payload};
@@ -153,7 +154,7 @@ pub(crate) async fn answer_questions(io: Io, mut questions: mpsc::Receiver<Asked
             // answer.
             (Question::Details(_) | Question::ServerEvent(_), None) => {}
             (Question::Details(sockets), Some(namespace)) => {
-                let details = remote_sockets::local_details(&namespace.adapter, &sockets);
+                let details = socket_details::local_details(&namespace.adapter, &sockets);
                 if let Ok(payload) = to_payload(None, &(details,)) {
                     reply.send(payload);
                 }

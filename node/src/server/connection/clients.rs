@@ -5,9 +5,16 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+use http::request::Parts;
+use tokio::time::Instant;
+
+use super::Connection;
+use crate::adapter::Outbox;
 use crate::engineio::{CloseReason, EngineConfig};
+use crate::raft::Status;
 use crate::server::io::Io;
-use crate::transport::Transport;
+use crate::transport::{Accept, Admitted, Client, Denied, Engine, Handshake, Refusal, Transport};
 
 /// The interval between two checks whether all connections have ended.
 const CLOSE_POLL: Duration = Duration::from_millis(20);
@@ -58,5 +65,41 @@ impl Io {
 
     fn transport(&self) -> Option<Arc<Transport>> {
         self.0.transport.get().and_then(Weak::upgrade)
+    }
+}
+
+impl Accept for Io {
+    fn ready(&self) -> Result<(), Refusal> {
+        if self.0.is_closed.load(Ordering::Relaxed) {
+            return Err(Refusal::Draining);
+        }
+        match self.0.cluster.raft().current_status() {
+            Status::Ready => Ok(()),
+            Status::Draining => Err(Refusal::Draining),
+            Status::Starting | Status::Fenced | Status::Down => Err(Refusal::NoQuorum),
+        }
+    }
+
+    fn accept(&self, handshake: Arc<Handshake>, outbox: Arc<Outbox>) -> Box<dyn Client> {
+        let connect_by = Instant::now() + self.0.settings.connect_timeout;
+        Box::new(Connection::new(self.clone(), handshake, outbox, connect_by))
+    }
+
+    fn engine(&self) -> Arc<Engine> {
+        Arc::clone(&self.0.engine)
+    }
+
+    fn admits(&self) -> bool {
+        self.sessions().is_some()
+    }
+
+    fn admit(&self, request: Parts) -> BoxFuture<'static, Result<Admitted, Denied>> {
+        let io = self.clone();
+        Box::pin(async move {
+            match io.sessions() {
+                Some(sessions) => sessions.admit(&io, &request).await,
+                None => Ok(Admitted::default()),
+            }
+        })
     }
 }

@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::adapter::OutboxSize;
 use crate::engineio::{CloseReason, TransportKind};
-use crate::server::handlers::extract::{Context, Occasion};
 use crate::server::handlers::handler;
 use crate::server::handlers::handler::{BoxHandler, Handler, boxed};
+use crate::server::handlers::handler_context::{Context, Occasion};
 use crate::server::socket::Socket;
 use crate::transport::Handshake;
 

@@ -9,13 +9,12 @@
 use serde_json::json;
 
 use crate::metrics;
-use crate::server::broadcast::ack::{Ack, AnswerGuard, Answered};
-use crate::server::handlers::extract::{Context, Occasion};
 use crate::server::handlers::handler;
+use crate::server::handlers::handler_context::{Context, Occasion};
 use crate::server::handlers::listeners::{BoxEventMiddleware, Event, EventError};
-use crate::server::socket::Socket;
-use crate::server::socket::companions;
+use crate::server::socket::ack::{Ack, AnswerGuard, Answered};
 use crate::server::socket::own_listeners::Interceptors;
+use crate::server::socket::{Socket, companions};
 use crate::socketio::Payload;
 
 /// Handles one event. As with the official server, the catch-all listeners also get the events that

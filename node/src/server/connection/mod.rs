@@ -24,17 +24,18 @@ use tracing::debug;
 
 use super::handlers::extract::Reason;
 use super::handlers::listeners::EventError;
-use super::io::{Io, NamespaceGuard};
+use super::io::Io;
 use super::namespace::dynamic::ParentSearch;
+use super::namespace::namespace_table::NamespaceGuard;
 use super::session::FoundSession;
 use super::socket::Socket;
 use crate::adapter::{Adapter, Outbox, Phase};
 use crate::engineio::{CloseReason, Message, TransportKind};
 use crate::limits::RateUsage;
-use crate::metrics;
-use crate::socketio::{self, InNamespace, NamespaceMap, Output, Payload};
+use crate::socketio::{InNamespace, NamespaceMap, Output, Payload};
 use crate::state::SessionId;
 use crate::transport::{Client, Handshake};
+use crate::{metrics, socketio};
 use conn::SharedConnection;
 
 /// One connection and its sockets. The connection's task owns this value.

@@ -5,21 +5,21 @@ use std::sync::Arc;
 use bytestring::ByteString;
 use tracing::debug;
 
-use super::connect::{self, connect_error};
-use super::{Connection, SocketEntry, socketio4};
+use super::connect::connect_error;
+use super::{Connection, SocketEntry, connect, socketio4};
 use crate::adapter::{Claim, Phase, Recipient};
 use crate::engineio::Revision;
 use crate::limits::RateUsage;
-use crate::metrics;
 use crate::server::handlers::handler;
-use crate::server::io::NamespaceGuard;
 use crate::server::namespace::NamespaceInner;
+use crate::server::namespace::connect_error::ConnectError;
 use crate::server::namespace::dynamic::{FoundParent, ParentSearch};
-use crate::server::namespace::middleware::ConnectError;
+use crate::server::namespace::namespace_table::NamespaceGuard;
 use crate::server::session::NoSession;
 use crate::server::socket::Socket;
-use crate::socketio::{self, ProtocolError};
+use crate::socketio::ProtocolError;
 use crate::state::SocketId;
+use crate::{metrics, socketio};
 
 /// A client in so many dynamic namespaces cannot create more. Each takes about 15 KiB in addition
 /// to its socket, so the client takes less than 100 MiB in all.

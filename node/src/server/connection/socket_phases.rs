@@ -12,8 +12,9 @@ use tracing::debug;
 use super::{Connection, SocketEntry};
 use crate::adapter::{Adapter, Phase, Recipient};
 use crate::engineio::CloseReason;
-use crate::server::handlers::extract::{Context, Occasion, Reason};
+use crate::server::handlers::extract::Reason;
 use crate::server::handlers::handler;
+use crate::server::handlers::handler_context::{Context, Occasion};
 use crate::server::socket::{Socket, companions};
 use crate::transport::Client as _;
 

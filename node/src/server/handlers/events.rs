@@ -5,7 +5,7 @@
 
 use super::handler::{Handler, boxed};
 use super::listeners::{HandlerList, ListenerId, Listeners};
-use crate::server::namespace::Handlers;
+use crate::server::namespace::handler_registry::Handlers;
 use crate::server::socket::Socket;
 use crate::server::socket::own_listeners::OwnState;
 

@@ -9,7 +9,7 @@ use std::task::Poll;
 use futures_util::FutureExt as _;
 use tracing::error;
 
-use super::extract::{Context, ExtractError, FromContext};
+use super::handler_context::{Context, ExtractError, FromContext};
 use super::handler_result::HandlerResult;
 use super::unfit_events;
 use crate::adapter::Cluster;

@@ -6,13 +6,13 @@ use bytestring::ByteString;
 use futures_util::FutureExt as _;
 use tracing::{debug, warn};
 
-use super::extract::{Context, ExtractError};
 use super::handler::HandlerFuture;
+use super::handler_context::{Context, ExtractError};
 use super::warning_limit::{WarningLimit, shorten};
-use crate::server::broadcast::ack::ErrorAck;
 use crate::server::broadcast::receipts::Agreed;
 use crate::server::session::SessionUpdate;
 use crate::server::socket::Socket;
+use crate::server::socket::ack::ErrorAck;
 
 /// The return type of a [`Handler`](crate::server::Handler).
 ///

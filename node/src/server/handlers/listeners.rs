@@ -13,8 +13,9 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use smallvec::SmallVec;
 
-use super::extract::{Args, ExtractError};
+use super::extract::Args;
 use super::handler::BoxHandler;
+use super::handler_context::ExtractError;
 use crate::server::socket::Socket;
 use crate::socketio::{Payload, from_event};
 

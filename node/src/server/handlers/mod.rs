@@ -3,6 +3,7 @@
 pub(super) mod events;
 pub(super) mod extract;
 pub(super) mod handler;
+pub(super) mod handler_context;
 pub(super) mod handler_result;
 pub(super) mod listeners;
 mod unfit_events;

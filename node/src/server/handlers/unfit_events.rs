@@ -3,9 +3,9 @@
 
 use tracing::{debug, warn};
 
-use super::extract::{Context, ExtractError};
+use super::handler_context::{Context, ExtractError};
 use super::warning_limit::{WarningLimit, shorten};
-use crate::server::broadcast::ack::ErrorAck;
+use crate::server::socket::ack::ErrorAck;
 use crate::socketio::{argument_number, explain_arguments};
 
 static WARNINGS: WarningLimit = WarningLimit::new();

@@ -21,8 +21,9 @@ use serde::Serialize;
 use serde_json::Value;
 use tracing::error;
 
-use super::middleware::ConnectError;
-use super::{Handlers, NamespaceHandle, NamespaceInner, Registry};
+use super::connect_error::ConnectError;
+use super::handler_registry::{Handlers, Registry};
+use super::{NamespaceHandle, NamespaceInner};
 use crate::adapter::{DeliveryMode, Outbox};
 use crate::errors::write_with_causes;
 use crate::server::Handler;

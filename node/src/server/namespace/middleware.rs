@@ -1,38 +1,11 @@
-//! Middleware of a namespace, which decides whether a client may connect, and its error.
+//! Middleware of a namespace, which decides whether a client may connect.
 
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use serde::Serialize;
-use serde_json::Value;
-
+use super::connect_error::ConnectError;
 use crate::server::socket::Socket;
-use crate::socketio::to_json;
-
-/// The error with which middleware refuses a client. The client gets it as `connect_error`.
-#[derive(Clone, Debug, PartialEq, Serialize, thiserror::Error)]
-#[error("{message}")]
-pub struct ConnectError {
-    pub message: String,
-    /// Additional details (`err.data` in Socket.IO).
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub data: Option<Value>,
-}
-
-impl ConnectError {
-    pub fn new(message: impl Into<String>) -> Self {
-        Self { message: message.into(), data: None }
-    }
-
-    pub fn with_data(message: impl Into<String>, data: Value) -> Self {
-        Self { message: message.into(), data: Some(data) }
-    }
-
-    pub(crate) fn to_json(&self) -> String {
-        to_json(self).expect("a message and JSON data are JSON")
-    }
-}
 
 pub(crate) type MiddlewareFuture = Pin<Box<dyn Future<Output = Result<(), ConnectError>> + Send>>;
 

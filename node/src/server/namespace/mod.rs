@@ -1,169 +1,29 @@
-//! A namespace: its handlers, its middleware, and the calls that act on its sockets on all nodes.
+//! A namespace, and the calls that register its handlers and its middleware.
 
+pub(super) mod connect_error;
 pub(super) mod dynamic;
+pub(super) mod handler_registry;
 pub(super) mod middleware;
+pub(super) mod namespace_emits;
+pub(super) mod namespace_table;
 pub(super) mod orphaned_sockets;
 pub(super) mod root;
 
 use std::future::Future;
 use std::ops::Deref;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
 
-use arc_swap::{ArcSwap, Guard};
-use bytestring::ByteString;
-use serde::Serialize;
+use arc_swap::Guard;
 
-use super::broadcast::ack::AckEmit;
-use super::broadcast::into_rooms::IntoRooms;
-use super::broadcast::operator::Operator;
-use super::broadcast::receipts::{Agreed, EmitError};
-use super::broadcast::remote_sockets::{FetchedSockets, RemoteSocket};
-use super::broadcast::server_side;
-use super::broadcast::server_side::{ServerEvent, ServerHandlers};
-use super::handlers::handler::{Handler, boxed};
-use super::handlers::listeners::{EventListeners, Listener, ListenerId, Listeners};
+use super::broadcast::server_side::ServerEvent;
+use super::handlers::handler::Handler;
+use super::handlers::listeners::ListenerId;
 use super::socket::Socket;
-use super::socket::companions::MakeCompanion;
-use crate::adapter::{Adapter, Phase, Projector, RoomEvent};
-use crate::socketio::Payload;
-use crate::state::{SocketId, Target};
+use crate::adapter::{Adapter, Projector, RoomEvent};
+use connect_error::ConnectError;
 use dynamic::ParentInner;
-use middleware::{BoxMiddleware, ConnectError};
-
-/// The handlers and the middleware of a namespace. All its sockets share them, so they need no
-/// memory for each socket.
-#[derive(Clone, Default)]
-pub(crate) struct Handlers {
-    pub(crate) connect: Listeners,
-    pub(crate) disconnecting: Listeners,
-    pub(crate) disconnect: Listeners,
-    pub(crate) error: Listeners,
-    pub(crate) events: EventListeners,
-    /// Run for events that have no other handler.
-    pub(crate) fallbacks: Listeners,
-    pub(crate) server_events: ServerHandlers,
-    pub(crate) middleware: Vec<BoxMiddleware>,
-    pub(crate) companions: Vec<MakeCompanion>,
-    /// Gets the events that have no handler, in place of companions and fallbacks.
-    pub(crate) sink: Option<EventSink>,
-}
-
-/// Takes an event as it came, with its ack id. Unlike a handler, it needs no allocation.
-pub(crate) type EventSink = Arc<dyn Fn(&Socket, Option<u64>, &Payload) + Send + Sync>;
-
-/// Holds the [`Handlers`], which can change while events are handled.
-#[derive(Default)]
-pub(crate) struct Registry {
-    /// Read for every event, and rarely changed. So a change replaces the whole value.
-    handlers: ArcSwap<Handlers>,
-    /// Held during a change, so that no other change is lost.
-    changing: Mutex<()>,
-}
-
-impl Registry {
-    pub(crate) fn new(handlers: Handlers) -> Self {
-        Self { handlers: ArcSwap::from_pointee(handlers), changing: Mutex::default() }
-    }
-
-    /// Returns the current handlers. Later changes do not affect the returned value.
-    pub(crate) fn handlers(&self) -> Guard<Arc<Handlers>> {
-        self.handlers.load()
-    }
-
-    fn change<R>(&self, change: impl FnOnce(&mut Handlers) -> R) -> R {
-        let _guard = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut handlers = Handlers::clone(&self.handlers.load());
-        let result = change(&mut handlers);
-        self.handlers.store(Arc::new(handlers));
-        result
-    }
-
-    pub(crate) fn on_connect<Args>(&self, handler: impl Handler<Args>) {
-        self.change(|handlers| handlers.connect.append(boxed(handler)));
-    }
-
-    pub(crate) fn on_connect_once<Args>(&self, handler: impl Handler<Args>) {
-        self.change(|handlers| handlers.connect.append_once(boxed(handler)));
-    }
-
-    fn on_connect_first<Args>(&self, handler: impl Handler<Args>) {
-        self.change(|handlers| handlers.connect.prepend(boxed(handler)));
-    }
-
-    pub(crate) fn on<Args>(&self, event: &str, handler: impl Handler<Args>) -> ListenerId {
-        self.change(|handlers| handlers.events.append(event, boxed(handler)))
-    }
-
-    pub(crate) fn once<Args>(&self, event: &str, handler: impl Handler<Args>) -> ListenerId {
-        self.change(|handlers| handlers.events.append_once(event, boxed(handler)))
-    }
-
-    /// Whether the caller may run the listener. A listener that runs only once is removed here. If
-    /// several sockets call this at the same time, only one of them gets true.
-    pub(crate) fn claim(&self, listener: &Listener) -> bool {
-        !listener.is_once
-            || self.change(|handlers| {
-                handlers.connect.remove(Some(listener.id)) || handlers.events.remove(listener.id)
-            })
-    }
-
-    pub(crate) fn off(&self, event: &str) {
-        self.change(|handlers| handlers.events.remove_event(event));
-    }
-
-    pub(crate) fn remove_listener(&self, listener: ListenerId) {
-        self.change(|handlers| {
-            handlers.events.remove(listener);
-        });
-    }
-
-    pub(crate) fn on_fallback<Args>(&self, handler: impl Handler<Args>) {
-        self.change(|handlers| handlers.fallbacks.append(boxed(handler)));
-    }
-
-    pub(crate) fn on_disconnecting<Args>(&self, handler: impl Handler<Args>) {
-        self.change(|handlers| handlers.disconnecting.append(boxed(handler)));
-    }
-
-    pub(crate) fn on_disconnect<Args>(&self, handler: impl Handler<Args>) {
-        self.change(|handlers| handlers.disconnect.append(boxed(handler)));
-    }
-
-    pub(crate) fn on_error<Args>(&self, handler: impl Handler<Args>) {
-        self.change(|handlers| handlers.error.append(boxed(handler)));
-    }
-
-    pub(crate) fn on_server_event<F, Fut>(&self, event: &str, handler: F)
-    where
-        F: Fn(ServerEvent) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = ()> + Send + 'static,
-    {
-        self.change(|handlers| {
-            let listeners = handlers.server_events.entry(event.into()).or_default();
-            listeners.push(server_side::boxed(handler));
-        });
-    }
-
-    pub(crate) fn off_server_event(&self, event: &str) {
-        self.change(|handlers| {
-            handlers.server_events.remove(event);
-        });
-    }
-
-    pub(crate) fn with<F, Fut>(&self, middleware: F)
-    where
-        F: Fn(Socket) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Result<(), ConnectError>> + Send + 'static,
-    {
-        self.change(|handlers| handlers.middleware.push(middleware::boxed(middleware)));
-    }
-
-    pub(super) fn add_companion(&self, make: MakeCompanion) {
-        self.change(|handlers| handlers.companions.push(make));
-    }
-}
+use handler_registry::{EventSink, Handlers, Registry};
 
 pub(crate) struct NamespaceInner {
     pub(crate) adapter: Arc<Adapter>,
@@ -368,154 +228,6 @@ impl NamespaceHandle {
     {
         self.0.registry.with(middleware);
         self
-    }
-
-    /// Returns the sockets of the namespace that are connected to this node. For the sockets of all
-    /// nodes, use [`fetch_sockets`](Self::fetch_sockets).
-    pub fn sockets(&self) -> Vec<Socket> {
-        let all = self.0.adapter.local_recipients(&Target::default());
-        all.iter()
-            .filter(|recipient| recipient.phase() != Phase::Provisional)
-            .filter_map(|recipient| Socket::of(recipient))
-            .collect()
-    }
-
-    /// Returns the number of sockets of the namespace on this node. Costs less than
-    /// [`sockets`](Self::sockets).
-    pub(crate) fn local_count(&self) -> usize {
-        self.0.adapter.local_count()
-    }
-
-    /// Returns a socket by its id, if it is connected to this node.
-    pub fn socket(&self, id: SocketId) -> Option<Socket> {
-        let recipient = self.0.adapter.local_recipient(&id)?;
-        // The connect handlers have not run for a provisional socket.
-        if recipient.phase() == Phase::Provisional { None } else { Socket::of(&recipient) }
-    }
-
-    /// Returns all rooms with the number of their members on all nodes, sorted by name.
-    ///
-    /// Does not include the rooms that are named after the id of a socket. The numbers include
-    /// sockets that are disconnected but can still be recovered.
-    pub fn rooms(&self) -> Vec<(ByteString, usize)> {
-        let view = self.0.adapter.view();
-        let mut rooms: Vec<_> =
-            view.rooms_of(self.name()).map(|(name, len)| (ByteString::from(name), len)).collect();
-        rooms.sort_unstable();
-        rooms
-    }
-
-    /// Selects all sockets of the namespace, on all nodes.
-    pub fn operator(&self) -> Operator {
-        Operator::new(self.0.adapter.current())
-    }
-
-    /// Selects the sockets in these rooms: see [`Operator::to`].
-    pub fn to(&self, rooms: impl IntoRooms) -> Operator {
-        self.operator().to(rooms)
-    }
-
-    /// Same as [`to`](Self::to) (`in` in Socket.IO, which is a keyword of Rust).
-    pub fn within(&self, rooms: impl IntoRooms) -> Operator {
-        self.operator().to(rooms)
-    }
-
-    /// Selects the sockets that are in none of these rooms: see [`Operator::except`].
-    pub fn except(&self, rooms: impl IntoRooms) -> Operator {
-        self.operator().except(rooms)
-    }
-
-    /// Selects the sockets whose session matches `filter`: see [`Operator::session`].
-    pub fn session(&self, filter: impl Serialize) -> Operator {
-        self.operator().session(filter)
-    }
-
-    /// Selects the sockets of this node: see [`Operator::local`].
-    pub fn local(&self) -> Operator {
-        self.operator().local()
-    }
-
-    /// Selects all sockets, for emits without the agreement of the cluster: see
-    /// [`Operator::direct`].
-    pub fn direct(&self) -> Operator {
-        self.operator().direct()
-    }
-
-    /// Selects all sockets, for events that may be lost: see [`Operator::volatile`].
-    pub fn volatile(&self) -> Operator {
-        self.operator().volatile()
-    }
-
-    /// Selects all sockets, with this compression: see [`Operator::compress`].
-    pub fn compress(&self, compress: bool) -> Operator {
-        self.operator().compress(compress)
-    }
-
-    /// Selects all sockets, and waits this long for their acks: see [`Operator::timeout`].
-    pub fn timeout(&self, timeout: Duration) -> Operator {
-        self.operator().timeout(timeout)
-    }
-
-    /// Sends an event to all sockets of the namespace: see [`Operator::emit`].
-    pub fn emit(&self, event: &str, args: impl Serialize) -> Agreed {
-        self.operator().emit(event, args)
-    }
-
-    /// Sends the event `message` to all sockets of the namespace.
-    pub fn send(&self, args: impl Serialize) -> Agreed {
-        self.operator().send(args)
-    }
-
-    /// Sends an event to all sockets of the namespace, and expects an ack from each.
-    pub fn emit_with_ack(&self, event: &str, args: impl Serialize) -> AckEmit {
-        self.operator().emit_with_ack(event, args)
-    }
-
-    /// Returns all sockets of the namespace, on all nodes: see [`Operator::fetch_sockets`].
-    pub fn fetch_sockets(&self) -> Vec<RemoteSocket> {
-        self.operator().fetch_sockets()
-    }
-
-    /// Returns the ids of all sockets of the namespace, on all nodes.
-    pub fn all_sockets(&self) -> Vec<SocketId> {
-        self.operator().all_sockets()
-    }
-
-    /// Returns all sockets of the namespace with their handshake and data: see
-    /// [`Operator::fetch_details`].
-    pub async fn fetch_details(&self) -> FetchedSockets {
-        self.operator().fetch_details().await
-    }
-
-    /// Sends an event to the application on every other live node (`serverSideEmit` in Socket.IO).
-    ///
-    /// Each node gets the event at most once, and after the earlier events of this node. Returns an
-    /// error if the name of the event is reserved, or if the arguments cannot be written as JSON.
-    pub fn server_side_emit(&self, event: &str, args: impl Serialize) -> Result<(), EmitError> {
-        server_side::emit(&self.0.adapter, event, &args)
-    }
-
-    /// Like [`server_side_emit`](Self::server_side_emit), and waits for one answer from each node.
-    ///
-    /// The result is [`AckError::Partial`](super::AckError::Partial) if a node has no handler, does
-    /// not answer, or answers too late. A node that dies is not waited for.
-    pub fn server_side_emit_with_ack(&self, event: &str, args: impl Serialize) -> AckEmit {
-        server_side::emit_with_ack(&self.0.adapter, event, &args)
-    }
-
-    /// Makes all sockets of the namespace join the rooms.
-    pub fn sockets_join(&self, rooms: impl IntoRooms) -> Agreed {
-        self.operator().sockets_join(rooms)
-    }
-
-    /// Makes all sockets of the namespace leave the rooms.
-    pub fn sockets_leave(&self, rooms: impl IntoRooms) -> Agreed {
-        self.operator().sockets_leave(rooms)
-    }
-
-    /// Disconnects all sockets of the namespace: see [`Operator::disconnect_sockets`].
-    pub fn disconnect_sockets(&self, close: bool) -> Agreed {
-        self.operator().disconnect_sockets(close)
     }
 }
 

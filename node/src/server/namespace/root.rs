@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::server::broadcast::ack::AckEmit;
+use crate::server::broadcast::ack_emit::AckEmit;
 use crate::server::broadcast::into_rooms::IntoRooms;
 use crate::server::broadcast::operator::Operator;
 use crate::server::broadcast::receipts::{Agreed, EmitError};
-use crate::server::broadcast::remote_sockets::{FetchedSockets, RemoteSocket};
+use crate::server::broadcast::remote_sockets::RemoteSocket;
+use crate::server::broadcast::socket_details::FetchedSockets;
 use crate::server::io::Io;
 use crate::state::SocketId;
 
@@ -77,5 +78,27 @@ impl Io {
 
     pub fn server_side_emit_with_ack(&self, event: &str, args: impl Serialize) -> AckEmit {
         self.of("/").server_side_emit_with_ack(event, args)
+    }
+}
+
+impl Io {
+    /// Selects all sockets of `/`, on all nodes.
+    pub fn operator(&self) -> Operator {
+        self.of("/").operator()
+    }
+
+    /// Selects the sockets of `/` in these rooms: see [`Operator::to`].
+    pub fn to(&self, rooms: impl IntoRooms) -> Operator {
+        self.operator().to(rooms)
+    }
+
+    /// Selects the sockets of `/` that are in none of these rooms: see [`Operator::except`].
+    pub fn except(&self, rooms: impl IntoRooms) -> Operator {
+        self.operator().except(rooms)
+    }
+
+    /// Sends an event to all sockets of `/`: see [`Operator::emit`].
+    pub fn emit(&self, event: &str, args: impl Serialize) -> Agreed {
+        self.operator().emit(event, args)
     }
 }

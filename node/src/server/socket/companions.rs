@@ -10,10 +10,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tracing::error;
 
 use super::Socket;
-use crate::server::broadcast::ack::Ack;
-use crate::server::handlers::extract::{Context, FromContext as _};
+use super::ack::Ack;
 use crate::server::handlers::handler;
 use crate::server::handlers::handler::HandlerFuture;
+use crate::server::handlers::handler_context::{Context, FromContext as _};
 use crate::server::namespace::NamespaceHandle;
 use crate::server::namespace::dynamic::ParentNamespace;
 use crate::socketio::Payload;

@@ -15,8 +15,8 @@ use tracing::debug;
 use super::Socket;
 use crate::adapter::Claim;
 use crate::metrics;
-use crate::server::broadcast::remote_sockets;
 use crate::server::broadcast::remote_sockets::RemoteSocket;
+use crate::server::broadcast::socket_details;
 
 /// The longest data, as JSON text, that is kept while a client is away. Each node keeps a copy, and
 /// so does the log.
@@ -68,7 +68,7 @@ impl Socket {
                 rooms: Vec::new(),
                 adapter: adapter.clone(),
             };
-            let fetched = remote_sockets::fetch_details(adapter, vec![socket], DATA_TIMEOUT).await;
+            let fetched = socket_details::fetch_details(adapter, vec![socket], DATA_TIMEOUT).await;
             let details = fetched.sockets.into_iter().find_map(|(_, details)| details);
             details.map(|details| PreviousSocket::Elsewhere(details.data))
         } else {

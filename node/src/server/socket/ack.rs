@@ -1,24 +1,18 @@
-//! Acks in both directions: the answers of handlers to events of clients, and the answers of
-//! clients to emits.
+//! The ack with which a handler answers an event of a client.
 
-use std::future::{Future, IntoFuture};
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use super::receipts::{Agreed, EmitError};
-use crate::adapter::AnswersFuture;
-use crate::raft::Receipt;
-use crate::server::handlers::extract::{Args, Occasion};
-use crate::server::socket::Socket;
+use super::Socket;
+use crate::server::broadcast::receipts::EmitError;
+use crate::server::handlers::extract::Args;
+use crate::server::handlers::handler_context::Occasion;
 use crate::socketio::codec::Kind;
-use crate::socketio::{Payload, from_ack, to_payload};
+use crate::socketio::{Payload, to_payload};
 
 /// Records whether an event has been answered, if several handlers can answer it. Clones share the
 /// same record.
@@ -211,91 +205,6 @@ impl ErrorAck {
         let answer = to_payload(None, &json!({"error": {"message": message}}));
         let ack = Ack::new(socket, Some(self.id), Some(self.answered));
         ack.send_last(answer.expect("text is JSON"));
-    }
-}
-
-/// Why an emit with ack did not get all answers.
-#[derive(Debug, thiserror::Error)]
-pub enum AckError {
-    /// The emit failed.
-    #[error(transparent)]
-    Emit(#[from] EmitError),
-    /// The timeout ended, or a node could not be reached. `answers` has the answers that arrived.
-    #[error("operation has timed out")]
-    Partial { answers: Vec<Payload> },
-    /// The socket has disconnected, or no socket was selected. Only [`AckEmit::answer`] returns
-    /// this.
-    #[error("nobody to answer")]
-    Gone,
-    /// The answer is not of the expected type. Only [`AckEmit::answer`] returns this.
-    #[error("answer has another shape")]
-    Shape(#[source] serde_json::Error),
-}
-
-/// An emit that expects an ack from each recipient (`emitWithAck` in Socket.IO).
-///
-/// The event has been sent already. Await this value to get the answers of all recipients, or call
-/// [`answer`](Self::answer) if there is one recipient.
-#[derive(Debug)]
-#[must_use = "the answers are dropped with it; to ask for none, use emit"]
-pub struct AckEmit {
-    sent: Result<(Receipt, AnswersFuture), EmitError>,
-    timeout: Duration,
-}
-
-impl AckEmit {
-    pub(crate) fn new(
-        sent: Result<(Receipt, AnswersFuture), EmitError>,
-        timeout: Duration,
-    ) -> Self {
-        Self { sent, timeout }
-    }
-
-    /// Sets how long to wait for the answers. The default is five seconds. With `Duration::MAX`,
-    /// waits until each recipient has answered or disconnected.
-    pub fn timeout(self, timeout: Duration) -> Self {
-        Self { timeout, ..self }
-    }
-
-    /// Waits for the answers of all recipients, and returns them in the order in which they
-    /// arrived. Read one of them with [`from_ack`](crate::socketio::from_ack).
-    ///
-    /// Does not wait for sockets that disconnect, nor for nodes that die. The timeout begins when
-    /// the emit has been committed. When it ends, the result is [`AckError::Partial`].
-    pub async fn answers(self) -> Result<Vec<Payload>, AckError> {
-        let (receipt, collector) = self.sent?;
-        receipt.await.map_err(EmitError::from)?;
-        let answers = collector.answers(self.timeout).await;
-        if answers.is_complete {
-            Ok(answers.answers)
-        } else {
-            Err(AckError::Partial { answers: answers.answers })
-        }
-    }
-
-    /// Separates the outcome of the emit from its answers, which can then be read as they come.
-    pub(crate) fn into_parts(self) -> (Agreed, Option<AnswersFuture>) {
-        match self.sent {
-            Ok((receipt, answers)) => (receipt.into(), Some(answers)),
-            Err(error) => (Agreed::refused(error), None),
-        }
-    }
-
-    /// Waits for the answer of a single recipient, and decodes it. A tuple takes several arguments,
-    /// any other type takes the first.
-    pub async fn answer<T: DeserializeOwned>(self) -> Result<T, AckError> {
-        let answers = self.answers().await?;
-        let answer = answers.first().ok_or(AckError::Gone)?;
-        from_ack(answer).map_err(AckError::Shape)
-    }
-}
-
-impl IntoFuture for AckEmit {
-    type Output = Result<Vec<Payload>, AckError>;
-    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.answers())
     }
 }
 

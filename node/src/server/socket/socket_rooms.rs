@@ -1,0 +1,92 @@
+//! The calls with which a socket joins and leaves rooms.
+
+use std::sync::MutexGuard;
+
+use bytestring::ByteString;
+
+use super::{EarlyRooms, Socket};
+use crate::adapter::Phase;
+use crate::raft::Receipt;
+use crate::server::broadcast::into_rooms::IntoRooms;
+use crate::server::broadcast::receipts::{Agreed, EmitError};
+use crate::state::{MAX_ROOMS, Rooms};
+
+impl Socket {
+    /// Joins one or several rooms.
+    ///
+    /// When the result is `Ok`, emits to the room from any node reach the socket. Direct emits of
+    /// this node reach it as soon as this method has been called. In middleware, the join takes
+    /// effect when the client connects.
+    ///
+    /// A socket can be in 4,096 rooms. Further joins fail with [`EmitError::TooManyRooms`].
+    pub fn join(&self, rooms: impl IntoRooms) -> Agreed {
+        let rooms = self.without_own_room(rooms);
+        let mut fits = true;
+        let add = |early: &mut Rooms| {
+            fits = early.len() + rooms.len() <= MAX_ROOMS;
+            if fits {
+                early.extend(rooms.iter().cloned());
+            }
+        };
+        if self.change_early_rooms(add) {
+            let done = || Receipt::done().into();
+            return if fits { done() } else { Agreed::refused(EmitError::TooManyRooms) };
+        }
+        self.0.namespace.adapter.join(self.id(), rooms).into()
+    }
+
+    /// Leaves one or several rooms. When the result is `Ok`, emits to the room do not reach the
+    /// socket any more.
+    pub fn leave(&self, rooms: impl IntoRooms) -> Agreed {
+        let rooms = self.without_own_room(rooms);
+        if self.change_early_rooms(|early| early.retain(|room| !rooms.contains(room))) {
+            return Receipt::done().into();
+        }
+        self.0.namespace.adapter.leave(self.id(), rooms).into()
+    }
+
+    /// Changes the rooms that are collected while middleware runs. Returns false if the socket has
+    /// been proposed already.
+    fn change_early_rooms(&self, change: impl FnOnce(&mut Rooms)) -> bool {
+        if self.0.recipient.phase() != Phase::Connecting {
+            return false;
+        }
+        match &mut *self.early_rooms() {
+            EarlyRooms::Collected(rooms) => {
+                change(rooms.get_or_insert_default());
+                true
+            }
+            EarlyRooms::Proposed => false,
+        }
+    }
+
+    /// Removes the room that is named after the socket's id. A socket can neither join nor leave
+    /// it.
+    fn without_own_room(&self, rooms: impl IntoRooms) -> Rooms {
+        let mut rooms = rooms.into_rooms();
+        rooms.retain(|room| room.as_bytes() != self.id().as_str().as_bytes());
+        rooms
+    }
+
+    /// Returns the rooms that the socket is in, including the room that is named after its id. A
+    /// room is in the list once the cluster has committed the join.
+    pub fn rooms(&self) -> Vec<ByteString> {
+        let mut rooms = vec![ByteString::from(self.id().as_str())];
+        if let Some(row) = self.0.namespace.view().socket(self.id()) {
+            rooms.extend(row.rooms().map(ByteString::from));
+        }
+        rooms
+    }
+
+    /// Returns the rooms that middleware has joined. Each later join is a change of its own.
+    pub(crate) fn take_early_rooms(&self) -> Rooms {
+        match std::mem::replace(&mut *self.early_rooms(), EarlyRooms::Proposed) {
+            EarlyRooms::Collected(rooms) => rooms.map(|rooms| *rooms).unwrap_or_default(),
+            EarlyRooms::Proposed => Rooms::new(),
+        }
+    }
+
+    fn early_rooms(&self) -> MutexGuard<'_, EarlyRooms> {
+        self.0.early_rooms.lock().expect("nothing panics while it holds a socket's early rooms")
+    }
+}
