@@ -8,14 +8,16 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+use tracing::debug;
 
+use super::connection_registry::Registration;
+use super::{ActiveTransport, ConnectionTask};
 use crate::adapter::{Encoded, Outbox};
 use crate::engineio::{CloseReason, Packet};
-
-use super::super::polling::{Command, Polling, PollingEvent, PostAnswer};
-use super::super::websocket::{WebSocket, encoded};
-use super::connection_registry::Registration;
+use crate::metrics;
+use crate::transport::polling::{Command, Polling, PollingEvent, PostAnswer};
 use crate::transport::shutdown::ShutdownPhases;
+use crate::transport::websocket::{WebSocket, encoded};
 
 /// How the connection ends.
 #[derive(Clone, Copy, Debug)]
@@ -117,6 +119,45 @@ async fn next_poll(polling: &mut Polling) {
             | PollingEvent::PostBody(_)
             | PollingEvent::PollAborted
             | PollingEvent::NewProbe(_) => {}
+        }
+    }
+}
+
+impl ConnectionTask {
+    pub(super) fn end_with(&mut self, ending: Ending) {
+        self.ending.get_or_insert(ending);
+    }
+
+    pub(super) async fn end(mut self: Box<Self>, ending: Ending) {
+        debug!(sid = %self.registration.sid(), reason = %ending.reason, "connection closed");
+        metrics::connection_closed(ending.reason.as_str());
+        // From now on the outbox drops all packets, because nobody can receive them.
+        self.outbox.close(ending.reason);
+        let is_asked = ending.is_orderly && self.outbox.is_asked_to_end();
+        if is_asked {
+            self.drain_input().await;
+        }
+        self.core.close(ending.reason);
+        self.call_client(|client| client.handle_close(ending.reason));
+        let Self { transport, outbox, registration, client, .. } = *self;
+        drop(client);
+        let phases = registration.phases();
+        match transport {
+            ActiveTransport::Polling(mut polling) if is_asked => {
+                drop(registration);
+                polling.answer_poll(
+                    VecDeque::new(),
+                    Some(&encoded(&Packet::Close)),
+                    Instant::now(),
+                );
+            }
+            ActiveTransport::Polling(polling) => {
+                end_polling(polling, &outbox, registration, &phases, ending).await;
+            }
+            ActiveTransport::WebSocket(websocket) => {
+                drop(registration);
+                phases.until_forced(end_websocket(websocket, &outbox, ending)).await;
+            }
         }
     }
 }

@@ -8,7 +8,6 @@
 //! - Packets for this client alone, such as an ack, are written without that step.
 //! - After the answer to a CONNECT there is a short pause (`pause.rs`).
 
-use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -17,20 +16,19 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use tokio::time::Instant;
-use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, error};
 
+use super::client_handler::Client;
+use super::polling::{Polling, PollingEvent};
+use super::websocket::{Received, WebSocket, encoded};
 use crate::adapter::Outbox;
 use crate::engineio::{CloseReason, Connection, EngineConfig, Output, Packet, TransportKind};
 use crate::fairness::yield_to_ready;
-use crate::metrics;
-
-use super::client_handler::Client;
-use super::polling::{Polling, PollingEvent};
-use super::websocket::frames::{Frame, FrameError};
-use super::websocket::{Received, WebSocket, encoded};
 use connection_registry::Registration;
+use ending::Ending;
+use pause::Pause;
+use timer::Timer;
 
 pub(super) mod connection_registry;
 mod draining;
@@ -38,10 +36,7 @@ mod ending;
 mod pause;
 mod requests;
 mod timer;
-
-use ending::{Ending, end_polling, end_websocket};
-use pause::Pause;
-use timer::Timer;
+pub(super) mod websocket_input;
 
 /// One connection: its protocol core, the layer above, and the transport below.
 ///
@@ -289,104 +284,6 @@ impl ConnectionTask {
         }
     }
 
-    fn handle_received(&mut self, mut received: Received) {
-        if self.pause.end() {
-            self.handle_outbox();
-        }
-        if received.is_empty() {
-            return self.handle_stream_lost(None);
-        }
-        self.handle_bytes(received.bytes());
-    }
-
-    /// Handles the packets in `input`, which comes from a WebSocket: the transport, or one that
-    /// probes. A probing WebSocket may become the transport during this call.
-    fn handle_bytes(&mut self, mut input: &mut [u8]) {
-        metrics::RECEIVED_BYTES.add(input.len() as u64);
-        while self.ending.is_none() {
-            let (websocket, is_probe) = match &mut self.transport {
-                ActiveTransport::WebSocket(websocket) => (websocket, false),
-                ActiveTransport::Polling(polling) => match &mut polling.probe {
-                    Some(probe) => (&mut **probe, true),
-                    None => return,
-                },
-            };
-            let encoding = websocket.encoding();
-            let frame = match websocket.reader.next(&mut input) {
-                Ok(Some(frame)) => frame,
-                Ok(None) => return,
-                Err(error) => return self.handle_frame_error(error),
-            };
-            let packet = match frame {
-                Frame::Text(text) => encoding.parse_text(text),
-                Frame::Binary(bytes) => encoding.parse_bytes(bytes),
-                Frame::Pong => continue,
-                Frame::Ping(content) => {
-                    websocket.writer.answer_ping(content);
-                    if is_probe {
-                        self.write_probe()
-                    } else {
-                        self.write()
-                    }
-                    continue;
-                }
-                Frame::Close(code) => return self.handle_close_frame(code),
-            };
-            metrics::PACKETS_RECEIVED.add(1);
-            match packet {
-                Ok(packet) if is_probe => self.core.handle_probe_packet(&packet, Instant::now()),
-                Ok(packet) => self.core.handle_packet(packet, Instant::now()),
-                Err(_) if is_probe => self.core.handle_probe_lost(),
-                Err(error) => {
-                    metrics::PROTOCOL_ERRORS.packet.add(1);
-                    self.core.handle_parse_error(error);
-                }
-            }
-            self.drain_outputs();
-        }
-    }
-
-    fn handle_frame_error(&mut self, error: FrameError) {
-        debug!(sid = %self.registration.sid(), %error, "client broke the websocket protocol");
-        match error {
-            FrameError::TooLong => metrics::PROTOCOL_ERRORS.too_long.add(1),
-            FrameError::Protocol(_) | FrameError::Utf8 => metrics::PROTOCOL_ERRORS.frame.add(1),
-        }
-        let code = Some(error.close_code());
-        if self.is_websocket() {
-            let reason = CloseReason::TransportError;
-            self.end_with(Ending { reason, is_orderly: false, code });
-        } else {
-            self.core.handle_probe_lost();
-        }
-    }
-
-    fn handle_close_frame(&mut self, code: Option<CloseCode>) {
-        if let ActiveTransport::WebSocket(websocket) = &mut self.transport {
-            websocket.mark_client_closed();
-            let reason = CloseReason::TransportClose;
-            self.end_with(Ending { reason, is_orderly: false, code });
-        } else {
-            self.core.handle_probe_lost();
-        }
-    }
-
-    /// The stream has ended or failed. Applications see no difference, as with the official server.
-    fn handle_stream_lost(&mut self, error: Option<&io::Error>) {
-        if let Some(error) = error {
-            debug!(sid = %self.registration.sid(), %error, "stream failed");
-        }
-        if let ActiveTransport::WebSocket(websocket) = &mut self.transport {
-            match error {
-                Some(_) => websocket.mark_client_gone(),
-                None => websocket.mark_client_closed(),
-            }
-            self.core.close(CloseReason::TransportClose);
-        } else {
-            self.core.handle_probe_lost();
-        }
-    }
-
     fn is_websocket(&self) -> bool {
         matches!(self.transport, ActiveTransport::WebSocket(_))
     }
@@ -475,43 +372,6 @@ impl ConnectionTask {
             Err(_panic) => {
                 error!(sid = %self.registration.sid(), "the layer above a connection panicked");
                 self.core.close(CloseReason::ForcedServerClose);
-            }
-        }
-    }
-
-    fn end_with(&mut self, ending: Ending) {
-        self.ending.get_or_insert(ending);
-    }
-
-    async fn end(mut self: Box<Self>, ending: Ending) {
-        debug!(sid = %self.registration.sid(), reason = %ending.reason, "connection closed");
-        metrics::connection_closed(ending.reason.as_str());
-        // From now on the outbox drops all packets, because nobody can receive them.
-        self.outbox.close(ending.reason);
-        let is_asked = ending.is_orderly && self.outbox.is_asked_to_end();
-        if is_asked {
-            self.drain_input().await;
-        }
-        self.core.close(ending.reason);
-        self.call_client(|client| client.handle_close(ending.reason));
-        let Self { transport, outbox, registration, client, .. } = *self;
-        drop(client);
-        let phases = registration.phases();
-        match transport {
-            ActiveTransport::Polling(mut polling) if is_asked => {
-                drop(registration);
-                polling.answer_poll(
-                    VecDeque::new(),
-                    Some(&encoded(&Packet::Close)),
-                    Instant::now(),
-                );
-            }
-            ActiveTransport::Polling(polling) => {
-                end_polling(polling, &outbox, registration, &phases, ending).await;
-            }
-            ActiveTransport::WebSocket(websocket) => {
-                drop(registration);
-                phases.until_forced(end_websocket(websocket, &outbox, ending)).await;
             }
         }
     }
