@@ -26,7 +26,7 @@ impl Bench {
         bench
     }
 
-    /// Registers the start number `boot` of the node. This ends the sockets that it had before.
+    /// Registers the node with the boot number `boot`. This ends the sockets of its previous boot.
     pub(crate) fn register(&mut self, boot: u64) {
         let up =
             NodeUp { boot, name: "n1".into(), address: "127.0.0.1:1".into(), version: "0".into() };

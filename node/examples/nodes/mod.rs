@@ -1,4 +1,4 @@
-//! Tells the example pages which node they are at, and where the other nodes are.
+//! Tells the example pages the addresses of their own node and of the other nodes.
 
 use std::net::SocketAddr;
 
@@ -6,8 +6,8 @@ use flotilla::node::Node;
 use flotilla::server::{Ack, AckError, Io, ServerEvent};
 use flotilla::socketio::from_ack;
 
-/// Answers the event `nodes` of a client with the node's own address for clients, and a list of
-/// those of the other nodes.
+/// Answers the event `nodes` with the listen address of this node, and a list of the listen
+/// addresses of the other nodes.
 pub(crate) fn tell_pages(node: &Node) {
     let own = node.addresses().listen;
     let namespace = node.io().of("/");
