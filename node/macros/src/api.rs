@@ -1,4 +1,4 @@
-//! `#[api]`: reads an `impl` block, and writes beside it how its type becomes `Exports`.
+//! Expands `#[api]`: generates the conversion from the type of an `impl` block to `Exports`.
 
 mod export;
 
@@ -28,7 +28,8 @@ pub(crate) fn expand(arguments: TokenStream, block: TokenStream) -> Result<Token
     Ok(quote! { #block #conversion })
 }
 
-/// What is exported, without the attributes that made it such, and all errors at once.
+/// Collects the exported items and removes their `#[export]` attributes. Reports the errors of all
+/// items together.
 fn take_exports(block: &mut ItemImpl) -> Result<Vec<Export>> {
     let mut exports: Vec<Export> = Vec::new();
     let mut errors: Option<Error> = None;

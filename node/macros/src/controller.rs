@@ -1,4 +1,4 @@
-//! `#[controller]`: reads an `impl` block, and writes the `Controller` beside it.
+//! Expands `#[controller]`: implements `Controller` for the type of an `impl` block.
 
 mod matchers;
 mod method;
@@ -24,7 +24,8 @@ pub(crate) fn expand(arguments: TokenStream, block: TokenStream) -> Result<Token
     Ok(quote! { #block #controller #discovered })
 }
 
-/// The handlers, without the attributes that made them such, and all errors at once.
+/// Collects the handlers and removes the attributes that mark them. Reports the errors of all
+/// functions together.
 fn take_methods(block: &mut ItemImpl) -> Result<Vec<Method>> {
     let mut methods = Vec::new();
     let mut errors: Option<Error> = None;
@@ -81,7 +82,8 @@ fn implementation(block: &ItemImpl, place: &Place, methods: &[Method]) -> Result
     })
 }
 
-/// How an instance is made: by the function that says so, else by default.
+/// Generates the body of `Controller::create`. It calls the `#[create]` function, or uses `Default`
+/// if there is none.
 fn create(of: &Type, methods: &[Method]) -> Result<TokenStream> {
     let mut creators = methods.iter().filter(|method| matches!(method.kind, Kind::Create));
     let Some(creator) = creators.next() else {
@@ -111,7 +113,8 @@ fn type_name(of: &Type) -> Result<String> {
     }
 }
 
-/// Has the program find it. A generic type is none yet, so it can only be registered by hand.
+/// Generates the entry for controller discovery. A generic controller gets no entry, because its
+/// type arguments are unknown: the application must register it explicitly.
 fn discovered(block: &ItemImpl) -> TokenStream {
     if !block.generics.params.is_empty() {
         return TokenStream::new();

@@ -6,7 +6,7 @@ mod signature;
 
 use proc_macro::TokenStream;
 
-/// Makes an `impl` block what a client may call: see `flotilla::apps::api::api`.
+/// Exports the marked items of an `impl` block to clients: see `flotilla::apps::api::api`.
 #[proc_macro_attribute]
 pub fn api(arguments: TokenStream, block: TokenStream) -> TokenStream {
     api::expand(arguments.into(), block.into())

@@ -53,7 +53,7 @@ pub(crate) fn fillable(parameter: &PatType) -> Result<Type> {
     }
 }
 
-/// Whether it may fail, as far as its signature shows.
+/// Whether the return type is named `Result`. An alias with another name is not recognized.
 pub(crate) fn returns_result(signature: &Signature) -> bool {
     matches!(&signature.output, ReturnType::Type(_, of)
         if matches!(&**of, Type::Path(path) if is_named(path, "Result")))

@@ -1,4 +1,4 @@
-//! One function or constant that is exported, and how it is added to the exports.
+//! Parses an exported function or constant, and generates the code that adds it to `Exports`.
 
 use proc_macro2::{Span, TokenStream};
 use quote::{format_ident, quote, quote_spanned};
@@ -9,7 +9,7 @@ use syn::{Attribute, Error, Ident, ImplItemConst, ImplItemFn, LitStr, Meta, Pat,
 use crate::signature;
 
 pub(crate) struct Export {
-    /// As clients know it.
+    /// The name that clients use.
     name: LitStr,
     of: Ident,
     kind: Kind,
@@ -21,7 +21,7 @@ enum Kind {
 }
 
 struct Parameter {
-    /// As it travels.
+    /// The name of the argument on the wire.
     name: String,
     of: Type,
 }
@@ -62,7 +62,8 @@ impl Export {
         self.name.span()
     }
 
-    /// A statement that adds it to `exports`; `exported` is the instance, whose type is `of`.
+    /// Generates a statement that adds this item to the variable `exports`. The statement expects
+    /// the instance, of type `of`, in the variable `exported`.
     pub(crate) fn add(&self, of: &Type) -> TokenStream {
         let (name, item) = (&self.name, &self.of);
         let Kind::Function { parameters, has_self, is_async, returns_result } = &self.kind else {
@@ -110,7 +111,7 @@ impl Export {
 }
 
 impl Parameter {
-    /// What clients are told of it: its name, or nothing if it is injected.
+    /// Generates an expression for the name that clients see. An injected parameter has none.
     fn told(&self) -> TokenStream {
         let (name, of) = (&self.name, &self.of);
         quote_spanned! { of.span() =>
@@ -145,7 +146,7 @@ fn take_name(attributes: &mut Vec<Attribute>, item: &Ident) -> Result<Option<Lit
     Ok(Some(name))
 }
 
-/// What registering would refuse, said as the program is compiled.
+/// Refuses at compile time the names that registration would refuse at run time.
 fn check_name(name: &LitStr) -> Result<()> {
     let refused = |why: &str| Err(Error::new(name.span(), why));
     match &*name.value() {

@@ -1,4 +1,4 @@
-//! What misuse is told, and that the attributes are gone.
+//! Tests the code that `#[api]` generates, and its error messages.
 
 use proc_macro2::TokenStream;
 use quote::quote;
@@ -12,7 +12,7 @@ fn refusal(arguments: TokenStream, block: TokenStream) -> String {
     }
 }
 
-/// What is said of one item of an API.
+/// Returns the error message for an API that contains `item`.
 fn refused(item: TokenStream) -> String {
     refusal(quote! {}, quote! { impl MyApi { #item } })
 }

@@ -1,4 +1,4 @@
-//! What `#[controller(…)]` and `#[subscribe(…)]` say: names and regular expressions.
+//! Parses the arguments of `#[controller(…)]` and `#[subscribe(…)]`: names and regular expressions.
 
 use proc_macro2::TokenStream;
 use quote::{ToTokens, quote};
@@ -13,7 +13,7 @@ pub(crate) enum Matcher {
 }
 
 impl Matcher {
-    /// A pattern that is none is an error where it stands.
+    /// Checks a regular expression. An error points at the literal.
     fn pattern(literal: LitStr) -> Result<Self> {
         match regex::Regex::new(&literal.value()) {
             Ok(_) => Ok(Self::Pattern(literal)),
@@ -56,7 +56,7 @@ fn entries(input: ParseStream<'_>) -> Result<Punctuated<Entry, Token![,]>> {
     Punctuated::parse_terminated(input)
 }
 
-/// Where a controller is bound, and under which name.
+/// The arguments of `#[controller(…)]`: the namespace to bind to, and a name for that namespace.
 pub(crate) struct Place {
     namespace: Option<Matcher>,
     name: Option<LitStr>,
@@ -113,7 +113,7 @@ impl Place {
 /// The events that a handler is for.
 pub(crate) struct Events(pub(crate) Vec<Matcher>);
 
-/// What no client can send as an event (Socket.IO v5), and what to say in its stead.
+/// Event names that clients cannot send (Socket.IO v5), each with its error message.
 const RESERVED: [(&str, &str); 6] = [
     ("connect", "a client sends no such event: use `#[connect]`"),
     ("connection", "a client sends no such event: use `#[connect]`"),

@@ -1,4 +1,4 @@
-//! One handler of a controller, and the function that calls it.
+//! Parses a handler of a controller, and generates the code that calls it.
 
 use proc_macro2::TokenStream;
 use quote::{format_ident, quote, quote_spanned};
@@ -41,12 +41,13 @@ pub(crate) struct Method {
     pub(crate) name: Ident,
     is_async: bool,
     parameters: Vec<Type>,
-    /// It may fail, as far as its signature shows.
+    /// Whether the return type is named `Result`.
     returns_result: bool,
 }
 
 impl Method {
-    /// What a function is, if it has an attribute that says so; the attribute is taken away.
+    /// Parses a function and removes the attribute that gives its `Kind`. Returns `None` if the
+    /// function has no such attribute.
     pub(crate) fn take(function: &mut ImplItemFn) -> Result<Option<Self>> {
         let mut kind = None;
         let mut kept = Vec::new();
@@ -76,7 +77,7 @@ impl Method {
         }))
     }
 
-    /// An expression: the method, or the subscription, of a description.
+    /// Generates the `Method` or `Subscription` expression for the controller's `Description`.
     pub(crate) fn describe(&self) -> TokenStream {
         let name = self.name.to_string();
         let invoke = self.invoke();
@@ -154,11 +155,11 @@ impl Method {
         }
     }
 
-    /// Statements that fill the arguments, each reported where its parameter stands.
+    /// Generates the statements that bind the arguments. A type error points at its parameter.
     fn take_parameters(&self) -> TokenStream {
         let arguments = self.arguments();
         if !matches!(self.kind, Kind::Subscribe(_)) {
-            // No client sends anything here.
+            // Only events carry arguments from the client, so all parameters are injected here.
             let injected = self.parameters.iter().map(|of| {
                 quote_spanned! { of.span() =>
                     ::flotilla::apps::controllers::controller_macro::inject::<#of>(call)?

@@ -1,4 +1,4 @@
-//! What misuse is told, and that the attributes are gone.
+//! Tests the code that `#[controller]` generates, and its error messages.
 
 use proc_macro2::TokenStream;
 use quote::quote;
@@ -12,7 +12,7 @@ fn refusal(arguments: TokenStream, block: TokenStream) -> String {
     }
 }
 
-/// What is said of one function of a controller.
+/// Returns the error message for a controller that contains `function`.
 fn refused(function: TokenStream) -> String {
     refusal(quote! { "/chat" }, quote! { impl Chat { #function } })
 }
