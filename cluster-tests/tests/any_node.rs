@@ -1,5 +1,5 @@
-//! Polls, posts and upgrades that reach another node than their connection's, and the deaths of
-//! either node.
+//! Tests polls, posts and upgrades that a node relays to the owner of their connection, and the
+//! failure of either node.
 
 use std::time::Duration;
 
@@ -18,20 +18,20 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_util::task::TaskTracker;
 
-/// An owner that is out of reach is given up after one second; a busy machine takes longer.
+/// A node gives up on an unreachable owner after one second. This limit allows for a busy machine.
 const GIVEN_UP_AFTER: Duration = LEASE.checked_div(2).unwrap();
 
 const LEASE: Duration = Duration::from_secs(30);
 
 const UNKNOWN: (u16, &str) = (400, r#"{"code":1,"message":"Session ID unknown"}"#);
 
-/// One Engine.IO connection, request by request.
+/// An Engine.IO connection for which the test chooses the node of each request.
 struct Connection {
     query: String,
 }
 
 impl Connection {
-    /// Opens one that `owner` owns, and joins the main namespace.
+    /// Opens a connection at `owner`, and connects it to the main namespace.
     async fn open(cluster: &Cluster, owner: &str) -> Self {
         let url = format!("{}/socket.io/?EIO=4&transport=polling", cluster.url(owner));
         let answer = http::get(&url).await.unwrap();
@@ -75,12 +75,13 @@ impl Connection {
             wait::holds(now > before, now)
         })
         .await;
-        // What the same node relays after it has been there, too.
+        // The same node relays this post after the poll, so its answer is the sign that the poll
+        // has reached the owner.
         assert_eq!(self.post(cluster, node, "3").await.1, "ok");
         poll
     }
 
-    /// Upgrades through `node`, no poll being open.
+    /// Upgrades through `node`. No poll may be open.
     async fn upgrade(&self, cluster: &Cluster, node: &str) -> WebSocketStream<TcpStream> {
         let authority = cluster.url(node).trim_start_matches("http://").to_owned();
         let stream = TcpStream::connect(&authority).await.unwrap();
@@ -94,7 +95,7 @@ impl Connection {
     }
 }
 
-/// Its nodes do not answer for a moment, and are not to be given up for that.
+/// Starts a cluster with a long lease, so that a short pause does not get a node declared dead.
 async fn patient() -> Cluster {
     Cluster::builder(3)
         .setting(&["cluster", "lease"], format!("{}s", LEASE.as_secs()))
@@ -208,7 +209,7 @@ async fn the_death_of_an_owner_ends_its_connections_on_every_node_at_once() {
     }
     assert!(killed.elapsed() < GIVEN_UP_AFTER, "{:?}", killed.elapsed());
 
-    // It comes back under its old id, and knows nothing of its old connections.
+    // The owner restarts with the same id, but without its old connections.
     cluster.restart("n1").await;
     cluster.wait_peers().await;
     let answer = polling.poll(&cluster, "n2").await;
@@ -223,7 +224,7 @@ async fn an_owner_that_does_not_answer_is_given_up_after_a_second() {
     cluster.wait_peers().await;
     let waiting = Connection::open(&cluster, "n1").await;
     let polling = Connection::open(&cluster, "n1").await;
-    // So that the connection between the nodes is there, as it is as a rule.
+    // Opens the connection between the two nodes, which usually exists already.
     assert_eq!(polling.post(&cluster, "n2", r#"42["echo",1]"#).await.0, 200);
     let poll = waiting.begin_poll(&cluster, "n2").await;
 
@@ -247,7 +248,8 @@ async fn an_owner_that_does_not_answer_is_given_up_after_a_second() {
     assert_eq!(next.poll(&cluster, "n3").await.0, 200);
 }
 
-/// A balancer may take a node that has just started for one that serves: it must not lose the connections of others.
+/// A load balancer may send requests to a node that is not ready yet. This must not end the
+/// connections that other nodes own.
 #[tokio::test]
 async fn a_node_that_has_just_started_passes_requests_on_once_it_knows_the_others() {
     let mut cluster = patient().await;

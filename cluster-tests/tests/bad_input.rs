@@ -1,4 +1,4 @@
-//! Bad input to a node as a process: at its gRPC port, in its log, in its config.
+//! Tests a node process with bad input on its gRPC port, in its raft log and in its settings.
 
 use std::path::{Path, PathBuf};
 
@@ -20,11 +20,11 @@ async fn garbage_on_the_grpc_port_harms_nobody() {
         (0..100_000_u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
     let samples = [b"GET / HTTP/1.1\r\n\r\n".to_vec(), preface[..9].to_vec(), broken_frame, noise];
     for id in cluster.ids() {
-        // A connection that says nothing at all stays open beside the others.
+        // A silent connection stays open while the samples are sent.
         let _silent = TcpStream::connect(cluster.grpc(&id)).await.unwrap();
         for sample in &samples {
             let mut stream = TcpStream::connect(cluster.grpc(&id)).await.unwrap();
-            // The node may close before all is written, and may say why or not.
+            // The node may close the stream before the write ends, with or without an answer.
             stream.write_all(sample).await.ok();
             stream.shutdown().await.ok();
             let mut answer = Vec::new();
@@ -48,7 +48,8 @@ async fn silent_connections_to_the_grpc_port_keep_no_node_out() {
     for id in others.iter().cycle().take(2 * SILENT) {
         silent.push(TcpStream::connect(cluster.grpc(id)).await.unwrap());
     }
-    // It needs new connections to both, and finds the port as full as it gets.
+    // The restarted node must connect to both peers while they are at their limit of pending
+    // connections.
     cluster.kill(&victim);
     cluster.restart(&victim).await;
     for mut stream in silent {
@@ -63,7 +64,8 @@ async fn silent_connections_to_the_grpc_port_keep_no_node_out() {
     }
 }
 
-/// To each of two nodes: more than a port waits for at a time.
+/// The number of silent connections to each of two nodes. It exceeds the limit of pending
+/// connections.
 const SILENT: usize = 200;
 
 #[tokio::test]
@@ -82,8 +84,8 @@ async fn a_node_with_a_corrupted_log_refuses_to_start_and_says_so() {
     traffic::last_word(&ann, &[&ann]).await;
 }
 
-// A node that has forgotten its log must not take part under its old id: with another one it would
-// make a majority that knows nothing of what the third has acknowledged.
+// A node that has lost its log must not rejoin with its old id. It could form a majority with a
+// lagging node, and that majority would lack entries that the third node has acknowledged.
 #[tokio::test]
 async fn a_node_that_has_lost_its_log_refuses_to_start_and_says_so() {
     let mut cluster = Cluster::start(3).await;
@@ -102,7 +104,7 @@ async fn a_node_that_has_lost_its_log_refuses_to_start_and_says_so() {
     std::fs::remove_dir_all(&log).unwrap();
     assert_refused(&mut cluster, &victim).await;
     traffic::last_word(&ann, &[&ann]).await;
-    // As it is told to: with an empty directory it comes back as another node.
+    // Follows the advice of the error: with an empty directory, the node joins as a new member.
     cluster.wipe(&victim);
     cluster.restart(&victim).await;
 }
@@ -121,8 +123,8 @@ async fn assert_refused(cluster: &mut Cluster, victim: &str) {
     cluster.take_ended();
 }
 
-// Turns the bits of the middle of each file that belongs to the log. A torn end would be nothing
-// unusual: a crash leaves one. The middle was synced long ago.
+// Flips bits in the middle of each log file. A torn end is normal after a crash, but the middle was
+// synced long ago, so damage there is corruption.
 fn spoil_files(directory: &Path) -> Vec<PathBuf> {
     let mut spoiled = Vec::new();
     for entry in std::fs::read_dir(directory).unwrap() {

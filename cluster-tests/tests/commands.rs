@@ -1,4 +1,4 @@
-//! The two commands, the runner of a local cluster and the load generator, as a user runs them.
+//! Tests the local cluster runner and the load generator from the command line.
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
@@ -39,7 +39,7 @@ async fn the_runner_serves_a_command_and_exits_as_it_did() {
     }
 }
 
-/// The nodes, once the runner has listed them.
+/// Waits until the runner has written `nodes.json`, and returns the nodes.
 async fn listed(directory: &Path, runner: &Process) -> Vec<NodeEntry> {
     wait::try_until("the list of nodes", PATIENCE, async || {
         nodes_file::read(&directory.join("nodes.json")).map_err(|_not_yet| runner.log_tail(10))
@@ -48,7 +48,7 @@ async fn listed(directory: &Path, runner: &Process) -> Vec<NodeEntry> {
     .unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// A port for clients with which those for operators and peers are free, too.
+/// Returns a free client port whose admin port (+1000) and cluster port (+2000) are also free.
 fn first_port() -> u16 {
     let is_free = |port: u16| TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], port))).is_ok();
     loop {
@@ -97,7 +97,8 @@ async fn a_cluster_is_where_it_was_asked_to_be_until_ctrl_c() {
     assert_eq!(status.code(), Some(0), "{}", runner.log_tail(20));
     assert!(!is_running(node), "{}", runner.log_tail(20));
 
-    // As tools start a node again; Ctrl-C ends it by itself, too.
+    // Restarts the node with its listed command, as tools do. Ctrl-C also stops a node that has no
+    // runner.
     let mut again = Process::start(&node.cmd, &directory.path().join("again.log")).unwrap();
     until_healthy(node).await;
     again.interrupt();
@@ -130,7 +131,7 @@ async fn the_load_generator_finds_nothing_lost_doubled_or_out_of_order() {
         command.extend(short);
         let command: Vec<String> = command.into_iter().map(str::to_owned).collect();
         let (status, text) = process::run(&command, PATIENCE).await.unwrap();
-        // It exits with zero only if every row is clean.
+        // The load generator exits with zero only if no scenario found a fault.
         assert_eq!(status.code(), Some(0), "{namespace}: {text}");
         let report: serde_json::Value =
             serde_json::from_slice(&std::fs::read(&figures).unwrap()).unwrap();

@@ -1,4 +1,4 @@
-//! What a broadcast costs, by the nodes' own counts: one encode, and no needless peer message.
+//! Tests with metrics that a broadcast is encoded once per node and sends no needless peer message.
 
 use cluster_tests::client::Client;
 use cluster_tests::cluster::Cluster;
@@ -19,14 +19,15 @@ async fn a_room_without_remote_members_costs_no_peer_message() {
         client.confirm("join", &[json!("den")]).await.unwrap();
     }
 
-    // All members are at the node that emits. While it cannot prove its view fresh, it sends to all.
+    // All members are on the emitting node. Retry, because the node sends to all peers until it can
+    // prove that its view of the rooms is current.
     wait::until("emits that cost nothing", async || {
         let alone = peer_messages_of_emits(&cluster, &ann, &bob).await;
         wait::holds(alone == 0.0, alone)
     })
     .await;
 
-    // The same count moves when there is somebody to tell.
+    // As a control, the same counter grows when the room has a remote member.
     remote.confirm("join", &[json!("den")]).await.unwrap();
     traffic::expect_room("den", &[&ann], &[&ann, &bob, &remote]).await;
     let told = peer_messages_of_emits(&cluster, &ann, &remote).await;
@@ -48,7 +49,7 @@ async fn peer_messages_of_emits(cluster: &Cluster, from: &Client, to: &Client) -
 #[tokio::test]
 async fn a_broadcast_to_a_thousand_is_encoded_once_at_each_node() {
     limits::raise_open_files();
-    // No heartbeat falls into the story: its packets would count as well.
+    // Avoids heartbeats during the test, because their packets would be counted too.
     let builder = Cluster::builder(3).setting(&["engine", "ping_interval"], "600s");
     let cluster = builder.start().await;
     let ids = cluster.ids();

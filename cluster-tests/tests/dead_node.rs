@@ -1,4 +1,5 @@
-//! A dead node's sockets leave all rooms, the leader's too; a node that comes back serves again.
+//! Tests that the sockets of a dead follower or leader leave all rooms, and that the node serves
+//! clients again after a restart.
 
 use cluster_tests::cluster::Cluster;
 use cluster_tests::traffic;

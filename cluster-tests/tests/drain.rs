@@ -1,4 +1,4 @@
-//! SIGTERM ends a node in good order, and no acknowledged message is lost by it.
+//! Tests that SIGTERM stops a node gracefully and loses no acknowledged message.
 
 use std::time::Duration;
 
@@ -40,8 +40,8 @@ async fn a_whole_cluster_that_is_terminated_exits_with_zero() {
     }
 }
 
-/// Nodes that wait for answers of those that have ended take longer than this, every time. It is less than the
-/// default `drain_timeout`, and several times what one needs.
+/// The time limit for stopping all nodes together. Nodes that wait for answers from stopped peers
+/// always exceed it. It is below the default `drain_timeout`, and several times a normal drain.
 const TOGETHER: Duration = Duration::from_secs(4);
 
 #[tokio::test]
@@ -51,7 +51,7 @@ async fn nodes_that_are_terminated_together_do_not_wait_for_each_other() {
     let mut took = [Duration::MAX; 2];
     for round in 0..6 {
         let mut clients = Vec::new();
-        // In every other round nobody is there who would hold the nodes up.
+        // Every second round has no clients, so nothing delays the drain.
         for id in cluster.ids().iter().filter(|_| round % 2 == 0) {
             let client = cluster.client(id, "/").await;
             client.confirm("join", &[json!("den")]).await.unwrap();
@@ -81,7 +81,8 @@ async fn nodes_that_are_terminated_together_do_not_wait_for_each_other() {
     assert!(disks >= 2, "{joined} joins and a late one were acknowledged: {states:#?}");
 }
 
-/// Half of so short a time is for the clients: what the nodes settle must fit into the rest.
+/// Clients get half of the short `drain_timeout`. The nodes must finish their own shutdown steps in
+/// the other half.
 #[tokio::test]
 async fn nodes_that_are_terminated_together_end_well_in_a_short_time_too() {
     let mut cluster = Cluster::builder(3).setting(&["drain_timeout"], "10s").start().await;

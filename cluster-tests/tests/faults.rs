@@ -1,5 +1,5 @@
-//! Nodes are stopped, killed, paused and replaced in random order while clients work: nothing that was acknowledged is
-//! lost, doubled or out of order, and the cluster needs nobody's help.
+//! Stops, kills, pauses and replaces nodes in random order under load. No acknowledged change may
+//! be lost, duplicated or reordered, and the cluster must recover without an operator.
 
 #![allow(clippy::print_stdout, reason = "a run that fails says how to repeat it")]
 
@@ -15,18 +15,18 @@ use tokio::time::Instant;
 
 use crate::load::{LoadedCluster, with_recovery};
 
-/// `FLOTILLA_FAULTS` asks for more of them.
+/// The default number of faults. `FLOTILLA_FAULTS` overrides it.
 const FAULTS: usize = 8;
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
-    /// SIGTERM, and a new start.
+    /// SIGTERM, then a restart.
     Stop,
-    /// `kill -9`, and a new start.
+    /// `kill -9`, then a restart.
     Kill,
-    /// The process stands still for longer than a lease.
+    /// The process is paused for longer than a lease.
     Pause,
-    /// `kill -9`, and a new start without data.
+    /// `kill -9`, then a restart without data.
     Replace,
 }
 
@@ -111,7 +111,7 @@ async fn served_client(cluster: &Cluster, id: &str) -> Client {
     .await
 }
 
-/// Waits until the cluster commits an emit of `probe`, and prints how long after the fault that was.
+/// Waits until the cluster commits an emit of `probe`, and prints the time since the fault.
 async fn wait_for_agreement(probe: &Client, began: Instant) {
     wait::until("agreement", async || probe.confirm("bcast", &[json!("probe")]).await).await;
     println!("agreement after {} ms", began.elapsed().as_millis());

@@ -1,15 +1,16 @@
-//! A disk that takes no more ends its node, which says why once, and starts again when there is room.
+//! Tests that a node with a full disk exits, logs the reason once, and can restart when there is
+//! space.
 
 use cluster_tests::cluster::Cluster;
 use cluster_tests::process::Process;
 use cluster_tests::wait;
 use serde_json::json;
 
-/// A node that repeats what cannot be, without a pause, writes thousands each second.
+/// A node that retried a failing write in a busy loop would log thousands of lines per second.
 const MAX_LOG_LINES: usize = 500;
 
-// The shell's limit, in blocks of 512 or 1024 bytes, stands in for the size of a disk: a write
-// beyond it fails, where it would otherwise end the process with a signal.
+// Simulates a full disk with the shell's file size limit, in blocks of 512 or 1024 bytes. SIGXFSZ
+// is ignored, so a write beyond the limit fails instead of killing the process.
 const LIMITED: &str = r#"trap "" XFSZ; ulimit -f 2048; exec "$@""#;
 
 #[tokio::test]
@@ -22,7 +23,7 @@ async fn a_node_whose_disk_is_full_ends_with_the_reason_and_starts_again_with_ro
     wait::until("the node to be ready", async || cluster.ready("n1").await).await;
     let ann = cluster.client("n1", "/").await;
     let text = "x".repeat(20_000);
-    // Each is in the log once it is confirmed; one of the first hundred or so no longer fits.
+    // Each acknowledged login is in the raft log. The limit is reached within about 100 logins.
     let mut kept = 0;
     while ann.confirm("login", &[json!(format!("{kept} {text}"))]).await.is_ok() {
         kept += 1;

@@ -1,4 +1,4 @@
-//! A cluster with clients that work all the time, and check that nothing is lost.
+//! Keeps a cluster under load from clients, and checks that nothing is lost.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -17,12 +17,12 @@ use tokio_util::task::TaskTracker;
 
 const CLIENTS: usize = 60;
 
-/// Emits, joins and session writes between two steps of a story.
+/// The number of emits, joins and session writes between two steps of a test.
 const PROGRESS: usize = 40;
 
 const WORK_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Settings that the clients need.
+/// Enables recovery in the namespace that the clients use.
 pub(crate) fn with_recovery(builder: Builder) -> Builder {
     let recovery = toml::Table::from_iter([("max_age".to_owned(), toml::Value::from("2m"))]);
     builder.setting(&["namespaces", RECOVERABLE, "recovery"], recovery)
@@ -77,7 +77,7 @@ pub(crate) struct LoadedCluster {
 }
 
 impl LoadedCluster {
-    /// All nodes are ready.
+    /// Connects the clients. All nodes must be ready.
     pub(crate) async fn new(cluster: Cluster) -> Self {
         let urls: Arc<[String]> = cluster.ids().iter().map(|id| cluster.url(id)).collect();
         let connect = |number| ReconnectingClient::connect(number, urls.clone());
@@ -98,7 +98,7 @@ impl LoadedCluster {
         self.reconnects.load(Ordering::Relaxed)
     }
 
-    /// A number of emits, joins and session writes, until they are acknowledged.
+    /// Emits, joins and writes the session until `PROGRESS` emits and writes are acknowledged.
     pub(crate) async fn work(&mut self) {
         tokio::join!(self.sender.send(PROGRESS), self.member.work(PROGRESS));
     }
@@ -120,7 +120,8 @@ impl LoadedCluster {
         tokio::join!(work, story).1
     }
 
-    /// Nodes understand each other's replicated and direct packets, acks and questions.
+    /// Checks that broadcasts, acks and room queries work between all nodes, with replicated and
+    /// with direct delivery.
     pub(crate) async fn assert_all_hear(&self) {
         for namespace in ["/", "/relay-direct"] {
             let mut clients = Vec::new();
@@ -136,8 +137,8 @@ impl LoadedCluster {
         }
     }
 
-    /// Checks that all clients have received each acknowledged emit once and in order, and that no join or session
-    /// write is lost.
+    /// Checks that all clients have received each acknowledged emit once and in order, and that no
+    /// join or session write is lost.
     pub(crate) async fn assert_nothing_lost(mut self) {
         self.work().await;
         self.end.cancel();

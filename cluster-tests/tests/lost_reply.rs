@@ -1,4 +1,5 @@
-//! A follower does not hear that what it proposed is committed, and proposes it again: it is delivered exactly once.
+//! Tests that a message is delivered exactly once if a follower misses its commit and proposes it
+//! again.
 
 use cluster_tests::client::EmitError;
 use cluster_tests::cluster::Cluster;
@@ -8,7 +9,8 @@ use serde_json::{Value, json};
 
 #[tokio::test]
 async fn a_message_whose_reply_was_lost_comes_exactly_once() {
-    // It hears nothing from the leader for two seconds, and is not to be given up for that.
+    // The follower gets nothing from the leader for two seconds. Long timeouts keep its lease valid
+    // and prevent an election.
     let builder = Cluster::builder(3)
         .proxied()
         .setting(&["cluster", "lease"], "10s")
@@ -40,11 +42,11 @@ async fn lose_one_reply(
         metrics.sum("flotilla_raft_proposals_repeated_total")
     };
     let before = repeated().await;
-    // Of what is committed a follower hears by the log alone, and the leader brings it.
+    // A follower learns of commits only through the log, which arrives in the leader's requests.
     links.requests(leader, follower, Flow::Hold);
     let say = ann.confirm("bcast", std::slice::from_ref(word));
     let lose = async {
-        // Bob is at the leader: when he hears it, it is committed.
+        // Bob is connected to the leader. When he receives the message, it has been committed.
         wait::until("the message to be committed and proposed again", async || {
             let heard = bob.received("msg").contains(word);
             let again = repeated().await > before;
@@ -54,7 +56,7 @@ async fn lose_one_reply(
         links.heal();
     };
     let (said, ()) = tokio::join!(say, lose);
-    // The emit may give up waiting; what it must not do is to be delivered again.
+    // The emit may time out, but it must not be delivered twice.
     let honest = match &said {
         Ok(()) => true,
         Err(EmitError::Refused(reason)) => reason == "Timeout",

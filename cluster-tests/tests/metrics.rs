@@ -1,11 +1,11 @@
-//! What happens in a cluster shows in the metrics of its nodes, in their values and not in their names alone.
+//! Tests that the values of the metrics follow the activity in a cluster.
 
 use cluster_tests::cluster::Cluster;
 use cluster_tests::metrics::Metrics;
 use cluster_tests::{traffic, wait};
 use serde_json::json;
 
-/// A node's metrics, once they are as `holds` wants them.
+/// Waits until the metrics of a node satisfy `holds`, and returns them.
 async fn metrics_when(cluster: &Cluster, node: &str, holds: impl Fn(&Metrics) -> bool) -> Metrics {
     wait::until(&format!("the metrics of {node}"), async || {
         let metrics = cluster.metrics(node).await.map_err(|error| error.to_string())?;
@@ -21,7 +21,7 @@ async fn what_clients_do_and_nodes_agree_on_is_shown() {
     let (leader, follower) = cluster.roles().await;
     let ann = cluster.client(&follower, "/").await;
     let bob = cluster.client(&leader, "/").await;
-    // Then the follower knows of both.
+    // After this broadcast, the follower knows both sockets.
     traffic::last_word(&bob, &[&ann]).await;
     let before = cluster.metrics(&follower).await.unwrap();
     assert_eq!(before.sum("flotilla_connections"), 1.0);
@@ -30,7 +30,7 @@ async fn what_clients_do_and_nodes_agree_on_is_shown() {
     assert_eq!(before.value(r#"flotilla_raft_role{role="follower"}"#), 1.0);
     assert_eq!(before.value(r#"flotilla_raft_role{role="leader"}"#), 0.0);
 
-    // Rooms are the cluster's: each socket's own, and one more.
+    // The gauge counts the rooms of the whole cluster, so a join on another node raises it.
     let rooms = before.sum("flotilla_rooms");
     bob.confirm("join", &[json!("den")]).await.unwrap();
     metrics_when(&cluster, &follower, |now| now.sum("flotilla_rooms") == rooms + 1.0).await;
@@ -43,7 +43,7 @@ async fn what_clients_do_and_nodes_agree_on_is_shown() {
     })
     .await;
     for (name, least) in [
-        // The bcast and the last word, and what answers them.
+        // The broadcasts of `bcast` and `last_word`, and the packets sent in response.
         ("flotilla_packets_received_total", 2.0),
         ("flotilla_packets_sent_total", 3.0),
         ("flotilla_received_bytes_total", 20.0),

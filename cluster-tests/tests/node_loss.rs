@@ -1,19 +1,19 @@
-//! `kill -9` of a follower, then of the leader, while messages flow: nothing acknowledged is lost,
-//! doubled or out of order.
+//! Kills a follower and then the leader with `kill -9` under load. No acknowledged message may be
+//! lost, duplicated or reordered.
 
 use cluster_tests::client::Client;
 use cluster_tests::cluster::Cluster;
 use cluster_tests::properties::{self, stretch};
 use cluster_tests::traffic::{self, Talker, heard};
 
-/// Two clients at one node: one that talks all the time, and one that only listens.
+/// Two clients of one node: one emits continuously, the other only receives.
 struct Table {
     node: String,
     talker: Talker,
     listener: Client,
 }
 
-// All are connected before the first one talks, so that each is to hear everything.
+// Connects all clients before the first emit, so that each must receive every message.
 async fn seat(cluster: &Cluster) -> Vec<Table> {
     let mut seats = Vec::new();
     for node in cluster.ids() {
@@ -33,7 +33,7 @@ async fn acknowledged_messages_survive_a_follower_and_then_the_leader() {
     survive_a_follower_and_then_the_leader("fsync").await;
 }
 
-/// Followers know of most commits by themselves.
+/// With this durability, followers infer most commits without waiting for the leader's notice.
 #[tokio::test]
 async fn acknowledged_messages_survive_a_follower_and_then_the_leader_where_nothing_is_synced() {
     survive_a_follower_and_then_the_leader("os").await;
@@ -48,7 +48,7 @@ async fn survive_a_follower_and_then_the_leader(durability: &str) {
     cluster.kill(&follower);
     progress(&tables, &[&follower]).await;
     cluster.restart(&follower).await;
-    // Someone who comes later hears all from then on.
+    // A client that connects later must receive all messages from then on.
     let late = cluster.client(&follower, "/").await;
     progress(&tables, &[&follower]).await;
 
@@ -80,7 +80,7 @@ async fn survive_a_follower_and_then_the_leader(durability: &str) {
     }
 }
 
-// Waits until each talker whose node was never killed has been acknowledged some more.
+// Waits for 50 more acks at each talker whose node was never killed.
 async fn progress(tables: &[Table], victims: &[&str]) {
     for table in tables.iter().filter(|table| !victims.contains(&table.node.as_str())) {
         table.talker.progress(50).await;

@@ -37,7 +37,7 @@ impl Operator {
         serde_json::from_str(&text).unwrap()
     }
 
-    /// Waits until the status that a node tells is as `holds` wants it.
+    /// Waits until the status of a node satisfies `holds`, and returns it.
     async fn status_when(&self, node: &str, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
         wait::until(&format!("{node} to tell {what}"), async || {
             let status = self.status(node).await;

@@ -1,4 +1,4 @@
-//! The packages of `make dist` hold all that a machine without a checkout needs.
+//! Tests that the packages of `make dist` work without a source checkout.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -21,7 +21,7 @@ async fn shell(directory: &Path, script: &str) -> String {
     text
 }
 
-/// The entry of a directory whose name ends so.
+/// Returns the directory entry whose name ends with `ending`.
 fn find(directory: &Path, ending: &str) -> PathBuf {
     let entries = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let mut found = entries.filter(|path| path.to_string_lossy().ends_with(ending));
@@ -37,7 +37,7 @@ async fn pack(directory: &Path, packer: &str) -> PathBuf {
     directory.join("dist")
 }
 
-/// Starts a single node by a command, and talks to it.
+/// Starts a single node with `command`, and checks that it serves the chat page and a client.
 async fn serves_the_chat(directory: &Path, command: &str) {
     let [listen, admin, cluster] = std::array::from_fn(|_| ports::free_address());
     let script = format!(
@@ -81,7 +81,7 @@ async fn archive_runs_where_it_is_unpacked() {
     serves_the_chat(&folder, "./flotilla --config deploy/single.toml").await;
 }
 
-/// With dpkg-deb, and as on a machine that has none.
+/// Builds the package with and without `dpkg-deb`.
 #[tokio::test]
 async fn debian_package_has_a_program_a_unit_and_settings_that_fit() {
     for packer in ["dpkg-deb", "no-dpkg-deb"] {
@@ -102,7 +102,7 @@ async fn debian_package_has_a_program_a_unit_and_settings_that_fit() {
 
         let root = directory.path().join("root");
         shell(&root, "usr/bin/flotilla --config etc/flotilla.toml --check-config").await;
-        // The program of the unit has to exist, so it is the one that was unpacked.
+        // `systemd-analyze` requires the program to exist, so point the unit at the unpacked one.
         let verify = "command -v systemd-analyze || exit 0
             unit=usr/lib/systemd/system/flotilla.service
             sed -i \"s|=/usr/bin/|=$PWD/usr/bin/|\" $unit

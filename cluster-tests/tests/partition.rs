@@ -1,4 +1,4 @@
-//! A node that is cut off from the others: nothing it acknowledges is lost, and it heals.
+//! Tests that a partitioned leader loses no acknowledged message, and rejoins afterwards.
 
 use cluster_tests::cluster::Cluster;
 use cluster_tests::properties::{self, stretch};
@@ -10,7 +10,7 @@ async fn a_leader_that_is_cut_off_acknowledges_nothing_that_is_lost() {
     cut_off_a_leader("fsync").await;
 }
 
-/// Followers know of most commits by themselves.
+/// With this durability, followers infer most commits without waiting for the leader's notice.
 #[tokio::test]
 async fn a_leader_that_is_cut_off_acknowledges_nothing_that_is_lost_where_nothing_is_synced() {
     cut_off_a_leader("os").await;
@@ -43,6 +43,6 @@ async fn cut_off_a_leader(durability: &str) {
     let sent: Vec<Sent> = sent_by_ann.into_iter().chain(sent_by_bob).collect();
     let whole = heard("cat", &cat);
     properties::assert_kept(&sent, &[heard("ann", &ann), whole.clone()]);
-    // Bob's connection may have been closed; what he heard until then has no gap.
+    // Bob's connection may have been closed. His messages up to that point must have no gap.
     stretch::check(&heard("bob", &bob), &whole).unwrap_or_else(|gap| panic!("{gap}"));
 }

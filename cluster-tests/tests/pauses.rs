@@ -1,4 +1,4 @@
-//! All nodes stand still for longer than a lease, as when their host is frozen, and go on.
+//! Pauses all nodes for longer than a lease, as if their host were frozen, and resumes them.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Two of three nodes are gone: honest answers, living connections, and healing.
+//! Tests the loss of two of three nodes: proposals fail with `NoQuorum`, connections stay open, and
+//! the cluster recovers when the nodes return.
 
 use cluster_tests::client::{Client, ConnectError, EmitError};
 use cluster_tests::cluster::Cluster;
@@ -44,12 +45,12 @@ async fn lose_all_but(cluster: &mut Cluster, last: &str) {
         other => Err(other),
     })
     .await;
-    // What needs no agreement goes on, for those who are connected.
+    // Operations that need no commit still work for connected clients.
     assert!(ann.is_connected() && bob.is_connected());
     assert_eq!(ann.call("echo", &[json!("still here")]).await.unwrap(), [json!("still here")]);
     bob.confirm("bcast", &[json!("direct")]).await.unwrap();
     assert_eq!(bob.wait_received("msg", 1).await, [json!("direct")]);
-    // New ones are sent elsewhere.
+    // New clients get a 503, so that they try another node.
     match Client::connect(&cluster.url(last)).await {
         Err(ConnectError::Http(503, _)) => {}
         other => panic!("a new handshake gets 503, not {other:?}"),

@@ -1,5 +1,5 @@
-//! A thousand clients under traffic, and `kill -9` of one node after the other, the last one with its
-//! disk: every client comes back to its socket, and has every message once and in order.
+//! Kills each node in turn with `kill -9` while 1,000 clients receive messages; the last node also
+//! loses its disk. Every client must recover its socket and get each message once and in order.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,4 +1,4 @@
-//! The relay's verbs on one node, over both transports, in both namespaces.
+//! Tests the events of the relay application on one node, over both transports, in both namespaces.
 
 use bytes::Bytes;
 use cluster_tests::client::{Client, ConnectError, Transport};

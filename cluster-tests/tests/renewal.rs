@@ -1,5 +1,5 @@
-//! A node that the others gave up while its clients stayed connected: once it heals it has their
-//! sockets again, on the connections that they have, and they have every message once and in order.
+//! Tests that a node which lost its lease reclaims its orphaned sockets. Their clients keep their
+//! connections, and get every message once and in order.
 
 use cluster_tests::client::Client;
 use cluster_tests::cluster::Cluster;
@@ -10,12 +10,12 @@ use serde_json::{Value, json};
 
 const NAMESPACE: &str = "/recoverable";
 
-/// How a node is lost to the others, though it has not ended.
+/// The reason why peers cannot reach a node whose process is still alive.
 #[derive(Clone, Copy)]
 enum Fault {
-    /// It does nothing for longer than its lease.
+    /// The process is paused for longer than its lease.
     Frozen,
-    /// It runs, and reaches nobody.
+    /// The node runs, but is partitioned from all peers.
     CutOff,
 }
 
@@ -81,7 +81,7 @@ fn others(cluster: &Cluster, victim: &str) -> Vec<String> {
     cluster.ids().into_iter().filter(|id| id != victim).collect()
 }
 
-/// Loses a node until the others have given it up, with so many recoverable sockets.
+/// Injects the fault, and waits until each peer reports at least `sockets` detached sockets.
 async fn lose(cluster: &mut Cluster, victim: &str, fault: Fault, sockets: usize) {
     let others = others(cluster, victim);
     match fault {
@@ -91,7 +91,7 @@ async fn lose(cluster: &mut Cluster, victim: &str, fault: Fault, sockets: usize)
     expect_detached(cluster, &others, |detached| detached >= sockets).await;
 }
 
-/// Waits until each of the nodes knows of as many sockets that are nobody's as it should.
+/// Waits until the number of detached sockets satisfies `is_right` on each of `nodes`.
 async fn expect_detached(cluster: &Cluster, nodes: &[String], is_right: impl Fn(usize) -> bool) {
     wait::until("the right number of sockets that are nobody's", async || {
         for id in nodes {
@@ -151,7 +151,7 @@ async fn lose_and_heal(mut cluster: Cluster, victim: &str, fault: Fault) {
     let renewed = renewed.value("flotilla_recoveries_total{outcome=\"renewed\"}");
     assert!(renewed >= 2.0, "{renewed} sockets were renewed");
 
-    // Nobody kept the socket of a namespace without recovery: its client must know.
+    // A socket in a namespace without recovery cannot be reclaimed, so its connection must close.
     plain.closed().await;
     let back = cluster.client(victim, "/").await;
     assert_eq!(back.call("echo", &[Value::from(1)]).await.unwrap(), [1]);

@@ -1,4 +1,5 @@
-//! Every node restarts, each once `/readyz` of the one before is 200: the cluster lives on, whatever the nodes keep.
+//! Tests that a cluster survives a rolling restart, whether or not the nodes keep their data. Each
+//! node restarts when `/readyz` of the previous one returns 200.
 
 use cluster_tests::cluster::Cluster;
 use cluster_tests::traffic;
@@ -11,19 +12,19 @@ enum Disk {
     Lost,
 }
 
-/// Nodes that keep nothing, by their own setting.
+/// With the durability `memory`, a node loses its log at each restart.
 #[tokio::test]
 async fn nodes_in_memory_are_restarted_one_after_the_other() {
     restart_all(Cluster::builder(3).durability("memory").start().await, Disk::Kept, true).await;
 }
 
-/// Containers without volumes.
+/// Simulates containers without volumes.
 #[tokio::test]
 async fn nodes_that_lose_their_disks_are_restarted_one_after_the_other() {
     restart_all(Cluster::start(3).await, Disk::Lost, true).await;
 }
 
-/// Machines that are replaced.
+/// Simulates the replacement of machines.
 #[tokio::test]
 async fn nodes_that_are_killed_and_lose_their_disks_are_replaced_one_after_the_other() {
     restart_all(Cluster::start(3).await, Disk::Lost, false).await;
@@ -48,7 +49,7 @@ async fn restart_all(mut cluster: Cluster, disk: Disk, in_good_order: bool) {
     assert_serving(&cluster).await;
 }
 
-/// Clients of all nodes hear each other.
+/// Checks that joins and a broadcast work for clients of all nodes.
 async fn assert_serving(cluster: &Cluster) {
     let mut clients = Vec::new();
     for id in cluster.ids() {
@@ -62,7 +63,7 @@ async fn assert_serving(cluster: &Cluster) {
     traffic::last_word(&clients[0], &all).await;
 }
 
-/// `raft.durability` is changed node by node. What was agreed stays, on each disk.
+/// Changes `raft.durability` node by node. Committed changes must stay on every disk.
 #[tokio::test]
 async fn nodes_keep_their_data_when_their_durability_changes() {
     let mut cluster = Cluster::builder(3).durability("fsync").start().await;
@@ -85,7 +86,7 @@ async fn nodes_keep_their_data_when_their_durability_changes() {
     }
 }
 
-/// The id of the node whose data this is.
+/// Reads the node id from the data directory.
 fn identity(cluster: &Cluster, id: &str) -> Value {
     let file = std::fs::read(cluster.data_dir(id).join("identity.json")).unwrap();
     serde_json::from_slice::<Value>(&file).unwrap()["node"].clone()

@@ -1,4 +1,4 @@
-//! Sessions belong to clients, not to nodes: they outlive sockets and nodes, lose no write, and end on all nodes.
+//! Tests that sessions outlive sockets and nodes, lose no write, and expire on all nodes.
 
 use cluster_tests::client::{Client, ConnectError, EmitError};
 use cluster_tests::cluster::{Builder, Cluster};
@@ -14,7 +14,7 @@ fn cluster() -> Builder {
         .setting(&["session", "index"], vec!["username"])
 }
 
-/// A client that shows what it was given before.
+/// Connects a client with a session token in its auth data.
 async fn with_token(cluster: &Cluster, node: &str, token: &str) -> Result<Client, ConnectError> {
     Client::builder(&cluster.url(node)).auth(json!({"session": token})).connect().await
 }
@@ -66,7 +66,7 @@ async fn concurrent_changes_from_three_nodes_lose_none() {
     for node in ["n2", "n3"] {
         clients.push(with_token(&cluster, node, &token).await.unwrap());
     }
-    // All are on their way before the first answer is looked at.
+    // Sends all increments concurrently, without waiting for acks in between.
     let key = [Value::from("count")];
     let changes = (0..CHANGES).map(|n| clients[n % clients.len()].confirm("increment", &key));
     for changed in join_all(changes).await {
@@ -103,7 +103,7 @@ async fn session_survives_kill_of_its_node_with_all_that_was_acknowledged() {
         assert_eq!(now["id"], shown["id"]);
         assert_eq!(now["object"]["username"], json!("ann"));
         let count = now["object"]["count"].as_u64().unwrap();
-        // The last one was on its way.
+        // The last increment was in flight, and may have been committed without an ack.
         assert!(count == acknowledged || count == acknowledged + 1, "{count} of {acknowledged}");
     }
     cluster.restart(&leader).await;
@@ -111,7 +111,8 @@ async fn session_survives_kill_of_its_node_with_all_that_was_acknowledged() {
     assert_eq!(session(&back).await["id"], shown["id"]);
 }
 
-/// Counts, one at a time, until the connection is lost; and how many were acknowledged by then.
+/// Increments a counter, one call at a time, until the connection is lost. The task returns the
+/// number of acknowledged increments; the receiver has the number so far.
 fn count_until_lost(
     client: Client,
 ) -> (tokio::task::JoinHandle<u64>, tokio::sync::watch::Receiver<u64>) {
@@ -134,7 +135,7 @@ async fn session_that_nobody_uses_ends_on_all_nodes() {
     let ann = cluster.client("n1", "/").await;
     ann.confirm("login", &["ann".into()]).await.unwrap();
     let shown = session(&ann).await;
-    // In the grace of its age it is found again, by whatever node.
+    // Until `max_age` has passed, the client finds its session again on any node.
     drop(ann);
     let back = with_token(&cluster, "n3", &token(&shown)).await.unwrap();
     assert_eq!(session(&back).await["object"], json!({"username": "ann"}));

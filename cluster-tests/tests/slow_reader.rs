@@ -1,5 +1,5 @@
-//! Clients that read nothing: they are disconnected at the bound, and cost others neither time nor
-//! the node memory.
+//! Tests that clients which do not read are disconnected at the outbox limit, without delaying
+//! other clients or leaking memory.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ async fn clients_that_do_not_read_are_disconnected_and_leave_nothing_behind() {
     let mut resident = Vec::new();
     for round in 1..=ROUNDS {
         let mut slow = Vec::new();
-        // What was sent to those before may still be on its way to their node.
+        // Uses a new room, because packets of the previous round may still be in flight.
         let room = format!("slow {round}");
         for _ in 0..SLOW {
             slow.push(connect_slow(&cluster.url("n2"), &room).await);
@@ -38,10 +38,10 @@ async fn clients_that_do_not_read_are_disconnected_and_leave_nothing_behind() {
         let pid = cluster.process("n2").pid();
         resident.push(resident_kib(pid));
     }
-    // The first rounds fill what an allocator keeps.
+    // Skips the first rounds, in which the allocator's caches grow.
     let (early, late) = (resident[2], resident[ROUNDS - 1]);
     assert!(late < early + 16 * 1024, "resident memory after each round, in KiB: {resident:?}");
-    // Their ends are agreed a moment after their connections are closed.
+    // The removal of the sockets is committed shortly after their connections close.
     wait::until("all of them to be gone", async || {
         let metrics = cluster.metrics("n2").await.unwrap();
         let left = ["flotilla_connections", "flotilla_sockets", "flotilla_outbox_packets"]
@@ -51,8 +51,8 @@ async fn clients_that_do_not_read_are_disconnected_and_leave_nothing_behind() {
     .await;
 }
 
-/// Sends to the room of the slow ones until they are disconnected, and nothing waits beyond the
-/// bound; how long an echo of someone else at their node took meanwhile, the median of all.
+/// Emits to `room` until the slow clients are disconnected, and checks that no outbox exceeds its
+/// limit. Returns the median echo latency of `bob`, who is on the same node as they are.
 async fn flood(
     cluster: &Cluster,
     ann: &Client,
@@ -81,7 +81,7 @@ async fn flood(
     }
 }
 
-/// A client in `room` whose stream holds little, and which reads no more.
+/// Connects a client with a small receive buffer. The client joins `room` and then stops reading.
 async fn connect_slow(url: &str, room: &str) -> WebSocketStream<TcpStream> {
     let address = url.strip_prefix("http://").unwrap();
     let socket = TcpSocket::new_v4().unwrap();

@@ -8,7 +8,8 @@ async fn nodes_become_one_cluster_whoever_comes_first() {
     for order in [["n1", "n2", "n3"], ["n3", "n1", "n2"], ["n2", "n3", "n1"]] {
         let mut cluster = Cluster::builder(3).prepare().unwrap();
         cluster.start_node(order[0]);
-        // One of three is no majority: it serves probes and says that it is not ready.
+        // One of three nodes is not a majority. It answers probes, and reports that it is not
+        // ready.
         wait::until("the first node to answer 503", async || match cluster.ready(order[0]).await {
             Err(reason) if reason.starts_with("503") => Ok(()),
             other => Err(other),
@@ -27,7 +28,8 @@ async fn nodes_that_start_at_once_become_one_cluster() {
     expect_one(&cluster).await;
 }
 
-// One leader, and what one says all hear, in one order: two clusters could not do that.
+// Checks that there is one leader, and that all clients get all broadcasts in the same order. Two
+// separate clusters would fail this.
 async fn expect_one(cluster: &Cluster) {
     cluster.leader().await;
     let mut clients = Vec::new();

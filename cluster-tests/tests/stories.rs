@@ -1,7 +1,7 @@
-//! Stories of several real nodes with faults, a file for each: a new one needs its `mod` here.
+//! Tests of several node processes with faults. A new file needs a `mod` line here.
 //!
-//! They run one after the other (`--test-threads=1`): each starts several nodes, and has to be able to tell a lost
-//! lease from a busy machine.
+//! The tests run one at a time (`--test-threads=1`). Each starts several nodes, and on a busy
+//! machine a node could lose its lease without any injected fault.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 

@@ -1,4 +1,4 @@
-//! `kill -9` of all nodes, and a new start: what was acknowledged is in the log.
+//! Tests that acknowledged changes are in the log after `kill -9` and a restart of all nodes.
 
 use cluster_tests::client::Client;
 use cluster_tests::cluster::Cluster;
@@ -9,7 +9,7 @@ async fn acknowledged_sessions_and_memberships_outlive_all_nodes() {
     outlive_all_nodes("fsync").await;
 }
 
-/// Followers know of most commits by themselves.
+/// With this durability, followers infer most commits without waiting for the leader's notice.
 #[tokio::test]
 async fn acknowledged_sessions_and_memberships_outlive_all_nodes_where_nothing_is_synced() {
     outlive_all_nodes("os").await;
@@ -32,8 +32,8 @@ async fn outlive_all_nodes(durability: &str) {
     for id in cluster.ids() {
         cluster.kill(&id);
     }
-    // What is known to be committed is on a majority of the disks. The very last change may not
-    // be known as such yet; it is counted below.
+    // Changes that are known to be committed are on a majority of the disks. The last change may
+    // not be marked as committed yet, so it is counted after the restart.
     let states = inspect_all(&cluster).await;
     for id in &ids {
         expect_majority(&states, id, |state| rooms(state, id).contains(&"den".to_owned()));
@@ -52,7 +52,7 @@ async fn outlive_all_nodes(durability: &str) {
     for name in names {
         expect_majority(&states, name, |state| has_session(state, name));
     }
-    // Every change was acknowledged once, and is there once; the late one's login is one more.
+    // Each acknowledged change was applied exactly once. The login of `late` adds a session write.
     let counts =
         [("join", 2 * names.len()), ("leave", names.len()), ("session_put", names.len() + 1)];
     for (kind, count) in counts {

@@ -1,5 +1,5 @@
-//! A cluster is upgraded from the last release node by node, and partly back, while clients work: nothing that was
-//! acknowledged is lost, and clients that reconnect miss nothing.
+//! Tests a rolling upgrade from the last release, and a partial rollback, under load. No
+//! acknowledged change may be lost, and clients that reconnect must miss no message.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,8 @@ const RELEASED_LEVEL: u32 = 1;
 struct Upgrade(LoadedCluster);
 
 impl Upgrade {
-    /// Stops a node in good order and starts it with another program (`None`: this version's), under load.
+    /// Stops a node gracefully and restarts it with `binary`, under load. `None` selects the
+    /// current version.
     async fn replace(&mut self, id: &str, binary: Option<PathBuf>) {
         let load = &mut self.0;
         let before = load.reconnects();
@@ -73,7 +74,7 @@ async fn story() {
     upgrade.0.work().await;
     upgrade.replace("n1", None).await;
     upgrade.replace("n2", None).await;
-    // The way back is open as long as one node has the old version.
+    // A rollback is possible as long as one node runs the old version.
     upgrade.replace("n1", Some(released.clone())).await;
     upgrade.replace("n2", Some(released)).await;
     upgrade.replace("n3", None).await;
@@ -85,7 +86,7 @@ async fn story() {
     upgrade.0.assert_nothing_lost().await;
 }
 
-/// Whether `now` has all that `then` has; what is new since may come on top.
+/// Checks that `now` contains everything in `then`. Objects in `now` may have additional keys.
 fn assert_has(now: &Value, then: &Value, place: &str) {
     match (now, then) {
         (Value::Object(now), Value::Object(then)) => {

@@ -1,4 +1,5 @@
-//! Clients of a direct namespace are let in before the cluster knows them, and miss nothing by it.
+//! Tests early accept: in a direct namespace, a node answers a CONNECT before its commit, and the
+//! client misses no packet.
 
 use cluster_tests::client::EmitError;
 use cluster_tests::cluster::Cluster;
@@ -15,14 +16,15 @@ async fn who_has_just_come_is_reached_from_every_node_and_knows_itself() {
     let ann = cluster.client("n1", DIRECT).await;
     for round in 0..ROUNDS {
         let node = ["n1", "n2", "n3"][round % 3];
-        // The only one at its node, but for n1.
+        // Bob is the only client of his node, except on n1.
         let bob = cluster.client(node, DIRECT).await;
         let words = [json!(["to you", round]), json!(["to all", round])];
         ann.confirm("dm", &[json!(bob.id()), words[0].clone()]).await.unwrap();
         ann.confirm("bcast", &[words[1].clone()]).await.unwrap();
         wait::until("both words", async || {
             let mut heard = bob.received("msg");
-            // A node that was behind may have let bob in before the last round's.
+            // A lagging node may have accepted Bob before it delivered the previous round's
+            // broadcast.
             heard.retain(|word| word[1] == json!(round));
             wait::holds(heard == words, heard)
         })
@@ -98,7 +100,8 @@ async fn who_cannot_be_made_known_stays_and_is_made_known_later() {
     traffic::expect_room(ann.id(), &[&ann], &[&ann]).await;
     cluster.kill("n2");
     cluster.kill("n3");
-    // Until its lease has run out the node hopes for the best, and that is much longer than a handshake.
+    // The node accepts clients early until its lease expires, which takes much longer than a
+    // handshake.
     let bob = cluster.client("n1", DIRECT).await;
     let echoed = bob.call("echo", &[json!("anyone?")]).await.unwrap();
     assert_eq!(echoed, [json!("anyone?")], "once it is clear that nobody is there to agree");
@@ -113,7 +116,7 @@ async fn who_cannot_be_made_known_stays_and_is_made_known_later() {
     cluster.start_node("n3");
     cluster.wait_all_ready().await;
     let cat = cluster.client("n2", DIRECT).await;
-    // The node may have been given up meanwhile, and then its clients have to come back.
+    // The node may have been declared dead in the meantime. Then its clients must reconnect.
     wait::until("the others to know of bob, or bob to know of it", async || {
         let found = cat.call("who", &[json!(bob.id())]).await;
         wait::holds(!bob.is_connected() || found == Ok(vec![json!([bob.id()])]), found)
