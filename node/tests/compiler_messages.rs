@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Code that must not compile, and a part of what the compiler has to say about it.
+/// Code that must not compile, and a part of the expected error message.
 const MISTAKES: [(&str, &str); 8] = [
     (r#"io.of("/").on("a", async |_: Socket, room: String| drop(room))"#, "cannot take `"),
     (r#"io.of("/").on("a", greet)"#, "a handler cannot take `&str`"),
@@ -47,7 +47,8 @@ fn compile(code: &str) -> String {
     let program = std::env::current_exe().unwrap();
     let dependencies = program.parent().unwrap();
     let output = Command::new(Path::new(env!("CARGO")).with_file_name("rustc"))
-        // The library names its files from here. The compiler quotes them.
+        // The library's source paths are relative to this directory. The compiler needs the files
+        // to quote them.
         .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."))
         .args(["--edition=2024", "--crate-type=lib", "--emit=metadata", "--cap-lints=allow"])
         .arg(format!("-Ldependency={}", dependencies.display()))

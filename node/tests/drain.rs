@@ -100,7 +100,7 @@ async fn clients_leave_one_after_the_other() {
     node.node.drain().await.unwrap();
     let left = left.lock().unwrap();
     assert_eq!(left.len(), CLIENTS);
-    // So few clients leave at ten in a second.
+    // With so few clients, the node disconnects ten per second.
     for (turn, left) in (0..).zip(left.iter()) {
         let earliest = Duration::from_millis(100) * turn;
         assert!(*left - begun >= earliest, "client {turn} left after {:?}", *left - begun);
@@ -171,7 +171,7 @@ async fn client_gets_its_pending_acks_before_it_is_disconnected() {
     drained.await.unwrap().unwrap();
 }
 
-/// Answers each `overlap` when the next one or `finish` comes, so one ack is always due.
+/// Acks each `overlap` only when the next one or `finish` arrives, so one ack is always pending.
 pub(crate) fn answer_late(io: &Io) {
     let previous = Arc::new(Mutex::new(None::<Ack>));
     let last = previous.clone();

@@ -14,7 +14,7 @@ use crate::common::roaming::{self, Answer};
 use crate::common::{TestNode, start_with, until};
 use crate::support::{self, Node};
 
-/// More than anybody can send in the time in which one more is allowed.
+/// Enough attempts to exceed a rate limit: they arrive faster than the limit allows new ones.
 const MANY: usize = 50;
 
 async fn start(change: impl FnOnce(&mut Config)) -> TestNode {

@@ -29,7 +29,7 @@ fn links(text: &str) -> impl Iterator<Item = &str> {
     text.split("](").skip(1).filter_map(|rest| rest.split([')', ' ']).next())
 }
 
-/// As GitHub makes the anchor of a heading, of whose links only the text counts.
+/// Returns the anchor that GitHub generates for a heading. A link contributes only its text.
 fn anchor(heading: &str) -> String {
     let is_kept = |c: &char| c.is_alphanumeric() || [' ', '-', '_'].contains(c);
     let (text, _target) = heading.split_once("](").unwrap_or((heading, ""));

@@ -46,7 +46,7 @@ async fn headers_of_proxies_count_only_if_they_are_trusted() {
     let node = behind(r#"["10.0.0.0/8", "127.0.0.1"]"#).await;
     assert_eq!(seen(&node, FORWARDED).await, ("203.0.113.7".to_owned(), true));
     assert_eq!(seen(&node, "").await, ("127.0.0.1".to_owned(), false));
-    // The first part comes from the client, which cannot hide its address by it.
+    // The client controls the first entry, but cannot use it to hide its address.
     let appended = "X-Forwarded-For: münchen, 203.0.113.7\r\n";
     assert_eq!(seen(&node, appended).await.0, "203.0.113.7");
     let node = behind("true").await;
@@ -56,7 +56,7 @@ async fn headers_of_proxies_count_only_if_they_are_trusted() {
 
 #[tokio::test]
 async fn embedding_application_says_what_came_by_tls() {
-    /// Stands for the application's knowledge about a stream.
+    /// The extension in which the application records whether a stream uses TLS.
     #[derive(Clone, Copy)]
     struct Tls(bool);
     let node = behind("false").await;

@@ -1,4 +1,4 @@
-//! docs/socketio.md names, for each row of what Socket.IO offers, the test that shows it: all of them exist.
+//! Checks that every test named in the feature tables of `docs/socketio.md` exists.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
 
-/// The text of all files below a folder whose names end so.
+/// Concatenates all files below `folder` that have this extension.
 fn texts(folder: &Path, extension: &str) -> String {
     let mut all = String::new();
     for entry in fs::read_dir(folder).unwrap() {
@@ -21,12 +21,12 @@ fn texts(folder: &Path, extension: &str) -> String {
     all
 }
 
-/// What stands between these marks, each once.
+/// Returns the text between each pair of `mark` characters.
 fn between(text: &str, mark: char) -> impl Iterator<Item = &str> {
     text.split(mark).skip(1).step_by(2)
 }
 
-/// The last cells of the rows whose table has tests.
+/// Returns the last cell of each row, for all tables whose last column is "Test".
 fn test_cells(page: &str) -> Vec<&str> {
     let mut has_tests = false;
     let mut cells = Vec::new();
@@ -69,7 +69,7 @@ fn each_row_names_a_test_that_exists() {
             Some(beginning) => rust.contains(&format!("fn {beginning}")),
             None => rust.contains(&format!("fn {name}(")),
         },
-        // What the name of a script begins with is its group's.
+        // A script name may start with its group and a colon. Search only for the rest.
         None => {
             let name = name.trim_matches(['…', ' ', ':']);
             elsewhere.contains(name.rsplit(": ").next().unwrap())

@@ -470,7 +470,7 @@ async fn emit_with_ack_returns_the_answer_or_an_error() {
     client.send(r#"22["ask wrongly"]"#).await;
     client.answer(r#"["shape"]"#, "[3]").await;
     client.expect("32[true]").await;
-    // An ack for which there was no question.
+    // An ack that the server did not request.
     client.send("377[1]").await;
     client.send(r#"23["ask me"]"#).await;
     client.answer(r#"["sum",1,2]"#, "[3]").await;

@@ -302,7 +302,7 @@ async fn one_dynamic_namespace_too_many_is_refused_and_the_connection_stays_open
     client.ask("/d-more", "").await;
     client.expect(&format!(r#"4/d-more,{{"message":"{message}"}}"#)).await;
     client.connect("/other", "").await;
-    // One that the client leaves makes room for another.
+    // After leaving one namespace, the client can connect to another.
     client.send("1/d-7,").await;
     client.connect("/d-more", "").await;
 }

@@ -68,7 +68,7 @@ async fn error_of_a_handler_is_the_ack_unless_there_is_another() {
     assert!(client.so_far().await.is_empty(), "a second answer");
 }
 
-/// What the log of a test has written.
+/// The captured log output of a test.
 #[derive(Clone, Default)]
 struct Written(Arc<Mutex<Vec<u8>>>);
 

@@ -1,4 +1,4 @@
-//! Tests that clients are not read while too much waits for their worker.
+//! Tests that a node stops reading from clients while the queue for their worker is full.
 
 use serde_json::json;
 
