@@ -33,7 +33,7 @@ async fn acknowledged_messages_survive_a_follower_and_then_the_leader() {
     survive_a_follower_and_then_the_leader("fsync").await;
 }
 
-/// With this durability, followers infer most commits without waiting for the leader's notice.
+/// With the durability `os`, nodes acknowledge log entries without an `fsync`.
 #[tokio::test]
 async fn acknowledged_messages_survive_a_follower_and_then_the_leader_where_nothing_is_synced() {
     survive_a_follower_and_then_the_leader("os").await;

@@ -10,7 +10,7 @@ async fn a_leader_that_is_cut_off_acknowledges_nothing_that_is_lost() {
     cut_off_a_leader("fsync").await;
 }
 
-/// With this durability, followers infer most commits without waiting for the leader's notice.
+/// With the durability `os`, nodes acknowledge log entries without an `fsync`.
 #[tokio::test]
 async fn a_leader_that_is_cut_off_acknowledges_nothing_that_is_lost_where_nothing_is_synced() {
     cut_off_a_leader("os").await;

@@ -9,7 +9,7 @@ async fn acknowledged_sessions_and_memberships_outlive_all_nodes() {
     outlive_all_nodes("fsync").await;
 }
 
-/// With this durability, followers infer most commits without waiting for the leader's notice.
+/// With the durability `os`, nodes acknowledge log entries without an `fsync`.
 #[tokio::test]
 async fn acknowledged_sessions_and_memberships_outlive_all_nodes_where_nothing_is_synced() {
     outlive_all_nodes("os").await;
