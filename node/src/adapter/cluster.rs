@@ -278,5 +278,5 @@ pub(super) enum AckReport {
     Answer(Option<Payload>),
 }
 
-/// Must not wait, because it runs in the tasks that deliver packets.
+/// Handles a notice. Must not wait, because it runs in the tasks that deliver packets.
 pub(super) type NoticeHandler = Box<dyn Fn(NodeId, &Payload) + Send + Sync>;

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::acks::Requester;
-use super::local::Plane;
+use super::local::room_membership::Plane;
 use super::namespace::Adapter;
 use super::namespace::fan_out::{Outgoing, OutgoingEvents};
 use super::packets::emit_flags::EmitFlags;

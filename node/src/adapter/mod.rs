@@ -7,10 +7,9 @@
 //!
 //! - `packets`: encodes packets for clients, and queues them for each connection.
 //! - `local`: the sockets and rooms of one namespace on this node.
-//! - `acks`: collects the answers of clients and of other nodes.
-//! - `namespace`: the operations of one namespace, such as emit, join and disconnect.
-//! - `new_sockets`, `recovery`, `without_log`: more operations of a namespace, each with its own
-//!   rules.
+//! - `acks`: acks in both directions, and questions between nodes.
+//! - `namespace`: the operations of one namespace, such as connect, emit, join and disconnect.
+//! - `recovery`: gives a client that lost its connection its socket back.
 //! - `delivery`: the task that acts on committed changes of one namespace.
 //! - `cluster`: all adapters of this node, and what they share.
 
@@ -26,10 +25,11 @@ pub use acks::Answers;
 pub use acks::ack_collectors::AnswersFuture;
 pub use acks::questions::{Asked, Reply};
 pub use cluster::Cluster;
+pub use local::Local;
 pub use local::phase::Phase;
 pub use local::recipient::{Recipient, SocketHandler};
 pub use local::room_events::RoomEvent;
-pub use local::{Local, Plane};
+pub use local::room_membership::Plane;
 pub use namespace::Adapter;
 pub use namespace::new_sockets::ConnectSession;
 pub use packets::emit_flags::{DeliveryMode, EmitFlags};

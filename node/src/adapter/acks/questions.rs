@@ -67,7 +67,7 @@ impl std::fmt::Debug for Reply {
     }
 }
 
-/// The queue of questions from other nodes. The receiver is here until [`Cluster::questions`] takes
+/// The queue of questions from other nodes. The receiver is here until `Cluster::questions` takes
 /// it.
 #[derive(Debug)]
 pub(in crate::adapter) struct Questions {

@@ -73,10 +73,10 @@ impl Local {
         let replaced = std::mem::replace(&mut socket.session, session.clone());
         shard.reindex(slot, replaced.as_deref(), session.as_deref());
         for room in before.iter().filter(|room| !rooms.contains(room)) {
-            shard.change(slot, room, |membership| membership.set_agreed(false));
+            shard.change(slot, room, |membership| membership.apply_committed(false));
         }
         for room in rooms {
-            shard.change(slot, room, |membership| membership.set_agreed(true));
+            shard.change(slot, room, |membership| membership.apply_committed(true));
         }
     }
 }

@@ -11,7 +11,7 @@
 //! | `Gone` | the end of the socket, for any reason | has nothing left to do |
 //!
 //! Any task may move a socket forward, and phases may be skipped. The connection's task acts on the
-//! new phase in `Connection::handle_phase`, and passes it on to the protocol core.
+//! new phase in `server/connection/socket_phases.rs`, and passes it on to the protocol core.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -38,6 +38,23 @@ pub enum Phase {
     NotRecovered = 6,
     /// The socket has ended.
     Gone = 7,
+}
+
+impl Phase {
+    /// Whether the socket has connected, and its connection has not ended it yet.
+    pub(in crate::adapter) fn has_connected(self) -> bool {
+        matches!(self, Self::Connected | Self::Disconnected | Self::Closed)
+    }
+
+    /// Whether the client has got its CONNECT, and has not been disconnected since.
+    pub(in crate::adapter) fn is_accepted(self) -> bool {
+        matches!(self, Self::Provisional | Self::Connected)
+    }
+
+    /// Whether the socket was refused or disconnected, or has ended.
+    pub(crate) fn is_ending(self) -> bool {
+        !matches!(self, Self::Connecting | Self::Provisional | Self::Connected)
+    }
 }
 
 /// The phase of one socket, shared by tasks. It begins at [`Phase::Connecting`].

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 
 use super::phase::{Phase, SharedPhase};
-use crate::adapter::acks::pending_answers::OverdueEvent;
+use crate::adapter::acks::overdue_event::OverdueEvent;
 use crate::adapter::acks::{PendingAcks, Requester};
 use crate::adapter::packets::outbox::Outbox;
 use crate::socketio::Payload;
@@ -29,8 +29,7 @@ pub trait SocketHandler: Any + Send + Sync {
 
 /// One local socket: its outbox, its phase, and the acks that its client has not sent yet.
 ///
-/// The namespace's delivery task moves the phase in log order, and wakes the connection's task,
-/// which acts on it.
+/// A task that moves the phase forward also wakes the connection's task, which acts on it.
 #[derive(Debug)]
 pub struct Recipient {
     pub id: SocketId,

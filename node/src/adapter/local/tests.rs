@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::*;
 use crate::adapter::packets::outbox::{Outbox, OutboxLimits};
+use crate::state::LogPosition;
 use crate::state::SessionFilter;
 
 fn recipient() -> Arc<Recipient> {
@@ -202,7 +203,7 @@ struct Model(BTreeMap<usize, ModelSocket>);
 #[derive(Clone, Debug, Default)]
 struct ModelSocket {
     session: Option<i64>,
-    agreed: BTreeSet<usize>,
+    replicated: BTreeSet<usize>,
     /// For each room: how many calls have no answer yet, and whether the last one was a join.
     calls: BTreeMap<usize, (usize, bool)>,
 }
@@ -212,7 +213,7 @@ impl ModelSocket {
         let called = self.calls.get(&room).filter(|(pending, _)| *pending > 0);
         match (plane, called) {
             (Plane::Direct, Some((_, joined))) => *joined,
-            _ => self.agreed.contains(&room),
+            _ => self.replicated.contains(&room),
         }
     }
 }
@@ -319,7 +320,7 @@ fn take_step(local: &Local, sockets: &[Arc<Recipient>], model: &mut Model, step:
             let value_object = value.and_then(|n| session(json!({"n": n})));
             local.insert(sockets[socket].clone(), &names, value_object, |_| {});
             let calls = BTreeMap::new();
-            model.0.insert(socket, ModelSocket { session: value, agreed: rooms, calls });
+            model.0.insert(socket, ModelSocket { session: value, replicated: rooms, calls });
         }
         Step::Remove { socket } => {
             let was_there = model.0.remove(&socket).is_some();
@@ -342,9 +343,9 @@ fn take_step(local: &Local, sockets: &[Arc<Recipient>], model: &mut Model, step:
             local.set_agreed(&id(socket), &[name(room)], joins);
             let Some(row) = model.0.get_mut(&socket) else { return };
             if joins {
-                row.agreed.insert(room)
+                row.replicated.insert(room)
             } else {
-                row.agreed.remove(&room)
+                row.replicated.remove(&room)
             };
         }
         Step::Settle { socket, room } => {

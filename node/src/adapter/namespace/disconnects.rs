@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use super::Adapter;
 use crate::adapter::cluster::AckReport;
-use crate::adapter::local::Plane;
 use crate::adapter::local::phase::Phase;
 use crate::adapter::local::recipient::Recipient;
+use crate::adapter::local::room_membership::Plane;
 use crate::raft::Receipt;
 use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
@@ -23,7 +23,7 @@ impl Adapter {
     pub(in crate::adapter) fn end(&self, recipient: &Recipient, end: Change) {
         let mut connecting = self.connecting();
         let was_connecting = connecting.remove(&(recipient.id, recipient.claim)).is_some();
-        let was_connected = (Phase::Connected..Phase::Rejected).contains(&recipient.phase());
+        let was_connected = recipient.phase().has_connected();
         recipient.advance(Phase::Gone);
         // The end is urgent only if clients can recover sockets: then the cluster must know at once
         // that this socket has ended or is free.

@@ -8,8 +8,8 @@ use bytestring::ByteString;
 use super::Adapter;
 use crate::adapter::acks::Requester;
 use crate::adapter::cluster::AckReport;
-use crate::adapter::local::Plane;
 use crate::adapter::local::recipient::Recipient;
+use crate::adapter::local::room_membership::Plane;
 use crate::adapter::packets::emit_flags::EmitFlags;
 use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::packets::projection::{Part, Projection, Projector};
@@ -40,7 +40,7 @@ impl OutgoingEvents {
 /// A packet that is to be delivered to this node's sockets.
 #[derive(Clone, Copy)]
 pub(in crate::adapter) struct Outgoing<'a> {
-    /// Its position in the log. `None` for a direct packet.
+    /// Its position in the log. `None` for a direct packet, and for one that skips the log.
     pub(in crate::adapter) place: Option<LogPosition>,
     pub(in crate::adapter) target: &'a Target,
     pub(in crate::adapter) payload: &'a Payload,
@@ -117,13 +117,13 @@ impl Adapter {
         let Outgoing { place, target, plane, flags, .. } = outgoing;
         let stamp = self.stamp(place);
         let mut encoded: Vec<[Option<Arc<Encoded>>; 2]> = vec![[None, None]; parts.len()];
-        let tells_apart = self.recovery.is_some();
+        let marks_last_part = self.recovery.is_some();
         let any_outgoing_listeners = self.any_outgoing_listeners();
         let mut events = OutgoingEvents::default();
         let rooms: Vec<&[ByteString]> = parts.iter().map(|part| part.rooms.as_slice()).collect();
         let excluding = Target { rooms: Rooms::new(), ..target.clone() };
         self.local.visit_parts(&rooms, &excluding, plane, |recipient, part, is_last| {
-            let is_last = is_last || !tells_apart;
+            let is_last = is_last || !marks_last_part;
             let packet = encoded[part][usize::from(is_last)].get_or_insert_with(|| {
                 let payload = stamp.of_part(&parts[part], is_last);
                 self.encode_event(None, &payload, flags)
@@ -140,13 +140,13 @@ impl Adapter {
         events
     }
 
-    /// The parts of a packet that a socket missed. `has` is the key of the last part that its
+    /// The parts of a packet that a socket missed. `last_key` is the key of the last part that its
     /// client has already. `None` if the socket gets the packet itself.
     pub(in crate::adapter) fn missed_parts(
         &self,
         packet: &KeptPacket,
         backlog: &Backlog,
-        has: Option<u32>,
+        last_key: Option<u32>,
     ) -> Option<Vec<Payload>> {
         let projections = self.projections.load();
         if projections.is_empty() {
@@ -166,7 +166,7 @@ impl Adapter {
             return None;
         }
         parts.sort_by_key(|part| part.key);
-        parts.retain(|part| has.is_none_or(|has| part.key > has));
+        parts.retain(|part| last_key.is_none_or(|last_key| part.key > last_key));
         let stamp = self.stamp(Some(packet.place));
         let last = parts.len().saturating_sub(1);
         let stamped = parts.iter().enumerate();

@@ -22,8 +22,8 @@ impl Adapter {
     fn propose_rooms(self: &Arc<Self>, socket: SocketId, rooms: Rooms, joins: bool) -> Receipt {
         self.local.begin_call(&socket, &rooms, joins);
         let (waiter, receipt) = Receipt::pending();
-        let called = (self.clone(), rooms.clone());
-        let waiter = waiter.then(move |_answer| called.0.local.end_call(&socket, &called.1));
+        let (adapter, called_rooms) = (self.clone(), rooms.clone());
+        let waiter = waiter.then(move |_answer| adapter.local.end_call(&socket, &called_rooms));
         let change =
             if joins { Change::Join { socket, rooms } } else { Change::Leave { socket, rooms } };
         self.cluster.raft.proposals().propose_with(change, waiter);
@@ -31,7 +31,7 @@ impl Adapter {
     }
 
     pub fn join_matching(self: &Arc<Self>, target: Target, rooms: Rooms) -> Receipt {
-        self.propose_joins(Change::JoinMatching {
+        self.propose_join_matching(Change::JoinMatching {
             namespace: self.name.clone(),
             target: target.into(),
             rooms,

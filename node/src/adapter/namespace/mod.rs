@@ -1,6 +1,9 @@
-//! The adapter of one namespace on one node: emits, joins, leaves and disconnects.
+//! The adapter of one namespace on one node. This file has its state. Its operations are in:
 //!
-//! x
+//! - `new_sockets`, `joins`, `disconnects`: propose the changes of sockets.
+//! - `emits`: chooses the way of a packet. `without_log` is the shortcut of a single node.
+//! - `fan_out`: puts a packet into the outboxes of this node.
+//! - `ordered_acks`: queues the ack of a handler behind its emits.
 
 pub(super) mod disconnects;
 pub(super) mod emits;
@@ -18,10 +21,11 @@ use tokio::sync::mpsc;
 
 use super::acks::ack_order::PendingPackets;
 use super::cluster::Cluster;
+use super::local::Local;
 use super::local::connecting::ConnectingMap;
 use super::local::phase::Phase;
 use super::local::recipient::Recipient;
-use super::local::{Local, Plane};
+use super::local::room_membership::Plane;
 use super::packets::emit_flags::DeliveryMode;
 use super::packets::encoded::Encoded;
 use super::packets::encoder::Encoder;
@@ -34,6 +38,15 @@ use crate::socketio::codec::Kind;
 use crate::state::{Change, Namespace, NodeId, SocketId, State, Target};
 
 /// The adapter of one namespace on this node.
+///
+/// A thread that needs several locks takes them in this order:
+///
+/// 1. `delivery_lock`
+/// 2. `delivered` of the recovery
+/// 3. `connecting`
+/// 4. `pending_packets`
+/// 5. a shard of `local`
+/// 6. an outbox, or the pending acks of a socket
 pub struct Adapter {
     pub(super) name: Namespace,
     pub(super) mode: DeliveryMode,
@@ -52,7 +65,7 @@ pub struct Adapter {
     pub(super) inbound: mpsc::Sender<(NodeId, Broadcast)>,
     pub(super) unhandled: UnhandledBatches,
     /// Held by the thread that acts on a committed change or packet, so that these are handled one
-    /// after the other. See [`without_log`](super::without_log).
+    /// after the other. See [`without_log`].
     pub(super) delivery_lock: Mutex<()>,
     pub(super) cluster: Arc<Cluster>,
 }

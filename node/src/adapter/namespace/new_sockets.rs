@@ -114,7 +114,8 @@ impl Adapter {
         // The lock is held during the proposal, so that the end of the connection is handled either
         // before or after all of this.
         let mut connecting = self.connecting();
-        if socket.recipient.phase() > Phase::Connected {
+        if socket.recipient.phase().is_ending() {
+            // The client has left, so it never sees this error. Any final error would do.
             return Receipt::refused(ProposeError::NoQuorum);
         }
         let is_new = socket.recipient.phase() == Phase::Connecting;
@@ -157,7 +158,7 @@ impl Adapter {
         if phase == Phase::Provisional && recipient.advance(Phase::Connected) {
             recipient.outbox.nudge();
         }
-        (Phase::Provisional..=Phase::Connected).contains(&phase)
+        phase.is_accepted()
     }
 
     /// Proposes the sockets that were accepted early and that the cluster does not know yet, ahead
@@ -171,11 +172,10 @@ impl Adapter {
             let recipient = &connecting.recipient;
             // Sockets in other phases are skipped. The connect task in `server/` proposes them
             // again, with their rooms.
-            let is_provisional =
-                (Phase::Provisional..=Phase::Connected).contains(&recipient.phase());
+            let is_accepted = recipient.phase().is_accepted();
             // The socket is not in `local` if this node was declared dead. Its connection is being
             // closed.
-            let is_here = is_provisional && self.local.get(&recipient.id).is_some();
+            let is_here = is_accepted && self.local.get(&recipient.id).is_some();
             let Some(session) = connecting.session.filter(|_| is_here) else { continue };
             // The connect task may have proposed this socket too. A second `SocketUp` changes
             // nothing.

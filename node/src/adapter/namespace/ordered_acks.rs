@@ -19,21 +19,21 @@ use crate::state::Change;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Ends a pending packet when it is dropped: with its answer, or with the node.
-struct EndOnDrop {
+struct PendingPacketGuard {
     adapter: Arc<Adapter>,
     number: u64,
 }
 
-impl Drop for EndOnDrop {
+impl Drop for PendingPacketGuard {
     fn drop(&mut self) {
         self.adapter.pending_packets.end(&self.adapter.local, self.number);
     }
 }
 
 /// The same for a change that lets sockets join rooms.
-struct JoinedOnDrop(Arc<Adapter>);
+struct PendingJoinGuard(Arc<Adapter>);
 
-impl Drop for JoinedOnDrop {
+impl Drop for PendingJoinGuard {
     fn drop(&mut self) {
         self.0.pending_packets.joins.fetch_sub(1, Ordering::AcqRel);
     }
@@ -44,13 +44,14 @@ impl Adapter {
     pub(in crate::adapter) fn propose_packet(self: &Arc<Self>, packet: Change) -> Receipt {
         let Change::Packet(content) = &packet else { return self.propose(packet) };
         let number = self.pending_packets.begin(content.target.clone());
-        self.propose_until_done(packet, EndOnDrop { adapter: self.clone(), number })
+        self.propose_until_done(packet, PendingPacketGuard { adapter: self.clone(), number })
     }
 
-    /// Proposes a change that lets other sockets than one join rooms.
-    pub(in crate::adapter) fn propose_joins(self: &Arc<Self>, joins: Change) -> Receipt {
+    /// Proposes a change that may add any socket to rooms. Until it is applied, an ack waits for
+    /// the pending packets to all rooms.
+    pub(in crate::adapter) fn propose_join_matching(self: &Arc<Self>, joins: Change) -> Receipt {
         self.pending_packets.joins.fetch_add(1, Ordering::AcqRel);
-        self.propose_until_done(joins, JoinedOnDrop(self.clone()))
+        self.propose_until_done(joins, PendingJoinGuard(self.clone()))
     }
 
     /// Proposes a change, and drops `pending` once the change is done or has failed.

@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering;
 use super::Adapter;
 use super::fan_out::Outgoing;
 use crate::adapter::acks::Requester;
-use crate::adapter::local::Plane;
+use crate::adapter::local::room_membership::Plane;
 use crate::adapter::packets::emit_flags::EmitFlags;
 use crate::state::Change;
 

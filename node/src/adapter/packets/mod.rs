@@ -1,5 +1,6 @@
 //! Encodes packets for clients, and queues them for each connection.
 
+pub(super) mod connection_control;
 pub(super) mod emit_flags;
 pub(super) mod encoded;
 pub(super) mod encoder;

@@ -3,19 +3,18 @@
 //! Any thread may push a packet. The connection's task takes all of them when it wakes up, and
 //! writes them in one call. A push wakes the task only if the outbox was empty.
 //!
-//! All packets in memory together have a limit too: if they exceed it, `transport/outboxes.rs`
+//! All packets in memory together have a limit too: if they exceed it, the transport
 //! closes the connections with the fullest outboxes.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
 use serde::Deserialize;
 
+use super::connection_control::ConnectionControl;
 use super::encoded::Encoded;
-use crate::adapter::acks::pending_answers::PendingAnswers;
-use crate::engineio::{CloseReason, Revision, TransportKind};
+use crate::engineio::{CloseReason, Revision};
 use crate::metrics;
 
 /// How much may wait for one client, and what happens beyond that.
@@ -68,17 +67,14 @@ pub enum Pushed {
 /// client cannot take it now or if it does not fit.
 #[derive(Debug)]
 pub struct Outbox {
-    inner: Mutex<Inner>,
+    inner: Mutex<OutboxQueue>,
     limits: OutboxLimits,
     revision: Revision,
-    is_websocket: AtomicBool,
-    is_input_paused: AtomicBool,
-    phase_changes: AtomicU32,
-    pub(in crate::adapter) pending_answers: PendingAnswers,
+    pub(super) control: ConnectionControl,
 }
 
 #[derive(Debug)]
-struct Inner {
+struct OutboxQueue {
     queue: VecDeque<Arc<Encoded>>,
     /// The size of all queued packets.
     bytes: usize,
@@ -93,7 +89,7 @@ struct Inner {
     writable: bool,
 }
 
-impl Inner {
+impl OutboxQueue {
     fn watch(&mut self, context: &Context<'_>) {
         if !self.waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
             self.waker = Some(context.waker().clone());
@@ -133,7 +129,7 @@ impl Outbox {
 
     /// An outbox for a client with this revision of Engine.IO.
     pub fn for_revision(revision: Revision, limits: OutboxLimits) -> Self {
-        let inner = Inner {
+        let inner = OutboxQueue {
             queue: VecDeque::new(),
             bytes: 0,
             taken: OutboxSize::default(),
@@ -143,20 +139,7 @@ impl Outbox {
             is_shared: false,
             writable: true,
         };
-        let is_websocket = AtomicBool::new(false);
-        let phase_changes = AtomicU32::new(0);
-        let pending_answers = PendingAnswers::default();
-        let inner = Mutex::new(inner);
-        let is_input_paused = AtomicBool::new(false);
-        Self {
-            inner,
-            limits,
-            revision,
-            is_websocket,
-            is_input_paused,
-            phase_changes,
-            pending_answers,
-        }
+        Self { inner: Mutex::new(inner), limits, revision, control: ConnectionControl::default() }
     }
 
     /// The client's revision of Engine.IO. A few packets differ for revision 3.
@@ -185,7 +168,7 @@ impl Outbox {
         pushed
     }
 
-    fn queue(&self, mut inner: MutexGuard<'_, Inner>, packet: Arc<Encoded>) -> Pushed {
+    fn queue(&self, mut inner: MutexGuard<'_, OutboxQueue>, packet: Arc<Encoded>) -> Pushed {
         if inner.closing.is_some() {
             return Pushed::Dropped;
         }
@@ -196,7 +179,7 @@ impl Outbox {
                 inner.drop_volatile();
             }
             if !inner.is_within(&self.limits) {
-                give_up(inner);
+                close_slow_consumer(inner);
                 return Pushed::Dropped;
             }
         }
@@ -235,7 +218,7 @@ impl Outbox {
     pub fn give_up(&self) {
         let inner = self.lock();
         if inner.closing.is_none() {
-            give_up(inner);
+            close_slow_consumer(inner);
         }
     }
 
@@ -245,17 +228,6 @@ impl Outbox {
         let mut inner = self.lock();
         inner.nudged = true;
         wake(inner);
-    }
-
-    /// Tells the connection's task to stop reading from its client, or to continue.
-    pub(crate) fn pause_input(&self, is_paused: bool) {
-        if self.is_input_paused.swap(is_paused, Ordering::AcqRel) && !is_paused {
-            self.nudge();
-        }
-    }
-
-    pub(crate) fn is_input_paused(&self) -> bool {
-        self.is_input_paused.load(Ordering::Acquire)
     }
 
     /// Ready when there is something to send, a nudge or a reason to close. The value is true if
@@ -311,30 +283,6 @@ impl Outbox {
         self.lock().closing
     }
 
-    /// How often a socket of this connection has changed its [phase](crate::adapter::Phase). The
-    /// connection may have thousands of sockets, and looks at them only after a change.
-    pub(crate) fn phase_changes(&self) -> u32 {
-        self.phase_changes.load(Ordering::Acquire)
-    }
-
-    pub(in crate::adapter) fn count_phase_change(&self) {
-        self.phase_changes.fetch_add(1, Ordering::Release);
-    }
-
-    /// The current transport of the connection.
-    pub fn transport(&self) -> TransportKind {
-        match self.is_websocket.load(Ordering::Relaxed) {
-            true => TransportKind::WebSocket,
-            false => TransportKind::Polling,
-        }
-    }
-
-    /// Sets the transport after an upgrade.
-    pub fn mark_transport(&self, transport: TransportKind) {
-        let is_websocket = transport == TransportKind::WebSocket;
-        self.is_websocket.store(is_websocket, Ordering::Relaxed);
-    }
-
     /// Whether the client accepts bytes now, so that a volatile packet would be queued.
     pub fn is_writable(&self) -> bool {
         self.lock().writable
@@ -360,13 +308,13 @@ impl Outbox {
         self.lock().size()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, OutboxQueue> {
         self.inner.lock().expect("nothing panics while it holds the outbox")
     }
 }
 
 /// Closes the connection of a client that reads too slowly, and drops its queued packets.
-fn give_up(mut inner: MutexGuard<'_, Inner>) {
+fn close_slow_consumer(mut inner: MutexGuard<'_, OutboxQueue>) {
     let dropped = inner.queue.len();
     inner.queue = VecDeque::new();
     inner.bytes = 0;
@@ -376,7 +324,7 @@ fn give_up(mut inner: MutexGuard<'_, Inner>) {
 }
 
 /// Releases the lock before it wakes the task, because the task needs the lock at once.
-fn wake(mut inner: MutexGuard<'_, Inner>) {
+fn wake(mut inner: MutexGuard<'_, OutboxQueue>) {
     let waker = inner.waker.take();
     drop(inner);
     if let Some(waker) = waker {

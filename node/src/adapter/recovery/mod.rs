@@ -5,18 +5,27 @@
 //! offset as its last argument. A client that connects again sends both back.
 //!
 //! The replicated state keeps the packets of the namespace with their targets, and remembers which
-//! rooms each socket was in and when. A client that comes back causes a [`SocketClaim`]. At the
+//! rooms each socket was in and when. A client that comes back causes a `SocketClaim`. At the
 //! claim's position in the log, the state determines which packets the socket has missed. So the
 //! client can come back to any node.
 //!
-//! This module reads the `pid` and offset of clients, adds offsets to packets, and queues the
-//! missed packets before the CONNECT.
+//! | Term | Meaning | File |
+//! | --- | --- | --- |
+//! | offset | the log position up to which a client has its packets | `offsets.rs` |
+//! | claim | a client's request for its socket, with `pid` and offset | `claim.rs` |
+//! | detach | keep a socket whose connection is lost | `recover_socket.rs` |
+//! | recover | give a claimed socket to the new connection | `recover_socket.rs` |
+//! | replay | queue the packets that a socket missed | `recover_socket.rs`, `replay_cache.rs` |
+//! | orphaned | still connected to a node that was declared dead | `reclaim.rs` |
+//! | reclaim | give an orphaned socket back to its node | `reclaim.rs` |
+//!
+//! The replicated half, which does no I/O, is in `state/recovery/`.
 
 pub(super) mod claim;
 pub(super) mod offsets;
 pub(super) mod reclaim;
 pub(super) mod recover_socket;
-pub(super) mod replays;
+pub(super) mod replay_cache;
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -25,7 +34,7 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use crate::state::{LogPosition, RecoveryTerms};
-use replays::ReplayCache;
+use replay_cache::ReplayCache;
 
 /// Settings for the connection state recovery of a namespace. Where the official server has the
 /// same setting, the default is the same.
@@ -54,7 +63,7 @@ pub(super) struct Recovery {
     /// lock while it handles a change. A direct packet holds it until it is queued, so that the
     /// offset which it contains is correct.
     delivered: Mutex<LogPosition>,
-    /// Whether a retry of [`reclaim_sockets`](Adapter::reclaim_sockets) is scheduled.
+    /// Whether a retry of `Adapter::reclaim_sockets` is scheduled.
     pub(super) is_retry_scheduled: AtomicBool,
     /// The frames of packets that were replayed recently.
     replays: Arc<ReplayCache>,

@@ -35,8 +35,8 @@ impl Adapter {
     pub fn owner_of(&self, claim: &Claim) -> Option<NodeId> {
         let view = self.view();
         let socket = view.socket(claim.socket)?;
-        let is_its = socket.pid() == claim.pid && *socket.namespace() == self.name;
-        (is_its && !socket.is_detached()).then(|| socket.owner().node)
+        let is_owned_by_client = socket.pid() == claim.pid && *socket.namespace() == self.name;
+        (is_owned_by_client && !socket.is_detached()).then(|| socket.owner().node)
     }
 
     /// Proposes to recover a socket. When the claim is committed, the delivery task queues the
@@ -143,8 +143,8 @@ impl Adapter {
         let mut events = OutgoingEvents::default();
         for packet in missed {
             let partial = partial_packet.filter(|(place, _)| *place == packet.place);
-            let has = partial.map(|(_, key)| key);
-            let Some(parts) = self.missed_parts(&packet, backlog, has) else {
+            let last_key = partial.map(|(_, key)| key);
+            let Some(parts) = self.missed_parts(&packet, backlog, last_key) else {
                 recipient.outbox.push(self.replay_frames(&packet));
                 if has_listeners {
                     events.add(recipient, self.with_offset(&packet.payload, packet.place));

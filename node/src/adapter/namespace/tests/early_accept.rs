@@ -79,8 +79,8 @@ async fn socket_that_others_could_select_is_not_accepted_early() {
     let receipt = adapter.connect(member.clone(), SessionId::random(), rooms("r"));
     assert_eq!(member.phase(), Phase::Connecting, "in a room");
     receipt.await.unwrap();
-    let brought = ConnectSession { id: session, keep, is_written: false };
-    let receipt = adapter.connect_with_session(keeps.clone(), brought, Rooms::new());
+    let connect_session = ConnectSession { id: session, keep, is_written: false };
+    let receipt = adapter.connect_with_session(keeps.clone(), connect_session, Rooms::new());
     assert_eq!(keeps.phase(), Phase::Connecting, "a session that is kept");
     receipt.await.unwrap();
     let receipt = adapter.connect(shares.clone(), session, Rooms::new());
@@ -88,8 +88,8 @@ async fn socket_that_others_could_select_is_not_accepted_early() {
     receipt.await.unwrap();
     assert_eq!(shares.phase(), Phase::Connected);
     let writes = recipient();
-    let brought = ConnectSession { id: SessionId::random(), keep: None, is_written: true };
-    let receipt = adapter.connect_with_session(writes.clone(), brought, Rooms::new());
+    let connect_session = ConnectSession { id: SessionId::random(), keep: None, is_written: true };
+    let receipt = adapter.connect_with_session(writes.clone(), connect_session, Rooms::new());
     assert_eq!(writes.phase(), Phase::Connecting, "a session that is being written");
     receipt.await.unwrap();
 }

@@ -1,0 +1,56 @@
+//! Limits the events of a connection that a stopping node will cut off soon.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use crate::adapter::Recipient;
+
+/// The unanswered event that a socket has begun after its connection was overdue. 0: none.
+#[derive(Debug, Default)]
+pub(in crate::adapter) struct OverdueEvent(AtomicU32);
+
+/// A number for an ack id that is never 0. Clients count up, so the low bits are enough.
+fn mark_of(ack_id: u64) -> u32 {
+    ack_id as u32 | 1 << 31
+}
+
+impl Recipient {
+    /// Whether an event with ack may be handled. Each socket of an overdue connection can begin
+    /// only one at a time. If events always overlapped, the connection would find no moment to end,
+    /// and their acks would be lost at the cut-off.
+    ///
+    /// Older events and those of other sockets do not count. A client with the option `retries`
+    /// sends one event of a socket at a time, and would take a refusal for a confirmation.
+    pub(crate) fn admit_event(&self, ack_id: u64) -> bool {
+        let (OverdueEvent(event), order) = (&self.overdue_event, Ordering::SeqCst);
+        !self.outbox.is_overdue()
+            || event.compare_exchange(0, mark_of(ack_id), order, order).is_ok()
+    }
+
+    /// Call this before the ack is queued, because the client's next event may follow it at once.
+    pub(crate) fn note_answer(&self, ack_id: u64) {
+        let OverdueEvent(event) = &self.overdue_event;
+        if event.load(Ordering::SeqCst) == mark_of(ack_id) {
+            event.store(0, Ordering::SeqCst);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::adapter::{Outbox, OutboxLimits};
+    use crate::state::SocketId;
+
+    #[test]
+    fn each_socket_of_an_overdue_connection_begins_one_event_at_a_time() {
+        let outbox = std::sync::Arc::new(Outbox::new(OutboxLimits::default()));
+        let [a, b] = [(); 2].map(|()| Recipient::new(SocketId::random(), outbox.clone()));
+        assert!(a.admit_event(0) && a.admit_event(1));
+        outbox.mark_overdue();
+        assert!(a.admit_event(2) && b.admit_event(0));
+        a.note_answer(0);
+        assert!(!a.admit_event(3) && !b.admit_event(1));
+        a.note_answer(2);
+        assert!(a.admit_event(4));
+    }
+}

@@ -1,0 +1,265 @@
+//! A part of the local sockets of a namespace, with their rooms. The caller holds its lock.
+
+use std::sync::Arc;
+
+use bytestring::ByteString;
+use foldhash::fast::FixedState;
+use hashbrown::HashMap;
+use hashbrown::hash_map::EntryRef as RoomEntry;
+use indexmap::map::Entry as MemberEntry;
+use indexmap::{IndexMap, IndexSet};
+use smallvec::SmallVec;
+
+use super::recipient::Recipient;
+use super::room_events::RoomWatcher;
+use super::room_membership::{Plane, RoomMembership};
+use crate::state::{IndexEntry, LogPosition, SessionKeys, SessionValue, SocketId, Target};
+
+#[derive(Debug, Default)]
+pub(super) struct Shard {
+    pub(super) slots: HashMap<SocketId, u32, FixedState>,
+    pub(super) sockets: Vec<Option<LocalSocket>>,
+    pub(super) free: Vec<u32>,
+    pub(super) rooms: HashMap<ByteString, RoomMembers, FixedState>,
+    /// The same as `Local::keys`. `indexed` has the sockets by the values of these keys.
+    pub(super) keys: SessionKeys,
+    pub(super) indexed: HashMap<IndexEntry, IndexSet<u32, FixedState>, FixedState>,
+    /// Sockets that replicated packets skip, each with the log position up to which it has its
+    /// packets. Usually empty.
+    pub(super) orphaned: HashMap<u32, LogPosition, FixedState>,
+    /// Number of the current visit, so that a socket in several rooms of a target is visited once.
+    visit: u64,
+    /// Usually empty.
+    pub(super) watchers: Vec<Arc<dyn RoomWatcher>>,
+}
+
+impl Shard {
+    /// Updates the index when the session of a socket changes.
+    pub(super) fn reindex(
+        &mut self,
+        slot: u32,
+        before: Option<&SessionValue>,
+        after: Option<&SessionValue>,
+    ) {
+        if self.keys.is_empty() {
+            return;
+        }
+        for entry in before.into_iter().flat_map(|session| self.keys.entries(&session.object)) {
+            if let Some(sockets) = self.indexed.get_mut(&entry) {
+                sockets.swap_remove(&slot);
+                if sockets.is_empty() {
+                    self.indexed.remove(&entry);
+                }
+            }
+        }
+        for entry in after.into_iter().flat_map(|session| self.keys.entries(&session.object)) {
+            self.indexed.entry(entry).or_default().insert(slot);
+        }
+    }
+
+    /// Changes a socket's membership in one room. Creates or removes the membership and the room as
+    /// necessary.
+    pub(super) fn change(
+        &mut self,
+        slot: u32,
+        room: &ByteString,
+        change: impl FnOnce(&mut RoomMembership),
+    ) {
+        let Some(socket) = &mut self.sockets[slot as usize] else { return };
+        // A new name is copied. Otherwise it might be a slice of a log entry and keep the whole
+        // entry in memory.
+        let mut row = match self.rooms.entry_ref(&**room) {
+            RoomEntry::Occupied(row) => row,
+            RoomEntry::Vacant(entry) => {
+                entry.insert_entry_with_key((**room).into(), RoomMembers::default())
+            }
+        };
+        let members = row.get_mut();
+        let entry = members.entry(slot);
+        let before = match &entry {
+            MemberEntry::Occupied(member) => Some(*member.get()),
+            MemberEntry::Vacant(_) => None,
+        };
+        let mut membership = before.unwrap_or_default();
+        change(&mut membership);
+        let is_unused = membership.is_unused();
+        match entry {
+            MemberEntry::Occupied(mut member) if !is_unused => *member.get_mut() = membership,
+            MemberEntry::Vacant(entry) if !is_unused => {
+                entry.insert(membership);
+            }
+            MemberEntry::Occupied(member) => {
+                member.swap_remove();
+            }
+            MemberEntry::Vacant(_) => {}
+        }
+        let is_empty = members.is_empty();
+        let (name, id) = (row.key(), socket.recipient.id);
+        match (before.is_some_and(RoomMembership::is_seen), membership.is_seen()) {
+            (false, true) => self.watchers.iter().for_each(|watch| watch.joined(name, id)),
+            (true, false) => self.watchers.iter().for_each(|watch| watch.left(name, id)),
+            (false, false) | (true, true) => {}
+        }
+        match (before.is_some(), !is_unused) {
+            (false, true) => socket.rooms.push(name.clone()),
+            (true, false) => socket.rooms.retain(|joined| joined != name),
+            (false, false) | (true, true) => {}
+        }
+        if is_empty {
+            row.remove();
+        }
+    }
+
+    pub(super) fn notify_own_room(
+        &self,
+        id: SocketId,
+        tell: fn(&dyn RoomWatcher, &ByteString, SocketId),
+    ) {
+        if !self.watchers.is_empty() {
+            let room = own_room(id);
+            self.watchers.iter().for_each(|watch| tell(&**watch, &room, id));
+        }
+    }
+
+    pub(super) fn notify_left(&self, slot: u32, room: &ByteString, id: SocketId) {
+        let is_seen =
+            |members: &RoomMembers| members.get(&slot).is_some_and(|member| member.is_seen());
+        if !self.watchers.is_empty() && self.rooms.get(room).is_some_and(is_seen) {
+            self.watchers.iter().for_each(|watch| watch.left(room, id));
+        }
+    }
+
+    pub(super) fn forget_member(&mut self, slot: u32, room: &ByteString) {
+        if let Some(members) = self.rooms.get_mut(room) {
+            members.swap_remove(&slot);
+            if members.is_empty() {
+                self.rooms.remove(room);
+            }
+        }
+    }
+
+    /// `own_ids` has a socket id for each of the target's rooms whose name is one. `entry` is the
+    /// index entry that contains all sockets which the target's filter may match.
+    pub(super) fn visit(
+        &mut self,
+        target: &Target,
+        own_ids: &[Option<SocketId>],
+        entry: Option<&IndexEntry>,
+        plane: Plane,
+        visitor: &mut impl FnMut(&Arc<Recipient>),
+    ) {
+        self.visit += 1;
+        let Self { slots, sockets, rooms, visit, indexed, orphaned, .. } = self;
+        let mut visit_socket = |socket: &mut LocalSocket, slot: u32| {
+            if socket.visited == *visit || is_skipped(orphaned, slot, plane) {
+                return;
+            }
+            socket.visited = *visit;
+            if passes_filters(socket, slot, target, plane, rooms) {
+                visitor(&socket.recipient);
+            }
+        };
+        if let (true, Some(entry)) = (target.rooms.is_empty(), entry) {
+            for slot in indexed.get(entry).into_iter().flatten() {
+                if let Some(socket) = &mut sockets[*slot as usize] {
+                    visit_socket(socket, *slot);
+                }
+            }
+            return;
+        }
+        if target.rooms.is_empty() {
+            for (slot, socket) in sockets.iter_mut().enumerate() {
+                if let Some(socket) = socket {
+                    visit_socket(socket, slot as u32);
+                }
+            }
+            return;
+        }
+        for (room, own_id) in target.rooms.iter().zip(own_ids) {
+            if let Some(slot) = own_id.and_then(|id| slots.get(&id).copied())
+                && let Some(socket) = &mut sockets[slot as usize]
+            {
+                visit_socket(socket, slot);
+            }
+            for (slot, membership) in rooms.get(room).into_iter().flatten() {
+                if membership.counts(plane)
+                    && let Some(socket) = &mut sockets[*slot as usize]
+                {
+                    visit_socket(socket, *slot);
+                }
+            }
+        }
+    }
+
+    /// Visits each member of the part's rooms once, except those that `target` excludes.
+    pub(super) fn visit_part(
+        &mut self,
+        part: &[ByteString],
+        target: &Target,
+        plane: Plane,
+        visitor: &mut impl FnMut(&mut LocalSocket),
+    ) {
+        self.visit += 1;
+        let Self { sockets, rooms, visit, orphaned, .. } = self;
+        for room in part {
+            for (slot, membership) in rooms.get(room).into_iter().flatten() {
+                if membership.counts(plane)
+                    && !is_skipped(orphaned, *slot, plane)
+                    && let Some(socket) = &mut sockets[*slot as usize]
+                    && std::mem::replace(&mut socket.visited, *visit) != *visit
+                    && passes_filters(socket, *slot, target, plane, rooms)
+                {
+                    visitor(socket);
+                }
+            }
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct LocalSocket {
+    pub(super) recipient: Arc<Recipient>,
+    pub(super) session: Option<Arc<SessionValue>>,
+    pub(super) rooms: SmallVec<[ByteString; 1]>,
+    pub(super) visited: u64,
+    /// Used while parts are visited: in how many of the remaining parts the socket is.
+    pub(super) parts: u32,
+}
+
+/// A dense map, which is fast to iterate and to remove from.
+type RoomMembers = IndexMap<u32, RoomMembership, FixedState>;
+
+/// Whether packets skip this socket, because it is orphaned.
+fn is_skipped(orphaned: &HashMap<u32, LogPosition, FixedState>, slot: u32, plane: Plane) -> bool {
+    plane == Plane::Replicated && orphaned.contains_key(&slot)
+}
+
+/// Whether a socket in the target's rooms passes its `except` rooms and its session filter.
+fn passes_filters(
+    socket: &LocalSocket,
+    slot: u32,
+    target: &Target,
+    plane: Plane,
+    rooms: &HashMap<ByteString, RoomMembers, FixedState>,
+) -> bool {
+    let is_in = |room: &ByteString| {
+        room.as_bytes() == socket.recipient.id.as_bytes()
+            || rooms
+                .get(room)
+                .and_then(|members| members.get(&slot))
+                .is_some_and(|membership| membership.counts(plane))
+    };
+    if target.except.iter().any(is_in) {
+        return false;
+    }
+    let Some(filter) = &target.filter else { return true };
+    match &socket.session {
+        Some(session) => filter.matches(&session.object),
+        // A session that was never written is an empty object.
+        None => filter.pairs().is_empty(),
+    }
+}
+
+pub(super) fn own_room(id: SocketId) -> ByteString {
+    ByteString::from(id.as_str())
+}

@@ -1,0 +1,159 @@
+//! The signals between the task of a connection and other tasks, apart from packets.
+//!
+//! They are part of the [`Outbox`], because all these tasks share the outbox already.
+
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
+
+use super::outbox::Outbox;
+use crate::engineio::TransportKind;
+
+#[derive(Debug, Default)]
+pub(super) struct ConnectionControl {
+    /// Only the connection's task writes this.
+    is_websocket: AtomicBool,
+    /// The application writes this, and the connection's task follows it.
+    is_input_paused: AtomicBool,
+    phase_changes: AtomicU32,
+    /// How many acks the client waits for.
+    acks_due: AtomicU32,
+    /// A [`DrainStage`].
+    drain_stage: AtomicU8,
+}
+
+/// How urgently a stopping node wants a connection to end. The stage only moves forward, from 0,
+/// which means that the connection may stay.
+#[derive(Clone, Copy)]
+enum DrainStage {
+    /// The connection ends after its next ack.
+    AfterNextAck = 1,
+    /// The connection ends as soon as its client waits for no ack.
+    WhenAnswered,
+    /// The same, and the node will cut the connection off soon.
+    Overdue,
+}
+
+impl ConnectionControl {
+    fn advance(&self, stage: DrainStage) {
+        self.drain_stage.fetch_max(stage as u8, Ordering::SeqCst);
+    }
+
+    fn has_reached(&self, stage: DrainStage) -> bool {
+        self.drain_stage.load(Ordering::SeqCst) >= stage as u8
+    }
+}
+
+impl Outbox {
+    /// The client waits for one more ack, until [`settle_answer`](Self::settle_answer) is called.
+    pub fn expect_answer(&self) {
+        self.control.acks_due.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// The client waits for one ack less: it has been queued, or will not come.
+    pub fn settle_answer(&self) {
+        let was_last = self.control.acks_due.fetch_sub(1, Ordering::SeqCst) <= 1;
+        if was_last && self.control.has_reached(DrainStage::AfterNextAck) {
+            self.end_when_answered();
+        }
+    }
+
+    /// Asks the connection to end after the next ack. This is the best moment for a client that
+    /// sends events at intervals, because it has probably not sent the next event yet.
+    pub fn end_after_answer(&self) {
+        self.control.advance(DrainStage::AfterNextAck);
+    }
+
+    /// Asks the connection to end as soon as its client waits for no ack. Unlike after
+    /// [`close`](Self::close), packets are still queued until then.
+    pub fn end_when_answered(&self) {
+        self.control.advance(DrainStage::WhenAnswered);
+        self.nudge();
+    }
+
+    /// Notes that the connection was asked to end, and will be cut off soon.
+    pub(crate) fn mark_overdue(&self) {
+        self.control.advance(DrainStage::Overdue);
+    }
+
+    pub fn is_asked_to_end(&self) -> bool {
+        self.control.has_reached(DrainStage::WhenAnswered)
+    }
+
+    pub(in crate::adapter) fn is_overdue(&self) -> bool {
+        self.control.has_reached(DrainStage::Overdue)
+    }
+
+    pub fn is_all_answered(&self) -> bool {
+        self.control.acks_due.load(Ordering::SeqCst) == 0
+    }
+
+    /// Tells the connection's task to stop reading from its client, or to continue.
+    pub(crate) fn pause_input(&self, is_paused: bool) {
+        if self.control.is_input_paused.swap(is_paused, Ordering::AcqRel) && !is_paused {
+            self.nudge();
+        }
+    }
+
+    pub(crate) fn is_input_paused(&self) -> bool {
+        self.control.is_input_paused.load(Ordering::Acquire)
+    }
+
+    /// How often a socket of this connection has changed its [phase](crate::adapter::Phase). The
+    /// connection may have thousands of sockets, and looks at them only after a change.
+    pub(crate) fn phase_changes(&self) -> u32 {
+        self.control.phase_changes.load(Ordering::Acquire)
+    }
+
+    pub(in crate::adapter) fn count_phase_change(&self) {
+        self.control.phase_changes.fetch_add(1, Ordering::Release);
+    }
+
+    /// The current transport of the connection.
+    pub fn transport(&self) -> TransportKind {
+        match self.control.is_websocket.load(Ordering::Relaxed) {
+            true => TransportKind::WebSocket,
+            false => TransportKind::Polling,
+        }
+    }
+
+    /// Sets the transport after an upgrade.
+    pub fn mark_transport(&self, transport: TransportKind) {
+        let is_websocket = transport == TransportKind::WebSocket;
+        self.control.is_websocket.store(is_websocket, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::{Context, Waker};
+
+    use super::*;
+    use crate::adapter::OutboxLimits;
+
+    #[test]
+    fn last_ack_wakes_a_connection_that_is_asked_to_end() {
+        let outbox = Outbox::new(OutboxLimits::default());
+        let is_woken = || outbox.poll_nudge(&Context::from_waker(Waker::noop())).is_ready();
+        outbox.expect_answer();
+        outbox.settle_answer();
+        assert!(!is_woken(), "nobody asked");
+        outbox.expect_answer();
+        outbox.expect_answer();
+        outbox.end_when_answered();
+        assert!(is_woken() && !outbox.is_all_answered());
+        outbox.settle_answer();
+        assert!(!is_woken(), "one is due");
+        outbox.settle_answer();
+        assert!(is_woken() && outbox.is_all_answered());
+        assert_eq!(outbox.closing(), None, "packets are taken until it ends");
+    }
+
+    #[test]
+    fn connection_can_be_asked_to_end_after_the_next_ack() {
+        let outbox = Outbox::new(OutboxLimits::default());
+        outbox.end_after_answer();
+        assert!(!outbox.is_asked_to_end());
+        outbox.expect_answer();
+        outbox.settle_answer();
+        assert!(outbox.is_asked_to_end());
+    }
+}
