@@ -11,13 +11,12 @@ use super::broadcast::server_side;
 use super::namespace::connect_error::ConnectError;
 use super::namespace::dynamic::ParentInner;
 use super::namespace::middleware::BoxMiddleware;
-use super::namespace::{NamespaceHandle, NamespaceInner, middleware, orphaned_sockets};
+use super::namespace::{NamespaceHandle, NamespaceInner, departed_sockets, middleware};
 use super::session::pending_writes::PendingWrites;
-use super::session::{Session, SessionConfig, Sessions};
+use super::session::{SessionConfig, Sessions};
 use super::socket::Socket;
 use crate::adapter::{Cluster, DeliveryMode, RecoveryConfig};
 use crate::limits::Rate;
-use crate::state::SessionId;
 use crate::transport;
 use crate::transport::Engine;
 
@@ -28,9 +27,9 @@ use crate::transport::Engine;
 ///
 /// A clone is cheap, and is the same server.
 #[derive(Clone)]
-pub struct Io(pub(super) Arc<Inner>);
+pub struct Io(pub(super) Arc<IoInner>);
 
-pub(super) struct Inner {
+pub(super) struct IoInner {
     pub(super) cluster: Arc<Cluster>,
     pub(super) namespaces: RwLock<HashMap<ByteString, Arc<NamespaceInner>>>,
     /// The parents of dynamic namespaces, in the order of their registration.
@@ -46,7 +45,7 @@ pub(super) struct Inner {
     /// Set once, after the server has been created.
     pub(super) transport: OnceLock<Weak<transport::Transport>>,
     pub(super) is_closed: AtomicBool,
-    pub(super) socket_gone: Mutex<Option<Arc<orphaned_sockets::Hook>>>,
+    pub(super) socket_gone: Mutex<Option<Arc<departed_sockets::Hook>>>,
 }
 
 pub(super) type NewNamespace = Arc<dyn Fn(NamespaceHandle) + Send + Sync>;
@@ -77,7 +76,7 @@ impl Io {
     /// from the node.
     pub fn new(cluster: Arc<Cluster>, settings: Settings) -> Self {
         let questions = cluster.questions();
-        let io = Self(Arc::new(Inner {
+        let io = Self(Arc::new(IoInner {
             cluster,
             namespaces: RwLock::default(),
             parents: ArcSwap::default(),
@@ -125,19 +124,6 @@ impl Io {
     /// errors (`io.engine` in Socket.IO).
     pub fn engine(&self) -> &Engine {
         &self.0.engine
-    }
-
-    /// Returns the session with this id, of any client on any node.
-    ///
-    /// With the setting `session.sources`, a session that this node does not know counts as ended:
-    /// it is empty, and writes fail with [`SessionError::Over`](super::SessionError::Over). If
-    /// another node may have created the session a moment ago, call [`reload`](Session::reload)
-    /// first.
-    pub fn session(&self, id: SessionId) -> Session {
-        match self.sessions() {
-            Some(sessions) => Session::from_ref(sessions.existing_session(id), self.clone()),
-            None => Session::new(id, self.clone()),
-        }
     }
 
     /// Whether this node leads the cluster, as far as it knows. Use this for work that one node

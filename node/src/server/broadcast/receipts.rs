@@ -80,10 +80,10 @@ impl From<ProposeError> for EmitError {
 /// Resolves when the cluster has committed the change and this node has applied it. An emitted
 /// packet is then in the queue of each recipient on this node. For a direct emit, resolves at once.
 #[derive(Debug)]
-pub struct Agreed(State);
+pub struct Agreed(AgreedState);
 
 #[derive(Debug)]
-enum State {
+enum AgreedState {
     Refused(Option<EmitError>),
     Proposed(Receipt),
     /// Several calls, and the first error of those that have ended.
@@ -92,7 +92,7 @@ enum State {
 
 impl Agreed {
     pub(crate) fn refused(error: EmitError) -> Self {
-        Self(State::Refused(Some(error)))
+        Self(AgreedState::Refused(Some(error)))
     }
 
     /// Calls `act` with the outcome. This costs less than an `await` in a handler, for which the
@@ -113,9 +113,9 @@ impl Agreed {
     /// ```
     pub fn then(self, act: impl FnOnce(Result<(), EmitError>) + Send + 'static) {
         match self.0 {
-            State::Refused(error) => act(Err(error.expect("not used after completion"))),
-            State::Proposed(receipt) => receipt.act(|answer| act(result(answer))),
-            State::Several(pending, first_error) => {
+            AgreedState::Refused(error) => act(Err(error.expect("not used after completion"))),
+            AgreedState::Proposed(receipt) => receipt.act(|answer| act(result(answer))),
+            AgreedState::Several(pending, first_error) => {
                 act_after_all(pending, first_error, Box::new(act))
             }
         }
@@ -172,14 +172,14 @@ fn result(answer: Answer) -> Result<(), EmitError> {
 
 impl From<Receipt> for Agreed {
     fn from(receipt: Receipt) -> Self {
-        Self(State::Proposed(receipt))
+        Self(AgreedState::Proposed(receipt))
     }
 }
 
 /// Resolves when all calls have ended, to the first error if any call failed.
 impl FromIterator<Self> for Agreed {
     fn from_iter<I: IntoIterator<Item = Self>>(several: I) -> Self {
-        Self(State::Several(several.into_iter().collect(), None))
+        Self(AgreedState::Several(several.into_iter().collect(), None))
     }
 }
 
@@ -187,9 +187,9 @@ impl Agreed {
     /// Whether the outcome is not known yet.
     pub(crate) fn is_pending(&self) -> bool {
         match &self.0 {
-            State::Refused(_) => false,
-            State::Proposed(receipt) => receipt.is_pending(),
-            State::Several(pending, _) => pending.iter().any(Self::is_pending),
+            AgreedState::Refused(_) => false,
+            AgreedState::Proposed(receipt) => receipt.is_pending(),
+            AgreedState::Several(pending, _) => pending.iter().any(Self::is_pending),
         }
     }
 }
@@ -199,10 +199,10 @@ impl Future for Agreed {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         match &mut self.0 {
-            State::Refused(error) => {
+            AgreedState::Refused(error) => {
                 Poll::Ready(Err(error.take().expect("not polled after completion")))
             }
-            State::Several(pending, first_error) => {
+            AgreedState::Several(pending, first_error) => {
                 pending.retain_mut(|agreed| match Pin::new(agreed).poll(context) {
                     Poll::Pending => true,
                     Poll::Ready(result) => {
@@ -215,7 +215,7 @@ impl Future for Agreed {
                 }
                 Poll::Ready(first_error.take().map_or(Ok(()), Err))
             }
-            State::Proposed(receipt) => Pin::new(receipt).poll(context).map(result),
+            AgreedState::Proposed(receipt) => Pin::new(receipt).poll(context).map(result),
         }
     }
 }

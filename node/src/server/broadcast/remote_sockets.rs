@@ -11,7 +11,7 @@ use super::into_rooms::IntoRooms;
 use super::operator::Operator;
 use super::receipts::Agreed;
 use crate::adapter::Adapter;
-use crate::server::connection::socketio4;
+use crate::server::connection::socketio2_clients;
 use crate::state::{NodeId, SessionId, SocketId};
 
 /// A socket on any node (`RemoteSocket` in Socket.IO), as it was when it was fetched.
@@ -30,7 +30,7 @@ impl RemoteSocket {
     /// Returns the id by which the client knows the socket: see
     /// [`Socket::client_id`](crate::server::Socket::client_id).
     pub fn client_id(&self) -> ByteString {
-        let client_id = socketio4::find_client_id(self.adapter.name(), &self.rooms);
+        let client_id = socketio2_clients::find_client_id(self.adapter.name(), &self.rooms);
         client_id.unwrap_or_else(|| self.id.as_str().into())
     }
 

@@ -19,7 +19,7 @@ use super::socket_details;
 use crate::adapter::{Adapter, Asked, Reply};
 use crate::peers::Question;
 use crate::raft::Receipt;
-use crate::server::handlers::extract::Args;
+use crate::server::handlers::event_values::Args;
 use crate::server::handlers::handler;
 use crate::server::handlers::handler::HandlerFuture;
 use crate::server::handlers::handler_context::ExtractError;

@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use http::request::Parts;
 use tokio::time::Instant;
 
-use super::Connection;
+use super::ConnectionSockets;
 use crate::adapter::Outbox;
 use crate::engineio::{CloseReason, EngineConfig};
 use crate::raft::Status;
@@ -82,7 +82,7 @@ impl Accept for Io {
 
     fn accept(&self, handshake: Arc<Handshake>, outbox: Arc<Outbox>) -> Box<dyn Client> {
         let connect_by = Instant::now() + self.0.settings.connect_timeout;
-        Box::new(Connection::new(self.clone(), handshake, outbox, connect_by))
+        Box::new(ConnectionSockets::new(self.clone(), handshake, outbox, connect_by))
     }
 
     fn engine(&self) -> Arc<Engine> {

@@ -14,11 +14,11 @@ use futures_util::FutureExt as _;
 use tokio::time::Instant;
 use tracing::{debug, error};
 
-use super::socketio4;
+use super::socketio2_clients;
 use crate::adapter::{Claim, ConnectSession, Encoded, Phase};
 use crate::engineio::{CloseReason, Revision};
 use crate::metrics;
-use crate::raft::ProposeError;
+use crate::raft::{ProposeError, Receipt};
 use crate::server::io::Io;
 use crate::server::namespace::connect_error::ConnectError;
 use crate::server::namespace::middleware::BoxMiddleware;
@@ -26,7 +26,7 @@ use crate::server::session::NoSession;
 use crate::server::socket::Socket;
 use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
-use crate::state::Outcome;
+use crate::state::{Outcome, Rooms};
 
 /// How long a CONNECT waits for a quorum before the node closes the connection.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
@@ -108,7 +108,7 @@ async fn run_middleware(socket: &Socket, middleware: Vec<BoxMiddleware>) -> bool
     for run in middleware {
         let result = AssertUnwindSafe(async { run(socket.clone()).await }).catch_unwind().await;
         let result = result.unwrap_or_else(|_panic| {
-            error!("middleware panicked");
+            error!(sid = %socket.handshake().sid, socket = %socket.id(), "middleware panicked");
             Err(ConnectError::new("internal server error"))
         });
         if let Err(error) = result {
@@ -130,26 +130,10 @@ async fn register_socket(socket: Socket, claim: Option<Claim>) {
     if let Some(claim) = &claim {
         socket.find_previous_socket(claim).await;
     }
-    let rooms = socket.take_early_rooms();
+    let rooms = socket.take_middleware_rooms();
     let deadline = Instant::now() + QUORUM_TIMEOUT;
     loop {
-        let recipient = socket.recipient().clone();
-        let receipt = match &claim {
-            Some(claim) => adapter.claim(recipient, claim),
-            None => {
-                let session_ref = socket.session_ref();
-                let keep = session_ref.and_then(|session_ref| session_ref.max_age_to_create());
-                let id = socket.session_id();
-                let is_written = socket.io().pending_writes().has(id);
-                let session = ConnectSession { id, keep, is_written };
-                adapter.connect_with_session(recipient, session, rooms.clone())
-            }
-        };
-        // Otherwise the change may wait a few milliseconds, and share a proposal with others.
-        if socket.namespace_inner().has_lifecycle_handlers() {
-            adapter.flush();
-        }
-        match receipt.await {
+        match propose_socket(&socket, claim.as_ref(), &rooms).await {
             Ok(Outcome::UnknownSocket | Outcome::Lost) if claim.is_some() => {
                 if adapter.refuse_claim(socket.recipient()) {
                     socket.recipient().outbox.nudge();
@@ -167,26 +151,65 @@ async fn register_socket(socket: Socket, claim: Option<Claim>) {
                 return;
             }
             // The client has left.
-            Err(_) if socket.recipient().phase() > Phase::Connected => return,
-            // The cluster may still commit the change. The delivery task then handles it.
-            Err(ProposeError::Timeout) if adapter.accept_without_commit(socket.recipient()) => {
-                return;
-            }
-            Err(error)
-                if is_temporary(error)
-                    && (adapter.accept_without_commit(socket.recipient())
-                        || Instant::now() < deadline) =>
-            {
-                tokio::time::sleep(CONNECT_RETRY).await;
-            }
+            Err(_) if socket.recipient().phase().is_ending() => return,
             Err(error) => {
-                metrics::CONNECTS_REFUSED.unavailable.add(1);
-                let sid = &socket.handshake().sid;
-                debug!(%sid, socket = %socket.id(), %error, "socket could not be registered");
-                socket.recipient().outbox.close(CloseReason::ForcedServerClose);
-                return;
+                let is_accepted = error != ProposeError::Draining
+                    && adapter.accept_without_commit(socket.recipient());
+                match after_failure(error, is_accepted, Instant::now() >= deadline) {
+                    AfterFailure::LeaveToDelivery => return,
+                    AfterFailure::Retry => tokio::time::sleep(CONNECT_RETRY).await,
+                    AfterFailure::Close => return close_unregistered(&socket, error),
+                }
             }
         }
+    }
+}
+
+fn propose_socket(socket: &Socket, claim: Option<&Claim>, rooms: &Rooms) -> Receipt {
+    let adapter = &socket.namespace_inner().adapter;
+    let recipient = socket.recipient().clone();
+    let receipt = match claim {
+        Some(claim) => adapter.claim(recipient, claim),
+        None => {
+            let session_ref = socket.session_ref();
+            let keep = session_ref.and_then(|session_ref| session_ref.max_age_to_create());
+            let id = socket.session_id();
+            let is_written = socket.io().pending_writes().has(id);
+            let session = ConnectSession { id, keep, is_written };
+            adapter.connect_with_session(recipient, session, rooms.clone())
+        }
+    };
+    // A deferrable change waits a few milliseconds for others. Handlers should not wait for that.
+    if socket.namespace_inner().has_lifecycle_handlers() {
+        adapter.flush();
+    }
+    receipt
+}
+
+fn close_unregistered(socket: &Socket, error: ProposeError) {
+    metrics::CONNECTS_REFUSED.unavailable.add(1);
+    let sid = &socket.handshake().sid;
+    debug!(%sid, socket = %socket.id(), %error, "socket could not be registered");
+    socket.recipient().outbox.close(CloseReason::ForcedServerClose);
+}
+
+/// What to do after the proposal of a socket has failed.
+#[derive(Debug, PartialEq)]
+enum AfterFailure {
+    /// The cluster may still commit the socket. The delivery task then handles it.
+    LeaveToDelivery,
+    Retry,
+    Close,
+}
+
+/// `is_accepted`: the socket continues without a commit. `is_late`: [`QUORUM_TIMEOUT`] has passed.
+fn after_failure(error: ProposeError, is_accepted: bool, is_late: bool) -> AfterFailure {
+    if error == ProposeError::Timeout && is_accepted {
+        AfterFailure::LeaveToDelivery
+    } else if is_temporary(error) && (is_accepted || !is_late) {
+        AfterFailure::Retry
+    } else {
+        AfterFailure::Close
     }
 }
 
@@ -209,7 +232,7 @@ fn reject(socket: &Socket, error: &ConnectError) {
         let outbox = &socket.recipient().outbox;
         let json = match outbox.revision() {
             Revision::V4 => error.to_json(),
-            Revision::V3 => socketio4::error_payload(error),
+            Revision::V3 => socketio2_clients::error_payload(error),
         };
         outbox.push_and_nudge(connect_error(&socket.io(), socket.namespace_name(), json));
     }
@@ -238,6 +261,19 @@ mod tests {
         };
         let found = find_with_retries(find, || attempts.get() <= patience).await;
         (found, attempts.get())
+    }
+
+    #[test]
+    fn only_an_accepted_socket_outlasts_a_missing_quorum() {
+        use AfterFailure::{Close, LeaveToDelivery, Retry};
+        for error in [ProposeError::NoQuorum, ProposeError::Overloaded] {
+            assert_eq!(after_failure(error, false, false), Retry);
+            assert_eq!(after_failure(error, false, true), Close);
+            assert_eq!(after_failure(error, true, true), Retry);
+        }
+        assert_eq!(after_failure(ProposeError::Timeout, true, true), LeaveToDelivery);
+        assert_eq!(after_failure(ProposeError::Timeout, false, false), Close);
+        assert_eq!(after_failure(ProposeError::Draining, false, false), Close);
     }
 
     #[tokio::test(start_paused = true)]

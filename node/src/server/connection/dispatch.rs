@@ -5,13 +5,17 @@
 //! the fallbacks if nothing else handles the event. If several of them can answer the event, they
 //! share an [`Answered`] record, and only the first answer is sent. The error of a handler is the
 //! answer if there is no other.
+//!
+//! In a namespace of the gateway, an event without a handler goes to the *sink* instead of the
+//! companions and fallbacks.
 
 use serde_json::json;
 
 use crate::metrics;
+use crate::server::handlers::event_values::EventError;
 use crate::server::handlers::handler;
 use crate::server::handlers::handler_context::{Context, Occasion};
-use crate::server::handlers::listeners::{BoxEventMiddleware, Event, EventError};
+use crate::server::handlers::listeners::{BoxEventMiddleware, Event};
 use crate::server::socket::ack::{Ack, AnswerGuard, Answered};
 use crate::server::socket::own_listeners::Interceptors;
 use crate::server::socket::{Socket, companions};
@@ -41,7 +45,7 @@ pub(in crate::server) fn event(
     }
     let event = Event::new(socket.clone(), name, payload, ack_id.is_some());
     let checked = handle_if_allowed(middleware, event, ack_id, answered, payload.clone());
-    handler::run_in_place(Box::pin(checked), socket.cluster());
+    handler::run_in_place(Box::pin(checked), socket.cluster(), Some(socket.id()));
 }
 
 /// Refuses an event, because its client sends more than `limits.event_rate` allows. If the client
@@ -81,7 +85,7 @@ fn handle(name: &str, context: &Context<'_>) {
         None => context,
     };
     let registry = socket.namespace_inner().registry();
-    let shared = shared.iter().filter(|listener| registry.claim(listener));
+    let shared = shared.iter().filter(|listener| registry.take_for_run(listener));
     for handler in shared.map(|listener| &listener.handler).chain(&own) {
         handler::run(handler, context, socket.cluster());
     }

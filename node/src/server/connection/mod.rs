@@ -13,7 +13,7 @@ pub(super) mod dispatch;
 pub(super) mod handshake_details;
 mod new_socket;
 mod socket_phases;
-pub(super) mod socketio4;
+pub(super) mod socketio2_clients;
 
 use std::sync::Arc;
 
@@ -22,8 +22,7 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 use tracing::debug;
 
-use super::handlers::extract::Reason;
-use super::handlers::listeners::EventError;
+use super::handlers::event_values::{EventError, Reason};
 use super::io::Io;
 use super::namespace::dynamic::ParentSearch;
 use super::namespace::namespace_table::NamespaceGuard;
@@ -39,7 +38,7 @@ use crate::{metrics, socketio};
 use conn::SharedConnection;
 
 /// One connection and its sockets. The connection's task owns this value.
-pub(crate) struct Connection {
+pub(crate) struct ConnectionSockets {
     core: socketio::Client,
     io: Io,
     shared: Arc<SharedConnection>,
@@ -95,7 +94,7 @@ impl InNamespace for SocketEntry {
     }
 }
 
-impl Connection {
+impl ConnectionSockets {
     pub(crate) fn new(
         io: Io,
         handshake: Arc<Handshake>,
@@ -122,12 +121,12 @@ impl Connection {
             is_sid_used: false,
             parent_searches: Vec::new(),
         };
-        connection.drain();
+        connection.handle_outputs();
         connection
     }
 
     /// Handles all outputs of the protocol core.
-    fn drain(&mut self) {
+    fn handle_outputs(&mut self) {
         while let Some(output) = self.core.poll_output() {
             match output {
                 Output::Connect { namespace, auth } => self.handle_connect(namespace, auth),
@@ -186,7 +185,7 @@ impl Connection {
 
     /// Flushes the pending `SocketUp` changes of provisional sockets, because the client has sent
     /// an event that cannot be handled before they are committed.
-    fn flush(&self) {
+    fn flush_proposals(&self) {
         self.io.cluster().raft().proposals().flush();
     }
 
@@ -200,29 +199,29 @@ impl Connection {
     }
 }
 
-impl Client for Connection {
+impl Client for ConnectionSockets {
     fn handle_message(&mut self, message: Message) {
         if let Some(received) = self.core.decode(message) {
             self.handle_phases_before_message(received.namespace());
             self.core.handle_packet(received);
             if self.core.awaits_commit() {
-                self.flush();
+                self.flush_proposals();
             }
         }
-        self.drain();
+        self.handle_outputs();
     }
 
     fn handle_wake(&mut self) -> bool {
         let any_accepted = self.handle_phases();
         // The protocol core releases the events that the client sent before its socket was
         // accepted.
-        self.drain();
+        self.handle_outputs();
         any_accepted
     }
 
     fn handle_deadline(&mut self, now: Instant) {
         self.core.handle_deadline(now);
-        self.drain();
+        self.handle_outputs();
     }
 
     fn deadline(&self) -> Option<Instant> {
@@ -254,7 +253,7 @@ impl Client for Connection {
             }
         }
         // Handles the events that the protocol core held for the sockets accepted above.
-        self.drain();
+        self.handle_outputs();
         let leave = if is_recoverable(reason) {
             Adapter::lose_connection
         } else {

@@ -6,7 +6,7 @@ use bytestring::ByteString;
 use tracing::debug;
 
 use super::connect::connect_error;
-use super::{Connection, SocketEntry, connect, socketio4};
+use super::{ConnectionSockets, SocketEntry, connect, socketio2_clients};
 use crate::adapter::{Claim, Phase, Recipient};
 use crate::engineio::Revision;
 use crate::limits::RateUsage;
@@ -25,7 +25,7 @@ use crate::{metrics, socketio};
 /// to its socket, so the client takes less than 100 MiB in all.
 const MAX_DYNAMIC_NAMESPACES: u32 = 2000;
 
-impl Connection {
+impl ConnectionSockets {
     pub(super) fn handle_connect(&mut self, name: ByteString, auth: Option<ByteString>) {
         if let Err(error) = self.core.check_limits(&name) {
             let max = socketio::Limits::default().max_namespaces;
@@ -177,7 +177,7 @@ impl Connection {
         self.dynamic_count += u32::from(entry.is_dynamic());
         self.sockets.insert(entry);
         let connecting = connect::connect(socket, token, middleware, claim);
-        handler::run_in_place(Box::pin(connecting), self.io.cluster());
+        handler::run_in_place(Box::pin(connecting), self.io.cluster(), None);
     }
 
     /// Returns the id of a new socket. If the client knows the socket by another id (Engine.IO 3),
@@ -186,7 +186,7 @@ impl Connection {
         if self.outbox.revision() == Revision::V4 {
             return (SocketId::random(), None);
         }
-        let client_id = socketio4::client_id(namespace, &self.shared.handshake.sid);
+        let client_id = socketio2_clients::client_id(namespace, &self.shared.handshake.sid);
         match client_id.parse() {
             // Only the first socket in `/` gets the `sid` as its id. If the client leaves `/` and
             // connects again, the cluster must not confuse the new socket with the old one.

@@ -9,10 +9,10 @@
 
 use tracing::debug;
 
-use super::{Connection, SocketEntry};
+use super::{ConnectionSockets, SocketEntry};
 use crate::adapter::{Adapter, Phase, Recipient};
 use crate::engineio::CloseReason;
-use crate::server::handlers::extract::Reason;
+use crate::server::handlers::event_values::Reason;
 use crate::server::handlers::handler;
 use crate::server::handlers::handler_context::{Context, Occasion};
 use crate::server::socket::{Socket, companions};
@@ -22,7 +22,7 @@ use crate::transport::Client as _;
 /// for each message.
 const MANY_SOCKETS: usize = 64;
 
-impl Connection {
+impl ConnectionSockets {
     /// Handles the phases that the sockets have reached since the last call: provisional,
     /// connected, rejected, disconnected. Returns whether the CONNECT of any socket was accepted.
     pub(super) fn handle_phases(&mut self) -> bool {
@@ -53,7 +53,7 @@ impl Connection {
                 entry.handled = phase;
                 self.core.handle_provisional(namespace);
                 if self.core.has_queued_events() {
-                    self.flush();
+                    self.flush_proposals();
                 }
                 return true;
             }
@@ -100,7 +100,7 @@ impl Connection {
     pub(super) fn handle_phases_before_message(&mut self, namespace: &str) {
         if self.sockets.len() + self.parent_searches.len() > MANY_SOCKETS {
             self.handle_phase(namespace);
-            self.drain();
+            self.handle_outputs();
         } else {
             // The result is ignored: a client that already sends needs no pause after that answer.
             self.handle_wake();
@@ -129,7 +129,7 @@ impl Connection {
         let context = Context { socket, occasion: Occasion::Connect };
         let namespace = socket.namespace_inner();
         for listener in namespace.handlers().connect.all() {
-            if namespace.registry().claim(listener) {
+            if namespace.registry().take_for_run(listener) {
                 handler::run(&listener.handler, &context, self.io.cluster());
             }
         }

@@ -2,9 +2,9 @@
 
 use serde::de::DeserializeOwned;
 
+use super::event_values::{Args, EventError, Reason};
 use super::handler_context::{Context, ExtractError, FromContext, Occasion};
-use super::listeners::EventError;
-use crate::engineio::{CloseReason, TransportKind};
+use crate::engineio::TransportKind;
 use crate::server::io::Io;
 use crate::server::namespace::NamespaceHandle;
 use crate::server::session::Session;
@@ -59,28 +59,6 @@ impl<T: FromContext> FromContext for Result<T, ExtractError> {
     }
 }
 
-/// The arguments of an event as the client sent them. Use this type to pass them on without
-/// decoding or copying them.
-#[derive(Clone, Debug)]
-pub struct Args {
-    pub(in crate::server) event: Payload,
-}
-
-impl Args {
-    /// Returns the arguments as JSON text, separated by commas. Binary data is replaced by
-    /// placeholders.
-    pub fn text(&self) -> &str {
-        self.event.args().text()
-    }
-
-    /// Creates an event with these arguments. Send it with
-    /// [`emit_payload`](crate::server::Operator::emit_payload).
-    pub fn into_event(self, name: &str) -> Payload {
-        let text = self.event.args().text();
-        Payload::event(name, text, self.event.attachments.clone())
-    }
-}
-
 impl FromContext for Args {
     fn from_context(context: &Context<'_>) -> Result<Self, ExtractError> {
         match &context.occasion {
@@ -121,21 +99,6 @@ pub struct Auth<T>(pub T);
 impl<T: DeserializeOwned> FromContext for Auth<T> {
     fn from_context(context: &Context<'_>) -> Result<Self, ExtractError> {
         context.socket.auth().map(Self).map_err(ExtractError::Shape)
-    }
-}
-
-/// The reason of a disconnect, as in Socket.IO: for example `transport close` or `ping timeout`.
-///
-/// Flotilla adds the reason `slow consumer`: the queue of packets for the client was full.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Reason(pub &'static str);
-
-impl Reason {
-    pub(crate) const CLIENT: &'static str = "client namespace disconnect";
-    pub(crate) const SERVER: &'static str = "server namespace disconnect";
-
-    pub(crate) fn of(reason: CloseReason) -> &'static str {
-        reason.as_str()
     }
 }
 

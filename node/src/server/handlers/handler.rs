@@ -14,6 +14,7 @@ use super::handler_result::HandlerResult;
 use super::unfit_events;
 use crate::adapter::Cluster;
 use crate::metrics;
+use crate::state::SocketId;
 
 pub(crate) type HandlerFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -104,26 +105,26 @@ pub(crate) fn boxed<Args>(handler: impl Handler<Args>) -> BoxHandler {
 pub(crate) fn run(handler: &BoxHandler, context: &Context<'_>, cluster: &Cluster) {
     let called = catch_unwind(AssertUnwindSafe(|| handler(context)));
     match called {
-        Ok(Ok(future)) => run_in_place(future, cluster),
+        Ok(Ok(future)) => run_in_place(future, cluster, Some(context.socket.id())),
         Ok(Err(error)) => {
             metrics::EVENTS_REFUSED.add(1);
             unfit_events::report(context, &error);
         }
-        Err(_) => error!("handler panicked"),
+        Err(_) => log_panic(Some(context.socket.id())),
     }
 }
 
 /// Like [`run`], for a handler that takes no arguments from a context.
 pub(crate) fn call_in_place(call: impl FnOnce() -> HandlerFuture, cluster: &Cluster) {
     match catch_unwind(AssertUnwindSafe(call)) {
-        Ok(future) => run_in_place(future, cluster),
-        Err(_) => error!("handler panicked"),
+        Ok(future) => run_in_place(future, cluster, None),
+        Err(_) => log_panic(None),
     }
 }
 
 /// Polls the future once in the task of the caller. If it has not finished then, it continues in a
-/// task of its own.
-pub(crate) fn run_in_place(mut future: HandlerFuture, cluster: &Cluster) {
+/// task of its own. If it panics, the log names `socket`.
+pub(crate) fn run_in_place(mut future: HandlerFuture, cluster: &Cluster, socket: Option<SocketId>) {
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     let poll = || future.as_mut().poll(&mut context);
     match catch_unwind(AssertUnwindSafe(poll)) {
@@ -132,9 +133,13 @@ pub(crate) fn run_in_place(mut future: HandlerFuture, cluster: &Cluster) {
         // one.
         Ok(Poll::Pending) => cluster.spawn(async move {
             if AssertUnwindSafe(future).catch_unwind().await.is_err() {
-                error!("handler panicked");
+                log_panic(socket);
             }
         }),
-        Err(_) => error!("handler panicked"),
+        Err(_) => log_panic(socket),
     }
+}
+
+fn log_panic(socket: Option<SocketId>) {
+    error!(socket = socket.map(tracing::field::display), "handler panicked");
 }

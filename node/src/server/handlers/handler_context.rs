@@ -2,7 +2,7 @@
 
 use bytestring::ByteString;
 
-use super::listeners::EventError;
+use super::event_values::EventError;
 use crate::engineio::TransportKind;
 use crate::server::socket::Socket;
 use crate::server::socket::ack::Answered;

@@ -10,10 +10,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use foldhash::fast::RandomState;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use smallvec::SmallVec;
 
-use super::extract::Args;
+use super::event_values::{Args, EventError};
 use super::handler::BoxHandler;
 use super::handler_context::ExtractError;
 use crate::server::socket::Socket;
@@ -156,27 +155,6 @@ impl EventListeners {
             self.0.remove(event);
         }
         called
-    }
-}
-
-/// The error that `on_error` handlers get (the event `error` of a socket in Socket.IO).
-///
-/// Middleware has refused an event of the socket, or the client has sent an invalid packet. After
-/// an invalid packet, the node closes the connection.
-#[derive(Clone, Debug, PartialEq, thiserror::Error)]
-#[error("{message}")]
-pub struct EventError {
-    pub message: String,
-    pub data: Option<Value>,
-}
-
-impl EventError {
-    pub fn new(message: impl Into<String>) -> Self {
-        Self { message: message.into(), data: None }
-    }
-
-    pub fn with_data(message: impl Into<String>, data: Value) -> Self {
-        Self { message: message.into(), data: Some(data) }
     }
 }
 

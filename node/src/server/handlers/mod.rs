@@ -1,5 +1,6 @@
 //! Event handlers: their arguments, how they run, and the lists in which they are registered.
 
+pub(super) mod event_values;
 pub(super) mod events;
 pub(super) mod extract;
 pub(super) mod handler;

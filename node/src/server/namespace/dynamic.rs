@@ -22,13 +22,13 @@ use serde_json::Value;
 use tracing::error;
 
 use super::connect_error::ConnectError;
-use super::handler_registry::{Handlers, Registry};
+use super::handler_registry::{HandlerRegistry, Handlers};
 use super::{NamespaceHandle, NamespaceInner};
 use crate::adapter::{DeliveryMode, Outbox};
 use crate::errors::write_with_causes;
 use crate::server::Handler;
 use crate::server::broadcast::into_rooms::IntoRooms;
-use crate::server::broadcast::operator::Operator;
+use crate::server::broadcast::parent_operator::ParentOperator;
 use crate::server::broadcast::receipts::Agreed;
 use crate::server::broadcast::server_side::ServerEvent;
 use crate::server::handlers::handler;
@@ -81,7 +81,7 @@ impl Rule {
 
 pub(crate) struct ParentInner {
     pub(crate) rule: Rule,
-    registry: Registry,
+    registry: HandlerRegistry,
     mode: Mutex<DeliveryMode>,
     /// The existing children of this node, by name.
     children: Mutex<HashMap<ByteString, Weak<NamespaceInner>>>,
@@ -91,7 +91,7 @@ impl ParentInner {
     pub(crate) fn new(rule: Rule) -> Self {
         Self {
             rule,
-            registry: Registry::default(),
+            registry: HandlerRegistry::default(),
             mode: Mutex::default(),
             children: Mutex::default(),
         }
@@ -108,7 +108,7 @@ impl ParentInner {
         Handlers::clone(&self.registry.handlers())
     }
 
-    pub(in crate::server) fn registry(&self) -> &Registry {
+    pub(in crate::server) fn registry(&self) -> &HandlerRegistry {
         &self.registry
     }
 
@@ -178,7 +178,7 @@ impl ParentSearch {
             let _ = result.set(first);
             outbox.nudge();
         };
-        handler::run_in_place(Box::pin(search), io.cluster());
+        handler::run_in_place(Box::pin(search), io.cluster(), None);
         Self { name, auth, found }
     }
 
@@ -287,50 +287,5 @@ impl ParentNamespace {
     /// Sends an event to the sockets of all children: see [`Operator::emit`].
     pub fn emit(&self, event: &str, args: impl Serialize) -> Agreed {
         self.operator().emit(event, args)
-    }
-}
-
-/// Selects sockets of all children of a [`ParentNamespace`].
-///
-/// As in Socket.IO, `fetch_sockets` is not available for a parent: call it on each child.
-#[derive(Clone)]
-pub struct ParentOperator(Vec<Operator>);
-
-impl ParentOperator {
-    /// See [`Operator::to`].
-    pub fn to(self, rooms: impl IntoRooms) -> Self {
-        let rooms = rooms.into_rooms();
-        self.each(|operator| operator.to(rooms.clone()))
-    }
-
-    /// See [`Operator::except`].
-    pub fn except(self, rooms: impl IntoRooms) -> Self {
-        let rooms = rooms.into_rooms();
-        self.each(|operator| operator.except(rooms.clone()))
-    }
-
-    /// See [`Operator::local`].
-    pub fn local(self) -> Self {
-        self.each(Operator::local)
-    }
-
-    /// See [`Operator::volatile`].
-    pub fn volatile(self) -> Self {
-        self.each(Operator::volatile)
-    }
-
-    /// See [`Operator::compress`].
-    pub fn compress(self, compress: bool) -> Self {
-        self.each(|operator| operator.compress(compress))
-    }
-
-    /// Sends an event to the selected sockets. Resolves when the emits to all children have ended,
-    /// to the first error if any emit failed.
-    pub fn emit(self, event: &str, args: impl Serialize) -> Agreed {
-        self.0.into_iter().map(|operator| operator.emit(event, &args)).collect()
-    }
-
-    fn each(self, step: impl Fn(Operator) -> Operator) -> Self {
-        Self(self.0.into_iter().map(step).collect())
     }
 }

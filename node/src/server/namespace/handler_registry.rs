@@ -39,14 +39,14 @@ pub(crate) type EventSink = Arc<dyn Fn(&Socket, Option<u64>, &Payload) + Send + 
 
 /// Holds the [`Handlers`], which can change while events are handled.
 #[derive(Default)]
-pub(crate) struct Registry {
+pub(crate) struct HandlerRegistry {
     /// Read for every event, and rarely changed. So a change replaces the whole value.
     handlers: ArcSwap<Handlers>,
     /// Held during a change, so that no other change is lost.
     changing: Mutex<()>,
 }
 
-impl Registry {
+impl HandlerRegistry {
     pub(crate) fn new(handlers: Handlers) -> Self {
         Self { handlers: ArcSwap::from_pointee(handlers), changing: Mutex::default() }
     }
@@ -86,7 +86,7 @@ impl Registry {
 
     /// Whether the caller may run the listener. A listener that runs only once is removed here. If
     /// several sockets call this at the same time, only one of them gets true.
-    pub(crate) fn claim(&self, listener: &Listener) -> bool {
+    pub(crate) fn take_for_run(&self, listener: &Listener) -> bool {
         !listener.is_once
             || self.change(|handlers| {
                 handlers.connect.remove(Some(listener.id)) || handlers.events.remove(listener.id)

@@ -1,12 +1,12 @@
 //! A namespace, and the calls that register its handlers and its middleware.
 
 pub(super) mod connect_error;
+pub(super) mod departed_sockets;
 pub(super) mod dynamic;
 pub(super) mod handler_registry;
 pub(super) mod middleware;
 pub(super) mod namespace_emits;
 pub(super) mod namespace_table;
-pub(super) mod orphaned_sockets;
 pub(super) mod root;
 
 use std::future::Future;
@@ -23,11 +23,11 @@ use super::socket::Socket;
 use crate::adapter::{Adapter, Projector, RoomEvent};
 use connect_error::ConnectError;
 use dynamic::ParentInner;
-use handler_registry::{EventSink, Handlers, Registry};
+use handler_registry::{EventSink, HandlerRegistry, Handlers};
 
 pub(crate) struct NamespaceInner {
     pub(crate) adapter: Arc<Adapter>,
-    registry: Registry,
+    registry: HandlerRegistry,
     /// Set for dynamic namespaces.
     pub(super) parent: Option<Arc<ParentInner>>,
     /// The number of sockets of this node that are in a dynamic namespace or are connecting to it.
@@ -44,7 +44,7 @@ impl NamespaceInner {
         let handlers = parent.as_ref().map(|parent| parent.handlers()).unwrap_or_default();
         Self {
             adapter,
-            registry: Registry::new(handlers),
+            registry: HandlerRegistry::new(handlers),
             parent,
             guarded_sockets: AtomicUsize::new(0),
             announced: OnceLock::new(),
@@ -62,7 +62,7 @@ impl NamespaceInner {
         !handlers.companions.is_empty() || lists.iter().any(|list| !list.is_empty())
     }
 
-    pub(super) fn registry(&self) -> &Registry {
+    pub(super) fn registry(&self) -> &HandlerRegistry {
         &self.registry
     }
 }

@@ -19,7 +19,8 @@ use hashbrown::hash_map::Entry;
 use serde_json::{Map, Value};
 use tokio::sync::oneshot;
 
-use super::{Reading, SessionError, SessionRef};
+use super::SessionRef;
+use super::session_results::{Reading, SessionError};
 use crate::adapter::Cluster;
 use crate::raft::{Answer, Receipt};
 use crate::random;

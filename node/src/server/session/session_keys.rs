@@ -4,7 +4,8 @@ use serde::Serialize;
 use serde_json::Value;
 use tracing::debug;
 
-use super::{Session, SessionError, SessionUpdate};
+use super::session_results::SessionError;
+use super::{Session, SessionUpdate};
 
 impl Session {
     /// Returns the value of one key, as this node knows it. It is `null` if the session does not

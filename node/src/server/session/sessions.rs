@@ -14,24 +14,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use http::request::Parts;
 use http::{HeaderMap, HeaderValue, header};
 
-use super::Session;
 use super::config::{SessionConfig, SessionSource};
 use super::credentials;
 use super::token::{BadToken, Signer};
 use crate::engineio::CookieConfig;
 use crate::raft::ProposeError;
-use crate::server::io::Io;
 use crate::state;
-use crate::state::{Change, Outcome, SessionId};
-use crate::transport::{Admitted, Denied, Forbidden, Refusal, write_cookie};
+use crate::state::SessionId;
+use crate::transport::write_cookie;
 
 /// The sessions that clients can return to (`session.sources` is set).
 pub(crate) struct Sessions {
-    config: SessionConfig,
-    signer: Signer,
+    pub(super) config: SessionConfig,
+    pub(super) signer: Signer,
     cookie: CookieConfig,
 }
 
@@ -41,10 +38,10 @@ pub(crate) struct SessionRef {
     pub(crate) id: SessionId,
     max_age: Duration,
     /// Whether this node has generated the id, so that the client does not know it yet.
-    is_new: bool,
+    pub(super) is_new: bool,
     /// Whether this node has extended the life of the session, so that the cookie must be renewed
     /// too.
-    was_refreshed: bool,
+    pub(super) was_refreshed: bool,
     /// Whether the cluster has created the session. If it does not exist then, it has ended, and a
     /// write must not create it again.
     is_created: AtomicBool,
@@ -66,9 +63,9 @@ const FIRST_USE_MS: u64 = 60 * 1000;
 pub(crate) struct FoundSession {
     pub(crate) session_ref: Arc<SessionRef>,
     /// The index of its source in `session.sources`. `usize::MAX` if the session is new.
-    rank: usize,
+    pub(super) rank: usize,
     /// Whether the client presented any token, valid or not.
-    had_credentials: bool,
+    pub(super) had_credentials: bool,
 }
 
 /// Why a client is refused because of its session.
@@ -83,7 +80,7 @@ pub(crate) enum NoSession {
 }
 
 impl SessionRef {
-    fn new(id: SessionId, max_age: Duration, is_new: bool) -> Self {
+    pub(super) fn new(id: SessionId, max_age: Duration, is_new: bool) -> Self {
         Self {
             id,
             max_age,
@@ -171,42 +168,11 @@ impl Sessions {
         self.config.has(SessionSource::Cookie)
     }
 
-    /// Returns the session that `token` names, or `None` if it does not exist. Extends the life of
-    /// the session if necessary.
-    pub(crate) async fn find(
-        &self,
-        io: &Io,
-        token: &str,
-    ) -> Result<Option<Arc<SessionRef>>, NoSession> {
-        let Some(id) = self.signer.read(token)? else { return Ok(None) };
-        let raft = io.cluster().raft();
-        let touch = |keep_ms| Change::SessionTouch { session: id, keep_ms };
-        if raft.view().kept_session(id, raft.now_ms()).is_none() {
-            // Another node may have created the session a moment ago. A touch goes through the log,
-            // so its outcome says whether the session exists.
-            let touched = raft.proposals().propose(touch(0)).await?;
-            if touched != Outcome::Applied {
-                return Ok(None);
-            }
-        }
-        let view = raft.view();
-        let Some(row) = view.kept_session(id, raft.now_ms()) else { return Ok(None) };
-        let mut session_ref = SessionRef::new(id, self.config.max_age, false);
-        let is_first_use = row.keep_ms == self.first_use_ms() && row.keep_ms < self.max_age_ms();
-        session_ref.was_refreshed = self.is_touch_due(row, raft.now_ms());
-        if session_ref.was_refreshed || is_first_use {
-            let keep_ms = if is_first_use { self.max_age_ms() } else { 0 };
-            // If this fails, the next request of the client repeats it.
-            let _ = raft.proposals().propose_quiet(touch(keep_ms));
-        }
-        Ok(Some(Arc::new(session_ref)))
-    }
-
-    fn max_age_ms(&self) -> u64 {
+    pub(super) fn max_age_ms(&self) -> u64 {
         self.config.max_age.as_millis() as u64
     }
 
-    fn first_use_ms(&self) -> u64 {
+    pub(super) fn first_use_ms(&self) -> u64 {
         FIRST_USE_MS.min(self.max_age_ms())
     }
 
@@ -215,81 +181,6 @@ impl Sessions {
     pub(super) fn is_touch_due(&self, row: &state::Session, now_ms: u64) -> bool {
         let unused_ms = now_ms.saturating_add(row.keep_ms).saturating_sub(row.expires_ms);
         unused_ms > row.keep_ms / 10
-    }
-
-    /// Finds or creates the session of a client that opens a connection.
-    pub(crate) async fn admit(&self, io: &Io, request: &Parts) -> Result<Admitted, Denied> {
-        let found_session = match self.found_session(io, request).await {
-            Ok(found_session) => found_session,
-            Err(NoSession::Unavailable(ProposeError::Draining)) => {
-                return Err(Denied::ForNow(Refusal::Draining));
-            }
-            Err(NoSession::Unavailable(_)) => return Err(Denied::ForNow(Refusal::NoQuorum)),
-            Err(missing @ NoSession::Missing) => {
-                return Err(Denied::Forbidden(missing.to_string().into(), HeaderMap::new()));
-            }
-            Err(NoSession::Bad(bad)) => {
-                let headers = self.set_cookie(self.deleting_cookie()).collect();
-                return Err(Denied::Forbidden(Forbidden::from(bad.to_string()), headers));
-            }
-        };
-        let mut admitted = Admitted::default();
-        let cookie = self.cookie_change(&found_session.session_ref, true);
-        admitted.headers.extend(self.set_cookie(cookie));
-        if found_session.session_ref.max_age_to_create().is_some() && !admitted.headers.is_empty() {
-            // The client may present its cookie to another node before it has a socket here. If
-            // this change fails, the first socket creates the session, or cannot connect.
-            let create = Change::SessionTouch {
-                session: found_session.session_ref.id,
-                keep_ms: self.first_use_ms(),
-            };
-            let _ = io.cluster().raft().proposals().propose_quiet(create);
-        }
-        admitted.extensions.insert(found_session);
-        Ok(admitted)
-    }
-
-    async fn found_session(&self, io: &Io, request: &Parts) -> Result<FoundSession, NoSession> {
-        // The `SessionLayer` of an embedding application may have found the session already.
-        let from_layer =
-            request.extensions.get::<Session>().and_then(|session| session.session_ref.clone());
-        let mut had_credentials = false;
-        for (rank, source) in self.config.sources.iter().enumerate() {
-            let token = match (source, &from_layer) {
-                (SessionSource::Cookie, Some(session_ref)) if !session_ref.is_new => {
-                    return Ok(FoundSession {
-                        session_ref: session_ref.clone(),
-                        rank,
-                        had_credentials: true,
-                    });
-                }
-                // The layer has created a new session, so the cookie names none that exists.
-                (SessionSource::Cookie, Some(_)) => {
-                    had_credentials |= self.cookie_of(&request.headers).is_some();
-                    None
-                }
-                (SessionSource::Cookie, None) => self.cookie_of(&request.headers),
-                (SessionSource::Query, _) => credentials::in_query(
-                    request.uri.query().unwrap_or_default(),
-                    &self.config.query_parameter,
-                    &self.config.cookie.name,
-                ),
-                // The client sends its `auth` later, with the CONNECT.
-                (SessionSource::Auth, _) => None,
-            };
-            had_credentials |= token.is_some();
-            if let Some(token) = token
-                && let Some(session_ref) = self.find(io, &token).await?
-            {
-                return Ok(FoundSession { session_ref, rank, had_credentials });
-            }
-        }
-        let may_come_in_auth = self.config.has(SessionSource::Auth);
-        if self.config.required && !had_credentials && !may_come_in_auth {
-            return Err(NoSession::Missing);
-        }
-        let session_ref = from_layer.unwrap_or_else(|| self.new_session());
-        Ok(FoundSession { session_ref, rank: usize::MAX, had_credentials })
     }
 
     /// Whether the `auth` of the client must contain a token, because the handshake had none.

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::Socket;
 use crate::server::broadcast::receipts::EmitError;
-use crate::server::handlers::extract::Args;
+use crate::server::handlers::event_values::Args;
 use crate::server::handlers::handler_context::Occasion;
 use crate::socketio::codec::Kind;
 use crate::socketio::{Payload, to_payload};
@@ -46,7 +46,7 @@ impl Answered {
     }
 
     /// Returns true for the first call, and false for all later ones.
-    fn claim(&self) -> bool {
+    fn mark_answered(&self) -> bool {
         !self.record.is_answered.swap(true, Ordering::Relaxed)
     }
 }
@@ -114,7 +114,8 @@ impl Ack {
     /// Sends the answer. A tuple or an array of fixed length is several arguments.
     ///
     /// The client gets the answer after all events that this node has emitted to it before, whether
-    /// the application has awaited the emits or not.
+    /// the application has awaited the emits or not. But it waits for an uncommitted emit for only
+    /// about a second, and not at all while 10,000 acks of the namespace are waiting.
     ///
     /// Returns an error only if the arguments cannot be written as JSON. `Ok` does not mean that
     /// the client has received the answer.
@@ -152,7 +153,7 @@ impl Ack {
         // A client that has disconnected does not wait for the answer.
         if let Some(id) = self.id
             && socket.is_connected()
-            && self.answered.is_none_or(|answered| answered.claim())
+            && self.answered.is_none_or(|answered| answered.mark_answered())
         {
             let adapter = socket.namespace_inner().adapter.clone();
             let packet =

@@ -2,9 +2,10 @@
 
 use super::Socket;
 use super::own_listeners::Interceptors;
+use crate::server::handlers::event_values::EventError;
 use crate::server::handlers::handler::{Handler, boxed};
 use crate::server::handlers::handler_context::{Context, Occasion};
-use crate::server::handlers::listeners::{Event, EventError, ListenerId};
+use crate::server::handlers::listeners::{Event, ListenerId};
 use crate::server::handlers::{handler, listeners};
 use crate::socketio::Payload;
 

@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 
 use super::connection::conn::{Conn, SharedConnection};
 use super::connection::handshake_details::HandshakeDetails;
-use super::connection::socketio4;
+use super::connection::socketio2_clients;
 use super::io::Io;
 use super::namespace::{NamespaceHandle, NamespaceInner};
 use super::session::SessionRef;
@@ -50,12 +50,12 @@ struct SocketInner {
     /// Replaces the session of the connection: the session that the client named in its `auth`, or
     /// the session of a recovered socket.
     requested_session: OnceLock<Arc<SessionRef>>,
-    early_rooms: Mutex<EarlyRooms>,
+    middleware_rooms: Mutex<MiddlewareRooms>,
     own: OnceLock<Box<Mutex<OwnState>>>,
 }
 
 /// The rooms that middleware has joined. They are part of the `SocketUp` change of the socket.
-enum EarlyRooms {
+enum MiddlewareRooms {
     Collected(Option<Box<Rooms>>),
     /// The `SocketUp` has been proposed. Each further join is a change of its own.
     Proposed,
@@ -79,7 +79,7 @@ impl Socket {
             session,
             session_ref,
             requested_session: OnceLock::new(),
-            early_rooms: Mutex::new(EarlyRooms::Collected(None)),
+            middleware_rooms: Mutex::new(MiddlewareRooms::Collected(None)),
             own: OnceLock::new(),
         }));
         let inner: Weak<SocketInner> = Arc::downgrade(&socket.0);
@@ -104,7 +104,9 @@ impl Socket {
     pub fn client_id(&self) -> ByteString {
         match self.0.recipient.outbox.revision() {
             Revision::V4 => self.id().as_str().into(),
-            Revision::V3 => socketio4::client_id(self.namespace_name(), &self.handshake().sid),
+            Revision::V3 => {
+                socketio2_clients::client_id(self.namespace_name(), &self.handshake().sid)
+            }
         }
     }
 

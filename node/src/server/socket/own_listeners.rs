@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
-use super::restore_data::PreviousSocket;
+use super::Socket;
 use crate::server::handlers::listeners::{
     BoxEventMiddleware, EventListeners, HandlerList, Listeners,
 };
@@ -66,4 +66,12 @@ impl OwnState {
             middleware: self.middleware.clone(),
         })
     }
+}
+
+/// The socket that a client recovers, if another connection still has it.
+pub(crate) enum PreviousSocket {
+    /// The old connection is on this node. Its data is read when the recovery is committed.
+    Here(Socket),
+    /// The old connection is on another node, which has sent this data.
+    Elsewhere(Map<String, Value>),
 }

@@ -9,10 +9,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::{Map, Value};
 use tracing::debug;
 
 use super::Socket;
+use super::own_listeners::PreviousSocket;
 use crate::adapter::Claim;
 use crate::metrics;
 use crate::server::broadcast::remote_sockets::RemoteSocket;
@@ -25,14 +25,6 @@ const MAX_DATA_BYTES: usize = 16 << 10;
 /// How long a recovery waits for the data from the old owner. A live node answers much earlier. If
 /// it does not, the client gets its socket without the data.
 const DATA_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// The socket that a client recovers, if another connection still has it.
-pub(crate) enum PreviousSocket {
-    /// The old connection is on this node. Its data is read when the recovery is committed.
-    Here(Socket),
-    /// The old connection is on another node, which has sent this data.
-    Elsewhere(Map<String, Value>),
-}
 
 impl Socket {
     /// Returns the [`data`](Self::data) that the cluster keeps while the client is away, as JSON

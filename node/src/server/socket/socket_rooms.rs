@@ -4,7 +4,7 @@ use std::sync::MutexGuard;
 
 use bytestring::ByteString;
 
-use super::{EarlyRooms, Socket};
+use super::{MiddlewareRooms, Socket};
 use crate::adapter::Phase;
 use crate::raft::Receipt;
 use crate::server::broadcast::into_rooms::IntoRooms;
@@ -22,13 +22,13 @@ impl Socket {
     pub fn join(&self, rooms: impl IntoRooms) -> Agreed {
         let rooms = self.without_own_room(rooms);
         let mut fits = true;
-        let add = |early: &mut Rooms| {
-            fits = early.len() + rooms.len() <= MAX_ROOMS;
+        let add = |collected: &mut Rooms| {
+            fits = collected.len() + rooms.len() <= MAX_ROOMS;
             if fits {
-                early.extend(rooms.iter().cloned());
+                collected.extend(rooms.iter().cloned());
             }
         };
-        if self.change_early_rooms(add) {
+        if self.change_middleware_rooms(add) {
             let done = || Receipt::done().into();
             return if fits { done() } else { Agreed::refused(EmitError::TooManyRooms) };
         }
@@ -39,7 +39,8 @@ impl Socket {
     /// socket any more.
     pub fn leave(&self, rooms: impl IntoRooms) -> Agreed {
         let rooms = self.without_own_room(rooms);
-        if self.change_early_rooms(|early| early.retain(|room| !rooms.contains(room))) {
+        if self.change_middleware_rooms(|collected| collected.retain(|room| !rooms.contains(room)))
+        {
             return Receipt::done().into();
         }
         self.0.namespace.adapter.leave(self.id(), rooms).into()
@@ -47,16 +48,16 @@ impl Socket {
 
     /// Changes the rooms that are collected while middleware runs. Returns false if the socket has
     /// been proposed already.
-    fn change_early_rooms(&self, change: impl FnOnce(&mut Rooms)) -> bool {
+    fn change_middleware_rooms(&self, change: impl FnOnce(&mut Rooms)) -> bool {
         if self.0.recipient.phase() != Phase::Connecting {
             return false;
         }
-        match &mut *self.early_rooms() {
-            EarlyRooms::Collected(rooms) => {
+        match &mut *self.middleware_rooms() {
+            MiddlewareRooms::Collected(rooms) => {
                 change(rooms.get_or_insert_default());
                 true
             }
-            EarlyRooms::Proposed => false,
+            MiddlewareRooms::Proposed => false,
         }
     }
 
@@ -79,14 +80,17 @@ impl Socket {
     }
 
     /// Returns the rooms that middleware has joined. Each later join is a change of its own.
-    pub(crate) fn take_early_rooms(&self) -> Rooms {
-        match std::mem::replace(&mut *self.early_rooms(), EarlyRooms::Proposed) {
-            EarlyRooms::Collected(rooms) => rooms.map(|rooms| *rooms).unwrap_or_default(),
-            EarlyRooms::Proposed => Rooms::new(),
+    pub(crate) fn take_middleware_rooms(&self) -> Rooms {
+        match std::mem::replace(&mut *self.middleware_rooms(), MiddlewareRooms::Proposed) {
+            MiddlewareRooms::Collected(rooms) => rooms.map(|rooms| *rooms).unwrap_or_default(),
+            MiddlewareRooms::Proposed => Rooms::new(),
         }
     }
 
-    fn early_rooms(&self) -> MutexGuard<'_, EarlyRooms> {
-        self.0.early_rooms.lock().expect("nothing panics while it holds a socket's early rooms")
+    fn middleware_rooms(&self) -> MutexGuard<'_, MiddlewareRooms> {
+        self.0
+            .middleware_rooms
+            .lock()
+            .expect("nothing panics while it holds a socket's collected rooms")
     }
 }

@@ -1,4 +1,4 @@
-//! The hook for orphaned sockets: those that ended while no node could run their disconnect
+//! The hook for departed sockets: those that ended while no node could run their disconnect
 //! handlers, because their node died or their client was away.
 //!
 //! The replicated state keeps these sockets until one node has run its hook for them. That node is
@@ -12,13 +12,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytestring::ByteString;
-use futures_util::FutureExt as _;
-use futures_util::stream::{self, StreamExt as _};
+use futures_util::stream::StreamExt as _;
+use futures_util::{FutureExt as _, stream};
 use tracing::{debug, error, info, warn};
 
 use crate::adapter::Cluster;
 use crate::raft::Status;
-use crate::server::handlers::extract::Reason;
+use crate::server::handlers::event_values::Reason;
 use crate::server::io::Io;
 use crate::state::{Change, Departed, Departure, Namespace, NodeId, Owner, SessionId, SocketId};
 
@@ -136,7 +136,7 @@ async fn run_hook_task(io: Io) {
     }
 }
 
-/// Tells the cluster that this node has a hook: the state keeps orphaned sockets only if some node
+/// Tells the cluster that this node has a hook: the state keeps departed sockets only if some node
 /// has one. Returns false if the proposal failed.
 async fn announce_hook(cluster: &Cluster) -> bool {
     let raft = cluster.raft();
@@ -176,14 +176,14 @@ async fn handle_departed(io: &Io) -> bool {
 /// Runs the hook for each of the sockets.
 async fn run_hooks(io: &Io, departed: &[Arc<Departed>]) {
     let Some(hook) = &io.socket_gone_hook() else { return };
-    info!(sockets = departed.len(), "running the hook for orphaned sockets");
+    info!(sockets = departed.len(), "running the hook for departed sockets");
     stream::iter(departed)
         .for_each_concurrent(MAX_CONCURRENT_HOOKS, |departed| async move {
             let run = AssertUnwindSafe(async { hook(GoneSocket::from(&**departed)).await });
             match tokio::time::timeout(HOOK_TIMEOUT, run.catch_unwind()).await {
                 Ok(Ok(())) => {}
-                Ok(Err(_panic)) => error!("the hook for orphaned sockets panicked"),
-                Err(_elapsed) => warn!("the hook for orphaned sockets took too long"),
+                Ok(Err(_panic)) => error!("the hook for departed sockets panicked"),
+                Err(_elapsed) => warn!("the hook for departed sockets took too long"),
             }
         })
         .await;

@@ -1,0 +1,64 @@
+//! Plain values that handlers get: raw arguments, errors and reasons of disconnects.
+
+use serde_json::Value;
+
+use crate::engineio::CloseReason;
+use crate::socketio::Payload;
+
+/// The error that `on_error` handlers get (the event `error` of a socket in Socket.IO).
+///
+/// Middleware has refused an event of the socket, or the client has sent an invalid packet. After
+/// an invalid packet, the node closes the connection.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[error("{message}")]
+pub struct EventError {
+    pub message: String,
+    pub data: Option<Value>,
+}
+
+impl EventError {
+    pub fn new(message: impl Into<String>) -> Self {
+        Self { message: message.into(), data: None }
+    }
+
+    pub fn with_data(message: impl Into<String>, data: Value) -> Self {
+        Self { message: message.into(), data: Some(data) }
+    }
+}
+
+/// The arguments of an event as the client sent them. Use this type to pass them on without
+/// decoding or copying them.
+#[derive(Clone, Debug)]
+pub struct Args {
+    pub(in crate::server) event: Payload,
+}
+
+impl Args {
+    /// Returns the arguments as JSON text, separated by commas. Binary data is replaced by
+    /// placeholders.
+    pub fn text(&self) -> &str {
+        self.event.args().text()
+    }
+
+    /// Creates an event with these arguments. Send it with
+    /// [`emit_payload`](crate::server::Operator::emit_payload).
+    pub fn into_event(self, name: &str) -> Payload {
+        let text = self.event.args().text();
+        Payload::event(name, text, self.event.attachments.clone())
+    }
+}
+
+/// The reason of a disconnect, as in Socket.IO: for example `transport close` or `ping timeout`.
+///
+/// Flotilla adds the reason `slow consumer`: the queue of packets for the client was full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Reason(pub &'static str);
+
+impl Reason {
+    pub(crate) const CLIENT: &'static str = "client namespace disconnect";
+    pub(crate) const SERVER: &'static str = "server namespace disconnect";
+
+    pub(crate) fn of(reason: CloseReason) -> &'static str {
+        reason.as_str()
+    }
+}

@@ -1,0 +1,60 @@
+//! What the calls on a session return.
+
+use serde_json::{Map, Value};
+
+use crate::raft::ProposeError;
+
+/// The object of a session, as `Session::read` has returned it. Change it, and pass it to
+/// `Session::save`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Reading {
+    pub object: Map<String, Value>,
+    /// The revision of the session that was read. 0 if the session did not exist.
+    pub revision: u64,
+}
+
+/// Why a call on a session failed. After [`ProposeError::Timeout`], the change may still take
+/// effect.
+// A new variant would break applications that match all of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SessionError {
+    /// The cluster did not commit the change: see [`EmitError`](crate::server::EmitError).
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    /// `Session::update` gave up after 1,000 tries, because others wrote to the session first
+    /// each time.
+    #[error("too many others write to the session")]
+    Contended,
+    /// The object is nested too deeply, or the value for `Session::set` cannot be written as
+    /// JSON.
+    #[error("the session is nested too deep, or the value cannot be written as JSON")]
+    TooDeep,
+    /// The object is longer than `session.max_bytes` as JSON text.
+    #[error("the session would be {bytes} bytes long, and may be {max_bytes}")]
+    TooLarge { bytes: usize, max_bytes: usize },
+    /// `Session::save` found that the session has changed since it was read. `read` and `found`
+    /// are revisions.
+    #[error("the session has changed: revision {read} was read, {found} stands there")]
+    Conflict { read: u64, found: u64 },
+    /// The session was destroyed, or has expired. A write does not create it again.
+    #[error("the session is over")]
+    Over,
+    /// `Session::regenerate` needs the setting `session.sources`.
+    #[error("sessions are of one connection each")]
+    OfConnection,
+}
+
+impl SessionError {
+    /// Returns the name of the error. The relay application sends it to clients.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Propose(error) => error.as_str(),
+            Self::Contended => "Contended",
+            Self::TooDeep => "TooDeep",
+            Self::TooLarge { .. } => "TooLarge",
+            Self::Conflict { .. } => "Conflict",
+            Self::Over => "Over",
+            Self::OfConnection => "OfConnection",
+        }
+    }
+}
