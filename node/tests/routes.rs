@@ -387,7 +387,7 @@ async fn route_of_a_socket_runs_after_the_applications_route_with_one_ack() {
     let mut client = node.connect().await;
     assert_eq!(ask(&mut client, r#"["listen"]"#).await, "[]");
     client.send(r#"27["greet"]"#).await;
-    // The ack does not wait for the emits, so it can arrive between them.
+    // The ack follows only the emits before it, so it can arrive between the two.
     let heard = [client.text().await, client.text().await, client.text().await];
     let (acks, events): (Vec<_>, Vec<_>) = heard.iter().partition(|text| text.starts_with('3'));
     assert_eq!(acks, [r#"37["first"]"#]);
