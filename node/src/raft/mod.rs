@@ -33,7 +33,7 @@ use tonic::service::Routes;
 use tracing::{error, warn};
 
 use crate::state::{Change, Incarnation, Namespace, NodeId, NodeStatus, State};
-use lifecycle::core::Core;
+use lifecycle::raft_shared::RaftShared;
 use lifecycle::threads::OwnThreads;
 
 /// [`crate::state`], for applications that use it by this path.
@@ -71,7 +71,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// This node's part in the cluster.
 #[derive(Debug)]
 pub struct Raft {
-    core: Arc<Core>,
+    shared: Arc<RaftShared>,
     tasks: TaskTracker,
     stop: CancellationToken,
     handle: Handle,
@@ -83,7 +83,7 @@ impl Raft {
     /// The gRPC services of consensus. Serve them at the address of the node, on
     /// [`handle`](Self::handle).
     pub fn routes(&self) -> Routes {
-        Routes::new(network::service::Service(self.core.clone(), self.stop.clone()).server())
+        Routes::new(network::service::Service(self.shared.clone(), self.stop.clone()).server())
     }
 
     /// The runtime on which consensus runs.
@@ -92,7 +92,7 @@ impl Raft {
     }
 
     pub fn proposals(&self) -> &ProposalQueue {
-        &self.core.proposals
+        &self.shared.proposals
     }
 
     /// The replicated state, as far as this node has applied it.
@@ -100,18 +100,18 @@ impl Raft {
     /// If an entry is being applied, this waits for it, which never takes long. Drop the result
     /// soon: while anybody holds it, every row that changes must be copied.
     pub fn view(&self) -> Arc<State> {
-        self.core.view.load()
+        self.shared.view.load()
     }
 
     /// Reads the state without a copy of it. No entry can be applied while `look` runs.
     pub(crate) fn read_state<T>(&self, look: impl FnOnce(&State) -> T) -> T {
-        self.core.view.read_state(look)
+        self.shared.view.read_state(look)
     }
 
     /// The log index up to which changes are applied. A [`view`](Self::view) that is loaded later
     /// is at least as new.
     pub fn applied_index(&self) -> u64 {
-        self.core.view.index()
+        self.shared.view.index()
     }
 
     /// Subscribes to the changes that the delivery task of a namespace has to act on, in the order
@@ -123,44 +123,44 @@ impl Raft {
         &self,
         namespace: Namespace,
     ) -> (mpsc::Receiver<DeliveryBatch>, UnhandledBatches) {
-        self.core.deliveries.subscribe(namespace)
+        self.shared.deliveries.subscribe(namespace)
     }
 
     /// Ends the subscription of a namespace.
     pub fn unsubscribe(&self, namespace: &Namespace) {
-        self.core.deliveries.unsubscribe(namespace);
+        self.shared.deliveries.unsubscribe(namespace);
     }
 
     /// The status of this node in the cluster. A node can be declared dead and become ready again
     /// between two looks at the status. Compare its [`incarnation`](Self::incarnation) to notice
     /// this.
     pub fn status(&self) -> watch::Receiver<Status> {
-        self.core.status.subscribe()
+        self.shared.status.subscribe()
     }
 
     /// All nodes that have ever registered, including dead ones.
     pub fn peers(&self) -> watch::Receiver<Arc<[Peer]>> {
-        self.core.deliveries.peers.subscribe()
+        self.shared.deliveries.peers.subscribe()
     }
 
     /// Changes when there are more [ended sockets](State::departed) that an application must be
     /// told of.
     pub fn departures(&self) -> watch::Receiver<u64> {
-        self.core.deliveries.departures.subscribe()
+        self.shared.deliveries.departures.subscribe()
     }
 
     pub fn node_id(&self) -> NodeId {
-        self.core.me
+        self.shared.me
     }
 
     /// The cluster's time, by which changes are stamped. In milliseconds since the Unix epoch.
     pub fn now_ms(&self) -> u64 {
-        self.core.clock.now_ms()
+        self.shared.clock.now_ms()
     }
 
     /// The id of the cluster, the same on all its nodes. None until this node has a cluster.
     pub fn cluster_id(&self) -> Option<u64> {
-        let cluster = self.core.directory.cluster();
+        let cluster = self.shared.directory.cluster();
         (cluster != 0).then_some(cluster)
     }
 
@@ -168,25 +168,25 @@ impl Raft {
     #[cfg(test)]
     pub(crate) async fn fail(&self) {
         // `failed` returns the reason.
-        let _ = self.core.consensus.shutdown().await;
+        let _ = self.shared.consensus.shutdown().await;
     }
 
     /// Makes this node register again, as if the cluster had declared it dead.
     #[cfg(test)]
     pub(crate) fn register_again(&self) {
-        self.core.deliveries.register_again();
+        self.shared.deliveries.register_again();
     }
 
     /// The number of this registration. None while the node is not registered.
     pub fn incarnation(&self) -> Option<Incarnation> {
-        self.core.deliveries.registration.borrow().live
+        self.shared.deliveries.registration.borrow().live
     }
 
     /// The [`status`](Self::status), but `Fenced` as soon as the lease has run out. After a pause
     /// of the process, requests can come before the task that renews the lease has noticed that.
     pub(crate) fn current_status(&self) -> Status {
-        match *self.core.status.borrow() {
-            Status::Ready if !self.core.own_lease.is_held(Instant::now()) => Status::Fenced,
+        match *self.shared.status.borrow() {
+            Status::Ready if !self.shared.own_lease.is_held(Instant::now()) => Status::Fenced,
             status => status,
         }
     }
@@ -197,13 +197,13 @@ impl Raft {
     /// This is so while the node holds its lease, and has applied everything that the leader's log
     /// had when the lease was renewed.
     pub fn is_fresh(&self) -> bool {
-        let lease = &self.core.own_lease;
-        lease.is_held(Instant::now()) && self.core.view.index() >= lease.log_end()
+        let lease = &self.shared.own_lease;
+        lease.is_held(Instant::now()) && self.shared.view.index() >= lease.log_end()
     }
 
     /// Resolves once the effects of all entries up to `index` are in the queues of the namespaces.
     pub async fn handed_over(&self, index: u64) {
-        let sender = &self.core.deliveries.handed_over;
+        let sender = &self.shared.deliveries.handed_over;
         if *sender.borrow() < index {
             // `self` holds the sender, so the channel stays open.
             let _ = sender.subscribe().wait_for(|reached| *reached >= index).await;
@@ -212,18 +212,18 @@ impl Raft {
 
     pub fn voters(&self) -> Vec<NodeId> {
         let membership =
-            self.core.consensus.server_metrics().borrow_watched().membership_config.clone();
+            self.shared.consensus.server_metrics().borrow_watched().membership_config.clone();
         membership.voter_ids().collect()
     }
 
     /// The leader, as far as this node knows.
     pub fn leader(&self) -> Option<NodeId> {
-        self.core.lead.borrow().id()
+        self.shared.lead.borrow().id()
     }
 
     /// A watch that resolves when the [`leader`](Self::leader) changes.
     pub fn leader_watch(&self) -> LeaderWatch {
-        LeaderWatch(self.core.lead.clone())
+        LeaderWatch(self.shared.lead.clone())
     }
 
     /// Resolves with the reason when consensus cannot go on, for example because the disk has
@@ -232,11 +232,11 @@ impl Raft {
     /// This polls, because openraft's metrics change with every entry, and would wake a waiting
     /// task each time.
     pub async fn failed(&self) -> String {
-        let metrics = self.core.consensus.metrics();
+        let metrics = self.shared.consensus.metrics();
         loop {
             let state = metrics.borrow_watched().running_state.clone();
             if let Err(error) = state {
-                let reason = self.core.deliveries.failure(&error);
+                let reason = self.shared.deliveries.failure(&error);
                 error!(reason, "consensus has failed");
                 return reason;
             }
@@ -250,7 +250,7 @@ impl Raft {
         self.stop.cancel();
         self.tasks.close();
         self.tasks.wait().await;
-        if let Err(error) = self.core.consensus.shutdown().await {
+        if let Err(error) = self.shared.consensus.shutdown().await {
             warn!(%error, "consensus did not end well");
         }
         if let Some(threads) = self.take_threads() {
@@ -261,7 +261,7 @@ impl Raft {
             }
         }
         // The tasks of consensus end a moment later, and the last one closes the log.
-        let released = self.core.log_released.cancelled();
+        let released = self.shared.log_released.cancelled();
         if tokio::time::timeout(STOP_TIMEOUT, released).await.is_err() {
             warn!("the log is still open");
         }
@@ -291,11 +291,11 @@ impl Raft {
     /// Whether no other node is a member of the cluster, and only this process can admit one. The
     /// check is cheap if the answer is no.
     pub fn is_single_node(&self) -> bool {
-        let core = &self.core;
+        let shared = &self.shared;
         let is_elsewhere =
-            |peer: &Peer| peer.owner.node != core.me && peer.status != NodeStatus::Down;
-        core.single_node.is_only_member()
-            && !core.deliveries.peers.borrow().iter().any(is_elsewhere)
+            |peer: &Peer| peer.owner.node != shared.me && peer.status != NodeStatus::Down;
+        shared.single_node.is_only_member()
+            && !shared.deliveries.peers.borrow().iter().any(is_elsewhere)
     }
 
     /// Whether this node may deliver `change`, a packet, without the log. All of these must hold:
@@ -307,14 +307,14 @@ impl Raft {
     pub fn may_skip_log(&self, change: &Change) -> bool {
         let is_kept = match change {
             Change::Packet(packet) => {
-                self.core.view.read_state(|state| state.keeps_packets_of(&packet.namespace))
+                self.shared.view.read_state(|state| state.keeps_packets_of(&packet.namespace))
             }
             _ => true,
         };
         !is_kept
             && self.is_single_node()
             && self.incarnation().is_some()
-            && self.core.proposals.is_settled(change)
+            && self.shared.proposals.is_settled(change)
     }
 }
 

@@ -35,13 +35,13 @@ pub struct Numbers {
 
 impl Raft {
     pub fn numbers(&self) -> Numbers {
-        let metrics = self.core.consensus.metrics().borrow_watched().clone();
+        let metrics = self.shared.consensus.metrics().borrow_watched().clone();
         let membership = metrics.membership_config.membership();
-        let (queued_changes, queued_bytes) = self.core.proposals.queued();
-        let view = self.core.view.load();
+        let (queued_changes, queued_bytes) = self.shared.proposals.queued();
+        let view = self.shared.view.load();
         Numbers {
             term: metrics.current_term,
-            is_leader: self.core.leads(),
+            is_leader: self.shared.leads(),
             role: Role::of(metrics.state),
             commit_index: metrics.local_committed.map_or(0, |id| id.index),
             applied_index: view.index(),
@@ -51,9 +51,9 @@ impl Raft {
             learners: membership.learner_ids().count(),
             nodes_up: view.nodes().filter(|(node, _)| view.alive(*node).is_some()).count(),
             feature_level: view.feature_level().number(),
-            known_feature_level: self.core.cluster.feature_level().number(),
-            clock_difference_ms: self.core.clock.difference_ms(),
-            namesakes: duplicate_names(&view, self.core.me, &self.core.member.name).count(),
+            known_feature_level: self.shared.cluster.feature_level().number(),
+            clock_difference_ms: self.shared.clock.difference_ms(),
+            namesakes: duplicate_names(&view, self.shared.me, &self.shared.member.name).count(),
             queued_changes,
             queued_bytes,
         }

@@ -27,8 +27,8 @@ impl Raft {
     /// Tells the cluster that this node accepts no more clients. The node can still propose
     /// changes.
     pub async fn announce_drain(&self) {
-        self.core.status.send_replace(Status::Draining);
-        let announced = self.core.proposals.propose(Change::NodeDraining);
+        self.shared.status.send_replace(Status::Draining);
+        let announced = self.shared.proposals.propose(Change::NodeDraining);
         if !matches!(self.unless_quorum_lost(DRAIN_STEP, announced).await, Some(Ok(_))) {
             warn!("the cluster was not told of the drain");
         }
@@ -36,7 +36,7 @@ impl Raft {
 
     /// Refuses new changes of this node with [`Draining`](crate::raft::ProposeError::Draining).
     pub fn refuse_changes(&self) {
-        self.core.proposals.close();
+        self.shared.proposals.close();
     }
 
     /// Transfers leadership, refuses new changes, and waits until the results of the open ones are
@@ -45,18 +45,18 @@ impl Raft {
     /// It stops waiting when too few voters are left to commit anything. Changes that are still
     /// open then were acknowledged to nobody.
     pub async fn drain(&self) {
-        if *self.core.status.borrow() != Status::Draining {
+        if *self.shared.status.borrow() != Status::Draining {
             self.announce_drain().await;
         }
         self.hand_over().await;
-        let limit = self.core.settings.propose_timeout + DRAIN_STEP;
-        if self.unless_quorum_lost(limit, self.core.proposals.drain()).await.is_none() {
+        let limit = self.shared.settings.propose_timeout + DRAIN_STEP;
+        if self.unless_quorum_lost(limit, self.shared.proposals.drain()).await.is_none() {
             warn!("proposals were not settled");
         }
         if self.unless_quorum_lost(DRAIN_STEP, self.give_up_vote()).await.is_none() {
             warn!("this node still votes, and will not come back");
         }
-        self.unless_quorum_lost(DRAIN_STEP, report_exit(&self.core)).await;
+        self.unless_quorum_lost(DRAIN_STEP, report_exit(&self.shared)).await;
     }
 
     /// Returns the result of `work`, or None if `limit` passes or the quorum is lost before.
@@ -65,7 +65,7 @@ impl Raft {
         limit: Duration,
         work: impl Future<Output = T>,
     ) -> Option<T> {
-        let mut quorum_watch = self.core.quorum_watch.subscribe();
+        let mut quorum_watch = self.shared.quorum_watch.subscribe();
         tokio::select! {
             biased;
             done = tokio::time::timeout(limit, work) => done.ok(),
@@ -77,33 +77,33 @@ impl Raft {
     /// The voter to transfer leadership to: of those that answer and do not drain, the one with
     /// most of the log.
     async fn transfer_target(&self) -> Option<NodeId> {
-        let mut quorum_watch = self.core.quorum_watch.subscribe();
+        let mut quorum_watch = self.shared.quorum_watch.subscribe();
         let asked = quorum_watch.wait_for(|quorum_watch| quorum_watch.answering.is_some());
         let answering =
             self.unless_quorum_lost(DRAIN_STEP, asked).await?.ok()?.answering.clone()?;
-        let metrics = self.core.consensus.metrics().borrow_watched().clone();
+        let metrics = self.shared.consensus.metrics().borrow_watched().clone();
         let view = self.view();
         let stays = |node: &NodeId| {
             view.node(*node).is_some_and(|row| row.status == NodeStatus::Alive)
                 && answering.contains(node)
         };
         let voters = metrics.membership_config.voter_ids();
-        let targets = voters.filter(|node| *node != self.core.me && stays(node));
+        let targets = voters.filter(|node| *node != self.shared.me && stays(node));
         let matching = |node: &NodeId| metrics.replication.as_ref()?.get(node).copied().flatten();
         targets.max_by_key(matching)
     }
 
     /// Transfers leadership, if this node leads and there is a voter to transfer it to.
     async fn hand_over(&self) {
-        if !self.core.leads() {
+        if !self.shared.leads() {
             return;
         }
         let Some(target) = self.transfer_target().await else { return };
-        let mut lead = self.core.lead.clone();
-        if self.core.consensus.trigger().transfer_leader(target).await.is_err() {
+        let mut lead = self.shared.lead.clone();
+        if self.shared.consensus.trigger().transfer_leader(target).await.is_err() {
             return;
         }
-        let me = Some(self.core.me);
+        let me = Some(self.shared.me);
         let handed_over = lead.wait_for(|lead| lead.id().is_some() && lead.id() != me);
         match self.unless_quorum_lost(DRAIN_STEP, handed_over).await {
             Some(Ok(lead)) => info!(leader = lead.id(), "leadership handed over"),
@@ -114,8 +114,8 @@ impl Raft {
     /// Removes this node from the voters if its data is only in memory. The node would come back
     /// with another id, and the vote of the old one would be missing forever.
     async fn give_up_vote(&self) {
-        let goes_with_process = self.core.settings.durability == Durability::Memory;
-        while goes_with_process && still_votes(&self.core).await {
+        let goes_with_process = self.shared.settings.durability == Durability::Memory;
+        while goes_with_process && still_votes(&self.shared).await {
             // If this node is the only voter, a learner becomes a voter first. Only then can
             // leadership be transferred.
             self.hand_over().await;

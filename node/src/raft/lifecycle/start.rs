@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::info;
 
-use super::core::{Core, QuorumWatch};
+use super::raft_shared::{QuorumWatch, RaftShared};
 use super::start_options::{Options, StartError, Threads};
 use super::threads::OwnThreads;
 use crate::raft::Raft;
@@ -61,8 +61,8 @@ async fn start(options: Options) -> Result<Raft, StartError> {
     let tasks = TaskTracker::new();
     let stop = CancellationToken::new();
     let built = tasks.spawn_on(build(options, tasks.clone(), stop.clone()), &handle).await;
-    let core = match built {
-        Ok(Ok(core)) => core,
+    let shared = match built {
+        Ok(Ok(shared)) => shared,
         Ok(Err(error)) => {
             end_threads(own_threads);
             return Err(error);
@@ -72,7 +72,7 @@ async fn start(options: Options) -> Result<Raft, StartError> {
             return Err(StartError::Consensus { reason: error.to_string() });
         }
     };
-    Ok(Raft { core, tasks, stop, handle, own_threads: Mutex::new(own_threads) })
+    Ok(Raft { shared, tasks, stop, handle, own_threads: Mutex::new(own_threads) })
 }
 
 fn end_threads(threads: Option<OwnThreads>) {
@@ -85,7 +85,7 @@ async fn build(
     options: Options,
     tasks: TaskTracker,
     stop: CancellationToken,
-) -> Result<Arc<Core>, StartError> {
+) -> Result<Arc<RaftShared>, StartError> {
     let storage = storage(&options);
     let damaged = |error| StartError::storage(options.data_dir.clone(), error);
     let identity = storage.identity().map_err(damaged)?;
@@ -115,7 +115,7 @@ async fn build(
     let proposals = ProposalQueue::new(limits, agreed_level);
     let lease = options.cluster.lease;
     let clock = Arc::new(ClusterClock::new(options.clock));
-    let core = Arc::new(Core {
+    let shared = Arc::new(RaftShared {
         me: identity.node,
         member: Member { name: options.name, address: options.address },
         version: options.version,
@@ -155,7 +155,7 @@ async fn build(
     tasks.spawn(run_until(stop.clone(), compaction.run()));
     let proposer = LeaderClient::new(directory, consensus, lead);
     let propose_task = ProposeTask::new(
-        core.me,
+        shared.me,
         &proposals,
         deliveries,
         batcher,
@@ -163,15 +163,15 @@ async fn build(
         Arc::new(move || clock.now_ms()),
     );
     tasks.spawn(propose_task.run(stop.clone()));
-    let registration = core.clone();
+    let registration = shared.clone();
     let standing_stop = stop.clone();
     tasks.spawn(async move { run_member_tasks(&registration, standing_stop).await });
-    let draining = core.clone();
+    let draining = shared.clone();
     let draining_stop = stop.clone();
     tasks.spawn(async move { watch_quorum(&draining, draining_stop).await });
-    let leading = core.clone();
+    let leading = shared.clone();
     tasks.spawn(async move { run_leader_tasks(&leading, stop).await });
-    Ok(core)
+    Ok(shared)
 }
 
 async fn run_until(stop: CancellationToken, task: impl Future<Output = ()>) {

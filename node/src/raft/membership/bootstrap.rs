@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
 use super::forming::{FormingStep, LocalNode, PeerReport, has_seed_answered, next_step};
-use crate::raft::lifecycle::core::Core;
 use crate::raft::lifecycle::planted::PlantedBug;
+use crate::raft::lifecycle::raft_shared::RaftShared;
 use crate::raft::network::node_clients::ConnectionKind;
 use crate::raft::network::wire::{member_from_wire, member_to_wire};
 use crate::raft::storage::identity::Identity;
@@ -42,24 +42,24 @@ const NO_LEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns once this node is a member of a cluster that has a leader, and the membership has its
 /// present address.
-pub(super) async fn become_member(core: &Core) {
-    let mut lead = core.lead.clone();
+pub(super) async fn become_member(shared: &RaftShared) {
+    let mut lead = shared.lead.clone();
     let (mut forming_since, mut single_since) = (None, None);
     loop {
-        let members = core.members();
+        let members = shared.members();
         let leader = lead.borrow_and_update().leader.clone();
-        let is_member = members.get(&core.me) == Some(&core.member);
+        let is_member = members.get(&shared.me) == Some(&shared.member);
         if is_member && leader.is_some() {
             return;
         }
         if members.is_empty() {
-            find_or_form_cluster(core, &mut forming_since, &mut single_since).await;
+            find_or_form_cluster(shared, &mut forming_since, &mut single_since).await;
         } else {
             // The other members may have new addresses since this node last ran. They report them
             // in their answers, and learn the address of this node.
-            query_peers(core).await;
+            query_peers(shared).await;
             if let Some((leader, member)) = leader {
-                ask_to_join(core, leader, &member.address).await;
+                ask_to_join(shared, leader, &member.address).await;
             }
         }
         // Look again after a timeout as well as after a change. The channel closes only when this
@@ -70,59 +70,59 @@ pub(super) async fn become_member(core: &Core) {
 
 /// Asks to join again whenever this node has had no lease for a while. A member that was removed
 /// while it was away is not told so: it only sees no leader.
-pub(super) async fn rejoin_if_removed(core: &Core) {
+pub(super) async fn rejoin_if_removed(shared: &RaftShared) {
     let mut without_lease = None;
     loop {
         tokio::time::sleep(NO_LEASE_TIMEOUT / 2).await;
         let now = Instant::now();
-        if core.own_lease.is_held(now) || core.members().is_empty() {
+        if shared.own_lease.is_held(now) || shared.members().is_empty() {
             without_lease = None;
             continue;
         }
         if now < *without_lease.get_or_insert(now) + NO_LEASE_TIMEOUT {
             continue;
         }
-        let (reports, _) = query_peers(core).await;
-        let cluster = core.directory.cluster();
+        let (reports, _) = query_peers(shared).await;
+        let cluster = shared.directory.cluster();
         let member = reports.iter().find(|report| report.formed && report.cluster == cluster);
         if let Some(report) = member {
-            ask_to_join(core, report.node, &report.member.address).await;
+            ask_to_join(shared, report.node, &report.member.address).await;
         }
     }
 }
 
 /// Makes one attempt to find or form a cluster, on a node that has none.
 async fn find_or_form_cluster(
-    core: &Core,
+    shared: &RaftShared,
     forming_since: &mut Option<Instant>,
     single_since: &mut Option<Instant>,
 ) {
     // Read the own pledge before the peers are asked. Otherwise this could happen: a founder
     // answers that it has no cluster yet, this node then pledges itself to that founder, and the
     // old answer looks as if the founder had given up.
-    let mut local = local_node(core).await;
-    let (reports, all_answered) = query_peers(core).await;
-    if core.deliveries.planted.has(PlantedBug::PledgeReadLate) {
-        local = local_node(core).await;
+    let mut local = local_node(shared).await;
+    let (reports, all_answered) = query_peers(shared).await;
+    if shared.deliveries.planted.has(PlantedBug::PledgeReadLate) {
+        local = local_node(shared).await;
     }
-    remember_seen(core, &reports);
+    remember_seen(shared, &reports);
     let step = next_step(&local, &reports, all_answered);
-    if !may_take_step(core, &step, single_since) {
+    if !may_take_step(shared, &step, single_since) {
         return;
     }
     let done = match step {
         FormingStep::Wait => Ok(()),
         FormingStep::Join { cluster, node, address } => {
-            join_existing(core, cluster, node, &address).await
+            join_existing(shared, cluster, node, &address).await
         }
-        FormingStep::Form(members) => begin_forming(core, members).await,
+        FormingStep::Form(members) => begin_forming(shared, members).await,
         FormingStep::Resume => {
             let since = *forming_since.get_or_insert_with(Instant::now);
-            resume_forming(core, since).await
+            resume_forming(shared, since).await
         }
-        FormingStep::ReleasePledge => release_pledge(core, local.cluster).await,
+        FormingStep::ReleasePledge => release_pledge(shared, local.cluster).await,
     };
-    if !matches!(done, Ok(())) || core.directory.cluster() == 0 {
+    if !matches!(done, Ok(())) || shared.directory.cluster() == 0 {
         *forming_since = None;
     }
     if let Err(error) = done {
@@ -134,42 +134,46 @@ async fn find_or_form_cluster(
 ///
 /// If a seed is a DNS name, and the node has found only itself, it waits before it forms a
 /// single-node cluster. Other nodes may be starting, and the name may not have their addresses yet.
-fn may_take_step(core: &Core, step: &FormingStep, single_since: &mut Option<Instant>) -> bool {
+fn may_take_step(
+    shared: &RaftShared,
+    step: &FormingStep,
+    single_since: &mut Option<Instant>,
+) -> bool {
     let is_single = matches!(step, FormingStep::Form(members) if members.len() == 1);
     let is_name =
-        |seed: &String| *seed != core.member.address && seed.parse::<SocketAddr>().is_err();
-    if !is_single || !core.cluster.seeds.iter().any(is_name) {
+        |seed: &String| *seed != shared.member.address && seed.parse::<SocketAddr>().is_err();
+    if !is_single || !shared.cluster.seeds.iter().any(is_name) {
         *single_since = None;
         return true;
     }
     single_since.get_or_insert_with(Instant::now).elapsed() >= DNS_SETTLE_TIME
 }
 
-async fn local_node(core: &Core) -> LocalNode {
-    let identity = core.identity.lock().await;
+async fn local_node(shared: &RaftShared) -> LocalNode {
+    let identity = shared.identity.lock().await;
     LocalNode {
-        node: core.me,
-        member: core.member.clone(),
+        node: shared.me,
+        member: shared.member.clone(),
         cluster: identity.cluster,
         founder: identity.founder,
-        expect: core.cluster.bootstrap_expect,
+        expect: shared.cluster.bootstrap_expect,
     }
 }
 
 /// Calls `Meet` at every address that the seeds resolve to, and at every known member. Returns the
 /// answers, and whether all seeds and members have answered.
-async fn query_peers(core: &Core) -> (Vec<PeerReport>, bool) {
-    let seeds = join_all(core.cluster.seeds.iter().map(|seed| resolve(core, seed))).await;
-    let members = core.members();
+async fn query_peers(shared: &RaftShared) -> (Vec<PeerReport>, bool) {
+    let seeds = join_all(shared.cluster.seeds.iter().map(|seed| resolve(shared, seed))).await;
+    let members = shared.members();
     let known = members.values().map(|member| &member.address);
     let addresses: BTreeSet<&String> = seeds
         .iter()
         .flatten()
         .chain(known.clone())
-        .filter(|address| **address != core.member.address)
+        .filter(|address| **address != shared.member.address)
         .collect();
     let answers =
-        addresses.into_iter().map(async |address| (address, query_peer(core, address).await));
+        addresses.into_iter().map(async |address| (address, query_peer(shared, address).await));
     let answers: BTreeMap<&String, Option<PeerReport>> =
         join_all(answers).await.into_iter().collect();
     let has_answered = |address: &String| !matches!(answers.get(address), Some(None));
@@ -179,8 +183,8 @@ async fn query_peers(core: &Core) -> (Vec<PeerReport>, bool) {
     for report in answers.values().flatten() {
         // Several addresses may lead to the same node, or to this one.
         let is_known = reports.iter().any(|other| other.node == report.node);
-        if report.node != core.me && !is_known {
-            core.directory.learn(report.node, &report.member.address);
+        if report.node != shared.me && !is_known {
+            shared.directory.learn(report.node, &report.member.address);
             reports.push(report.clone());
         }
     }
@@ -188,11 +192,11 @@ async fn query_peers(core: &Core) -> (Vec<PeerReport>, bool) {
 }
 
 /// All addresses of a seed; none if its name cannot be resolved now.
-async fn resolve(core: &Core, seed: &str) -> Vec<String> {
-    if seed == core.member.address {
+async fn resolve(shared: &RaftShared, seed: &str) -> Vec<String> {
+    if seed == shared.member.address {
         return vec![seed.to_owned()];
     }
-    let found = tokio::time::timeout(ANSWER_TIMEOUT, core.directory.resolve(seed)).await;
+    let found = tokio::time::timeout(ANSWER_TIMEOUT, shared.directory.resolve(seed)).await;
     match found {
         Ok(Ok(addresses)) => addresses,
         Ok(Err(error)) => {
@@ -203,9 +207,9 @@ async fn resolve(core: &Core, seed: &str) -> Vec<String> {
     }
 }
 
-async fn query_peer(core: &Core, address: &str) -> Option<PeerReport> {
-    let mut client = core.directory.client_at(address).ok()?;
-    let from = Some(member_to_wire(core.me, &core.member));
+async fn query_peer(shared: &RaftShared, address: &str) -> Option<PeerReport> {
+    let mut client = shared.directory.client_at(address).ok()?;
+    let from = Some(member_to_wire(shared.me, &shared.member));
     let call = client.meet(proto::MeetRequest { from });
     let reply = tokio::time::timeout(ANSWER_TIMEOUT, call).await.ok()?.ok()?.into_inner();
     let (node, member) = member_from_wire(reply.from?);
@@ -218,27 +222,27 @@ async fn query_peer(core: &Core, address: &str) -> Option<PeerReport> {
     })
 }
 
-fn remember_seen(core: &Core, reports: &[PeerReport]) {
+fn remember_seen(shared: &RaftShared, reports: &[PeerReport]) {
     let mut seen: BTreeMap<NodeId, Member> =
         reports.iter().map(|report| (report.node, report.member.clone())).collect();
-    seen.insert(core.me, core.member.clone());
-    *core.seen.lock().expect("nothing panics while it holds it") = seen;
+    seen.insert(shared.me, shared.member.clone());
+    *shared.seen.lock().expect("nothing panics while it holds it") = seen;
 }
 
 /// Answers a `Meet` call: which cluster this node has, and which nodes it sees.
-pub(crate) async fn meet(core: &Core, request: proto::MeetRequest) -> proto::MeetReply {
+pub(crate) async fn meet(shared: &RaftShared, request: proto::MeetRequest) -> proto::MeetReply {
     if let Some(from) = request.from {
         let (node, member) = member_from_wire(from);
-        if node != core.me {
-            core.directory.learn(node, &member.address);
+        if node != shared.me {
+            shared.directory.learn(node, &member.address);
         }
     }
-    let members = core.members();
-    let seen = core.seen.lock().expect("nothing panics while it holds it").clone();
+    let members = shared.members();
+    let seen = shared.seen.lock().expect("nothing panics while it holds it").clone();
     let to_wire = |(node, member): (&NodeId, &Member)| member_to_wire(*node, member);
     proto::MeetReply {
-        from: Some(member_to_wire(core.me, &core.member)),
-        cluster: core.identity.lock().await.cluster,
+        from: Some(member_to_wire(shared.me, &shared.member)),
+        cluster: shared.identity.lock().await.cluster,
         formed: !members.is_empty(),
         seen: seen.iter().map(to_wire).collect(),
         members: members.iter().map(to_wire).collect(),
@@ -247,13 +251,13 @@ pub(crate) async fn meet(core: &Core, request: proto::MeetRequest) -> proto::Mee
 
 /// Answers a founder that asks for a pledge. A node pledges itself to one cluster only.
 pub(crate) async fn pledge(
-    core: &Core,
+    shared: &RaftShared,
     request: proto::PledgeRequest,
 ) -> io::Result<proto::PledgeReply> {
-    let included = request.members.iter().any(|member| member.node == core.me);
-    let mut identity = core.identity.lock().await;
+    let included = request.members.iter().any(|member| member.node == shared.me);
+    let mut identity = shared.identity.lock().await;
     if identity.cluster == 0 && included && request.cluster != 0 {
-        store_identity(core, &mut identity, request.cluster, request.founder, Vec::new())?;
+        store_identity(shared, &mut identity, request.cluster, request.founder, Vec::new())?;
         info!(founder = request.founder, "pledged to a new cluster");
     }
     let accepted = included && identity.cluster == request.cluster;
@@ -262,32 +266,32 @@ pub(crate) async fn pledge(
 
 /// Stores a changed identity on disk before anything acts on it.
 fn store_identity(
-    core: &Core,
+    shared: &RaftShared,
     identity: &mut Identity,
     cluster: u64,
     founder: NodeId,
     founding: Vec<(NodeId, String, String)>,
 ) -> io::Result<()> {
     let changed = Identity { cluster, founder, founding, ..identity.clone() };
-    core.storage.keep_identity(&changed)?;
+    shared.storage.keep_identity(&changed)?;
     *identity = changed;
-    core.directory.set_cluster(cluster);
+    shared.directory.set_cluster(cluster);
     Ok(())
 }
 
 /// Releases the pledge to `cluster`, unless this node has pledged itself to another cluster since.
-async fn release_pledge(core: &Core, cluster: u64) -> io::Result<()> {
-    let mut identity = core.identity.lock().await;
+async fn release_pledge(shared: &RaftShared, cluster: u64) -> io::Result<()> {
+    let mut identity = shared.identity.lock().await;
     if identity.cluster != cluster {
         return Ok(());
     }
     info!("the founder gave up, the pledge is void");
-    store_identity(core, &mut identity, 0, 0, Vec::new())
+    store_identity(shared, &mut identity, 0, 0, Vec::new())
 }
 
-async fn begin_forming(core: &Core, members: BTreeMap<NodeId, Member>) -> io::Result<()> {
+async fn begin_forming(shared: &RaftShared, members: BTreeMap<NodeId, Member>) -> io::Result<()> {
     {
-        let mut identity = core.identity.lock().await;
+        let mut identity = shared.identity.lock().await;
         if identity.cluster != 0 {
             // Another founder was faster.
             return Ok(());
@@ -296,14 +300,14 @@ async fn begin_forming(core: &Core, members: BTreeMap<NodeId, Member>) -> io::Re
         info!(members = members.len(), cluster, "founding a cluster");
         let founding =
             members.into_iter().map(|(node, member)| (node, member.name, member.address)).collect();
-        store_identity(core, &mut identity, cluster, core.me, founding)?;
+        store_identity(shared, &mut identity, cluster, shared.me, founding)?;
     }
-    resume_forming(core, Instant::now()).await
+    resume_forming(shared, Instant::now()).await
 }
 
 /// Asks for the pledges, and starts the cluster once all members have given theirs.
-async fn resume_forming(core: &Core, since: Instant) -> io::Result<()> {
-    let identity = core.identity.lock().await.clone();
+async fn resume_forming(shared: &RaftShared, since: Instant) -> io::Result<()> {
+    let identity = shared.identity.lock().await.clone();
     let members: BTreeMap<NodeId, Member> = identity
         .founding
         .iter()
@@ -311,59 +315,64 @@ async fn resume_forming(core: &Core, since: Instant) -> io::Result<()> {
             (*node, Member { name: name.clone(), address: address.clone() })
         })
         .collect();
-    let others = members.iter().filter(|(node, _)| **node != core.me);
-    let asked = others.map(|(_, member)| ask_pledge(core, identity.cluster, &members, member));
+    let others = members.iter().filter(|(node, _)| **node != shared.me);
+    let asked = others.map(|(_, member)| ask_pledge(shared, identity.cluster, &members, member));
     let answers = join_all(asked).await;
     if answers.iter().all(|answer| *answer == Some(true)) {
         info!(cluster = identity.cluster, "all members are pledged, the cluster begins");
-        return core.consensus.initialize(members).await.map_err(io::Error::other);
+        return shared.consensus.initialize(members).await.map_err(io::Error::other);
     }
     let refused = answers.contains(&Some(false));
     if refused || since.elapsed() >= FORMING_TIMEOUT {
         info!(refused, "giving up this founding");
-        store_identity(core, &mut *core.identity.lock().await, 0, 0, Vec::new())?;
+        store_identity(shared, &mut *shared.identity.lock().await, 0, 0, Vec::new())?;
     }
     Ok(())
 }
 
 async fn ask_pledge(
-    core: &Core,
+    shared: &RaftShared,
     cluster: u64,
     members: &BTreeMap<NodeId, Member>,
     member: &Member,
 ) -> Option<bool> {
-    let mut client = core.directory.client_at(&member.address).ok()?;
+    let mut client = shared.directory.client_at(&member.address).ok()?;
     let members = members.iter().map(|(node, member)| member_to_wire(*node, member)).collect();
-    let call = client.pledge(proto::PledgeRequest { cluster, founder: core.me, members });
+    let call = client.pledge(proto::PledgeRequest { cluster, founder: shared.me, members });
     let reply = tokio::time::timeout(ANSWER_TIMEOUT, call).await.ok()?.ok()?;
     Some(reply.into_inner().accepted)
 }
 
 /// Joins a cluster that exists already.
-async fn join_existing(core: &Core, cluster: u64, node: NodeId, address: &str) -> io::Result<()> {
+async fn join_existing(
+    shared: &RaftShared,
+    cluster: u64,
+    node: NodeId,
+    address: &str,
+) -> io::Result<()> {
     {
-        let mut identity = core.identity.lock().await;
+        let mut identity = shared.identity.lock().await;
         if identity.cluster == 0 {
             info!(cluster, "found a cluster");
-            store_identity(core, &mut identity, cluster, 0, Vec::new())?;
+            store_identity(shared, &mut identity, cluster, 0, Vec::new())?;
         }
         if identity.cluster != cluster {
             // This node has pledged itself to another cluster in the meantime.
             return Ok(());
         }
     }
-    ask_to_join(core, node, address).await;
+    ask_to_join(shared, node, address).await;
     Ok(())
 }
 
 /// Asks to become a member, first at `node`, then at the leader that `node` names.
-async fn ask_to_join(core: &Core, node: NodeId, address: &str) {
+async fn ask_to_join(shared: &RaftShared, node: NodeId, address: &str) {
     let mut asked = (node, address.to_owned());
     // If the named leader names yet another node, there is no leader yet.
     for _ in 0..2 {
-        let Some(reply) = send_join_request(core, asked.0, &asked.1).await else { return };
+        let Some(reply) = send_join_request(shared, asked.0, &asked.1).await else { return };
         if reply.needs_feature_level > 0 {
-            return core.log_too_old(FeatureLevel::named(reply.needs_feature_level));
+            return shared.log_too_old(FeatureLevel::named(reply.needs_feature_level));
         }
         match reply.leader {
             Some(leader) if !reply.accepted => asked = (leader.node, leader.address),
@@ -372,15 +381,19 @@ async fn ask_to_join(core: &Core, node: NodeId, address: &str) {
     }
 }
 
-async fn send_join_request(core: &Core, node: NodeId, address: &str) -> Option<proto::JoinReply> {
-    let member = Some(member_to_wire(core.me, &core.member));
+async fn send_join_request(
+    shared: &RaftShared,
+    node: NodeId,
+    address: &str,
+) -> Option<proto::JoinReply> {
+    let member = Some(member_to_wire(shared.me, &shared.member));
     let feature_level = FeatureLevel::LATEST.number();
     let request = proto::JoinRequest { member, feature_level };
-    if node == core.me {
-        let joined = tokio::time::timeout(JOIN_TIMEOUT, super::leader::join(core, request));
+    if node == shared.me {
+        let joined = tokio::time::timeout(JOIN_TIMEOUT, super::leader::join(shared, request));
         return joined.await.ok()?.ok();
     }
-    let mut client = core.directory.client(node, address, ConnectionKind::Requests).ok()?;
+    let mut client = shared.directory.client(node, address, ConnectionKind::Requests).ok()?;
     match tokio::time::timeout(JOIN_TIMEOUT, client.join(request)).await {
         Ok(Ok(reply)) => Some(reply.into_inner()),
         Ok(Err(status)) => {

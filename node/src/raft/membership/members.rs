@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Code;
 
 use crate::raft::Raft;
-use crate::raft::lifecycle::core::Core;
+use crate::raft::lifecycle::raft_shared::RaftShared;
 use crate::raft::network::node_clients::ConnectionKind;
 use crate::state::NodeId;
 
@@ -48,9 +48,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 impl Raft {
     /// The members of the raft group, as far as this node knows. Empty until it has a cluster.
     pub fn members(&self) -> Vec<GroupMember> {
-        let core = &self.core;
+        let shared = &self.shared;
         // Clone at once: openraft's core task blocks while a metric is borrowed.
-        let metrics = core.consensus.metrics().borrow_watched().clone();
+        let metrics = shared.consensus.metrics().borrow_watched().clone();
         let log_end = metrics.last_log_index.unwrap_or(0);
         // The leader knows which entries each member has stored.
         let lag_of = |node: &NodeId| {
@@ -64,7 +64,7 @@ impl Raft {
             name: member.name.clone(),
             address: member.address.clone(),
             votes: voters.contains(node),
-            lag: if *node == core.me { own_lag(core) } else { lag_of(node) },
+            lag: if *node == shared.me { own_lag(shared) } else { lag_of(node) },
         });
         members.collect()
     }
@@ -76,11 +76,11 @@ impl Raft {
     pub async fn remove_member(&self, node: NodeId) -> Result<(), RemoveError> {
         let until = Instant::now() + REMOVE_TIMEOUT;
         let mut reason = RemoveError::Timeout;
-        while self.core.members().contains_key(&node) {
+        while self.shared.members().contains_key(&node) {
             if Instant::now() >= until {
                 return Err(reason);
             }
-            reason = match timeout_at(until, ask_leader(&self.core, node)).await {
+            reason = match timeout_at(until, ask_leader(&self.shared, node)).await {
                 Ok(Ok(reply)) if reply.is_alive => return Err(RemoveError::Alive),
                 Ok(Ok(reply)) if reply.accepted => RemoveError::Timeout,
                 Ok(Err(RemoveError::OldLeader)) => return Err(RemoveError::OldLeader),
@@ -94,18 +94,21 @@ impl Raft {
 
 /// How many entries this node has not applied, of those that the leader's log had when this node
 /// last renewed its lease. None if it never had a lease.
-fn own_lag(core: &Core) -> Option<u64> {
-    let log_end = core.own_lease.log_end();
-    (log_end != u64::MAX).then(|| log_end.saturating_sub(core.view.index()))
+fn own_lag(shared: &RaftShared) -> Option<u64> {
+    let log_end = shared.own_lease.log_end();
+    (log_end != u64::MAX).then(|| log_end.saturating_sub(shared.view.index()))
 }
 
-async fn ask_leader(core: &Core, node: NodeId) -> Result<proto::RemoveMemberReply, RemoveError> {
-    let leader = core.lead.borrow().leader.clone();
+async fn ask_leader(
+    shared: &RaftShared,
+    node: NodeId,
+) -> Result<proto::RemoveMemberReply, RemoveError> {
+    let leader = shared.lead.borrow().leader.clone();
     let (leader, member) = leader.ok_or(RemoveError::NoLeader)?;
-    if leader == core.me {
-        return Ok(super::remove_member(core, node));
+    if leader == shared.me {
+        return Ok(super::remove_member(shared, node));
     }
-    let client = core.directory.client(leader, &member.address, ConnectionKind::Requests);
+    let client = shared.directory.client(leader, &member.address, ConnectionKind::Requests);
     let mut client = client.map_err(|_invalid_address| RemoveError::NoLeader)?;
     match client.remove_member(proto::RemoveMemberRequest { node }).await {
         Ok(reply) => Ok(reply.into_inner()),

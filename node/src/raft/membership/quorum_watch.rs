@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use super::member::status::Status;
-use crate::raft::lifecycle::core::{Core, QuorumWatch};
+use crate::raft::lifecycle::raft_shared::{QuorumWatch, RaftShared};
 use crate::raft::types::Member;
 use crate::state::{NodeId, NodeStatus};
 
@@ -30,44 +30,45 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 const SILENCE_LIMIT: Duration = Duration::from_secs(1);
 
 /// Watches the other voters from the moment when this node drains until it stops.
-pub(in crate::raft) async fn watch_quorum(core: &Core, stop: CancellationToken) {
+pub(in crate::raft) async fn watch_quorum(shared: &RaftShared, stop: CancellationToken) {
     tokio::select! {
-        () = watch_voters(core) => {}
+        () = watch_voters(shared) => {}
         () = stop.cancelled() => {}
     }
 }
 
-async fn watch_voters(core: &Core) {
-    let mut status = core.status.subscribe();
-    // `core` holds the sender, so the channel stays open.
+async fn watch_voters(shared: &RaftShared) {
+    let mut status = shared.status.subscribe();
+    // `shared` holds the sender, so the channel stays open.
     let _ = status.wait_for(|status| *status == Status::Draining).await;
     let mut tracker = VoterTracker::default();
-    while !core.quorum_watch.borrow().is_lost {
-        let (failed, voters, members) = voter_sets(core);
-        let others = members.into_iter().filter(|(node, _)| *node != core.me);
-        let answering: BTreeSet<NodeId> = join_all(others.map(|member| check_voter(core, member)))
-            .await
-            .into_iter()
-            .flatten()
-            .chain([core.me])
-            .collect();
-        let view = core.view.load();
+    while !shared.quorum_watch.borrow().is_lost {
+        let (failed, voters, members) = voter_sets(shared);
+        let others = members.into_iter().filter(|(node, _)| *node != shared.me);
+        let answering: BTreeSet<NodeId> =
+            join_all(others.map(|member| check_voter(shared, member)))
+                .await
+                .into_iter()
+                .flatten()
+                .chain([shared.me])
+                .collect();
+        let view = shared.view.load();
         let is_leaving = |node| view.node(node).is_some_and(|row| row.status != NodeStatus::Alive);
         tracker.note_round(&voters, &answering, is_leaving, Instant::now());
         let is_lost = failed || !tracker.has_majority(&voters);
         if is_lost {
             info!(failed, answering = answering.len(), "too few voters are left to agree with");
         }
-        core.quorum_watch.send_replace(QuorumWatch { answering: Some(answering), is_lost });
+        shared.quorum_watch.send_replace(QuorumWatch { answering: Some(answering), is_lost });
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
 /// Whether consensus has failed, the sets of voters that each need a majority, and the members in
 /// these sets.
-fn voter_sets(core: &Core) -> (bool, Vec<BTreeSet<NodeId>>, BTreeMap<NodeId, Member>) {
+fn voter_sets(shared: &RaftShared) -> (bool, Vec<BTreeSet<NodeId>>, BTreeMap<NodeId, Member>) {
     // Clone at once: openraft's core task blocks while a metric is borrowed.
-    let metrics = core.consensus.metrics().borrow_watched().clone();
+    let metrics = shared.consensus.metrics().borrow_watched().clone();
     let membership = metrics.membership_config.membership();
     let voters = membership.get_joint_config().clone();
     let members = membership
@@ -79,8 +80,8 @@ fn voter_sets(core: &Core) -> (bool, Vec<BTreeSet<NodeId>>, BTreeMap<NodeId, Mem
 }
 
 /// Returns the voter if it still answers other nodes.
-async fn check_voter(core: &Core, (node, member): (NodeId, Member)) -> Option<NodeId> {
-    let mut client = core.directory.client_of(node, &member.address).ok()?;
+async fn check_voter(shared: &RaftShared, (node, member): (NodeId, Member)) -> Option<NodeId> {
+    let mut client = shared.directory.client_of(node, &member.address).ok()?;
     let call = client.meet(proto::MeetRequest { from: None });
     let reply = tokio::time::timeout(ANSWER_TIMEOUT, call).await.ok()?.ok()?;
     // Another node may use this address by now.

@@ -17,7 +17,7 @@ use super::node_clients::{CLUSTER_KEY, FEATURE_LEVEL_KEY, MAX_MESSAGE_BYTES, TO_
 use super::wire::WireError;
 use super::{heartbeats, wire};
 use crate::raft::apply::state_machine::Consensus;
-use crate::raft::lifecycle::core::Core;
+use crate::raft::lifecycle::raft_shared::RaftShared;
 use crate::raft::membership;
 use crate::raft::proposals::batching::Proposer;
 use crate::raft::proposals::leader_client::{Failed, propose_here};
@@ -29,7 +29,7 @@ const MAX_SNAPSHOT_BYTES: u64 = 4 << 30;
 
 /// The token is cancelled before consensus ends, because openraft logs later calls as errors.
 #[derive(Clone, Debug)]
-pub(crate) struct Service(pub(crate) Arc<Core>, pub(crate) CancellationToken);
+pub(crate) struct Service(pub(crate) Arc<RaftShared>, pub(crate) CancellationToken);
 
 impl Service {
     pub(crate) fn server(self) -> RaftServer<Self> {
@@ -206,13 +206,13 @@ impl Raft for Service {
         request: Request<Streaming<proto::ProposeRequest>>,
     ) -> Result<Response<Self::ProposeStream>, Status> {
         self.admit(&request)?;
-        let core = self.0.clone();
-        let proposer = core.batcher.new_proposer();
+        let shared = self.0.clone();
+        let proposer = shared.batcher.new_proposer();
         let proposals = valid_messages(request.into_inner(), Ok);
         let replies = proposals.enumerate().filter_map(move |(before, request)| {
-            let core = core.clone();
+            let shared = shared.clone();
             async move {
-                let result = propose(&core, proposer, request).await?;
+                let result = propose(&shared, proposer, request).await?;
                 Some(Ok(proto::ProposeReply { number: before as u64 + 1, result: Some(result) }))
             }
         });
@@ -261,11 +261,15 @@ impl Raft for Service {
 
 /// Proposes another node's changes. Returns a reply only if they were not applied: otherwise that
 /// node's own log shows the result.
-async fn propose(core: &Core, proposer: Proposer, request: proto::ProposeRequest) -> Option<Reply> {
-    core.batcher.pass_remote(proposer, request.changes).await;
-    match propose_here(&core.consensus, request.proposal).await {
+async fn propose(
+    shared: &RaftShared,
+    proposer: Proposer,
+    request: proto::ProposeRequest,
+) -> Option<Reply> {
+    shared.batcher.pass_remote(proposer, request.changes).await;
+    match propose_here(&shared.consensus, request.proposal).await {
         Ok(applied) => applied.refused.then_some(Reply::Refused(true)),
-        Err(Failed::NotSent) => Some(Reply::NotLeader(core.lead.borrow().id().unwrap_or(0))),
+        Err(Failed::NotSent) => Some(Reply::NotLeader(shared.lead.borrow().id().unwrap_or(0))),
         Err(Failed::Unknown) => Some(Reply::Unknown(true)),
     }
 }

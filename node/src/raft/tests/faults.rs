@@ -231,7 +231,7 @@ async fn node_whose_consensus_has_ended_reports_it_and_drains_at_once() {
     let mut machines = Machines::new(1, 1).await;
     machines.tune = |options| options.raft.propose_timeout = TEST_TIMEOUT * 2;
     let node = machines.start_all().await.remove(0);
-    node.raft.core.consensus.shutdown().await.unwrap();
+    node.raft.shared.consensus.shutdown().await.unwrap();
     let reason = tokio::time::timeout(TEST_TIMEOUT, node.raft.failed()).await.unwrap();
     assert!(!reason.is_empty());
     eventually("nobody leads", || node.raft.leader().is_none()).await;
@@ -245,12 +245,12 @@ async fn node_whose_consensus_has_ended_reports_it_and_drains_at_once() {
 async fn failed_proposal_without_a_leader_pauses_before_it_returns() {
     let mut machines = Machines::new(1, 1).await;
     let node = machines.start_all().await.remove(0);
-    let core = &node.raft.core;
-    core.consensus.shutdown().await.unwrap();
-    let own = Lead { leader: Some((core.me, core.member.clone())), ..Lead::default() };
+    let shared = &node.raft.shared;
+    shared.consensus.shutdown().await.unwrap();
+    let own = Lead { leader: Some((shared.me, shared.member.clone())), ..Lead::default() };
     for lead in [Lead::default(), own] {
         let (_, closed) = watch::channel(lead);
-        let (directory, consensus) = (core.directory.clone(), core.consensus.clone());
+        let (directory, consensus) = (shared.directory.clone(), shared.consensus.clone());
         let mut proposer = LeaderClient::new(directory, consensus, closed);
         // The first attempt may still see the leader from before the end.
         for _ in 0..2 {

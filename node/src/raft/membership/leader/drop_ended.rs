@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::raft::lifecycle::core::Core;
+use crate::raft::lifecycle::raft_shared::RaftShared;
 use crate::raft::lifecycle::runtime::every;
 use crate::state::{Change, State};
 
@@ -19,12 +19,12 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// This change takes one or two milliseconds to apply.
 const DROP_BATCH: Change = Change::DropEndedSockets { max_dropped: 250 };
 
-pub(in crate::raft::membership) async fn drop_ended_sockets(core: &Core) {
+pub(in crate::raft::membership) async fn drop_ended_sockets(shared: &RaftShared) {
     let mut ticks = every(CHECK_INTERVAL);
     loop {
         ticks.tick().await;
-        while core.leads() && core.view.read_state(State::has_ended_sockets) {
-            if core.proposals.propose(DROP_BATCH).await.is_err() {
+        while shared.leads() && shared.view.read_state(State::has_ended_sockets) {
+            if shared.proposals.propose(DROP_BATCH).await.is_err() {
                 // The next tick tries again.
                 break;
             }

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::member::status::Status;
-use crate::raft::lifecycle::core::Core;
+use crate::raft::lifecycle::raft_shared::RaftShared;
 use crate::raft::lifecycle::runtime::every;
 use crate::raft::network::wire::{WireError, member_from_wire, member_to_wire};
 use crate::state::{Change, FeatureLevel, NodeStatus, Owner, State};
@@ -42,40 +42,40 @@ const WINDOWS_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_EXPIRED_SESSIONS: usize = 10_000;
 
 /// Renews the lease of a node, or says why not.
-pub(crate) fn renew(core: &Core, request: &proto::RenewRequest) -> proto::RenewReply {
+pub(crate) fn renew(shared: &RaftShared, request: &proto::RenewRequest) -> proto::RenewReply {
     let owner = Owner { node: request.node, incarnation: request.incarnation };
-    let lease = renew_lease(core, owner);
+    let lease = renew_lease(shared, owner);
     let mut must_wait = false;
     if lease == proto::Lease::Granted {
-        let mut known = core.known_levels.lock().expect("nothing panics while it holds it");
+        let mut known = shared.known_levels.lock().expect("nothing panics while it holds it");
         known.note(owner, FeatureLevel::named(request.feature_level));
         drop(known);
-        must_wait = voters_task::handle_report(core, owner, request);
+        must_wait = voters_task::handle_report(shared, owner, request);
     }
     // This is not the commit index, because openraft may report that only after it has answered a
     // proposal. A node that has applied everything up to `log_end` knows all changes that were
     // acknowledged.
-    let log_end = core.consensus.metrics().borrow_watched().last_log_index.unwrap_or(0);
-    let clock_ms = if core.clock.is_known() { core.clock.now_ms() } else { 0 };
+    let log_end = shared.consensus.metrics().borrow_watched().last_log_index.unwrap_or(0);
+    let clock_ms = if shared.clock.is_known() { shared.clock.now_ms() } else { 0 };
     proto::RenewReply { lease: lease.into(), log_end, must_wait, clock_ms }
 }
 
-fn renew_lease(core: &Core, owner: Owner) -> proto::Lease {
+fn renew_lease(shared: &RaftShared, owner: Owner) -> proto::Lease {
     // Without a quorum, there may already be another leader, which does not know of this lease.
-    if !core.leads_with_quorum() {
+    if !shared.leads_with_quorum() {
         return proto::Lease::NotLeader;
     }
-    let view = core.view.load();
+    let view = shared.view.load();
     if view.index() < owner.incarnation {
         return proto::Lease::NotLeader;
     }
     if view.alive(owner.node) != Some(owner.incarnation) {
         return proto::Lease::Dead;
     }
-    if owner.node == core.me {
+    if owner.node == shared.me {
         return proto::Lease::Granted;
     }
-    let mut leases = core.leases.lock().expect("nothing panics while it holds it");
+    let mut leases = shared.leases.lock().expect("nothing panics while it holds it");
     if leases.renew(owner, Instant::now()) {
         proto::Lease::Granted
     } else {
@@ -85,18 +85,18 @@ fn renew_lease(core: &Core, owner: Owner) -> proto::Lease {
 
 /// Adds a node as a learner, or updates the address of a member.
 pub(crate) async fn join(
-    core: &Core,
+    shared: &RaftShared,
     request: proto::JoinRequest,
 ) -> Result<proto::JoinReply, WireError> {
     let (node, member) = member_from_wire(request.member.ok_or(WireError::Missing("member"))?);
-    if !core.leads() {
-        let leader = core.lead.borrow().leader.clone();
+    if !shared.leads() {
+        let leader = shared.lead.borrow().leader.clone();
         let leader = leader.map(|(node, member)| member_to_wire(node, &member));
         return Ok(proto::JoinReply { leader, ..proto::JoinReply::default() });
     }
-    let agreed = core.view.read_state(State::feature_level);
+    let agreed = shared.view.read_state(State::feature_level);
     if FeatureLevel::named(request.feature_level) < agreed {
-        let mut known = core.known_levels.lock().expect("nothing panics while it holds it");
+        let mut known = shared.known_levels.lock().expect("nothing panics while it holds it");
         if known.note_refused(node) {
             let name = member.name;
             warn!(node, name, %agreed, "a node cannot join: its version does not know the feature level");
@@ -104,22 +104,22 @@ pub(crate) async fn join(
         let needs_feature_level = agreed.number();
         return Ok(proto::JoinReply { needs_feature_level, ..proto::JoinReply::default() });
     }
-    core.directory.learn(node, &member.address);
-    let _change = core.membership_change.lock().await;
-    let changed = match core.members().get(&node) {
+    shared.directory.learn(node, &member.address);
+    let _change = shared.membership_change.lock().await;
+    let changed = match shared.members().get(&node) {
         Some(known) if *known == member => {
             return Ok(proto::JoinReply { accepted: true, ..proto::JoinReply::default() });
         }
         Some(_) => {
             info!(node, address = member.address, "a member moved");
             let nodes = BTreeMap::from([(node, member)]);
-            core.consensus.change_membership(ChangeMembers::SetNodes(nodes), true).await
+            shared.consensus.change_membership(ChangeMembers::SetNodes(nodes), true).await
         }
         None => {
             info!(node, address = member.address, "a node joins");
-            core.notes().note_joining(node);
-            core.single_node.end();
-            core.consensus.add_learner(node, member, false).await
+            shared.notes().note_joining(node);
+            shared.single_node.end();
+            shared.consensus.add_learner(node, member, false).await
         }
     };
     if let Err(error) = &changed {
@@ -129,41 +129,41 @@ pub(crate) async fn join(
 }
 
 /// Runs the tasks of the leader. Each of them acts only while this node leads.
-pub(crate) async fn run_leader_tasks(core: &Core, stop: CancellationToken) {
+pub(crate) async fn run_leader_tasks(shared: &RaftShared, stop: CancellationToken) {
     tokio::select! {
-        () = expire_leases(core) => {}
-        () = maintain_membership(core) => {}
-        () = expire_sessions(core) => {}
-        () = expire_recovery_windows(core) => {}
-        () = drop_ended_sockets(core) => {}
-        () = raise_feature_level(core) => {}
+        () = expire_leases(shared) => {}
+        () = maintain_membership(shared) => {}
+        () = expire_sessions(shared) => {}
+        () = expire_recovery_windows(shared) => {}
+        () = drop_ended_sockets(shared) => {}
+        () = raise_feature_level(shared) => {}
         () = stop.cancelled() => {}
     }
 }
 
 /// Declares nodes dead that did not renew their leases.
-async fn expire_leases(core: &Core) {
+async fn expire_leases(shared: &RaftShared) {
     let mut ticks = every(EXPIRY_INTERVAL);
     loop {
         ticks.tick().await;
-        for owner in expired_leases(core, Instant::now()) {
+        for owner in expired_leases(shared, Instant::now()) {
             warn!(node = owner.node, incarnation = owner.incarnation, "a node is dead");
             let Owner { node, incarnation } = owner;
-            if core.proposals.propose_quiet(Change::NodeDown { node, incarnation }).is_err() {
+            if shared.proposals.propose_quiet(Change::NodeDown { node, incarnation }).is_err() {
                 // The node will not be declared dead, so it may have a lease again.
-                let mut leases = core.leases.lock().expect("nothing panics while it holds it");
+                let mut leases = shared.leases.lock().expect("nothing panics while it holds it");
                 leases.restore(owner, Instant::now());
             }
         }
     }
 }
 
-fn expired_leases(core: &Core, now: Instant) -> Vec<Owner> {
-    let mut leases = core.leases.lock().expect("nothing panics while it holds it");
+fn expired_leases(shared: &RaftShared, now: Instant) -> Vec<Owner> {
+    let mut leases = shared.leases.lock().expect("nothing panics while it holds it");
     // A leader that is not registered itself cannot propose yet. The leases of the other nodes
     // start when it can.
     let can_propose =
-        core.leads() && matches!(*core.status.borrow(), Status::Ready | Status::Draining);
+        shared.leads() && matches!(*shared.status.borrow(), Status::Ready | Status::Draining);
     if can_propose != leases.is_leading() {
         if can_propose {
             leases.start_leading(now);
@@ -171,26 +171,26 @@ fn expired_leases(core: &Core, now: Instant) -> Vec<Owner> {
             leases.stop_leading();
         }
     }
-    let view = core.view.load();
+    let view = shared.view.load();
     let alive = view
         .nodes()
-        .filter(|(node, row)| *node != core.me && row.status != NodeStatus::Down)
+        .filter(|(node, row)| *node != shared.me && row.status != NodeStatus::Down)
         .map(|(node, row)| Owner { node, incarnation: row.incarnation });
     leases.expire(alive, now)
 }
 
 /// Ends sessions that nobody has used for a long time.
-async fn expire_sessions(core: &Core) {
+async fn expire_sessions(shared: &RaftShared) {
     let mut ticks = every(SESSIONS_INTERVAL);
     loop {
         ticks.tick().await;
-        if !core.leads() || !core.clock.is_known() {
+        if !shared.leads() || !shared.clock.is_known() {
             continue;
         }
-        let view = core.view.load();
-        let expired = view.expired_sessions(core.clock.now_ms()).take(MAX_EXPIRED_SESSIONS);
+        let view = shared.view.load();
+        let expired = view.expired_sessions(shared.clock.now_ms()).take(MAX_EXPIRED_SESSIONS);
         for change in expired {
-            if core.proposals.propose_quiet(change).is_err() {
+            if shared.proposals.propose_quiet(change).is_err() {
                 break;
             }
         }
@@ -199,18 +199,18 @@ async fn expire_sessions(core: &Core) {
 
 /// Removes packets and disconnected sockets that are older than the recovery window of their
 /// namespace. Also removes ended sockets that no application was told of in time.
-async fn expire_recovery_windows(core: &Core) {
+async fn expire_recovery_windows(shared: &RaftShared) {
     let mut ticks = every(WINDOWS_INTERVAL);
     loop {
         ticks.tick().await;
-        if !core.leads() || !core.clock.is_known() {
+        if !shared.leads() || !shared.clock.is_known() {
             continue;
         }
-        let view = core.view.load();
-        let now_ms = core.clock.now_ms();
+        let view = shared.view.load();
+        let now_ms = shared.clock.now_ms();
         for change in view.expired_windows(now_ms).chain(view.expired_departures(now_ms)) {
             // If this is refused, the next tick proposes it again.
-            let _ = core.proposals.propose_quiet(change);
+            let _ = shared.proposals.propose_quiet(change);
         }
     }
 }

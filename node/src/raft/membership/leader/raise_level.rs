@@ -9,7 +9,7 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use tracing::info;
 
-use crate::raft::lifecycle::core::Core;
+use crate::raft::lifecycle::raft_shared::RaftShared;
 use crate::raft::lifecycle::runtime::every;
 use crate::state::{Change, FeatureLevel, NodeId, Owner, State};
 
@@ -17,21 +17,21 @@ use crate::state::{Change, FeatureLevel, NodeId, Owner, State};
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Raises the feature level whenever this node leads and all members agree to a higher one.
-pub(in crate::raft::membership) async fn raise_feature_level(core: &Core) {
+pub(in crate::raft::membership) async fn raise_feature_level(shared: &RaftShared) {
     let mut ticks = every(INTERVAL);
     let (mut previous, mut logged) = (Vec::new(), Vec::new());
     loop {
         ticks.tick().await;
-        let view = core.view.load();
+        let view = shared.view.load();
         let agreed = view.feature_level();
-        if agreed >= FeatureLevel::LATEST || !core.leads_with_quorum() {
+        if agreed >= FeatureLevel::LATEST || !shared.leads_with_quorum() {
             logged.clear();
             continue;
         }
-        let members = members(core, &view);
-        let mut known = core.known_levels.lock().expect("nothing panics while it holds it");
-        if let Some(me) = members.get(&core.me).copied().flatten() {
-            known.note(me, core.cluster.feature_level());
+        let members = members(shared, &view);
+        let mut known = shared.known_levels.lock().expect("nothing panics while it holds it");
+        if let Some(me) = members.get(&shared.me).copied().flatten() {
+            known.note(me, shared.cluster.feature_level());
         }
         let next = known.next(agreed, &members);
         drop(known);
@@ -39,13 +39,13 @@ pub(in crate::raft::membership) async fn raise_feature_level(core: &Core) {
             Ok(level) => {
                 info!(%level, "all members know a higher feature level");
                 // If this is refused, the next tick proposes it again.
-                let _ = core.proposals.propose_quiet(Change::RaiseFeatureLevel { level });
+                let _ = shared.proposals.propose_quiet(Change::RaiseFeatureLevel { level });
             }
             // After the first check, some members may not have reported their levels yet. So log
             // this only if it stays.
             Err(lagging) if lagging != previous => previous = lagging,
             Err(lagging) if lagging != logged => {
-                let nodes = lagging.iter().map(|node| describe(core, &view, *node));
+                let nodes = lagging.iter().map(|node| describe(shared, &view, *node));
                 let nodes = nodes.collect::<Vec<_>>().join(", ");
                 info!(%agreed, nodes, "the feature level waits for members that agree to no higher one");
                 logged = lagging;
@@ -57,9 +57,9 @@ pub(in crate::raft::membership) async fn raise_feature_level(core: &Core) {
 
 /// All nodes that may read the log: the members of the raft group, and live nodes, which will
 /// become members.
-fn members(core: &Core, view: &State) -> BTreeMap<NodeId, Option<Owner>> {
+fn members(shared: &RaftShared, view: &State) -> BTreeMap<NodeId, Option<Owner>> {
     let alive = |node| view.alive(node).map(|incarnation| Owner { node, incarnation });
-    let membership = core.consensus.server_metrics().borrow_watched().membership_config.clone();
+    let membership = shared.consensus.server_metrics().borrow_watched().membership_config.clone();
     let members = membership.nodes().map(|(node, _)| *node);
     let registered = view.nodes().map(|(node, _)| node).filter(|node| alive(*node).is_some());
     members.chain(registered).map(|node| (node, alive(node))).collect()
@@ -67,9 +67,9 @@ fn members(core: &Core, view: &State) -> BTreeMap<NodeId, Option<Owner>> {
 
 /// Describes a member in the log of this process. The id is necessary because a replaced node and
 /// its successor may have the same name.
-fn describe(core: &Core, view: &State, node: NodeId) -> String {
+fn describe(shared: &RaftShared, view: &State, node: NodeId) -> String {
     let registered = view.node(node).map(|row| row.up.name.to_string());
-    let member = || core.members().get(&node).map(|member| member.name.clone());
+    let member = || shared.members().get(&node).map(|member| member.name.clone());
     let name = registered.or_else(member).unwrap_or_default();
     let away = if view.alive(node).is_none() { ", away" } else { "" };
     format!("{name} (node {node}{away})")

@@ -12,7 +12,7 @@ use tracing::{info, warn};
 
 use super::leader_notes::LeaderNotes;
 use super::voters::{MemberHealth, MembershipChange, VoterPlanner};
-use crate::raft::lifecycle::core::Core;
+use crate::raft::lifecycle::raft_shared::RaftShared;
 use crate::raft::lifecycle::runtime::every;
 use crate::raft::types::{Member, TypeConfig};
 use crate::state::{Change, NodeId, Owner, State};
@@ -27,82 +27,82 @@ const MAX_LAG: u64 = 250;
 /// node has to wait: a starting node until it may become ready, and a node that leaves for good
 /// until it no longer votes.
 pub(in crate::raft::membership) fn handle_report(
-    core: &Core,
+    shared: &RaftShared,
     owner: Owner,
     request: &proto::RenewRequest,
 ) -> bool {
-    if !core.clock.is_known() {
-        let ahead_ms = request.clock_ms.wrapping_sub(core.clock.own_ms()).cast_signed();
-        core.notes().clocks.insert(owner.node, (request.clock_ms > 0).then_some(ahead_ms));
+    if !shared.clock.is_known() {
+        let ahead_ms = request.clock_ms.wrapping_sub(shared.clock.own_ms()).cast_signed();
+        shared.notes().clocks.insert(owner.node, (request.clock_ms > 0).then_some(ahead_ms));
     }
     let stage = request.stage();
     let must_wait = match stage {
         proto::Stage::Serves => false,
         proto::Stage::Starts => {
-            core.notes().note_starting(owner, Instant::now());
+            shared.notes().note_starting(owner, Instant::now());
             !matches!(
-                current_membership(core),
+                current_membership(shared),
                 Some(CurrentMembership::Settled(planner)) if planner.may_become_ready(owner.node)
             )
         }
         proto::Stage::Leaves => {
-            core.notes().leaving.insert(owner);
-            is_voter(core, owner.node)
+            shared.notes().leaving.insert(owner);
+            is_voter(shared, owner.node)
         }
         proto::Stage::Left => {
             let Owner { node, incarnation } = owner;
             info!(node, "a node has left");
             // If this is refused, the node is declared dead when its lease has run out.
-            let _ = core.proposals.propose_quiet(Change::NodeDown { node, incarnation });
+            let _ = shared.proposals.propose_quiet(Change::NodeDown { node, incarnation });
             false
         }
     };
     if must_wait {
-        core.membership_review.notify_one();
+        shared.membership_review.notify_one();
     }
     must_wait
 }
 
 /// Begins to remove a member that is gone for good. Refuses to if the member is alive, or if this
 /// node does not lead.
-pub(crate) fn remove_member(core: &Core, node: NodeId) -> proto::RemoveMemberReply {
-    if !core.leads_with_quorum() {
+pub(crate) fn remove_member(shared: &RaftShared, node: NodeId) -> proto::RemoveMemberReply {
+    if !shared.leads_with_quorum() {
         return proto::RemoveMemberReply::default();
     }
-    let is_alive = node == core.me || core.view.load().alive(node).is_some();
+    let is_alive = node == shared.me || shared.view.load().alive(node).is_some();
     if !is_alive {
-        if core.notes().removed.insert(node) {
+        if shared.notes().removed.insert(node) {
             info!(node, "an operator removes a member");
         }
-        core.membership_review.notify_one();
+        shared.membership_review.notify_one();
     }
     proto::RemoveMemberReply { accepted: !is_alive, is_alive }
 }
 
 /// Whether the node votes in the committed membership or in the latest one.
-fn is_voter(core: &Core, node: NodeId) -> bool {
-    let metrics = core.consensus.metrics().borrow_watched().clone();
+fn is_voter(shared: &RaftShared, node: NodeId) -> bool {
+    let metrics = shared.consensus.metrics().borrow_watched().clone();
     let configs = [metrics.membership_config, metrics.committed_membership_config];
     configs.iter().any(|config| config.voter_ids().any(|voter| voter == node))
 }
 
 /// Changes the membership where necessary, one change at a time.
-pub(in crate::raft::membership) async fn maintain_membership(core: &Core) {
+pub(in crate::raft::membership) async fn maintain_membership(shared: &RaftShared) {
     let mut ticks = every(INTERVAL);
     loop {
         tokio::select! {
-            _ = ticks.tick() => note_log_end(core),
-            () = core.membership_review.notified() => {}
+            _ = ticks.tick() => note_log_end(shared),
+            () = shared.membership_review.notified() => {}
         }
-        if !core.leads_with_quorum() {
-            *core.notes() = LeaderNotes::default();
+        if !shared.leads_with_quorum() {
+            *shared.notes() = LeaderNotes::default();
             continue;
         }
-        let view = core.view.load();
-        core.notes().forget_ended(|node| view.alive(node));
-        agree_on_time(core, &view);
-        let _change = core.membership_change.lock().await;
-        let (change, retain) = match current_membership(core) {
+        let view = shared.view.load();
+        shared.notes().forget_ended(|node| view.alive(node));
+        agree_on_time(shared, &view);
+        let _change = shared.membership_change.lock().await;
+        let (change, retain) = match current_membership(shared) {
             // The previous leader ended in the middle of a change. Finish this change first.
             Some(CurrentMembership::Joint(voters)) => {
                 (ChangeMembers::ReplaceAllVoters(voters), true)
@@ -119,9 +119,9 @@ pub(in crate::raft::membership) async fn maintain_membership(core: &Core) {
             None => continue,
         };
         info!(?change, "changing the membership");
-        match core.consensus.change_membership(change, retain).await {
+        match shared.consensus.change_membership(change, retain).await {
             // Another change may be necessary.
-            Ok(_) => core.membership_review.notify_one(),
+            Ok(_) => shared.membership_review.notify_one(),
             Err(error) => warn!(%error, "could not change the membership"),
         }
     }
@@ -129,23 +129,23 @@ pub(in crate::raft::membership) async fn maintain_membership(core: &Core) {
 
 /// Starts the cluster's time, if this leader does not know it and most nodes have reported their
 /// clocks.
-fn agree_on_time(core: &Core, view: &State) {
-    if core.clock.is_known() {
-        return core.clock.log_difference();
+fn agree_on_time(shared: &RaftShared, view: &State) {
+    if shared.clock.is_known() {
+        return shared.clock.log_difference();
     }
-    let others = view.nodes().filter(|(node, _)| *node != core.me && view.alive(*node).is_some());
+    let others = view.nodes().filter(|(node, _)| *node != shared.me && view.alive(*node).is_some());
     let clocks: Vec<_> = {
-        let notes = core.notes();
+        let notes = shared.notes();
         others.map(|(node, _)| notes.clocks.get(&node).copied()).collect()
     };
     if (clocks.iter().flatten().count() + 1) * 2 > clocks.len() + 1 {
-        core.clock.start_from_median(clocks.into_iter().flatten().flatten().collect());
+        shared.clock.start_from_median(clocks.into_iter().flatten().flatten().collect());
     }
 }
 
-fn note_log_end(core: &Core) {
-    let end = core.consensus.metrics().borrow_watched().last_log_index.unwrap_or(0);
-    let mut notes = core.notes();
+fn note_log_end(shared: &RaftShared) {
+    let end = shared.consensus.metrics().borrow_watched().last_log_index.unwrap_or(0);
+    let mut notes = shared.notes();
     notes.log_ends = [end, notes.log_ends[0]];
 }
 
@@ -156,8 +156,8 @@ enum CurrentMembership {
 }
 
 /// The members as the leader sees them now. None while the last change is not committed.
-fn current_membership(core: &Core) -> Option<CurrentMembership> {
-    let metrics = core.consensus.metrics().borrow_watched().clone();
+fn current_membership(shared: &RaftShared) -> Option<CurrentMembership> {
+    let metrics = shared.consensus.metrics().borrow_watched().clone();
     if metrics.membership_config.log_id() != metrics.committed_membership_config.log_id() {
         return None;
     }
@@ -168,20 +168,20 @@ fn current_membership(core: &Core) -> Option<CurrentMembership> {
         return Some(CurrentMembership::Joint(voters));
     }
     let now = Instant::now();
-    let view = core.view.load();
-    let notes = core.notes();
+    let view = shared.view.load();
+    let notes = shared.notes();
     let seen = |(node, member): (&NodeId, &Member)| {
         let owner = view.alive(*node).map(|incarnation| Owner { node: *node, incarnation });
         let waiting = owner.and_then(|owner| notes.waiting.get(&owner));
         MemberHealth {
             node: *node,
             address: member.address.clone(),
-            silent: if *node == core.me {
+            silent: if *node == shared.me {
                 Duration::ZERO
             } else {
                 silence(&metrics, *node, now, &notes)
             },
-            caught_up: *node == core.me || has_caught_up(&metrics, *node, &notes),
+            caught_up: *node == shared.me || has_caught_up(&metrics, *node, &notes),
             is_down: owner.is_none(),
             leaves: notes.removed.contains(node)
                 || notes.leaving.iter().any(|left| left.node == *node),
@@ -189,11 +189,11 @@ fn current_membership(core: &Core) -> Option<CurrentMembership> {
         }
     };
     Some(CurrentMembership::Settled(VoterPlanner {
-        me: core.me,
+        me: shared.me,
         voters,
         members: membership.nodes().map(seen).collect(),
-        target: if core.cluster.bootstrap_expect >= 5 { 5 } else { 3 },
-        replace_after: core.settings.replace_voter_after,
+        target: if shared.cluster.bootstrap_expect >= 5 { 5 } else { 3 },
+        replace_after: shared.settings.replace_voter_after,
     }))
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tracing::warn;
 
-use crate::raft::lifecycle::core::Core;
+use crate::raft::lifecycle::raft_shared::RaftShared;
 use crate::raft::lifecycle::runtime::every;
 use crate::state::{NodeId, State};
 
@@ -27,14 +27,14 @@ pub(crate) fn duplicate_names<'a>(
 }
 
 /// Warns once about each node that keeps the name of this one.
-pub(in crate::raft::membership) async fn warn_of_duplicates(core: &Core) {
-    let mut ticks = every(core.cluster.lease + GRACE);
+pub(in crate::raft::membership) async fn warn_of_duplicates(shared: &RaftShared) {
+    let mut ticks = every(shared.cluster.lease + GRACE);
     let mut tracker = DuplicateTracker::default();
     loop {
         ticks.tick().await;
-        let view = core.view.load();
-        let name = &core.member.name;
-        for other in tracker.confirm(duplicate_names(&view, core.me, name).collect()) {
+        let view = shared.view.load();
+        let name = &shared.member.name;
+        for other in tracker.confirm(duplicate_names(&view, shared.me, name).collect()) {
             let address = view.node(other).map(|row| row.up.address.to_string());
             warn!(name, other, address, "another node has this node's name; set node.name");
         }

@@ -7,32 +7,32 @@ use flotilla_proto::raft as proto;
 use tokio::time::Instant;
 
 use super::registration::ask_lease;
-use crate::raft::lifecycle::core::Core;
+use crate::raft::lifecycle::raft_shared::RaftShared;
 
 /// Pause before the leader is told again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Tells the leader that this node will not come back with its id, and returns whether it still
 /// votes. Returns false if this node is the only member, or not registered.
-pub(crate) async fn still_votes(core: &Core) -> bool {
-    let incarnation = core.deliveries.registration.borrow().live;
+pub(crate) async fn still_votes(shared: &RaftShared) -> bool {
+    let incarnation = shared.deliveries.registration.borrow().live;
     let Some(incarnation) = incarnation else { return false };
-    if core.members().keys().eq([&core.me]) {
+    if shared.members().keys().eq([&shared.me]) {
         return false;
     }
-    let reply = ask_lease(core, incarnation, Instant::now(), proto::Stage::Leaves).await;
+    let reply = ask_lease(shared, incarnation, Instant::now(), proto::Stage::Leaves).await;
     reply.is_none_or(|reply| reply.must_wait)
 }
 
 /// Tells the leader that this process ends. Without this, the cluster would notice only when the
 /// lease has run out.
-pub(crate) async fn report_exit(core: &Core) {
+pub(crate) async fn report_exit(shared: &RaftShared) {
     // From here on, no task renews the lease or registers this node again.
-    core.has_left.cancel();
-    let Some(incarnation) = core.deliveries.registration.borrow().live else { return };
+    shared.has_left.cancel();
+    let Some(incarnation) = shared.deliveries.registration.borrow().live else { return };
     // A new leader may not be able to answer yet, so ask until one has.
-    while !core.leads() {
-        let reply = ask_lease(core, incarnation, Instant::now(), proto::Stage::Left).await;
+    while !shared.leads() {
+        let reply = ask_lease(shared, incarnation, Instant::now(), proto::Stage::Left).await;
         let lease = reply.map(|reply| reply.lease());
         if matches!(lease, Some(proto::Lease::Granted | proto::Lease::Dead)) {
             return;

@@ -18,8 +18,8 @@ use tracing::{info, warn};
 
 use super::duplicate_names::warn_of_duplicates;
 use super::status::Status;
-use crate::raft::lifecycle::core::Core;
 use crate::raft::lifecycle::planted::PlantedBug;
+use crate::raft::lifecycle::raft_shared::RaftShared;
 use crate::raft::membership::bootstrap::{become_member, rejoin_if_removed};
 use crate::raft::network::node_clients::ConnectionKind;
 use crate::raft::network::wire::encode_proposal;
@@ -36,78 +36,78 @@ const REGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 /// ready.
 const RENEW_PAUSE: Duration = Duration::from_millis(50);
 
-pub(crate) async fn run_member_tasks(core: &Core, stop: CancellationToken) {
+pub(crate) async fn run_member_tasks(shared: &RaftShared, stop: CancellationToken) {
     let proposer =
-        LeaderClient::new(core.directory.clone(), core.consensus.clone(), core.lead.clone());
+        LeaderClient::new(shared.directory.clone(), shared.consensus.clone(), shared.lead.clone());
     tokio::select! {
-        () = stay_registered(core, proposer) => {}
-        () = warn_of_duplicates(core) => {}
-        () = rejoin_if_removed(core) => {}
-        () = core.has_left.cancelled() => {}
+        () = stay_registered(shared, proposer) => {}
+        () = warn_of_duplicates(shared) => {}
+        () = rejoin_if_removed(shared) => {}
+        () = shared.has_left.cancelled() => {}
         () = stop.cancelled() => {}
     }
 }
 
 /// Joins the cluster, registers, and renews the lease. Begins again whenever the cluster has
 /// declared this node dead.
-async fn stay_registered(core: &Core, mut proposer: LeaderClient) {
+async fn stay_registered(shared: &RaftShared, mut proposer: LeaderClient) {
     let mut has_been_ready = false;
     loop {
-        become_member(core).await;
-        let incarnation = register(core, &mut proposer).await;
-        info!(node = core.me, incarnation, "registered");
-        if let Err(error) = note_joined(core).await {
+        become_member(shared).await;
+        let incarnation = register(shared, &mut proposer).await;
+        info!(node = shared.me, incarnation, "registered");
+        if let Err(error) = note_joined(shared).await {
             // A disk that cannot be written ends consensus, which reports the error.
             warn!(%error, "could not note that this node has joined");
         }
-        keep_lease(core, incarnation, &mut has_been_ready).await;
+        keep_lease(shared, incarnation, &mut has_been_ready).await;
         warn!(incarnation, "the cluster gave this node up");
-        core.own_lease.end();
-        core.proposals.fence();
-        set_status(core, Status::Down);
+        shared.own_lease.end();
+        shared.proposals.fence();
+        set_status(shared, Status::Down);
     }
 }
 
 /// Stores once that the log of this node has entries. If they are lost later, the node then refuses
 /// to start with this id.
-async fn note_joined(core: &Core) -> io::Result<()> {
-    let mut identity = core.identity.lock().await;
+async fn note_joined(shared: &RaftShared) -> io::Result<()> {
+    let mut identity = shared.identity.lock().await;
     if identity.joined {
         return Ok(());
     }
     // This node applies an entry when a majority has stored it, which may be before its own disk
     // has.
-    if let Some(settler) = &core.settler {
+    if let Some(settler) = &shared.settler {
         settler.settle().await?;
     }
     let joined = Identity { joined: true, ..identity.clone() };
-    core.storage.keep_identity(&joined)?;
+    shared.storage.keep_identity(&joined)?;
     *identity = joined;
     Ok(())
 }
 
 /// Proposes this process as a new incarnation, until this node has applied the registration.
-async fn register(core: &Core, proposer: &mut LeaderClient) -> Incarnation {
+async fn register(shared: &RaftShared, proposer: &mut LeaderClient) -> Incarnation {
     let boot = random::number();
-    core.deliveries.set_boot(boot);
+    shared.deliveries.set_boot(boot);
     // The registration carries a timestamp. The reply to this request brings the cluster's time,
     // but no lease yet.
-    ask_lease(core, 0, Instant::now(), proto::Stage::Starts).await;
+    ask_lease(shared, 0, Instant::now(), proto::Stage::Starts).await;
     let up = NodeUp {
         boot,
-        name: core.member.name.as_str().into(),
-        address: core.member.address.as_str().into(),
-        version: core.version.as_str().into(),
+        name: shared.member.name.as_str().into(),
+        address: shared.member.address.as_str().into(),
+        version: shared.version.as_str().into(),
     };
     let proposal = Proposal {
-        node: core.me,
+        node: shared.me,
         incarnation: 0,
         first_seq: 0,
-        stamp_ms: core.clock.now_ms(),
+        stamp_ms: shared.clock.now_ms(),
         changes: vec![Change::NodeUp(Box::new(up))],
     };
     let bytes = encode_proposal(&proposal);
-    let mut registration = core.deliveries.registration.subscribe();
+    let mut registration = shared.deliveries.registration.subscribe();
     loop {
         let until = Instant::now() + REGISTER_TIMEOUT;
         let attempt = async {
@@ -129,8 +129,8 @@ async fn register(core: &Core, proposer: &mut LeaderClient) -> Incarnation {
 
 /// Renews the lease until this node has applied that its incarnation is dead. Sets the status to
 /// ready when the leader allows it.
-async fn keep_lease(core: &Core, incarnation: Incarnation, has_been_ready: &mut bool) {
-    let mut registration = core.deliveries.registration.subscribe();
+async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_ready: &mut bool) {
+    let mut registration = shared.deliveries.registration.subscribe();
     let mut next = Instant::now();
     loop {
         tokio::select! {
@@ -140,23 +140,23 @@ async fn keep_lease(core: &Core, incarnation: Incarnation, has_been_ready: &mut 
         }
         let asked = Instant::now();
         let stage = if *has_been_ready { proto::Stage::Serves } else { proto::Stage::Starts };
-        let reply = ask_lease(core, incarnation, asked, stage).await;
+        let reply = ask_lease(shared, incarnation, asked, stage).await;
         let lease = reply.map_or(proto::Lease::Unspecified, |reply| reply.lease());
         next = Instant::now() + RENEW_PAUSE;
         if let (proto::Lease::Granted, Some(reply)) = (lease, reply) {
-            core.own_lease.renew(asked, reply.log_end);
-            resume_proposals(core).await;
+            shared.own_lease.renew(asked, reply.log_end);
+            resume_proposals(shared).await;
             *has_been_ready |= !reply.must_wait;
             if *has_been_ready {
-                set_status(core, Status::Ready);
-                next = asked + core.own_lease.interval();
+                set_status(shared, Status::Ready);
+                next = asked + shared.own_lease.interval();
             }
-        } else if core.deliveries.planted.has(PlantedBug::NoFence) {
+        } else if shared.deliveries.planted.has(PlantedBug::NoFence) {
             continue;
-        } else if lease == proto::Lease::Dead || !core.own_lease.is_held(Instant::now()) {
-            core.own_lease.end();
-            core.proposals.fence();
-            set_status(core, Status::Fenced);
+        } else if lease == proto::Lease::Dead || !shared.own_lease.is_held(Instant::now()) {
+            shared.own_lease.end();
+            shared.proposals.fence();
+            set_status(shared, Status::Fenced);
         }
     }
 }
@@ -164,50 +164,50 @@ async fn keep_lease(core: &Core, incarnation: Incarnation, has_been_ready: &mut 
 /// Accepts proposals again after the node was fenced. Before that, each namespace reclaims its open
 /// sockets, or registers those that are not known yet. So later changes to these sockets find that
 /// they belong to this node.
-async fn resume_proposals(core: &Core) {
-    if core.proposals.is_fenced() {
-        let asked = core.deliveries.reclaim_sockets();
+async fn resume_proposals(shared: &RaftShared) {
+    if shared.proposals.is_fenced() {
+        let asked = shared.deliveries.reclaim_sockets();
         // A namespace that needs longer than this does it when its delivery task gets to it.
-        let _ = tokio::time::timeout(core.own_lease.interval(), asked).await;
-        core.proposals.open();
+        let _ = tokio::time::timeout(shared.own_lease.interval(), asked).await;
+        shared.proposals.open();
     }
 }
 
 /// Sends one request for a lease. Gives up after one renewal interval, or earlier if the present
 /// lease ends.
 pub(in crate::raft::membership) async fn ask_lease(
-    core: &Core,
+    shared: &RaftShared,
     incarnation: Incarnation,
     asked: Instant,
     stage: proto::Stage,
 ) -> Option<proto::RenewReply> {
-    let feature_level = core.cluster.feature_level().number();
+    let feature_level = shared.cluster.feature_level().number();
     let stage = stage.into();
-    let clock_ms = core.clock.own_ms();
+    let clock_ms = shared.clock.own_ms();
     let request =
-        proto::RenewRequest { node: core.me, incarnation, feature_level, stage, clock_ms };
-    let (leader, member) = core.lead.borrow().leader.clone()?;
-    if leader == core.me {
-        return Some(crate::raft::membership::leader::renew(core, &request));
+        proto::RenewRequest { node: shared.me, incarnation, feature_level, stage, clock_ms };
+    let (leader, member) = shared.lead.borrow().leader.clone()?;
+    if leader == shared.me {
+        return Some(crate::raft::membership::leader::renew(shared, &request));
     }
-    let mut until = asked + core.own_lease.interval();
-    if core.own_lease.is_held(asked) {
-        until = until.min(core.own_lease.until());
+    let mut until = asked + shared.own_lease.interval();
+    if shared.own_lease.is_held(asked) {
+        until = until.min(shared.own_lease.until());
     }
     let mut client =
-        core.directory.client(leader, &member.address, ConnectionKind::Requests).ok()?;
+        shared.directory.client(leader, &member.address, ConnectionKind::Requests).ok()?;
     let reply = tokio::time::timeout_at(until, client.renew(request)).await.ok()?.ok()?;
     let reply = reply.into_inner();
     if reply.clock_ms > 0 && reply.lease() != proto::Lease::NotLeader {
-        core.clock.set_cluster_time(reply.clock_ms);
+        shared.clock.set_cluster_time(reply.clock_ms);
     }
     Some(reply)
 }
 
 /// Changes the status, with two exceptions: a draining node stays draining, and a node that is
 /// starting or down does not become fenced.
-fn set_status(core: &Core, status: Status) {
-    core.status.send_if_modified(|current| {
+fn set_status(shared: &RaftShared, status: Status) {
+    shared.status.send_if_modified(|current| {
         let stays = match *current {
             Status::Draining => true,
             Status::Starting | Status::Down => status == Status::Fenced,

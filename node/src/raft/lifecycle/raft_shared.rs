@@ -28,7 +28,7 @@ use crate::raft::storage::log::SyncWaiter;
 use crate::raft::types::Member;
 use crate::state::{FeatureLevel, NodeId};
 
-pub(crate) struct Core {
+pub(crate) struct RaftShared {
     pub(crate) me: NodeId,
     /// The name and address of this node, as other nodes see them.
     pub(crate) member: Member,
@@ -76,13 +76,13 @@ pub(crate) struct Core {
     pub(crate) membership_change: tokio::sync::Mutex<()>,
 }
 
-impl fmt::Debug for Core {
+impl fmt::Debug for RaftShared {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Core").field("me", &self.me).finish_non_exhaustive()
+        f.debug_struct("RaftShared").field("me", &self.me).finish_non_exhaustive()
     }
 }
 
-impl Core {
+impl RaftShared {
     /// The members of the raft group, as far as this node knows. Empty until it has a cluster.
     pub(crate) fn members(&self) -> BTreeMap<NodeId, Member> {
         // Clone at once: openraft's core task blocks while a metric is borrowed.
