@@ -314,7 +314,7 @@ impl Raft {
         !is_kept
             && self.is_single_node()
             && self.incarnation().is_some()
-            && self.shared.proposals.is_settled(change)
+            && self.shared.proposals.is_idle_and_accepts(change)
     }
 }
 

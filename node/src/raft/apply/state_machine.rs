@@ -41,7 +41,7 @@ pub(crate) struct StateMachine {
     stored_snapshot: Option<LogId>,
     /// The changes of the current entry. The field keeps the allocated memory for the next one.
     changes: Vec<state::Applied>,
-    settler: Option<SyncWaiter>,
+    sync_waiter: Option<SyncWaiter>,
     snapshot_size: SnapshotSize,
 }
 
@@ -55,7 +55,7 @@ impl StateMachine {
             snapshots,
             stored_snapshot: None,
             changes: Vec::new(),
-            settler: None,
+            sync_waiter: None,
             snapshot_size: SnapshotSize::default(),
         }
     }
@@ -65,10 +65,10 @@ impl StateMachine {
         self.snapshot_size.clone()
     }
 
-    /// With a settler, a snapshot is stored only after the log has stored the entries that are in
-    /// it.
-    pub(crate) fn with_settler(self, settler: Option<SyncWaiter>) -> Self {
-        Self { settler, ..self }
+    /// With a `sync_waiter`, a snapshot is stored only after the log has stored the entries that
+    /// are in it.
+    pub(crate) fn with_sync_waiter(self, sync_waiter: Option<SyncWaiter>) -> Self {
+        Self { sync_waiter, ..self }
     }
 
     /// Applies one entry, and adds its results to `batch`.
@@ -193,7 +193,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             state: State::clone(&self.view.load()),
             meta: self.meta(),
             snapshots: self.snapshots.clone(),
-            settler: self.settler.clone(),
+            sync_waiter: self.sync_waiter.clone(),
             snapshot_size: self.snapshot_size.clone(),
         }
     }
@@ -232,7 +232,7 @@ pub(crate) struct SnapshotBuilder {
     state: State,
     meta: SnapshotMeta,
     snapshots: Snapshots,
-    settler: Option<SyncWaiter>,
+    sync_waiter: Option<SyncWaiter>,
     snapshot_size: SnapshotSize,
 }
 
@@ -249,8 +249,8 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         let snapshot = Snapshot { meta: self.meta.clone(), snapshot: bytes };
         // An entry is applied once a majority has stored it. This node need not be part of that
         // majority.
-        if let Some(settler) = &self.settler {
-            settler.settle().await?;
+        if let Some(sync_waiter) = &self.sync_waiter {
+            sync_waiter.wait_synced().await?;
         }
         self.snapshots.keep_own(snapshot.clone()).await?;
         info!(index, bytes = snapshot.snapshot.len(), "snapshot taken");

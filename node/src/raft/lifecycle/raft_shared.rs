@@ -45,7 +45,7 @@ pub(crate) struct RaftShared {
     /// Cancelled once consensus has ended and closed its log.
     pub(crate) log_released: CancellationToken,
     /// Waits until the log is on disk. None if the log is in memory.
-    pub(crate) settler: Option<SyncWaiter>,
+    pub(crate) sync_waiter: Option<SyncWaiter>,
     /// While this node leads, it batches the proposals of all nodes, its own included.
     pub(crate) batcher: Arc<Batcher>,
     pub(crate) deliveries: Arc<Deliveries>,

@@ -103,7 +103,7 @@ async fn build(
     ));
     let batcher = Arc::new(Batcher::new(options.raft.gather_interval));
     let network = Network { directory: directory.clone() };
-    let StartedConsensus { consensus, log_released, settler, compaction } =
+    let StartedConsensus { consensus, log_released, sync_waiter, compaction } =
         start_consensus(&options, &storage, &identity, network, &deliveries, &view).await?;
     let (lead_sender, lead) = watch::channel(Lead::default());
     let single_node = Arc::new(SingleNode::default());
@@ -127,7 +127,7 @@ async fn build(
         directory: directory.clone(),
         consensus: consensus.clone(),
         log_released,
-        settler,
+        sync_waiter,
         batcher: batcher.clone(),
         deliveries: deliveries.clone(),
         view,
@@ -195,7 +195,7 @@ struct StartedConsensus {
     /// Cancelled once openraft has closed the log.
     log_released: CancellationToken,
     /// None if the log is in memory.
-    settler: Option<SyncWaiter>,
+    sync_waiter: Option<SyncWaiter>,
     compaction: Compaction,
 }
 
@@ -214,13 +214,13 @@ async fn start_consensus(
         .map_err(damaged)?;
     let config = openraft_config(&options.raft, timeouts)?;
     let log_released = log.released();
-    let settler = log.settler();
+    let sync_waiter = log.sync_waiter();
     let snapshots = storage.open_snapshots().map_err(damaged)?;
     // openraft would fail on a damaged snapshot, too, but not say that it is damaged.
     snapshots.newest().await.map_err(damaged)?;
     check_log_covers_snapshot(&log, &snapshots).map_err(damaged)?;
     let machine = StateMachine::new(view.clone(), deliveries.clone(), snapshots)
-        .with_settler(settler.clone());
+        .with_sync_waiter(sync_waiter.clone());
     let (gauge, snapshot_size) = (log.gauge(), machine.snapshot_size());
     let consensus = Consensus::new(identity.node, Arc::new(config), network, log, machine)
         .await
@@ -228,7 +228,7 @@ async fn start_consensus(
     let interval = options.raft.snapshot_interval;
     let compaction =
         Compaction { consensus: consensus.clone(), log: gauge, snapshot_size, interval };
-    Ok(StartedConsensus { consensus, log_released, settler, compaction })
+    Ok(StartedConsensus { consensus, log_released, sync_waiter, compaction })
 }
 
 /// Checks that the log has not lost entries that it had when this node took a snapshot of them. A

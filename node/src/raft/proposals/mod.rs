@@ -135,8 +135,8 @@ impl ProposalQueue {
     }
 
     /// Whether all accepted changes are applied, and the queue would accept `change`.
-    pub(crate) fn is_settled(&self, change: &Change) -> bool {
-        self.queue.is_settled(change)
+    pub(crate) fn is_idle_and_accepts(&self, change: &Change) -> bool {
+        self.queue.is_idle_and_accepts(change)
     }
 
     /// The number of queued changes, and their size in bytes.

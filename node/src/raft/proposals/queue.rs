@@ -221,7 +221,7 @@ impl Queue {
     }
 
     /// Whether nothing is queued or in flight, and the queue would accept `change`.
-    pub(super) fn is_settled(&self, change: &Change) -> bool {
+    pub(super) fn is_idle_and_accepts(&self, change: &Change) -> bool {
         let queue = self.lock();
         queue.refusal.is_none()
             && queue.changes.is_empty()

@@ -84,7 +84,7 @@ impl Receipt {
     pub fn pending() -> (Waiter, Self) {
         let slot = Arc::new(Slot::default());
         (
-            Waiter { answering: Answering(Some(slot.clone())), settle: None },
+            Waiter { answering: Answering(Some(slot.clone())), on_outcome: None },
             Self(State::Pending(slot)),
         )
     }
@@ -210,23 +210,23 @@ impl Future for Receipt {
 /// The outcome of a proposed change.
 pub type Answer = Result<Outcome, ProposeError>;
 
-type Settle = Box<dyn FnOnce(&Answer) + Send>;
+type OnOutcome = Box<dyn FnOnce(&Answer) + Send>;
 
 /// Answers one [`Receipt`].
 pub struct Waiter {
     answering: Answering,
-    settle: Option<Settle>,
+    on_outcome: Option<OnOutcome>,
 }
 
 impl Waiter {
-    /// Calls `settle` with the answer, before the receipt is answered.
-    pub fn then(self, settle: impl FnOnce(&Answer) + Send + 'static) -> Self {
-        Self { settle: Some(Box::new(settle)), ..self }
+    /// Calls `on_outcome` with the answer, before the receipt is answered.
+    pub fn then(self, on_outcome: impl FnOnce(&Answer) + Send + 'static) -> Self {
+        Self { on_outcome: Some(Box::new(on_outcome)), ..self }
     }
 
     pub fn answer(self, answer: Answer) {
-        if let Some(settle) = self.settle {
-            settle(&answer);
+        if let Some(on_outcome) = self.on_outcome {
+            on_outcome(&answer);
         }
         self.answering.answer(answer);
     }

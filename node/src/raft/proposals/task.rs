@@ -58,7 +58,7 @@ struct InFlight {
 
 /// How a proposal in flight ended.
 #[derive(Debug, PartialEq, Eq)]
-enum Settled {
+enum ProposalEnd {
     Applied,
     /// No log has the proposal, so it will never be applied. Its sequence numbers are used again.
     NotSent,
@@ -99,7 +99,7 @@ impl<P: Propose> ProposeTask<P> {
                 () = &mut stopped => break,
             };
             tokio::select! {
-                () = self.settle(batch) => {}
+                () = self.propose_batch(batch) => {}
                 () = &mut stopped => break,
             }
         }
@@ -120,7 +120,7 @@ impl<P: Propose> ProposeTask<P> {
                 if let Some(incarnation) = live {
                     let batch = self.queue.take();
                     if !batch.is_empty() {
-                        return self.number(incarnation, batch);
+                        return self.number_batch(incarnation, batch);
                     }
                 } else if self.queue.is_empty() {
                     self.queue.idle.send_replace(true);
@@ -142,7 +142,7 @@ impl<P: Propose> ProposeTask<P> {
     }
 
     /// Gives the changes their sequence numbers, registers their waiters, and encodes the proposal.
-    fn number(&mut self, incarnation: Incarnation, batch: Vec<Queued>) -> InFlight {
+    fn number_batch(&mut self, incarnation: Incarnation, batch: Vec<Queued>) -> InFlight {
         if self.incarnation != incarnation {
             self.incarnation = incarnation;
             self.next_seq = 1;
@@ -168,18 +168,18 @@ impl<P: Propose> ProposeTask<P> {
         InFlight { incarnation, first_seq, last_seq, bytes, changes, deadline, started }
     }
 
-    async fn settle(&mut self, batch: InFlight) {
-        match self.propose_until_settled(&batch).await {
-            Settled::Applied => {
+    async fn propose_batch(&mut self, batch: InFlight) {
+        match self.propose_until_known(&batch).await {
+            ProposalEnd::Applied => {
                 self.next_seq = batch.last_seq + 1;
                 self.batcher.note_answered(batch.changes);
                 metrics::PROPOSAL_DURATION.record_all([batch.started.elapsed()].into_iter());
             }
-            Settled::NotSent => {
+            ProposalEnd::NotSent => {
                 debug!(first_seq = batch.first_seq, "changes found no quorum");
                 self.deliveries.awaited.fail_from(batch.first_seq, ProposeError::NoQuorum);
             }
-            Settled::IncarnationEnded => {
+            ProposalEnd::IncarnationEnded => {
                 debug!(incarnation = batch.incarnation, "incarnation is over");
                 // The waiters were answered when the incarnation ended, but not those of a batch
                 // that was numbered at that moment.
@@ -189,16 +189,16 @@ impl<P: Propose> ProposeTask<P> {
     }
 
     /// Proposes the same bytes until the outcome is known.
-    async fn propose_until_settled(&mut self, batch: &InFlight) -> Settled {
+    async fn propose_until_known(&mut self, batch: &InFlight) -> ProposalEnd {
         let mut sent = false;
         let mut overdue = false;
         loop {
             let result = match self.attempt(batch, sent, overdue).await {
-                ControlFlow::Break(settled) => return settled,
+                ControlFlow::Break(end) => return end,
                 ControlFlow::Continue(result) => result,
             };
             match result {
-                Ok(applied) if !applied.refused => return Settled::Applied,
+                Ok(applied) if !applied.refused => return ProposalEnd::Applied,
                 Ok(_) => return self.wait_after_refusal(batch).await,
                 Err(Failed::NotSent) => {}
                 Err(Failed::Unknown) => sent = true,
@@ -206,7 +206,7 @@ impl<P: Propose> ProposeTask<P> {
             if !overdue && Instant::now() >= batch.deadline {
                 overdue = true;
                 if !sent {
-                    return Settled::NotSent;
+                    return ProposalEnd::NotSent;
                 }
                 self.deliveries.awaited.give_up_from(batch.first_seq);
             }
@@ -219,7 +219,7 @@ impl<P: Propose> ProposeTask<P> {
         batch: &InFlight,
         again: bool,
         is_overdue: bool,
-    ) -> ControlFlow<Settled, Result<Applied, Failed>> {
+    ) -> ControlFlow<ProposalEnd, Result<Applied, Failed>> {
         let latest = Instant::now() + ATTEMPT_TIMEOUT;
         let until = if is_overdue { latest } else { latest.min(batch.deadline) };
         let attempt = self.leader.propose(batch.bytes.clone(), batch.changes, again, until);
@@ -230,8 +230,8 @@ impl<P: Propose> ProposeTask<P> {
             let next_expiry = earlier(self.queue.expire(now), sent);
             tokio::select! {
                 biased;
-                settled = outcome_in_log(&mut self.registration, batch) => {
-                    return ControlFlow::Break(settled);
+                end = outcome_in_log(&mut self.registration, batch) => {
+                    return ControlFlow::Break(end);
                 }
                 result = &mut attempt => return ControlFlow::Continue(result),
                 () = sleep_until(next_expiry) => {}
@@ -241,14 +241,14 @@ impl<P: Propose> ProposeTask<P> {
 
     /// The leader refused the proposal because its incarnation has ended. Waits until this node's
     /// own log shows that too.
-    async fn wait_after_refusal(&mut self, batch: &InFlight) -> Settled {
+    async fn wait_after_refusal(&mut self, batch: &InFlight) -> ProposalEnd {
         warn!(incarnation = batch.incarnation, "proposal was refused");
         let until = batch.deadline.max(Instant::now() + ATTEMPT_TIMEOUT);
         match tokio::time::timeout_at(until, outcome_in_log(&mut self.registration, batch)).await {
-            Ok(settled) => settled,
+            Ok(end) => end,
             Err(_elapsed) => {
                 self.deliveries.register_again();
-                Settled::IncarnationEnded
+                ProposalEnd::IncarnationEnded
             }
         }
     }
@@ -258,14 +258,14 @@ impl<P: Propose> ProposeTask<P> {
 async fn outcome_in_log(
     registration: &mut watch::Receiver<Registration>,
     batch: &InFlight,
-) -> Settled {
+) -> ProposalEnd {
     let known = |registration: &Registration| {
         registration.live != Some(batch.incarnation) || registration.last_seq >= batch.last_seq
     };
     match registration.wait_for(known).await {
-        Ok(registration) if registration.live == Some(batch.incarnation) => Settled::Applied,
+        Ok(registration) if registration.live == Some(batch.incarnation) => ProposalEnd::Applied,
         // An error is impossible: the `ProposeTask` holds the sender.
-        Ok(_) | Err(_) => Settled::IncarnationEnded,
+        Ok(_) | Err(_) => ProposalEnd::IncarnationEnded,
     }
 }
 

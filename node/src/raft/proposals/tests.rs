@@ -469,7 +469,7 @@ async fn queue_is_bounded_by_number_and_bytes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn drain_settles_accepted_changes_and_refuses_new_ones() {
+async fn drain_completes_accepted_changes_and_refuses_new_ones() {
     let bench = bench(&[Leader::Absent, Leader::Loses], Leader::Commits);
     let receipts: Vec<_> = (0..10).map(|number| bench.proposals.propose(change(number))).collect();
     let (_, refused) = tokio::join!(bench.proposals.drain(), async {

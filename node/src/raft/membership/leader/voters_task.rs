@@ -42,7 +42,7 @@ pub(in crate::raft::membership) fn handle_report(
             shared.notes().note_starting(owner, Instant::now());
             !matches!(
                 current_membership(shared),
-                Some(CurrentMembership::Settled(planner)) if planner.may_become_ready(owner.node)
+                Some(CurrentMembership::Uniform(planner)) if planner.may_become_ready(owner.node)
             )
         }
         proto::Stage::Leaves => {
@@ -107,7 +107,7 @@ pub(in crate::raft::membership) async fn maintain_membership(shared: &RaftShared
             Some(CurrentMembership::Joint(voters)) => {
                 (ChangeMembers::ReplaceAllVoters(voters), true)
             }
-            Some(CurrentMembership::Settled(planner)) => match planner.next_change() {
+            Some(CurrentMembership::Uniform(planner)) => match planner.next_change() {
                 Some(MembershipChange::SetVoters(voters)) => {
                     (ChangeMembers::ReplaceAllVoters(voters), true)
                 }
@@ -152,7 +152,7 @@ fn note_log_end(shared: &RaftShared) {
 enum CurrentMembership {
     /// A change to these voters is not finished.
     Joint(BTreeSet<NodeId>),
-    Settled(VoterPlanner),
+    Uniform(VoterPlanner),
 }
 
 /// The members as the leader sees them now. None while the last change is not committed.
@@ -188,7 +188,7 @@ fn current_membership(shared: &RaftShared) -> Option<CurrentMembership> {
             waiting: waiting.map(|since| now.saturating_duration_since(*since)),
         }
     };
-    Some(CurrentMembership::Settled(VoterPlanner {
+    Some(CurrentMembership::Uniform(VoterPlanner {
         me: shared.me,
         voters,
         members: membership.nodes().map(seen).collect(),

@@ -77,8 +77,8 @@ async fn note_joined(shared: &RaftShared) -> io::Result<()> {
     }
     // This node applies an entry when a majority has stored it, which may be before its own disk
     // has.
-    if let Some(settler) = &shared.settler {
-        settler.settle().await?;
+    if let Some(sync_waiter) = &shared.sync_waiter {
+        sync_waiter.wait_synced().await?;
     }
     let joined = Identity { joined: true, ..identity.clone() };
     shared.storage.keep_identity(&joined)?;

@@ -161,8 +161,8 @@ impl DiskLog {
         DiskGauge::of(&self.log)
     }
 
-    /// The settler does not keep the log open.
-    pub(super) fn settler(&self) -> SyncWaiter {
+    /// The waiter does not keep the log open.
+    pub(super) fn sync_waiter(&self) -> SyncWaiter {
         SyncWaiter::of(&self.log)
     }
 
@@ -374,7 +374,7 @@ impl Log {
     }
 
     /// Tells `waiter` once all earlier writes are stored.
-    fn settle(&mut self, waiter: WriteWaiter) -> io::Result<()> {
+    fn notify_when_synced(&mut self, waiter: WriteWaiter) -> io::Result<()> {
         self.writer.write(&mut self.buffer, waiter)
     }
 

@@ -64,9 +64,9 @@ impl LogStore {
     }
 
     /// `None` for a log in memory, where nothing waits for a disk.
-    pub(crate) fn settler(&self) -> Option<SyncWaiter> {
+    pub(crate) fn sync_waiter(&self) -> Option<SyncWaiter> {
         match self {
-            Self::Disk(log) => Some(log.settler()),
+            Self::Disk(log) => Some(log.sync_waiter()),
             Self::Memory(_) => None,
         }
     }

@@ -14,7 +14,7 @@ pub(crate) struct SyncWaiter(Weak<Mutex<Log>>);
 
 impl fmt::Debug for SyncWaiter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Settler").finish_non_exhaustive()
+        f.debug_struct("SyncWaiter").finish_non_exhaustive()
     }
 }
 
@@ -25,12 +25,12 @@ impl SyncWaiter {
 
     /// Resolves once all earlier writes are stored. Returns an error if a write failed, or if the
     /// log is closed.
-    pub(crate) async fn settle(&self) -> io::Result<()> {
+    pub(crate) async fn wait_synced(&self) -> io::Result<()> {
         let (sender, written) = oneshot::channel();
         {
             let log = self.0.upgrade().ok_or_else(|| io::Error::other("the log is closed"))?;
             let mut log = log.lock().expect("nothing panics while it holds the log");
-            log.settle(WriteWaiter::Vote(sender))?;
+            log.notify_when_synced(WriteWaiter::Vote(sender))?;
         }
         written.await.map_err(|_| io::Error::other("the log's thread ended"))?
     }

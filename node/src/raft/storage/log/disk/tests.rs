@@ -315,19 +315,19 @@ async fn lost_log_is_an_error_and_stays_as_it_was_found() {
 }
 
 #[tokio::test]
-async fn settled_log_has_stored_all_that_was_written() {
+async fn wait_synced_returns_when_all_writes_are_stored() {
     for sync in [true, false] {
         let directory = tempfile::tempdir().unwrap();
         let log = DiskLog::open(directory.path(), sync).unwrap();
-        let settler = log.settler();
+        let sync_waiter = log.sync_waiter();
         let (sender, written) = TypeConfig::oneshot();
         log.append(entries(0..10), IOFlushed::signal(sender)).unwrap();
-        settler.settle().await.unwrap();
+        sync_waiter.wait_synced().await.unwrap();
         let stored = tokio::time::timeout(std::time::Duration::ZERO, written).await;
         stored.expect("it was told before").unwrap().unwrap();
         let released = log.released();
         drop(log);
         assert!(released.is_cancelled(), "it does not keep the log open");
-        assert!(settler.settle().await.is_err());
+        assert!(sync_waiter.wait_synced().await.is_err());
     }
 }
