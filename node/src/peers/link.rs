@@ -32,13 +32,13 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 /// The link to one incarnation of a peer. Its task, [`run`](Self::run), owns the stream.
 #[derive(Debug)]
-pub(super) struct Link {
+pub(super) struct PeerLink {
     to: Member,
     queue: PeerQueue,
     stop: CancellationToken,
 }
 
-impl Link {
+impl PeerLink {
     pub(super) fn new(to: Member, config: &PeersConfig, stop: CancellationToken) -> Self {
         Self { to, queue: PeerQueue::new(config), stop }
     }

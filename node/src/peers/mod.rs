@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, info_span};
 
-use self::link::Link;
+use self::link::PeerLink;
 pub use self::peer_message::{Broadcast, Inbound, Message, Question};
 pub use self::receiver::Service;
 #[doc(hidden)]
@@ -90,14 +90,14 @@ pub struct Member {
 
 /// This node's links to all other nodes. Clones share them.
 #[derive(Clone)]
-pub struct Peers(Arc<Inner>);
+pub struct Peers(Arc<PeersShared>);
 
-struct Inner {
+struct PeersShared {
     config: PeersConfig,
     me: Arc<LocalNode>,
     dialer: Dialer,
     inbound: mpsc::Sender<Vec<Inbound>>,
-    links: ArcSwap<BTreeMap<NodeId, Arc<Link>>>,
+    links: ArcSwap<BTreeMap<NodeId, Arc<PeerLink>>>,
     /// Held while the links are replaced.
     changing: Mutex<()>,
     /// Set when this node has been told of the other nodes for the first time.
@@ -142,8 +142,17 @@ impl Peers {
         let links = ArcSwap::default();
         let changing = Mutex::default();
         let peers_known = SetOnce::new();
-        let inner =
-            Inner { config, me, dialer, inbound, links, changing, peers_known, tasks, shutdown };
+        let inner = PeersShared {
+            config,
+            me,
+            dialer,
+            inbound,
+            links,
+            changing,
+            peers_known,
+            tasks,
+            shutdown,
+        };
         (Self(Arc::new(inner)), receiver)
     }
 
@@ -177,9 +186,9 @@ impl Peers {
         let _ = inner.peers_known.set(());
     }
 
-    fn start_link(&self, member: &Member) -> Arc<Link> {
+    fn start_link(&self, member: &Member) -> Arc<PeerLink> {
         let inner = &self.0;
-        let link = Link::new(member.clone(), &inner.config, inner.shutdown.child_token());
+        let link = PeerLink::new(member.clone(), &inner.config, inner.shutdown.child_token());
         let link = Arc::new(link);
         let running = link.clone().run(inner.me.clone(), inner.dialer.clone());
         let span = info_span!("peer", peer = member.node, address = %member.address);

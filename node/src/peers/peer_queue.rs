@@ -15,14 +15,14 @@ const MAX_FRAME_BYTES: usize = 1 << 20;
 /// are delivered at most once, and a sender must never wait for a slow peer.
 #[derive(Debug)]
 pub(super) struct PeerQueue {
-    inner: Mutex<Inner>,
+    inner: Mutex<QueuedMessages>,
     filled: Notify,
     max_bytes: usize,
     max_messages: usize,
 }
 
 #[derive(Debug, Default)]
-struct Inner {
+struct QueuedMessages {
     messages: VecDeque<Message>,
     bytes: usize,
     /// The number of the stream that may take messages. Older streams may still run, but get none.
@@ -121,7 +121,7 @@ impl PeerQueue {
         self.lock().bytes
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, QueuedMessages> {
         self.inner.lock().expect("nothing panics while it holds a peer's queue")
     }
 }

@@ -95,7 +95,7 @@ impl PeersRpc for Service {
         // The reply stream carries only the reason for its end, which tells the caller that the
         // link is down. So a capacity of 1 is enough.
         let (ending, replies) = mpsc::channel(1);
-        let reader = Reader { from: hello.from, frames, inbound: self.inbound.clone() };
+        let reader = FrameReader { from: hello.from, frames, inbound: self.inbound.clone() };
         let streams = self.streams.clone();
         let span = debug_span!("peer", peer = hello.from);
         self.tasks.spawn(
@@ -171,7 +171,7 @@ impl IncomingStreams {
 impl IncomingStream {
     /// Waits for the reader of the older stream, then reads until the stream ends or a newer one
     /// replaces it. Returns why it ended.
-    async fn read_after_older(&self, mut reader: Reader) -> Status {
+    async fn read_after_older(&self, mut reader: FrameReader) -> Status {
         let _guard = self.read_lock.lock().await;
         match self.current.run_until_cancelled(reader.read()).await {
             Some(Ok(())) => Status::ok("the peer ended the stream"),
@@ -181,13 +181,13 @@ impl IncomingStream {
     }
 }
 
-struct Reader {
+struct FrameReader {
     from: NodeId,
     frames: Streaming<proto::Frame>,
     inbound: mpsc::Sender<Vec<Inbound>>,
 }
 
-impl Reader {
+impl FrameReader {
     /// Passes messages to this node's queue. While that is full, the peer's own queue fills and
     /// finally refuses messages.
     async fn read(&mut self) -> Result<(), Status> {

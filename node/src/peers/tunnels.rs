@@ -39,9 +39,9 @@ const ACCEPTED: usize = 256;
 
 /// All tunnels of this node. Clones share them.
 #[derive(Clone)]
-pub struct Tunnels(Arc<Inner>);
+pub struct Tunnels(Arc<TunnelsShared>);
 
-struct Inner {
+struct TunnelsShared {
     peers: Peers,
     /// HTTP/2 connections for tunnels only, by owner.
     channels: Mutex<BTreeMap<NodeId, (Member, Channel)>>,
@@ -75,7 +75,7 @@ impl Tunnels {
     /// Creates tunnels between the nodes that `peers` knows.
     pub fn new(peers: Peers) -> Self {
         let (accepting, accepted) = mpsc::channel(ACCEPTED);
-        Self(Arc::new(Inner {
+        Self(Arc::new(TunnelsShared {
             peers,
             channels: Mutex::default(),
             accepted: AsyncMutex::new(accepted),

@@ -83,7 +83,7 @@ impl Raft {
     /// The gRPC services of consensus. Serve them at the address of the node, on
     /// [`handle`](Self::handle).
     pub fn routes(&self) -> Routes {
-        Routes::new(network::service::Service(self.shared.clone(), self.stop.clone()).server())
+        Routes::new(network::service::RaftService(self.shared.clone(), self.stop.clone()).server())
     }
 
     /// The runtime on which consensus runs.
@@ -160,7 +160,7 @@ impl Raft {
 
     /// The id of the cluster, the same on all its nodes. None until this node has a cluster.
     pub fn cluster_id(&self) -> Option<u64> {
-        let cluster = self.shared.directory.cluster();
+        let cluster = self.shared.client_pool.cluster();
         (cluster != 0).then_some(cluster)
     }
 

@@ -10,10 +10,10 @@ use super::lifecycle::runtime::Runtime;
 openraft::declare_raft_types!(
     /// The configuration of openraft for this cluster.
     pub(crate) TypeConfig:
-        D = Data,
-        R = Applied,
+        D = EncodedProposal,
+        R = ProposalResult,
         NodeId = u64,
-        Node = Member,
+        Node = MemberInfo,
         LeaderId = leader_id_std::LeaderId<Self::Term, Self::NodeId>,
         AsyncRuntime = Runtime,
 );
@@ -23,22 +23,22 @@ pub(crate) type Entry = openraft::alias::EntryOf<TypeConfig>;
 pub(crate) type Payload = openraft::alias::PayloadOf<TypeConfig>;
 pub(crate) type Vote = openraft::alias::VoteOf<TypeConfig>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
-pub(crate) type Membership = openraft::Membership<u64, Member>;
+pub(crate) type Membership = openraft::Membership<u64, MemberInfo>;
 pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, Bytes>;
 
 /// A proposal as its proposer encoded it. The nodes replicate and store these bytes, and decode
 /// them only to apply the changes.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Data(pub(crate) Bytes);
+pub(crate) struct EncodedProposal(pub(crate) Bytes);
 
-impl fmt::Debug for Data {
+impl fmt::Debug for EncodedProposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} bytes", self.0.len())
     }
 }
 
-impl fmt::Display for Data {
+impl fmt::Display for EncodedProposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{self:?}")
     }
@@ -47,14 +47,14 @@ impl fmt::Display for Data {
 /// What the leader answers to an applied proposal. The proposer learns the outcomes of the changes
 /// when it applies them itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Applied {
+pub(crate) struct ProposalResult {
     /// Nothing was applied, because the proposer's incarnation is not alive.
     pub(crate) refused: bool,
 }
 
 /// A member of the raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Member {
+pub(crate) struct MemberInfo {
     pub(crate) name: String,
     /// `host:port` of the gRPC services of the node.
     pub(crate) address: String,

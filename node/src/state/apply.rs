@@ -49,7 +49,7 @@ pub enum Verdict {
 
 /// The context of a change: who proposed it, when, and its position in the log.
 #[derive(Clone, Copy)]
-pub(super) struct Proposer {
+pub(super) struct ChangeContext {
     pub(super) owner: Owner,
     pub(super) stamp_ms: u64,
     /// The log position of the change that is being applied.
@@ -58,7 +58,7 @@ pub(super) struct Proposer {
 
 /// Whether a socket joins or leaves rooms.
 #[derive(Clone, Copy)]
-enum Action {
+enum RoomAction {
     Join,
     Leave,
 }
@@ -88,15 +88,16 @@ impl State {
         }
         let skipped =
             usize::try_from(expected - first_seq).unwrap_or(usize::MAX).min(changes.len());
-        let mut proposer = Proposer { owner, stamp_ms, place: LogPosition { index, position: 0 } };
+        let mut context =
+            ChangeContext { owner, stamp_ms, place: LogPosition { index, position: 0 } };
         let mut last_seq = expected - 1;
         for change in changes.into_iter().skip(skipped) {
             last_seq += 1;
-            proposer.place = LogPosition::of(index, first_seq, last_seq);
+            context.place = LogPosition::of(index, first_seq, last_seq);
             self.applied[change.kind()] += 1;
             self.drop_affected(&change);
             let mut effects = Effects::new();
-            let outcome = self.apply_change(proposer, change, &mut effects);
+            let outcome = self.apply_change(context, change, &mut effects);
             applied.push(Applied { seq: last_seq, outcome, effects });
         }
         self.nodes.set_last_seq(node, last_seq);
@@ -108,55 +109,75 @@ impl State {
         self.index = index;
     }
 
-    fn apply_change(&mut self, by: Proposer, change: Change, effects: &mut Effects) -> Outcome {
+    fn apply_change(
+        &mut self,
+        context: ChangeContext,
+        change: Change,
+        effects: &mut Effects,
+    ) -> Outcome {
         match change {
-            Change::NodeUp(_) => self.registered_already(by.owner),
+            Change::NodeUp(_) => self.registered_already(context.owner),
             Change::NodeDraining => {
-                self.nodes.set_status(by.owner, NodeStatus::Draining);
+                self.nodes.set_status(context.owner, NodeStatus::Draining);
                 Outcome::Applied
             }
             Change::NodeDown { node, incarnation } => {
-                self.node_down(by, Owner { node, incarnation }, effects)
+                self.node_down(context, Owner { node, incarnation }, effects)
             }
-            Change::SocketUp(up) => self.socket_up(by, *up, effects),
-            Change::SocketGone { socket, claim } => self.socket_gone(by, socket, claim, effects),
+            Change::SocketUp(up) => self.socket_up(context, *up, effects),
+            Change::SocketGone { socket, claim } => {
+                self.socket_gone(context, socket, claim, effects)
+            }
             Change::Join { socket, rooms } => {
-                self.change_rooms(by, socket, rooms, Action::Join, effects)
+                self.change_rooms(context, socket, rooms, RoomAction::Join, effects)
             }
             Change::Leave { socket, rooms } => {
-                self.change_rooms(by, socket, rooms, Action::Leave, effects)
+                self.change_rooms(context, socket, rooms, RoomAction::Leave, effects)
             }
-            Change::JoinMatching { namespace, target, rooms } => {
-                self.change_rooms_matching(by, &namespace, &target, &rooms, Action::Join, effects)
-            }
-            Change::LeaveMatching { namespace, target, rooms } => {
-                self.change_rooms_matching(by, &namespace, &target, &rooms, Action::Leave, effects)
-            }
+            Change::JoinMatching { namespace, target, rooms } => self.change_rooms_matching(
+                context,
+                &namespace,
+                &target,
+                &rooms,
+                RoomAction::Join,
+                effects,
+            ),
+            Change::LeaveMatching { namespace, target, rooms } => self.change_rooms_matching(
+                context,
+                &namespace,
+                &target,
+                &rooms,
+                RoomAction::Leave,
+                effects,
+            ),
             Change::DisconnectMatching { namespace, target, close } => {
-                self.disconnect_matching(by, &namespace, &target, close, effects)
+                self.disconnect_matching(context, &namespace, &target, close, effects)
             }
             Change::SessionPut { session, expected, salt, value } => {
-                self.session_put(by, (session, expected, salt), &value, effects)
+                self.session_put(context, (session, expected, salt), &value, effects)
             }
             Change::SessionExpired { session, revision } => {
-                self.sessions.expire(&session.to_bits(), revision, by.stamp_ms);
+                self.sessions.expire(&session.to_bits(), revision, context.stamp_ms);
                 Outcome::Applied
             }
-            Change::SessionTouch { session, keep_ms } => {
-                self.sessions.keep(&session.to_bits(), keep_ms, by.owner.node, by.stamp_ms)
-            }
-            Change::SessionDestroy { session } => self.session_destroy(by, session, effects),
+            Change::SessionTouch { session, keep_ms } => self.sessions.keep(
+                &session.to_bits(),
+                keep_ms,
+                context.owner.node,
+                context.stamp_ms,
+            ),
+            Change::SessionDestroy { session } => self.session_destroy(context, session, effects),
             Change::Packet(packet) => {
-                self.keep_packet(by, &packet);
-                effects.push(Effect::Packet(packet, by.owner));
+                self.keep_packet(context, &packet);
+                effects.push(Effect::Packet(packet, context.owner));
                 Outcome::Applied
             }
             Change::SocketDetached { socket, claim, data } => {
-                self.socket_detached(by, socket, claim, data.as_deref(), effects)
+                self.socket_detached(context, socket, claim, data.as_deref(), effects)
             }
-            Change::SocketClaim(claim) => self.socket_claim(by, &claim, effects),
-            Change::WindowExpired { namespace } => self.window_expired(by, &namespace),
-            Change::HearDeparted => self.add_orphan_listener(by),
+            Change::SocketClaim(claim) => self.socket_claim(context, &claim, effects),
+            Change::WindowExpired { namespace } => self.window_expired(context, &namespace),
+            Change::HearDeparted => self.add_orphan_listener(context),
             Change::DepartedTold { end } => self.departed_told(end),
             Change::RaiseFeatureLevel { level } => {
                 self.feature_level = self.feature_level.max(level);
@@ -186,40 +207,55 @@ impl State {
         Outcome::Registered { incarnation: owner.incarnation, last_seq }
     }
 
-    fn node_down(&mut self, by: Proposer, owner: Owner, effects: &mut Effects) -> Outcome {
+    fn node_down(
+        &mut self,
+        context: ChangeContext,
+        owner: Owner,
+        effects: &mut Effects,
+    ) -> Outcome {
         // The proposer of this entry is alive, so it cannot declare itself dead. The later changes
         // of the same proposal are still valid.
-        if self.nodes.is_alive(owner) && owner != by.owner {
+        if self.nodes.is_alive(owner) && owner != context.owner {
             self.nodes.set_status(owner, NodeStatus::Down);
-            self.end_incarnation(owner, by.stamp_ms);
+            self.end_incarnation(owner, context.stamp_ms);
             effects.push(Effect::NodeDown { owner });
         }
         Outcome::Applied
     }
 
-    fn socket_up(&mut self, by: Proposer, up: SocketUp, effects: &mut Effects) -> Outcome {
+    fn socket_up(
+        &mut self,
+        context: ChangeContext,
+        up: SocketUp,
+        effects: &mut Effects,
+    ) -> Outcome {
         let (id, session_bits) = (up.socket.to_bits(), up.session.to_bits());
-        if !self.sockets.insert(id, up.pid.to_bits(), session_bits, &up.namespace, by.owner) {
+        if !self.sockets.insert(id, up.pid.to_bits(), session_bits, &up.namespace, context.owner) {
             // The change was proposed twice. Two sockets do not get the same 120 random bits.
             return Outcome::UnknownSocket;
         }
         self.sockets.join(&id, &up.rooms);
-        self.keep_socket(by, &up);
+        self.keep_socket(context, &up);
         let SocketUp { socket, namespace, session, keep_session_ms, rooms, .. } = up;
-        self.sessions.enter(session_bits, id, by.stamp_ms);
+        self.sessions.enter(session_bits, id, context.stamp_ms);
         if keep_session_ms > 0 {
-            self.sessions.keep(&session_bits, keep_session_ms, by.owner.node, by.stamp_ms);
+            self.sessions.keep(
+                &session_bits,
+                keep_session_ms,
+                context.owner.node,
+                context.stamp_ms,
+            );
         }
         let value = self.sessions.get(&session_bits).map(|row| row.value.clone());
         let rooms = without_own_room(&id, rooms);
-        let owner = by.owner;
+        let owner = context.owner;
         effects.push(Effect::SocketUp { namespace, owner, socket, rooms, session, value });
         Outcome::Applied
     }
 
     pub(super) fn socket_gone(
         &mut self,
-        by: Proposer,
+        context: ChangeContext,
         socket: SocketId,
         claim: u64,
         effects: &mut Effects,
@@ -228,13 +264,13 @@ impl State {
         // The socket is detached, and this connection was its last one. The node was declared dead
         // before it could report that the socket had left.
         let is_free = self.sockets.get(&id).is_some_and(|row| row.home.owner == Owner::NOBODY);
-        if !(self.owns(by, &id) || is_free) || self.claim_of(&id) != claim {
+        if !(self.owns(context, &id) || is_free) || self.claim_of(&id) != claim {
             return Outcome::UnknownSocket;
         }
         let row = self.remove_socket(&id).expect("it was just looked at");
-        self.leave_session(&row.session, &id, by.stamp_ms);
+        self.leave_session(&row.session, &id, context.stamp_ms);
         let namespace = row.home.namespace.clone();
-        effects.push(Effect::SocketGone { namespace, owner: by.owner, socket });
+        effects.push(Effect::SocketGone { namespace, owner: context.owner, socket });
         Outcome::Applied
     }
 
@@ -253,30 +289,30 @@ impl State {
     /// Lets one socket join or leave rooms, on request of its owner.
     fn change_rooms(
         &mut self,
-        by: Proposer,
+        context: ChangeContext,
         socket: SocketId,
         rooms: Rooms,
-        action: Action,
+        action: RoomAction,
         effects: &mut Effects,
     ) -> Outcome {
         let id = socket.to_bits();
-        self.apply_room_action(by, (socket, &id), Some(by.owner), rooms, action, effects)
+        self.apply_room_action(context, (socket, &id), Some(context.owner), rooms, action, effects)
     }
 
     /// Lets all matching sockets join or leave rooms. A socket joins none of the rooms if it would
     /// exceed [`MAX_ROOMS`](super::MAX_ROOMS).
     fn change_rooms_matching(
         &mut self,
-        by: Proposer,
+        context: ChangeContext,
         namespace: &Namespace,
         target: &Target,
         rooms: &Rooms,
-        action: Action,
+        action: RoomAction,
         effects: &mut Effects,
     ) -> Outcome {
         for id in self.select(namespace, target) {
             let socket = SocketId::from_bits(id);
-            self.apply_room_action(by, (socket, &id), None, rooms.clone(), action, effects);
+            self.apply_room_action(context, (socket, &id), None, rooms.clone(), action, effects);
         }
         Outcome::Applied
     }
@@ -287,23 +323,23 @@ impl State {
     /// the requester finds its answer there.
     fn apply_room_action(
         &mut self,
-        by: Proposer,
+        context: ChangeContext,
         (socket, id): (SocketId, &SocketBits),
         owner: Option<Owner>,
         rooms: Rooms,
-        action: Action,
+        action: RoomAction,
         effects: &mut Effects,
     ) -> Outcome {
         let (home, effect): (_, RoomEffect) = match action {
-            Action::Join => (self.sockets.try_join(id, owner, &rooms), joined),
-            Action::Leave => (self.sockets.leave(id, owner, &rooms), left),
+            RoomAction::Join => (self.sockets.try_join(id, owner, &rooms), joined),
+            RoomAction::Leave => (self.sockets.leave(id, owner, &rooms), left),
         };
         let home = match home {
             Ok(home) => home,
             Err(RoomChangeError::UnknownSocket) => return Outcome::UnknownSocket,
             Err(RoomChangeError::TooManyRooms) => return Outcome::TooManyRooms,
         };
-        self.note_rooms(id, &rooms, by.place);
+        self.note_rooms(id, &rooms, context.place);
         let rooms = without_own_room(id, rooms);
         if !rooms.is_empty() {
             effects.push(effect(home.namespace.clone(), home.owner, socket, rooms));
@@ -312,15 +348,15 @@ impl State {
     }
 
     /// Whether the proposer owns the socket. Only the owner may change it.
-    pub(super) fn owns(&self, by: Proposer, id: &SocketBits) -> bool {
-        self.sockets.get(id).is_some_and(|row| row.home.owner == by.owner)
+    pub(super) fn owns(&self, context: ChangeContext, id: &SocketBits) -> bool {
+        self.sockets.get(id).is_some_and(|row| row.home.owner == context.owner)
     }
 
     /// Disconnects all matching sockets. Their clients cannot recover them. A detached socket ends
     /// at once. The others end when their owner reports it, or when the owner dies.
     fn disconnect_matching(
         &mut self,
-        by: Proposer,
+        context: ChangeContext,
         namespace: &Namespace,
         target: &Target,
         close: bool,
@@ -329,7 +365,7 @@ impl State {
         for id in self.select(namespace, target) {
             let Some(row) = self.sockets.get(&id) else { continue };
             if row.home.owner == Owner::NOBODY {
-                self.give_up(&id, by.stamp_ms, Departure::Disconnected);
+                self.give_up(&id, context.stamp_ms, Departure::Disconnected);
                 continue;
             }
             self.mark_disconnected(&id);
@@ -346,16 +382,17 @@ impl State {
 
     fn session_put(
         &mut self,
-        by: Proposer,
+        context: ChangeContext,
         (session, expected, salt): (SessionId, u64, u64),
         text: &str,
         effects: &mut Effects,
     ) -> Outcome {
         let id = session.to_bits();
         let before = self.sessions.get(&id).map(|row| row.value.clone());
-        let outcome = self.sessions.put(id, expected, text, by.owner.node ^ salt, by.stamp_ms);
+        let outcome =
+            self.sessions.put(id, expected, text, context.owner.node ^ salt, context.stamp_ms);
         if matches!(outcome, Outcome::Written { .. }) {
-            self.note_session(&id, by.place, before.as_ref());
+            self.note_session(&id, context.place, before.as_ref());
         }
         if let (Outcome::Written { .. }, Some(row)) = (&outcome, self.sessions.get(&id)) {
             self.push_session_changes(&id, &row.value, effects);
@@ -365,13 +402,13 @@ impl State {
 
     fn session_destroy(
         &mut self,
-        by: Proposer,
+        context: ChangeContext,
         session: SessionId,
         effects: &mut Effects,
     ) -> Outcome {
         let id = session.to_bits();
         let Some(row) = self.sessions.destroy(&id) else { return Outcome::UnknownSession };
-        self.note_session(&id, by.place, Some(&row.value));
+        self.note_session(&id, context.place, Some(&row.value));
         self.push_session_changes(&id, &SessionValue::empty(), effects);
         Outcome::Applied
     }

@@ -50,12 +50,12 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use nodes::Nodes;
+use nodes::NodeTable;
 use nodes::ended::EndedIncarnation;
 use recovery::departures::Departures;
-use recovery::packets::Window;
-use sessions::Sessions;
-use sockets::Sockets;
+use recovery::packets::RecoveryWindow;
+use sessions::SessionTable;
+use sockets::SocketTable;
 
 /// The replicated state after the log entry [`index`](Self::index).
 ///
@@ -70,16 +70,16 @@ use sockets::Sockets;
 pub struct State {
     index: u64,
     feature_level: FeatureLevel,
-    nodes: Nodes,
-    sockets: Sockets,
+    nodes: NodeTable,
+    sockets: SocketTable,
     /// Incarnations that have ended and still have rows, in the order in which they ended. In most
     /// cases there are none.
     ended: Vec<EndedIncarnation>,
-    sessions: Sessions,
+    sessions: SessionTable,
     windows: Windows,
     departures: Departures,
     applied: [u64; Change::KINDS.len()],
 }
 
 /// The recovery windows of the namespaces that have recoverable sockets.
-type Windows = OrdMap<Namespace, Arc<Window>>;
+type Windows = OrdMap<Namespace, Arc<RecoveryWindow>>;

@@ -44,7 +44,7 @@ impl NamespaceQueue {
 
 /// This process in the agreed state, as its own applied changes show it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Registration {
+pub(crate) struct OwnRegistration {
     /// The live incarnation of this process. `None` before it has registered, and after it was
     /// declared dead or lost track.
     pub(crate) live: Option<Incarnation>,
@@ -70,7 +70,7 @@ pub(crate) struct Deliveries {
     /// number belong to earlier processes.
     boot: AtomicU64,
     pub(crate) awaited: Awaited,
-    pub(crate) registration: watch::Sender<Registration>,
+    pub(crate) registration: watch::Sender<OwnRegistration>,
     pub(crate) peers: watch::Sender<Arc<[Peer]>>,
     /// All effects up to this log index are in the queues of the namespaces.
     pub(crate) handed_over: watch::Sender<u64>,
@@ -91,7 +91,7 @@ impl Deliveries {
             me,
             boot: AtomicU64::new(0),
             awaited: Awaited::default(),
-            registration: watch::Sender::new(Registration::default()),
+            registration: watch::Sender::new(OwnRegistration::default()),
             peers: watch::Sender::new(Arc::new([])),
             handed_over: watch::Sender::new(0),
             queues: Mutex::default(),
@@ -178,7 +178,7 @@ impl Deliveries {
 
     /// This process no longer knows its standing in the agreed state, so it must register again.
     pub(crate) fn register_again(&self) {
-        self.registration.send_replace(Registration::default());
+        self.registration.send_replace(OwnRegistration::default());
         self.awaited.fail_all(ProposeError::Timeout);
     }
 
@@ -208,7 +208,7 @@ impl Deliveries {
         self.publish_departures(state.departures_end());
         self.handed_over.send_replace(state.index());
         let live = self.own_incarnation(state);
-        let before = self.registration.send_replace(Registration::default());
+        let before = self.registration.send_replace(OwnRegistration::default());
         if before.live.is_some() {
             // This process has missed packets, so it must register again, under a new incarnation.
             self.awaited.fail_all(ProposeError::Timeout);
@@ -221,15 +221,15 @@ impl Deliveries {
                     .send(vec![Delivery { news: DeliveryEvent::Registered, waiter: None }])
                     .await;
             }
-            self.registration.send_replace(Registration { live, last_seq: 0 });
+            self.registration.send_replace(OwnRegistration { live, last_seq: 0 });
         }
     }
 }
 
 /// The effects of entries that are applied together.
 #[derive(Debug, Default)]
-pub(crate) struct Batch {
-    registration: Registration,
+pub(crate) struct EffectBatch {
+    registration: OwnRegistration,
     /// The live incarnation when the batch began.
     began_live: Option<Incarnation>,
     standing_changed: bool,
@@ -239,7 +239,7 @@ pub(crate) struct Batch {
     answers: Vec<(Waiter, Outcome)>,
 }
 
-impl Batch {
+impl EffectBatch {
     pub(crate) fn begin(deliveries: &Deliveries) -> Self {
         let registration = *deliveries.registration.borrow();
         Self { registration, began_live: registration.live, ..Self::default() }
@@ -330,7 +330,7 @@ impl Batch {
         self.peers_changed = true;
         let is_own = |state: &State| deliveries.own_incarnation(state) == Some(owner.incarnation);
         if owner.node == deliveries.me && view.read_state(is_own) {
-            self.registration = Registration { live: Some(owner.incarnation), last_seq: 0 };
+            self.registration = OwnRegistration { live: Some(owner.incarnation), last_seq: 0 };
             self.standing_changed = true;
             // This message keeps its order among the packets: earlier ones were for another
             // incarnation.
@@ -345,7 +345,7 @@ impl Batch {
         if owner.node == deliveries.me && self.registration.live == Some(owner.incarnation) {
             // From here on, nothing that this incarnation proposed will be applied.
             deliveries.awaited.fail_all(ProposeError::NoQuorum);
-            self.registration = Registration::default();
+            self.registration = OwnRegistration::default();
             self.standing_changed = true;
         }
     }

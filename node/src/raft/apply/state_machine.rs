@@ -9,7 +9,7 @@ use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, Raf
 use openraft::{EntryPayload, OptionalSend};
 use tracing::{error, info};
 
-use super::deliveries::{Batch, Deliveries};
+use super::deliveries::{Deliveries, EffectBatch};
 use super::view::View;
 use crate::raft::lifecycle::planted::PlantedBug;
 use crate::raft::network::wire::decode_proposal;
@@ -17,7 +17,7 @@ use crate::raft::storage::compaction::SnapshotSize;
 use crate::raft::storage::log::SyncWaiter;
 use crate::raft::storage::snapshot_files::{Snapshots, decode_state};
 use crate::raft::types::{
-    Applied, Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
+    Entry, LogId, ProposalResult, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
 };
 use crate::state;
 use crate::state::{Change, LogPosition, Owner, State, Verdict};
@@ -72,9 +72,13 @@ impl StateMachine {
     }
 
     /// Applies one entry, and adds its results to `batch`.
-    fn apply_entry(&mut self, entry: &Entry, batch: &mut Batch) -> io::Result<Applied> {
+    fn apply_entry(
+        &mut self,
+        entry: &Entry,
+        batch: &mut EffectBatch,
+    ) -> io::Result<ProposalResult> {
         let index = entry.log_id.index;
-        let mut applied = Applied::default();
+        let mut result = ProposalResult::default();
         match &entry.payload {
             EntryPayload::Blank => self.view.change(|state| state.advance_to(index)),
             EntryPayload::Membership(membership) => {
@@ -82,11 +86,11 @@ impl StateMachine {
                 self.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
             }
             EntryPayload::Normal(data) => {
-                self.apply_proposal(index, data.0.clone(), batch, &mut applied)?;
+                self.apply_proposal(index, data.0.clone(), batch, &mut result)?;
             }
         }
         self.applied = Some(entry.log_id);
-        Ok(applied)
+        Ok(result)
     }
 
     /// Applies a proposal. A proposal that cannot be read stops the node: a newer version wrote it.
@@ -95,8 +99,8 @@ impl StateMachine {
         &mut self,
         index: u64,
         bytes: Bytes,
-        batch: &mut Batch,
-        applied: &mut Applied,
+        batch: &mut EffectBatch,
+        result: &mut ProposalResult,
     ) -> io::Result<()> {
         let mut proposal = decode_proposal(&bytes)?;
         if self.deliveries.planted.has(PlantedBug::NoDedup) {
@@ -115,10 +119,10 @@ impl StateMachine {
         let verdict = if is_wide { self.view.change_copy(apply) } else { self.view.change(apply) };
         match verdict {
             Verdict::Applied { .. } => {}
-            Verdict::Refused { .. } => applied.refused = true,
+            Verdict::Refused { .. } => result.refused = true,
             Verdict::Gap { expected } => {
                 error!(node = proposer.node, expected, "a node's proposals have a gap");
-                applied.refused = true;
+                result.refused = true;
             }
         }
         for mut change in self.changes.drain(..) {
@@ -167,22 +171,22 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
         let deliveries = self.deliveries.clone();
-        let mut answers: Vec<(ApplyResponder<TypeConfig>, Applied)> = Vec::new();
+        let mut answers: Vec<(ApplyResponder<TypeConfig>, ProposalResult)> = Vec::new();
         let mut ready = entries.ready_chunks(MAX_BATCH);
         while let Some(chunk) = ready.next().await {
-            let mut batch = Batch::begin(&deliveries);
+            let mut batch = EffectBatch::begin(&deliveries);
             for item in chunk {
                 let (entry, responder) = item?;
-                let applied = self.apply_entry(&entry, &mut batch).inspect_err(|error| {
+                let result = self.apply_entry(&entry, &mut batch).inspect_err(|error| {
                     let index = entry.log_id.index;
                     // Only the first failure matters.
                     let _ = deliveries.failure.set(format!("log entry {index}: {error}"));
                 })?;
-                answers.extend(responder.map(|responder| (responder, applied)));
+                answers.extend(responder.map(|responder| (responder, result)));
             }
             batch.deliver(&deliveries, &self.view).await;
-            for (responder, applied) in answers.drain(..) {
-                responder.send(applied);
+            for (responder, result) in answers.drain(..) {
+                responder.send(result);
             }
         }
         Ok(())

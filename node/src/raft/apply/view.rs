@@ -20,7 +20,7 @@ use crate::state::{FeatureLevel, State};
 /// there is a copy only after somebody has read the state, and only until the next change.
 #[derive(Debug)]
 pub(crate) struct View {
-    inner: Mutex<Inner>,
+    inner: Mutex<StateAndCopy>,
     /// The log index up to which changes are applied.
     index: AtomicU64,
     agreed_level: AgreedLevel,
@@ -52,7 +52,7 @@ impl Default for AgreedLevel {
 }
 
 #[derive(Debug)]
-struct Inner {
+struct StateAndCopy {
     state: State,
     copy: Option<Arc<State>>,
 }
@@ -61,7 +61,7 @@ impl View {
     pub(crate) fn new(state: State) -> Self {
         let index = AtomicU64::new(state.index());
         let agreed_level = AgreedLevel::new(state.feature_level());
-        Self { inner: Mutex::new(Inner { state, copy: None }), index, agreed_level }
+        Self { inner: Mutex::new(StateAndCopy { state, copy: None }), index, agreed_level }
     }
 
     /// The current state. Waits at most for the entry that is being applied, and never for one that
@@ -113,7 +113,7 @@ impl View {
         self.change(|current| mem::replace(current, state))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, StateAndCopy> {
         // A panic during a change ends consensus, and then the node. Until then the node may read
         // the state.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)

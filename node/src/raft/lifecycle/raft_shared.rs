@@ -17,7 +17,7 @@ use crate::raft::config::{ClusterConfig, RaftConfig};
 use crate::raft::membership::cluster_clock::ClusterClock;
 use crate::raft::membership::member::status::Status;
 use crate::raft::membership::{KnownLevels, LeaderNotes, Leases, OwnLease};
-use crate::raft::network::node_clients::Directory;
+use crate::raft::network::node_clients::ClientPool;
 use crate::raft::proposals::ProposalQueue;
 use crate::raft::proposals::batcher::Batcher;
 use crate::raft::proposals::leader_client::Lead;
@@ -25,13 +25,13 @@ use crate::raft::proposals::single_node::SingleNode;
 use crate::raft::storage::Storage;
 use crate::raft::storage::identity::Identity;
 use crate::raft::storage::log::SyncWaiter;
-use crate::raft::types::Member;
+use crate::raft::types::MemberInfo;
 use crate::state::{FeatureLevel, NodeId};
 
 pub(crate) struct RaftShared {
     pub(crate) me: NodeId,
     /// The name and address of this node, as other nodes see them.
-    pub(crate) member: Member,
+    pub(crate) member: MemberInfo,
     pub(crate) version: String,
     pub(crate) cluster: ClusterConfig,
     pub(crate) settings: RaftConfig,
@@ -40,7 +40,7 @@ pub(crate) struct RaftShared {
     /// The lock is held while the identity file is written, so that this node cannot pledge itself
     /// to two clusters.
     pub(crate) identity: tokio::sync::Mutex<Identity>,
-    pub(crate) directory: Arc<Directory>,
+    pub(crate) client_pool: Arc<ClientPool>,
     pub(crate) consensus: Consensus,
     /// Cancelled once consensus has ended and closed its log.
     pub(crate) log_released: CancellationToken,
@@ -68,7 +68,7 @@ pub(crate) struct RaftShared {
     /// The lease that this node holds.
     pub(crate) own_lease: OwnLease,
     /// The nodes that this node saw when it last looked for a cluster, itself included.
-    pub(crate) seen: Mutex<BTreeMap<NodeId, Member>>,
+    pub(crate) seen: Mutex<BTreeMap<NodeId, MemberInfo>>,
     /// Completed once this node has logged that its version is too old for the cluster.
     pub(crate) too_old_logged: Once,
     /// Held while the membership changes. Two changes at the same time could leave it in the joint
@@ -84,7 +84,7 @@ impl fmt::Debug for RaftShared {
 
 impl RaftShared {
     /// The members of the raft group, as far as this node knows. Empty until it has a cluster.
-    pub(crate) fn members(&self) -> BTreeMap<NodeId, Member> {
+    pub(crate) fn members(&self) -> BTreeMap<NodeId, MemberInfo> {
         // Clone at once: openraft's core task blocks while a metric is borrowed.
         let membership = self.consensus.server_metrics().borrow_watched().membership_config.clone();
         membership.nodes().map(|(node, member)| (*node, member.clone())).collect()

@@ -27,7 +27,7 @@ use crate::raft::membership::leader_watch::follow_lead;
 use crate::raft::membership::member::status::Status;
 use crate::raft::membership::quorum_watch::watch_quorum;
 use crate::raft::membership::{Leases, OwnLease, run_leader_tasks, run_member_tasks};
-use crate::raft::network::node_clients::{Directory, Network};
+use crate::raft::network::node_clients::{ClientPool, ConnectionFactory};
 use crate::raft::proposals::batcher::Batcher;
 use crate::raft::proposals::leader_client::{Lead, LeaderClient};
 use crate::raft::proposals::single_node::SingleNode;
@@ -37,7 +37,7 @@ use crate::raft::storage::identity::Identity;
 use crate::raft::storage::log::{LogStore, SyncWaiter};
 use crate::raft::storage::snapshot_files::Snapshots;
 use crate::raft::storage::{MemoryDisk, Storage};
-use crate::raft::types::Member;
+use crate::raft::types::MemberInfo;
 use crate::state::State;
 
 /// Builds the parts of consensus and starts their tasks, on separate threads if the settings say
@@ -95,14 +95,14 @@ async fn build(
     let view =
         Arc::new(View::new(State::default().with_session_keys(options.session_keys.clone())));
     let agreed_level = view.agreed_level().clone();
-    let directory = Arc::new(Directory::new(
+    let client_pool = Arc::new(ClientPool::new(
         identity.node,
         identity.cluster,
         agreed_level.clone(),
         options.dialer.clone(),
     ));
     let batcher = Arc::new(Batcher::new(options.raft.gather_interval));
-    let network = Network { directory: directory.clone() };
+    let network = ConnectionFactory { client_pool: client_pool.clone() };
     let StartedConsensus { consensus, log_released, sync_waiter, compaction } =
         start_consensus(&options, &storage, &identity, network, &deliveries, &view).await?;
     let (lead_sender, lead) = watch::channel(Lead::default());
@@ -117,14 +117,14 @@ async fn build(
     let clock = Arc::new(ClusterClock::new(options.clock));
     let shared = Arc::new(RaftShared {
         me: identity.node,
-        member: Member { name: options.name, address: options.address },
+        member: MemberInfo { name: options.name, address: options.address },
         version: options.version,
         cluster: options.cluster,
         settings: options.raft,
         clock: clock.clone(),
         storage,
         identity: tokio::sync::Mutex::new(identity),
-        directory: directory.clone(),
+        client_pool: client_pool.clone(),
         consensus: consensus.clone(),
         log_released,
         sync_waiter,
@@ -153,7 +153,7 @@ async fn build(
         single_node.set_only_member(false);
     });
     tasks.spawn(run_until(stop.clone(), compaction.run()));
-    let proposer = LeaderClient::new(directory, consensus, lead);
+    let proposer = LeaderClient::new(client_pool, consensus, lead);
     let propose_task = ProposeTask::new(
         shared.me,
         &proposals,
@@ -203,7 +203,7 @@ async fn start_consensus(
     options: &Options,
     storage: &Storage,
     identity: &Identity,
-    network: Network,
+    network: ConnectionFactory,
     deliveries: &Arc<Deliveries>,
     view: &Arc<View>,
 ) -> Result<StartedConsensus, StartError> {

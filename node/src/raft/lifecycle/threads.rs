@@ -13,11 +13,11 @@ const NAME: &str = "raft";
 #[derive(Debug)]
 pub(crate) struct OwnThreads {
     handle: Handle,
-    kind: Kind,
+    kind: RuntimeKind,
 }
 
 #[derive(Debug)]
-enum Kind {
+enum RuntimeKind {
     /// One thread with a single-threaded runtime, which is cheaper than one for several threads.
     One {
         /// Ends the runtime. The value says how long tasks that block may continue.
@@ -35,7 +35,10 @@ impl OwnThreads {
                 .thread_name(NAME)
                 .enable_all()
                 .build()?;
-            return Ok(Self { handle: runtime.handle().clone(), kind: Kind::Several(runtime) });
+            return Ok(Self {
+                handle: runtime.handle().clone(),
+                kind: RuntimeKind::Several(runtime),
+            });
         }
         let runtime = Builder::new_current_thread().thread_name(NAME).enable_all().build()?;
         let handle = runtime.handle().clone();
@@ -45,7 +48,7 @@ impl OwnThreads {
             let timeout = runtime.block_on(ended).unwrap_or_default();
             runtime.shutdown_timeout(timeout);
         })?;
-        Ok(Self { handle, kind: Kind::One { end, thread } })
+        Ok(Self { handle, kind: RuntimeKind::One { end, thread } })
     }
 
     pub(crate) fn handle(&self) -> &Handle {
@@ -56,8 +59,8 @@ impl OwnThreads {
     /// call it on an async runtime.
     pub(crate) fn shutdown(self, timeout: Duration) {
         match self.kind {
-            Kind::Several(runtime) => runtime.shutdown_timeout(timeout),
-            Kind::One { end, thread } => {
+            RuntimeKind::Several(runtime) => runtime.shutdown_timeout(timeout),
+            RuntimeKind::One { end, thread } => {
                 // The thread runs until it gets this message, so the receiver still exists.
                 let _ = end.send(timeout);
                 let _ = thread.join();
@@ -67,7 +70,7 @@ impl OwnThreads {
 
     /// Ends the tasks without waiting for them.
     pub(crate) fn shutdown_background(self) {
-        if let Kind::Several(runtime) = self.kind {
+        if let RuntimeKind::Several(runtime) = self.kind {
             runtime.shutdown_background();
         }
     }

@@ -11,13 +11,13 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
-use super::forming::{FormingStep, LocalNode, PeerReport, has_seed_answered, next_step};
+use super::forming::{FormingStep, OwnReport, PeerReport, has_seed_answered, next_step};
 use crate::raft::lifecycle::planted::PlantedBug;
 use crate::raft::lifecycle::raft_shared::RaftShared;
 use crate::raft::network::node_clients::ConnectionKind;
 use crate::raft::network::wire::{member_from_wire, member_to_wire};
 use crate::raft::storage::identity::Identity;
-use crate::raft::types::Member;
+use crate::raft::types::MemberInfo;
 use crate::random;
 use crate::state::{FeatureLevel, NodeId};
 
@@ -83,7 +83,7 @@ pub(super) async fn rejoin_if_removed(shared: &RaftShared) {
             continue;
         }
         let (reports, _) = query_peers(shared).await;
-        let cluster = shared.directory.cluster();
+        let cluster = shared.client_pool.cluster();
         let member = reports.iter().find(|report| report.formed && report.cluster == cluster);
         if let Some(report) = member {
             ask_to_join(shared, report.node, &report.member.address).await;
@@ -122,7 +122,7 @@ async fn find_or_form_cluster(
         }
         FormingStep::ReleasePledge => release_pledge(shared, local.cluster).await,
     };
-    if !matches!(done, Ok(())) || shared.directory.cluster() == 0 {
+    if !matches!(done, Ok(())) || shared.client_pool.cluster() == 0 {
         *forming_since = None;
     }
     if let Err(error) = done {
@@ -149,9 +149,9 @@ fn may_take_step(
     single_since.get_or_insert_with(Instant::now).elapsed() >= DNS_SETTLE_TIME
 }
 
-async fn local_node(shared: &RaftShared) -> LocalNode {
+async fn local_node(shared: &RaftShared) -> OwnReport {
     let identity = shared.identity.lock().await;
-    LocalNode {
+    OwnReport {
         node: shared.me,
         member: shared.member.clone(),
         cluster: identity.cluster,
@@ -184,7 +184,7 @@ async fn query_peers(shared: &RaftShared) -> (Vec<PeerReport>, bool) {
         // Several addresses may lead to the same node, or to this one.
         let is_known = reports.iter().any(|other| other.node == report.node);
         if report.node != shared.me && !is_known {
-            shared.directory.learn(report.node, &report.member.address);
+            shared.client_pool.learn(report.node, &report.member.address);
             reports.push(report.clone());
         }
     }
@@ -196,7 +196,7 @@ async fn resolve(shared: &RaftShared, seed: &str) -> Vec<String> {
     if seed == shared.member.address {
         return vec![seed.to_owned()];
     }
-    let found = tokio::time::timeout(ANSWER_TIMEOUT, shared.directory.resolve(seed)).await;
+    let found = tokio::time::timeout(ANSWER_TIMEOUT, shared.client_pool.resolve(seed)).await;
     match found {
         Ok(Ok(addresses)) => addresses,
         Ok(Err(error)) => {
@@ -208,7 +208,7 @@ async fn resolve(shared: &RaftShared, seed: &str) -> Vec<String> {
 }
 
 async fn query_peer(shared: &RaftShared, address: &str) -> Option<PeerReport> {
-    let mut client = shared.directory.client_at(address).ok()?;
+    let mut client = shared.client_pool.client_at(address).ok()?;
     let from = Some(member_to_wire(shared.me, &shared.member));
     let call = client.meet(proto::MeetRequest { from });
     let reply = tokio::time::timeout(ANSWER_TIMEOUT, call).await.ok()?.ok()?.into_inner();
@@ -223,7 +223,7 @@ async fn query_peer(shared: &RaftShared, address: &str) -> Option<PeerReport> {
 }
 
 fn remember_seen(shared: &RaftShared, reports: &[PeerReport]) {
-    let mut seen: BTreeMap<NodeId, Member> =
+    let mut seen: BTreeMap<NodeId, MemberInfo> =
         reports.iter().map(|report| (report.node, report.member.clone())).collect();
     seen.insert(shared.me, shared.member.clone());
     *shared.seen.lock().expect("nothing panics while it holds it") = seen;
@@ -234,12 +234,12 @@ pub(crate) async fn meet(shared: &RaftShared, request: proto::MeetRequest) -> pr
     if let Some(from) = request.from {
         let (node, member) = member_from_wire(from);
         if node != shared.me {
-            shared.directory.learn(node, &member.address);
+            shared.client_pool.learn(node, &member.address);
         }
     }
     let members = shared.members();
     let seen = shared.seen.lock().expect("nothing panics while it holds it").clone();
-    let to_wire = |(node, member): (&NodeId, &Member)| member_to_wire(*node, member);
+    let to_wire = |(node, member): (&NodeId, &MemberInfo)| member_to_wire(*node, member);
     proto::MeetReply {
         from: Some(member_to_wire(shared.me, &shared.member)),
         cluster: shared.identity.lock().await.cluster,
@@ -275,7 +275,7 @@ fn store_identity(
     let changed = Identity { cluster, founder, founding, ..identity.clone() };
     shared.storage.keep_identity(&changed)?;
     *identity = changed;
-    shared.directory.set_cluster(cluster);
+    shared.client_pool.set_cluster(cluster);
     Ok(())
 }
 
@@ -289,7 +289,10 @@ async fn release_pledge(shared: &RaftShared, cluster: u64) -> io::Result<()> {
     store_identity(shared, &mut identity, 0, 0, Vec::new())
 }
 
-async fn begin_forming(shared: &RaftShared, members: BTreeMap<NodeId, Member>) -> io::Result<()> {
+async fn begin_forming(
+    shared: &RaftShared,
+    members: BTreeMap<NodeId, MemberInfo>,
+) -> io::Result<()> {
     {
         let mut identity = shared.identity.lock().await;
         if identity.cluster != 0 {
@@ -308,11 +311,11 @@ async fn begin_forming(shared: &RaftShared, members: BTreeMap<NodeId, Member>) -
 /// Asks for the pledges, and starts the cluster once all members have given theirs.
 async fn resume_forming(shared: &RaftShared, since: Instant) -> io::Result<()> {
     let identity = shared.identity.lock().await.clone();
-    let members: BTreeMap<NodeId, Member> = identity
+    let members: BTreeMap<NodeId, MemberInfo> = identity
         .founding
         .iter()
         .map(|(node, name, address)| {
-            (*node, Member { name: name.clone(), address: address.clone() })
+            (*node, MemberInfo { name: name.clone(), address: address.clone() })
         })
         .collect();
     let others = members.iter().filter(|(node, _)| **node != shared.me);
@@ -333,10 +336,10 @@ async fn resume_forming(shared: &RaftShared, since: Instant) -> io::Result<()> {
 async fn ask_pledge(
     shared: &RaftShared,
     cluster: u64,
-    members: &BTreeMap<NodeId, Member>,
-    member: &Member,
+    members: &BTreeMap<NodeId, MemberInfo>,
+    member: &MemberInfo,
 ) -> Option<bool> {
-    let mut client = shared.directory.client_at(&member.address).ok()?;
+    let mut client = shared.client_pool.client_at(&member.address).ok()?;
     let members = members.iter().map(|(node, member)| member_to_wire(*node, member)).collect();
     let call = client.pledge(proto::PledgeRequest { cluster, founder: shared.me, members });
     let reply = tokio::time::timeout(ANSWER_TIMEOUT, call).await.ok()?.ok()?;
@@ -393,7 +396,7 @@ async fn send_join_request(
         let joined = tokio::time::timeout(JOIN_TIMEOUT, super::leader::join(shared, request));
         return joined.await.ok()?.ok();
     }
-    let mut client = shared.directory.client(node, address, ConnectionKind::Requests).ok()?;
+    let mut client = shared.client_pool.client(node, address, ConnectionKind::Requests).ok()?;
     match tokio::time::timeout(JOIN_TIMEOUT, client.join(request)).await {
         Ok(Ok(reply)) => Some(reply.into_inner()),
         Ok(Err(status)) => {

@@ -13,14 +13,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::raft::types::Member;
+use crate::raft::types::MemberInfo;
 use crate::state::NodeId;
 
 /// The answer of another node to a `Meet` call.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct PeerReport {
     pub(super) node: NodeId,
-    pub(super) member: Member,
+    pub(super) member: MemberInfo,
     /// The cluster that the node belongs to or has pledged itself to; 0: none.
     pub(super) cluster: u64,
     pub(super) formed: bool,
@@ -30,9 +30,9 @@ pub(super) struct PeerReport {
 
 /// The facts about this node that the decision needs.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct LocalNode {
+pub(super) struct OwnReport {
     pub(super) node: NodeId,
-    pub(super) member: Member,
+    pub(super) member: MemberInfo,
     /// The cluster that this node has pledged itself to; 0: none.
     pub(super) cluster: u64,
     pub(super) founder: NodeId,
@@ -47,7 +47,7 @@ pub(super) enum FormingStep {
     /// There is a cluster. Ask the node at this address to join it.
     Join { cluster: u64, node: NodeId, address: String },
     /// Form a cluster of these nodes. This node is the founder.
-    Form(BTreeMap<NodeId, Member>),
+    Form(BTreeMap<NodeId, MemberInfo>),
     /// Continue to form the cluster that this node has begun.
     Resume,
     /// The founder has given up: release the pledge.
@@ -72,7 +72,7 @@ pub(super) fn has_seed_answered(
 /// Decides the next step after one round of `Meet` calls. `all_answered`: every seed and every
 /// known member has answered.
 pub(super) fn next_step(
-    local: &LocalNode,
+    local: &OwnReport,
     reports: &[PeerReport],
     all_answered: bool,
 ) -> FormingStep {
@@ -93,7 +93,7 @@ pub(super) fn next_step(
     if local.expect == 1 && !all_answered {
         return FormingStep::Wait;
     }
-    let mut set: BTreeMap<NodeId, Member> =
+    let mut set: BTreeMap<NodeId, MemberInfo> =
         reports.iter().map(|report| (report.node, report.member.clone())).collect();
     set.insert(local.node, local.member.clone());
     let ids: BTreeSet<NodeId> = set.keys().copied().collect();
@@ -105,7 +105,7 @@ pub(super) fn next_step(
     FormingStep::Form(set.into_iter().take(local.expect).collect())
 }
 
-fn pledged_step(local: &LocalNode, reports: &[PeerReport]) -> FormingStep {
+fn pledged_step(local: &OwnReport, reports: &[PeerReport]) -> FormingStep {
     if local.founder == local.node {
         return FormingStep::Resume;
     }
@@ -120,12 +120,12 @@ fn pledged_step(local: &LocalNode, reports: &[PeerReport]) -> FormingStep {
 mod tests {
     use super::*;
 
-    fn member(node: NodeId) -> Member {
-        Member { name: format!("n{node}"), address: format!("host:{node}") }
+    fn member(node: NodeId) -> MemberInfo {
+        MemberInfo { name: format!("n{node}"), address: format!("host:{node}") }
     }
 
-    fn local(node: NodeId) -> LocalNode {
-        LocalNode { node, member: member(node), cluster: 0, founder: 0, expect: 3 }
+    fn local(node: NodeId) -> OwnReport {
+        OwnReport { node, member: member(node), cluster: 0, founder: 0, expect: 3 }
     }
 
     fn report(node: NodeId, seen: &[NodeId]) -> PeerReport {
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn pledge_holds_until_its_founder_gives_up() {
-        let pledged = LocalNode { cluster: 9, founder: 1, ..local(2) };
+        let pledged = OwnReport { cluster: 9, founder: 1, ..local(2) };
         let all = [2, 3, 4];
         let others = [report(3, &all), report(4, &all)];
         assert_eq!(next_step(&pledged, &others, true), FormingStep::Wait, "the founder is silent");
@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     fn pledged_node_joins_no_other_cluster() {
-        let pledged = LocalNode { cluster: 9, founder: 1, ..local(2) };
+        let pledged = OwnReport { cluster: 9, founder: 1, ..local(2) };
         let mut formed = report(3, &[3]);
         formed.formed = true;
         formed.cluster = 8;
@@ -223,7 +223,7 @@ mod tests {
 
     #[test]
     fn cluster_of_one_forms_only_after_every_seed_was_asked() {
-        let single = LocalNode { expect: 1, ..local(1) };
+        let single = OwnReport { expect: 1, ..local(1) };
         assert_eq!(next_step(&single, &[], false), FormingStep::Wait);
         assert_eq!(forms(next_step(&single, &[], true)), [1]);
     }

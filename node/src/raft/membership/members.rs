@@ -108,7 +108,7 @@ async fn ask_leader(
     if leader == shared.me {
         return Ok(super::remove_member(shared, node));
     }
-    let client = shared.directory.client(leader, &member.address, ConnectionKind::Requests);
+    let client = shared.client_pool.client(leader, &member.address, ConnectionKind::Requests);
     let mut client = client.map_err(|_invalid_address| RemoveError::NoLeader)?;
     match client.remove_member(proto::RemoveMemberRequest { node }).await {
         Ok(reply) => Ok(reply.into_inner()),

@@ -16,7 +16,7 @@ use tracing::info;
 
 use super::member::status::Status;
 use crate::raft::lifecycle::raft_shared::{QuorumWatch, RaftShared};
-use crate::raft::types::Member;
+use crate::raft::types::MemberInfo;
 use crate::state::{NodeId, NodeStatus};
 
 /// Time between two rounds of calls to the other voters.
@@ -66,7 +66,7 @@ async fn watch_voters(shared: &RaftShared) {
 
 /// Whether consensus has failed, the sets of voters that each need a majority, and the members in
 /// these sets.
-fn voter_sets(shared: &RaftShared) -> (bool, Vec<BTreeSet<NodeId>>, BTreeMap<NodeId, Member>) {
+fn voter_sets(shared: &RaftShared) -> (bool, Vec<BTreeSet<NodeId>>, BTreeMap<NodeId, MemberInfo>) {
     // Clone at once: openraft's core task blocks while a metric is borrowed.
     let metrics = shared.consensus.metrics().borrow_watched().clone();
     let membership = metrics.membership_config.membership();
@@ -80,8 +80,8 @@ fn voter_sets(shared: &RaftShared) -> (bool, Vec<BTreeSet<NodeId>>, BTreeMap<Nod
 }
 
 /// Returns the voter if it still answers other nodes.
-async fn check_voter(shared: &RaftShared, (node, member): (NodeId, Member)) -> Option<NodeId> {
-    let mut client = shared.directory.client_of(node, &member.address).ok()?;
+async fn check_voter(shared: &RaftShared, (node, member): (NodeId, MemberInfo)) -> Option<NodeId> {
+    let mut client = shared.client_pool.client_of(node, &member.address).ok()?;
     let call = client.meet(proto::MeetRequest { from: None });
     let reply = tokio::time::timeout(ANSWER_TIMEOUT, call).await.ok()?.ok()?;
     // Another node may use this address by now.

@@ -33,7 +33,7 @@ use tonic::{Request, Status};
 use super::wire;
 use crate::net::Dialer;
 use crate::raft::apply::view::AgreedLevel;
-use crate::raft::types::{Member, Snapshot, TypeConfig, Vote};
+use crate::raft::types::{MemberInfo, Snapshot, TypeConfig, Vote};
 use crate::state::NodeId;
 
 pub(crate) const CLUSTER_KEY: &str = "flotilla-cluster";
@@ -57,18 +57,18 @@ const SNAPSHOT_CHUNK: usize = 1 << 20;
 /// How many channels are kept. When nodes change their addresses, channels to the old ones add up.
 const MAX_CHANNELS: usize = 1024;
 
-pub(crate) type NodeClient = RaftClient<InterceptedService<Channel, Identify>>;
+pub(crate) type NodeClient = RaftClient<InterceptedService<Channel, CallMetadata>>;
 
 /// Adds to each call which cluster and node the caller means, and the feature level that its
 /// messages may use.
 #[derive(Clone, Debug)]
-pub(crate) struct Identify {
+pub(crate) struct CallMetadata {
     cluster: AsciiMetadataValue,
     to: AsciiMetadataValue,
     feature_level: AsciiMetadataValue,
 }
 
-impl Interceptor for Identify {
+impl Interceptor for CallMetadata {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         request.metadata_mut().insert(CLUSTER_KEY, self.cluster.clone());
         request.metadata_mut().insert(TO_KEY, self.to.clone());
@@ -91,7 +91,7 @@ pub(crate) enum ConnectionKind {
 
 /// Knows the address of each node, and keeps the connections.
 #[derive(Debug)]
-pub(crate) struct Directory {
+pub(crate) struct ClientPool {
     pub(crate) me: NodeId,
     cluster: AtomicU64,
     agreed_level: AgreedLevel,
@@ -102,7 +102,7 @@ pub(crate) struct Directory {
     channels: Mutex<HashMap<(String, ConnectionKind), Channel>>,
 }
 
-impl Directory {
+impl ClientPool {
     pub(crate) fn new(me: NodeId, cluster: u64, agreed_level: AgreedLevel, dialer: Dialer) -> Self {
         Self {
             me,
@@ -140,7 +140,7 @@ impl Directory {
         lane: ConnectionKind,
     ) -> io::Result<NodeClient> {
         let channel = self.channel(&self.address(node, address), lane)?;
-        let identify = Identify {
+        let identify = CallMetadata {
             cluster: AsciiMetadataValue::from(self.cluster()),
             to: AsciiMetadataValue::from(node),
             feature_level: AsciiMetadataValue::from(self.agreed_level.get().number()),
@@ -186,30 +186,39 @@ impl Directory {
 
 /// Creates openraft's network clients.
 #[derive(Clone, Debug)]
-pub(crate) struct Network {
-    pub(crate) directory: Arc<Directory>,
+pub(crate) struct ConnectionFactory {
+    pub(crate) client_pool: Arc<ClientPool>,
 }
 
-impl Network {
-    fn connection(&self, target: NodeId, member: &Member, lane: ConnectionKind) -> RaftConnection {
+impl ConnectionFactory {
+    fn connection(
+        &self,
+        target: NodeId,
+        member: &MemberInfo,
+        lane: ConnectionKind,
+    ) -> RaftConnection {
         let address = member.address.clone();
-        let directory = self.directory.clone();
-        RaftConnection { directory, target, address, lane, heartbeats: None }
+        let client_pool = self.client_pool.clone();
+        RaftConnection { client_pool, target, address, lane, heartbeats: None }
     }
 }
 
-impl RaftNetworkFactory<TypeConfig> for Network {
+impl RaftNetworkFactory<TypeConfig> for ConnectionFactory {
     type Network = RaftConnection;
 
-    async fn new_client(&mut self, target: NodeId, member: &Member) -> RaftConnection {
+    async fn new_client(&mut self, target: NodeId, member: &MemberInfo) -> RaftConnection {
         self.connection(target, member, ConnectionKind::Replication)
     }
 
-    async fn new_heartbeat_client(&mut self, target: NodeId, member: &Member) -> RaftConnection {
+    async fn new_heartbeat_client(
+        &mut self,
+        target: NodeId,
+        member: &MemberInfo,
+    ) -> RaftConnection {
         self.connection(target, member, ConnectionKind::Heartbeat)
     }
 
-    async fn new_snapshot_client(&mut self, target: NodeId, member: &Member) -> RaftConnection {
+    async fn new_snapshot_client(&mut self, target: NodeId, member: &MemberInfo) -> RaftConnection {
         self.connection(target, member, ConnectionKind::Snapshot)
     }
 }
@@ -217,7 +226,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 /// One of openraft's network clients. It calls one node for one purpose.
 #[derive(Debug)]
 pub(crate) struct RaftConnection {
-    directory: Arc<Directory>,
+    client_pool: Arc<ClientPool>,
     target: NodeId,
     /// The node's address in the membership.
     address: String,
@@ -253,7 +262,7 @@ type RpcError = RPCError<TypeConfig>;
 
 impl RaftConnection {
     fn client(&self, lane: ConnectionKind) -> Result<NodeClient, RpcError> {
-        self.directory.client(self.target, &self.address, lane).map_err(|e| unreachable(&e))
+        self.client_pool.client(self.target, &self.address, lane).map_err(|e| unreachable(&e))
     }
 
     /// Asks for a vote, or for a pre-vote. Votes use the connection of the heartbeats, because both

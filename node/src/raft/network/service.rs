@@ -20,7 +20,7 @@ use crate::raft::apply::state_machine::Consensus;
 use crate::raft::lifecycle::raft_shared::RaftShared;
 use crate::raft::membership;
 use crate::raft::proposals::batching::Proposer;
-use crate::raft::proposals::leader_client::{Failed, propose_here};
+use crate::raft::proposals::leader_client::{AttemptError, propose_here};
 use crate::raft::types::{LogId, Snapshot, TypeConfig};
 use crate::state::FeatureLevel;
 
@@ -29,9 +29,9 @@ const MAX_SNAPSHOT_BYTES: u64 = 4 << 30;
 
 /// The token is cancelled before consensus ends, because openraft logs later calls as errors.
 #[derive(Clone, Debug)]
-pub(crate) struct Service(pub(crate) Arc<RaftShared>, pub(crate) CancellationToken);
+pub(crate) struct RaftService(pub(crate) Arc<RaftShared>, pub(crate) CancellationToken);
 
-impl Service {
+impl RaftService {
     pub(crate) fn server(self) -> RaftServer<Self> {
         RaftServer::new(self)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
@@ -48,17 +48,17 @@ impl Service {
             let value = request.metadata().get(key)?.to_str().ok()?;
             value.parse::<u64>().ok()
         };
-        let directory = &self.0.directory;
+        let client_pool = &self.0.client_pool;
         let level = number(FEATURE_LEVEL_KEY).and_then(|level| u32::try_from(level).ok());
         let level = FeatureLevel::named(level.unwrap_or(0));
         if !level.is_known() {
             self.0.log_too_old(level);
             return Err(WireError::FeatureLevel(level).into());
         }
-        if number(TO_KEY) != Some(directory.me) {
+        if number(TO_KEY) != Some(client_pool.me) {
             return Err(Status::failed_precondition("another node is here"));
         }
-        let cluster = directory.cluster();
+        let cluster = client_pool.cluster();
         if cluster == 0 || number(CLUSTER_KEY) != Some(cluster) {
             return Err(Status::failed_precondition("this node is of another cluster"));
         }
@@ -116,7 +116,7 @@ fn fatal(error: impl std::fmt::Display) -> Status {
 }
 
 #[tonic::async_trait]
-impl Raft for Service {
+impl Raft for RaftService {
     type AppendStream = Replies<proto::AppendReply>;
 
     async fn append(
@@ -268,9 +268,11 @@ async fn propose(
 ) -> Option<Reply> {
     shared.batcher.pass_remote(proposer, request.changes).await;
     match propose_here(&shared.consensus, request.proposal).await {
-        Ok(applied) => applied.refused.then_some(Reply::Refused(true)),
-        Err(Failed::NotSent) => Some(Reply::NotLeader(shared.lead.borrow().id().unwrap_or(0))),
-        Err(Failed::Unknown) => Some(Reply::Unknown(true)),
+        Ok(result) => result.refused.then_some(Reply::Refused(true)),
+        Err(AttemptError::NotSent) => {
+            Some(Reply::NotLeader(shared.lead.borrow().id().unwrap_or(0)))
+        }
+        Err(AttemptError::Unknown) => Some(Reply::Unknown(true)),
     }
 }
 

@@ -12,10 +12,10 @@ use crate::state::Incarnation;
 /// applies. A leader may answer before this node has applied the changes, so changes of several
 /// entries can be awaited at once.
 #[derive(Debug, Default)]
-pub(crate) struct Awaited(Mutex<Inner>);
+pub(crate) struct Awaited(Mutex<AwaitedChanges>);
 
 #[derive(Debug, Default)]
-struct Inner {
+struct AwaitedChanges {
     incarnation: Incarnation,
     /// The sequence number of the first element of `changes`.
     front: u64,
@@ -45,7 +45,7 @@ impl Awaited {
             return;
         }
         let before = std::mem::take(&mut inner.changes);
-        *inner = Inner { incarnation, front: first_seq, changes };
+        *inner = AwaitedChanges { incarnation, front: first_seq, changes };
         drop(inner);
         debug_assert!(before.iter().all(Option::is_none), "an incarnation ends with answers");
         answer(before, ProposeError::Timeout);
@@ -111,7 +111,7 @@ impl Awaited {
         self.fail_from(0, error);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, AwaitedChanges> {
         self.0.lock().expect("nothing panics while it holds the awaited changes")
     }
 }

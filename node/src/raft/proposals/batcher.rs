@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
 use super::batching::{Destination, NextBatch, Proposer};
-use super::queue::Queue;
+use super::queue::ChangeQueue;
 use crate::fairness::yield_to_ready;
 
 #[derive(Debug)]
@@ -40,7 +40,7 @@ impl Batcher {
     }
 
     /// Waits until this node's queued changes may be proposed.
-    pub(super) async fn pass_own(&self, queue: &Queue, destination: Destination) {
+    pub(super) async fn pass_own(&self, queue: &ChangeQueue, destination: Destination) {
         if destination == Destination::SingleLog {
             // No other node takes part, so a round is cheap. Wait only for tasks that are about to
             // propose too.

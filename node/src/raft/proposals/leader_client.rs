@@ -17,14 +17,14 @@ use tonic::Streaming;
 use super::batching::Destination;
 use crate::metrics;
 use crate::raft::apply::state_machine::Consensus;
-use crate::raft::network::node_clients::{ConnectionKind, Directory};
-use crate::raft::types::{Applied, Data, Member};
+use crate::raft::network::node_clients::{ClientPool, ConnectionKind};
+use crate::raft::types::{EncodedProposal, MemberInfo, ProposalResult};
 use crate::state::NodeId;
 
 /// The current leader, as far as this node knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Lead {
-    pub(crate) leader: Option<(NodeId, Member)>,
+    pub(crate) leader: Option<(NodeId, MemberInfo)>,
     pub(crate) term: u64,
     /// This node is the only voter.
     pub(crate) is_single_node: bool,
@@ -38,7 +38,7 @@ impl Lead {
 
 /// Why an attempt to propose has no result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Failed {
+pub(crate) enum AttemptError {
     /// The proposal is in no log.
     NotSent,
     /// The proposal may be applied, now or later.
@@ -61,7 +61,7 @@ pub(crate) trait Propose: Send + 'static {
         changes: u32,
         again: bool,
         until: Instant,
-    ) -> impl Future<Output = Result<Applied, Failed>> + Send;
+    ) -> impl Future<Output = Result<ProposalResult, AttemptError>> + Send;
 }
 
 /// Pauses before a failure is reported, so that a caller that repeats the attempt does not spin.
@@ -70,7 +70,7 @@ const REFUSED_PAUSE: Duration = Duration::from_millis(15);
 
 /// Proposes through this node's own log if it leads, otherwise over a stream to the leader.
 pub(crate) struct LeaderClient {
-    directory: Arc<Directory>,
+    client_pool: Arc<ClientPool>,
     consensus: Consensus,
     lead: watch::Receiver<Lead>,
     stream: Option<ProposalStream>,
@@ -89,21 +89,21 @@ struct ProposalStream {
 
 impl LeaderClient {
     pub(crate) fn new(
-        directory: Arc<Directory>,
+        client_pool: Arc<ClientPool>,
         consensus: Consensus,
         lead: watch::Receiver<Lead>,
     ) -> Self {
-        Self { directory, consensus, lead, stream: None, sent: false }
+        Self { client_pool, consensus, lead, stream: None, sent: false }
     }
 
     async fn propose_to(
         &mut self,
         leader: NodeId,
-        member: &Member,
+        member: &MemberInfo,
         request: proto::ProposeRequest,
         again: bool,
-    ) -> Result<Applied, Failed> {
-        if leader == self.directory.me {
+    ) -> Result<ProposalResult, AttemptError> {
+        if leader == self.client_pool.me {
             self.note_sent(again);
             return propose_here(&self.consensus, request.proposal).await;
         }
@@ -112,11 +112,11 @@ impl LeaderClient {
         }
         self.note_sent(again);
         let stream = self.stream.as_mut().expect("it was just opened");
-        let applied = stream.propose(request).await;
-        if applied == Err(Failed::Unknown) {
+        let result = stream.propose(request).await;
+        if result == Err(AttemptError::Unknown) {
             self.stream = None;
         }
-        applied
+        result
     }
 
     fn note_sent(&mut self, again: bool) {
@@ -126,45 +126,52 @@ impl LeaderClient {
         }
     }
 
-    async fn open(&self, leader: NodeId, member: &Member) -> Result<ProposalStream, Failed> {
+    async fn open(
+        &self,
+        leader: NodeId,
+        member: &MemberInfo,
+    ) -> Result<ProposalStream, AttemptError> {
         // Room for the proposal in flight, and for some whose attempt was dropped.
         let (requests, receiver) = mpsc::channel(16);
         let opened = async {
             let mut client =
-                self.directory.client(leader, &member.address, ConnectionKind::Requests).ok()?;
+                self.client_pool.client(leader, &member.address, ConnectionKind::Requests).ok()?;
             let replies = client.propose(ReceiverStream::new(receiver)).await.ok()?.into_inner();
             Some(ProposalStream { leader, requests, replies, sent: 0 })
         };
         let Some(stream) = opened.await else {
             tokio::time::sleep(NO_LEADER_PAUSE).await;
-            return Err(Failed::NotSent);
+            return Err(AttemptError::NotSent);
         };
         Ok(stream)
     }
 }
 
 impl ProposalStream {
-    async fn propose(&mut self, request: proto::ProposeRequest) -> Result<Applied, Failed> {
+    async fn propose(
+        &mut self,
+        request: proto::ProposeRequest,
+    ) -> Result<ProposalResult, AttemptError> {
         if self.requests.try_send(request).is_err() {
-            return Err(Failed::Unknown);
+            return Err(AttemptError::Unknown);
         }
         self.sent += 1;
         loop {
             let Ok(Some(reply)) = self.replies.message().await else {
                 tokio::time::sleep(REFUSED_PAUSE).await;
-                return Err(Failed::Unknown);
+                return Err(AttemptError::Unknown);
             };
             if reply.number != self.sent {
                 // The reply belongs to an attempt that was dropped.
                 continue;
             }
             return match reply.result {
-                Some(Reply::Refused(_)) => Ok(Applied { refused: true }),
+                Some(Reply::Refused(_)) => Ok(ProposalResult { refused: true }),
                 Some(Reply::NotLeader(_)) => {
                     tokio::time::sleep(REFUSED_PAUSE).await;
-                    Err(Failed::NotSent)
+                    Err(AttemptError::NotSent)
                 }
-                Some(Reply::Unknown(_)) | None => Err(Failed::Unknown),
+                Some(Reply::Unknown(_)) | None => Err(AttemptError::Unknown),
             };
         }
     }
@@ -173,7 +180,7 @@ impl ProposalStream {
 impl Propose for LeaderClient {
     fn destination(&self) -> Destination {
         let lead = self.lead.borrow();
-        match (lead.id() == Some(self.directory.me), lead.is_single_node) {
+        match (lead.id() == Some(self.client_pool.me), lead.is_single_node) {
             (true, true) => Destination::SingleLog,
             (true, false) => Destination::ReplicatedLog,
             (false, _) => Destination::Leader,
@@ -186,7 +193,7 @@ impl Propose for LeaderClient {
         changes: u32,
         again: bool,
         until: Instant,
-    ) -> Result<Applied, Failed> {
+    ) -> Result<ProposalResult, AttemptError> {
         let lead = self.lead.borrow_and_update().clone();
         let Some((leader, member)) = lead.leader else {
             let pause = NO_LEADER_PAUSE.min(until.saturating_duration_since(Instant::now()));
@@ -195,11 +202,11 @@ impl Propose for LeaderClient {
                 // repeats the attempt does not spin.
                 tokio::time::sleep(pause).await;
             }
-            return Err(Failed::NotSent);
+            return Err(AttemptError::NotSent);
         };
-        let mut others = self.lead.clone();
+        let mut lead_changes = self.lead.clone();
         let another_leads = async {
-            if others.wait_for(|lead| lead.id() != Some(leader)).await.is_err() {
+            if lead_changes.wait_for(|lead| lead.id() != Some(leader)).await.is_err() {
                 // The sender is gone, because consensus has ended. The attempt itself will report
                 // that.
                 std::future::pending().await
@@ -207,14 +214,14 @@ impl Propose for LeaderClient {
         };
         self.sent = false;
         let request = proto::ProposeRequest { proposal, changes };
-        let applied = tokio::select! {
-            applied = self.propose_to(leader, &member, request, again) => Some(applied),
+        let result = tokio::select! {
+            result = self.propose_to(leader, &member, request, again) => Some(result),
             () = another_leads => None,
             () = tokio::time::sleep_until(until) => None,
         };
-        applied.unwrap_or_else(|| {
+        result.unwrap_or_else(|| {
             self.stream = None;
-            Err(if self.sent { Failed::Unknown } else { Failed::NotSent })
+            Err(if self.sent { AttemptError::Unknown } else { AttemptError::NotSent })
         })
     }
 }
@@ -223,24 +230,25 @@ impl Propose for LeaderClient {
 pub(crate) async fn propose_here(
     consensus: &Consensus,
     proposal: Bytes,
-) -> Result<Applied, Failed> {
+) -> Result<ProposalResult, AttemptError> {
     let (responder, answer) = ProgressResponder::complete_only();
-    let written = match consensus.client_write_ff(Data(proposal), Some(responder)).await {
+    let written = match consensus.client_write_ff(EncodedProposal(proposal), Some(responder)).await
+    {
         Ok(()) => answer.await.ok(),
         Err(_fatal) => None,
     };
     match written {
         Some(Ok(written)) => Ok(written.data),
-        Some(Err(ClientWriteError::LogEntryDiscarded(_))) => Err(Failed::Unknown),
+        Some(Err(ClientWriteError::LogEntryDiscarded(_))) => Err(AttemptError::Unknown),
         Some(Err(_refused)) => {
             // Usually the leader has not heard from a quorum yet. That takes a moment.
             tokio::time::sleep(REFUSED_PAUSE).await;
-            Err(Failed::NotSent)
+            Err(AttemptError::NotSent)
         }
         None => {
             // Consensus has ended on this node.
             tokio::time::sleep(NO_LEADER_PAUSE).await;
-            Err(Failed::Unknown)
+            Err(AttemptError::Unknown)
         }
     }
 }

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use super::apply::view::AgreedLevel;
 use crate::state::{Change, SocketId};
 pub(crate) use queue::QueueLimits;
-use queue::{Accept, Queue, Urgency};
+use queue::{AcceptPolicy, ChangeQueue, Urgency};
 use receipt::{ProposeError, Receipt, Waiter};
 
 pub(crate) use task::ProposeTask;
@@ -37,13 +37,13 @@ pub(crate) use task::ProposeTask;
 /// number. The state applies each sequence number only once.
 #[derive(Clone, Debug)]
 pub struct ProposalQueue {
-    queue: Arc<Queue>,
+    queue: Arc<ChangeQueue>,
 }
 
 impl ProposalQueue {
     /// The new queue refuses all changes until `open` is called.
     pub(crate) fn new(limits: QueueLimits, agreed_level: AgreedLevel) -> Self {
-        Self { queue: Arc::new(Queue::new(limits, agreed_level)) }
+        Self { queue: Arc::new(ChangeQueue::new(limits, agreed_level)) }
     }
 
     /// Proposes a change. Dropping the receipt does not withdraw the change.
@@ -56,20 +56,20 @@ impl ProposalQueue {
     /// Proposes a change, and answers `waiter` with the outcome, even if the queue refuses the
     /// change.
     pub fn propose_with(&self, change: Change, waiter: Waiter) {
-        self.push(change, waiter, Accept::IfOpen, Urgency::Now);
+        self.push(change, waiter, AcceptPolicy::IfOpen, Urgency::Now);
     }
 
     /// Proposes a deferrable change: it waits up to 5 ms for other changes and shares their
     /// proposal. It keeps its place in the order.
     pub fn propose_deferrable(&self, change: Change, waiter: Waiter) {
-        self.push(change, waiter, Accept::IfOpen, Urgency::Deferrable);
+        self.push(change, waiter, AcceptPolicy::IfOpen, Urgency::Deferrable);
     }
 
     /// Like [`propose_deferrable`](Self::propose_deferrable), but returns the error if the queue
     /// refuses the change.
     pub fn try_propose_deferrable(&self, change: Change) -> Result<Receipt, ProposeError> {
         let (waiter, receipt) = Receipt::pending();
-        match self.queue.push(change, Some(waiter), Accept::IfOpen, Urgency::Deferrable) {
+        match self.queue.push(change, Some(waiter), AcceptPolicy::IfOpen, Urgency::Deferrable) {
             Ok(()) => Ok(receipt),
             Err((error, _waiter)) => Err(error),
         }
@@ -78,12 +78,12 @@ impl ProposalQueue {
     /// Proposes a change even while the queue is fenced. So it precedes all changes that are added
     /// after the queue has opened again.
     pub fn propose_ahead(&self, change: Change, waiter: Waiter) {
-        self.push(change, waiter, Accept::EvenIfFenced, Urgency::Now);
+        self.push(change, waiter, AcceptPolicy::EvenIfFenced, Urgency::Now);
     }
 
     /// Proposes a change without a receipt. The result only says whether the queue accepted it.
     pub fn propose_quiet(&self, change: Change) -> Result<(), ProposeError> {
-        let pushed = self.queue.push(change, None, Accept::IfOpen, Urgency::Now);
+        let pushed = self.queue.push(change, None, AcceptPolicy::IfOpen, Urgency::Now);
         pushed.map_err(|(error, _waiter)| error)
     }
 
@@ -144,7 +144,7 @@ impl ProposalQueue {
         self.queue.size()
     }
 
-    fn push(&self, change: Change, waiter: Waiter, accept: Accept, urgency: Urgency) {
+    fn push(&self, change: Change, waiter: Waiter, accept: AcceptPolicy, urgency: Urgency) {
         if let Err((error, Some(waiter))) = self.queue.push(change, Some(waiter), accept, urgency) {
             waiter.answer(Err(error));
         }

@@ -32,8 +32,8 @@ const CHANGE_BYTES: usize = 96;
 
 /// Changes in the order of their arrival. Callers that propose share it with the `ProposeTask`.
 #[derive(Debug)]
-pub(super) struct Queue {
-    contents: Mutex<Contents>,
+pub(super) struct ChangeQueue {
+    contents: Mutex<QueueContents>,
     /// Held while a caller adds changes that belong into one log entry.
     group: Mutex<()>,
     pub(super) filled: Notify,
@@ -45,8 +45,8 @@ pub(super) struct Queue {
 }
 
 #[derive(Debug)]
-struct Contents {
-    changes: VecDeque<Queued>,
+struct QueueContents {
+    changes: VecDeque<QueuedChange>,
     bytes: usize,
     /// The `Batcher` is woken when this many changes are queued.
     awaited_count: usize,
@@ -57,7 +57,7 @@ struct Contents {
 }
 
 #[derive(Debug)]
-pub(super) struct Queued {
+pub(super) struct QueuedChange {
     pub(super) change: Change,
     bytes: usize,
     pub(super) waiter: Option<Waiter>,
@@ -74,17 +74,17 @@ pub(super) enum Urgency {
 
 /// In which state of the queue a change is accepted.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Accept {
+pub(super) enum AcceptPolicy {
     /// Only while the queue is open.
     IfOpen,
     /// Also while the queue is fenced.
     EvenIfFenced,
 }
 
-impl Queue {
+impl ChangeQueue {
     /// The new queue refuses all changes until `open` is called.
     pub(super) fn new(limits: QueueLimits, agreed_level: AgreedLevel) -> Self {
-        let contents = Contents {
+        let contents = QueueContents {
             changes: VecDeque::new(),
             bytes: 0,
             awaited_count: 0,
@@ -107,7 +107,7 @@ impl Queue {
         &self,
         change: Change,
         waiter: Option<Waiter>,
-        accept: Accept,
+        accept: AcceptPolicy,
         urgency: Urgency,
     ) -> Result<(), (ProposeError, Option<Waiter>)> {
         if change.since() > self.agreed_level.get() {
@@ -122,7 +122,7 @@ impl Queue {
         let deadline = now + limits.timeout;
         let mut queue = self.lock();
         let is_exempt =
-            accept == Accept::EvenIfFenced && queue.refusal == Some(ProposeError::NoQuorum);
+            accept == AcceptPolicy::EvenIfFenced && queue.refusal == Some(ProposeError::NoQuorum);
         if let Some(error) = queue.refusal.filter(|_| !is_exempt) {
             return Err((error, waiter));
         }
@@ -132,7 +132,7 @@ impl Queue {
             return Err((ProposeError::Overloaded, waiter));
         }
         queue.bytes += bytes;
-        queue.changes.push_back(Queued { change, bytes, waiter, deadline });
+        queue.changes.push_back(QueuedChange { change, bytes, waiter, deadline });
         let was_empty = queue.changes.len() == 1;
         let has_enough = queue.changes.len() == queue.awaited_count;
         let wakes = match urgency {
@@ -166,8 +166,7 @@ impl Queue {
         if queue.deferred_until.is_none() {
             return false;
         }
-        let is_for_socket =
-            |queued: &Queued| matches!(&queued.change, Change::SocketUp(up) if up.socket == socket);
+        let is_for_socket = |queued: &QueuedChange| matches!(&queued.change, Change::SocketUp(up) if up.socket == socket);
         // Without a leader, thousands of changes may be queued.
         let first = queue.changes.len().saturating_sub(MAX_WITHDRAW_SCAN);
         let found = queue.changes.range(first..).rposition(is_for_socket);
@@ -272,7 +271,7 @@ impl Queue {
 
     /// Takes the changes of the next log entry. This changes `idle` under the same lock, so that a
     /// drain finds each change either queued or in flight.
-    pub(super) fn take(&self) -> Vec<Queued> {
+    pub(super) fn take(&self) -> Vec<QueuedChange> {
         let _group = self.group();
         let mut queue = self.lock();
         let mut bytes = 0;
@@ -284,7 +283,7 @@ impl Queue {
             }
             count += 1;
         }
-        let batch: Vec<Queued> = queue.changes.drain(..count).collect();
+        let batch: Vec<QueuedChange> = queue.changes.drain(..count).collect();
         queue.bytes -= batch.iter().map(|queued| queued.bytes).sum::<usize>();
         queue.deferred_until = None;
         self.idle.send_replace(batch.is_empty());
@@ -295,12 +294,12 @@ impl Queue {
         self.group.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Contents> {
+    fn lock(&self) -> MutexGuard<'_, QueueContents> {
         self.contents.lock().expect("nothing panics while it holds the queue")
     }
 }
 
-fn refuse(queued: Queued, error: ProposeError) {
+fn refuse(queued: QueuedChange, error: ProposeError) {
     metrics::PROPOSALS_REFUSED.add(1);
     if let Some(waiter) = queued.waiter {
         waiter.answer(Err(error));

@@ -53,45 +53,45 @@ impl ProposeError {
 
 /// The pending answer to a proposed change. Dropping it does not withdraw the change.
 #[derive(Debug)]
-pub struct Receipt(State);
+pub struct Receipt(ReceiptState);
 
 #[derive(Debug)]
-enum State {
+enum ReceiptState {
     Answered(Answer),
     /// The operation was complete when this was created.
     AtOnce,
-    Pending(Arc<Slot>),
+    Pending(Arc<AnswerSlot>),
 }
 
 impl Receipt {
     pub fn refused(error: ProposeError) -> Self {
-        Self(State::Answered(Err(error)))
+        Self(ReceiptState::Answered(Err(error)))
     }
 
     /// For an operation that needed no agreement.
     pub fn done() -> Self {
-        Self(State::Answered(Ok(Outcome::Applied)))
+        Self(ReceiptState::Answered(Ok(Outcome::Applied)))
     }
 
     /// For an operation that needed no agreement, and gave clients something to read. Awaiting it
     /// uses tokio's cooperative budget. So a task that awaits many of these yields now and then,
     /// and the tasks that write to the clients can run.
     pub fn at_once() -> Self {
-        Self(State::AtOnce)
+        Self(ReceiptState::AtOnce)
     }
 
     /// A receipt, and the waiter that answers it.
     pub fn pending() -> (Waiter, Self) {
-        let slot = Arc::new(Slot::default());
+        let slot = Arc::new(AnswerSlot::default());
         (
-            Waiter { answering: Answering(Some(slot.clone())), on_outcome: None },
-            Self(State::Pending(slot)),
+            Waiter { sender: AnswerSender(Some(slot.clone())), on_outcome: None },
+            Self(ReceiptState::Pending(slot)),
         )
     }
 
     /// Whether there is no answer yet.
     pub fn is_pending(&self) -> bool {
-        matches!(&self.0, State::Pending(slot) if !matches!(*slot.lock(), Content::Answered(_)))
+        matches!(&self.0, ReceiptState::Pending(slot) if !matches!(*slot.lock(), SlotState::Answered(_)))
     }
 
     /// Calls `act` with the answer, instead of awaiting it. If the answer is already there, this
@@ -99,14 +99,14 @@ impl Receipt {
     /// block that task.
     pub fn act(self, act: impl FnOnce(Answer) + Send + 'static) {
         let answer = match self.0 {
-            State::Answered(answer) => answer,
-            State::AtOnce => Ok(Outcome::Applied),
-            State::Pending(slot) => {
+            ReceiptState::Answered(answer) => answer,
+            ReceiptState::AtOnce => Ok(Outcome::Applied),
+            ReceiptState::Pending(slot) => {
                 let mut content = slot.lock();
                 match &*content {
-                    Content::Answered(answer) => answer.clone(),
-                    Content::Awaited(_) | Content::Open | Content::Callback(_) => {
-                        *content = Content::Callback(Box::new(act));
+                    SlotState::Answered(answer) => answer.clone(),
+                    SlotState::Awaited(_) | SlotState::Open | SlotState::Callback(_) => {
+                        *content = SlotState::Callback(Box::new(act));
                         return;
                     }
                 }
@@ -118,10 +118,10 @@ impl Receipt {
 
 /// Shared by a receipt and its waiter.
 #[derive(Default)]
-struct Slot(Mutex<Content>);
+struct AnswerSlot(Mutex<SlotState>);
 
 #[derive(Default)]
-enum Content {
+enum SlotState {
     #[default]
     Open,
     Awaited(Waker),
@@ -131,37 +131,37 @@ enum Content {
 
 type Callback = Box<dyn FnOnce(Answer) + Send>;
 
-impl Slot {
+impl AnswerSlot {
     fn answer(&self, answer: Answer) {
-        let before = mem::replace(&mut *self.lock(), Content::Answered(answer.clone()));
+        let before = mem::replace(&mut *self.lock(), SlotState::Answered(answer.clone()));
         match before {
-            Content::Awaited(waker) => waker.wake(),
+            SlotState::Awaited(waker) => waker.wake(),
             // The callback belongs to one caller. Its panic must not stop the task that answers.
-            Content::Callback(act) => {
+            SlotState::Callback(act) => {
                 if catch_unwind(AssertUnwindSafe(|| act(answer))).is_err() {
                     error!("what was to follow an agreement panicked");
                 }
             }
             // Nobody awaits the receipt yet, or it was dropped.
-            Content::Open | Content::Answered(_) => {}
+            SlotState::Open | SlotState::Answered(_) => {}
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Content> {
+    fn lock(&self) -> MutexGuard<'_, SlotState> {
         self.0.lock().expect("nothing panics while it holds a receipt")
     }
 }
 
-impl fmt::Debug for Slot {
+impl fmt::Debug for AnswerSlot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Slot").finish_non_exhaustive()
+        f.debug_struct("AnswerSlot").finish_non_exhaustive()
     }
 }
 
 /// Answers a slot once. Dropping this answers with `Timeout`.
-struct Answering(Option<Arc<Slot>>);
+struct AnswerSender(Option<Arc<AnswerSlot>>);
 
-impl Answering {
+impl AnswerSender {
     fn answer(mut self, answer: Answer) {
         if let Some(slot) = self.0.take() {
             slot.answer(answer);
@@ -169,7 +169,7 @@ impl Answering {
     }
 }
 
-impl Drop for Answering {
+impl Drop for AnswerSender {
     /// A waiter is dropped without an answer only when the node stops.
     fn drop(&mut self) {
         if let Some(slot) = self.0.take() {
@@ -183,22 +183,22 @@ impl Future for Receipt {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         match &mut self.0 {
-            State::Answered(answer) => Poll::Ready(answer.clone()),
-            State::AtOnce => coop::poll_proceed(context).map(|budget| {
+            ReceiptState::Answered(answer) => Poll::Ready(answer.clone()),
+            ReceiptState::AtOnce => coop::poll_proceed(context).map(|budget| {
                 budget.made_progress();
                 Ok(Outcome::Applied)
             }),
-            State::Pending(slot) => {
+            ReceiptState::Pending(slot) => {
                 let budget = ready!(coop::poll_proceed(context));
                 let mut content = slot.lock();
                 match &*content {
-                    Content::Answered(answer) => {
+                    SlotState::Answered(answer) => {
                         budget.made_progress();
                         return Poll::Ready(answer.clone());
                     }
-                    Content::Awaited(waker) if waker.will_wake(context.waker()) => {}
-                    Content::Awaited(_) | Content::Open | Content::Callback(_) => {
-                        *content = Content::Awaited(context.waker().clone());
+                    SlotState::Awaited(waker) if waker.will_wake(context.waker()) => {}
+                    SlotState::Awaited(_) | SlotState::Open | SlotState::Callback(_) => {
+                        *content = SlotState::Awaited(context.waker().clone());
                     }
                 }
                 Poll::Pending
@@ -214,7 +214,7 @@ type OnOutcome = Box<dyn FnOnce(&Answer) + Send>;
 
 /// Answers one [`Receipt`].
 pub struct Waiter {
-    answering: Answering,
+    sender: AnswerSender,
     on_outcome: Option<OnOutcome>,
 }
 
@@ -228,7 +228,7 @@ impl Waiter {
         if let Some(on_outcome) = self.on_outcome {
             on_outcome(&answer);
         }
-        self.answering.answer(answer);
+        self.sender.answer(answer);
     }
 }
 
@@ -249,8 +249,8 @@ mod tests {
         let (waiter, mut receipt) = Receipt::pending();
         assert!(receipt.is_pending());
         assert!(futures_util::poll!(&mut receipt).is_pending());
-        let answering = async { waiter.answer(Err(ProposeError::Draining)) };
-        let (answer, ()) = tokio::join!(&mut receipt, answering);
+        let sender = async { waiter.answer(Err(ProposeError::Draining)) };
+        let (answer, ()) = tokio::join!(&mut receipt, sender);
         assert_eq!(answer, Err(ProposeError::Draining));
         assert!(!receipt.is_pending());
         let (dropped, receipt) = Receipt::pending();

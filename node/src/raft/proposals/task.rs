@@ -14,15 +14,15 @@ use tracing::{debug, warn};
 use super::ProposalQueue;
 use super::awaited::PendingWaiter;
 use super::batcher::Batcher;
-use super::leader_client::{Failed, Propose};
-use super::queue::{Queue, Queued};
+use super::leader_client::{AttemptError, Propose};
+use super::queue::{ChangeQueue, QueuedChange};
 use super::receipt::ProposeError;
 use crate::metrics;
-use crate::raft::apply::deliveries::{Deliveries, Registration};
+use crate::raft::apply::deliveries::{Deliveries, OwnRegistration};
 use crate::raft::lifecycle::planted::PlantedBug;
 use crate::raft::membership::cluster_clock::Clock;
 use crate::raft::network::wire::encode_proposal;
-use crate::raft::types::Applied;
+use crate::raft::types::ProposalResult;
 use crate::state::{Incarnation, NodeId, Owner, Proposal};
 
 /// After this time without an answer, the task proposes the same bytes again, perhaps to another
@@ -32,9 +32,9 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Takes changes from the queue and proposes them. One proposal is in flight at a time.
 pub(crate) struct ProposeTask<P> {
     me: NodeId,
-    queue: Arc<Queue>,
+    queue: Arc<ChangeQueue>,
     deliveries: Arc<Deliveries>,
-    registration: watch::Receiver<Registration>,
+    registration: watch::Receiver<OwnRegistration>,
     batcher: Arc<Batcher>,
     leader: P,
     /// Returns milliseconds since the Unix epoch.
@@ -142,7 +142,7 @@ impl<P: Propose> ProposeTask<P> {
     }
 
     /// Gives the changes their sequence numbers, registers their waiters, and encodes the proposal.
-    fn number_batch(&mut self, incarnation: Incarnation, batch: Vec<Queued>) -> InFlight {
+    fn number_batch(&mut self, incarnation: Incarnation, batch: Vec<QueuedChange>) -> InFlight {
         if self.incarnation != incarnation {
             self.incarnation = incarnation;
             self.next_seq = 1;
@@ -152,7 +152,7 @@ impl<P: Propose> ProposeTask<P> {
         let deadline = batch.last().expect("a batch has changes").deadline;
         let mut awaited = VecDeque::with_capacity(batch.len());
         let mut changes = Vec::with_capacity(batch.len());
-        for Queued { change, waiter, deadline, .. } in batch {
+        for QueuedChange { change, waiter, deadline, .. } in batch {
             awaited.push_back(waiter.map(|waiter| PendingWaiter { waiter, deadline }));
             changes.push(change);
         }
@@ -198,10 +198,10 @@ impl<P: Propose> ProposeTask<P> {
                 ControlFlow::Continue(result) => result,
             };
             match result {
-                Ok(applied) if !applied.refused => return ProposalEnd::Applied,
+                Ok(result) if !result.refused => return ProposalEnd::Applied,
                 Ok(_) => return self.wait_after_refusal(batch).await,
-                Err(Failed::NotSent) => {}
-                Err(Failed::Unknown) => sent = true,
+                Err(AttemptError::NotSent) => {}
+                Err(AttemptError::Unknown) => sent = true,
             }
             if !overdue && Instant::now() >= batch.deadline {
                 overdue = true;
@@ -219,7 +219,7 @@ impl<P: Propose> ProposeTask<P> {
         batch: &InFlight,
         again: bool,
         is_overdue: bool,
-    ) -> ControlFlow<ProposalEnd, Result<Applied, Failed>> {
+    ) -> ControlFlow<ProposalEnd, Result<ProposalResult, AttemptError>> {
         let latest = Instant::now() + ATTEMPT_TIMEOUT;
         let until = if is_overdue { latest } else { latest.min(batch.deadline) };
         let attempt = self.leader.propose(batch.bytes.clone(), batch.changes, again, until);
@@ -256,10 +256,10 @@ impl<P: Propose> ProposeTask<P> {
 
 /// Resolves once this node's own log shows the outcome of the proposal.
 async fn outcome_in_log(
-    registration: &mut watch::Receiver<Registration>,
+    registration: &mut watch::Receiver<OwnRegistration>,
     batch: &InFlight,
 ) -> ProposalEnd {
-    let known = |registration: &Registration| {
+    let known = |registration: &OwnRegistration| {
         registration.live != Some(batch.incarnation) || registration.last_seq >= batch.last_seq
     };
     match registration.wait_for(known).await {

@@ -10,13 +10,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::batcher::Batcher;
 use super::batching::Destination;
-use super::leader_client::{Failed, Propose};
+use super::leader_client::{AttemptError, Propose};
 use super::queue::{MAX_CHANGE_BYTES, MAX_DEFERRAL};
 use super::*;
-use crate::raft::apply::deliveries::{Deliveries, Registration};
+use crate::raft::apply::deliveries::{Deliveries, OwnRegistration};
 use crate::raft::apply::view::AgreedLevel;
 use crate::raft::network::wire::decode_proposal;
-use crate::raft::types::Applied;
+use crate::raft::types::ProposalResult;
 use crate::state::{
     Incarnation, NodeId, Outcome, Pid, Proposal, Rooms, SessionId, SocketUp, State,
 };
@@ -100,7 +100,7 @@ impl Propose for Fake {
         _changes: u32,
         again: bool,
         until: Instant,
-    ) -> Result<Applied, Failed> {
+    ) -> Result<ProposalResult, AttemptError> {
         let does = {
             let mut world = self.world.lock().unwrap();
             world.attempts += 1;
@@ -117,17 +117,17 @@ impl Propose for Fake {
             does
         };
         match does {
-            Leader::Commits => Ok(Applied::default()),
-            Leader::CommitsSilently | Leader::Loses => Err(Failed::Unknown),
-            Leader::Refuses => Ok(Applied { refused: true }),
+            Leader::Commits => Ok(ProposalResult::default()),
+            Leader::CommitsSilently | Leader::Loses => Err(AttemptError::Unknown),
+            Leader::Refuses => Ok(ProposalResult { refused: true }),
             Leader::Absent => {
                 let pause = Instant::now() + Duration::from_millis(50);
                 tokio::time::sleep_until(pause.min(until)).await;
-                Err(Failed::NotSent)
+                Err(AttemptError::NotSent)
             }
             Leader::Hangs => {
                 tokio::time::sleep_until(until).await;
-                Err(Failed::Unknown)
+                Err(AttemptError::Unknown)
             }
         }
     }
@@ -179,7 +179,7 @@ fn bench_with(plan: &[Leader], otherwise: Leader, limits: QueueLimits) -> Bench 
     };
     let fake = Fake { world: Arc::new(Mutex::new(world)), deliveries: deliveries.clone() };
     let proposals = ProposalQueue::new(limits, AgreedLevel::default());
-    deliveries.registration.send_replace(Registration { live: Some(INCARNATION), last_seq: 0 });
+    deliveries.registration.send_replace(OwnRegistration { live: Some(INCARNATION), last_seq: 0 });
     proposals.open();
     let stop = CancellationToken::new();
     let batcher = Arc::new(Batcher::new(Duration::from_millis(1)));
@@ -431,9 +431,9 @@ async fn changes_fail_when_their_incarnation_ends() {
     // The apply task finds that the cluster has declared this node dead.
     let deliveries = &bench.fake.deliveries;
     deliveries.awaited.fail_all(ProposeError::NoQuorum);
-    deliveries.registration.send_replace(Registration::default());
+    deliveries.registration.send_replace(OwnRegistration::default());
     assert_eq!(receipt.await, Err(ProposeError::NoQuorum));
-    deliveries.registration.send_replace(Registration { live: Some(50), last_seq: 0 });
+    deliveries.registration.send_replace(OwnRegistration { live: Some(50), last_seq: 0 });
     let _again = bench.proposals.propose(change(1));
     tokio::time::sleep(Duration::from_millis(1)).await;
     let world = bench.world();

@@ -15,7 +15,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::MissedTickBehavior;
 use tracing::debug;
 
-use super::log::Gauge;
+use super::log::LogGauge;
 use crate::raft::apply::state_machine::Consensus;
 use crate::random;
 
@@ -46,14 +46,14 @@ impl SnapshotSize {
 
 /// The length of the log after the last snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Length {
+struct LogLength {
     entries: u64,
     bytes: u64,
 }
 
 /// How long the log may become before the next snapshot.
 #[derive(Clone, Copy, Debug)]
-struct Limits {
+struct SnapshotThreshold {
     entries: u64,
     /// Which part of the limits counts, in 1,024ths: from three quarters to all. Each node draws
     /// this anew for each snapshot, so that nodes with the same log take their snapshots at
@@ -61,14 +61,14 @@ struct Limits {
     parts: u64,
 }
 
-impl Limits {
+impl SnapshotThreshold {
     fn draw(entries: u64) -> Self {
         Self { entries, parts: 1024 - random::number() % 256 }
     }
 
     /// Whether a snapshot is due. `snapshot_bytes`: the size of the last snapshot.
-    fn are_reached(self, log: Length, snapshot_bytes: u64) -> bool {
-        let Length { entries, bytes } = log;
+    fn is_reached(self, log: LogLength, snapshot_bytes: u64) -> bool {
+        let LogLength { entries, bytes } = log;
         let reaches = |count: u64, limit: u64| {
             u128::from(count) * 1024 >= u128::from(limit) * u128::from(self.parts)
         };
@@ -82,7 +82,7 @@ impl Limits {
 #[derive(Debug)]
 pub(crate) struct Compaction {
     pub(crate) consensus: Consensus,
-    pub(crate) log: Gauge,
+    pub(crate) log: LogGauge,
     pub(crate) snapshot_size: SnapshotSize,
     /// The number of log entries between two snapshots of a small state.
     pub(crate) interval: u64,
@@ -93,10 +93,10 @@ impl Compaction {
         let metrics = self.consensus.data_metrics();
         let mut ticks = tokio::time::interval(INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut limits = Limits::draw(self.interval);
+        let mut threshold = SnapshotThreshold::draw(self.interval);
         let mut snapshot = None;
         // `length` has the entries after the snapshot, up to before `counted`.
-        let (mut length, mut counted) = (Length::default(), 0);
+        let (mut length, mut counted) = (LogLength::default(), 0);
         loop {
             ticks.tick().await;
             // Copied at once, because a borrowed metric blocks openraft's core.
@@ -106,8 +106,8 @@ impl Compaction {
                     self.purge(before.index).await;
                 }
                 snapshot = now.snapshot;
-                limits = Limits::draw(self.interval);
-                length = Length::default();
+                threshold = SnapshotThreshold::draw(self.interval);
+                length = LogLength::default();
                 counted = snapshot.map_or(0, |id| id.index + 1);
             }
             let end = now.last_applied.map_or(0, |id| id.index + 1);
@@ -117,7 +117,7 @@ impl Compaction {
             length.entries += end - counted;
             length.bytes += self.log.bytes(counted, end);
             counted = end;
-            if limits.are_reached(length, self.snapshot_size.get()) {
+            if threshold.is_reached(length, self.snapshot_size.get()) {
                 debug!(?length, "a snapshot is due");
                 // openraft does nothing if it is taking a snapshot already. An error says that
                 // consensus has ended.
@@ -140,8 +140,8 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     fn is_due(entries: u64, bytes: u64, snapshot_bytes: u64) -> bool {
-        let limits = Limits { entries: 10_000, parts: 1024 };
-        limits.are_reached(Length { entries, bytes }, snapshot_bytes)
+        let threshold = SnapshotThreshold { entries: 10_000, parts: 1024 };
+        threshold.is_reached(LogLength { entries, bytes }, snapshot_bytes)
     }
 
     #[test]
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn nodes_draw_limits_of_three_quarters_to_all_of_the_interval() {
-        let drawn: Vec<u64> = (0..100).map(|_| Limits::draw(10_000).parts).collect();
+        let drawn: Vec<u64> = (0..100).map(|_| SnapshotThreshold::draw(10_000).parts).collect();
         assert!(drawn.iter().all(|parts| (769..=1024).contains(parts)));
         assert!(drawn.iter().any(|parts| parts != &drawn[0]));
     }

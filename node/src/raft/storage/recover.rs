@@ -12,7 +12,7 @@ use super::inspect::{Entries, NodeData, read};
 use super::{LOG_DIRECTORY, SNAPSHOT_DIRECTORY, Storage};
 use crate::raft::config::Durability;
 use crate::raft::lifecycle::start_options::StartError;
-use crate::raft::types::{Member, Membership, Snapshot, SnapshotMeta, StoredMembership, Vote};
+use crate::raft::types::{MemberInfo, Membership, Snapshot, SnapshotMeta, StoredMembership, Vote};
 use crate::random;
 
 /// The directory for the data that the node had before the recovery.
@@ -59,7 +59,8 @@ async fn begin(directory: &Path, data: &NodeData) -> io::Result<()> {
     let (Some(last), Some(node)) = (data.last, data.state.node(data.identity.node)) else {
         return Err(io::Error::other("this node was never a member of a cluster"));
     };
-    let member = Member { name: node.up.name.to_string(), address: node.up.address.to_string() };
+    let member =
+        MemberInfo { name: node.up.name.to_string(), address: node.up.address.to_string() };
     // The node's old id belongs to the old cluster.
     let identity = Identity { cluster: random::number() | 1, joined: true, ..Identity::new(None) };
     let me = identity.node;

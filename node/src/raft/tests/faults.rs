@@ -250,8 +250,8 @@ async fn failed_proposal_without_a_leader_pauses_before_it_returns() {
     let own = Lead { leader: Some((shared.me, shared.member.clone())), ..Lead::default() };
     for lead in [Lead::default(), own] {
         let (_, closed) = watch::channel(lead);
-        let (directory, consensus) = (shared.directory.clone(), shared.consensus.clone());
-        let mut proposer = LeaderClient::new(directory, consensus, closed);
+        let (client_pool, consensus) = (shared.client_pool.clone(), shared.consensus.clone());
+        let mut proposer = LeaderClient::new(client_pool, consensus, closed);
         // The first attempt may still see the leader from before the end.
         for _ in 0..2 {
             let began = Instant::now();

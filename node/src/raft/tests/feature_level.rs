@@ -12,7 +12,7 @@ use tonic::Code;
 use super::harness::{Machines, eventually, packet, start_raft};
 use crate::raft::network::node_clients::FEATURE_LEVEL_KEY;
 use crate::raft::storage::log::LogStore;
-use crate::raft::types::{Data, Entry, LogId, TypeConfig};
+use crate::raft::types::{EncodedProposal, Entry, LogId, TypeConfig};
 use crate::state::{FeatureLevel, Outcome};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -95,7 +95,7 @@ async fn log_with_an_unknown_change_ends_the_node_and_names_the_reason() {
     let unknown = Bytes::from_static(&[0x2a, 0x03, 0x9a, 0x06, 0x00]);
     let log_id = LogId::new_term_index(1, log.last_index().unwrap() + 1);
     let (sender, written) = TypeConfig::oneshot();
-    let entry = Entry { log_id, payload: EntryPayload::Normal(Data(unknown)) };
+    let entry = Entry { log_id, payload: EntryPayload::Normal(EncodedProposal(unknown)) };
     log.append([entry], IOFlushed::signal(sender)).await.unwrap();
     written.await.unwrap().unwrap();
     drop(log);

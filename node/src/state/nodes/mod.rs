@@ -44,7 +44,7 @@ impl NodeStatus {
 }
 
 /// The result of a registration.
-pub(super) struct Registration {
+pub(super) struct RegistrationResult {
     pub(super) outcome: Outcome,
     /// The new incarnation. None if the process had already registered and repeated its request.
     pub(super) new: Option<Owner>,
@@ -54,11 +54,11 @@ pub(super) struct Registration {
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Nodes {
+pub(super) struct NodeTable {
     rows: OrdMap<NodeId, Node>,
 }
 
-impl Nodes {
+impl NodeTable {
     /// The node's incarnation, unless it is down or unknown.
     pub(super) fn alive(&self, node: NodeId) -> Option<Incarnation> {
         let row = self.rows.get(&node)?;
@@ -79,7 +79,7 @@ impl Nodes {
         }
     }
 
-    pub(super) fn register(&mut self, node: NodeId, up: NodeUp, index: u64) -> Registration {
+    pub(super) fn register(&mut self, node: NodeId, up: NodeUp, index: u64) -> RegistrationResult {
         let before = self.rows.get(&node);
         if let Some(row) = before
             && row.up.boot == up.boot
@@ -87,7 +87,7 @@ impl Nodes {
         {
             let outcome =
                 Outcome::Registered { incarnation: row.incarnation, last_seq: row.previous_seq };
-            return Registration { outcome, new: None, ended: None };
+            return RegistrationResult { outcome, new: None, ended: None };
         }
         let previous_seq = before.map_or(0, |row| row.last_seq);
         let ended = self.alive(node).map(|incarnation| Owner { node, incarnation });
@@ -100,7 +100,7 @@ impl Nodes {
         };
         self.rows.insert(node, row);
         let outcome = Outcome::Registered { incarnation: index, last_seq: previous_seq };
-        Registration { outcome, new: Some(Owner { node, incarnation: index }), ended }
+        RegistrationResult { outcome, new: Some(Owner { node, incarnation: index }), ended }
     }
 
     pub(super) fn set_status(&mut self, owner: Owner, status: NodeStatus) {

@@ -15,7 +15,7 @@ use imbl::{OrdSet, Vector};
 use smallvec::SmallVec;
 
 use crate::state::State;
-use crate::state::apply::Proposer;
+use crate::state::apply::ChangeContext;
 use crate::state::change::id::{SessionId, SocketId};
 use crate::state::change::{Change, Namespace, NodeId, Outcome, Owner};
 use crate::state::sockets::SocketRow;
@@ -157,8 +157,8 @@ impl State {
         (old > 0).then(|| Change::DepartedTold { end: self.departures.first + old })
     }
 
-    pub(in crate::state) fn add_orphan_listener(&mut self, by: Proposer) -> Outcome {
-        self.departures.listeners.insert(by.owner);
+    pub(in crate::state) fn add_orphan_listener(&mut self, context: ChangeContext) -> Outcome {
+        self.departures.listeners.insert(context.owner);
         Outcome::Applied
     }
 

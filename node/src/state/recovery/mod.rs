@@ -18,7 +18,7 @@ pub(super) mod stays;
 use std::sync::Arc;
 
 use super::State;
-use super::apply::{Effects, Proposer};
+use super::apply::{ChangeContext, Effects};
 use super::change::id::{SessionId, SocketId};
 use super::change::{
     Change, Effect, LogPosition, Namespace, Outcome, Owner, Packet, Recovered, Rooms, SessionValue,
@@ -28,14 +28,14 @@ use super::sessions::SessionBits;
 use super::sockets::SocketRow;
 use super::sockets::rooms::SocketBits;
 use departures::Departure;
-use packets::{KeptPacket, Window};
+use packets::{KeptPacket, RecoveryWindow};
 use stays::KeptSocket;
 
 /// The packets that a socket missed, as its claim found them. It computes the list only when
 /// [`packets`](Self::packets) is called.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Backlog {
-    window: Arc<Window>,
+    window: Arc<RecoveryWindow>,
     kept: Arc<KeptSocket>,
     socket: SocketBits,
     from: LogPosition,
@@ -102,12 +102,12 @@ impl State {
     }
 
     /// Starts to keep packets for a new socket, if it is recoverable.
-    pub(super) fn keep_socket(&mut self, by: Proposer, up: &SocketUp) {
+    pub(super) fn keep_socket(&mut self, context: ChangeContext, up: &SocketUp) {
         let Some(terms) = up.recovery else { return };
         let id = up.socket.to_bits();
-        let mut kept = KeptSocket { start: by.place, ..KeptSocket::default() };
+        let mut kept = KeptSocket { start: context.place, ..KeptSocket::default() };
         for room in self.sockets.get(&id).into_iter().flat_map(|row| row.rooms.iter()) {
-            kept.join(room.clone(), by.place);
+            kept.join(room.clone(), context.place);
         }
         let namespace = self.sockets.get(&id).map(|row| row.home.namespace.clone());
         let namespace = namespace.unwrap_or_else(|| up.namespace.clone());
@@ -128,14 +128,14 @@ impl State {
     /// Keeps a packet for clients that come back. It also matters to sockets that are still
     /// connected: a client can miss packets before its node notices the loss. Packets that expect
     /// an ack are never replayed.
-    pub(super) fn keep_packet(&mut self, by: Proposer, packet: &Packet) {
+    pub(super) fn keep_packet(&mut self, context: ChangeContext, packet: &Packet) {
         if packet.ack.is_some() || self.windows.is_empty() {
             return;
         }
         let Some(window) = self.windows.get_mut(&packet.namespace) else { return };
         let sockets = &self.sockets;
         let is_room = |room: &str| sockets.room(&packet.namespace, room).is_some();
-        Arc::make_mut(window).push(by.place, by.stamp_ms, packet, is_room);
+        Arc::make_mut(window).push(context.place, context.stamp_ms, packet, is_room);
     }
 
     /// Records which of the rooms the socket is now in, and which it has left.
@@ -238,7 +238,7 @@ impl State {
     /// the socket ends.
     pub(super) fn socket_detached(
         &mut self,
-        by: Proposer,
+        context: ChangeContext,
         socket: SocketId,
         claim: u64,
         data: Option<&str>,
@@ -247,12 +247,12 @@ impl State {
         let id = socket.to_bits();
         let Some(kept) = self.kept(&id) else { return Outcome::UnknownSocket };
         if kept.is_disconnected {
-            return self.socket_gone(by, socket, claim, effects);
+            return self.socket_gone(context, socket, claim, effects);
         }
-        if !self.owns(by, &id) || kept.claim != claim {
+        if !self.owns(context, &id) || kept.claim != claim {
             return Outcome::UnknownSocket;
         }
-        self.detach(&id, by.stamp_ms, data);
+        self.detach(&id, context.stamp_ms, data);
         Outcome::Applied
     }
 
@@ -264,7 +264,7 @@ impl State {
     /// connection.
     pub(super) fn socket_claim(
         &mut self,
-        by: Proposer,
+        context: ChangeContext,
         claim: &SocketClaim,
         effects: &mut Effects,
     ) -> Outcome {
@@ -274,11 +274,11 @@ impl State {
             return Outcome::UnknownSocket;
         };
         let Some(kept) = window.kept(&id) else { return Outcome::UnknownSocket };
-        let is_forged = row.pid != claim.pid.to_bits() || claim.offset > by.place;
+        let is_forged = row.pid != claim.pid.to_bits() || claim.offset > context.place;
         if is_forged || kept.is_disconnected || row.home.namespace != claim.namespace {
             return Outcome::UnknownSocket;
         }
-        if claim.renews && kept.claim == claim.key && row.home.owner == by.owner {
+        if claim.renews && kept.claim == claim.key && row.home.owner == context.owner {
             // The node has asked twice.
             return Outcome::Applied;
         }
@@ -296,20 +296,20 @@ impl State {
             });
         }
         if window.has_gap(&id, kept, from) {
-            self.give_up(&id, by.stamp_ms, Departure::WindowEnded);
+            self.give_up(&id, context.stamp_ms, Departure::WindowEnded);
             return Outcome::Lost;
         }
-        self.sockets.hand_over(&id, by.owner);
+        self.sockets.hand_over(&id, context.owner);
         let window = self.windows.get_mut(&claim.namespace).expect("it was looked at");
         let data = Arc::make_mut(window).attach(&id, claim.key);
-        effects.push(self.recovered(by, claim, from, data));
+        effects.push(self.recovered(context, claim, from, data));
         Outcome::Applied
     }
 
     /// The effect of a successful claim.
     fn recovered(
         &self,
-        by: Proposer,
+        context: ChangeContext,
         claim: &SocketClaim,
         from: LogPosition,
         data: Option<Arc<str>>,
@@ -320,7 +320,7 @@ impl State {
         let session = self.sessions.get(&row.session).map(|session| session.value.clone());
         Effect::SocketRecovered {
             namespace: row.home.namespace.clone(),
-            owner: by.owner,
+            owner: context.owner,
             recovered: Box::new(Recovered {
                 socket: claim.socket,
                 claim: claim.key,
@@ -353,15 +353,19 @@ impl State {
 
     /// Removes packets and detached sockets that are older than the window. The proposer is the
     /// leader, and its clock decides.
-    pub(super) fn window_expired(&mut self, by: Proposer, namespace: &Namespace) -> Outcome {
+    pub(super) fn window_expired(
+        &mut self,
+        context: ChangeContext,
+        namespace: &Namespace,
+    ) -> Outcome {
         let Some(window) = self.windows.get_mut(namespace) else { return Outcome::Applied };
         let sockets = &self.sockets;
         let is_room = |room: &str| sockets.room(namespace, room).is_some();
         let window = Arc::make_mut(window);
-        window.evict_overdue(by.stamp_ms, MAX_EXPIRED, is_room);
-        let overdue: Vec<_> = window.overdue(by.stamp_ms).take(MAX_EXPIRED).collect();
+        window.evict_overdue(context.stamp_ms, MAX_EXPIRED, is_room);
+        let overdue: Vec<_> = window.overdue(context.stamp_ms).take(MAX_EXPIRED).collect();
         for id in overdue {
-            self.give_up(&id, by.stamp_ms, Departure::WindowEnded);
+            self.give_up(&id, context.stamp_ms, Departure::WindowEnded);
         }
         Outcome::Applied
     }
@@ -372,7 +376,7 @@ fn window_of<'a>(
     windows: &'a mut super::Windows,
     row: &SocketRow,
     id: &SocketBits,
-) -> Option<&'a mut Window> {
+) -> Option<&'a mut RecoveryWindow> {
     // `get_mut` copies the row if the state has clones, so it is called only if there is something
     // to change.
     if windows.get(&row.home.namespace).is_none_or(|window| window.kept(id).is_none()) {

@@ -5,8 +5,8 @@
 //! rooms and session at the packet's log position. A packet therefore costs the same for any number
 //! of recipients.
 //!
-//! Packets are found by room (see [`Channel`]). Each room remembers its last evicted packets. A
-//! client that missed none of them can come back, however many packets for other rooms are gone.
+//! Packets are found by room (see [`PacketChannel`]). Each room remembers its last evicted packets.
+//! A client that missed none of them can come back, however many packets for other rooms are gone.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -25,8 +25,8 @@ use crate::state::sockets::rooms::SocketBits;
 /// number of small packets.
 pub const KEPT_PACKET_BYTES: u64 = 320;
 
-/// The maximum number of consecutive packets that [`Window::last_packet_in`] skips because they
-/// exclude the socket.
+/// The maximum number of consecutive packets that [`RecoveryWindow::last_packet_in`] skips because
+/// they exclude the socket.
 const MAX_EXCLUDING: usize = 64;
 
 /// A kept packet. It is a copy, so that it does not keep its log entry in memory.
@@ -82,18 +82,18 @@ impl KeptPacket {
 
 /// The recovery window of one namespace. It exists while the namespace has recoverable sockets.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(in crate::state) struct Window {
+pub(in crate::state) struct RecoveryWindow {
     pub(in crate::state) terms: RecoveryTerms,
     packets: Vector<Arc<KeptPacket>>,
     /// The number of the first packet in `packets`. The others follow without a gap.
     first: u64,
     bytes: u64,
     /// Packets to all sockets.
-    all: Channel,
+    all: PacketChannel,
     /// Packets to all sockets with a matching session.
-    filtered: Channel,
+    filtered: PacketChannel,
     /// Packets to rooms. The channel of a room exists while the room has members or kept packets.
-    rooms: OrdMap<Arc<str>, Channel>,
+    rooms: OrdMap<Arc<str>, PacketChannel>,
     sockets: OrdMap<SocketBits, Arc<KeptSocket>>,
     /// The detached sockets, each with the time at which it lost its connection.
     detached: OrdSet<(u64, SocketBits)>,
@@ -106,7 +106,7 @@ pub(in crate::state) struct Window {
 
 /// The packets to one room, or to all sockets.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(in crate::state) struct Channel {
+pub(in crate::state) struct PacketChannel {
     /// The position of the channel's first packet.
     pub(in crate::state) since: LogPosition,
     /// The numbers of the packets that are still kept, ascending.
@@ -142,7 +142,7 @@ impl Evicted {
     }
 }
 
-impl Window {
+impl RecoveryWindow {
     /// An empty window from a snapshot. The caller then adds its packets, sockets and channels, in
     /// this order.
     pub(in crate::state) fn restored(terms: RecoveryTerms, latest_ms: u64, first: u64) -> Self {
@@ -316,14 +316,14 @@ impl Window {
         &mut self,
         target: &Target,
         place: LogPosition,
-        mut visit: impl FnMut(&mut Channel),
+        mut visit: impl FnMut(&mut PacketChannel),
     ) {
         if target.rooms.is_empty() {
             return visit(if target.filter.is_some() { &mut self.filtered } else { &mut self.all });
         }
         for room in &target.rooms {
             if !self.rooms.contains_key(&**room) {
-                let channel = Channel { since: place, ..Channel::default() };
+                let channel = PacketChannel { since: place, ..PacketChannel::default() };
                 self.rooms.insert((**room).into(), channel);
             }
             visit(self.rooms.get_mut(&**room).expect("it was there or inserted"));
@@ -375,7 +375,7 @@ impl Window {
         room.parse::<SocketId>().is_ok_and(|id| self.sockets.contains_key(&id.to_bits()))
     }
 
-    pub(in crate::state) fn channels(&self) -> impl Iterator<Item = (&str, &Channel)> {
+    pub(in crate::state) fn channels(&self) -> impl Iterator<Item = (&str, &PacketChannel)> {
         self.rooms.iter().map(|(room, channel)| (&**room, channel))
     }
 
@@ -397,7 +397,7 @@ impl Window {
         evicted: Evicted,
     ) {
         let kept = self.rooms.get(room).map(|channel| channel.kept.clone()).unwrap_or_default();
-        self.rooms.insert(room.into(), Channel { since, kept, evicted });
+        self.rooms.insert(room.into(), PacketChannel { since, kept, evicted });
     }
 
     /// The position of the last packet to a room that does not exclude `socket`. The packet may be

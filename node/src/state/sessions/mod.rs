@@ -82,7 +82,7 @@ pub fn next_revision(before: u64, mark: u64) -> u64 {
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Sessions {
+pub(super) struct SessionTable {
     rows: OrdMap<SessionBits, Session>,
     /// Each socket with its session, also if the session has no row.
     sockets: OrdSet<(SessionBits, SocketBits)>,
@@ -91,7 +91,7 @@ pub(super) struct Sessions {
     index: SessionIndex,
 }
 
-impl Sessions {
+impl SessionTable {
     /// Writes a value if the session's revision is `expected`. `mark` identifies the write, as in
     /// [`next_revision`].
     pub(super) fn put(

@@ -12,7 +12,7 @@ use crate::socketio::Payload;
 use crate::state::State;
 use crate::state::change::target::{SessionFilter, Target};
 use crate::state::change::{LogPosition, RecoveryTerms, SessionValue};
-use crate::state::recovery::packets::{Channel, Evicted, KeptPacket, Window};
+use crate::state::recovery::packets::{Evicted, KeptPacket, PacketChannel, RecoveryWindow};
 use crate::state::recovery::stays::{KeptSocket, Stay};
 use crate::state::sockets::rooms::SocketBits;
 
@@ -44,7 +44,7 @@ impl State {
         window: proto::Window,
     ) -> Result<(), DecodeError> {
         let terms = RecoveryTerms { max_age_ms: window.max_age_ms, max_bytes: window.max_bytes };
-        let mut restored = Window::restored(terms, window.latest_ms, window.first);
+        let mut restored = RecoveryWindow::restored(terms, window.latest_ms, window.first);
         for packet in window.packets {
             restored.add(decode_packet(packet)?);
         }
@@ -169,7 +169,7 @@ fn decode_stay(stay: proto::Stay) -> Stay {
     }
 }
 
-fn encode_channel(room: &str, channel: &Channel) -> proto::Channel {
+fn encode_channel(room: &str, channel: &PacketChannel) -> proto::Channel {
     proto::Channel {
         room: room.to_owned(),
         since: Some(encode_place(channel.since)),

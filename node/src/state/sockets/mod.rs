@@ -44,7 +44,7 @@ pub const MAX_ROOMS: usize = 4096;
 type Rows = OrdMap<SocketBits, SocketRow>;
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Sockets {
+pub(super) struct SocketTable {
     rows: Rows,
     by_owner: OwnerIndex,
     /// The namespaces that have sockets.
@@ -59,7 +59,7 @@ struct NamespaceRow {
     rooms: RoomTable,
 }
 
-impl Sockets {
+impl SocketTable {
     /// Adds a socket without rooms. Returns false if the id already exists.
     pub(super) fn insert(
         &mut self,

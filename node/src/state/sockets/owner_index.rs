@@ -60,7 +60,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::state::sockets::Sockets;
+    use crate::state::sockets::SocketTable;
 
     proptest! {
         #[test]
@@ -68,7 +68,7 @@ mod tests {
             steps in prop::collection::vec((0..3, 0..3_u8, 0..3_u8, 0..3_u64), 0..60),
         ) {
             let owner = |node| Owner { node, incarnation: 1 };
-            let mut sockets = Sockets::default();
+            let mut sockets = SocketTable::default();
             for (action, prefix, rest, node) in steps {
                 let mut id = [rest; 15];
                 id[..8].fill(prefix);

@@ -19,7 +19,7 @@ pub(in crate::state) struct RoomTable {
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::state) struct RoomRow {
-    members: Members,
+    members: RoomMembers,
     nodes: CountByNode,
 }
 
@@ -84,16 +84,16 @@ impl RoomRow {
 
     pub(in crate::state) fn members(&self) -> impl Iterator<Item = &SocketBits> {
         let (few, many) = match &self.members {
-            Members::Few(few) => (Some(few.iter()), None),
-            Members::Many(many) => (None, Some(many.iter())),
+            RoomMembers::Few(few) => (Some(few.iter()), None),
+            RoomMembers::Many(many) => (None, Some(many.iter())),
         };
         few.into_iter().flatten().chain(many.into_iter().flatten())
     }
 
     pub(in crate::state) fn len(&self) -> usize {
         match &self.members {
-            Members::Few(few) => few.len(),
-            Members::Many(many) => many.len(),
+            RoomMembers::Few(few) => few.len(),
+            RoomMembers::Many(many) => many.len(),
         }
     }
 
@@ -105,25 +105,25 @@ impl RoomRow {
 /// A sorted set of sockets. Most rooms are small, and a tree would need several times as much
 /// memory.
 #[derive(Clone, Debug, PartialEq)]
-enum Members {
+enum RoomMembers {
     /// Up to [`FEW`] sockets.
     Few(SmallVec<[SocketBits; 1]>),
     Many(OrdSet<SocketBits>),
 }
 
-/// The maximum size of [`Members::Few`]. For larger sets, copying the slice costs more than copying
-/// a path of the tree.
+/// The maximum size of [`RoomMembers::Few`]. For larger sets, copying the slice costs more than
+/// copying a path of the tree.
 ///
 /// The size alone decides between the two forms, so that equal sets are also equal values.
 const FEW: usize = 32;
 
-impl Default for Members {
+impl Default for RoomMembers {
     fn default() -> Self {
         Self::Few(SmallVec::new())
     }
 }
 
-impl Members {
+impl RoomMembers {
     fn insert(&mut self, socket: SocketBits) {
         match self {
             Self::Few(few) => {

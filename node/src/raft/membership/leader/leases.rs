@@ -17,11 +17,11 @@ pub(crate) struct Leases {
     leading_since: Option<Instant>,
     /// When the leader last looked for leases that have run out.
     checked_at: Option<Instant>,
-    rows: BTreeMap<NodeId, Row>,
+    rows: BTreeMap<NodeId, GrantedLease>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Row {
+struct GrantedLease {
     incarnation: Incarnation,
     until: Instant,
     /// When the leader last proposed to declare the node dead.
@@ -56,13 +56,13 @@ impl Leases {
             return false;
         }
         let until = now + self.lease;
-        let row = self.rows.entry(owner.node).or_insert(Row {
+        let row = self.rows.entry(owner.node).or_insert(GrantedLease {
             incarnation: owner.incarnation,
             until,
             down_proposed: None,
         });
         if row.incarnation != owner.incarnation {
-            *row = Row { incarnation: owner.incarnation, until, down_proposed: None };
+            *row = GrantedLease { incarnation: owner.incarnation, until, down_proposed: None };
         }
         // If the proposal failed and the node still lives, `expire` returns it again after another
         // lease.
@@ -77,7 +77,7 @@ impl Leases {
         if let Some(row) =
             self.rows.get_mut(&owner.node).filter(|r| r.incarnation == owner.incarnation)
         {
-            *row = Row { until: now + self.lease, down_proposed: None, ..*row };
+            *row = GrantedLease { until: now + self.lease, down_proposed: None, ..*row };
         }
     }
 
@@ -102,7 +102,7 @@ impl Leases {
         let mut expired = Vec::new();
         for owner in alive {
             // A node that the leader sees for the first time has just registered.
-            let first = Row {
+            let first = GrantedLease {
                 incarnation: owner.incarnation,
                 until: now.max(since) + self.lease,
                 down_proposed: None,

@@ -104,7 +104,7 @@ pub(crate) async fn join(
         let needs_feature_level = agreed.number();
         return Ok(proto::JoinReply { needs_feature_level, ..proto::JoinReply::default() });
     }
-    shared.directory.learn(node, &member.address);
+    shared.client_pool.learn(node, &member.address);
     let _change = shared.membership_change.lock().await;
     let changed = match shared.members().get(&node) {
         Some(known) if *known == member => {

@@ -14,7 +14,7 @@ use super::leader_notes::LeaderNotes;
 use super::voters::{MemberHealth, MembershipChange, VoterPlanner};
 use crate::raft::lifecycle::raft_shared::RaftShared;
 use crate::raft::lifecycle::runtime::every;
-use crate::raft::types::{Member, TypeConfig};
+use crate::raft::types::{MemberInfo, TypeConfig};
 use crate::state::{Change, NodeId, Owner, State};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -170,7 +170,7 @@ fn current_membership(shared: &RaftShared) -> Option<CurrentMembership> {
     let now = Instant::now();
     let view = shared.view.load();
     let notes = shared.notes();
-    let seen = |(node, member): (&NodeId, &Member)| {
+    let seen = |(node, member): (&NodeId, &MemberInfo)| {
         let owner = view.alive(*node).map(|incarnation| Owner { node: *node, incarnation });
         let waiting = owner.and_then(|owner| notes.waiting.get(&owner));
         MemberHealth {

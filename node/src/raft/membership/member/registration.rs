@@ -37,8 +37,11 @@ const REGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 const RENEW_PAUSE: Duration = Duration::from_millis(50);
 
 pub(crate) async fn run_member_tasks(shared: &RaftShared, stop: CancellationToken) {
-    let proposer =
-        LeaderClient::new(shared.directory.clone(), shared.consensus.clone(), shared.lead.clone());
+    let proposer = LeaderClient::new(
+        shared.client_pool.clone(),
+        shared.consensus.clone(),
+        shared.lead.clone(),
+    );
     tokio::select! {
         () = stay_registered(shared, proposer) => {}
         () = warn_of_duplicates(shared) => {}
@@ -195,7 +198,7 @@ pub(in crate::raft::membership) async fn ask_lease(
         until = until.min(shared.own_lease.until());
     }
     let mut client =
-        shared.directory.client(leader, &member.address, ConnectionKind::Requests).ok()?;
+        shared.client_pool.client(leader, &member.address, ConnectionKind::Requests).ok()?;
     let reply = tokio::time::timeout_at(until, client.renew(request)).await.ok()?.ok()?;
     let reply = reply.into_inner();
     if reply.clock_ms > 0 && reply.lease() != proto::Lease::NotLeader {

@@ -12,8 +12,8 @@ use proto::append_reply::Result as Reply;
 
 use super::WireError;
 use crate::raft::types::{
-    Data, Entry, LogId, Member, Membership, Payload, SnapshotMeta, StoredMembership, TypeConfig,
-    Vote,
+    EncodedProposal, Entry, LogId, MemberInfo, Membership, Payload, SnapshotMeta, StoredMembership,
+    TypeConfig, Vote,
 };
 
 fn log_id_to_wire(id: &LogId) -> proto::LogId {
@@ -35,12 +35,12 @@ pub(crate) fn vote_from_wire(ballot: Option<proto::Ballot>) -> Result<Vote, Wire
     Ok(Vote { leader_id, committed: ballot.committed })
 }
 
-pub(crate) fn member_to_wire(node: u64, member: &Member) -> proto::Member {
+pub(crate) fn member_to_wire(node: u64, member: &MemberInfo) -> proto::Member {
     proto::Member { node, name: member.name.clone(), address: member.address.clone() }
 }
 
-pub(crate) fn member_from_wire(member: proto::Member) -> (u64, Member) {
-    (member.node, Member { name: member.name, address: member.address })
+pub(crate) fn member_from_wire(member: proto::Member) -> (u64, MemberInfo) {
+    (member.node, MemberInfo { name: member.name, address: member.address })
 }
 
 pub(crate) fn membership_to_wire(membership: &Membership) -> proto::Membership {
@@ -57,7 +57,7 @@ pub(crate) fn membership_from_wire(membership: proto::Membership) -> Result<Memb
     let configs =
         membership.configs.into_iter().map(|voters| voters.nodes.into_iter().collect()).collect();
     let nodes =
-        membership.nodes.into_iter().map(member_from_wire).collect::<BTreeMap<u64, Member>>();
+        membership.nodes.into_iter().map(member_from_wire).collect::<BTreeMap<u64, MemberInfo>>();
     if nodes.is_empty() {
         return Ok(Membership::default());
     }
@@ -86,7 +86,9 @@ fn entry_from_wire(entry: proto::Entry) -> Result<Entry, WireError> {
     let log_id = entry.log_id.ok_or(WireError::Missing("log id"))?;
     let payload = match entry.payload {
         None => EntryPayload::Blank,
-        Some(proto::entry::Payload::Proposal(bytes)) => EntryPayload::Normal(Data(bytes)),
+        Some(proto::entry::Payload::Proposal(bytes)) => {
+            EntryPayload::Normal(EncodedProposal(bytes))
+        }
         Some(proto::entry::Payload::Membership(membership)) => {
             EntryPayload::Membership(membership_from_wire(membership)?)
         }
@@ -220,7 +222,7 @@ mod tests {
     use super::*;
 
     fn membership() -> Membership {
-        let member = |name: &str| Member { name: name.to_owned(), address: "h:1".to_owned() };
+        let member = |name: &str| MemberInfo { name: name.to_owned(), address: "h:1".to_owned() };
         let nodes = BTreeMap::from([(1, member("n1")), (2, member("n2")), (3, member("n3"))]);
         Membership::new(vec![BTreeSet::from([1, 2]), BTreeSet::from([2])], nodes).unwrap()
     }
@@ -233,7 +235,7 @@ mod tests {
             prev_log_id: Some(LogId::new_term_index(2, 6)),
             entries: vec![
                 entry(7, EntryPayload::Blank),
-                entry(8, EntryPayload::Normal(Data(Bytes::from_static(b"x")))),
+                entry(8, EntryPayload::Normal(EncodedProposal(Bytes::from_static(b"x")))),
                 entry(9, EntryPayload::Membership(membership())),
             ],
             leader_commit: None,

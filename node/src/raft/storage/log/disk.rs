@@ -18,10 +18,10 @@ use openraft::storage::IOFlushed;
 use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::files::{Files, MAGIC, WriteWaiter, Writer, later_format, path_of};
+use super::files::{LogFiles, LogWriter, MAGIC, WriteWaiter, later_format, path_of};
 use super::read_limit::{entry_len, take_bytes};
 use super::record;
-use super::record::{Found, LogState, Record, damaged, of_later_version};
+use super::record::{LogState, ReadResult, Record, damaged, of_later_version};
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
 
 pub(crate) use disk_gauge::DiskGauge;
@@ -29,7 +29,7 @@ pub(crate) use sync_waiter::SyncWaiter;
 
 /// How much a log keeps in one file, and in memory.
 #[derive(Clone, Copy, Debug)]
-struct Limits {
+struct LogLimits {
     /// When a file has this many bytes, the log begins another one. The entries of the open file
     /// stay in memory, so this limits their memory too.
     file_bytes: u64,
@@ -38,8 +38,8 @@ struct Limits {
     cache_entries: usize,
 }
 
-const LIMITS: Limits =
-    Limits { file_bytes: 32 << 20, cache_bytes: 64 << 20, cache_entries: 64 << 10 };
+const LIMITS: LogLimits =
+    LogLimits { file_bytes: 32 << 20, cache_bytes: 64 << 20, cache_entries: 64 << 10 };
 
 const LOCK_FILE: &str = "lock";
 
@@ -49,16 +49,16 @@ pub(crate) struct DiskLog {
     /// openraft's core changes the log, while replication reads it. The lock is held only for a
     /// short time: an entry is nearly always in memory, and a write ends in the operating system's
     /// cache or in a queue.
-    log: Arc<Mutex<Log>>,
+    log: Arc<Mutex<OpenLog>>,
     released: CancellationToken,
 }
 
-struct Log {
+struct OpenLog {
     directory: PathBuf,
-    limits: Limits,
+    limits: LogLimits,
     state: LogState,
     /// One row for each entry that is not purged.
-    rows: VecDeque<Row>,
+    rows: VecDeque<EntryRow>,
     /// How many rows have their entries in memory, which are always the last ones, and the bytes of
     /// these entries.
     cached: usize,
@@ -74,7 +74,7 @@ struct Log {
     /// `state.committed` has changed since the last write. It is written with the next entries.
     /// After a restart, it only spares the node some waiting.
     committed_changed: bool,
-    writer: Writer,
+    writer: LogWriter,
     /// The number of the file that was read last, and the file.
     reader: Option<(u64, File)>,
     /// Keeps other processes out while the log is open.
@@ -85,7 +85,7 @@ struct Log {
 }
 
 /// Where an entry is in the files.
-struct Row {
+struct EntryRow {
     id: LogId,
     file: u64,
     at: u64,
@@ -126,9 +126,9 @@ impl DiskLog {
         Self::open(directory, sync)
     }
 
-    fn open_with(directory: &Path, sync: bool, limits: Limits) -> io::Result<Self> {
+    fn open_with(directory: &Path, sync: bool, limits: LogLimits) -> io::Result<Self> {
         let released = CancellationToken::new();
-        let log = Log::open(directory, sync, limits, released.clone().drop_guard())?;
+        let log = OpenLog::open(directory, sync, limits, released.clone().drop_guard())?;
         Ok(Self { log: Arc::new(Mutex::new(log)), released })
     }
 
@@ -192,7 +192,7 @@ impl DiskLog {
         self.lock().purge(upto)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Log> {
+    fn lock(&self) -> MutexGuard<'_, OpenLog> {
         self.log.lock().expect("nothing panics while it holds the log")
     }
 }
@@ -218,8 +218,13 @@ fn next_index(id: Option<LogId>) -> u64 {
     id.map_or(0, |id| id.index + 1)
 }
 
-impl Log {
-    fn open(directory: &Path, sync: bool, limits: Limits, released: DropGuard) -> io::Result<Self> {
+impl OpenLog {
+    fn open(
+        directory: &Path,
+        sync: bool,
+        limits: LogLimits,
+        released: DropGuard,
+    ) -> io::Result<Self> {
         let lock = lock(directory)?;
         let mut numbers = numbers(directory)?;
         remove_headless_file(directory, &mut numbers)?;
@@ -228,7 +233,7 @@ impl Log {
             numbers.push_back(0);
         }
         let open = *numbers.back().expect("there is one, or one was added");
-        let files = Files::open(directory, open, sync)?;
+        let files = LogFiles::open(directory, open, sync)?;
         let mut log = Self {
             directory: directory.to_owned(),
             limits,
@@ -241,7 +246,7 @@ impl Log {
             reached: files.open_number(),
             buffer: Vec::new(),
             committed_changed: false,
-            writer: Writer::new(files)?,
+            writer: LogWriter::new(files)?,
             reader: None,
             _lock: lock,
             _released: released,
@@ -291,7 +296,7 @@ impl Log {
         }
         let mut at = MAGIC.len();
         while at < bytes.len() {
-            let Found::Record(record, len) = record::read(&bytes.slice(at..))? else { break };
+            let ReadResult::Record(record, len) = record::read(&bytes.slice(at..))? else { break };
             let begins = at == MAGIC.len();
             match record {
                 Record::State(state) if begins && first => self.state = state,
@@ -337,7 +342,7 @@ impl Log {
         let mut bytes = vec![0; row.bytes];
         file.read_exact_at(&mut bytes, row.at)?;
         match record::read(&bytes.into())? {
-            Found::Record(Record::Entry(entry), _) if entry.log_id == row.id => Ok(entry),
+            ReadResult::Record(Record::Entry(entry), _) if entry.log_id == row.id => Ok(entry),
             _ => Err(damaged("another record where an entry was")),
         }
     }
@@ -446,7 +451,7 @@ impl Log {
         self.state.last = Some(id);
         self.cached += 1;
         self.cached_bytes += entry_len(&entry);
-        self.rows.push_back(Row { id, file, at, bytes, entry: Some(entry) });
+        self.rows.push_back(EntryRow { id, file, at, bytes, entry: Some(entry) });
         Ok(())
     }
 
@@ -472,7 +477,7 @@ impl Log {
     /// Limits the memory that entries take. Entries in file `open` and later ones stay in memory,
     /// because they may not be on disk yet.
     fn evict(&mut self, open: u64) {
-        let Limits { cache_bytes, cache_entries, .. } = self.limits;
+        let LogLimits { cache_bytes, cache_entries, .. } = self.limits;
         while self.cached > cache_entries || self.cached_bytes > cache_bytes {
             let oldest = self.rows.len() - self.cached;
             if self.rows[oldest].file >= open {
@@ -523,7 +528,7 @@ fn is_headless(directory: &Path, number: u64) -> io::Result<bool> {
     Ok(match bytes.get(MAGIC.len()..) {
         None => MAGIC.starts_with(&bytes) || bytes.iter().all(|byte| *byte == 0),
         Some(_) if !bytes.starts_with(MAGIC) => bytes.iter().all(|byte| *byte == 0),
-        Some(_) => record::read(&bytes.slice(MAGIC.len()..))? == Found::CutOff,
+        Some(_) => record::read(&bytes.slice(MAGIC.len()..))? == ReadResult::CutOff,
     })
 }
 

@@ -51,22 +51,22 @@ impl WriteWaiter {
 }
 
 /// Writes the records of the log, in order.
-pub(super) enum Writer {
+pub(super) enum LogWriter {
     /// Without sync. To write to the operating system's cache is cheaper than to wake another
     /// thread.
-    Inline(Files),
+    Inline(LogFiles),
     /// With sync. Each sync stores all writes that arrived during the one before.
-    Syncing { steps: Option<SyncSender<Step>>, thread: Option<JoinHandle<()>> },
+    Syncing { steps: Option<SyncSender<WriteStep>>, thread: Option<JoinHandle<()>> },
 }
 
-pub(super) enum Step {
+pub(super) enum WriteStep {
     Write(Vec<u8>, WriteWaiter),
     Begin(u64),
     Remove(Vec<u64>),
 }
 
-impl Writer {
-    pub(super) fn new(files: Files) -> io::Result<Self> {
+impl LogWriter {
+    pub(super) fn new(files: LogFiles) -> io::Result<Self> {
         if !files.sync {
             return Ok(Self::Inline(files));
         }
@@ -86,7 +86,7 @@ impl Writer {
                 waiter.tell(Ok(()));
                 Ok(())
             }
-            Self::Syncing { .. } => self.send(Step::Write(std::mem::take(bytes), waiter)),
+            Self::Syncing { .. } => self.send(WriteStep::Write(std::mem::take(bytes), waiter)),
         }
     }
 
@@ -94,7 +94,7 @@ impl Writer {
     pub(super) fn begin(&mut self, number: u64) -> io::Result<()> {
         match self {
             Self::Inline(files) => files.begin(number),
-            Self::Syncing { .. } => self.send(Step::Begin(number)),
+            Self::Syncing { .. } => self.send(WriteStep::Begin(number)),
         }
     }
 
@@ -102,17 +102,17 @@ impl Writer {
     pub(super) fn remove(&mut self, numbers: Vec<u64>) -> io::Result<()> {
         match self {
             Self::Inline(files) => files.remove(&numbers),
-            Self::Syncing { .. } => self.send(Step::Remove(numbers)),
+            Self::Syncing { .. } => self.send(WriteStep::Remove(numbers)),
         }
     }
 
-    fn send(&self, step: Step) -> io::Result<()> {
+    fn send(&self, step: WriteStep) -> io::Result<()> {
         let Self::Syncing { steps: Some(steps), .. } = self else { return Ok(()) };
         steps.send(step).map_err(|_| io::Error::other("the log's thread ended"))
     }
 }
 
-impl Drop for Writer {
+impl Drop for LogWriter {
     fn drop(&mut self) {
         if let Self::Syncing { steps, thread } = self {
             drop(steps.take());
@@ -125,19 +125,19 @@ impl Drop for Writer {
 }
 
 /// Runs on the thread that syncs. It ends after the log is dropped and everything is written.
-fn sync_all(mut files: Files, steps: &Receiver<Step>) {
+fn sync_all(mut files: LogFiles, steps: &Receiver<WriteStep>) {
     while let Ok(first) = steps.recv() {
         let mut waiting = Vec::new();
         let mut removed = Vec::new();
         for step in std::iter::once(first).chain(steps.try_iter().take(QUEUED_STEPS)) {
             // After a failure, `files` does nothing more. The waiters are told below.
             let _ = match step {
-                Step::Write(bytes, waiter) => {
+                WriteStep::Write(bytes, waiter) => {
                     waiting.push(waiter);
                     files.write(&bytes)
                 }
-                Step::Begin(number) => files.begin(number),
-                Step::Remove(numbers) => {
+                WriteStep::Begin(number) => files.begin(number),
+                WriteStep::Remove(numbers) => {
                     removed.extend(numbers);
                     Ok(())
                 }
@@ -151,18 +151,18 @@ fn sync_all(mut files: Files, steps: &Receiver<Step>) {
 }
 
 /// The files of a log. The newest one is open.
-pub(super) struct Files {
+pub(super) struct LogFiles {
     directory: PathBuf,
     file: File,
     sync: bool,
     /// The number of the open file. Entries in older files can be read back from disk.
     open: Arc<AtomicU64>,
-    /// The first failure. `Files` does nothing after it: a disk that has failed once cannot be
+    /// The first failure. `LogFiles` does nothing after it: a disk that has failed once cannot be
     /// trusted later, and a record after an incomplete one could not be read.
     failure: Option<io::Error>,
 }
 
-impl Files {
+impl LogFiles {
     /// Opens file `number` to append to it, and creates it if there is none.
     pub(super) fn open(directory: &Path, number: u64, sync: bool) -> io::Result<Self> {
         let file = append_to(directory, number, sync)?;
@@ -243,7 +243,7 @@ mod tests {
     #[test]
     fn nothing_is_done_after_a_failure() {
         let directory = tempfile::tempdir().unwrap();
-        let mut files = Files::open(directory.path(), 1, false).unwrap();
+        let mut files = LogFiles::open(directory.path(), 1, false).unwrap();
         let full = |result: io::Result<()>| {
             assert_eq!(result.unwrap_err().kind(), io::ErrorKind::StorageFull);
         };

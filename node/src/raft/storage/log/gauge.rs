@@ -5,12 +5,12 @@ use super::memory::MemoryLog;
 
 /// Clones measure the same log.
 #[derive(Clone, Debug)]
-pub(crate) enum Gauge {
+pub(crate) enum LogGauge {
     Disk(disk::DiskGauge),
     Memory(MemoryLog),
 }
 
-impl Gauge {
+impl LogGauge {
     /// The size in bytes of the entries from `start` to before `end`, as far as the log has them. 0
     /// once the log is closed.
     pub(crate) fn bytes(&self, start: u64, end: u64) -> u64 {

@@ -13,18 +13,18 @@ use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
 
 /// Clones share one log: a simulated machine gives it to its next process.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct MemoryLog(Arc<Mutex<Inner>>);
+pub(crate) struct MemoryLog(Arc<Mutex<MemoryLogState>>);
 
 #[derive(Default)]
-struct Inner {
-    image: Image,
+struct MemoryLogState {
+    image: LogImage,
     /// Only on a simulated machine.
     disk: Option<SlowDisk>,
 }
 
 /// The content of a log.
 #[derive(Clone, Debug, Default)]
-struct Image {
+struct LogImage {
     entries: BTreeMap<u64, Entry>,
     purged: Option<LogId>,
     committed: Option<LogId>,
@@ -33,7 +33,7 @@ struct Image {
 
 /// One change of a log. Whenever a machine crashes, its disk has all changes up to some point, and
 /// none after it.
-enum Write {
+enum LogWrite {
     Append(Vec<Entry>),
     TruncateAfter(Option<LogId>),
     Purge(LogId),
@@ -44,8 +44,8 @@ enum Write {
 /// A simulated disk. A sync takes some time, and a crash loses what was not synced.
 struct SlowDisk {
     sync_time: Duration,
-    synced: Image,
-    unsynced: Vec<Write>,
+    synced: LogImage,
+    unsynced: Vec<LogWrite>,
     /// The number of all writes that were ever synced.
     synced_count: usize,
     /// Callbacks that wait for the next sync.
@@ -58,13 +58,13 @@ impl MemoryLog {
     pub(crate) fn slow(sync_time: Duration) -> Self {
         let disk = SlowDisk {
             sync_time,
-            synced: Image::default(),
+            synced: LogImage::default(),
             unsynced: Vec::new(),
             synced_count: 0,
             waiting: Vec::new(),
             syncing: false,
         };
-        Self(Arc::new(Mutex::new(Inner { disk: Some(disk), ..Inner::default() })))
+        Self(Arc::new(Mutex::new(MemoryLogState { disk: Some(disk), ..MemoryLogState::default() })))
     }
 
     /// Simulates a crash of the machine: removes what was not synced, and returns how many writes
@@ -103,7 +103,7 @@ impl MemoryLog {
 
     /// Stores the vote. It is durable once this returns.
     pub(super) async fn save_vote(&self, vote: Vote) {
-        let written = self.write(Write::Vote(vote));
+        let written = self.write(LogWrite::Vote(vote));
         let sync_time = self.lock().disk.as_ref().map(|disk| disk.sync_time);
         if let Some(sync_time) = sync_time {
             tokio::time::sleep(sync_time).await;
@@ -116,7 +116,7 @@ impl MemoryLog {
     }
 
     pub(super) fn save_committed(&self, committed: Option<LogId>) {
-        self.write(Write::Committed(committed));
+        self.write(LogWrite::Committed(committed));
     }
 
     /// Appends entries, and calls `stored` once they are durable.
@@ -125,7 +125,7 @@ impl MemoryLog {
         entries: impl IntoIterator<Item = Entry>,
         stored: IOFlushed<TypeConfig>,
     ) {
-        let written = self.write(Write::Append(entries.into_iter().collect()));
+        let written = self.write(LogWrite::Append(entries.into_iter().collect()));
         let mut inner = self.lock();
         let sync_time = inner.disk.as_ref().map_or(Duration::ZERO, |disk| disk.sync_time);
         let Some(disk) = inner.disk.as_mut().filter(|_| !sync_time.is_zero()) else {
@@ -143,15 +143,15 @@ impl MemoryLog {
     }
 
     pub(super) fn truncate_after(&self, last: Option<LogId>) {
-        self.write(Write::TruncateAfter(last));
+        self.write(LogWrite::TruncateAfter(last));
     }
 
     pub(super) fn purge(&self, upto: LogId) {
-        self.write(Write::Purge(upto));
+        self.write(LogWrite::Purge(upto));
     }
 
     /// Returns the number of the write among all writes to a slow disk.
-    fn write(&self, write: Write) -> usize {
+    fn write(&self, write: LogWrite) -> usize {
         let mut inner = self.lock();
         inner.image.apply(&write);
         let Some(disk) = &mut inner.disk else { return 0 };
@@ -181,12 +181,12 @@ impl MemoryLog {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, MemoryLogState> {
         self.0.lock().expect("nothing panics while it holds the log")
     }
 }
 
-impl Inner {
+impl MemoryLogState {
     fn sync_to(&mut self, written: usize) {
         let Some(disk) = &mut self.disk else { return };
         let count = written.saturating_sub(disk.synced_count);
@@ -197,33 +197,33 @@ impl Inner {
     }
 }
 
-impl Image {
+impl LogImage {
     fn last(&self) -> Option<LogId> {
         self.entries.last_key_value().map(|(_, entry)| entry.log_id)
     }
 
-    fn apply(&mut self, write: &Write) {
+    fn apply(&mut self, write: &LogWrite) {
         match write {
-            Write::Append(entries) => {
+            LogWrite::Append(entries) => {
                 let rows = entries.iter().map(|entry| (entry.log_id.index, entry.clone()));
                 self.entries.extend(rows);
             }
-            Write::TruncateAfter(last) => {
+            LogWrite::TruncateAfter(last) => {
                 self.entries.split_off(&last.map_or(0, |id| id.index + 1));
             }
-            Write::Purge(upto) => {
+            LogWrite::Purge(upto) => {
                 self.entries = self.entries.split_off(&(upto.index + 1));
                 self.purged = self.purged.max(Some(*upto));
             }
-            Write::Committed(committed) => self.committed = *committed,
-            Write::Vote(vote) => self.vote = Some(*vote),
+            LogWrite::Committed(committed) => self.committed = *committed,
+            LogWrite::Vote(vote) => self.vote = Some(*vote),
         }
     }
 }
 
-impl std::fmt::Debug for Inner {
+impl std::fmt::Debug for MemoryLogState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Inner").field("image", &self.image).finish_non_exhaustive()
+        f.debug_struct("MemoryLogState").field("image", &self.image).finish_non_exhaustive()
     }
 }
 

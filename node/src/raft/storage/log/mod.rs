@@ -20,7 +20,7 @@ use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
 use disk::DiskLog;
 
 pub(crate) use disk::{SyncWaiter, is_lock, lock};
-pub(crate) use gauge::Gauge;
+pub(crate) use gauge::LogGauge;
 pub(crate) use memory::MemoryLog;
 
 /// The log storage that openraft uses. Clones share one log.
@@ -56,10 +56,10 @@ impl LogStore {
         last.map(|id| id.index)
     }
 
-    pub(crate) fn gauge(&self) -> Gauge {
+    pub(crate) fn gauge(&self) -> LogGauge {
         match self {
-            Self::Disk(log) => Gauge::Disk(log.gauge()),
-            Self::Memory(log) => Gauge::Memory(log.clone()),
+            Self::Disk(log) => LogGauge::Disk(log.gauge()),
+            Self::Memory(log) => LogGauge::Memory(log.clone()),
         }
     }
 

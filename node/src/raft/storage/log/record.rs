@@ -9,7 +9,7 @@ use openraft::vote::RaftLeaderId;
 use prost::Message;
 
 use crate::raft::network::wire::{membership_from_wire, membership_to_wire};
-use crate::raft::types::{Data, Entry, LogId, Vote};
+use crate::raft::types::{EncodedProposal, Entry, LogId, Vote};
 
 /// The content of a record.
 #[derive(Clone, Debug, PartialEq)]
@@ -120,7 +120,7 @@ fn put_vote(vote: &Vote, out: &mut Vec<u8>) {
 
 /// What `read` finds at the start of some bytes.
 #[derive(Debug, PartialEq)]
-pub(super) enum Found {
+pub(super) enum ReadResult {
     /// A record, and its size in bytes.
     Record(Record, usize),
     /// The file ends before the record does. The process died while it wrote the record.
@@ -128,31 +128,31 @@ pub(super) enum Found {
 }
 
 /// Reads the record at the start of `bytes`. If it is damaged, the error is of kind `InvalidData`.
-pub(super) fn read(bytes: &Bytes) -> io::Result<Found> {
-    let Some(head) = bytes.get(..HEAD_BYTES) else { return Ok(Found::CutOff) };
+pub(super) fn read(bytes: &Bytes) -> io::Result<ReadResult> {
+    let Some(head) = bytes.get(..HEAD_BYTES) else { return Ok(ReadResult::CutOff) };
     let word = |at: usize| {
         u32::from_le_bytes(head[at..at + 4].try_into().expect("four bytes are four bytes"))
     };
     if crc32fast::hash(&head[..4]) != word(4) {
         // A file system may extend a file with zeros before it writes the data.
         if bytes.iter().all(|byte| *byte == 0) {
-            return Ok(Found::CutOff);
+            return Ok(ReadResult::CutOff);
         }
         return Err(damaged("a record's length"));
     }
     let end = HEAD_BYTES + word(0) as usize;
     if bytes.len() < end {
-        return Ok(Found::CutOff);
+        return Ok(ReadResult::CutOff);
     }
     let body = bytes.slice(HEAD_BYTES..end);
     if crc32fast::hash(&body) != word(8) {
         return Err(damaged("a record"));
     }
-    Ok(Found::Record(parse(body)?, end))
+    Ok(ReadResult::Record(parse(body)?, end))
 }
 
 fn parse(body: Bytes) -> io::Result<Record> {
-    let mut rest = Rest(body);
+    let mut rest = FieldReader(body);
     Ok(match rest.byte()? {
         STATE => Record::State(LogState {
             purged: rest.id()?,
@@ -177,9 +177,9 @@ fn parse(body: Bytes) -> io::Result<Record> {
 }
 
 /// The bytes of a record that are not read yet.
-struct Rest(Bytes);
+struct FieldReader(Bytes);
 
-impl Rest {
+impl FieldReader {
     fn take<const N: usize>(&mut self) -> io::Result<[u8; N]> {
         if self.0.len() < N {
             return Err(damaged("the fields of a record"));
@@ -215,7 +215,7 @@ impl Rest {
             BLANK => EntryPayload::Blank,
             // Copied. Otherwise one small entry would keep all bytes in memory that were read with
             // it.
-            PROPOSAL => EntryPayload::Normal(Data(Bytes::copy_from_slice(&self.0))),
+            PROPOSAL => EntryPayload::Normal(EncodedProposal(Bytes::copy_from_slice(&self.0))),
             MEMBERSHIP => {
                 let message = proto::Membership::decode(self.0).map_err(damaged)?;
                 EntryPayload::Membership(membership_from_wire(message).map_err(damaged)?)
@@ -253,7 +253,7 @@ mod tests {
 
     fn records() -> Vec<Record> {
         let vote = Vote { leader_id: RaftLeaderId::new(3, 1 << 47), committed: true };
-        let payload = EntryPayload::Normal(Data(Bytes::from_static(b"proposal")));
+        let payload = EntryPayload::Normal(EncodedProposal(Bytes::from_static(b"proposal")));
         vec![
             Record::State(LogState::default()),
             Record::State(LogState {
@@ -276,7 +276,7 @@ mod tests {
     fn records_survive_encoding() {
         for record in records() {
             let bytes = Bytes::from(bytes_of(&record));
-            assert_eq!(read(&bytes).unwrap(), Found::Record(record, bytes.len()));
+            assert_eq!(read(&bytes).unwrap(), ReadResult::Record(record, bytes.len()));
         }
     }
 
@@ -310,9 +310,9 @@ mod tests {
             let bytes = bytes_of(&record);
             for len in 0..bytes.len() {
                 let cut = Bytes::copy_from_slice(&bytes[..len]);
-                assert_eq!(read(&cut).unwrap(), Found::CutOff, "{len} bytes of {record:?}");
+                assert_eq!(read(&cut).unwrap(), ReadResult::CutOff, "{len} bytes of {record:?}");
             }
         }
-        assert_eq!(read(&Bytes::from(vec![0; 4096])).unwrap(), Found::CutOff);
+        assert_eq!(read(&Bytes::from(vec![0; 4096])).unwrap(), ReadResult::CutOff);
     }
 }

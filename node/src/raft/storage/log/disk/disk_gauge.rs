@@ -3,10 +3,10 @@
 use std::fmt;
 use std::sync::{Arc, Mutex, Weak};
 
-use super::Log;
+use super::OpenLog;
 
 #[derive(Clone)]
-pub(crate) struct DiskGauge(Weak<Mutex<Log>>);
+pub(crate) struct DiskGauge(Weak<Mutex<OpenLog>>);
 
 impl fmt::Debug for DiskGauge {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -15,7 +15,7 @@ impl fmt::Debug for DiskGauge {
 }
 
 impl DiskGauge {
-    pub(super) fn of(log: &Arc<Mutex<Log>>) -> Self {
+    pub(super) fn of(log: &Arc<Mutex<OpenLog>>) -> Self {
         Self(Arc::downgrade(log))
     }
 

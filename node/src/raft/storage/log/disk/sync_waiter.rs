@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex, Weak};
 
 use tokio::sync::oneshot;
 
-use super::{Log, WriteWaiter};
+use super::{OpenLog, WriteWaiter};
 
 /// Waits until a log has stored all that was written to it.
 #[derive(Clone)]
-pub(crate) struct SyncWaiter(Weak<Mutex<Log>>);
+pub(crate) struct SyncWaiter(Weak<Mutex<OpenLog>>);
 
 impl fmt::Debug for SyncWaiter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -19,7 +19,7 @@ impl fmt::Debug for SyncWaiter {
 }
 
 impl SyncWaiter {
-    pub(super) fn of(log: &Arc<Mutex<Log>>) -> Self {
+    pub(super) fn of(log: &Arc<Mutex<OpenLog>>) -> Self {
         Self(Arc::downgrade(log))
     }
 

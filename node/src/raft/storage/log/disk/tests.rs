@@ -5,17 +5,17 @@ use openraft::type_config::TypeConfigExt;
 use openraft::vote::RaftLeaderId;
 
 use super::*;
-use crate::raft::types::Data;
+use crate::raft::types::EncodedProposal;
 
 /// Small files and a small cache, so that a few entries fill several files and leave the memory.
-const SMALL: Limits = Limits { file_bytes: 400, cache_bytes: 300, cache_entries: 100 };
+const SMALL: LogLimits = LogLimits { file_bytes: 400, cache_bytes: 300, cache_entries: 100 };
 
 fn id(index: u64) -> LogId {
     LogId::new_term_index(1, index)
 }
 
 fn entry(index: u64, len: usize) -> Entry {
-    Entry { log_id: id(index), payload: EntryPayload::Normal(Data(vec![7; len].into())) }
+    Entry { log_id: id(index), payload: EntryPayload::Normal(EncodedProposal(vec![7; len].into())) }
 }
 
 fn entries(range: std::ops::Range<u64>) -> Vec<Entry> {
@@ -31,8 +31,8 @@ async fn append(log: &DiskLog, entries: impl IntoIterator<Item = Entry>) {
 /// Simulates a disk that is full from now on.
 fn fill(log: &DiskLog, sync: bool) {
     let mut log = log.lock();
-    let files = Files::open(&log.directory, log.open_number(), sync).unwrap();
-    log.writer = Writer::new(files.fill()).unwrap();
+    let files = LogFiles::open(&log.directory, log.open_number(), sync).unwrap();
+    log.writer = LogWriter::new(files.fill()).unwrap();
 }
 
 fn files(directory: &Path) -> Vec<PathBuf> {
@@ -184,7 +184,7 @@ async fn truncated_entries_are_gone_for_good() {
     log.truncate_after(Some(id(4))).unwrap();
     let other = |index| Entry {
         log_id: LogId::new_term_index(2, index),
-        payload: EntryPayload::Normal(Data(vec![9; 50].into())),
+        payload: EntryPayload::Normal(EncodedProposal(vec![9; 50].into())),
     };
     append(&log, (5..8).map(other)).await;
     drop(log);
