@@ -71,12 +71,12 @@ impl PeerLink {
             Ok(channel) => channel,
             Err(error) => return warn!(%error, "cannot reach the peer"),
         };
-        self.stop.run_until_cancelled(self.keep_talking(&me, &channel)).await;
+        self.stop.run_until_cancelled(self.stay_connected(&me, &channel)).await;
         self.queue.close();
         debug!("the link to the peer is stopped");
     }
 
-    async fn keep_talking(self: &Arc<Self>, me: &LocalNode, channel: &Channel) {
+    async fn stay_connected(self: &Arc<Self>, me: &LocalNode, channel: &Channel) {
         let mut pause = FIRST_PAUSE;
         let mut has_warned = false;
         loop {

@@ -21,7 +21,7 @@ const MAX_CHUNK_BYTES: usize = 32 << 10;
 
 /// How many chunks may wait to be sent. Beyond that, writes to the tunnel wait, as for a TCP stream
 /// with a slow reader.
-const CHUNKS: usize = 4;
+const MAX_QUEUED_CHUNKS: usize = 4;
 
 /// One end of a tunnel.
 ///
@@ -77,7 +77,7 @@ impl Tunnel {
     pub(super) fn queue(
         opening: Option<proto::Opening>,
     ) -> (mpsc::Sender<proto::Chunk>, mpsc::Receiver<proto::Chunk>) {
-        let (outbound, queue) = mpsc::channel(CHUNKS);
+        let (outbound, queue) = mpsc::channel(MAX_QUEUED_CHUNKS);
         if opening.is_some() {
             let chunk = proto::Chunk { opening, ..Default::default() };
             outbound.try_send(chunk).expect("a new queue is empty");
@@ -108,17 +108,29 @@ impl Tunnel {
     }
 
     /// A handle with which this end can announce that its node is stopping.
-    pub fn leaver(&self) -> StopNotifier {
+    pub fn stop_notifier(&self) -> StopNotifier {
         let outbound = self.outbound.get_ref().expect("a tunnel is made open");
         StopNotifier(outbound.downgrade())
     }
 
     /// Waits until the tunnel accepts bytes.
-    pub fn poll_room(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub fn poll_send_ready(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.outbound.poll_reserve(context).map_err(|_closed| io::ErrorKind::BrokenPipe.into())
     }
 
-    /// Sends bytes. Call this only after [`poll_room`](Self::poll_room) was ready.
+    /// The name of version 0.1.0.
+    #[doc(hidden)]
+    pub fn leaver(&self) -> StopNotifier {
+        self.stop_notifier()
+    }
+
+    /// The name of version 0.1.0.
+    #[doc(hidden)]
+    pub fn poll_room(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_send_ready(context)
+    }
+
+    /// Sends bytes. Call this only after [`poll_send_ready`](Self::poll_send_ready) was ready.
     pub fn send(&mut self, bytes: Bytes) -> io::Result<()> {
         if let Some(sent) = self.counts.sent {
             sent.add(bytes.len() as u64);
@@ -141,7 +153,7 @@ impl Tunnel {
                 Some(Ok(chunk)) => self.take(chunk),
                 Some(Err(status)) => {
                     self.inbound = None;
-                    return Poll::Ready(Err(lost(&status)));
+                    return Poll::Ready(Err(connection_reset(&status)));
                 }
                 None => self.inbound = None,
             }
@@ -162,7 +174,7 @@ impl Tunnel {
     }
 }
 
-fn lost(status: &Status) -> io::Error {
+fn connection_reset(status: &Status) -> io::Error {
     io::Error::new(io::ErrorKind::ConnectionReset, status.message())
 }
 
@@ -195,15 +207,15 @@ impl AsyncWrite for Tunnel {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.poll_room(context))?;
+        ready!(self.poll_send_ready(context))?;
         let all: usize = slices.iter().map(|slice| slice.len()).sum();
         if all == 0 {
             return Poll::Ready(Ok(0));
         }
         let mut chunk = BytesMut::with_capacity(all.min(MAX_CHUNK_BYTES));
         for slice in slices {
-            let room = MAX_CHUNK_BYTES - chunk.len();
-            chunk.extend_from_slice(&slice[..slice.len().min(room)]);
+            let free_bytes = MAX_CHUNK_BYTES - chunk.len();
+            chunk.extend_from_slice(&slice[..slice.len().min(free_bytes)]);
         }
         let taken = chunk.len();
         self.send(chunk.freeze())?;

@@ -35,7 +35,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How many accepted tunnels may wait for this node to serve them. Beyond that, the opening nodes
 /// wait until their timeout.
-const ACCEPTED: usize = 256;
+const MAX_WAITING_TUNNELS: usize = 256;
 
 /// All tunnels of this node. Clones share them.
 #[derive(Clone)]
@@ -74,7 +74,7 @@ pub enum OpenError {
 impl Tunnels {
     /// Creates tunnels between the nodes that `peers` knows.
     pub fn new(peers: Peers) -> Self {
-        let (accepting, accepted) = mpsc::channel(ACCEPTED);
+        let (accepting, accepted) = mpsc::channel(MAX_WAITING_TUNNELS);
         Self(Arc::new(TunnelsShared {
             peers,
             channels: Mutex::default(),

@@ -156,7 +156,8 @@ impl ClusterConfig {
 
     /// The highest feature level that this node agrees to.
     pub(crate) fn feature_level(&self) -> FeatureLevel {
-        let highest = self.max_feature_level.map_or(FeatureLevel::LATEST, FeatureLevel::named);
+        let highest =
+            self.max_feature_level.map_or(FeatureLevel::LATEST, FeatureLevel::from_number);
         highest.min(FeatureLevel::LATEST)
     }
 

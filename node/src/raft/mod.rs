@@ -35,6 +35,7 @@ use tracing::{error, warn};
 use crate::state::{Change, Incarnation, Namespace, NodeId, NodeStatus, State};
 use lifecycle::raft_shared::RaftShared;
 use lifecycle::threads::OwnThreads;
+use network::service::RaftService;
 
 /// [`crate::state`], for applications that use it by this path.
 pub use crate::state;
@@ -83,7 +84,8 @@ impl Raft {
     /// The gRPC services of consensus. Serve them at the address of the node, on
     /// [`handle`](Self::handle).
     pub fn routes(&self) -> Routes {
-        Routes::new(network::service::RaftService(self.shared.clone(), self.stop.clone()).server())
+        let service = RaftService { shared: self.shared.clone(), stop: self.stop.clone() };
+        Routes::new(service.server())
     }
 
     /// The runtime on which consensus runs.
@@ -103,9 +105,9 @@ impl Raft {
         self.shared.view.load()
     }
 
-    /// Reads the state without a copy of it. No entry can be applied while `look` runs.
-    pub(crate) fn read_state<T>(&self, look: impl FnOnce(&State) -> T) -> T {
-        self.shared.view.read_state(look)
+    /// Reads the state without a copy of it. No entry can be applied while `read` runs.
+    pub(crate) fn read_state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
+        self.shared.view.read_state(read)
     }
 
     /// The log index up to which changes are applied. A [`view`](Self::view) that is loaded later

@@ -177,8 +177,8 @@ impl State {
             }
             Change::SocketClaim(claim) => self.socket_claim(context, &claim, effects),
             Change::WindowExpired { namespace } => self.window_expired(context, &namespace),
-            Change::HearDeparted => self.add_orphan_listener(context),
-            Change::DepartedTold { end } => self.departed_told(end),
+            Change::HearDeparted => self.add_departure_listener(context),
+            Change::DepartedTold { end } => self.confirm_departures(end),
             Change::RaiseFeatureLevel { level } => {
                 self.feature_level = self.feature_level.max(level);
                 Outcome::Applied
@@ -263,8 +263,8 @@ impl State {
         let id = socket.to_bits();
         // The socket is detached, and this connection was its last one. The node was declared dead
         // before it could report that the socket had left.
-        let is_free = self.sockets.get(&id).is_some_and(|row| row.home.owner == Owner::NOBODY);
-        if !(self.owns(context, &id) || is_free) || self.claim_of(&id) != claim {
+        let is_detached = self.sockets.get(&id).is_some_and(|row| row.home.owner == Owner::NOBODY);
+        if !(self.owns(context, &id) || is_detached) || self.claim_of(&id) != claim {
             return Outcome::UnknownSocket;
         }
         let row = self.remove_socket(&id).expect("it was just looked at");
@@ -365,7 +365,7 @@ impl State {
         for id in self.select(namespace, target) {
             let Some(row) = self.sockets.get(&id) else { continue };
             if row.home.owner == Owner::NOBODY {
-                self.give_up(&id, context.stamp_ms, Departure::Disconnected);
+                self.end_unrecoverable(&id, context.stamp_ms, Departure::Disconnected);
                 continue;
             }
             self.mark_disconnected(&id);

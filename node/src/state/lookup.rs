@@ -136,10 +136,10 @@ impl State {
         if self.ended.is_empty() {
             return room.len();
         }
-        let is_there = |id: &&SocketBits| {
+        let is_live = |id: &&SocketBits| {
             self.sockets.get(id).is_some_and(|row| self.owner_of(id, row).is_some())
         };
-        room.members().filter(is_there).count()
+        room.members().filter(is_live).count()
     }
 
     pub fn node(&self, id: NodeId) -> Option<&Node> {

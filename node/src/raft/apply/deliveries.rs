@@ -34,10 +34,10 @@ struct NamespaceQueue {
 impl NamespaceQueue {
     /// Waits while the queue is full. Returns the batch if the delivery task has ended.
     async fn send(&self, batch: Vec<Delivery>) -> Result<(), Vec<Delivery>> {
-        self.sender.send(self.handed(batch)).await.map_err(|unsent| unsent.0.batch)
+        self.sender.send(self.counted_batch(batch)).await.map_err(|unsent| unsent.0.batch)
     }
 
-    fn handed(&self, batch: Vec<Delivery>) -> DeliveryBatch {
+    fn counted_batch(&self, batch: Vec<Delivery>) -> DeliveryBatch {
         DeliveryBatch { batch, handled: self.unhandled.begin() }
     }
 }
@@ -172,7 +172,8 @@ impl Deliveries {
             let effect = Effect::Packet(packet.clone(), origin);
             // A full queue drops the packet. That is a bug as well.
             let news = DeliveryEvent::Applied(LogPosition::default(), effect);
-            let _ = queue.sender.try_send(queue.handed(vec![Delivery { news, waiter: None }]));
+            let _ =
+                queue.sender.try_send(queue.counted_batch(vec![Delivery { news, waiter: None }]));
         }
     }
 
@@ -232,7 +233,7 @@ pub(crate) struct EffectBatch {
     registration: OwnRegistration,
     /// The live incarnation when the batch began.
     began_live: Option<Incarnation>,
-    standing_changed: bool,
+    registration_changed: bool,
     peers_changed: bool,
     namespaces: Vec<(Namespace, Vec<Delivery>)>,
     /// The waiters of own changes that have no effect in this process.
@@ -264,7 +265,7 @@ impl EffectBatch {
         let mut waiter = None;
         if own {
             self.registration.last_seq = applied.seq;
-            self.standing_changed = true;
+            self.registration_changed = true;
             waiter = deliveries.awaited.take(proposer.incarnation, applied.seq);
         }
         let mut queued = None;
@@ -331,7 +332,7 @@ impl EffectBatch {
         let is_own = |state: &State| deliveries.own_incarnation(state) == Some(owner.incarnation);
         if owner.node == deliveries.me && view.read_state(is_own) {
             self.registration = OwnRegistration { live: Some(owner.incarnation), last_seq: 0 };
-            self.standing_changed = true;
+            self.registration_changed = true;
             // This message keeps its order among the packets: earlier ones were for another
             // incarnation.
             for (namespace, _) in deliveries.queues() {
@@ -346,7 +347,7 @@ impl EffectBatch {
             // From here on, nothing that this incarnation proposed will be applied.
             deliveries.awaited.fail_all(ProposeError::NoQuorum);
             self.registration = OwnRegistration::default();
-            self.standing_changed = true;
+            self.registration_changed = true;
         }
     }
 
@@ -382,7 +383,7 @@ impl EffectBatch {
         for (waiter, outcome) in self.answers {
             waiter.answer(Ok(outcome));
         }
-        if self.standing_changed {
+        if self.registration_changed {
             deliveries.registration.send_if_modified(|registration| {
                 // This process may have lost track since the batch began. Only a new registration
                 // ends that.

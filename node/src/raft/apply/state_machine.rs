@@ -211,7 +211,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let state = self.snapshots.run(decode).await??;
         self.snapshot_size.set(snapshot.len());
         if self.stored_snapshot.is_none() || self.stored_snapshot != meta.last_log_id {
-            self.snapshots.keep(Snapshot { meta: meta.clone(), snapshot }).await?;
+            self.snapshots.store(Snapshot { meta: meta.clone(), snapshot }).await?;
             self.stored_snapshot = meta.last_log_id;
         }
         info!(index = state.index(), "snapshot installed");
@@ -256,7 +256,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         if let Some(sync_waiter) = &self.sync_waiter {
             sync_waiter.wait_synced().await?;
         }
-        self.snapshots.keep_own(snapshot.clone()).await?;
+        self.snapshots.store_own(snapshot.clone()).await?;
         info!(index, bytes = snapshot.snapshot.len(), "snapshot taken");
         Ok(snapshot)
     }

@@ -36,7 +36,7 @@ impl AgreedLevel {
     }
 
     pub(crate) fn get(&self) -> FeatureLevel {
-        FeatureLevel::named(self.0.load(Ordering::Acquire))
+        FeatureLevel::from_number(self.0.load(Ordering::Acquire))
     }
 
     fn set(&self, level: FeatureLevel) {
@@ -71,9 +71,9 @@ impl View {
         inner.copy.get_or_insert_with(|| Arc::new(inner.state.clone())).clone()
     }
 
-    /// Reads the state without a copy. The apply task waits meanwhile, so `look` must be short.
-    pub(crate) fn read_state<T>(&self, look: impl FnOnce(&State) -> T) -> T {
-        look(&self.lock().state)
+    /// Reads the state without a copy. The apply task waits meanwhile, so `read` must be short.
+    pub(crate) fn read_state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
+        read(&self.lock().state)
     }
 
     /// The log index up to which changes are applied.

@@ -48,7 +48,7 @@ impl Raft {
         if *self.shared.status.borrow() != Status::Draining {
             self.announce_drain().await;
         }
-        self.hand_over().await;
+        self.transfer_leadership().await;
         let limit = self.shared.settings.propose_timeout + DRAIN_STEP;
         if self.unless_quorum_lost(limit, self.shared.proposals.drain()).await.is_none() {
             warn!("proposals were not settled");
@@ -94,7 +94,7 @@ impl Raft {
     }
 
     /// Transfers leadership, if this node leads and there is a voter to transfer it to.
-    async fn hand_over(&self) {
+    async fn transfer_leadership(&self) {
         if !self.shared.leads() {
             return;
         }
@@ -114,11 +114,11 @@ impl Raft {
     /// Removes this node from the voters if its data is only in memory. The node would come back
     /// with another id, and the vote of the old one would be missing forever.
     async fn give_up_vote(&self) {
-        let goes_with_process = self.shared.settings.durability == Durability::Memory;
-        while goes_with_process && still_votes(&self.shared).await {
+        let is_in_memory = self.shared.settings.durability == Durability::Memory;
+        while is_in_memory && still_votes(&self.shared).await {
             // If this node is the only voter, a learner becomes a voter first. Only then can
             // leadership be transferred.
-            self.hand_over().await;
+            self.transfer_leadership().await;
             tokio::time::sleep(VOTE_PAUSE).await;
         }
     }

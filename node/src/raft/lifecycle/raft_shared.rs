@@ -112,9 +112,9 @@ impl RaftShared {
         let Ok(leader) = self.consensus.as_leader() else { return false };
         let membership = self.consensus.server_metrics().borrow_watched().membership_config.clone();
         // A single voter needs no confirmation, and openraft reports none.
-        let single_node = membership.voter_ids().eq([self.me]);
-        let lately = |acked| Instant::elapsed(&acked) < self.settings.election_timeout_max;
-        single_node || leader.last_quorum_acked().is_some_and(lately)
+        let is_only_voter = membership.voter_ids().eq([self.me]);
+        let is_recent = |acked| Instant::elapsed(&acked) < self.settings.election_timeout_max;
+        is_only_voter || leader.last_quorum_acked().is_some_and(is_recent)
     }
 }
 

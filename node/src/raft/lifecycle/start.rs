@@ -87,8 +87,8 @@ async fn build(
     stop: CancellationToken,
 ) -> Result<Arc<RaftShared>, StartError> {
     let storage = storage(&options);
-    let damaged = |error| StartError::storage(options.data_dir.clone(), error);
-    let identity = storage.identity().map_err(damaged)?;
+    let storage_error = |error| StartError::storage(options.data_dir.clone(), error);
+    let identity = storage.load_or_reset_identity().map_err(storage_error)?;
     info!(node = identity.node, cluster = identity.cluster, "starting consensus");
     let planted = options.disk.as_ref().map(MemoryDisk::planted_bug).unwrap_or_default();
     let deliveries = Arc::new(Deliveries::new(identity.node).with_planted_bug(planted));
@@ -207,18 +207,18 @@ async fn start_consensus(
     deliveries: &Arc<Deliveries>,
     view: &Arc<View>,
 ) -> Result<StartedConsensus, StartError> {
-    let damaged = |error| StartError::storage(options.data_dir.clone(), error);
-    let mut log = storage.open_log_of(identity).map_err(damaged)?;
+    let storage_error = |error| StartError::storage(options.data_dir.clone(), error);
+    let mut log = storage.open_log_of(identity).map_err(storage_error)?;
     let timeouts = ElectionTimeouts::for_disk(&options.raft, identity.node, &mut log)
         .await
-        .map_err(damaged)?;
+        .map_err(storage_error)?;
     let config = openraft_config(&options.raft, timeouts)?;
     let log_released = log.released();
     let sync_waiter = log.sync_waiter();
-    let snapshots = storage.open_snapshots().map_err(damaged)?;
+    let snapshots = storage.open_snapshots().map_err(storage_error)?;
     // openraft would fail on a damaged snapshot, too, but not say that it is damaged.
-    snapshots.newest().await.map_err(damaged)?;
-    check_log_covers_snapshot(&log, &snapshots).map_err(damaged)?;
+    snapshots.newest().await.map_err(storage_error)?;
+    check_log_covers_snapshot(&log, &snapshots).map_err(storage_error)?;
     let machine = StateMachine::new(view.clone(), deliveries.clone(), snapshots)
         .with_sync_waiter(sync_waiter.clone());
     let (gauge, snapshot_size) = (log.gauge(), machine.snapshot_size());

@@ -100,10 +100,10 @@ async fn find_or_form_cluster(
     // Read the own pledge before the peers are asked. Otherwise this could happen: a founder
     // answers that it has no cluster yet, this node then pledges itself to that founder, and the
     // old answer looks as if the founder had given up.
-    let mut local = local_node(shared).await;
+    let mut local = own_report(shared).await;
     let (reports, all_answered) = query_peers(shared).await;
     if shared.deliveries.planted.has(PlantedBug::PledgeReadLate) {
-        local = local_node(shared).await;
+        local = own_report(shared).await;
     }
     remember_seen(shared, &reports);
     let step = next_step(&local, &reports, all_answered);
@@ -149,7 +149,7 @@ fn may_take_step(
     single_since.get_or_insert_with(Instant::now).elapsed() >= DNS_SETTLE_TIME
 }
 
-async fn local_node(shared: &RaftShared) -> OwnReport {
+async fn own_report(shared: &RaftShared) -> OwnReport {
     let identity = shared.identity.lock().await;
     OwnReport {
         node: shared.me,
@@ -273,7 +273,7 @@ fn store_identity(
     founding: Vec<(NodeId, String, String)>,
 ) -> io::Result<()> {
     let changed = Identity { cluster, founder, founding, ..identity.clone() };
-    shared.storage.keep_identity(&changed)?;
+    shared.storage.store_identity(&changed)?;
     *identity = changed;
     shared.client_pool.set_cluster(cluster);
     Ok(())
@@ -375,7 +375,7 @@ async fn ask_to_join(shared: &RaftShared, node: NodeId, address: &str) {
     for _ in 0..2 {
         let Some(reply) = send_join_request(shared, asked.0, &asked.1).await else { return };
         if reply.needs_feature_level > 0 {
-            return shared.log_too_old(FeatureLevel::named(reply.needs_feature_level));
+            return shared.log_too_old(FeatureLevel::from_number(reply.needs_feature_level));
         }
         match reply.leader {
             Some(leader) if !reply.accepted => asked = (leader.node, leader.address),

@@ -40,8 +40,8 @@ pub(in crate::raft) async fn follow_lead(
             let member = now.membership_config.get_node(&node)?.clone();
             Some((node, member))
         });
-        let is_single_node = now.membership_config.voter_ids().eq([now.id]);
-        let next = Lead { leader, term: now.vote.leader_id.term, is_single_node };
+        let is_only_voter = now.membership_config.voter_ids().eq([now.id]);
+        let next = Lead { leader, term: now.vote.leader_id.term, is_only_voter };
         let members = now.membership_config.nodes().map(|(node, _)| *node);
         single_node.set_only_member(next.id() == Some(now.id) && members.eq([now.id]));
         lead.send_if_modified(|lead| {

@@ -50,7 +50,7 @@ const SETUP_PAUSE: Duration = Duration::from_millis(50);
 
 /// A follower replies to entries after it has stored them. This is longer than a sync takes on any
 /// disk that a cluster can live with. HTTP/2 pings detect dead connections earlier.
-const REPLY_PATIENCE: Duration = Duration::from_secs(3);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
 const SNAPSHOT_CHUNK: usize = 1 << 20;
 
@@ -137,9 +137,9 @@ impl ClientPool {
         &self,
         node: NodeId,
         address: &str,
-        lane: ConnectionKind,
+        kind: ConnectionKind,
     ) -> io::Result<NodeClient> {
-        let channel = self.channel(&self.address(node, address), lane)?;
+        let channel = self.channel(&self.address(node, address), kind)?;
         let identify = CallMetadata {
             cluster: AsciiMetadataValue::from(self.cluster()),
             to: AsciiMetadataValue::from(node),
@@ -166,20 +166,20 @@ impl ClientPool {
         self.dialer.resolve(seed).await
     }
 
-    fn channel(&self, address: &str, lane: ConnectionKind) -> io::Result<Channel> {
+    fn channel(&self, address: &str, kind: ConnectionKind) -> io::Result<Channel> {
         let mut channels = self.channels.lock().expect("nothing panics while it holds it");
         if channels.len() >= MAX_CHANNELS {
             // Channels in use stay open until their clients are dropped.
             channels.clear();
         }
-        if let Some(channel) = channels.get(&(address.to_owned(), lane)) {
+        if let Some(channel) = channels.get(&(address.to_owned(), kind)) {
             return Ok(channel.clone());
         }
         let channel = self
             .dialer
             .channel(address)
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        channels.insert((address.to_owned(), lane), channel.clone());
+        channels.insert((address.to_owned(), kind), channel.clone());
         Ok(channel)
     }
 }
@@ -195,11 +195,11 @@ impl ConnectionFactory {
         &self,
         target: NodeId,
         member: &MemberInfo,
-        lane: ConnectionKind,
+        kind: ConnectionKind,
     ) -> RaftConnection {
         let address = member.address.clone();
         let client_pool = self.client_pool.clone();
-        RaftConnection { client_pool, target, address, lane, heartbeats: None }
+        RaftConnection { client_pool, target, address, kind, heartbeats: None }
     }
 }
 
@@ -230,7 +230,7 @@ pub(crate) struct RaftConnection {
     target: NodeId,
     /// The node's address in the membership.
     address: String,
-    lane: ConnectionKind,
+    kind: ConnectionKind,
     /// Used only for [`ConnectionKind::Heartbeat`].
     heartbeats: Option<HeartbeatStream>,
 }
@@ -261,8 +261,8 @@ impl HeartbeatStream {
 type RpcError = RPCError<TypeConfig>;
 
 impl RaftConnection {
-    fn client(&self, lane: ConnectionKind) -> Result<NodeClient, RpcError> {
-        self.client_pool.client(self.target, &self.address, lane).map_err(|e| unreachable(&e))
+    fn client(&self, kind: ConnectionKind) -> Result<NodeClient, RpcError> {
+        self.client_pool.client(self.target, &self.address, kind).map_err(|e| unreachable(&e))
     }
 
     /// Asks for a vote, or for a pre-vote. Votes use the connection of the heartbeats, because both
@@ -290,7 +290,7 @@ impl RaftConnection {
             Some(answered) => answered,
             // Open a new stream. The node may have restarted since the last heartbeat.
             None => {
-                let mut heartbeats = HeartbeatStream::open(self.client(self.lane)).await?;
+                let mut heartbeats = HeartbeatStream::open(self.client(self.kind)).await?;
                 let reply = heartbeats.send(request).await;
                 (heartbeats, reply.ok_or_else(|| unreachable(&NoReply))?)
             }
@@ -359,14 +359,14 @@ impl NetStreamAppend<TypeConfig> for RaftConnection {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
-            if self.lane == ConnectionKind::Heartbeat {
+            if self.kind == ConnectionKind::Heartbeat {
                 let Some(request) = input.next().await else { return Ok(stream::empty().boxed()) };
                 let reply = self.heartbeat(wire::append_to_wire(&request));
                 let result = tokio::time::timeout(option.soft_ttl(), reply).await;
                 let result = result.map_err(|elapsed| unreachable(&elapsed))??;
                 return Ok(stream::iter([Ok(result)]).boxed());
             }
-            match open_append(self.client(self.lane), input, option.soft_ttl()).await {
+            match open_append(self.client(self.kind), input, option.soft_ttl()).await {
                 Ok(results) => Ok(results),
                 Err(error) => {
                     tokio::time::sleep(SETUP_PAUSE).await;
@@ -408,7 +408,7 @@ where
 }
 
 /// Waits for a reply. While no reply is due, this waits without a limit. While one is due, it waits
-/// at most twice [`REPLY_PATIENCE`]: a stream that is half dead would block replication for ever.
+/// at most twice [`REPLY_TIMEOUT`]: a stream that is half dead would block replication for ever.
 async fn next_result(
     replies: &mut tonic::Streaming<proto::AppendReply>,
     sent: &AtomicU64,
@@ -416,7 +416,7 @@ async fn next_result(
 ) -> Option<Result<AppendResult, RpcError>> {
     let mut due = false;
     loop {
-        match tokio::time::timeout(REPLY_PATIENCE, replies.next()).await {
+        match tokio::time::timeout(REPLY_TIMEOUT, replies.next()).await {
             Ok(None) => return None,
             Ok(Some(Ok(reply))) => {
                 return Some(wire::append_reply_from_wire(reply).map_err(|e| unreachable(&e)));

@@ -27,9 +27,13 @@ use crate::state::FeatureLevel;
 /// The largest snapshot that a node accepts. It is held in memory.
 const MAX_SNAPSHOT_BYTES: u64 = 4 << 30;
 
-/// The token is cancelled before consensus ends, because openraft logs later calls as errors.
+/// The gRPC service of `raft.proto`.
 #[derive(Clone, Debug)]
-pub(crate) struct RaftService(pub(crate) Arc<RaftShared>, pub(crate) CancellationToken);
+pub(crate) struct RaftService {
+    pub(crate) shared: Arc<RaftShared>,
+    /// Cancelled before consensus ends, because openraft logs later calls as errors.
+    pub(crate) stop: CancellationToken,
+}
 
 impl RaftService {
     pub(crate) fn server(self) -> RaftServer<Self> {
@@ -41,18 +45,18 @@ impl RaftService {
     /// Refuses calls from other clusters, calls for another node that had this address before, and
     /// calls at a feature level that this version does not know.
     fn admit<T>(&self, request: &Request<T>) -> Result<(), Status> {
-        if self.1.is_cancelled() {
+        if self.stop.is_cancelled() {
             return Err(Status::unavailable("this node is stopping"));
         }
         let number = |key| {
             let value = request.metadata().get(key)?.to_str().ok()?;
             value.parse::<u64>().ok()
         };
-        let client_pool = &self.0.client_pool;
+        let client_pool = &self.shared.client_pool;
         let level = number(FEATURE_LEVEL_KEY).and_then(|level| u32::try_from(level).ok());
-        let level = FeatureLevel::named(level.unwrap_or(0));
+        let level = FeatureLevel::from_number(level.unwrap_or(0));
         if !level.is_known() {
-            self.0.log_too_old(level);
+            self.shared.log_too_old(level);
             return Err(WireError::FeatureLevel(level).into());
         }
         if number(TO_KEY) != Some(client_pool.me) {
@@ -66,7 +70,7 @@ impl RaftService {
     }
 
     fn consensus(&self) -> &Consensus {
-        &self.0.consensus
+        &self.shared.consensus
     }
 }
 
@@ -95,16 +99,16 @@ where
         .filter_map(|request| std::future::ready(request.ok()))
 }
 
-/// The reply to a result. `None` if it repeats the last reply of the stream, `last_told`.
+/// The reply to a result. `None` if it repeats the last reply of the stream, `last_sent`.
 ///
 /// A request without entries only tells how far the log is committed. It does not change the log,
 /// and the leader does not wait for a reply to it.
 fn new_reply(
     result: &StreamAppendResult<TypeConfig>,
-    last_told: &mut Option<Option<LogId>>,
+    last_sent: &mut Option<Option<LogId>>,
 ) -> Option<proto::AppendReply> {
     if let Ok(matching) = result
-        && last_told.replace(*matching) == Some(*matching)
+        && last_sent.replace(*matching) == Some(*matching)
     {
         return None;
     }
@@ -125,11 +129,11 @@ impl Raft for RaftService {
     ) -> Result<Response<Self::AppendStream>, Status> {
         self.admit(&request)?;
         let requests = valid_messages(request.into_inner(), wire::append_from_wire);
-        let requests = requests.take_until(self.1.clone().cancelled_owned());
+        let requests = requests.take_until(self.stop.clone().cancelled_owned());
         let results = self.consensus().stream_append(requests);
-        let mut last_told = None;
+        let mut last_sent = None;
         let replies = results.filter_map(move |result| {
-            let reply = result.map(|result| new_reply(&result, &mut last_told));
+            let reply = result.map(|result| new_reply(&result, &mut last_sent));
             std::future::ready(reply.map_err(fatal).transpose())
         });
         Ok(Response::new(Box::pin(replies)))
@@ -143,7 +147,7 @@ impl Raft for RaftService {
     ) -> Result<Response<Self::HeartbeatStream>, Status> {
         self.admit(&request)?;
         let requests = valid_messages(request.into_inner(), wire::append_from_wire);
-        let requests = requests.take_until(self.1.clone().cancelled_owned());
+        let requests = requests.take_until(self.stop.clone().cancelled_owned());
         let consensus = self.consensus().clone();
         let replies = requests.then(move |request| {
             let consensus = consensus.clone();
@@ -206,7 +210,7 @@ impl Raft for RaftService {
         request: Request<Streaming<proto::ProposeRequest>>,
     ) -> Result<Response<Self::ProposeStream>, Status> {
         self.admit(&request)?;
-        let shared = self.0.clone();
+        let shared = self.shared.clone();
         let proposer = shared.batcher.new_proposer();
         let proposals = valid_messages(request.into_inner(), Ok);
         let replies = proposals.enumerate().filter_map(move |(before, request)| {
@@ -224,7 +228,7 @@ impl Raft for RaftService {
         request: Request<proto::RenewRequest>,
     ) -> Result<Response<proto::RenewReply>, Status> {
         self.admit(&request)?;
-        Ok(Response::new(membership::renew(&self.0, &request.into_inner())))
+        Ok(Response::new(membership::renew(&self.shared, &request.into_inner())))
     }
 
     async fn join(
@@ -232,7 +236,7 @@ impl Raft for RaftService {
         request: Request<proto::JoinRequest>,
     ) -> Result<Response<proto::JoinReply>, Status> {
         self.admit(&request)?;
-        Ok(Response::new(membership::join(&self.0, request.into_inner()).await?))
+        Ok(Response::new(membership::join(&self.shared, request.into_inner()).await?))
     }
 
     async fn remove_member(
@@ -240,21 +244,21 @@ impl Raft for RaftService {
         request: Request<proto::RemoveMemberRequest>,
     ) -> Result<Response<proto::RemoveMemberReply>, Status> {
         self.admit(&request)?;
-        Ok(Response::new(membership::remove_member(&self.0, request.into_inner().node)))
+        Ok(Response::new(membership::remove_member(&self.shared, request.into_inner().node)))
     }
 
     async fn meet(
         &self,
         request: Request<proto::MeetRequest>,
     ) -> Result<Response<proto::MeetReply>, Status> {
-        Ok(Response::new(membership::meet(&self.0, request.into_inner()).await))
+        Ok(Response::new(membership::meet(&self.shared, request.into_inner()).await))
     }
 
     async fn pledge(
         &self,
         request: Request<proto::PledgeRequest>,
     ) -> Result<Response<proto::PledgeReply>, Status> {
-        let reply = membership::pledge(&self.0, request.into_inner()).await;
+        let reply = membership::pledge(&self.shared, request.into_inner()).await;
         reply.map(Response::new).map_err(|error| Status::internal(error.to_string()))
     }
 }

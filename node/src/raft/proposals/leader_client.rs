@@ -27,7 +27,7 @@ pub(crate) struct Lead {
     pub(crate) leader: Option<(NodeId, MemberInfo)>,
     pub(crate) term: u64,
     /// This node is the only voter.
-    pub(crate) is_single_node: bool,
+    pub(crate) is_only_voter: bool,
 }
 
 impl Lead {
@@ -180,7 +180,7 @@ impl ProposalStream {
 impl Propose for LeaderClient {
     fn destination(&self) -> Destination {
         let lead = self.lead.borrow();
-        match (lead.id() == Some(self.client_pool.me), lead.is_single_node) {
+        match (lead.id() == Some(self.client_pool.me), lead.is_only_voter) {
             (true, true) => Destination::SingleLog,
             (true, false) => Destination::ReplicatedLog,
             (false, _) => Destination::Leader,

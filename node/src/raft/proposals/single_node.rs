@@ -19,15 +19,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub(crate) struct SingleNode {
     /// This node leads, and the group has no other member, not even a learner. The value comes from
     /// openraft's metrics, which are a moment late.
-    leads_nobody: AtomicBool,
+    is_only_member: AtomicBool,
     /// This process has admitted another node, or was about to. No other process can do that while
     /// this node is the only member. The value stays true until the process ends.
     had_others: AtomicBool,
 }
 
 impl SingleNode {
-    pub(in crate::raft) fn set_only_member(&self, leads_nobody: bool) {
-        self.leads_nobody.store(leads_nobody, Ordering::Release);
+    pub(in crate::raft) fn set_only_member(&self, is_only_member: bool) {
+        self.is_only_member.store(is_only_member, Ordering::Release);
     }
 
     /// Call this before another node becomes a member.
@@ -36,6 +36,6 @@ impl SingleNode {
     }
 
     pub(in crate::raft) fn is_only_member(&self) -> bool {
-        self.leads_nobody.load(Ordering::Acquire) && !self.had_others.load(Ordering::Acquire)
+        self.is_only_member.load(Ordering::Acquire) && !self.had_others.load(Ordering::Acquire)
     }
 }

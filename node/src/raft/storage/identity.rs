@@ -43,7 +43,7 @@ pub(in crate::raft) enum DataState {
     /// All data is there, but the operating system may not have written all of it to the disk yet.
     Cached,
     /// The machine was restarted. The end of the log may be missing, and votes too.
-    MayLackItsEnd,
+    MayBeTruncated,
 }
 
 impl Identity {
@@ -67,7 +67,7 @@ impl Identity {
         match self.machine.as_deref() {
             None => DataState::Synced,
             machine if machine == boot => DataState::Cached,
-            Some(_) => DataState::MayLackItsEnd,
+            Some(_) => DataState::MayBeTruncated,
         }
     }
 

@@ -47,17 +47,17 @@ pub(in crate::raft) struct NodeData {
 
 pub(in crate::raft) async fn read(data_dir: &Path, which: Entries) -> Result<NodeData, StartError> {
     let storage = Storage::Directory { path: data_dir.to_owned(), durability: Durability::Fsync };
-    let damaged = |error| StartError::storage(data_dir.to_owned(), error);
+    let storage_error = |error| StartError::storage(data_dir.to_owned(), error);
     // Read the identity first: to open a log that does not exist would create it.
-    let identity = storage.stored_identity().map_err(damaged)?;
-    let identity = identity.ok_or_else(|| damaged(io::ErrorKind::NotFound.into()))?;
-    let log = storage.open_log_of(&identity).map_err(damaged)?;
-    let snapshots = storage.open_snapshots().map_err(damaged)?;
-    let snapshot = snapshots.newest().await.map_err(damaged)?;
-    check_log_covers_snapshot(&log, &snapshots).map_err(damaged)?;
+    let identity = storage.stored_identity().map_err(storage_error)?;
+    let identity = identity.ok_or_else(|| storage_error(io::ErrorKind::NotFound.into()))?;
+    let log = storage.open_log_of(&identity).map_err(storage_error)?;
+    let snapshots = storage.open_snapshots().map_err(storage_error)?;
+    let snapshot = snapshots.newest().await.map_err(storage_error)?;
+    check_log_covers_snapshot(&log, &snapshots).map_err(storage_error)?;
     let (mut state, mut last) = match snapshot {
         Some(snapshot) => {
-            let state = decode_state(snapshot.snapshot).map_err(damaged)?;
+            let state = decode_state(snapshot.snapshot).map_err(storage_error)?;
             (state, snapshot.meta.last_log_id)
         }
         None => (State::default(), None),
@@ -67,8 +67,8 @@ pub(in crate::raft) async fn read(data_dir: &Path, which: Entries) -> Result<Nod
         Entries::Committed => log.committed_from(next),
         Entries::All => log.all_from(next),
     };
-    let entries = entries.map_err(damaged)?;
+    let entries = entries.map_err(storage_error)?;
     last = entries.last().map(|entry| entry.log_id).or(last);
-    replay(&mut state, entries).map_err(damaged)?;
+    replay(&mut state, entries).map_err(storage_error)?;
     Ok(NodeData { identity, state, last, log })
 }

@@ -77,7 +77,7 @@ impl Storage {
         match self {
             Self::Directory { path, durability } => {
                 let log = path.join(LOG_DIRECTORY);
-                LogStore::open(&log, *durability == Durability::Fsync).map_err(at(&log))
+                LogStore::open(&log, *durability == Durability::Fsync).map_err(with_path(&log))
             }
             Self::Memory(disk) => Ok(LogStore::Memory(disk.log.clone())),
         }
@@ -95,7 +95,7 @@ impl Storage {
         }
         let sync = *durability == Durability::Fsync;
         let directory = path.join(LOG_DIRECTORY);
-        let log = LogStore::open_existing(&directory, sync).map_err(at(&directory))?;
+        let log = LogStore::open_existing(&directory, sync).map_err(with_path(&directory))?;
         if identity.joined && log.last_index().is_none() {
             let error = "the log has lost its entries";
             return Err(io::Error::new(io::ErrorKind::InvalidData, error));
@@ -107,7 +107,7 @@ impl Storage {
         match self {
             Self::Directory { path, .. } => {
                 let snapshots = path.join(SNAPSHOT_DIRECTORY);
-                Snapshots::open(&snapshots).map_err(at(&snapshots))
+                Snapshots::open(&snapshots).map_err(with_path(&snapshots))
             }
             Self::Memory(disk) => Ok(Snapshots::Memory(disk.snapshot.clone())),
         }
@@ -128,7 +128,7 @@ impl Storage {
     /// If the machine was restarted and the log was not synced, the end of the log may be lost, and
     /// votes with it. The node must not take part under its old id then. It deletes its data and
     /// starts with a new id.
-    pub(crate) fn identity(&self) -> io::Result<Identity> {
+    pub(crate) fn load_or_reset_identity(&self) -> io::Result<Identity> {
         let (path, durability) = match self {
             Self::Directory { path, durability } => (path, *durability),
             Self::Memory(disk) => {
@@ -143,36 +143,36 @@ impl Storage {
             if has_log(path)? {
                 return Err(Identity::missing());
             }
-            return self.keep_new_identity(machine);
+            return self.store_new_identity(machine);
         };
         let data = identity.data_state(boot.as_deref());
-        if data != DataState::MayLackItsEnd && identity.machine == machine {
+        if data != DataState::MayBeTruncated && identity.machine == machine {
             return Ok(identity);
         }
         let log = path.join(LOG_DIRECTORY);
-        let _lock = log::lock(&log).map_err(at(&log))?;
-        if data == DataState::MayLackItsEnd {
+        let _lock = log::lock(&log).map_err(with_path(&log))?;
+        if data == DataState::MayBeTruncated {
             tracing::warn!("the machine was restarted: this node begins anew");
             delete_data(path)?;
-            return self.keep_new_identity(machine);
+            return self.store_new_identity(machine);
         }
         // `raft.durability` was changed since the last start.
         if machine.is_none() {
             sync(path)?;
         }
         let identity = Identity { machine, ..identity };
-        self.keep_identity(&identity)?;
+        self.store_identity(&identity)?;
         Ok(identity)
     }
 
-    fn keep_new_identity(&self, machine: Option<String>) -> io::Result<Identity> {
+    fn store_new_identity(&self, machine: Option<String>) -> io::Result<Identity> {
         let identity = Identity::new(machine);
-        self.keep_identity(&identity)?;
+        self.store_identity(&identity)?;
         Ok(identity)
     }
 
     /// Stores the identity. It is durable once this returns.
-    pub(crate) fn keep_identity(&self, identity: &Identity) -> io::Result<()> {
+    pub(crate) fn store_identity(&self, identity: &Identity) -> io::Result<()> {
         match self {
             Self::Directory { path, .. } => identity.write(path),
             Self::Memory(disk) => {
@@ -189,12 +189,12 @@ fn has_log(path: &Path) -> io::Result<bool> {
     match fs::read_dir(&log) {
         Ok(entries) => Ok(entries.count() > 0),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(at(&log)(error)),
+        Err(error) => Err(with_path(&log)(error)),
     }
 }
 
 /// Adds the path to an error of the operating system, which does not name it.
-fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
+fn with_path(path: &Path) -> impl Fn(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
@@ -242,12 +242,12 @@ mod tests {
     fn identity_is_kept() {
         let directory = tempfile::tempdir().unwrap();
         let storage = storage(directory.path(), Durability::Fsync);
-        let identity = storage.identity().unwrap();
+        let identity = storage.load_or_reset_identity().unwrap();
         assert!(identity.node != 0 && identity.node < 1 << 48);
-        assert_eq!(storage.identity().unwrap(), identity);
+        assert_eq!(storage.load_or_reset_identity().unwrap(), identity);
         let changed = Identity { cluster: 7, ..identity };
-        storage.keep_identity(&changed).unwrap();
-        assert_eq!(storage.identity().unwrap(), changed);
+        storage.store_identity(&changed).unwrap();
+        assert_eq!(storage.load_or_reset_identity().unwrap(), changed);
     }
 
     #[test]
@@ -255,13 +255,13 @@ mod tests {
         for durability in [Durability::Os, Durability::Fsync] {
             let directory = tempfile::tempdir().unwrap();
             let before = storage(directory.path(), Durability::Os);
-            let identity = before.identity().unwrap();
-            assert_eq!(before.identity().unwrap(), identity);
+            let identity = before.load_or_reset_identity().unwrap();
+            assert_eq!(before.load_or_reset_identity().unwrap(), identity);
             drop(before.open_log().unwrap());
             let of_another_boot =
                 Identity { machine: Some("another boot".to_owned()), ..identity.clone() };
-            before.keep_identity(&of_another_boot).unwrap();
-            let after = storage(directory.path(), durability).identity().unwrap();
+            before.store_identity(&of_another_boot).unwrap();
+            let after = storage(directory.path(), durability).load_or_reset_identity().unwrap();
             assert_ne!(after.node, identity.node);
             assert_eq!(files(directory.path()).unwrap(), Vec::<PathBuf>::new());
         }
@@ -271,11 +271,11 @@ mod tests {
     fn changed_durability_keeps_the_node_and_its_data() {
         let directory = tempfile::tempdir().unwrap();
         let of = |durability| storage(directory.path(), durability);
-        let first = of(Durability::Fsync).identity().unwrap();
+        let first = of(Durability::Fsync).load_or_reset_identity().unwrap();
         drop(of(Durability::Fsync).open_log().unwrap());
         let files_before = files(directory.path()).unwrap();
         for durability in [Durability::Os, Durability::Fsync, Durability::Os] {
-            let identity = of(durability).identity().unwrap();
+            let identity = of(durability).load_or_reset_identity().unwrap();
             assert_eq!(identity.node, first.node);
             // `machine` is set while parts of the data may not be synced.
             assert_eq!(identity.machine.is_some(), durability == Durability::Os);
@@ -287,9 +287,10 @@ mod tests {
     fn identity_of_a_running_node_is_not_changed() {
         let directory = tempfile::tempdir().unwrap();
         let running = storage(directory.path(), Durability::Os);
-        let identity = running.identity().unwrap();
+        let identity = running.load_or_reset_identity().unwrap();
         let log = running.open_log().unwrap();
-        let error = storage(directory.path(), Durability::Fsync).identity().unwrap_err();
+        let error =
+            storage(directory.path(), Durability::Fsync).load_or_reset_identity().unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
         assert_eq!(running.stored_identity().unwrap(), Some(identity));
         drop(log);
@@ -300,7 +301,7 @@ mod tests {
         for durability in [Durability::Fsync, Durability::Os] {
             let directory = tempfile::tempdir().unwrap();
             let storage = storage(directory.path(), durability);
-            let identity = storage.identity().unwrap();
+            let identity = storage.load_or_reset_identity().unwrap();
             drop(storage.open_log_of(&identity).unwrap());
             let log = directory.path().join(LOG_DIRECTORY);
             fs::remove_dir_all(&log).unwrap();
@@ -325,7 +326,7 @@ mod tests {
             let file = directory.path().join(name);
             fs::write(&file, b"").unwrap();
             let storage = storage(directory.path(), Durability::Fsync);
-            let opened = storage.identity().and_then(|_| storage.open_snapshots());
+            let opened = storage.load_or_reset_identity().and_then(|_| storage.open_snapshots());
             let error = opened.map(drop).unwrap_err().to_string();
             assert!(error.starts_with(&file.display().to_string()), "{error}");
         }
@@ -336,7 +337,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         fs::create_dir(directory.path().join(LOG_DIRECTORY)).unwrap();
         fs::write(directory.path().join(LOG_DIRECTORY).join("r-0.wal"), b"").unwrap();
-        let error = storage(directory.path(), Durability::Fsync).identity().unwrap_err();
+        let error =
+            storage(directory.path(), Durability::Fsync).load_or_reset_identity().unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::InvalidData);
     }
 }

@@ -42,14 +42,14 @@ pub async fn recover(data_dir: &Path) -> Result<Recovered, StartError> {
         return Err(failed(io::Error::new(io::ErrorKind::AlreadyExists, error)));
     }
     let new = data_dir.join("recovered");
-    begin(&new, &data).await.map_err(failed)?;
+    write_new_cluster(&new, &data).await.map_err(failed)?;
     replace(data_dir, &new, &before).map_err(failed)?;
     let state = &data.state;
     Ok(Recovered { sessions: state.sessions_len(), sockets: state.sockets_len(), before })
 }
 
 /// Writes the data of the new cluster to `directory`.
-async fn begin(directory: &Path, data: &NodeData) -> io::Result<()> {
+async fn write_new_cluster(directory: &Path, data: &NodeData) -> io::Result<()> {
     // An interrupted attempt has left this directory.
     if directory.exists() {
         fs::remove_dir_all(directory)?;
@@ -71,10 +71,10 @@ async fn begin(directory: &Path, data: &NodeData) -> io::Result<()> {
         last_membership: StoredMembership::new(Some(last), membership),
     };
     let snapshot = Snapshot { meta, snapshot: Bytes::from(data.state.encode()) };
-    storage.open_snapshots()?.keep(snapshot).await?;
+    storage.open_snapshots()?.store(snapshot).await?;
     let term = data.log.vote().map_or(0, |vote| vote.leader_id.term).max(last.leader_id.term);
     storage.open_log()?.begin_after(last, Vote::new(term, me)).await?;
-    storage.keep_identity(&identity)
+    storage.store_identity(&identity)
 }
 
 /// Moves the old data away and the new data to its place. The identity comes last, because the node

@@ -43,17 +43,17 @@ impl Snapshots {
     }
 
     /// Stores a snapshot that a leader sent. It is durable once this returns.
-    pub(crate) async fn keep(&self, snapshot: Snapshot) -> io::Result<()> {
-        self.keep_as(snapshot, "").await
+    pub(crate) async fn store(&self, snapshot: Snapshot) -> io::Result<()> {
+        self.store_as(snapshot, "").await
     }
 
     /// Stores a snapshot that this node took. Its entries must be durable in this node's own log,
     /// or must have been.
-    pub(crate) async fn keep_own(&self, snapshot: Snapshot) -> io::Result<()> {
-        self.keep_as(snapshot, OWN).await
+    pub(crate) async fn store_own(&self, snapshot: Snapshot) -> io::Result<()> {
+        self.store_as(snapshot, OWN).await
     }
 
-    async fn keep_as(&self, snapshot: Snapshot, origin: &'static str) -> io::Result<()> {
+    async fn store_as(&self, snapshot: Snapshot, origin: &'static str) -> io::Result<()> {
         match self {
             Self::Directory(directory) => {
                 let directory = directory.clone();
@@ -232,7 +232,7 @@ mod tests {
         let snapshots = Snapshots::open(directory.path()).unwrap();
         assert!(snapshots.newest().await.unwrap().is_none());
         for index in [5, 20, 100] {
-            snapshots.keep(snapshot(index)).await.unwrap();
+            snapshots.store(snapshot(index)).await.unwrap();
         }
         let newest = snapshots.newest().await.unwrap().unwrap();
         assert_eq!(newest.meta, snapshot(100).meta);
@@ -245,13 +245,13 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let snapshots = Snapshots::open(directory.path()).unwrap();
         assert_eq!(snapshots.newest_own().unwrap(), None);
-        snapshots.keep(snapshot(5)).await.unwrap();
+        snapshots.store(snapshot(5)).await.unwrap();
         assert_eq!(snapshots.newest_own().unwrap(), None);
-        snapshots.keep_own(snapshot(20)).await.unwrap();
-        snapshots.keep(snapshot(100)).await.unwrap();
+        snapshots.store_own(snapshot(20)).await.unwrap();
+        snapshots.store(snapshot(100)).await.unwrap();
         assert_eq!(snapshots.newest_own().unwrap(), Some(20));
         assert_eq!(snapshots.newest().await.unwrap().unwrap().meta, snapshot(100).meta);
-        snapshots.keep_own(snapshot(200)).await.unwrap();
+        snapshots.store_own(snapshot(200)).await.unwrap();
         assert_eq!(snapshots.newest_own().unwrap(), Some(200));
         assert_eq!(snapshots.newest().await.unwrap().unwrap().meta, snapshot(200).meta);
     }
@@ -260,7 +260,7 @@ mod tests {
     async fn any_flipped_bit_is_found() {
         let directory = tempfile::tempdir().unwrap();
         let snapshots = Snapshots::open(directory.path()).unwrap();
-        snapshots.keep(snapshot(5)).await.unwrap();
+        snapshots.store(snapshot(5)).await.unwrap();
         let path = list(directory.path()).unwrap().remove(0);
         let intact = fs::read(&path).unwrap();
         for at in 0..intact.len() {
@@ -278,7 +278,7 @@ mod tests {
     async fn snapshot_of_a_later_version_is_named_and_not_called_damaged() {
         let directory = tempfile::tempdir().unwrap();
         let snapshots = Snapshots::open(directory.path()).unwrap();
-        snapshots.keep(snapshot(5)).await.unwrap();
+        snapshots.store(snapshot(5)).await.unwrap();
         let path = list(directory.path()).unwrap().remove(0);
         let mut bytes = fs::read(&path).unwrap();
         bytes[7] = b'2';

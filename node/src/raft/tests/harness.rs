@@ -228,8 +228,8 @@ impl ReceivedPackets {
         node.server.reopen();
         let stop = node.stop.clone();
         node.server.spawn(async move {
-            while let Some(Some(handed)) = stop.run_until_cancelled(queue.recv()).await {
-                for Delivery { news, waiter } in handed.batch {
+            while let Some(Some(received)) = stop.run_until_cancelled(queue.recv()).await {
+                for Delivery { news, waiter } in received.batch {
                     if let DeliveryEvent::Applied(_, Effect::Packet(packet, _)) = news {
                         seen.lock().unwrap().push(packet.payload.json.to_string());
                     }

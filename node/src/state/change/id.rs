@@ -28,19 +28,19 @@ const VALUES: [u8; 256] = {
 ///
 /// Every change of a socket encodes or decodes its id. This function for one fixed length takes a
 /// fifth of the time of a general encoder.
-fn spell(bits: &[u8; 15]) -> [u8; 20] {
+fn encode(bits: &[u8; 15]) -> [u8; 20] {
     let mut text = [0; 20];
     for (bits, text) in bits.chunks_exact(3).zip(text.chunks_exact_mut(4)) {
         let group = u32::from_be_bytes([0, bits[0], bits[1], bits[2]]);
-        for (place, char) in text.iter_mut().enumerate() {
-            *char = ALPHABET[(group >> (18 - 6 * place)) as usize & 63];
+        for (nth, char) in text.iter_mut().enumerate() {
+            *char = ALPHABET[(group >> (18 - 6 * nth)) as usize & 63];
         }
     }
     text
 }
 
-/// The inverse of [`spell`].
-fn read(text: &[u8; 20]) -> [u8; 15] {
+/// The inverse of [`encode`].
+fn decode(text: &[u8; 20]) -> [u8; 15] {
     let mut bits = [0; 15];
     for (text, bits) in text.chunks_exact(4).zip(bits.chunks_exact_mut(3)) {
         let value = |group: u32, char: &u8| group << 6 | u32::from(VALUES[usize::from(*char)]);
@@ -76,13 +76,13 @@ macro_rules! id {
 
             /// Encodes 120 bits as 20 characters.
             pub fn from_bits(bits: [u8; 15]) -> Self {
-                Self(spell(&bits))
+                Self(encode(&bits))
             }
 
             /// Decodes the text to its 120 bits. Tables with many ids store the bits, which take
             /// three quarters of the memory.
             pub fn to_bits(self) -> [u8; 15] {
-                read(&self.0)
+                decode(&self.0)
             }
 
             /// The characters as bytes. Unlike [`as_str`](Self::as_str), this does not check for

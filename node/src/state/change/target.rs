@@ -44,9 +44,9 @@ pub enum FilterError {
 
 impl SessionFilter {
     pub fn matches(&self, session: &Map<String, Value>) -> bool {
-        self.0
-            .iter()
-            .all(|(key, wanted)| session.get(key).is_some_and(|is| strictly_equal(wanted, is)))
+        self.0.iter().all(|(key, wanted)| {
+            session.get(key).is_some_and(|actual| strictly_equal(wanted, actual))
+        })
     }
 
     pub fn pairs(&self) -> &[(String, Value)] {

@@ -80,7 +80,7 @@ impl State {
     }
 
     fn end_socket(&mut self, id: &SocketBits, ended: &EndedIncarnation) {
-        if self.may_return(id) {
+        if self.is_recoverable(id) {
             self.detach(id, ended.stamp_ms, None);
         } else if let Some(row) = self.remove_socket(id) {
             if ended.had_listener {
@@ -149,7 +149,7 @@ impl State {
         if !self.is_ended(row.home.owner) {
             return Some(row.home.owner);
         }
-        self.may_return(id).then_some(Owner::NOBODY)
+        self.is_recoverable(id).then_some(Owner::NOBODY)
     }
 
     pub(in crate::state) fn is_ended(&self, owner: Owner) -> bool {

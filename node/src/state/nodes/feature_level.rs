@@ -24,7 +24,7 @@ impl FeatureLevel {
     pub const LATEST: Self = Self::SECOND;
 
     /// The level with this number. A version without feature levels sends 0, which means level 1.
-    pub const fn named(number: u32) -> Self {
+    pub const fn from_number(number: u32) -> Self {
         if number == 0 { Self::FIRST } else { Self(number) }
     }
 

@@ -92,7 +92,7 @@ impl NodeTable {
         let previous_seq = before.map_or(0, |row| row.last_seq);
         let ended = self.alive(node).map(|incarnation| Owner { node, incarnation });
         let row = Node {
-            up: Arc::new(unpinned(&up)),
+            up: Arc::new(deep_copy(&up)),
             incarnation: index,
             status: NodeStatus::Alive,
             last_seq: 0,
@@ -125,7 +125,7 @@ impl NodeTable {
 }
 
 /// Copies the texts. They can be slices of a log entry, and would keep the whole entry in memory.
-fn unpinned(up: &NodeUp) -> NodeUp {
+fn deep_copy(up: &NodeUp) -> NodeUp {
     NodeUp {
         boot: up.boot,
         name: up.name.to_string().into(),

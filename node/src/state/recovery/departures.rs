@@ -157,12 +157,12 @@ impl State {
         (old > 0).then(|| Change::DepartedTold { end: self.departures.first + old })
     }
 
-    pub(in crate::state) fn add_orphan_listener(&mut self, context: ChangeContext) -> Outcome {
+    pub(in crate::state) fn add_departure_listener(&mut self, context: ChangeContext) -> Outcome {
         self.departures.listeners.insert(context.owner);
         Outcome::Applied
     }
 
-    pub(in crate::state) fn departed_told(&mut self, end: u64) -> Outcome {
+    pub(in crate::state) fn confirm_departures(&mut self, end: u64) -> Outcome {
         self.departures.drop_before(end);
         Outcome::Applied
     }

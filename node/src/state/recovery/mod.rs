@@ -134,8 +134,8 @@ impl State {
         }
         let Some(window) = self.windows.get_mut(&packet.namespace) else { return };
         let sockets = &self.sockets;
-        let is_room = |room: &str| sockets.room(&packet.namespace, room).is_some();
-        Arc::make_mut(window).push(context.place, context.stamp_ms, packet, is_room);
+        let has_members = |room: &str| sockets.room(&packet.namespace, room).is_some();
+        Arc::make_mut(window).push(context.place, context.stamp_ms, packet, has_members);
     }
 
     /// Records which of the rooms the socket is now in, and which it has left.
@@ -186,7 +186,7 @@ impl State {
     }
 
     /// Whether the client can recover the socket.
-    pub(super) fn may_return(&self, id: &SocketBits) -> bool {
+    pub(super) fn is_recoverable(&self, id: &SocketBits) -> bool {
         self.kept(id).is_some_and(|kept| !kept.is_disconnected)
     }
 
@@ -227,7 +227,7 @@ impl State {
     /// [`Change::SocketDetached`].
     pub(super) fn detach(&mut self, id: &SocketBits, stamp_ms: u64, data: Option<&str>) {
         let node = self.sockets.get(id).map_or(0, |row| row.home.owner.node);
-        self.sockets.hand_over(id, Owner::NOBODY);
+        self.sockets.change_owner(id, Owner::NOBODY);
         let Some(row) = self.sockets.get(id) else { return };
         if let Some(window) = window_of(&mut self.windows, row, id) {
             window.detach(id, stamp_ms, node, data);
@@ -282,8 +282,8 @@ impl State {
             // The node has asked twice.
             return Outcome::Applied;
         }
-        let is_free = row.home.owner == Owner::NOBODY && kept.claim == claim.key;
-        if claim.renews && !is_free {
+        let is_detached = row.home.owner == Owner::NOBODY && kept.claim == claim.key;
+        if claim.renews && !is_detached {
             return Outcome::UnknownSocket;
         }
         let from = claim.offset.max(kept.start);
@@ -296,10 +296,10 @@ impl State {
             });
         }
         if window.has_gap(&id, kept, from) {
-            self.give_up(&id, context.stamp_ms, Departure::WindowEnded);
+            self.end_unrecoverable(&id, context.stamp_ms, Departure::WindowEnded);
             return Outcome::Lost;
         }
-        self.sockets.hand_over(&id, context.owner);
+        self.sockets.change_owner(&id, context.owner);
         let window = self.windows.get_mut(&claim.namespace).expect("it was looked at");
         let data = Arc::make_mut(window).attach(&id, claim.key);
         effects.push(self.recovered(context, claim, from, data));
@@ -340,7 +340,12 @@ impl State {
     }
 
     /// Ends a socket that its client can no longer recover.
-    pub(super) fn give_up(&mut self, id: &SocketBits, stamp_ms: u64, departure: Departure) {
+    pub(super) fn end_unrecoverable(
+        &mut self,
+        id: &SocketBits,
+        stamp_ms: u64,
+        departure: Departure,
+    ) {
         let node = self.kept(id).map(|kept| kept.node);
         if let Some(row) = self.remove_socket(id) {
             // If a node still has the socket, this node tells the handlers itself.
@@ -360,12 +365,12 @@ impl State {
     ) -> Outcome {
         let Some(window) = self.windows.get_mut(namespace) else { return Outcome::Applied };
         let sockets = &self.sockets;
-        let is_room = |room: &str| sockets.room(namespace, room).is_some();
+        let has_members = |room: &str| sockets.room(namespace, room).is_some();
         let window = Arc::make_mut(window);
-        window.evict_overdue(context.stamp_ms, MAX_EXPIRED, is_room);
+        window.evict_overdue(context.stamp_ms, MAX_EXPIRED, has_members);
         let overdue: Vec<_> = window.overdue(context.stamp_ms).take(MAX_EXPIRED).collect();
         for id in overdue {
-            self.give_up(&id, context.stamp_ms, Departure::WindowEnded);
+            self.end_unrecoverable(&id, context.stamp_ms, Departure::WindowEnded);
         }
         Outcome::Applied
     }

@@ -221,10 +221,10 @@ impl RecoveryWindow {
         data: Option<&str>,
     ) {
         let now = self.now(stamp_ms);
-        let room = self.terms.max_bytes.saturating_sub(self.data_bytes);
+        let free_bytes = self.terms.max_bytes.saturating_sub(self.data_bytes);
         let Some(kept) = self.kept_mut(socket) else { return };
         // Copied, because a slice would keep the whole log entry in memory.
-        let data = data.filter(|data| data.len() as u64 <= room).map(Arc::from);
+        let data = data.filter(|data| data.len() as u64 <= free_bytes).map(Arc::from);
         let data_before = data_len(kept);
         kept.data = data;
         kept.node = node;
@@ -281,19 +281,19 @@ impl RecoveryWindow {
         self.latest_ms
     }
 
-    /// Keeps a packet, and evicts old ones beyond the size limit. `is_room` tells whether a room
-    /// has members.
+    /// Keeps a packet, and evicts old ones beyond the size limit. `has_members` tells whether a
+    /// room has members.
     pub(in crate::state) fn push(
         &mut self,
         place: LogPosition,
         stamp_ms: u64,
         packet: &Packet,
-        is_room: impl Fn(&str) -> bool,
+        has_members: impl Fn(&str) -> bool,
     ) {
         let stamp_ms = self.now(stamp_ms);
         self.add(KeptPacket::new(place, stamp_ms, &packet.target, &packet.payload));
         while self.bytes > self.terms.max_bytes {
-            self.evict(&is_room);
+            self.evict(&has_members);
         }
     }
 
@@ -335,17 +335,17 @@ impl RecoveryWindow {
         &mut self,
         now_ms: u64,
         limit: usize,
-        is_room: impl Fn(&str) -> bool,
+        has_members: impl Fn(&str) -> bool,
     ) {
         for _ in 0..limit {
             if !self.front_is_overdue(now_ms) {
                 return;
             }
-            self.evict(&is_room);
+            self.evict(&has_members);
         }
     }
 
-    fn evict(&mut self, is_room: impl Fn(&str) -> bool) {
+    fn evict(&mut self, has_members: impl Fn(&str) -> bool) {
         let Some(packet) = self.packets.pop_front() else { return };
         let number = self.first;
         self.first += 1;
@@ -358,15 +358,15 @@ impl RecoveryWindow {
             }
         });
         for room in &packet.target.rooms {
-            self.forget_room(room, &is_room);
+            self.forget_room(room, &has_members);
         }
     }
 
     /// Forgets a room without packets and members. A room that is named after a socket's id stays
     /// while the socket exists.
-    pub(in crate::state) fn forget_room(&mut self, room: &str, is_room: impl Fn(&str) -> bool) {
+    pub(in crate::state) fn forget_room(&mut self, room: &str, has_members: impl Fn(&str) -> bool) {
         let is_empty = self.rooms.get(room).is_some_and(|channel| channel.kept.is_empty());
-        if is_empty && !is_room(room) && !self.is_own_room(room) {
+        if is_empty && !has_members(room) && !self.is_own_room(room) {
             self.rooms.remove(room);
         }
     }
@@ -434,7 +434,10 @@ impl RecoveryWindow {
         let own = SocketId::from_bits(*socket);
         let channels = [Some(&self.all), Some(&self.filtered), self.rooms.get(own.as_str())];
         kept.lost > from
-            || channels.into_iter().flatten().any(|is| is.evicted.missed_by(socket) > from)
+            || channels
+                .into_iter()
+                .flatten()
+                .any(|channel| channel.evicted.missed_by(socket) > from)
             || kept.stays_after(from).any(|stay| self.has_gap_in(stay, socket, from))
     }
 
@@ -470,7 +473,7 @@ impl RecoveryWindow {
         numbers.sort_unstable_by_key(|number| Reverse(*number));
         numbers.dedup();
         let packets = numbers.into_iter().rev().map(|number| self.packet(number).clone());
-        packets.filter(|packet| is_meant(packet, socket, kept, session)).collect()
+        packets.filter(|packet| is_match(packet, socket, kept, session)).collect()
     }
 
     fn packet(&self, number: u64) -> &Arc<KeptPacket> {
@@ -481,7 +484,7 @@ impl RecoveryWindow {
 
 /// Whether a packet was meant for the socket, by the socket's rooms and session at the packet's
 /// position.
-fn is_meant(
+fn is_match(
     packet: &KeptPacket,
     socket: &SocketBits,
     kept: &KeptSocket,

@@ -99,7 +99,7 @@ impl State {
         if !(OLDEST_FORMAT..=FORMAT).contains(&snapshot.format) {
             return Err(DecodeError::UnknownFormat { found: snapshot.format });
         }
-        let feature_level = FeatureLevel::named(snapshot.feature_level);
+        let feature_level = FeatureLevel::from_number(snapshot.feature_level);
         if !feature_level.is_known() {
             return Err(DecodeError::UnknownFeatureLevel { found: feature_level });
         }

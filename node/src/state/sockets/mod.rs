@@ -101,7 +101,7 @@ impl SocketTable {
     }
 
     /// Changes the owner of a socket. The socket stays in its rooms.
-    pub(super) fn hand_over(&mut self, id: &SocketBits, owner: Owner) {
+    pub(super) fn change_owner(&mut self, id: &SocketBits, owner: Owner) {
         let Some(row) = self.rows.get_mut(id) else { return };
         let before = row.home.owner;
         let namespace = namespace_mut(&mut self.namespaces, &row.home);
@@ -131,7 +131,7 @@ impl SocketTable {
         rooms: &[ByteString],
     ) -> Result<Arc<Home>, RoomChangeError> {
         let row = owned(&mut self.rows, id, owner)?;
-        if !row.has_place_for(rooms) {
+        if !row.can_join(rooms) {
             return Err(RoomChangeError::TooManyRooms);
         }
         row.join(id, rooms, namespace_mut(&mut self.namespaces, &row.home));
@@ -196,9 +196,9 @@ impl SocketTable {
     }
 
     /// The number of sockets whose owner matches.
-    pub(super) fn count(&self, is_meant: impl Fn(Owner) -> bool) -> usize {
+    pub(super) fn count(&self, is_match: impl Fn(Owner) -> bool) -> usize {
         let homes = self.namespaces.values().flat_map(|row| row.homes.iter());
-        homes.filter(|(home, _)| is_meant(home.owner)).map(|(_, count)| *count as usize).sum()
+        homes.filter(|(home, _)| is_match(home.owner)).map(|(_, count)| *count as usize).sum()
     }
 
     /// The homes of a namespace: one for each owner that has sockets there.
@@ -212,7 +212,7 @@ impl SocketTable {
 
 impl SocketRow {
     /// Whether the socket can join these rooms without exceeding [`MAX_ROOMS`].
-    fn has_place_for(&self, rooms: &[ByteString]) -> bool {
+    fn can_join(&self, rooms: &[ByteString]) -> bool {
         self.rooms.len() + rooms.len() <= MAX_ROOMS || {
             let is_new = |name: &&ByteString| !self.is_in(name);
             self.rooms.len() + rooms.iter().filter(is_new).count() <= MAX_ROOMS

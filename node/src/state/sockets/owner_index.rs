@@ -75,7 +75,7 @@ mod tests {
                 match action {
                     0 => drop(sockets.insert(id, id, id, "/", owner(node))),
                     1 => drop(sockets.remove(&id)),
-                    _ => sockets.hand_over(&id, owner(node)),
+                    _ => sockets.change_owner(&id, owner(node)),
                 }
                 for owner in (0..3).map(owner) {
                     let owned = sockets.iter().filter(|(_, row)| row.home.owner == owner);

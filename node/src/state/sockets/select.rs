@@ -41,8 +41,8 @@ impl State {
     pub fn nodes_of_target(&self, namespace: &str, target: &Target) -> NodeIds {
         if target.rooms.is_empty() {
             let owners = self.sockets.homes(namespace).map(|home| home.owner);
-            let is_there = |owner: &Owner| *owner != Owner::NOBODY && !self.is_ended(*owner);
-            return owners.filter(is_there).map(|owner| owner.node).collect();
+            let is_live = |owner: &Owner| *owner != Owner::NOBODY && !self.is_ended(*owner);
+            return owners.filter(is_live).map(|owner| owner.node).collect();
         }
         let mut nodes = NodeIds::new();
         for room in &target.rooms {
@@ -53,8 +53,8 @@ impl State {
 
     fn add_nodes_of_room(&self, namespace: &str, room: &str, nodes: &mut NodeIds) {
         if let Some(room) = self.sockets.room(namespace, room) {
-            let is_there = |node: &NodeId| self.ended.is_empty() || self.alive(*node).is_some();
-            nodes.extend(room.nodes().filter(is_there));
+            let is_live = |node: &NodeId| self.ended.is_empty() || self.alive(*node).is_some();
+            nodes.extend(room.nodes().filter(is_live));
         }
         let own = self.own_room(namespace, room);
         nodes.extend(own.and_then(|(id, row)| self.owner_of(&id, row)).map(|owner| owner.node));
@@ -100,13 +100,13 @@ impl State {
     /// no indexed key.
     fn select_indexed(&self, namespace: &str, target: &Target) -> Option<Vec<SocketBits>> {
         let candidates = self.sessions.indexed(target.filter.as_ref()?)?;
-        let is_meant = |id: &&SocketBits| {
+        let is_match = |id: &&SocketBits| {
             self.sockets.get(id).is_some_and(|row| {
                 *row.home.namespace == *namespace && self.passes(id, row, target)
             })
         };
         let sockets = candidates.flat_map(|session| self.sessions.sockets_of(session));
-        let mut selected: Vec<SocketBits> = sockets.filter(is_meant).copied().collect();
+        let mut selected: Vec<SocketBits> = sockets.filter(is_match).copied().collect();
         // Sorted, so that the order is the same without an index.
         selected.sort_unstable();
         Some(selected)

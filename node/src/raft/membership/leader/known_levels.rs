@@ -51,8 +51,8 @@ impl KnownLevels {
 mod tests {
     use super::*;
 
-    const NEW: FeatureLevel = FeatureLevel::named(3);
-    const OLD: FeatureLevel = FeatureLevel::named(2);
+    const NEW: FeatureLevel = FeatureLevel::from_number(3);
+    const OLD: FeatureLevel = FeatureLevel::from_number(2);
 
     fn owner(node: NodeId, incarnation: u64) -> Owner {
         Owner { node, incarnation }

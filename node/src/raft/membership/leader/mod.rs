@@ -48,7 +48,7 @@ pub(crate) fn renew(shared: &RaftShared, request: &proto::RenewRequest) -> proto
     let mut must_wait = false;
     if lease == proto::Lease::Granted {
         let mut known = shared.known_levels.lock().expect("nothing panics while it holds it");
-        known.note(owner, FeatureLevel::named(request.feature_level));
+        known.note(owner, FeatureLevel::from_number(request.feature_level));
         drop(known);
         must_wait = voters_task::handle_report(shared, owner, request);
     }
@@ -95,7 +95,7 @@ pub(crate) async fn join(
         return Ok(proto::JoinReply { leader, ..proto::JoinReply::default() });
     }
     let agreed = shared.view.read_state(State::feature_level);
-    if FeatureLevel::named(request.feature_level) < agreed {
+    if FeatureLevel::from_number(request.feature_level) < agreed {
         let mut known = shared.known_levels.lock().expect("nothing panics while it holds it");
         if known.note_refused(node) {
             let name = member.name;

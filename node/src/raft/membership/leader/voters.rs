@@ -85,8 +85,8 @@ impl VoterPlanner {
         };
         // A voter that stopped before this node started has not answered since then.
         let waiting = member.waiting.unwrap_or_default();
-        let are_here = self.voting().all(|voter| voter.silent < waiting && !voter.is_down);
-        member.caught_up && are_here && self.next_voters().is_none()
+        let all_voters_answer = self.voting().all(|voter| voter.silent < waiting && !voter.is_down);
+        member.caught_up && all_voters_answer && self.next_voters().is_none()
     }
 
     /// The new set of voters, if the present one should change. It replaces only one voter at a

@@ -54,10 +54,10 @@ impl DuplicateTracker {
     fn confirm(&mut self, duplicate_names: BTreeSet<NodeId>) -> Vec<NodeId> {
         self.reported.retain(|node| duplicate_names.contains(node));
         let stayed = self.last.intersection(&duplicate_names).copied();
-        let news: Vec<NodeId> = stayed.filter(|node| !self.reported.contains(node)).collect();
-        self.reported.extend(&news);
+        let confirmed: Vec<NodeId> = stayed.filter(|node| !self.reported.contains(node)).collect();
+        self.reported.extend(&confirmed);
         self.last = duplicate_names;
-        news
+        confirmed
     }
 }
 
@@ -79,8 +79,8 @@ mod tests {
             (&[7, 8], &[]),
             (&[7, 8], &[7]),
         ];
-        for (duplicate_names, news) in looks {
-            assert_eq!(tracker.confirm(duplicate_names.iter().copied().collect()), news);
+        for (duplicate_names, confirmed) in looks {
+            assert_eq!(tracker.confirm(duplicate_names.iter().copied().collect()), confirmed);
         }
     }
 }

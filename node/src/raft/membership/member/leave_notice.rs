@@ -6,7 +6,7 @@ use std::time::Duration;
 use flotilla_proto::raft as proto;
 use tokio::time::Instant;
 
-use super::registration::ask_lease;
+use super::registration::request_lease;
 use crate::raft::lifecycle::raft_shared::RaftShared;
 
 /// Pause before the leader is told again.
@@ -20,7 +20,7 @@ pub(crate) async fn still_votes(shared: &RaftShared) -> bool {
     if shared.members().keys().eq([&shared.me]) {
         return false;
     }
-    let reply = ask_lease(shared, incarnation, Instant::now(), proto::Stage::Leaves).await;
+    let reply = request_lease(shared, incarnation, Instant::now(), proto::Stage::Leaves).await;
     reply.is_none_or(|reply| reply.must_wait)
 }
 
@@ -32,7 +32,7 @@ pub(crate) async fn report_exit(shared: &RaftShared) {
     let Some(incarnation) = shared.deliveries.registration.borrow().live else { return };
     // A new leader may not be able to answer yet, so ask until one has.
     while !shared.leads() {
-        let reply = ask_lease(shared, incarnation, Instant::now(), proto::Stage::Left).await;
+        let reply = request_lease(shared, incarnation, Instant::now(), proto::Stage::Left).await;
         let lease = reply.map(|reply| reply.lease());
         if matches!(lease, Some(proto::Lease::Granted | proto::Lease::Dead)) {
             return;

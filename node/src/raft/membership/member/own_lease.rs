@@ -44,9 +44,9 @@ impl OwnLease {
     /// Extends the lease from the time of the request, not of the reply, and lets it end a fifth
     /// early. So this node fences itself before another node can take it for dead, even if their
     /// clocks do not run at the same speed.
-    pub(super) fn renew(&self, asked: Instant, log_end: u64) {
+    pub(super) fn renew(&self, requested_at: Instant, log_end: u64) {
         let margin = self.lease / 5;
-        let until = asked + self.lease - margin;
+        let until = requested_at + self.lease - margin;
         let micros = until.saturating_duration_since(self.start).as_micros() as u64;
         self.log_end.store(log_end, Ordering::Release);
         self.until_micros.store(micros, Ordering::Release);

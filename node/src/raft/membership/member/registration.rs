@@ -84,7 +84,7 @@ async fn note_joined(shared: &RaftShared) -> io::Result<()> {
         sync_waiter.wait_synced().await?;
     }
     let joined = Identity { joined: true, ..identity.clone() };
-    shared.storage.keep_identity(&joined)?;
+    shared.storage.store_identity(&joined)?;
     *identity = joined;
     Ok(())
 }
@@ -95,7 +95,7 @@ async fn register(shared: &RaftShared, proposer: &mut LeaderClient) -> Incarnati
     shared.deliveries.set_boot(boot);
     // The registration carries a timestamp. The reply to this request brings the cluster's time,
     // but no lease yet.
-    ask_lease(shared, 0, Instant::now(), proto::Stage::Starts).await;
+    request_lease(shared, 0, Instant::now(), proto::Stage::Starts).await;
     let up = NodeUp {
         boot,
         name: shared.member.name.as_str().into(),
@@ -141,18 +141,18 @@ async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_read
             _ = registration.wait_for(|registration| registration.live != Some(incarnation)) => return,
             () = tokio::time::sleep_until(next) => {}
         }
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         let stage = if *has_been_ready { proto::Stage::Serves } else { proto::Stage::Starts };
-        let reply = ask_lease(shared, incarnation, asked, stage).await;
+        let reply = request_lease(shared, incarnation, requested_at, stage).await;
         let lease = reply.map_or(proto::Lease::Unspecified, |reply| reply.lease());
         next = Instant::now() + RENEW_PAUSE;
         if let (proto::Lease::Granted, Some(reply)) = (lease, reply) {
-            shared.own_lease.renew(asked, reply.log_end);
+            shared.own_lease.renew(requested_at, reply.log_end);
             resume_proposals(shared).await;
             *has_been_ready |= !reply.must_wait;
             if *has_been_ready {
                 set_status(shared, Status::Ready);
-                next = asked + shared.own_lease.interval();
+                next = requested_at + shared.own_lease.interval();
             }
         } else if shared.deliveries.planted.has(PlantedBug::NoFence) {
             continue;
@@ -169,19 +169,19 @@ async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_read
 /// they belong to this node.
 async fn resume_proposals(shared: &RaftShared) {
     if shared.proposals.is_fenced() {
-        let asked = shared.deliveries.reclaim_sockets();
+        let reclaimed = shared.deliveries.reclaim_sockets();
         // A namespace that needs longer than this does it when its delivery task gets to it.
-        let _ = tokio::time::timeout(shared.own_lease.interval(), asked).await;
+        let _ = tokio::time::timeout(shared.own_lease.interval(), reclaimed).await;
         shared.proposals.open();
     }
 }
 
 /// Sends one request for a lease. Gives up after one renewal interval, or earlier if the present
 /// lease ends.
-pub(in crate::raft::membership) async fn ask_lease(
+pub(in crate::raft::membership) async fn request_lease(
     shared: &RaftShared,
     incarnation: Incarnation,
-    asked: Instant,
+    requested_at: Instant,
     stage: proto::Stage,
 ) -> Option<proto::RenewReply> {
     let feature_level = shared.cluster.feature_level().number();
@@ -193,8 +193,8 @@ pub(in crate::raft::membership) async fn ask_lease(
     if leader == shared.me {
         return Some(crate::raft::membership::leader::renew(shared, &request));
     }
-    let mut until = asked + shared.own_lease.interval();
-    if shared.own_lease.is_held(asked) {
+    let mut until = requested_at + shared.own_lease.interval();
+    if shared.own_lease.is_held(requested_at) {
         until = until.min(shared.own_lease.until());
     }
     let mut client =

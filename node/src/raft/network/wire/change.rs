@@ -203,7 +203,7 @@ pub(super) fn change_from_wire(change: proto::Change) -> Result<Change, WireErro
             Change::WindowExpired { namespace: text(expired.namespace)? }
         }
         Kind::RaiseFeatureLevel(raise) => {
-            let level = FeatureLevel::named(raise.level);
+            let level = FeatureLevel::from_number(raise.level);
             if !level.is_known() {
                 return Err(WireError::FeatureLevel(level));
             }

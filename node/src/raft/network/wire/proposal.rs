@@ -123,7 +123,7 @@ mod tests {
         assert_eq!(error, WireError::UnknownChange(99));
         assert_eq!(io::Error::from(error).kind(), io::ErrorKind::Unsupported);
 
-        let level = FeatureLevel::named(FeatureLevel::LATEST.number() + 1);
+        let level = FeatureLevel::from_number(FeatureLevel::LATEST.number() + 1);
         let raise = change_to_wire(&Change::RaiseFeatureLevel { level }).encode_to_vec();
         let error = decode_proposal(&with_change(&raise)).unwrap_err();
         assert_eq!(error, WireError::FeatureLevel(level));

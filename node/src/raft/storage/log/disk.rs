@@ -68,7 +68,7 @@ struct OpenLog {
     /// The length of the open file, with all bytes that are on their way to it.
     open_bytes: u64,
     /// The number of the file that the writer has open. It may be behind the last of `files`.
-    reached: Arc<AtomicU64>,
+    writer_file: Arc<AtomicU64>,
     /// Records that the writer does not have yet. The field keeps the allocated memory.
     buffer: Vec<u8>,
     /// `state.committed` has changed since the last write. It is written with the next entries.
@@ -243,7 +243,7 @@ impl OpenLog {
             cached_bytes: 0,
             files: numbers,
             open_bytes: 0,
-            reached: files.open_number(),
+            writer_file: files.open_number(),
             buffer: Vec::new(),
             committed_changed: false,
             writer: LogWriter::new(files)?,
@@ -258,17 +258,17 @@ impl OpenLog {
     /// Reads all files. A record that was cut off at the end of the last file is dropped.
     fn replay(&mut self) -> io::Result<()> {
         let numbers = self.files.clone();
-        for (place, number) in numbers.iter().enumerate() {
-            if place > 0 && numbers[place - 1] + 1 != *number {
+        for (nth, number) in numbers.iter().enumerate() {
+            if nth > 0 && numbers[nth - 1] + 1 != *number {
                 return Err(damaged("a file of the log is missing"));
             }
             let bytes = Bytes::from(fs::read(path_of(&self.directory, *number))?);
-            let len = self.replay_file(*number, &bytes, place == 0)?;
+            let len = self.replay_file(*number, &bytes, nth == 0)?;
             self.open_bytes = len;
             if len == bytes.len() as u64 {
                 continue;
             }
-            if place + 1 < numbers.len() {
+            if nth + 1 < numbers.len() {
                 return Err(damaged("a file of the log ends too early"));
             }
             let file = File::options().write(true).open(path_of(&self.directory, *number))?;
@@ -368,7 +368,7 @@ impl OpenLog {
             self.add(entry, file, at, len)?;
         }
         self.writer.write(&mut self.buffer, WriteWaiter::Entries(callback))?;
-        self.evict(self.reached.load(Ordering::Acquire));
+        self.evict(self.writer_file.load(Ordering::Acquire));
         Ok(())
     }
 

@@ -40,7 +40,7 @@ pub(super) enum WriteWaiter {
 }
 
 impl WriteWaiter {
-    fn tell(self, result: io::Result<()>) {
+    fn notify(self, result: io::Result<()>) {
         match self {
             Self::Entries(callback) => callback.io_completed(result),
             // The core waits for its vote, unless it is being stopped.
@@ -83,7 +83,7 @@ impl LogWriter {
             Self::Inline(files) => {
                 files.write(bytes)?;
                 bytes.clear();
-                waiter.tell(Ok(()));
+                waiter.notify(Ok(()));
                 Ok(())
             }
             Self::Syncing { .. } => self.send(WriteStep::Write(std::mem::take(bytes), waiter)),
@@ -145,7 +145,7 @@ fn sync_all(mut files: LogFiles, steps: &Receiver<WriteStep>) {
         }
         let _ = files.sync().and_then(|()| files.remove(&removed));
         for waiter in waiting {
-            waiter.tell(files.outcome());
+            waiter.notify(files.outcome());
         }
     }
 }

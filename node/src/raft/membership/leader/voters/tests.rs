@@ -63,9 +63,9 @@ fn learners_are_promoted_to_an_odd_number() {
 #[test]
 fn silent_voter_is_replaced_after_a_while() {
     let with = |third, fourth| planner(&[1, 2, 3], vec![serving(1), serving(2), third, fourth]);
-    let lately = silent(3, REPLACE_AFTER - TICK);
+    let is_recent = silent(3, REPLACE_AFTER - TICK);
     let long = silent(3, REPLACE_AFTER + TICK);
-    assert_eq!(with(lately, serving(4)).next_change(), None);
+    assert_eq!(with(is_recent, serving(4)).next_change(), None);
     assert_eq!(with(long.clone(), serving(4)).next_change(), vote(&[1, 2, 4]));
     assert_eq!(with(long, silent(4, LEASE)).next_change(), None, "no learner can replace it");
 }
