@@ -7,18 +7,29 @@
 //! 3. `apply` applies it to the [`State`] of every node, in the order of the log, and gives its
 //!    effects to the delivery tasks of the namespaces.
 //!
-//! `membership` decides which nodes belong to the cluster, and which of them vote. `lifecycle`
-//! starts and stops everything. Only this module uses openraft's types.
+//! Read the modules in this order. Each builds on the earlier ones:
+//!
+//! 1. `config`, `base`: settings, receipts, the cluster's time, and the types for openraft.
+//! 2. `network`: the messages, and the clients that call other nodes.
+//! 3. `storage`: the log, the snapshots, and the node's identity.
+//! 4. `apply`: the state machine.
+//! 5. `proposals`: the queue and its task.
+//! 6. `membership`: which nodes belong to the cluster, which vote, and which are alive.
+//! 7. `lifecycle`: starts and stops everything.
+//!
+//! There are two exceptions. The server side of `network` (`service`, `heartbeats`) passes calls on
+//! to later modules. And `membership` works on `RaftShared`, which `lifecycle` defines.
+//!
+//! Only this module uses openraft's types.
 
 mod apply;
+mod base;
 pub mod config;
 mod lifecycle;
 mod membership;
 pub(crate) mod network;
 mod proposals;
-mod stats;
 mod storage;
-mod types;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -42,20 +53,20 @@ pub use crate::state;
 pub use apply::deliveries::Peer;
 pub use apply::delivery_batch::{BatchGuard, UnhandledBatches};
 pub use apply::delivery_batch::{Delivery, DeliveryBatch, DeliveryEvent};
+pub use base::cluster_clock::Clock;
 #[cfg(feature = "planted-bugs")]
-pub use lifecycle::planted::PlantedBug;
+pub use base::planted::PlantedBug;
+pub use base::receipt::{Answer, ProposeError, Receipt, Waiter};
+pub use lifecycle::inspect::{inspect, last_entry};
+pub use lifecycle::recover::{Recovered, recover};
 pub use lifecycle::start_options::{Options, StartError, Threads};
-pub use membership::cluster_clock::Clock;
+pub use lifecycle::stats::Numbers;
 pub use membership::leader_watch::LeaderWatch;
 pub use membership::member::role::Role;
 pub use membership::member::status::Status;
-pub use membership::members::{GroupMember, RemoveError};
+pub use membership::operator_commands::{GroupMember, RemoveError};
 pub use proposals::ProposalQueue;
-pub use proposals::receipt::{Answer, ProposeError, Receipt, Waiter};
-pub use stats::Numbers;
 pub use storage::MemoryDisk;
-pub use storage::inspect::{inspect, last_entry};
-pub use storage::recover::{Recovered, recover};
 
 // The names of version 0.1.0.
 #[doc(hidden)]

@@ -10,11 +10,11 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use tokio::sync::{mpsc, watch};
 
+use super::awaited::Awaited;
 use super::delivery_batch::{Delivery, DeliveryBatch, DeliveryEvent, UnhandledBatches};
 use super::view::View;
-use crate::raft::lifecycle::planted::{Planted, PlantedBug};
-use crate::raft::proposals::awaited::Awaited;
-use crate::raft::proposals::receipt::{ProposeError, Receipt, Waiter};
+use crate::raft::base::planted::{Planted, PlantedBug};
+use crate::raft::base::receipt::{ProposeError, Receipt, Waiter};
 use crate::state::{
     Applied, Change, Effect, Incarnation, LogPosition, Namespace, NodeId, NodeStatus, Outcome,
     Owner, State,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::raft::proposals::receipt::Waiter;
+use crate::raft::base::receipt::Waiter;
 use crate::state::{Effect, LogPosition, Outcome};
 
 /// One batch for the delivery task of a namespace.

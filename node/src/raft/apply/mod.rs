@@ -1,5 +1,7 @@
 //! Applies committed entries to the agreed state, and hands their effects to this process.
 
+pub(super) mod awaited;
+pub(super) mod compaction;
 pub(super) mod deliveries;
 pub(super) mod delivery_batch;
 pub(super) mod state_machine;

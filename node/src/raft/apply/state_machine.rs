@@ -9,16 +9,16 @@ use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, Raf
 use openraft::{EntryPayload, OptionalSend};
 use tracing::{error, info};
 
+use super::compaction::SnapshotSize;
 use super::deliveries::{Deliveries, EffectBatch};
 use super::view::View;
-use crate::raft::lifecycle::planted::PlantedBug;
-use crate::raft::network::wire::decode_proposal;
-use crate::raft::storage::compaction::SnapshotSize;
-use crate::raft::storage::log::SyncWaiter;
-use crate::raft::storage::snapshot_files::{Snapshots, decode_state};
-use crate::raft::types::{
+use crate::raft::base::planted::PlantedBug;
+use crate::raft::base::types::{
     Entry, LogId, ProposalResult, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
 };
+use crate::raft::network::wire::decode_proposal;
+use crate::raft::storage::log::SyncWaiter;
+use crate::raft::storage::snapshot_files::{Snapshots, decode_state};
 use crate::state;
 use crate::state::{Change, LogPosition, Owner, State, Verdict};
 

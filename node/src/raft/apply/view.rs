@@ -6,12 +6,11 @@
 //! copy, and no reader waits for it.
 
 use std::mem;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tracing::info;
-
-use crate::state::{FeatureLevel, State};
+use crate::raft::base::agreed_level::AgreedLevel;
+use crate::state::State;
 
 /// The state, and a copy that all readers share until the state changes.
 ///
@@ -24,31 +23,6 @@ pub(crate) struct View {
     /// The log index up to which changes are applied.
     index: AtomicU64,
     agreed_level: AgreedLevel,
-}
-
-/// The cluster's feature level, as far as this node has applied the log. Clones share the value.
-#[derive(Clone, Debug)]
-pub(crate) struct AgreedLevel(Arc<AtomicU32>);
-
-impl AgreedLevel {
-    fn new(level: FeatureLevel) -> Self {
-        Self(Arc::new(AtomicU32::new(level.number())))
-    }
-
-    pub(crate) fn get(&self) -> FeatureLevel {
-        FeatureLevel::from_number(self.0.load(Ordering::Acquire))
-    }
-
-    fn set(&self, level: FeatureLevel) {
-        self.0.store(level.number(), Ordering::Release);
-        info!(%level, "the cluster has raised its feature level");
-    }
-}
-
-impl Default for AgreedLevel {
-    fn default() -> Self {
-        Self::new(FeatureLevel::FIRST)
-    }
 }
 
 #[derive(Debug)]

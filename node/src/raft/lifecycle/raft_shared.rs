@@ -13,8 +13,9 @@ use tracing::error;
 use crate::raft::apply::deliveries::Deliveries;
 use crate::raft::apply::state_machine::Consensus;
 use crate::raft::apply::view::View;
+use crate::raft::base::cluster_clock::ClusterClock;
+use crate::raft::base::types::MemberInfo;
 use crate::raft::config::{ClusterConfig, RaftConfig};
-use crate::raft::membership::cluster_clock::ClusterClock;
 use crate::raft::membership::member::status::Status;
 use crate::raft::membership::{KnownLevels, LeaderNotes, Leases, OwnLease};
 use crate::raft::network::node_clients::ClientPool;
@@ -25,7 +26,6 @@ use crate::raft::proposals::single_node::SingleNode;
 use crate::raft::storage::Storage;
 use crate::raft::storage::identity::Identity;
 use crate::raft::storage::log::SyncWaiter;
-use crate::raft::types::MemberInfo;
 use crate::state::{FeatureLevel, NodeId};
 
 pub(crate) struct RaftShared {

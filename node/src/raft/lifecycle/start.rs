@@ -17,11 +17,13 @@ use super::raft_shared::{QuorumWatch, RaftShared};
 use super::start_options::{Options, StartError, Threads};
 use super::threads::OwnThreads;
 use crate::raft::Raft;
+use crate::raft::apply::compaction::Compaction;
 use crate::raft::apply::deliveries::Deliveries;
 use crate::raft::apply::state_machine::{Consensus, StateMachine};
 use crate::raft::apply::view::View;
+use crate::raft::base::cluster_clock::ClusterClock;
+use crate::raft::base::types::MemberInfo;
 use crate::raft::config::{Durability, RaftConfig};
-use crate::raft::membership::cluster_clock::ClusterClock;
 use crate::raft::membership::election_timeout::ElectionTimeouts;
 use crate::raft::membership::leader_watch::follow_lead;
 use crate::raft::membership::member::status::Status;
@@ -32,12 +34,10 @@ use crate::raft::proposals::batcher::Batcher;
 use crate::raft::proposals::leader_client::{Lead, LeaderClient};
 use crate::raft::proposals::single_node::SingleNode;
 use crate::raft::proposals::{ProposalQueue, ProposeTask, QueueLimits};
-use crate::raft::storage::compaction::Compaction;
 use crate::raft::storage::identity::Identity;
 use crate::raft::storage::log::{LogStore, SyncWaiter};
 use crate::raft::storage::snapshot_files::Snapshots;
 use crate::raft::storage::{MemoryDisk, Storage};
-use crate::raft::types::MemberInfo;
 use crate::state::State;
 
 /// Builds the parts of consensus and starts their tasks, on separate threads if the settings say

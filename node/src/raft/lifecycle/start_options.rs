@@ -4,8 +4,8 @@ use std::io;
 use std::path::PathBuf;
 
 use crate::net::Dialer;
+use crate::raft::base::cluster_clock::Clock;
 use crate::raft::config::{ClusterConfig, InvalidSetting, RaftConfig};
-use crate::raft::membership::cluster_clock::Clock;
 use crate::raft::storage::MemoryDisk;
 use crate::state::SessionKeys;
 

@@ -12,12 +12,12 @@ use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
 use super::forming::{FormingStep, OwnReport, PeerReport, has_seed_answered, next_step};
-use crate::raft::lifecycle::planted::PlantedBug;
+use crate::raft::base::planted::PlantedBug;
+use crate::raft::base::types::MemberInfo;
 use crate::raft::lifecycle::raft_shared::RaftShared;
 use crate::raft::network::node_clients::ConnectionKind;
 use crate::raft::network::wire::{member_from_wire, member_to_wire};
 use crate::raft::storage::identity::Identity;
-use crate::raft::types::MemberInfo;
 use crate::random;
 use crate::state::{FeatureLevel, NodeId};
 

@@ -11,9 +11,9 @@ use openraft::storage::RaftLogStorage;
 use tokio::time::Instant;
 use tracing::warn;
 
+use crate::raft::base::types::Vote;
 use crate::raft::config::RaftConfig;
 use crate::raft::storage::log::LogStore;
-use crate::raft::types::Vote;
 use crate::state::NodeId;
 
 /// An election waits for up to four syncs: one of the candidate and one of a voter, and each of

@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::raft::types::MemberInfo;
+use crate::raft::base::types::MemberInfo;
 use crate::state::NodeId;
 
 /// The answer of another node to a `Meet` call.

@@ -4,16 +4,15 @@
 //! - `member` is what every node does: it registers, renews its lease, and leaves.
 //! - `leader` is what the leader does: it grants leases, declares nodes dead, and chooses the
 //!   voters.
-//! - `members` is for operators: it lists the members, and removes one that is gone for good.
+//! - `operator_commands` lists the members, and removes one that is gone for good.
 
 mod bootstrap;
-pub(super) mod cluster_clock;
 pub(super) mod election_timeout;
 mod forming;
 pub(super) mod leader;
 pub(super) mod leader_watch;
 pub(super) mod member;
-pub(super) mod members;
+pub(super) mod operator_commands;
 pub(super) mod quorum_watch;
 
 pub(crate) use bootstrap::{meet, pledge};

@@ -13,7 +13,7 @@ use openraft::raft::{
 };
 
 use crate::raft::apply::state_machine::Consensus;
-use crate::raft::types::{TypeConfig, Vote};
+use crate::raft::base::types::{TypeConfig, Vote};
 
 /// How long openraft has for its own answer. It is faster if the disk is not busy, and if it
 /// refuses.

@@ -3,16 +3,15 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::Arc;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_proto::raft as proto;
 use flotilla_proto::raft::raft_client::RaftClient;
-use futures_util::stream::{self, BoxStream};
-use futures_util::{Stream, StreamExt};
+use futures_util::stream::BoxStream;
+use futures_util::{Stream, StreamExt, stream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{
     Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption,
@@ -32,8 +31,8 @@ use tonic::{Request, Status};
 
 use super::wire;
 use crate::net::Dialer;
-use crate::raft::apply::view::AgreedLevel;
-use crate::raft::types::{MemberInfo, Snapshot, TypeConfig, Vote};
+use crate::raft::base::agreed_level::AgreedLevel;
+use crate::raft::base::types::{MemberInfo, Snapshot, TypeConfig, Vote};
 use crate::state::NodeId;
 
 pub(crate) const CLUSTER_KEY: &str = "flotilla-cluster";

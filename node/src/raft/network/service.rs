@@ -17,11 +17,11 @@ use super::node_clients::{CLUSTER_KEY, FEATURE_LEVEL_KEY, MAX_MESSAGE_BYTES, TO_
 use super::wire::WireError;
 use super::{heartbeats, wire};
 use crate::raft::apply::state_machine::Consensus;
+use crate::raft::base::types::{LogId, Snapshot, TypeConfig};
 use crate::raft::lifecycle::raft_shared::RaftShared;
 use crate::raft::membership;
-use crate::raft::proposals::batching::Proposer;
+use crate::raft::proposals::batch_timing::Proposer;
 use crate::raft::proposals::leader_client::{AttemptError, propose_here};
-use crate::raft::types::{LogId, Snapshot, TypeConfig};
 use crate::state::FeatureLevel;
 
 /// The largest snapshot that a node accepts. It is held in memory.

@@ -2,7 +2,7 @@
 //!
 //! Every node has one `Batcher`. The node's own changes pass it, and on the leader also the
 //! proposals of the other nodes. It holds no data: it lets all callers continue at the same moment,
-//! so that openraft finds their proposals together. `batching.rs` decides on that moment.
+//! so that openraft finds their proposals together. `batch_timing.rs` decides on that moment.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +13,7 @@ use futures_util::FutureExt as _;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
-use super::batching::{Destination, NextBatch, Proposer};
+use super::batch_timing::{Destination, NextBatch, Proposer};
 use super::queue::ChangeQueue;
 use crate::fairness::yield_to_ready;
 

@@ -14,11 +14,11 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::batching::Destination;
+use super::batch_timing::Destination;
 use crate::metrics;
 use crate::raft::apply::state_machine::Consensus;
+use crate::raft::base::types::{EncodedProposal, MemberInfo, ProposalResult};
 use crate::raft::network::node_clients::{ClientPool, ConnectionKind};
-use crate::raft::types::{EncodedProposal, MemberInfo, ProposalResult};
 use crate::state::NodeId;
 
 /// The current leader, as far as this node knows.

@@ -8,22 +8,21 @@
 //! A node learns from its own log that a proposal was applied. The leader answers another node only
 //! if a proposal was not applied.
 
-pub(super) mod awaited;
+pub(super) mod batch_timing;
 pub(super) mod batcher;
-pub(super) mod batching;
 pub(super) mod leader_client;
 mod queue;
-pub(super) mod receipt;
 pub(super) mod single_node;
 mod task;
 
 use std::sync::Arc;
 
-use super::apply::view::AgreedLevel;
+use super::base::agreed_level::AgreedLevel;
+use super::base::receipt::{ProposeError, Receipt, Waiter};
 use crate::state::{Change, SocketId};
-pub(crate) use queue::QueueLimits;
 use queue::{AcceptPolicy, ChangeQueue, Urgency};
-use receipt::{ProposeError, Receipt, Waiter};
+
+pub(crate) use queue::QueueLimits;
 
 pub(crate) use task::ProposeTask;
 

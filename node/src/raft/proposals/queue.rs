@@ -8,9 +8,9 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tracing::error;
 
-use super::receipt::{ProposeError, Waiter};
 use crate::metrics;
-use crate::raft::apply::view::AgreedLevel;
+use crate::raft::base::agreed_level::AgreedLevel;
+use crate::raft::base::receipt::{ProposeError, Waiter};
 use crate::state::{Change, SocketId};
 
 /// Limits for one log entry. A change that is larger gets an entry of its own.

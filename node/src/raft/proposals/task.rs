@@ -12,17 +12,17 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::ProposalQueue;
-use super::awaited::PendingWaiter;
 use super::batcher::Batcher;
 use super::leader_client::{AttemptError, Propose};
 use super::queue::{ChangeQueue, QueuedChange};
-use super::receipt::ProposeError;
 use crate::metrics;
+use crate::raft::apply::awaited::PendingWaiter;
 use crate::raft::apply::deliveries::{Deliveries, OwnRegistration};
-use crate::raft::lifecycle::planted::PlantedBug;
-use crate::raft::membership::cluster_clock::Clock;
+use crate::raft::base::cluster_clock::Clock;
+use crate::raft::base::planted::PlantedBug;
+use crate::raft::base::receipt::ProposeError;
+use crate::raft::base::types::ProposalResult;
 use crate::raft::network::wire::encode_proposal;
-use crate::raft::types::ProposalResult;
 use crate::state::{Incarnation, NodeId, Owner, Proposal};
 
 /// After this time without an answer, the task proposes the same bytes again, perhaps to another

@@ -8,15 +8,15 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::batch_timing::Destination;
 use super::batcher::Batcher;
-use super::batching::Destination;
 use super::leader_client::{AttemptError, Propose};
 use super::queue::{MAX_CHANGE_BYTES, MAX_DEFERRAL};
 use super::*;
 use crate::raft::apply::deliveries::{Deliveries, OwnRegistration};
-use crate::raft::apply::view::AgreedLevel;
+use crate::raft::base::agreed_level::AgreedLevel;
+use crate::raft::base::types::ProposalResult;
 use crate::raft::network::wire::decode_proposal;
-use crate::raft::types::ProposalResult;
 use crate::state::{
     Incarnation, NodeId, Outcome, Pid, Proposal, Rooms, SessionId, SocketUp, State,
 };

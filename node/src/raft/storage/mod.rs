@@ -7,28 +7,25 @@
 //! - A log entry is durable before the identity says `joined`.
 //! - The entries in a snapshot that the node takes are durable before the snapshot.
 
-pub(super) mod compaction;
 pub(super) mod identity;
-pub(super) mod inspect;
 pub(super) mod log;
-pub(super) mod recover;
 pub(super) mod snapshot_files;
 
-use std::fs::{self, File};
-use std::io;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use std::{fs, io};
 
+use super::base::planted::Planted;
+use super::base::types::Snapshot;
 use super::config::Durability;
-use super::lifecycle::planted::Planted;
-#[cfg(feature = "planted-bugs")]
-use super::lifecycle::planted::PlantedBug;
-use super::types::Snapshot;
 use identity::{DataState, Identity, machine_boot};
-
 use log::{LogStore, MemoryLog};
 use snapshot_files::Snapshots;
+
+#[cfg(feature = "planted-bugs")]
+use super::base::planted::PlantedBug;
 
 /// The data of a node that has no disk: with `durability = "memory"`, and on a simulated machine,
 /// where it survives the process. Clones share the data.

@@ -3,17 +3,18 @@
 //! Snapshots are encoded, decoded and written on other threads than consensus, which must answer
 //! heartbeats and renew the lease.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs::File;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
+use std::{fs, io};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_proto::raft as proto;
 use prost::Message;
 
+use crate::raft::base::types::{Snapshot, SnapshotMeta};
 use crate::raft::network::wire::{meta_from_wire, meta_to_wire};
-use crate::raft::types::{Snapshot, SnapshotMeta};
 use crate::state::{DecodeError, State};
 
 /// Where snapshots are stored. Clones share the place.
@@ -218,7 +219,7 @@ fn list(directory: &Path) -> io::Result<Vec<PathBuf>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::types::LogId;
+    use crate::raft::base::types::LogId;
 
     fn snapshot(index: u64) -> Snapshot {
         let last_log_id = Some(LogId::new_term_index(1, index));

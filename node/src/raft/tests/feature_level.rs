@@ -10,9 +10,9 @@ use proto::raft_client::RaftClient;
 use tonic::Code;
 
 use super::harness::{Machines, eventually, packet, start_raft};
+use crate::raft::base::types::{EncodedProposal, Entry, LogId, TypeConfig};
 use crate::raft::network::node_clients::FEATURE_LEVEL_KEY;
 use crate::raft::storage::log::LogStore;
-use crate::raft::types::{EncodedProposal, Entry, LogId, TypeConfig};
 use crate::state::{FeatureLevel, Outcome};
 
 #[tokio::test(flavor = "multi_thread")]

@@ -9,8 +9,8 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use tracing::info;
 
+use crate::raft::base::runtime::every;
 use crate::raft::lifecycle::raft_shared::RaftShared;
-use crate::raft::lifecycle::runtime::every;
 use crate::state::{Change, FeatureLevel, NodeId, Owner, State};
 
 /// How often the leader checks whether all members know a higher level.

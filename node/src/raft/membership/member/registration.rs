@@ -18,7 +18,7 @@ use tracing::{info, warn};
 
 use super::duplicate_names::warn_of_duplicates;
 use super::status::Status;
-use crate::raft::lifecycle::planted::PlantedBug;
+use crate::raft::base::planted::PlantedBug;
 use crate::raft::lifecycle::raft_shared::RaftShared;
 use crate::raft::membership::bootstrap::{become_member, rejoin_if_removed};
 use crate::raft::network::node_clients::ConnectionKind;

@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 
 use flotilla_proto::raft as proto;
+use openraft::EntryPayload;
 use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
     VoteRequest, VoteResponse,
 };
-use openraft::{EntryPayload, vote::RaftLeaderId};
+use openraft::vote::RaftLeaderId;
 use proto::append_reply::Result as Reply;
 
 use super::WireError;
-use crate::raft::types::{
+use crate::raft::base::types::{
     EncodedProposal, Entry, LogId, MemberInfo, Membership, Payload, SnapshotMeta, StoredMembership,
     TypeConfig, Vote,
 };

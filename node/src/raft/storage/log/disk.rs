@@ -22,7 +22,7 @@ use super::files::{LogFiles, LogWriter, MAGIC, WriteWaiter, later_format, path_o
 use super::read_limit::{entry_len, take_bytes};
 use super::record;
 use super::record::{LogState, ReadResult, Record, damaged, of_later_version};
-use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
+use crate::raft::base::types::{Entry, LogId, TypeConfig, Vote};
 
 pub(crate) use disk_gauge::DiskGauge;
 pub(crate) use sync_waiter::SyncWaiter;

@@ -1,17 +1,18 @@
 //! Writes the log's files: directly, or on a thread that syncs them.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
+use std::fs::{File, OpenOptions};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::JoinHandle;
+use std::{fs, io};
 
 use openraft::storage::IOFlushed;
 use tokio::sync::oneshot;
 
-use crate::raft::types::TypeConfig;
+use crate::raft::base::types::TypeConfig;
 
 /// Each file begins with these bytes. The last one is the number of the file's format.
 pub(super) const MAGIC: &[u8; 8] = b"flotlog1";

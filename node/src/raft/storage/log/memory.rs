@@ -9,7 +9,7 @@ use openraft::storage::IOFlushed;
 use tokio_util::task::TaskTracker;
 
 use super::read_limit::{entry_len, take_bytes};
-use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
+use crate::raft::base::types::{Entry, LogId, TypeConfig, Vote};
 
 /// Clones share one log: a simulated machine gives it to its next process.
 #[derive(Clone, Debug, Default)]

@@ -16,7 +16,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use tokio_util::sync::CancellationToken;
 
-use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
+use crate::raft::base::types::{Entry, LogId, TypeConfig, Vote};
 use disk::DiskLog;
 
 pub(crate) use disk::{SyncWaiter, is_lock, lock};

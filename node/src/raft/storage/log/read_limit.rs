@@ -1,6 +1,6 @@
 //! Limits the bytes that one read of the log returns.
 
-use crate::raft::types::Entry;
+use crate::raft::base::types::Entry;
 
 /// Takes entries until they have `max_bytes`. The last one may exceed this, so there is at least
 /// one.

@@ -8,8 +8,8 @@ use openraft::EntryPayload;
 use openraft::vote::RaftLeaderId;
 use prost::Message;
 
+use crate::raft::base::types::{EncodedProposal, Entry, LogId, Vote};
 use crate::raft::network::wire::{membership_from_wire, membership_to_wire};
-use crate::raft::types::{EncodedProposal, Entry, LogId, Vote};
 
 /// The content of a record.
 #[derive(Clone, Debug, PartialEq)]
@@ -210,7 +210,7 @@ impl FieldReader {
         Ok(Vote { leader_id: RaftLeaderId::new(self.number()?, self.number()?), committed })
     }
 
-    fn payload(self, kind: u8) -> io::Result<crate::raft::types::Payload> {
+    fn payload(self, kind: u8) -> io::Result<crate::raft::base::types::Payload> {
         Ok(match kind {
             BLANK => EntryPayload::Blank,
             // Copied. Otherwise one small entry would keep all bytes in memory that were read with

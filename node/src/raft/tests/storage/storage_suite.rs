@@ -9,10 +9,10 @@ use tempfile::TempDir;
 use crate::raft::apply::deliveries::Deliveries;
 use crate::raft::apply::state_machine::StateMachine;
 use crate::raft::apply::view::View;
+use crate::raft::base::types::TypeConfig;
 use crate::raft::config::Durability;
 use crate::raft::storage::log::LogStore;
 use crate::raft::storage::{MemoryDisk, Storage};
-use crate::raft::types::TypeConfig;
 use crate::state::State;
 
 struct OnDisk(Durability);

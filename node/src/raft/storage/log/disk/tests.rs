@@ -5,7 +5,7 @@ use openraft::type_config::TypeConfigExt;
 use openraft::vote::RaftLeaderId;
 
 use super::*;
-use crate::raft::types::EncodedProposal;
+use crate::raft::base::types::EncodedProposal;
 
 /// Small files and a small cache, so that a few entries fill several files and leave the memory.
 const SMALL: LogLimits = LogLimits { file_bytes: 400, cache_bytes: 300, cache_entries: 100 };

@@ -7,12 +7,14 @@ use std::{fs, io};
 
 use bytes::Bytes;
 
-use super::identity::Identity;
 use super::inspect::{Entries, NodeData, read};
-use super::{LOG_DIRECTORY, SNAPSHOT_DIRECTORY, Storage};
+use super::start_options::StartError;
+use crate::raft::base::types::{
+    MemberInfo, Membership, Snapshot, SnapshotMeta, StoredMembership, Vote,
+};
 use crate::raft::config::Durability;
-use crate::raft::lifecycle::start_options::StartError;
-use crate::raft::types::{MemberInfo, Membership, Snapshot, SnapshotMeta, StoredMembership, Vote};
+use crate::raft::storage::identity::Identity;
+use crate::raft::storage::{LOG_DIRECTORY, SNAPSHOT_DIRECTORY, Storage};
 use crate::random;
 
 /// The directory for the data that the node had before the recovery.

@@ -5,7 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use openraft::impls::leader_id_std;
 
-use super::lifecycle::runtime::Runtime;
+use super::runtime::Runtime;
 
 openraft::declare_raft_types!(
     /// The configuration of openraft for this cluster.

@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use tokio::time::Instant;
 
-use super::receipt::{ProposeError, Waiter};
+use crate::raft::base::receipt::{ProposeError, Waiter};
 use crate::state::Incarnation;
 
 /// The `ProposeTask` adds the changes that it sends, and the apply task takes those that it
@@ -128,7 +128,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::raft::proposals::receipt::Receipt;
+    use crate::raft::base::receipt::Receipt;
     use crate::state::Outcome;
 
     fn send(awaited: &Awaited, first_seq: u64, count: usize, deadline: Instant) -> Vec<Receipt> {

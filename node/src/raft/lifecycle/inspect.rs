@@ -3,15 +3,15 @@
 use std::io;
 use std::path::Path;
 
-use super::Storage;
-use super::identity::Identity;
-use super::log::LogStore;
-use super::snapshot_files::decode_state;
+use super::start::check_log_covers_snapshot;
+use super::start_options::StartError;
 use crate::raft::apply::state_machine::replay;
+use crate::raft::base::types::LogId;
 use crate::raft::config::Durability;
-use crate::raft::lifecycle::start::check_log_covers_snapshot;
-use crate::raft::lifecycle::start_options::StartError;
-use crate::raft::types::LogId;
+use crate::raft::storage::Storage;
+use crate::raft::storage::identity::Identity;
+use crate::raft::storage::log::LogStore;
+use crate::raft::storage::snapshot_files::decode_state;
 use crate::state::State;
 
 /// The agreed state in `data_dir`: the newest snapshot, and the later entries that the log knows to

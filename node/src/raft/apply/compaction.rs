@@ -15,8 +15,8 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::MissedTickBehavior;
 use tracing::debug;
 
-use super::log::LogGauge;
-use crate::raft::apply::state_machine::Consensus;
+use super::state_machine::Consensus;
+use crate::raft::storage::log::LogGauge;
 use crate::random;
 
 /// How often a node checks the length of its log.

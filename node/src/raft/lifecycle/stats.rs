@@ -2,9 +2,9 @@
 
 use openraft::async_runtime::watch::WatchReceiver;
 
-use super::Raft;
-use super::membership::duplicate_names;
-use super::membership::member::role::Role;
+use crate::raft::Raft;
+use crate::raft::membership::duplicate_names;
+use crate::raft::membership::member::role::Role;
 
 /// Values for the metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

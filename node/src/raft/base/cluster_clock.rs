@@ -11,7 +11,6 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::SystemTime;
 
 use tokio::time::Instant;
-
 use tracing::{info, warn};
 
 /// Returns milliseconds since the Unix epoch.

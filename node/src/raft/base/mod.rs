@@ -1,0 +1,8 @@
+//! Types that all other folders of `raft` use. They import nothing from those folders.
+
+pub(super) mod agreed_level;
+pub(super) mod cluster_clock;
+pub(super) mod planted;
+pub(super) mod receipt;
+pub(super) mod runtime;
+pub(super) mod types;
