@@ -18,7 +18,7 @@ use crate::raft::base::types::MemberInfo;
 use crate::raft::config::{ClusterConfig, RaftConfig};
 use crate::raft::membership::member::status::Status;
 use crate::raft::membership::{KnownLevels, LeaderNotes, Leases, OwnLease};
-use crate::raft::network::node_clients::ClientPool;
+use crate::raft::network::client_pool::ClientPool;
 use crate::raft::proposals::ProposalQueue;
 use crate::raft::proposals::batcher::Batcher;
 use crate::raft::proposals::leader_client::Lead;

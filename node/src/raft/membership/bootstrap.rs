@@ -15,7 +15,7 @@ use super::forming::{FormingStep, OwnReport, PeerReport, has_seed_answered, next
 use crate::raft::base::planted::PlantedBug;
 use crate::raft::base::types::MemberInfo;
 use crate::raft::lifecycle::raft_shared::RaftShared;
-use crate::raft::network::node_clients::ConnectionKind;
+use crate::raft::network::client_pool::ConnectionKind;
 use crate::raft::network::wire::{member_from_wire, member_to_wire};
 use crate::raft::storage::identity::Identity;
 use crate::random;

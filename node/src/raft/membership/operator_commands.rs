@@ -9,7 +9,7 @@ use tonic::Code;
 
 use crate::raft::Raft;
 use crate::raft::lifecycle::raft_shared::RaftShared;
-use crate::raft::network::node_clients::ConnectionKind;
+use crate::raft::network::client_pool::ConnectionKind;
 use crate::state::NodeId;
 
 /// A member of the raft group, as this node knows it.

@@ -1,6 +1,7 @@
 //! The gRPC calls of consensus between nodes, and their messages.
 
+pub(super) mod client_pool;
 pub(super) mod heartbeats;
-pub(super) mod node_clients;
+pub(super) mod raft_connection;
 pub(super) mod service;
 pub(crate) mod wire;

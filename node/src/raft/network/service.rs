@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::debug;
 
-use super::node_clients::{CLUSTER_KEY, FEATURE_LEVEL_KEY, MAX_MESSAGE_BYTES, TO_KEY};
+use super::client_pool::{CLUSTER_KEY, FEATURE_LEVEL_KEY, MAX_MESSAGE_BYTES, TO_KEY};
 use super::wire::WireError;
 use super::{heartbeats, wire};
 use crate::raft::apply::state_machine::Consensus;

@@ -18,7 +18,7 @@ use super::batch_timing::Destination;
 use crate::metrics;
 use crate::raft::apply::state_machine::Consensus;
 use crate::raft::base::types::{EncodedProposal, MemberInfo, ProposalResult};
-use crate::raft::network::node_clients::{ClientPool, ConnectionKind};
+use crate::raft::network::client_pool::{ClientPool, ConnectionKind};
 use crate::state::NodeId;
 
 /// The current leader, as far as this node knows.

@@ -11,7 +11,7 @@ use tonic::Code;
 
 use super::harness::{Machines, eventually, packet, start_raft};
 use crate::raft::base::types::{EncodedProposal, Entry, LogId, TypeConfig};
-use crate::raft::network::node_clients::FEATURE_LEVEL_KEY;
+use crate::raft::network::client_pool::FEATURE_LEVEL_KEY;
 use crate::raft::storage::log::LogStore;
 use crate::state::{FeatureLevel, Outcome};
 

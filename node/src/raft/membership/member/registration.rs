@@ -21,7 +21,7 @@ use super::status::Status;
 use crate::raft::base::planted::PlantedBug;
 use crate::raft::lifecycle::raft_shared::RaftShared;
 use crate::raft::membership::bootstrap::{become_member, rejoin_if_removed};
-use crate::raft::network::node_clients::ConnectionKind;
+use crate::raft::network::client_pool::ConnectionKind;
 use crate::raft::network::wire::encode_proposal;
 use crate::raft::proposals::leader_client::{LeaderClient, Propose};
 use crate::raft::storage::identity::Identity;

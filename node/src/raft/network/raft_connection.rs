@@ -1,15 +1,11 @@
-//! Calls other nodes: the network client that openraft uses, and connections for all other
-//! requests.
+//! The network client of openraft: sends entries, heartbeats, votes and snapshots to one node.
 
-use std::collections::HashMap;
-use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_proto::raft as proto;
-use flotilla_proto::raft::raft_client::RaftClient;
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt, stream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -23,25 +19,12 @@ use openraft::raft::{
 use openraft::{OptionalSend, RaftNetworkFactory};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::metadata::AsciiMetadataValue;
-use tonic::service::Interceptor;
-use tonic::service::interceptor::InterceptedService;
-use tonic::transport::Channel;
-use tonic::{Request, Status};
+use tonic::Status;
 
+use super::client_pool::{ClientPool, ConnectionKind, NodeClient};
 use super::wire;
-use crate::net::Dialer;
-use crate::raft::base::agreed_level::AgreedLevel;
 use crate::raft::base::types::{MemberInfo, Snapshot, TypeConfig, Vote};
 use crate::state::NodeId;
-
-pub(crate) const CLUSTER_KEY: &str = "flotilla-cluster";
-pub(crate) const TO_KEY: &str = "flotilla-to";
-pub(crate) const FEATURE_LEVEL_KEY: &str = "flotilla-feature-level";
-
-/// The largest message that a node sends or accepts. One entry may be as large as the largest
-/// change, and a message carries many entries.
-pub(crate) const MAX_MESSAGE_BYTES: usize = 64 << 20;
 
 /// A pause before a failure to open a stream is reported. openraft does not back off in this case,
 /// and would spin without the pause.
@@ -52,136 +35,6 @@ const SETUP_PAUSE: Duration = Duration::from_millis(50);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
 const SNAPSHOT_CHUNK: usize = 1 << 20;
-
-/// How many channels are kept. When nodes change their addresses, channels to the old ones add up.
-const MAX_CHANNELS: usize = 1024;
-
-pub(crate) type NodeClient = RaftClient<InterceptedService<Channel, CallMetadata>>;
-
-/// Adds to each call which cluster and node the caller means, and the feature level that its
-/// messages may use.
-#[derive(Clone, Debug)]
-pub(crate) struct CallMetadata {
-    cluster: AsciiMetadataValue,
-    to: AsciiMetadataValue,
-    feature_level: AsciiMetadataValue,
-}
-
-impl Interceptor for CallMetadata {
-    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        request.metadata_mut().insert(CLUSTER_KEY, self.cluster.clone());
-        request.metadata_mut().insert(TO_KEY, self.to.clone());
-        request.metadata_mut().insert(FEATURE_LEVEL_KEY, self.feature_level.clone());
-        Ok(request)
-    }
-}
-
-/// What a connection is used for. Each kind of call has its own connection, so that no call waits
-/// behind the bytes of another kind.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum ConnectionKind {
-    Replication,
-    /// Heartbeats and votes.
-    Heartbeat,
-    Snapshot,
-    /// Proposals, leases, joining.
-    Requests,
-}
-
-/// Knows the address of each node, and keeps the connections.
-#[derive(Debug)]
-pub(crate) struct ClientPool {
-    pub(crate) me: NodeId,
-    cluster: AtomicU64,
-    agreed_level: AgreedLevel,
-    dialer: Dialer,
-    /// Addresses that the nodes themselves reported. They are newer than the membership if a node
-    /// has moved.
-    addresses: Mutex<HashMap<NodeId, String>>,
-    channels: Mutex<HashMap<(String, ConnectionKind), Channel>>,
-}
-
-impl ClientPool {
-    pub(crate) fn new(me: NodeId, cluster: u64, agreed_level: AgreedLevel, dialer: Dialer) -> Self {
-        Self {
-            me,
-            cluster: AtomicU64::new(cluster),
-            agreed_level,
-            dialer,
-            addresses: Mutex::default(),
-            channels: Mutex::default(),
-        }
-    }
-
-    pub(crate) fn cluster(&self) -> u64 {
-        self.cluster.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn set_cluster(&self, cluster: u64) {
-        self.cluster.store(cluster, Ordering::Release);
-    }
-
-    pub(crate) fn learn(&self, node: NodeId, address: &str) {
-        let mut addresses = self.addresses.lock().expect("nothing panics while it holds it");
-        addresses.insert(node, address.to_owned());
-    }
-
-    fn address(&self, node: NodeId, otherwise: &str) -> String {
-        let addresses = self.addresses.lock().expect("nothing panics while it holds it");
-        addresses.get(&node).map_or_else(|| otherwise.to_owned(), Clone::clone)
-    }
-
-    /// A client for `node`. `address` is its address in the membership.
-    pub(crate) fn client(
-        &self,
-        node: NodeId,
-        address: &str,
-        kind: ConnectionKind,
-    ) -> io::Result<NodeClient> {
-        let channel = self.channel(&self.address(node, address), kind)?;
-        let identify = CallMetadata {
-            cluster: AsciiMetadataValue::from(self.cluster()),
-            to: AsciiMetadataValue::from(node),
-            feature_level: AsciiMetadataValue::from(self.agreed_level.get().number()),
-        };
-        Ok(RaftClient::with_interceptor(channel, identify)
-            .max_decoding_message_size(MAX_MESSAGE_BYTES)
-            .max_encoding_message_size(MAX_MESSAGE_BYTES))
-    }
-
-    /// A client for the node at `address`, whichever node that is.
-    pub(crate) fn client_at(&self, address: &str) -> io::Result<RaftClient<Channel>> {
-        Ok(RaftClient::new(self.channel(address, ConnectionKind::Requests)?))
-    }
-
-    /// A client for the node at the address of `node`, whichever node answers there. `address` is
-    /// the address of `node` in the membership.
-    pub(crate) fn client_of(&self, node: NodeId, address: &str) -> io::Result<RaftClient<Channel>> {
-        self.client_at(&self.address(node, address))
-    }
-
-    /// All current addresses of a seed. One DNS name may have the addresses of several nodes.
-    pub(crate) async fn resolve(&self, seed: &str) -> io::Result<Vec<String>> {
-        self.dialer.resolve(seed).await
-    }
-
-    fn channel(&self, address: &str, kind: ConnectionKind) -> io::Result<Channel> {
-        let mut channels = self.channels.lock().expect("nothing panics while it holds it");
-        if channels.len() >= MAX_CHANNELS {
-            // Channels in use stay open until their clients are dropped.
-            channels.clear();
-        }
-        if let Some(channel) = channels.get(&(address.to_owned(), kind)) {
-            return Ok(channel.clone());
-        }
-        let channel = self
-            .dialer
-            .channel(address)
-            .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        channels.insert((address.to_owned(), kind), channel.clone());
-        Ok(channel)
-    }
-}
 
 /// Creates openraft's network clients.
 #[derive(Clone, Debug)]
