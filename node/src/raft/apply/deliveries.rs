@@ -12,12 +12,11 @@ use tokio::sync::{mpsc, watch};
 
 use super::awaited::Awaited;
 use super::delivery_batch::{Delivery, DeliveryBatch, DeliveryEvent, UnhandledBatches};
-use super::view::View;
-use crate::raft::base::planted::{Planted, PlantedBug};
-use crate::raft::base::receipt::{ProposeError, Receipt, Waiter};
+use super::own_registration::OwnRegistration;
+use crate::raft::base::planted::Planted;
+use crate::raft::base::receipt::{ProposeError, Receipt};
 use crate::state::{
-    Applied, Change, Effect, Incarnation, LogPosition, Namespace, NodeId, NodeStatus, Outcome,
-    Owner, State,
+    Change, Effect, Incarnation, LogPosition, Namespace, NodeId, NodeStatus, Outcome, Owner, State,
 };
 
 /// How many batches may wait for the delivery task of a namespace. If there are more, the apply
@@ -26,30 +25,20 @@ const QUEUED_BATCHES: usize = 256;
 
 /// The queue to the delivery task of a namespace.
 #[derive(Clone, Debug)]
-struct NamespaceQueue {
+pub(super) struct NamespaceQueue {
     sender: mpsc::Sender<DeliveryBatch>,
     unhandled: UnhandledBatches,
 }
 
 impl NamespaceQueue {
     /// Waits while the queue is full. Returns the batch if the delivery task has ended.
-    async fn send(&self, batch: Vec<Delivery>) -> Result<(), Vec<Delivery>> {
+    pub(super) async fn send(&self, batch: Vec<Delivery>) -> Result<(), Vec<Delivery>> {
         self.sender.send(self.counted_batch(batch)).await.map_err(|unsent| unsent.0.batch)
     }
 
     fn counted_batch(&self, batch: Vec<Delivery>) -> DeliveryBatch {
         DeliveryBatch { batch, handled: self.unhandled.begin() }
     }
-}
-
-/// This process in the agreed state, as its own applied changes show it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct OwnRegistration {
-    /// The live incarnation of this process. `None` before it has registered, and after it was
-    /// declared dead or lost track.
-    pub(crate) live: Option<Incarnation>,
-    /// The sequence number of the last change of this incarnation that was applied.
-    pub(crate) last_seq: u64,
 }
 
 /// A node of the cluster, as the agreed state has it.
@@ -65,11 +54,12 @@ pub struct Peer {
 /// What the apply task tells the rest of this process.
 #[derive(Debug)]
 pub(crate) struct Deliveries {
-    me: NodeId,
+    pub(super) me: NodeId,
     /// The boot number of this process's last registration. Registrations of this node with another
     /// number belong to earlier processes.
     boot: AtomicU64,
     pub(crate) awaited: Awaited,
+    /// Written by the apply task and by the `ProposeTask`: see `own_registration.rs`.
     pub(crate) registration: watch::Sender<OwnRegistration>,
     pub(crate) peers: watch::Sender<Arc<[Peer]>>,
     /// All effects up to this log index are in the queues of the namespaces.
@@ -134,23 +124,23 @@ impl Deliveries {
         self.queues.lock().expect("nothing panics while it holds the queues").remove(namespace);
     }
 
-    fn queues(&self) -> Vec<(Namespace, NamespaceQueue)> {
+    pub(super) fn queues(&self) -> Vec<(Namespace, NamespaceQueue)> {
         let queues = self.queues.lock().expect("nothing panics while it holds the queues");
         queues.iter().map(|(name, queue)| (name.clone(), queue.clone())).collect()
     }
 
-    fn queue(&self, namespace: &Namespace) -> Option<NamespaceQueue> {
+    pub(super) fn queue(&self, namespace: &Namespace) -> Option<NamespaceQueue> {
         let queues = self.queues.lock().expect("nothing panics while it holds the queues");
         queues.get(namespace).cloned()
     }
 
     /// The live incarnation of this node in `state`, if this process has registered it.
-    fn own_incarnation(&self, state: &State) -> Option<Incarnation> {
+    pub(super) fn own_incarnation(&self, state: &State) -> Option<Incarnation> {
         let node = state.node(self.me)?;
         (node.up.boot == self.boot.load(Ordering::Acquire)).then(|| state.alive(self.me))?
     }
 
-    fn publish_peers(&self, state: &State) {
+    pub(super) fn publish_peers(&self, state: &State) {
         let peers = state.nodes().map(|(node, row)| Peer {
             owner: Owner { node, incarnation: row.incarnation },
             name: row.up.name.clone(),
@@ -160,7 +150,7 @@ impl Deliveries {
         self.peers.send_replace(peers.collect());
     }
 
-    fn publish_departures(&self, end: u64) {
+    pub(super) fn publish_departures(&self, end: u64) {
         self.departures.send_if_modified(|known| mem::replace(known, end) != end);
     }
 
@@ -223,175 +213,6 @@ impl Deliveries {
                     .await;
             }
             self.registration.send_replace(OwnRegistration { live, last_seq: 0 });
-        }
-    }
-}
-
-/// The effects of entries that are applied together.
-#[derive(Debug, Default)]
-pub(crate) struct EffectBatch {
-    registration: OwnRegistration,
-    /// The live incarnation when the batch began.
-    began_live: Option<Incarnation>,
-    registration_changed: bool,
-    peers_changed: bool,
-    namespaces: Vec<(Namespace, Vec<Delivery>)>,
-    /// The waiters of own changes that have no effect in this process.
-    answers: Vec<(Waiter, Outcome)>,
-}
-
-impl EffectBatch {
-    pub(crate) fn begin(deliveries: &Deliveries) -> Self {
-        let registration = *deliveries.registration.borrow();
-        Self { registration, began_live: registration.live, ..Self::default() }
-    }
-
-    /// Notes that the row of a node has changed without an effect that says so.
-    pub(crate) fn note_changed_peers(&mut self) {
-        self.peers_changed = true;
-    }
-
-    /// Adds the results of one change, which `proposer` proposed and which was applied at `place`.
-    pub(crate) fn add(
-        &mut self,
-        deliveries: &Deliveries,
-        view: &View,
-        place: LogPosition,
-        proposer: Owner,
-        applied: Applied,
-    ) {
-        let own =
-            proposer.node == deliveries.me && self.registration.live == Some(proposer.incarnation);
-        let mut waiter = None;
-        if own {
-            self.registration.last_seq = applied.seq;
-            self.registration_changed = true;
-            waiter = deliveries.awaited.take(proposer.incarnation, applied.seq);
-        }
-        let mut queued = None;
-        for effect in applied.effects {
-            if let Some(namespace) = self.receiving_namespace(deliveries, view, &effect) {
-                let news = DeliveryEvent::Applied(place, effect);
-                queued = Some(self.push(&namespace, Delivery { news, waiter: None }));
-            }
-        }
-        let Some(waiter) = waiter else { return };
-        match queued {
-            Some(at) => {
-                let last = self.namespaces[at].1.last_mut().expect("it was just pushed");
-                last.waiter = Some((waiter, applied.outcome));
-            }
-            None => self.answers.push((waiter, applied.outcome)),
-        }
-    }
-
-    /// The namespace whose delivery task must act on the effect. `None` if this process need not
-    /// act.
-    fn receiving_namespace(
-        &mut self,
-        deliveries: &Deliveries,
-        view: &View,
-        effect: &Effect,
-    ) -> Option<Namespace> {
-        let (namespace, owner) = match effect {
-            Effect::Packet(_, origin)
-                if origin.node == deliveries.me
-                    && deliveries.planted.has(PlantedBug::DeliveryBeforeCommit) =>
-            {
-                return None;
-            }
-            Effect::SocketTaken { .. } if deliveries.planted.has(PlantedBug::NoYield) => {
-                return None;
-            }
-            Effect::Packet(packet, _) => {
-                return self.registration.live.map(|_| packet.namespace.clone());
-            }
-            Effect::NodeUp { owner } => {
-                self.node_up(deliveries, view, *owner);
-                return None;
-            }
-            Effect::NodeDown { owner } => {
-                self.node_down(deliveries, *owner);
-                return None;
-            }
-            Effect::SocketUp { namespace, owner, .. }
-            | Effect::SocketGone { namespace, owner, .. }
-            | Effect::Joined { namespace, owner, .. }
-            | Effect::Left { namespace, owner, .. }
-            | Effect::Disconnect { namespace, owner, .. }
-            | Effect::SocketTaken { namespace, owner, .. }
-            | Effect::SocketRecovered { namespace, owner, .. }
-            | Effect::SessionChanged { namespace, owner, .. } => (namespace, owner),
-        };
-        let own = owner.node == deliveries.me && self.registration.live == Some(owner.incarnation);
-        own.then(|| namespace.clone())
-    }
-
-    fn node_up(&mut self, deliveries: &Deliveries, view: &View, owner: Owner) {
-        self.peers_changed = true;
-        let is_own = |state: &State| deliveries.own_incarnation(state) == Some(owner.incarnation);
-        if owner.node == deliveries.me && view.read_state(is_own) {
-            self.registration = OwnRegistration { live: Some(owner.incarnation), last_seq: 0 };
-            self.registration_changed = true;
-            // This message keeps its order among the packets: earlier ones were for another
-            // incarnation.
-            for (namespace, _) in deliveries.queues() {
-                self.push(&namespace, Delivery { news: DeliveryEvent::Registered, waiter: None });
-            }
-        }
-    }
-
-    fn node_down(&mut self, deliveries: &Deliveries, owner: Owner) {
-        self.peers_changed = true;
-        if owner.node == deliveries.me && self.registration.live == Some(owner.incarnation) {
-            // From here on, nothing that this incarnation proposed will be applied.
-            deliveries.awaited.fail_all(ProposeError::NoQuorum);
-            self.registration = OwnRegistration::default();
-            self.registration_changed = true;
-        }
-    }
-
-    fn push(&mut self, namespace: &Namespace, delivery: Delivery) -> usize {
-        let at = self.namespaces.iter().position(|(name, _)| name == namespace);
-        let at = at.unwrap_or_else(|| {
-            self.namespaces.push((namespace.clone(), Vec::new()));
-            self.namespaces.len() - 1
-        });
-        self.namespaces[at].1.push(delivery);
-        at
-    }
-
-    /// Hands over the whole batch. Waits while a queue is full.
-    pub(crate) async fn deliver(self, deliveries: &Deliveries, view: &View) {
-        if self.peers_changed {
-            deliveries.publish_peers(&view.load());
-        }
-        deliveries.publish_departures(view.read_state(State::departures_end));
-        for (namespace, mut batch) in self.namespaces {
-            if let Some(queue) = deliveries.queue(&namespace) {
-                match queue.send(batch).await {
-                    Ok(()) => continue,
-                    // The task has ended, because the process is stopping.
-                    Err(unsent) => batch = unsent,
-                }
-            }
-            for (waiter, outcome) in batch.into_iter().filter_map(|delivery| delivery.waiter) {
-                waiter.answer(Ok(outcome));
-            }
-        }
-        deliveries.handed_over.send_replace(view.index());
-        for (waiter, outcome) in self.answers {
-            waiter.answer(Ok(outcome));
-        }
-        if self.registration_changed {
-            deliveries.registration.send_if_modified(|registration| {
-                // This process may have lost track since the batch began. Only a new registration
-                // ends that.
-                if registration.live.is_none() && self.registration.live == self.began_live {
-                    return false;
-                }
-                mem::replace(registration, self.registration) != self.registration
-            });
         }
     }
 }

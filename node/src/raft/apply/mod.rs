@@ -4,5 +4,7 @@ pub(super) mod awaited;
 pub(super) mod compaction;
 pub(super) mod deliveries;
 pub(super) mod delivery_batch;
+pub(super) mod effect_batch;
+pub(super) mod own_registration;
 pub(super) mod state_machine;
 pub(super) mod view;

@@ -10,7 +10,8 @@ use openraft::{EntryPayload, OptionalSend};
 use tracing::{error, info};
 
 use super::compaction::SnapshotSize;
-use super::deliveries::{Deliveries, EffectBatch};
+use super::deliveries::Deliveries;
+use super::effect_batch::EffectBatch;
 use super::view::View;
 use crate::raft::base::planted::PlantedBug;
 use crate::raft::base::types::{

@@ -1,0 +1,180 @@
+//! Collects the effects of entries that are applied together, and sorts them by namespace.
+
+use std::mem;
+
+use super::deliveries::Deliveries;
+use super::delivery_batch::{Delivery, DeliveryEvent};
+use super::own_registration::OwnRegistration;
+use super::view::View;
+use crate::raft::base::planted::PlantedBug;
+use crate::raft::base::receipt::{ProposeError, Waiter};
+use crate::state::{Applied, Effect, Incarnation, LogPosition, Namespace, Outcome, Owner, State};
+
+/// The effects of entries that are applied together.
+#[derive(Debug, Default)]
+pub(crate) struct EffectBatch {
+    registration: OwnRegistration,
+    /// The live incarnation when the batch began.
+    began_live: Option<Incarnation>,
+    registration_changed: bool,
+    peers_changed: bool,
+    namespaces: Vec<(Namespace, Vec<Delivery>)>,
+    /// The waiters of own changes that have no effect in this process.
+    answers: Vec<(Waiter, Outcome)>,
+}
+
+impl EffectBatch {
+    pub(crate) fn begin(deliveries: &Deliveries) -> Self {
+        let registration = *deliveries.registration.borrow();
+        Self { registration, began_live: registration.live, ..Self::default() }
+    }
+
+    /// Notes that the row of a node has changed without an effect that says so.
+    pub(crate) fn note_changed_peers(&mut self) {
+        self.peers_changed = true;
+    }
+
+    /// Adds the results of one change, which `proposer` proposed and which was applied at `place`.
+    pub(crate) fn add(
+        &mut self,
+        deliveries: &Deliveries,
+        view: &View,
+        place: LogPosition,
+        proposer: Owner,
+        applied: Applied,
+    ) {
+        let own =
+            proposer.node == deliveries.me && self.registration.live == Some(proposer.incarnation);
+        let mut waiter = None;
+        if own {
+            self.registration.last_seq = applied.seq;
+            self.registration_changed = true;
+            waiter = deliveries.awaited.take(proposer.incarnation, applied.seq);
+        }
+        let mut queued = None;
+        for effect in applied.effects {
+            if let Some(namespace) = self.receiving_namespace(deliveries, view, &effect) {
+                let news = DeliveryEvent::Applied(place, effect);
+                queued = Some(self.push(&namespace, Delivery { news, waiter: None }));
+            }
+        }
+        let Some(waiter) = waiter else { return };
+        match queued {
+            Some(at) => {
+                let last = self.namespaces[at].1.last_mut().expect("it was just pushed");
+                last.waiter = Some((waiter, applied.outcome));
+            }
+            None => self.answers.push((waiter, applied.outcome)),
+        }
+    }
+
+    /// The namespace whose delivery task must act on the effect. `None` if this process need not
+    /// act.
+    fn receiving_namespace(
+        &mut self,
+        deliveries: &Deliveries,
+        view: &View,
+        effect: &Effect,
+    ) -> Option<Namespace> {
+        let (namespace, owner) = match effect {
+            Effect::Packet(_, origin)
+                if origin.node == deliveries.me
+                    && deliveries.planted.has(PlantedBug::DeliveryBeforeCommit) =>
+            {
+                return None;
+            }
+            Effect::SocketTaken { .. } if deliveries.planted.has(PlantedBug::NoYield) => {
+                return None;
+            }
+            Effect::Packet(packet, _) => {
+                return self.registration.live.map(|_| packet.namespace.clone());
+            }
+            Effect::NodeUp { owner } => {
+                self.node_up(deliveries, view, *owner);
+                return None;
+            }
+            Effect::NodeDown { owner } => {
+                self.node_down(deliveries, *owner);
+                return None;
+            }
+            Effect::SocketUp { namespace, owner, .. }
+            | Effect::SocketGone { namespace, owner, .. }
+            | Effect::Joined { namespace, owner, .. }
+            | Effect::Left { namespace, owner, .. }
+            | Effect::Disconnect { namespace, owner, .. }
+            | Effect::SocketTaken { namespace, owner, .. }
+            | Effect::SocketRecovered { namespace, owner, .. }
+            | Effect::SessionChanged { namespace, owner, .. } => (namespace, owner),
+        };
+        let own = owner.node == deliveries.me && self.registration.live == Some(owner.incarnation);
+        own.then(|| namespace.clone())
+    }
+
+    fn node_up(&mut self, deliveries: &Deliveries, view: &View, owner: Owner) {
+        self.peers_changed = true;
+        let is_own = |state: &State| deliveries.own_incarnation(state) == Some(owner.incarnation);
+        if owner.node == deliveries.me && view.read_state(is_own) {
+            self.registration = OwnRegistration { live: Some(owner.incarnation), last_seq: 0 };
+            self.registration_changed = true;
+            // This message keeps its order among the packets: earlier ones were for another
+            // incarnation.
+            for (namespace, _) in deliveries.queues() {
+                self.push(&namespace, Delivery { news: DeliveryEvent::Registered, waiter: None });
+            }
+        }
+    }
+
+    fn node_down(&mut self, deliveries: &Deliveries, owner: Owner) {
+        self.peers_changed = true;
+        if owner.node == deliveries.me && self.registration.live == Some(owner.incarnation) {
+            // From here on, nothing that this incarnation proposed will be applied.
+            deliveries.awaited.fail_all(ProposeError::NoQuorum);
+            self.registration = OwnRegistration::default();
+            self.registration_changed = true;
+        }
+    }
+
+    fn push(&mut self, namespace: &Namespace, delivery: Delivery) -> usize {
+        let at = self.namespaces.iter().position(|(name, _)| name == namespace);
+        let at = at.unwrap_or_else(|| {
+            self.namespaces.push((namespace.clone(), Vec::new()));
+            self.namespaces.len() - 1
+        });
+        self.namespaces[at].1.push(delivery);
+        at
+    }
+
+    /// Hands over the whole batch. Waits while a queue is full.
+    pub(crate) async fn deliver(self, deliveries: &Deliveries, view: &View) {
+        if self.peers_changed {
+            deliveries.publish_peers(&view.load());
+        }
+        deliveries.publish_departures(view.read_state(State::departures_end));
+        for (namespace, mut batch) in self.namespaces {
+            if let Some(queue) = deliveries.queue(&namespace) {
+                match queue.send(batch).await {
+                    Ok(()) => continue,
+                    // The task has ended, because the process is stopping.
+                    Err(unsent) => batch = unsent,
+                }
+            }
+            for (waiter, outcome) in batch.into_iter().filter_map(|delivery| delivery.waiter) {
+                waiter.answer(Ok(outcome));
+            }
+        }
+        deliveries.handed_over.send_replace(view.index());
+        for (waiter, outcome) in self.answers {
+            waiter.answer(Ok(outcome));
+        }
+        if self.registration_changed {
+            deliveries.registration.send_if_modified(|registration| {
+                // This process may have lost track since the batch began. Only a new registration
+                // ends that.
+                if registration.live.is_none() && self.registration.live == self.began_live {
+                    return false;
+                }
+                mem::replace(registration, self.registration) != self.registration
+            });
+        }
+    }
+}
