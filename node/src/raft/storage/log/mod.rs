@@ -19,7 +19,8 @@ use tokio_util::sync::CancellationToken;
 use crate::raft::base::types::{Entry, LogId, TypeConfig, Vote};
 use disk::DiskLog;
 
-pub(crate) use disk::{SyncWaiter, is_lock, lock};
+pub(crate) use disk::SyncWaiter;
+pub(crate) use disk::{is_lock, lock};
 pub(crate) use gauge::LogGauge;
 pub(crate) use memory::MemoryLog;
 

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::{Arc, Mutex, Weak};
 
-use super::OpenLog;
+use super::open_log::OpenLog;
 
 #[derive(Clone)]
 pub(crate) struct DiskGauge(Weak<Mutex<OpenLog>>);

@@ -1,12 +1,12 @@
 //! Waits until a log on disk has stored its writes, without keeping the log open.
 
-use std::fmt;
-use std::io;
 use std::sync::{Arc, Mutex, Weak};
+use std::{fmt, io};
 
 use tokio::sync::oneshot;
 
-use super::{OpenLog, WriteWaiter};
+use super::WriteWaiter;
+use super::open_log::OpenLog;
 
 /// Waits until a log has stored all that was written to it.
 #[derive(Clone)]

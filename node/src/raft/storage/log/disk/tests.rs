@@ -1,11 +1,17 @@
 //! Tests the log on disk across restarts, and with damaged files.
 
+use std::fs;
+use std::path::PathBuf;
+
 use openraft::EntryPayload;
 use openraft::type_config::TypeConfigExt;
 use openraft::vote::RaftLeaderId;
 
 use super::*;
 use crate::raft::base::types::EncodedProposal;
+use crate::raft::storage::log::files::{LogFiles, LogWriter, MAGIC, path_of};
+use crate::raft::storage::log::record;
+use crate::raft::storage::log::record::{LogState, Record};
 
 /// Small files and a small cache, so that a few entries fill several files and leave the memory.
 const SMALL: LogLimits = LogLimits { file_bytes: 400, cache_bytes: 300, cache_entries: 100 };
