@@ -1,7 +1,7 @@
 //! Finds the node's cluster, or forms one with other nodes. `forming` makes the decisions; this
-//! module sends and answers the calls, and stores the results.
+//! module carries them out, and stores the results.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,21 +11,19 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
-use super::forming::{FormingStep, OwnReport, PeerReport, has_seed_answered, next_step};
+use super::forming::{FormingStep, OwnReport, next_step};
+use super::peer_discovery::{ANSWER_TIMEOUT, query_peers, remember_seen};
 use crate::raft::base::planted::PlantedBug;
 use crate::raft::base::types::MemberInfo;
 use crate::raft::lifecycle::raft_shared::RaftShared;
 use crate::raft::network::client_pool::ConnectionKind;
-use crate::raft::network::wire::{member_from_wire, member_to_wire};
+use crate::raft::network::wire::member_to_wire;
 use crate::raft::storage::identity::Identity;
 use crate::random;
 use crate::state::{FeatureLevel, NodeId};
 
 /// Time between two rounds of `Meet` calls.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-
-/// How long a seed or member may take to answer. The next round asks it again.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a request to join may take. The change of the membership may have to wait for an
 /// election.
@@ -157,95 +155,6 @@ async fn own_report(shared: &RaftShared) -> OwnReport {
         cluster: identity.cluster,
         founder: identity.founder,
         expect: shared.cluster.bootstrap_expect,
-    }
-}
-
-/// Calls `Meet` at every address that the seeds resolve to, and at every known member. Returns the
-/// answers, and whether all seeds and members have answered.
-async fn query_peers(shared: &RaftShared) -> (Vec<PeerReport>, bool) {
-    let seeds = join_all(shared.cluster.seeds.iter().map(|seed| resolve(shared, seed))).await;
-    let members = shared.members();
-    let known = members.values().map(|member| &member.address);
-    let addresses: BTreeSet<&String> = seeds
-        .iter()
-        .flatten()
-        .chain(known.clone())
-        .filter(|address| **address != shared.member.address)
-        .collect();
-    let answers =
-        addresses.into_iter().map(async |address| (address, query_peer(shared, address).await));
-    let answers: BTreeMap<&String, Option<PeerReport>> =
-        join_all(answers).await.into_iter().collect();
-    let has_answered = |address: &String| !matches!(answers.get(address), Some(None));
-    let all_answered = seeds.iter().all(|seed| has_seed_answered(seed, has_answered))
-        && known.into_iter().all(has_answered);
-    let mut reports: Vec<PeerReport> = Vec::new();
-    for report in answers.values().flatten() {
-        // Several addresses may lead to the same node, or to this one.
-        let is_known = reports.iter().any(|other| other.node == report.node);
-        if report.node != shared.me && !is_known {
-            shared.client_pool.learn(report.node, &report.member.address);
-            reports.push(report.clone());
-        }
-    }
-    (reports, all_answered)
-}
-
-/// All addresses of a seed; none if its name cannot be resolved now.
-async fn resolve(shared: &RaftShared, seed: &str) -> Vec<String> {
-    if seed == shared.member.address {
-        return vec![seed.to_owned()];
-    }
-    let found = tokio::time::timeout(ANSWER_TIMEOUT, shared.client_pool.resolve(seed)).await;
-    match found {
-        Ok(Ok(addresses)) => addresses,
-        Ok(Err(error)) => {
-            debug!(seed, %error, "a seed's name has no address");
-            Vec::new()
-        }
-        Err(_elapsed) => Vec::new(),
-    }
-}
-
-async fn query_peer(shared: &RaftShared, address: &str) -> Option<PeerReport> {
-    let mut client = shared.client_pool.client_at(address).ok()?;
-    let from = Some(member_to_wire(shared.me, &shared.member));
-    let call = client.meet(proto::MeetRequest { from });
-    let reply = tokio::time::timeout(ANSWER_TIMEOUT, call).await.ok()?.ok()?.into_inner();
-    let (node, member) = member_from_wire(reply.from?);
-    Some(PeerReport {
-        node,
-        member,
-        cluster: reply.cluster,
-        formed: reply.formed,
-        seen: reply.seen.into_iter().map(|member| member.node).collect(),
-    })
-}
-
-fn remember_seen(shared: &RaftShared, reports: &[PeerReport]) {
-    let mut seen: BTreeMap<NodeId, MemberInfo> =
-        reports.iter().map(|report| (report.node, report.member.clone())).collect();
-    seen.insert(shared.me, shared.member.clone());
-    *shared.seen.lock().expect("nothing panics while it holds it") = seen;
-}
-
-/// Answers a `Meet` call: which cluster this node has, and which nodes it sees.
-pub(crate) async fn meet(shared: &RaftShared, request: proto::MeetRequest) -> proto::MeetReply {
-    if let Some(from) = request.from {
-        let (node, member) = member_from_wire(from);
-        if node != shared.me {
-            shared.client_pool.learn(node, &member.address);
-        }
-    }
-    let members = shared.members();
-    let seen = shared.seen.lock().expect("nothing panics while it holds it").clone();
-    let to_wire = |(node, member): (&NodeId, &MemberInfo)| member_to_wire(*node, member);
-    proto::MeetReply {
-        from: Some(member_to_wire(shared.me, &shared.member)),
-        cluster: shared.identity.lock().await.cluster,
-        formed: !members.is_empty(),
-        seen: seen.iter().map(to_wire).collect(),
-        members: members.iter().map(to_wire).collect(),
     }
 }
 

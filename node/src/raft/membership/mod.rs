@@ -1,6 +1,7 @@
 //! Manages who belongs to the cluster, who votes, and who is alive.
 //!
-//! - `bootstrap` finds or forms the cluster; `forming` makes its decisions.
+//! - `bootstrap` finds or forms the cluster; `peer_discovery` asks the other nodes, and `forming`
+//!   makes the decisions.
 //! - `member` is what every node does: it registers, renews its lease, and leaves.
 //! - `leader` is what the leader does: it grants leases, declares nodes dead, and chooses the
 //!   voters.
@@ -13,9 +14,10 @@ pub(super) mod leader;
 pub(super) mod leader_watch;
 pub(super) mod member;
 pub(super) mod operator_commands;
+mod peer_discovery;
 pub(super) mod quorum_watch;
 
-pub(crate) use bootstrap::{meet, pledge};
+pub(crate) use bootstrap::pledge;
 pub(crate) use leader::known_levels::KnownLevels;
 pub(crate) use leader::leader_notes::LeaderNotes;
 pub(crate) use leader::leases::Leases;
@@ -25,3 +27,4 @@ pub(crate) use member::duplicate_names::duplicate_names;
 pub(crate) use member::leave_notice::{report_exit, still_votes};
 pub(crate) use member::own_lease::OwnLease;
 pub(crate) use member::registration::run_member_tasks;
+pub(crate) use peer_discovery::meet;
