@@ -6,23 +6,19 @@
 
 use std::sync::Arc;
 
-use smallvec::SmallVec;
-
 use super::State;
-use super::change::id::{SessionId, SocketId};
+use super::change::effect::{Effect, Effects};
+use super::change::id::{SessionBits, SessionId, SocketBits, SocketId};
+use super::change::log_position::LogPosition;
+use super::change::outcome::Outcome;
+use super::change::session_value::SessionValue;
 use super::change::target::Target;
 use super::change::{
-    Change, Effect, Incarnation, LogPosition, Namespace, NodeId, NodeUp, Outcome, Owner, Proposal,
-    Rooms, SessionValue, SocketUp,
+    Change, ChangeContext, Incarnation, Namespace, NodeId, NodeUp, Owner, Proposal, Rooms, SocketUp,
 };
 use super::nodes::NodeStatus;
 use super::recovery::departures::Departure;
-use super::sessions::SessionBits;
-use super::sockets::rooms::SocketBits;
 use super::sockets::{RoomChangeError, is_own_room};
-
-/// The effects of one change; in most cases there is exactly one.
-pub type Effects = SmallVec<[Effect; 1]>;
 
 /// One change that was applied.
 #[derive(Clone, Debug, PartialEq)]
@@ -45,15 +41,6 @@ pub enum Verdict {
     /// The state applied nothing, because earlier changes of this proposer are missing. `expected`
     /// is the sequence number of the first missing one.
     Gap { expected: u64 },
-}
-
-/// The context of a change: who proposed it, when, and its position in the log.
-#[derive(Clone, Copy)]
-pub(super) struct ChangeContext {
-    pub(super) owner: Owner,
-    pub(super) stamp_ms: u64,
-    /// The log position of the change that is being applied.
-    pub(super) place: LogPosition,
 }
 
 /// Whether a socket joins or leaves rooms.

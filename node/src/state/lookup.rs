@@ -1,14 +1,14 @@
 //! Read access to the replicated state.
 
 use super::State;
-use super::change::id::{Pid, SessionId, SocketId};
+use super::change::id::{Pid, SessionId, SocketBits, SocketId};
 use super::change::{Change, Incarnation, Namespace, NodeId, Owner};
 use super::nodes::Node;
 use super::nodes::feature_level::FeatureLevel;
 use super::sessions::Session;
 use super::sessions::key_index::SessionKeys;
 use super::sockets::SocketRow;
-use super::sockets::rooms::{RoomRow, SocketBits};
+use super::sockets::rooms::RoomRow;
 
 /// A socket in the replicated state.
 #[derive(Clone, Copy, Debug)]

@@ -21,19 +21,25 @@ mod sockets;
 #[cfg(test)]
 mod tests;
 
-pub use apply::{Applied, Effects, Verdict};
+pub use apply::{Applied, Verdict};
+pub use change::effect::Effects;
+pub use change::effect::{Effect, Recovered};
 pub use change::id::{InvalidId, Pid, SessionId, SocketId};
+pub use change::log_position::LogPosition;
+pub use change::outcome::Outcome;
+pub use change::session_value::SessionValue;
 pub use change::target::{FilterError, SessionFilter, Target};
 pub use change::{
-    Change, Effect, Incarnation, LogPosition, Namespace, NodeId, NodeUp, Outcome, Owner, Packet,
-    Proposal, Recovered, RecoveryTerms, Rooms, SessionValue, SocketClaim, SocketUp,
+    Change, Incarnation, Namespace, NodeId, NodeUp, Owner, Packet, Proposal, RecoveryTerms, Rooms,
+    SocketClaim, SocketUp,
 };
 pub use lookup::SocketView;
 pub use nodes::feature_level::FeatureLevel;
 pub use nodes::{Node, NodeStatus};
+pub use recovery::WindowNumbers;
+pub use recovery::claim_backlog::Backlog;
 pub use recovery::departures::{Departed, Departure};
 pub use recovery::packets::{KEPT_PACKET_BYTES, KeptPacket};
-pub use recovery::{Backlog, WindowNumbers};
 pub use sessions::key_index::{IndexEntry, SessionKeys};
 pub use sessions::{SESSION_TTL_MS, SOCKETLESS_SESSION_TTL_MS, Session, next_revision};
 pub use snapshot::DecodeError;
@@ -42,7 +48,7 @@ pub use sockets::select::NodeIds;
 
 // The names of version 0.1.0.
 #[doc(hidden)]
-pub use change::LogPosition as Place;
+pub use change::log_position::LogPosition as Place;
 #[doc(hidden)]
 pub use sessions::SOCKETLESS_SESSION_TTL_MS as UNENTERED_TTL_MS;
 
@@ -50,8 +56,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use nodes::NodeTable;
-use nodes::ended::EndedIncarnation;
+use nodes::{EndedIncarnation, NodeTable};
 use recovery::departures::Departures;
 use recovery::packets::RecoveryWindow;
 use sessions::SessionTable;

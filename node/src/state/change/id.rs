@@ -141,6 +141,12 @@ id! {
     Pid
 }
 
+/// A socket's id as 120 bits, as the tables store it.
+pub(in crate::state) type SocketBits = [u8; 15];
+
+/// A session's id as 120 bits, as the tables store it.
+pub(in crate::state) type SessionBits = [u8; 15];
+
 #[cfg(test)]
 mod tests {
     use base64::Engine as _;

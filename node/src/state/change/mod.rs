@@ -1,17 +1,20 @@
 //! The changes that nodes propose, and the effects that follow when the state applies them.
 
+pub(super) mod change_kinds;
+pub(super) mod effect;
 pub(super) mod id;
+pub(super) mod log_position;
+pub(super) mod outcome;
+pub(super) mod session_value;
 pub(super) mod target;
-
-use std::sync::{Arc, LazyLock};
 
 use bytestring::ByteString;
 use smallvec::SmallVec;
 
 use super::nodes::feature_level::FeatureLevel;
-use super::recovery::Backlog;
 use crate::socketio::Payload;
 use id::{Pid, SessionId, SocketId};
+use log_position::LogPosition;
 use target::Target;
 
 /// A raft node id: 48 random bits, drawn when a node first starts on an empty disk. A node needs
@@ -28,34 +31,6 @@ pub type Namespace = ByteString;
 
 /// The names of rooms to join or leave; in most cases one.
 pub type Rooms = SmallVec<[ByteString; 1]>;
-
-/// A position in the log: the index of an entry, and the number of a change within this entry.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct LogPosition {
-    pub index: u64,
-    pub position: u32,
-}
-
-impl LogPosition {
-    /// A position after all others.
-    pub const END: Self = Self { index: u64::MAX, position: u32::MAX };
-
-    /// The previous position. There may be no change at it.
-    pub fn before(self) -> Self {
-        match self.position.checked_sub(1) {
-            Some(position) => Self { position, ..self },
-            None if self.index == 0 => self,
-            None => Self { index: self.index - 1, position: u32::MAX },
-        }
-    }
-
-    /// The position of the change `seq` in the entry `index`. `first_seq` is the sequence number of
-    /// the entry's first change.
-    pub fn of(index: u64, first_seq: u64, seq: u64) -> Self {
-        let position = seq.saturating_sub(first_seq).try_into().unwrap_or(u32::MAX);
-        Self { index, position }
-    }
-}
 
 /// Changes that one node proposes as one log entry.
 ///
@@ -185,93 +160,6 @@ pub enum Change {
     },
 }
 
-impl Change {
-    /// The names of the kinds of changes, for the dump and its counters.
-    pub const KINDS: [&'static str; 22] = [
-        "node_up",
-        "node_draining",
-        "node_down",
-        "socket_up",
-        "socket_gone",
-        "join",
-        "leave",
-        "join_matching",
-        "leave_matching",
-        "disconnect_matching",
-        "session_put",
-        "session_expired",
-        "packet",
-        "socket_detached",
-        "socket_claim",
-        "window_expired",
-        "session_touch",
-        "session_destroy",
-        "hear_departed",
-        "departed_told",
-        "raise_feature_level",
-        "drop_ended_sockets",
-    ];
-
-    /// The number of kinds that commit `c4527106` knows. Its snapshots contain exactly this number
-    /// of counters.
-    pub(super) const KINDS_OF_FIRST_LEVEL: usize = 20;
-
-    /// Whether the time to apply this change can grow with the number of sockets or kept packets.
-    /// Such a change is applied to a copy of the state, so that readers do not wait for it.
-    pub fn is_wide(&self) -> bool {
-        matches!(
-            self,
-            Self::NodeUp(_)
-                | Self::NodeDown { .. }
-                | Self::JoinMatching { .. }
-                | Self::LeaveMatching { .. }
-                | Self::DisconnectMatching { .. }
-                | Self::WindowExpired { .. }
-        )
-    }
-
-    /// The index of this change's kind in [`KINDS`](Self::KINDS).
-    pub fn kind(&self) -> usize {
-        self.kind_and_level().0
-    }
-
-    /// The lowest feature level at which a node may propose this change. A node with an older
-    /// version stops when it finds an unknown change in the log.
-    pub fn since(&self) -> FeatureLevel {
-        self.kind_and_level().1
-    }
-
-    fn kind_and_level(&self) -> (usize, FeatureLevel) {
-        const FIRST: FeatureLevel = FeatureLevel::FIRST;
-        match self {
-            Self::NodeUp(_) => (0, FIRST),
-            Self::NodeDraining => (1, FIRST),
-            Self::NodeDown { .. } => (2, FIRST),
-            Self::SocketUp(_) => (3, FIRST),
-            Self::SocketGone { .. } => (4, FIRST),
-            Self::Join { .. } => (5, FIRST),
-            Self::Leave { .. } => (6, FIRST),
-            Self::JoinMatching { .. } => (7, FIRST),
-            Self::LeaveMatching { .. } => (8, FIRST),
-            Self::DisconnectMatching { .. } => (9, FIRST),
-            Self::SessionPut { .. } => (10, FIRST),
-            Self::SessionExpired { .. } => (11, FIRST),
-            Self::Packet(_) => (12, FIRST),
-            Self::SocketDetached { .. } => (13, FIRST),
-            Self::SocketClaim(_) => (14, FIRST),
-            Self::WindowExpired { .. } => (15, FIRST),
-            Self::SessionTouch { .. } => (16, FIRST),
-            Self::SessionDestroy { .. } => (17, FIRST),
-            Self::HearDeparted => (18, FIRST),
-            Self::DepartedTold { .. } => (19, FIRST),
-            // Level 1, although only newer versions know this change: the leader proposes it only
-            // when all members know the new level.
-            Self::RaiseFeatureLevel { .. } => (20, FIRST),
-            Self::DropEndedSockets { .. } => (21, FeatureLevel::SECOND),
-        }
-    }
-}
-
 /// What a node tells the cluster about itself when it registers.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeUp {
@@ -351,141 +239,11 @@ impl Owner {
     pub const NOBODY: Self = Self { node: 0, incarnation: 0 };
 }
 
-/// The result of one change. It is the same on every node.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Outcome {
-    Applied,
-    /// The node is registered. `last_seq` is the last change that the state applied of its previous
-    /// incarnation, or 0. Later changes of that incarnation will never be applied.
-    Registered {
-        incarnation: Incarnation,
-        last_seq: u64,
-    },
-    /// The session was written and has this new revision.
-    Written {
-        revision: u64,
-    },
-    /// [`Change::SessionPut`] found another revision than it expected. These are the current
-    /// revision and value.
-    Conflict {
-        revision: u64,
-        value: ByteString,
-    },
-    /// The socket does not exist, or the proposer does not own it.
-    UnknownSocket,
-    /// [`Change::Join`]: the socket would be in more than [`MAX_ROOMS`](super::MAX_ROOMS) rooms. It
-    /// has joined none of them.
-    TooManyRooms,
-    /// [`Change::SessionTouch`] or [`Change::SessionDestroy`]: the session does not exist.
-    UnknownSession,
-    /// [`Change::SocketClaim`] came too late: packets that the socket missed are no longer kept.
-    /// The socket has ended.
-    Lost,
-}
-
-/// An effect of an applied change. The nodes act on effects in log order.
-///
-/// An effect that concerns a socket names its owner, and all other nodes ignore it. A packet
-/// concerns every node that has sockets in the namespace.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Effect {
-    /// The socket is in its rooms from here on, and its CONNECT is answered.
-    SocketUp {
-        namespace: Namespace,
-        owner: Owner,
-        socket: SocketId,
-        rooms: Rooms,
-        session: SessionId,
-        value: Option<Arc<SessionValue>>,
-    },
-    SocketGone {
-        namespace: Namespace,
-        owner: Owner,
-        socket: SocketId,
-    },
-    Joined {
-        namespace: Namespace,
-        owner: Owner,
-        socket: SocketId,
-        rooms: Rooms,
-    },
-    Left {
-        namespace: Namespace,
-        owner: Owner,
-        socket: SocketId,
-        rooms: Rooms,
-    },
-    Disconnect {
-        namespace: Namespace,
-        owner: Owner,
-        socket: SocketId,
-        close: bool,
-    },
-    /// The session of `socket` changed. Session filters use `value` from here on.
-    SessionChanged {
-        namespace: Namespace,
-        owner: Owner,
-        socket: SocketId,
-        value: Arc<SessionValue>,
-    },
-    Packet(Box<Packet>, Owner),
-    /// Another connection has claimed the socket. `owner` must close the connection that had the
-    /// socket until now.
-    SocketTaken {
-        namespace: Namespace,
-        owner: Owner,
-        socket: SocketId,
-        claim: u64,
-    },
-    /// The socket belongs to `owner` from here on.
-    SocketRecovered {
-        namespace: Namespace,
-        owner: Owner,
-        recovered: Box<Recovered>,
-    },
-    NodeUp {
-        owner: Owner,
-    },
-    NodeDown {
-        owner: Owner,
-    },
-}
-
-/// A recovered socket, with its state at the claim's position in the log.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Recovered {
-    pub socket: SocketId,
-    /// The [key](SocketClaim::key) of its claim.
-    pub claim: u64,
-    pub rooms: Rooms,
-    pub session: SessionId,
-    pub value: Option<Arc<SessionValue>>,
-    /// `socket.data` as a JSON object, if the socket was detached and its data was kept.
-    pub data: Option<Arc<str>>,
-    pub backlog: Backlog,
-}
-
-/// A session's JSON object, both as text and parsed for filters.
-#[derive(Clone, Debug, PartialEq)]
-pub struct SessionValue {
-    pub text: ByteString,
-    pub object: serde_json::Map<String, serde_json::Value>,
-}
-
-impl SessionValue {
-    /// The empty object. All sessions that nobody has written share this value.
-    pub fn empty() -> Arc<Self> {
-        static EMPTY: LazyLock<Arc<SessionValue>> = LazyLock::new(|| {
-            let text = ByteString::from_static("{}");
-            Arc::new(SessionValue { text, object: serde_json::Map::new() })
-        });
-        EMPTY.clone()
-    }
-
-    /// None if the text is not a JSON object. The function copies the text: a slice would keep the
-    /// whole log entry in memory.
-    pub fn parse(text: &str) -> Option<Self> {
-        let object = serde_json::from_str(text).ok()?;
-        Some(Self { text: ByteString::from(text.to_owned()), object })
-    }
+/// The context of a change: who proposed it, when, and its position in the log.
+#[derive(Clone, Copy)]
+pub(super) struct ChangeContext {
+    pub(super) owner: Owner,
+    pub(super) stamp_ms: u64,
+    /// The log position of the change that is being applied.
+    pub(super) place: LogPosition,
 }

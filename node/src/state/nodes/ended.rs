@@ -10,24 +10,14 @@
 //!
 //! The leader proposes [`Change::DropEndedSockets`] until no such row is left.
 
+use super::EndedIncarnation;
 use super::feature_level::FeatureLevel;
 use crate::state::State;
-use crate::state::change::{Change, Outcome, Owner};
+use crate::state::change::id::{SessionBits, SocketBits};
+use crate::state::change::outcome::Outcome;
+use crate::state::change::{Change, Owner};
 use crate::state::recovery::departures::Departure;
-use crate::state::sessions::SessionBits;
 use crate::state::sockets::SocketRow;
-use crate::state::sockets::rooms::SocketBits;
-
-/// An incarnation that has ended but still has rows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::state) struct EndedIncarnation {
-    pub(in crate::state) owner: Owner,
-    /// The end of the incarnation, by the clock of the node that proposed it.
-    pub(in crate::state) stamp_ms: u64,
-    /// Whether any application had a hook for orphaned sockets when the incarnation ended. If so,
-    /// the hook runs for these sockets.
-    pub(in crate::state) had_listener: bool,
-}
 
 impl State {
     /// Whether the leader must propose [`Change::DropEndedSockets`].

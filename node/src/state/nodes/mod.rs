@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use super::change::{Incarnation, NodeId, NodeUp, Outcome, Owner};
+use super::change::outcome::Outcome;
+use super::change::{Incarnation, NodeId, NodeUp, Owner};
 
 /// The row of one node.
 #[derive(Clone, Debug, PartialEq)]
@@ -132,4 +133,15 @@ fn deep_copy(up: &NodeUp) -> NodeUp {
         address: up.address.to_string().into(),
         version: up.version.to_string().into(),
     }
+}
+
+/// An incarnation that has ended but still has rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct EndedIncarnation {
+    pub(super) owner: Owner,
+    /// The end of the incarnation, by the clock of the node that proposed it.
+    pub(super) stamp_ms: u64,
+    /// Whether any application had a hook for orphaned sockets when the incarnation ended. If so,
+    /// the hook runs for these sockets.
+    pub(super) had_listener: bool,
 }

@@ -11,6 +11,8 @@
 //!    still connected to it.
 //! 5. The leader ends sockets that stay detached for too long.
 
+pub(super) mod claim_backlog;
+pub(super) mod departure_changes;
 pub(super) mod departures;
 pub(super) mod packets;
 pub(super) mod stays;
@@ -18,52 +20,19 @@ pub(super) mod stays;
 use std::sync::Arc;
 
 use super::State;
-use super::apply::{ChangeContext, Effects};
-use super::change::id::{SessionId, SocketId};
+use super::change::effect::{Effect, Effects, Recovered};
+use super::change::id::{SessionBits, SessionId, SocketBits, SocketId};
+use super::change::log_position::LogPosition;
+use super::change::outcome::Outcome;
+use super::change::session_value::SessionValue;
 use super::change::{
-    Change, Effect, LogPosition, Namespace, Outcome, Owner, Packet, Recovered, Rooms, SessionValue,
-    SocketClaim, SocketUp,
+    Change, ChangeContext, Namespace, Owner, Packet, Rooms, SocketClaim, SocketUp,
 };
-use super::sessions::SessionBits;
 use super::sockets::SocketRow;
-use super::sockets::rooms::SocketBits;
+use claim_backlog::Backlog;
 use departures::Departure;
-use packets::{KeptPacket, RecoveryWindow};
+use packets::RecoveryWindow;
 use stays::KeptSocket;
-
-/// The packets that a socket missed, as its claim found them. It computes the list only when
-/// [`packets`](Self::packets) is called.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Backlog {
-    window: Arc<RecoveryWindow>,
-    kept: Arc<KeptSocket>,
-    socket: SocketBits,
-    from: LogPosition,
-    session: Option<Arc<SessionValue>>,
-}
-
-impl Backlog {
-    /// The missed packets, in order.
-    pub fn packets(&self) -> Vec<Arc<KeptPacket>> {
-        self.window.missed(&self.socket, &self.kept, self.from, self.session.as_ref())
-    }
-
-    /// For a planted bug of the simulation: leaves out the first packet.
-    pub(crate) fn skip_first_packet(&mut self) {
-        self.from = self.packets().first().map_or(self.from, |packet| packet.place);
-    }
-
-    /// For a planted bug of the simulation: repeats the packet before the first one.
-    pub(crate) fn repeat_previous_packet(&mut self) {
-        self.from = self.from.before();
-    }
-
-    /// The rooms that the socket was in at a position after the start of the backlog, without the
-    /// room named after its own id.
-    pub fn rooms_at(&self, place: LogPosition) -> Vec<&str> {
-        self.kept.rooms_at(place).collect()
-    }
-}
 
 /// The size of the recovery windows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -15,11 +15,12 @@ use imbl::{OrdMap, OrdSet, Vector};
 
 use super::stays::{KeptSocket, Stay};
 use crate::socketio::Payload;
-use crate::state::change::id::SocketId;
+use crate::state::change::id::{SocketBits, SocketId};
+use crate::state::change::log_position::LogPosition;
+use crate::state::change::session_value::SessionValue;
 use crate::state::change::target::Target;
-use crate::state::change::{LogPosition, NodeId, Packet, RecoveryTerms, SessionValue};
+use crate::state::change::{NodeId, Packet, RecoveryTerms};
 use crate::state::sockets::is_own_room;
-use crate::state::sockets::rooms::SocketBits;
 
 /// The size that each packet counts in addition to its texts and attachments. It also limits the
 /// number of small packets.

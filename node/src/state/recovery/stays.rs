@@ -4,7 +4,9 @@
 
 use std::sync::Arc;
 
-use crate::state::change::{LogPosition, NodeId, SessionValue};
+use crate::state::change::NodeId;
+use crate::state::change::log_position::LogPosition;
+use crate::state::change::session_value::SessionValue;
 
 /// What a recovery window knows about one socket.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use serde_json::{Map, Value};
 
-use super::SessionBits;
+use crate::state::change::id::SessionBits;
 use crate::state::change::target::SessionFilter;
 
 /// The keys that have an index, in a fixed order. A filter with one of these keys does not have to

@@ -17,9 +17,11 @@ use std::sync::Arc;
 use bytestring::ByteString;
 use imbl::{OrdMap, OrdSet};
 
+use super::change::NodeId;
+use super::change::id::{SessionBits, SocketBits};
+use super::change::outcome::Outcome;
+use super::change::session_value::SessionValue;
 use super::change::target::SessionFilter;
-use super::change::{NodeId, Outcome, SessionValue};
-use super::sockets::rooms::SocketBits;
 use key_index::{SessionIndex, SessionKeys};
 
 /// How long the session of a connection is kept after its node died: one day, in milliseconds.
@@ -31,9 +33,6 @@ pub const SESSION_TTL_MS: u64 = 24 * 60 * 60 * 1000;
 /// An accepted client connects its socket sooner than that. A client that is refused again and
 /// again must not leave a row for each attempt.
 pub const SOCKETLESS_SESSION_TTL_MS: u64 = 60 * 1000;
-
-/// A session's id as 120 bits, as the tables store it.
-pub(super) type SessionBits = [u8; 15];
 
 /// A session that was written or created. Without a row, a session is an empty object of revision
 /// 0.

@@ -10,11 +10,13 @@ use serde_json::{Map, Value};
 use super::{DecodeError, bits};
 use crate::socketio::Payload;
 use crate::state::State;
+use crate::state::change::RecoveryTerms;
+use crate::state::change::id::SocketBits;
+use crate::state::change::log_position::LogPosition;
+use crate::state::change::session_value::SessionValue;
 use crate::state::change::target::{SessionFilter, Target};
-use crate::state::change::{LogPosition, RecoveryTerms, SessionValue};
 use crate::state::recovery::packets::{Evicted, KeptPacket, PacketChannel, RecoveryWindow};
 use crate::state::recovery::stays::{KeptSocket, Stay};
-use crate::state::sockets::rooms::SocketBits;
 
 impl State {
     pub(in crate::state) fn encode_windows(&self) -> Vec<proto::Window> {

@@ -15,13 +15,13 @@ use flotilla_proto::state as proto;
 use prost::Message;
 
 use super::State;
-use super::change::{Change, NodeUp, Owner, SessionValue};
-use super::nodes::ended::EndedIncarnation;
+use super::change::id::{SessionBits, SocketBits};
+use super::change::session_value::SessionValue;
+use super::change::{Change, NodeUp, Owner};
 use super::nodes::feature_level::FeatureLevel;
-use super::nodes::{Node, NodeStatus};
-use super::sessions::{Session, SessionBits};
+use super::nodes::{EndedIncarnation, Node, NodeStatus};
+use super::sessions::Session;
 use super::sockets::Home;
-use super::sockets::rooms::SocketBits;
 
 /// The snapshot format of this version. It grows when older versions would misread a snapshot. The
 /// feature level decides which format a node writes, so that every member can read it.

@@ -11,12 +11,11 @@ use bytestring::ByteString;
 use imbl::OrdMap;
 use smallvec::SmallVec;
 
-use super::change::id::SocketId;
+use super::change::id::{SessionBits, SocketBits, SocketId};
 use super::change::{Namespace, Owner};
-use super::sessions::SessionBits;
 use joined_rooms::JoinedRooms;
 use owner_index::OwnerIndex;
-use rooms::{RoomRow, RoomTable, SocketBits};
+use rooms::{RoomRow, RoomTable};
 
 /// The row of one socket. Every node stores the rows of all sockets, so rows must be small. Ids are
 /// stored as bits, and equal values are shared between rows.

@@ -6,8 +6,8 @@
 use imbl::{OrdMap, OrdSet};
 
 use super::Rows;
-use super::rooms::SocketBits;
 use crate::state::change::Owner;
+use crate::state::change::id::SocketBits;
 
 /// The id prefixes of each owner's sockets. An owner without sockets has no entry.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -5,10 +5,8 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use smallvec::SmallVec;
 
+use crate::state::change::id::SocketBits;
 use crate::state::change::{NodeId, Owner};
-
-/// A socket's id as 120 bits, as the tables store it.
-pub(in crate::state) type SocketBits = [u8; 15];
 
 /// The rooms of a namespace that have members. Rooms that are named after a socket's id are not
 /// stored here: the socket is their only member, and its row is enough.

@@ -4,10 +4,9 @@ use bytestring::ByteString;
 use serde_json::{Map, Value};
 use smallvec::SmallVec;
 
-use super::rooms::SocketBits;
 use super::{SocketRow, is_own_room};
 use crate::state::State;
-use crate::state::change::id::SocketId;
+use crate::state::change::id::{SocketBits, SocketId};
 use crate::state::change::target::Target;
 use crate::state::change::{NodeId, Owner};
 

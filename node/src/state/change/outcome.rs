@@ -1,0 +1,38 @@
+//! The result that the proposer of a change gets.
+
+use bytestring::ByteString;
+
+use super::Incarnation;
+
+/// The result of one change. It is the same on every node.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Outcome {
+    Applied,
+    /// The node is registered. `last_seq` is the last change that the state applied of its previous
+    /// incarnation, or 0. Later changes of that incarnation will never be applied.
+    Registered {
+        incarnation: Incarnation,
+        last_seq: u64,
+    },
+    /// The session was written and has this new revision.
+    Written {
+        revision: u64,
+    },
+    /// [`Change::SessionPut`](super::Change::SessionPut) found another revision than it expected.
+    /// These are the current revision and value.
+    Conflict {
+        revision: u64,
+        value: ByteString,
+    },
+    /// The socket does not exist, or the proposer does not own it.
+    UnknownSocket,
+    /// [`Change::Join`](super::Change::Join): the socket would be in more than
+    /// [`MAX_ROOMS`](crate::state::MAX_ROOMS) rooms. It has joined none of them.
+    TooManyRooms,
+    /// [`Change::SessionTouch`](super::Change::SessionTouch) or
+    /// [`Change::SessionDestroy`](super::Change::SessionDestroy): the session does not exist.
+    UnknownSession,
+    /// [`Change::SocketClaim`](super::Change::SocketClaim) came too late: packets that the socket
+    /// missed are no longer kept. The socket has ended.
+    Lost,
+}

@@ -1,0 +1,43 @@
+//! The packets that a recovered socket has missed.
+
+use std::sync::Arc;
+
+use super::packets::{KeptPacket, RecoveryWindow};
+use super::stays::KeptSocket;
+use crate::state::change::id::SocketBits;
+use crate::state::change::log_position::LogPosition;
+use crate::state::change::session_value::SessionValue;
+
+/// The packets that a socket missed, as its claim found them. It computes the list only when
+/// [`packets`](Self::packets) is called.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Backlog {
+    pub(super) window: Arc<RecoveryWindow>,
+    pub(super) kept: Arc<KeptSocket>,
+    pub(super) socket: SocketBits,
+    pub(super) from: LogPosition,
+    pub(super) session: Option<Arc<SessionValue>>,
+}
+
+impl Backlog {
+    /// The missed packets, in order.
+    pub fn packets(&self) -> Vec<Arc<KeptPacket>> {
+        self.window.missed(&self.socket, &self.kept, self.from, self.session.as_ref())
+    }
+
+    /// For a planted bug of the simulation: leaves out the first packet.
+    pub(crate) fn skip_first_packet(&mut self) {
+        self.from = self.packets().first().map_or(self.from, |packet| packet.place);
+    }
+
+    /// For a planted bug of the simulation: repeats the packet before the first one.
+    pub(crate) fn repeat_previous_packet(&mut self) {
+        self.from = self.from.before();
+    }
+
+    /// The rooms that the socket was in at a position after the start of the backlog, without the
+    /// room named after its own id.
+    pub fn rooms_at(&self, place: LogPosition) -> Vec<&str> {
+        self.kept.rooms_at(place).collect()
+    }
+}
