@@ -4,7 +4,7 @@
 //! copy, and gets the same state and the same effects.
 //!
 //! - `change`: the changes that nodes propose, and their effects
-//! - `apply`: applies a proposal
+//! - `apply`: applies a proposal, and passes each change to the module of its table
 //! - `nodes`, `sockets`, `sessions`: the tables, each with its rules
 //! - `recovery`: detached sockets, and the packets that they miss
 //! - `lookup`: read access
@@ -39,7 +39,7 @@ pub use nodes::{Node, NodeStatus};
 pub use recovery::WindowNumbers;
 pub use recovery::claim_backlog::Backlog;
 pub use recovery::departures::{Departed, Departure};
-pub use recovery::packets::{KEPT_PACKET_BYTES, KeptPacket};
+pub use recovery::window_packet::{KEPT_PACKET_BYTES, KeptPacket};
 pub use sessions::key_index::{IndexEntry, SessionKeys};
 pub use sessions::{SESSION_TTL_MS, SOCKETLESS_SESSION_TTL_MS, Session, next_revision};
 pub use snapshot::DecodeError;

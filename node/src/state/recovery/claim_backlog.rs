@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use super::packets::{KeptPacket, RecoveryWindow};
+use super::packets::RecoveryWindow;
 use super::stays::KeptSocket;
+use super::window_packet::KeptPacket;
 use crate::state::change::id::SocketBits;
 use crate::state::change::log_position::LogPosition;
 use crate::state::change::session_value::SessionValue;

@@ -14,22 +14,22 @@
 pub(super) mod claim_backlog;
 pub(super) mod departure_changes;
 pub(super) mod departures;
+pub(super) mod missed_packets;
 pub(super) mod packets;
+pub(super) mod socket_claims;
 pub(super) mod stays;
+pub(super) mod window_packet;
 
 use std::sync::Arc;
 
 use super::State;
-use super::change::effect::{Effect, Effects, Recovered};
-use super::change::id::{SessionBits, SessionId, SocketBits, SocketId};
+use super::change::effect::Effects;
+use super::change::id::{SessionBits, SocketBits, SocketId};
 use super::change::log_position::LogPosition;
 use super::change::outcome::Outcome;
 use super::change::session_value::SessionValue;
-use super::change::{
-    Change, ChangeContext, Namespace, Owner, Packet, Rooms, SocketClaim, SocketUp,
-};
+use super::change::{Change, ChangeContext, Namespace, Owner, Packet, Rooms, SocketUp};
 use super::sockets::SocketRow;
-use claim_backlog::Backlog;
 use departures::Departure;
 use packets::RecoveryWindow;
 use stays::KeptSocket;
@@ -223,89 +223,6 @@ impl State {
         }
         self.detach(&id, context.stamp_ms, data);
         Outcome::Applied
-    }
-
-    /// A client claims its socket. The socket moves to the proposer, even if another node still has
-    /// it.
-    ///
-    /// If packets that the socket missed are no longer kept, the socket ends: the client would not
-    /// notice the gap. A claim that [renews](SocketClaim::renews) never takes a socket from another
-    /// connection.
-    pub(super) fn socket_claim(
-        &mut self,
-        context: ChangeContext,
-        claim: &SocketClaim,
-        effects: &mut Effects,
-    ) -> Outcome {
-        let id = claim.socket.to_bits();
-        let Some(row) = self.sockets.get(&id) else { return Outcome::UnknownSocket };
-        let Some(window) = self.windows.get(&claim.namespace) else {
-            return Outcome::UnknownSocket;
-        };
-        let Some(kept) = window.kept(&id) else { return Outcome::UnknownSocket };
-        let is_forged = row.pid != claim.pid.to_bits() || claim.offset > context.place;
-        if is_forged || kept.is_disconnected || row.home.namespace != claim.namespace {
-            return Outcome::UnknownSocket;
-        }
-        if claim.renews && kept.claim == claim.key && row.home.owner == context.owner {
-            // The node has asked twice.
-            return Outcome::Applied;
-        }
-        let is_detached = row.home.owner == Owner::NOBODY && kept.claim == claim.key;
-        if claim.renews && !is_detached {
-            return Outcome::UnknownSocket;
-        }
-        let from = claim.offset.max(kept.start);
-        if self.nodes.is_alive(row.home.owner) {
-            effects.push(Effect::SocketTaken {
-                namespace: row.home.namespace.clone(),
-                owner: row.home.owner,
-                socket: claim.socket,
-                claim: kept.claim,
-            });
-        }
-        if window.has_gap(&id, kept, from) {
-            self.end_unrecoverable(&id, context.stamp_ms, Departure::WindowEnded);
-            return Outcome::Lost;
-        }
-        self.sockets.change_owner(&id, context.owner);
-        let window = self.windows.get_mut(&claim.namespace).expect("it was looked at");
-        let data = Arc::make_mut(window).attach(&id, claim.key);
-        effects.push(self.recovered(context, claim, from, data));
-        Outcome::Applied
-    }
-
-    /// The effect of a successful claim.
-    fn recovered(
-        &self,
-        context: ChangeContext,
-        claim: &SocketClaim,
-        from: LogPosition,
-        data: Option<Arc<str>>,
-    ) -> Effect {
-        let id = claim.socket.to_bits();
-        let row = self.sockets.get(&id).expect("a socket that is claimed is there");
-        let window = &self.windows[&row.home.namespace];
-        let session = self.sessions.get(&row.session).map(|session| session.value.clone());
-        Effect::SocketRecovered {
-            namespace: row.home.namespace.clone(),
-            owner: context.owner,
-            recovered: Box::new(Recovered {
-                socket: claim.socket,
-                claim: claim.key,
-                rooms: row.rooms.iter().map(|room| room.to_string().into()).collect(),
-                session: SessionId::from_bits(row.session),
-                value: session.clone(),
-                data,
-                backlog: Backlog {
-                    window: window.clone(),
-                    kept: window.kept(&id).expect("a socket that is claimed is kept").clone(),
-                    socket: id,
-                    from,
-                    session,
-                },
-            }),
-        }
     }
 
     /// Ends a socket that its client can no longer recover.

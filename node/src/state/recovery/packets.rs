@@ -8,78 +8,16 @@
 //! Packets are found by room (see [`PacketChannel`]). Each room remembers its last evicted packets.
 //! A client that missed none of them can come back, however many packets for other rooms are gone.
 
-use std::cmp::Reverse;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet, Vector};
 
-use super::stays::{KeptSocket, Stay};
-use crate::socketio::Payload;
+use super::stays::KeptSocket;
+use super::window_packet::KeptPacket;
 use crate::state::change::id::{SocketBits, SocketId};
 use crate::state::change::log_position::LogPosition;
-use crate::state::change::session_value::SessionValue;
 use crate::state::change::target::Target;
 use crate::state::change::{NodeId, Packet, RecoveryTerms};
-use crate::state::sockets::is_own_room;
-
-/// The size that each packet counts in addition to its texts and attachments. It also limits the
-/// number of small packets.
-pub const KEPT_PACKET_BYTES: u64 = 320;
-
-/// The maximum number of consecutive packets that [`RecoveryWindow::last_packet_in`] skips because
-/// they exclude the socket.
-const MAX_EXCLUDING: usize = 64;
-
-/// A kept packet. It is a copy, so that it does not keep its log entry in memory.
-#[derive(Clone, Debug, PartialEq)]
-pub struct KeptPacket {
-    pub place: LogPosition,
-    pub target: Target,
-    pub payload: Payload,
-    pub(in crate::state) stamp_ms: u64,
-}
-
-impl KeptPacket {
-    pub(in crate::state) fn new(
-        place: LogPosition,
-        stamp_ms: u64,
-        target: &Target,
-        payload: &Payload,
-    ) -> Self {
-        let copied = |texts: &[bytestring::ByteString]| {
-            texts.iter().map(|text| text.to_string().into()).collect()
-        };
-        Self {
-            place,
-            stamp_ms,
-            target: Target {
-                rooms: copied(&target.rooms),
-                except: copied(&target.except),
-                filter: target.filter.clone(),
-            },
-            payload: Payload {
-                json: payload.json.to_string().into(),
-                attachments: payload
-                    .attachments
-                    .iter()
-                    .map(|bytes| bytes::Bytes::copy_from_slice(bytes))
-                    .collect(),
-            },
-        }
-    }
-
-    fn bytes(&self) -> u64 {
-        let attachments = self.payload.attachments.iter().map(bytes::Bytes::len);
-        let texts = self.target.bytes() + self.payload.json.len();
-        KEPT_PACKET_BYTES + (texts + attachments.sum::<usize>()) as u64
-    }
-
-    /// The socket that the packet excludes. Only the first excluded socket id counts; rooms in
-    /// `except` are ignored.
-    fn excluded_socket(&self) -> Option<SocketBits> {
-        self.target.except.iter().find_map(|room| Some(room.parse::<SocketId>().ok()?.to_bits()))
-    }
-}
 
 /// The recovery window of one namespace. It exists while the namespace has recoverable sockets.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -90,11 +28,11 @@ pub(in crate::state) struct RecoveryWindow {
     first: u64,
     bytes: u64,
     /// Packets to all sockets.
-    all: PacketChannel,
+    pub(super) all: PacketChannel,
     /// Packets to all sockets with a matching session.
-    filtered: PacketChannel,
+    pub(super) filtered: PacketChannel,
     /// Packets to rooms. The channel of a room exists while the room has members or kept packets.
-    rooms: OrdMap<Arc<str>, PacketChannel>,
+    pub(super) rooms: OrdMap<Arc<str>, PacketChannel>,
     sockets: OrdMap<SocketBits, Arc<KeptSocket>>,
     /// The detached sockets, each with the time at which it lost its connection.
     detached: OrdSet<(u64, SocketBits)>,
@@ -111,7 +49,7 @@ pub(in crate::state) struct PacketChannel {
     /// The position of the channel's first packet.
     pub(in crate::state) since: LogPosition,
     /// The numbers of the packets that are still kept, ascending.
-    kept: Vector<u64>,
+    pub(super) kept: Vector<u64>,
     pub(in crate::state) evicted: Evicted,
 }
 
@@ -138,7 +76,7 @@ impl Evicted {
         self.excluded = excluded;
     }
 
-    fn missed_by(&self, socket: &SocketBits) -> LogPosition {
+    pub(super) fn missed_by(&self, socket: &SocketBits) -> LogPosition {
         if self.excluded.as_ref() == Some(socket) { self.last_for_excluded } else { self.last }
     }
 }
@@ -401,108 +339,15 @@ impl RecoveryWindow {
         self.rooms.insert(room.into(), PacketChannel { since, kept, evicted });
     }
 
-    /// The position of the last packet to a room that does not exclude `socket`. The packet may be
-    /// kept or evicted. After [`MAX_EXCLUDING`] packets that exclude the socket, the function gives
-    /// up and returns the room's last packet.
-    pub(in crate::state) fn last_packet_in(&self, room: &str, socket: &SocketBits) -> LogPosition {
-        let Some(channel) = self.rooms.get(room) else { return LogPosition::default() };
-        let mut latest = channel.kept.iter().rev().map(|number| self.packet(*number));
-        let meant = latest
-            .by_ref()
-            .take(MAX_EXCLUDING)
-            .find(|packet| packet.excluded_socket().as_ref() != Some(socket));
-        match (meant, channel.kept.last()) {
-            (Some(packet), _) => packet.place,
-            (None, Some(last)) if latest.next().is_some() => self.packet(*last).place,
-            (None, _) => channel.evicted.missed_by(socket),
-        }
-    }
-
     /// The position of the oldest kept packet. [`LogPosition::END`] if there is none.
     pub(in crate::state) fn oldest(&self) -> LogPosition {
         self.packets.front().map_or(LogPosition::END, |packet| packet.place)
     }
 
-    /// Whether an evicted packet after `from` may have been meant for the socket. The function
-    /// ignores session filters, and all exceptions but one socket. In these cases it may report a
-    /// gap although the socket missed nothing.
-    pub(in crate::state) fn has_gap(
-        &self,
-        socket: &SocketBits,
-        kept: &KeptSocket,
-        from: LogPosition,
-    ) -> bool {
-        let own = SocketId::from_bits(*socket);
-        let channels = [Some(&self.all), Some(&self.filtered), self.rooms.get(own.as_str())];
-        kept.lost > from
-            || channels
-                .into_iter()
-                .flatten()
-                .any(|channel| channel.evicted.missed_by(socket) > from)
-            || kept.stays_after(from).any(|stay| self.has_gap_in(stay, socket, from))
-    }
-
-    fn has_gap_in(&self, stay: &Stay, socket: &SocketBits, from: LogPosition) -> bool {
-        let after = from.max(stay.joined);
-        match self.rooms.get(&*stay.room) {
-            Some(channel) if channel.since < stay.left => {
-                channel.evicted.missed_by(socket) > after && (stay.is_open() || stay.last > after)
-            }
-            // The channel from the time of this stay is gone, and so are all its packets.
-            Some(_) | None => stay.last > after,
-        }
-    }
-
-    /// The packets after `from` that were meant for the socket, in order. `session` is the
-    /// session's current value.
-    pub(in crate::state) fn missed(
-        &self,
-        socket: &SocketBits,
-        kept: &KeptSocket,
-        from: LogPosition,
-        session: Option<&Arc<SessionValue>>,
-    ) -> Vec<Arc<KeptPacket>> {
-        let own = SocketId::from_bits(*socket);
-        let stays = kept.stays_after(from).filter_map(|stay| self.rooms.get(&*stay.room));
-        let channels = [Some(&self.all), Some(&self.filtered), self.rooms.get(own.as_str())];
-        let mut numbers: Vec<u64> = Vec::new();
-        for channel in channels.into_iter().flatten().chain(stays) {
-            // From the end, because most clients come back soon.
-            let kept = channel.kept.iter().rev().copied();
-            numbers.extend(kept.take_while(|number| self.packet(*number).place > from));
-        }
-        numbers.sort_unstable_by_key(|number| Reverse(*number));
-        numbers.dedup();
-        let packets = numbers.into_iter().rev().map(|number| self.packet(number).clone());
-        packets.filter(|packet| is_match(packet, socket, kept, session)).collect()
-    }
-
-    fn packet(&self, number: u64) -> &Arc<KeptPacket> {
+    pub(super) fn packet(&self, number: u64) -> &Arc<KeptPacket> {
         let at = usize::try_from(number - self.first).expect("a window is in memory");
         self.packets.get(at).expect("a number that is kept is in the window")
     }
-}
-
-/// Whether a packet was meant for the socket, by the socket's rooms and session at the packet's
-/// position.
-fn is_match(
-    packet: &KeptPacket,
-    socket: &SocketBits,
-    kept: &KeptSocket,
-    session: Option<&Arc<SessionValue>>,
-) -> bool {
-    let KeptPacket { place, target, .. } = packet;
-    let was_in =
-        |room: &bytestring::ByteString| is_own_room(socket, room) || kept.was_in(room, *place);
-    (target.rooms.is_empty() || target.rooms.iter().any(was_in))
-        && !target.except.iter().any(was_in)
-        && target.filter.as_ref().is_none_or(|filter| {
-            match kept.session_at(*place, session) {
-                Some(session) => filter.matches(&session.object),
-                // A session that nobody has written is an empty object.
-                None => filter.pairs().is_empty(),
-            }
-        })
 }
 
 /// The size of the `socket.data` that is kept for a detached socket.

@@ -11,6 +11,7 @@
 //! revision.
 
 pub(super) mod key_index;
+pub(super) mod session_changes;
 
 use std::sync::Arc;
 

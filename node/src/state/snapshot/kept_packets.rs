@@ -15,8 +15,9 @@ use crate::state::change::id::SocketBits;
 use crate::state::change::log_position::LogPosition;
 use crate::state::change::session_value::SessionValue;
 use crate::state::change::target::{SessionFilter, Target};
-use crate::state::recovery::packets::{Evicted, KeptPacket, PacketChannel, RecoveryWindow};
+use crate::state::recovery::packets::{Evicted, PacketChannel, RecoveryWindow};
 use crate::state::recovery::stays::{KeptSocket, Stay};
+use crate::state::recovery::window_packet::KeptPacket;
 
 impl State {
     pub(in crate::state) fn encode_windows(&self) -> Vec<proto::Window> {

@@ -1,0 +1,111 @@
+//! Finds the packets that a socket has missed, and detects whether some of them were evicted.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use super::packets::RecoveryWindow;
+use super::stays::{KeptSocket, Stay};
+use super::window_packet::KeptPacket;
+use crate::state::change::id::{SocketBits, SocketId};
+use crate::state::change::log_position::LogPosition;
+use crate::state::change::session_value::SessionValue;
+use crate::state::sockets::is_own_room;
+
+/// The maximum number of consecutive packets that [`RecoveryWindow::last_packet_in`] skips because
+/// they exclude the socket.
+const MAX_EXCLUDING: usize = 64;
+
+impl RecoveryWindow {
+    /// The position of the last packet to a room that does not exclude `socket`. The packet may be
+    /// kept or evicted. After [`MAX_EXCLUDING`] packets that exclude the socket, the function gives
+    /// up and returns the room's last packet.
+    pub(in crate::state) fn last_packet_in(&self, room: &str, socket: &SocketBits) -> LogPosition {
+        let Some(channel) = self.rooms.get(room) else { return LogPosition::default() };
+        let mut latest = channel.kept.iter().rev().map(|number| self.packet(*number));
+        let meant = latest
+            .by_ref()
+            .take(MAX_EXCLUDING)
+            .find(|packet| packet.excluded_socket().as_ref() != Some(socket));
+        match (meant, channel.kept.last()) {
+            (Some(packet), _) => packet.place,
+            (None, Some(last)) if latest.next().is_some() => self.packet(*last).place,
+            (None, _) => channel.evicted.missed_by(socket),
+        }
+    }
+
+    /// Whether an evicted packet after `from` may have been meant for the socket. The function
+    /// ignores session filters, and all exceptions but one socket. In these cases it may report a
+    /// gap although the socket missed nothing.
+    pub(in crate::state) fn has_gap(
+        &self,
+        socket: &SocketBits,
+        kept: &KeptSocket,
+        from: LogPosition,
+    ) -> bool {
+        let own = SocketId::from_bits(*socket);
+        let channels = [Some(&self.all), Some(&self.filtered), self.rooms.get(own.as_str())];
+        kept.lost > from
+            || channels
+                .into_iter()
+                .flatten()
+                .any(|channel| channel.evicted.missed_by(socket) > from)
+            || kept.stays_after(from).any(|stay| self.has_gap_in(stay, socket, from))
+    }
+
+    fn has_gap_in(&self, stay: &Stay, socket: &SocketBits, from: LogPosition) -> bool {
+        let after = from.max(stay.joined);
+        match self.rooms.get(&*stay.room) {
+            Some(channel) if channel.since < stay.left => {
+                channel.evicted.missed_by(socket) > after && (stay.is_open() || stay.last > after)
+            }
+            // The channel from the time of this stay is gone, and so are all its packets.
+            Some(_) | None => stay.last > after,
+        }
+    }
+
+    /// The packets after `from` that were meant for the socket, in order. `session` is the
+    /// session's current value.
+    pub(in crate::state) fn missed(
+        &self,
+        socket: &SocketBits,
+        kept: &KeptSocket,
+        from: LogPosition,
+        session: Option<&Arc<SessionValue>>,
+    ) -> Vec<Arc<KeptPacket>> {
+        let own = SocketId::from_bits(*socket);
+        let stays = kept.stays_after(from).filter_map(|stay| self.rooms.get(&*stay.room));
+        let channels = [Some(&self.all), Some(&self.filtered), self.rooms.get(own.as_str())];
+        let mut numbers: Vec<u64> = Vec::new();
+        for channel in channels.into_iter().flatten().chain(stays) {
+            // From the end, because most clients come back soon.
+            let kept = channel.kept.iter().rev().copied();
+            numbers.extend(kept.take_while(|number| self.packet(*number).place > from));
+        }
+        numbers.sort_unstable_by_key(|number| Reverse(*number));
+        numbers.dedup();
+        let packets = numbers.into_iter().rev().map(|number| self.packet(number).clone());
+        packets.filter(|packet| is_match(packet, socket, kept, session)).collect()
+    }
+}
+
+/// Whether a packet was meant for the socket, by the socket's rooms and session at the packet's
+/// position.
+fn is_match(
+    packet: &KeptPacket,
+    socket: &SocketBits,
+    kept: &KeptSocket,
+    session: Option<&Arc<SessionValue>>,
+) -> bool {
+    let KeptPacket { place, target, .. } = packet;
+    let was_in =
+        |room: &bytestring::ByteString| is_own_room(socket, room) || kept.was_in(room, *place);
+    (target.rooms.is_empty() || target.rooms.iter().any(was_in))
+        && !target.except.iter().any(was_in)
+        && target.filter.as_ref().is_none_or(|filter| {
+            match kept.session_at(*place, session) {
+                Some(session) => filter.matches(&session.object),
+                // A session that nobody has written is an empty object.
+                None => filter.pairs().is_empty(),
+            }
+        })
+}

@@ -1,0 +1,75 @@
+//! Applies the changes of sessions, and creates the effects for the sockets that use them.
+
+use std::sync::Arc;
+
+use crate::state::State;
+use crate::state::change::ChangeContext;
+use crate::state::change::effect::{Effect, Effects};
+use crate::state::change::id::{SessionBits, SessionId, SocketBits, SocketId};
+use crate::state::change::outcome::Outcome;
+use crate::state::change::session_value::SessionValue;
+
+impl State {
+    pub(in crate::state) fn session_put(
+        &mut self,
+        context: ChangeContext,
+        (session, expected, salt): (SessionId, u64, u64),
+        text: &str,
+        effects: &mut Effects,
+    ) -> Outcome {
+        let id = session.to_bits();
+        let before = self.sessions.get(&id).map(|row| row.value.clone());
+        let outcome =
+            self.sessions.put(id, expected, text, context.owner.node ^ salt, context.stamp_ms);
+        if matches!(outcome, Outcome::Written { .. }) {
+            self.note_session(&id, context.place, before.as_ref());
+        }
+        if let (Outcome::Written { .. }, Some(row)) = (&outcome, self.sessions.get(&id)) {
+            self.push_session_changes(&id, &row.value, effects);
+        }
+        outcome
+    }
+
+    pub(in crate::state) fn session_destroy(
+        &mut self,
+        context: ChangeContext,
+        session: SessionId,
+        effects: &mut Effects,
+    ) -> Outcome {
+        let id = session.to_bits();
+        let Some(row) = self.sessions.destroy(&id) else { return Outcome::UnknownSession };
+        self.note_session(&id, context.place, Some(&row.value));
+        self.push_session_changes(&id, &SessionValue::empty(), effects);
+        Outcome::Applied
+    }
+
+    /// Tells the owner of each socket that uses the session about the new value.
+    fn push_session_changes(
+        &self,
+        id: &SessionBits,
+        value: &Arc<SessionValue>,
+        effects: &mut Effects,
+    ) {
+        for socket in self.sessions.sockets_of(id) {
+            let Some(home) = self.sockets.get(socket).map(|row| &row.home) else { continue };
+            effects.push(Effect::SessionChanged {
+                namespace: home.namespace.clone(),
+                owner: home.owner,
+                socket: SocketId::from_bits(*socket),
+                value: value.clone(),
+            });
+        }
+    }
+
+    /// Removes a socket from its session. The session ends if it belongs to one connection and no
+    /// other socket uses it.
+    pub(in crate::state) fn leave_session(
+        &mut self,
+        session: &SessionBits,
+        socket: &SocketBits,
+        stamp_ms: u64,
+    ) {
+        self.drop_ended_of_session(session);
+        self.sessions.leave(*session, *socket, stamp_ms);
+    }
+}

@@ -1,0 +1,180 @@
+//! Applies the changes of sockets: connect, join, leave, disconnect and end.
+
+use super::{RoomChangeError, is_own_room};
+use crate::state::State;
+use crate::state::change::effect::{Effect, Effects};
+use crate::state::change::id::{SocketBits, SocketId};
+use crate::state::change::outcome::Outcome;
+use crate::state::change::target::Target;
+use crate::state::change::{ChangeContext, Namespace, Owner, Rooms, SocketUp};
+use crate::state::recovery::departures::Departure;
+
+/// Whether a socket joins or leaves rooms.
+#[derive(Clone, Copy)]
+pub(in crate::state) enum RoomAction {
+    Join,
+    Leave,
+}
+
+impl State {
+    pub(in crate::state) fn socket_up(
+        &mut self,
+        context: ChangeContext,
+        up: SocketUp,
+        effects: &mut Effects,
+    ) -> Outcome {
+        let (id, session_bits) = (up.socket.to_bits(), up.session.to_bits());
+        if !self.sockets.insert(id, up.pid.to_bits(), session_bits, &up.namespace, context.owner) {
+            // The change was proposed twice. Two sockets do not get the same 120 random bits.
+            return Outcome::UnknownSocket;
+        }
+        self.sockets.join(&id, &up.rooms);
+        self.keep_socket(context, &up);
+        let SocketUp { socket, namespace, session, keep_session_ms, rooms, .. } = up;
+        self.sessions.enter(session_bits, id, context.stamp_ms);
+        if keep_session_ms > 0 {
+            self.sessions.keep(
+                &session_bits,
+                keep_session_ms,
+                context.owner.node,
+                context.stamp_ms,
+            );
+        }
+        let value = self.sessions.get(&session_bits).map(|row| row.value.clone());
+        let rooms = without_own_room(&id, rooms);
+        let owner = context.owner;
+        effects.push(Effect::SocketUp { namespace, owner, socket, rooms, session, value });
+        Outcome::Applied
+    }
+
+    pub(in crate::state) fn socket_gone(
+        &mut self,
+        context: ChangeContext,
+        socket: SocketId,
+        claim: u64,
+        effects: &mut Effects,
+    ) -> Outcome {
+        let id = socket.to_bits();
+        // The socket is detached, and this connection was its last one. The node was declared dead
+        // before it could report that the socket had left.
+        let is_detached = self.sockets.get(&id).is_some_and(|row| row.home.owner == Owner::NOBODY);
+        if !(self.owns(context, &id) || is_detached) || self.claim_of(&id) != claim {
+            return Outcome::UnknownSocket;
+        }
+        let row = self.remove_socket(&id).expect("it was just looked at");
+        self.leave_session(&row.session, &id, context.stamp_ms);
+        let namespace = row.home.namespace.clone();
+        effects.push(Effect::SocketGone { namespace, owner: context.owner, socket });
+        Outcome::Applied
+    }
+
+    /// Lets one socket join or leave rooms, on request of its owner.
+    pub(in crate::state) fn change_rooms(
+        &mut self,
+        context: ChangeContext,
+        socket: SocketId,
+        rooms: Rooms,
+        action: RoomAction,
+        effects: &mut Effects,
+    ) -> Outcome {
+        let id = socket.to_bits();
+        self.apply_room_action(context, (socket, &id), Some(context.owner), rooms, action, effects)
+    }
+
+    /// Lets all matching sockets join or leave rooms. A socket joins none of the rooms if it would
+    /// exceed [`MAX_ROOMS`](super::MAX_ROOMS).
+    pub(in crate::state) fn change_rooms_matching(
+        &mut self,
+        context: ChangeContext,
+        namespace: &Namespace,
+        target: &Target,
+        rooms: &Rooms,
+        action: RoomAction,
+        effects: &mut Effects,
+    ) -> Outcome {
+        for id in self.select(namespace, target) {
+            let socket = SocketId::from_bits(id);
+            self.apply_room_action(context, (socket, &id), None, rooms.clone(), action, effects);
+        }
+        Outcome::Applied
+    }
+
+    /// Lets one socket join or leave rooms. If `owner` is given, the socket must belong to it.
+    ///
+    /// The effect names all requested rooms, also those that the socket had joined or left before:
+    /// the requester finds its answer there.
+    fn apply_room_action(
+        &mut self,
+        context: ChangeContext,
+        (socket, id): (SocketId, &SocketBits),
+        owner: Option<Owner>,
+        rooms: Rooms,
+        action: RoomAction,
+        effects: &mut Effects,
+    ) -> Outcome {
+        let (home, effect): (_, RoomEffect) = match action {
+            RoomAction::Join => (self.sockets.try_join(id, owner, &rooms), joined),
+            RoomAction::Leave => (self.sockets.leave(id, owner, &rooms), left),
+        };
+        let home = match home {
+            Ok(home) => home,
+            Err(RoomChangeError::UnknownSocket) => return Outcome::UnknownSocket,
+            Err(RoomChangeError::TooManyRooms) => return Outcome::TooManyRooms,
+        };
+        self.note_rooms(id, &rooms, context.place);
+        let rooms = without_own_room(id, rooms);
+        if !rooms.is_empty() {
+            effects.push(effect(home.namespace.clone(), home.owner, socket, rooms));
+        }
+        Outcome::Applied
+    }
+
+    /// Whether the proposer owns the socket. Only the owner may change it.
+    pub(in crate::state) fn owns(&self, context: ChangeContext, id: &SocketBits) -> bool {
+        self.sockets.get(id).is_some_and(|row| row.home.owner == context.owner)
+    }
+
+    /// Disconnects all matching sockets. Their clients cannot recover them. A detached socket ends
+    /// at once. The others end when their owner reports it, or when the owner dies.
+    pub(in crate::state) fn disconnect_matching(
+        &mut self,
+        context: ChangeContext,
+        namespace: &Namespace,
+        target: &Target,
+        close: bool,
+        effects: &mut Effects,
+    ) -> Outcome {
+        for id in self.select(namespace, target) {
+            let Some(row) = self.sockets.get(&id) else { continue };
+            if row.home.owner == Owner::NOBODY {
+                self.end_unrecoverable(&id, context.stamp_ms, Departure::Disconnected);
+                continue;
+            }
+            self.mark_disconnected(&id);
+            let Some(row) = self.sockets.get(&id) else { continue };
+            effects.push(Effect::Disconnect {
+                namespace: namespace.clone(),
+                owner: row.home.owner,
+                socket: SocketId::from_bits(id),
+                close,
+            });
+        }
+        Outcome::Applied
+    }
+}
+
+type RoomEffect = fn(Namespace, Owner, SocketId, Rooms) -> Effect;
+
+fn joined(namespace: Namespace, owner: Owner, socket: SocketId, rooms: Rooms) -> Effect {
+    Effect::Joined { namespace, owner, socket, rooms }
+}
+
+fn left(namespace: Namespace, owner: Owner, socket: SocketId, rooms: Rooms) -> Effect {
+    Effect::Left { namespace, owner, socket, rooms }
+}
+
+/// Removes the room that is named after the socket's own id. A socket is always in this room.
+fn without_own_room(id: &SocketBits, mut rooms: Rooms) -> Rooms {
+    rooms.retain(|room| !is_own_room(id, room));
+    rooms
+}
