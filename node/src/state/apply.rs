@@ -161,7 +161,7 @@ impl State {
 
     /// Registers a process under a new incarnation, and ends the previous incarnation of its node.
     fn register(&mut self, node: NodeId, seq: u64, up: NodeUp, stamp_ms: u64) -> Applied {
-        self.applied[0] += 1;
+        self.applied[Change::NODE_UP_KIND] += 1;
         let registration = self.nodes.register(node, up, self.index);
         let mut effects = Effects::new();
         if let Some(owner) = registration.ended {

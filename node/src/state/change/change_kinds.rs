@@ -34,18 +34,36 @@ impl Change {
     /// of counters.
     pub(in crate::state) const KINDS_OF_FIRST_LEVEL: usize = 20;
 
+    /// The index of [`NodeUp`](Self::NodeUp) in [`KINDS`](Self::KINDS).
+    pub(in crate::state) const NODE_UP_KIND: usize = 0;
+
     /// Whether the time to apply this change can grow with the number of sockets or kept packets.
     /// Such a change is applied to a copy of the state, so that readers do not wait for it.
     pub fn is_wide(&self) -> bool {
-        matches!(
-            self,
+        match self {
             Self::NodeUp(_)
-                | Self::NodeDown { .. }
-                | Self::JoinMatching { .. }
-                | Self::LeaveMatching { .. }
-                | Self::DisconnectMatching { .. }
-                | Self::WindowExpired { .. }
-        )
+            | Self::NodeDown { .. }
+            | Self::JoinMatching { .. }
+            | Self::LeaveMatching { .. }
+            | Self::DisconnectMatching { .. }
+            | Self::WindowExpired { .. } => true,
+            Self::NodeDraining
+            | Self::SocketUp(_)
+            | Self::SocketGone { .. }
+            | Self::Join { .. }
+            | Self::Leave { .. }
+            | Self::SessionPut { .. }
+            | Self::SessionExpired { .. }
+            | Self::SessionTouch { .. }
+            | Self::SessionDestroy { .. }
+            | Self::Packet(_)
+            | Self::SocketDetached { .. }
+            | Self::SocketClaim(_)
+            | Self::HearDeparted
+            | Self::DepartedTold { .. }
+            | Self::RaiseFeatureLevel { .. }
+            | Self::DropEndedSockets { .. } => false,
+        }
     }
 
     /// The index of this change's kind in [`KINDS`](Self::KINDS).
@@ -62,7 +80,7 @@ impl Change {
     fn kind_and_level(&self) -> (usize, FeatureLevel) {
         const FIRST: FeatureLevel = FeatureLevel::FIRST;
         match self {
-            Self::NodeUp(_) => (0, FIRST),
+            Self::NodeUp(_) => (Self::NODE_UP_KIND, FIRST),
             Self::NodeDraining => (1, FIRST),
             Self::NodeDown { .. } => (2, FIRST),
             Self::SocketUp(_) => (3, FIRST),
