@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, Once};
+use std::sync::{Arc, Mutex, Once};
 
 use openraft::Instant;
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::error;
 
@@ -17,7 +17,7 @@ use crate::raft::base::cluster_clock::ClusterClock;
 use crate::raft::base::types::MemberInfo;
 use crate::raft::config::{ClusterConfig, RaftConfig};
 use crate::raft::membership::member::status::Status;
-use crate::raft::membership::{KnownLevels, LeaderNotes, Leases, OwnLease};
+use crate::raft::membership::{LeaderState, OwnLease};
 use crate::raft::network::client_pool::ClientPool;
 use crate::raft::proposals::ProposalQueue;
 use crate::raft::proposals::batcher::Batcher;
@@ -58,22 +58,13 @@ pub(crate) struct RaftShared {
     pub(crate) has_left: CancellationToken,
     /// Updated only while this node drains.
     pub(crate) quorum_watch: watch::Sender<QuorumWatch>,
-    /// The leases that this node grants while it leads.
-    pub(crate) leases: Mutex<Leases>,
-    /// The feature levels that other nodes reported while this node led.
-    pub(crate) known_levels: Mutex<KnownLevels>,
-    pub(crate) notes: Mutex<LeaderNotes>,
-    /// Makes the leader check at once whether the membership should change.
-    pub(crate) membership_review: Notify,
+    pub(crate) leader_state: LeaderState,
     /// The lease that this node holds.
     pub(crate) own_lease: OwnLease,
     /// The nodes that this node saw when it last looked for a cluster, itself included.
     pub(crate) seen: Mutex<BTreeMap<NodeId, MemberInfo>>,
     /// Completed once this node has logged that its version is too old for the cluster.
     pub(crate) too_old_logged: Once,
-    /// Held while the membership changes. Two changes at the same time could leave it in the joint
-    /// state.
-    pub(crate) membership_change: tokio::sync::Mutex<()>,
 }
 
 impl fmt::Debug for RaftShared {
@@ -88,11 +79,6 @@ impl RaftShared {
         // Clone at once: openraft's core task blocks while a metric is borrowed.
         let membership = self.consensus.server_metrics().borrow_watched().membership_config.clone();
         membership.nodes().map(|(node, member)| (*node, member.clone())).collect()
-    }
-
-    /// What the nodes have reported to this leader.
-    pub(crate) fn notes(&self) -> MutexGuard<'_, LeaderNotes> {
-        self.notes.lock().expect("nothing panics while it holds it")
     }
 
     /// Logs once that this version does not know the feature level of its cluster.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use openraft::SnapshotPolicy;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::info;
@@ -28,7 +28,7 @@ use crate::raft::membership::election_timeout::ElectionTimeouts;
 use crate::raft::membership::leader_watch::follow_lead;
 use crate::raft::membership::member::status::Status;
 use crate::raft::membership::quorum_watch::watch_quorum;
-use crate::raft::membership::{Leases, OwnLease, run_leader_tasks, run_member_tasks};
+use crate::raft::membership::{LeaderState, OwnLease, run_leader_tasks, run_member_tasks};
 use crate::raft::network::client_pool::ClientPool;
 use crate::raft::network::raft_connection::ConnectionFactory;
 use crate::raft::proposals::batcher::Batcher;
@@ -137,15 +137,11 @@ async fn build(
         proposals: proposals.clone(),
         status: watch::Sender::new(Status::Starting),
         quorum_watch: watch::Sender::new(QuorumWatch::default()),
-        leases: Mutex::new(Leases::new(lease)),
-        known_levels: Mutex::default(),
-        notes: Mutex::default(),
-        membership_review: Notify::new(),
+        leader_state: LeaderState::new(lease),
         has_left: CancellationToken::new(),
         own_lease: OwnLease::new(lease),
         seen: Mutex::new(BTreeMap::new()),
         too_old_logged: Once::new(),
-        membership_change: tokio::sync::Mutex::new(()),
     });
     let following =
         run_until(stop.clone(), follow_lead(consensus.clone(), lead_sender, single_node.clone()));

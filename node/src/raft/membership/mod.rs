@@ -18,9 +18,7 @@ mod peer_discovery;
 pub(super) mod quorum_watch;
 
 pub(crate) use bootstrap::pledge;
-pub(crate) use leader::known_levels::KnownLevels;
-pub(crate) use leader::leader_notes::LeaderNotes;
-pub(crate) use leader::leases::Leases;
+pub(crate) use leader::leader_state::LeaderState;
 pub(crate) use leader::voters_task::remove_member;
 pub(crate) use leader::{join, renew, run_leader_tasks};
 pub(crate) use member::duplicate_names::duplicate_names;

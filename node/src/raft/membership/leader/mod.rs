@@ -4,6 +4,7 @@
 pub(super) mod drop_ended;
 pub(super) mod known_levels;
 pub(super) mod leader_notes;
+pub(super) mod leader_state;
 pub(super) mod leases;
 pub(super) mod raise_level;
 pub(super) mod voters;
@@ -47,7 +48,7 @@ pub(crate) fn renew(shared: &RaftShared, request: &proto::RenewRequest) -> proto
     let lease = renew_lease(shared, owner);
     let mut must_wait = false;
     if lease == proto::Lease::Granted {
-        let mut known = shared.known_levels.lock().expect("nothing panics while it holds it");
+        let mut known = shared.leader_state.known_levels();
         known.note(owner, FeatureLevel::from_number(request.feature_level));
         drop(known);
         must_wait = voters_task::handle_report(shared, owner, request);
@@ -75,7 +76,7 @@ fn renew_lease(shared: &RaftShared, owner: Owner) -> proto::Lease {
     if owner.node == shared.me {
         return proto::Lease::Granted;
     }
-    let mut leases = shared.leases.lock().expect("nothing panics while it holds it");
+    let mut leases = shared.leader_state.leases();
     if leases.renew(owner, Instant::now()) {
         proto::Lease::Granted
     } else {
@@ -96,7 +97,7 @@ pub(crate) async fn join(
     }
     let agreed = shared.view.read_state(State::feature_level);
     if FeatureLevel::from_number(request.feature_level) < agreed {
-        let mut known = shared.known_levels.lock().expect("nothing panics while it holds it");
+        let mut known = shared.leader_state.known_levels();
         if known.note_refused(node) {
             let name = member.name;
             warn!(node, name, %agreed, "a node cannot join: its version does not know the feature level");
@@ -105,7 +106,7 @@ pub(crate) async fn join(
         return Ok(proto::JoinReply { needs_feature_level, ..proto::JoinReply::default() });
     }
     shared.client_pool.learn(node, &member.address);
-    let _change = shared.membership_change.lock().await;
+    let _change = shared.leader_state.membership_change.lock().await;
     let changed = match shared.members().get(&node) {
         Some(known) if *known == member => {
             return Ok(proto::JoinReply { accepted: true, ..proto::JoinReply::default() });
@@ -117,7 +118,7 @@ pub(crate) async fn join(
         }
         None => {
             info!(node, address = member.address, "a node joins");
-            shared.notes().note_joining(node);
+            shared.leader_state.notes().note_joining(node);
             shared.single_node.end();
             shared.consensus.add_learner(node, member, false).await
         }
@@ -151,7 +152,7 @@ async fn expire_leases(shared: &RaftShared) {
             let Owner { node, incarnation } = owner;
             if shared.proposals.propose_quiet(Change::NodeDown { node, incarnation }).is_err() {
                 // The node will not be declared dead, so it may have a lease again.
-                let mut leases = shared.leases.lock().expect("nothing panics while it holds it");
+                let mut leases = shared.leader_state.leases();
                 leases.restore(owner, Instant::now());
             }
         }
@@ -159,7 +160,7 @@ async fn expire_leases(shared: &RaftShared) {
 }
 
 fn expired_leases(shared: &RaftShared, now: Instant) -> Vec<Owner> {
-    let mut leases = shared.leases.lock().expect("nothing panics while it holds it");
+    let mut leases = shared.leader_state.leases();
     // A leader that is not registered itself cannot propose yet. The leases of the other nodes
     // start when it can.
     let can_propose =

@@ -29,7 +29,7 @@ pub(in crate::raft::membership) async fn raise_feature_level(shared: &RaftShared
             continue;
         }
         let members = members(shared, &view);
-        let mut known = shared.known_levels.lock().expect("nothing panics while it holds it");
+        let mut known = shared.leader_state.known_levels();
         if let Some(me) = members.get(&shared.me).copied().flatten() {
             known.note(me, shared.cluster.feature_level());
         }

@@ -33,20 +33,24 @@ pub(in crate::raft::membership) fn handle_report(
 ) -> bool {
     if !shared.clock.is_known() {
         let ahead_ms = request.clock_ms.wrapping_sub(shared.clock.own_ms()).cast_signed();
-        shared.notes().clocks.insert(owner.node, (request.clock_ms > 0).then_some(ahead_ms));
+        shared
+            .leader_state
+            .notes()
+            .clocks
+            .insert(owner.node, (request.clock_ms > 0).then_some(ahead_ms));
     }
     let stage = request.stage();
     let must_wait = match stage {
         proto::Stage::Serves => false,
         proto::Stage::Starts => {
-            shared.notes().note_starting(owner, Instant::now());
+            shared.leader_state.notes().note_starting(owner, Instant::now());
             !matches!(
                 current_membership(shared),
                 Some(CurrentMembership::Uniform(planner)) if planner.may_become_ready(owner.node)
             )
         }
         proto::Stage::Leaves => {
-            shared.notes().leaving.insert(owner);
+            shared.leader_state.notes().leaving.insert(owner);
             is_voter(shared, owner.node)
         }
         proto::Stage::Left => {
@@ -58,7 +62,7 @@ pub(in crate::raft::membership) fn handle_report(
         }
     };
     if must_wait {
-        shared.membership_review.notify_one();
+        shared.leader_state.membership_review.notify_one();
     }
     must_wait
 }
@@ -71,10 +75,10 @@ pub(crate) fn remove_member(shared: &RaftShared, node: NodeId) -> proto::RemoveM
     }
     let is_alive = node == shared.me || shared.view.load().alive(node).is_some();
     if !is_alive {
-        if shared.notes().removed.insert(node) {
+        if shared.leader_state.notes().removed.insert(node) {
             info!(node, "an operator removes a member");
         }
-        shared.membership_review.notify_one();
+        shared.leader_state.membership_review.notify_one();
     }
     proto::RemoveMemberReply { accepted: !is_alive, is_alive }
 }
@@ -92,16 +96,16 @@ pub(in crate::raft::membership) async fn maintain_membership(shared: &RaftShared
     loop {
         tokio::select! {
             _ = ticks.tick() => note_log_end(shared),
-            () = shared.membership_review.notified() => {}
+            () = shared.leader_state.membership_review.notified() => {}
         }
         if !shared.leads_with_quorum() {
-            *shared.notes() = LeaderNotes::default();
+            *shared.leader_state.notes() = LeaderNotes::default();
             continue;
         }
         let view = shared.view.load();
-        shared.notes().forget_ended(|node| view.alive(node));
+        shared.leader_state.notes().forget_ended(|node| view.alive(node));
         agree_on_time(shared, &view);
-        let _change = shared.membership_change.lock().await;
+        let _change = shared.leader_state.membership_change.lock().await;
         let (change, retain) = match current_membership(shared) {
             // The previous leader ended in the middle of a change. Finish this change first.
             Some(CurrentMembership::Joint(voters)) => {
@@ -121,7 +125,7 @@ pub(in crate::raft::membership) async fn maintain_membership(shared: &RaftShared
         info!(?change, "changing the membership");
         match shared.consensus.change_membership(change, retain).await {
             // Another change may be necessary.
-            Ok(_) => shared.membership_review.notify_one(),
+            Ok(_) => shared.leader_state.membership_review.notify_one(),
             Err(error) => warn!(%error, "could not change the membership"),
         }
     }
@@ -135,7 +139,7 @@ fn agree_on_time(shared: &RaftShared, view: &State) {
     }
     let others = view.nodes().filter(|(node, _)| *node != shared.me && view.alive(*node).is_some());
     let clocks: Vec<_> = {
-        let notes = shared.notes();
+        let notes = shared.leader_state.notes();
         others.map(|(node, _)| notes.clocks.get(&node).copied()).collect()
     };
     if (clocks.iter().flatten().count() + 1) * 2 > clocks.len() + 1 {
@@ -145,7 +149,7 @@ fn agree_on_time(shared: &RaftShared, view: &State) {
 
 fn note_log_end(shared: &RaftShared) {
     let end = shared.consensus.metrics().borrow_watched().last_log_index.unwrap_or(0);
-    let mut notes = shared.notes();
+    let mut notes = shared.leader_state.notes();
     notes.log_ends = [end, notes.log_ends[0]];
 }
 
@@ -169,7 +173,7 @@ fn current_membership(shared: &RaftShared) -> Option<CurrentMembership> {
     }
     let now = Instant::now();
     let view = shared.view.load();
-    let notes = shared.notes();
+    let notes = shared.leader_state.notes();
     let seen = |(node, member): (&NodeId, &MemberInfo)| {
         let owner = view.alive(*node).map(|incarnation| Owner { node: *node, incarnation });
         let waiting = owner.and_then(|owner| notes.waiting.get(&owner));

@@ -1,0 +1,49 @@
+//! The state that a node uses only while it leads. It is not replicated.
+
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+
+use super::known_levels::KnownLevels;
+use super::leader_notes::LeaderNotes;
+use super::leases::Leases;
+
+/// Shared by the leader's tasks and the gRPC calls of other nodes.
+pub(crate) struct LeaderState {
+    leases: Mutex<Leases>,
+    known_levels: Mutex<KnownLevels>,
+    notes: Mutex<LeaderNotes>,
+    /// Makes the leader check at once whether the membership should change.
+    pub(super) membership_review: Notify,
+    /// Held while the membership changes. Two changes at the same time could leave it in the joint
+    /// state.
+    pub(super) membership_change: tokio::sync::Mutex<()>,
+}
+
+impl LeaderState {
+    pub(crate) fn new(lease: Duration) -> Self {
+        Self {
+            leases: Mutex::new(Leases::new(lease)),
+            known_levels: Mutex::default(),
+            notes: Mutex::default(),
+            membership_review: Notify::new(),
+            membership_change: tokio::sync::Mutex::new(()),
+        }
+    }
+
+    /// The leases that this leader has granted.
+    pub(super) fn leases(&self) -> MutexGuard<'_, Leases> {
+        self.leases.lock().expect("nothing panics while it holds it")
+    }
+
+    /// The feature levels that the nodes have reported.
+    pub(super) fn known_levels(&self) -> MutexGuard<'_, KnownLevels> {
+        self.known_levels.lock().expect("nothing panics while it holds it")
+    }
+
+    /// The stages and clocks that the nodes have reported.
+    pub(super) fn notes(&self) -> MutexGuard<'_, LeaderNotes> {
+        self.notes.lock().expect("nothing panics while it holds it")
+    }
+}
