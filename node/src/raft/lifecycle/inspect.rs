@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use super::start::check_log_covers_snapshot;
+use super::start_openraft::check_log_covers_snapshot;
 use super::start_options::StartError;
 use crate::raft::apply::state_machine::replay;
 use crate::raft::base::types::LogId;

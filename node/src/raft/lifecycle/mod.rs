@@ -7,6 +7,7 @@ pub(super) mod leave;
 pub(super) mod raft_shared;
 pub(super) mod recover;
 pub(super) mod start;
+pub(super) mod start_openraft;
 pub(super) mod start_options;
 pub(super) mod stats;
 pub(super) mod threads;

@@ -21,7 +21,7 @@ use crate::raft::membership::{LeaderState, OwnLease};
 use crate::raft::network::client_pool::ClientPool;
 use crate::raft::proposals::ProposalQueue;
 use crate::raft::proposals::batcher::Batcher;
-use crate::raft::proposals::leader_client::Lead;
+use crate::raft::proposals::leader_client::{Lead, LeaderClient};
 use crate::raft::proposals::single_node::SingleNode;
 use crate::raft::storage::Storage;
 use crate::raft::storage::identity::Identity;
@@ -79,6 +79,11 @@ impl RaftShared {
         // Clone at once: openraft's core task blocks while a metric is borrowed.
         let membership = self.consensus.server_metrics().borrow_watched().membership_config.clone();
         membership.nodes().map(|(node, member)| (*node, member.clone())).collect()
+    }
+
+    /// A new client that sends proposals to the leader.
+    pub(crate) fn leader_client(&self) -> LeaderClient {
+        LeaderClient::new(self.client_pool.clone(), self.consensus.clone(), self.lead.clone())
     }
 
     /// Logs once that this version does not know the feature level of its cluster.

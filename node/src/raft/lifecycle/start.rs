@@ -1,12 +1,8 @@
 //! Opens the data of the node, builds the parts of consensus, and starts their tasks.
 
-use std::collections::BTreeMap;
 use std::future::Future;
-use std::io;
 use std::sync::{Arc, Mutex, Once};
-use std::time::Duration;
 
-use openraft::SnapshotPolicy;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -14,17 +10,16 @@ use tokio_util::task::TaskTracker;
 use tracing::info;
 
 use super::raft_shared::{QuorumWatch, RaftShared};
+use super::start_openraft::{StartedConsensus, start_consensus};
 use super::start_options::{Options, StartError, Threads};
 use super::threads::OwnThreads;
 use crate::raft::Raft;
 use crate::raft::apply::compaction::Compaction;
 use crate::raft::apply::deliveries::Deliveries;
-use crate::raft::apply::state_machine::{Consensus, StateMachine};
 use crate::raft::apply::view::View;
 use crate::raft::base::cluster_clock::ClusterClock;
 use crate::raft::base::types::MemberInfo;
 use crate::raft::config::{Durability, RaftConfig};
-use crate::raft::membership::election_timeout::ElectionTimeouts;
 use crate::raft::membership::leader_watch::follow_lead;
 use crate::raft::membership::member::status::Status;
 use crate::raft::membership::quorum_watch::watch_quorum;
@@ -33,11 +28,7 @@ use crate::raft::network::client_pool::ClientPool;
 use crate::raft::network::raft_connection::ConnectionFactory;
 use crate::raft::proposals::batcher::Batcher;
 use crate::raft::proposals::leader_client::{Lead, LeaderClient};
-use crate::raft::proposals::single_node::SingleNode;
 use crate::raft::proposals::{ProposalQueue, ProposeTask, QueueLimits};
-use crate::raft::storage::identity::Identity;
-use crate::raft::storage::log::{LogStore, SyncWaiter};
-use crate::raft::storage::snapshot_files::Snapshots;
 use crate::raft::storage::{MemoryDisk, Storage};
 use crate::state::State;
 
@@ -102,73 +93,88 @@ async fn build(
         agreed_level.clone(),
         options.dialer.clone(),
     ));
-    let batcher = Arc::new(Batcher::new(options.raft.gather_interval));
     let network = ConnectionFactory { client_pool: client_pool.clone() };
     let StartedConsensus { consensus, log_released, sync_waiter, compaction } =
         start_consensus(&options, &storage, &identity, network, &deliveries, &view).await?;
     let (lead_sender, lead) = watch::channel(Lead::default());
-    let single_node = Arc::new(SingleNode::default());
-    let limits = QueueLimits {
-        changes: options.raft.max_queued_changes,
-        bytes: options.raft.max_queued_bytes,
-        timeout: options.raft.propose_timeout,
-    };
-    let proposals = ProposalQueue::new(limits, agreed_level);
-    let lease = options.cluster.lease;
-    let clock = Arc::new(ClusterClock::new(options.clock));
     let shared = Arc::new(RaftShared {
         me: identity.node,
         member: MemberInfo { name: options.name, address: options.address },
         version: options.version,
-        cluster: options.cluster,
-        settings: options.raft,
-        clock: clock.clone(),
+        clock: Arc::new(ClusterClock::new(options.clock)),
         storage,
         identity: tokio::sync::Mutex::new(identity),
-        client_pool: client_pool.clone(),
-        consensus: consensus.clone(),
+        client_pool,
+        consensus,
         log_released,
         sync_waiter,
-        batcher: batcher.clone(),
-        deliveries: deliveries.clone(),
+        batcher: Arc::new(Batcher::new(options.raft.gather_interval)),
+        deliveries,
         view,
-        lead: lead.clone(),
-        single_node: single_node.clone(),
-        proposals: proposals.clone(),
+        lead,
+        single_node: Arc::default(),
+        proposals: ProposalQueue::new(queue_limits(&options.raft), agreed_level),
         status: watch::Sender::new(Status::Starting),
         quorum_watch: watch::Sender::new(QuorumWatch::default()),
-        leader_state: LeaderState::new(lease),
+        leader_state: LeaderState::new(options.cluster.lease),
         has_left: CancellationToken::new(),
-        own_lease: OwnLease::new(lease),
-        seen: Mutex::new(BTreeMap::new()),
+        own_lease: OwnLease::new(options.cluster.lease),
+        seen: Mutex::default(),
         too_old_logged: Once::new(),
+        cluster: options.cluster,
+        settings: options.raft,
     });
+    spawn_tasks(&shared, lead_sender, compaction, &tasks, stop);
+    Ok(shared)
+}
+
+fn queue_limits(settings: &RaftConfig) -> QueueLimits {
+    QueueLimits {
+        changes: settings.max_queued_changes,
+        bytes: settings.max_queued_bytes,
+        timeout: settings.propose_timeout,
+    }
+}
+
+/// Starts the tasks that run beside those of openraft. They end when `stop` is cancelled.
+fn spawn_tasks(
+    shared: &Arc<RaftShared>,
+    lead: watch::Sender<Lead>,
+    compaction: Compaction,
+    tasks: &TaskTracker,
+    stop: CancellationToken,
+) {
+    let single_node = shared.single_node.clone();
     let following =
-        run_until(stop.clone(), follow_lead(consensus.clone(), lead_sender, single_node.clone()));
+        run_until(stop.clone(), follow_lead(shared.consensus.clone(), lead, single_node.clone()));
     tasks.spawn(async move {
         following.await;
         single_node.set_only_member(false);
     });
     tasks.spawn(run_until(stop.clone(), compaction.run()));
-    let proposer = LeaderClient::new(client_pool, consensus, lead);
-    let propose_task = ProposeTask::new(
+    tasks.spawn(propose_task(shared).run(stop.clone()));
+    tasks.spawn({
+        let (shared, stop) = (shared.clone(), stop.clone());
+        async move { run_member_tasks(&shared, stop).await }
+    });
+    tasks.spawn({
+        let (shared, stop) = (shared.clone(), stop.clone());
+        async move { watch_quorum(&shared, stop).await }
+    });
+    let shared = shared.clone();
+    tasks.spawn(async move { run_leader_tasks(&shared, stop).await });
+}
+
+fn propose_task(shared: &RaftShared) -> ProposeTask<LeaderClient> {
+    let clock = shared.clock.clone();
+    ProposeTask::new(
         shared.me,
-        &proposals,
-        deliveries,
-        batcher,
-        proposer,
+        &shared.proposals,
+        shared.deliveries.clone(),
+        shared.batcher.clone(),
+        shared.leader_client(),
         Arc::new(move || clock.now_ms()),
-    );
-    tasks.spawn(propose_task.run(stop.clone()));
-    let registration = shared.clone();
-    let standing_stop = stop.clone();
-    tasks.spawn(async move { run_member_tasks(&registration, standing_stop).await });
-    let draining = shared.clone();
-    let draining_stop = stop.clone();
-    tasks.spawn(async move { watch_quorum(&draining, draining_stop).await });
-    let leading = shared.clone();
-    tasks.spawn(async move { run_leader_tasks(&leading, stop).await });
-    Ok(shared)
+    )
 }
 
 async fn run_until(stop: CancellationToken, task: impl Future<Output = ()>) {
@@ -184,100 +190,6 @@ fn storage(options: &Options) -> Storage {
         (None, Durability::Memory) => Storage::Memory(MemoryDisk::default()),
         (None, durability) => Storage::Directory { path: options.data_dir.clone(), durability },
     }
-}
-
-/// openraft, and what belongs to its log.
-struct StartedConsensus {
-    consensus: Consensus,
-    /// Cancelled once openraft has closed the log.
-    log_released: CancellationToken,
-    /// None if the log is in memory.
-    sync_waiter: Option<SyncWaiter>,
-    compaction: Compaction,
-}
-
-async fn start_consensus(
-    options: &Options,
-    storage: &Storage,
-    identity: &Identity,
-    network: ConnectionFactory,
-    deliveries: &Arc<Deliveries>,
-    view: &Arc<View>,
-) -> Result<StartedConsensus, StartError> {
-    let storage_error = |error| StartError::storage(options.data_dir.clone(), error);
-    let mut log = storage.open_log_of(identity).map_err(storage_error)?;
-    let timeouts = ElectionTimeouts::for_disk(&options.raft, identity.node, &mut log)
-        .await
-        .map_err(storage_error)?;
-    let config = openraft_config(&options.raft, timeouts)?;
-    let log_released = log.released();
-    let sync_waiter = log.sync_waiter();
-    let snapshots = storage.open_snapshots().map_err(storage_error)?;
-    // openraft would fail on a damaged snapshot, too, but not say that it is damaged.
-    snapshots.newest().await.map_err(storage_error)?;
-    check_log_covers_snapshot(&log, &snapshots).map_err(storage_error)?;
-    let machine = StateMachine::new(view.clone(), deliveries.clone(), snapshots)
-        .with_sync_waiter(sync_waiter.clone());
-    let (gauge, snapshot_size) = (log.gauge(), machine.snapshot_size());
-    let consensus = Consensus::new(identity.node, Arc::new(config), network, log, machine)
-        .await
-        .map_err(|error| StartError::Consensus { reason: deliveries.failure(&error) })?;
-    let interval = options.raft.snapshot_interval;
-    let compaction =
-        Compaction { consensus: consensus.clone(), log: gauge, snapshot_size, interval };
-    Ok(StartedConsensus { consensus, log_released, sync_waiter, compaction })
-}
-
-/// Checks that the log has not lost entries that it had when this node took a snapshot of them. A
-/// crash cannot cause this, because the entries are on disk before the snapshot.
-///
-/// A snapshot that a leader sent may be ahead of the log, if the node crashed before it removed the
-/// old entries.
-pub(in crate::raft) fn check_log_covers_snapshot(
-    log: &LogStore,
-    snapshots: &Snapshots,
-) -> io::Result<()> {
-    match snapshots.newest_own()? {
-        Some(index) if log.last_index().is_none_or(|last| last < index) => {
-            let error = format!("the log ends before the snapshot of its entry {index}");
-            Err(io::Error::new(io::ErrorKind::InvalidData, error))
-        }
-        Some(_) | None => Ok(()),
-    }
-}
-
-fn openraft_config(
-    settings: &RaftConfig,
-    elections: ElectionTimeouts,
-) -> Result<openraft::Config, StartError> {
-    let millis = |duration: Duration| duration.as_millis() as u64;
-    let election_max = millis(elections.max);
-    let config = openraft::Config {
-        cluster_name: "flotilla".to_owned(),
-        heartbeat_interval: millis(settings.heartbeat_interval),
-        // A follower gets no heartbeat if it has acknowledged entries that were sent within this
-        // time. So two heartbeats are at most 1.7 intervals apart, with openraft's tick. A follower
-        // waits for at least two intervals before it starts an election.
-        heartbeat_min_interval: Some(millis(settings.heartbeat_interval) / 2),
-        election_timeout_min: millis(elections.min),
-        election_timeout_max: election_max,
-        install_snapshot_timeout: 60_000,
-        // An entry holds many changes. The log store limits the bytes of a message, so that it
-        // stays below the limit of gRPC.
-        max_payload_entries: 512,
-        // `Compaction` decides when to take a snapshot, and which entries to remove.
-        snapshot_policy: SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: u64::MAX,
-        enable_pre_vote: Some(true),
-        // A leader sends entries before its own disk has synced them. If it crashed and then led
-        // again in the same term, it could give the ids of lost entries to others.
-        enable_leader_restore: Some(false),
-        // A leader that has lost its quorum pauses its heartbeats. Otherwise they could keep a
-        // majority from electing another leader.
-        quorum_loss_probe_interval: Some(election_max * 2),
-        ..openraft::Config::default()
-    };
-    config.validate().map_err(|error| StartError::Consensus { reason: error.to_string() })
 }
 
 impl Raft {

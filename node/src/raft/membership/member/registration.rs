@@ -37,11 +37,7 @@ const REGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 const RENEW_PAUSE: Duration = Duration::from_millis(50);
 
 pub(crate) async fn run_member_tasks(shared: &RaftShared, stop: CancellationToken) {
-    let proposer = LeaderClient::new(
-        shared.client_pool.clone(),
-        shared.consensus.clone(),
-        shared.lead.clone(),
-    );
+    let proposer = shared.leader_client();
     tokio::select! {
         () = stay_registered(shared, proposer) => {}
         () = warn_of_duplicates(shared) => {}

@@ -1,0 +1,115 @@
+//! Opens the log and the snapshots, checks them, and starts openraft on them.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::SnapshotPolicy;
+use tokio_util::sync::CancellationToken;
+
+use super::start_options::{Options, StartError};
+use crate::raft::apply::compaction::Compaction;
+use crate::raft::apply::deliveries::Deliveries;
+use crate::raft::apply::state_machine::{Consensus, StateMachine};
+use crate::raft::apply::view::View;
+use crate::raft::config::RaftConfig;
+use crate::raft::membership::election_timeout::ElectionTimeouts;
+use crate::raft::network::raft_connection::ConnectionFactory;
+use crate::raft::storage::Storage;
+use crate::raft::storage::identity::Identity;
+use crate::raft::storage::log::{LogStore, SyncWaiter};
+use crate::raft::storage::snapshot_files::Snapshots;
+
+/// openraft, and what belongs to its log.
+pub(super) struct StartedConsensus {
+    pub(super) consensus: Consensus,
+    /// Cancelled once openraft has closed the log.
+    pub(super) log_released: CancellationToken,
+    /// None if the log is in memory.
+    pub(super) sync_waiter: Option<SyncWaiter>,
+    pub(super) compaction: Compaction,
+}
+
+pub(super) async fn start_consensus(
+    options: &Options,
+    storage: &Storage,
+    identity: &Identity,
+    network: ConnectionFactory,
+    deliveries: &Arc<Deliveries>,
+    view: &Arc<View>,
+) -> Result<StartedConsensus, StartError> {
+    let storage_error = |error| StartError::storage(options.data_dir.clone(), error);
+    let mut log = storage.open_log_of(identity).map_err(storage_error)?;
+    let timeouts = ElectionTimeouts::for_disk(&options.raft, identity.node, &mut log)
+        .await
+        .map_err(storage_error)?;
+    let config = openraft_config(&options.raft, timeouts)?;
+    let log_released = log.released();
+    let sync_waiter = log.sync_waiter();
+    let snapshots = storage.open_snapshots().map_err(storage_error)?;
+    // openraft would fail on a damaged snapshot, too, but not say that it is damaged.
+    snapshots.newest().await.map_err(storage_error)?;
+    check_log_covers_snapshot(&log, &snapshots).map_err(storage_error)?;
+    let machine = StateMachine::new(view.clone(), deliveries.clone(), snapshots)
+        .with_sync_waiter(sync_waiter.clone());
+    let (gauge, snapshot_size) = (log.gauge(), machine.snapshot_size());
+    let consensus = Consensus::new(identity.node, Arc::new(config), network, log, machine)
+        .await
+        .map_err(|error| StartError::Consensus { reason: deliveries.failure(&error) })?;
+    let interval = options.raft.snapshot_interval;
+    let compaction =
+        Compaction { consensus: consensus.clone(), log: gauge, snapshot_size, interval };
+    Ok(StartedConsensus { consensus, log_released, sync_waiter, compaction })
+}
+
+/// Checks that the log has not lost entries that it had when this node took a snapshot of them. A
+/// crash cannot cause this, because the entries are on disk before the snapshot.
+///
+/// A snapshot that a leader sent may be ahead of the log, if the node crashed before it removed the
+/// old entries.
+pub(in crate::raft) fn check_log_covers_snapshot(
+    log: &LogStore,
+    snapshots: &Snapshots,
+) -> io::Result<()> {
+    match snapshots.newest_own()? {
+        Some(index) if log.last_index().is_none_or(|last| last < index) => {
+            let error = format!("the log ends before the snapshot of its entry {index}");
+            Err(io::Error::new(io::ErrorKind::InvalidData, error))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+fn openraft_config(
+    settings: &RaftConfig,
+    elections: ElectionTimeouts,
+) -> Result<openraft::Config, StartError> {
+    let millis = |duration: Duration| duration.as_millis() as u64;
+    let election_max = millis(elections.max);
+    let config = openraft::Config {
+        cluster_name: "flotilla".to_owned(),
+        heartbeat_interval: millis(settings.heartbeat_interval),
+        // A follower gets no heartbeat if it has acknowledged entries that were sent within this
+        // time. So two heartbeats are at most 1.7 intervals apart, with openraft's tick. A follower
+        // waits for at least two intervals before it starts an election.
+        heartbeat_min_interval: Some(millis(settings.heartbeat_interval) / 2),
+        election_timeout_min: millis(elections.min),
+        election_timeout_max: election_max,
+        install_snapshot_timeout: 60_000,
+        // An entry holds many changes. The log store limits the bytes of a message, so that it
+        // stays below the limit of gRPC.
+        max_payload_entries: 512,
+        // `Compaction` decides when to take a snapshot, and which entries to remove.
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: u64::MAX,
+        enable_pre_vote: Some(true),
+        // A leader sends entries before its own disk has synced them. If it crashed and then led
+        // again in the same term, it could give the ids of lost entries to others.
+        enable_leader_restore: Some(false),
+        // A leader that has lost its quorum pauses its heartbeats. Otherwise they could keep a
+        // majority from electing another leader.
+        quorum_loss_probe_interval: Some(election_max * 2),
+        ..openraft::Config::default()
+    };
+    config.validate().map_err(|error| StartError::Consensus { reason: error.to_string() })
+}
