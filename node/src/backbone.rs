@@ -80,14 +80,15 @@ impl Backbone {
         let mut known: Vec<Member> = Vec::new();
         loop {
             status.mark_unchanged();
-            let alive: Vec<Member> =
-                members.borrow_and_update().iter().filter_map(live_member).collect();
+            let nodes = members.borrow_and_update().clone();
+            let name_of = |node| Some(&*nodes.iter().find(|peer| peer.owner.node == node)?.name);
+            let alive: Vec<Member> = nodes.iter().filter_map(live_member).collect();
             if let (Some(cluster_id), Some(incarnation)) =
                 (self.raft.cluster_id(), self.raft.incarnation())
             {
                 self.peers.register(cluster_id, incarnation);
                 // Other nodes refuse a node that has no cluster and no incarnation yet.
-                self.peers.set_members(&alive);
+                self.peers.set_named_members(&alive, name_of);
             }
             for lost in known.iter().filter(|member| !alive.contains(member)) {
                 self.cluster.handle_node_down(lost.node);

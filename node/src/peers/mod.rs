@@ -168,13 +168,23 @@ impl Peers {
     /// incarnation are dropped, because the new one does not know the sockets and requests that
     /// they refer to.
     pub fn set_members(&self, members: &[Member]) {
+        self.set_named_members(members, |_node| None);
+    }
+
+    /// Like [`set_members`](Self::set_members). `name_of` gives the names for log messages.
+    pub(crate) fn set_named_members<'a>(
+        &self,
+        members: &[Member],
+        name_of: impl Fn(NodeId) -> Option<&'a str>,
+    ) {
         let inner = &self.0;
         let _guard = inner.changing.lock().expect("nothing panics while it replaces the links");
         let old = inner.links.load_full();
         let mut links = BTreeMap::new();
         for member in members.iter().filter(|member| member.node != inner.me.node) {
             let kept = old.get(&member.node).filter(|link| link.to() == member).cloned();
-            links.insert(member.node, kept.unwrap_or_else(|| self.start_link(member)));
+            let link = kept.unwrap_or_else(|| self.start_link(member, name_of(member.node)));
+            links.insert(member.node, link);
         }
         for link in old.values() {
             if !links.get(&link.to().node).is_some_and(|kept| Arc::ptr_eq(kept, link)) {
@@ -186,12 +196,12 @@ impl Peers {
         let _ = inner.peers_known.set(());
     }
 
-    fn start_link(&self, member: &Member) -> Arc<PeerLink> {
+    fn start_link(&self, member: &Member, peer_name: Option<&str>) -> Arc<PeerLink> {
         let inner = &self.0;
         let link = PeerLink::new(member.clone(), &inner.config, inner.shutdown.child_token());
         let link = Arc::new(link);
         let running = link.clone().run(inner.me.clone(), inner.dialer.clone());
-        let span = info_span!("peer", peer = member.node, address = %member.address);
+        let span = info_span!("peer", peer = member.node, peer_name, address = %member.address);
         inner.tasks.spawn(running.instrument(span));
         link
     }

@@ -60,10 +60,10 @@ impl LocalNode {
             return Err(Status::unavailable("this node is in no cluster yet"));
         }
         if hello.cluster != cluster {
-            return refuse(format!("cluster {:x} is not {cluster:x}", hello.cluster));
+            return refuse(format!("the call is for cluster {}, not {cluster}", hello.cluster));
         }
         if hello.to != self.node {
-            return refuse(format!("node {:x} is not {:x}", hello.to, self.node));
+            return refuse(format!("the call is for node {}, not {}", hello.to, self.node));
         }
         // A later incarnation is accepted: the caller may learn of this node's registration before
         // the node itself.

@@ -288,8 +288,8 @@ async fn other_cluster_node_or_version_is_refused_with_a_reason() {
     let network = Network::default();
     let bob = Node::start(&network, 2, 11).await;
     for (hello, reason) in [
-        (proto::Hello { cluster: 0xc2, ..hello() }, "cluster c2 is not c1"),
-        (proto::Hello { to: 3, ..hello() }, "node 3 is not 2"),
+        (proto::Hello { cluster: 0xc2, ..hello() }, "the call is for cluster 194, not 193"),
+        (proto::Hello { to: 3, ..hello() }, "the call is for node 3, not 2"),
         (
             proto::Hello { version: 9, ..hello() },
             "the peer speaks version 9, and this node up to 1",
@@ -313,7 +313,7 @@ async fn link_to_another_cluster_sends_no_messages() {
     let queued = link.queue_bytes();
 
     let refused = link.talk(&me, network.dialer().channel("node2:1").unwrap()).await.unwrap_err();
-    assert_eq!(refused.message(), "cluster c1 is not c2");
+    assert_eq!(refused.message(), "the call is for cluster 193, not 194");
     assert!(!link.is_up());
     assert_eq!(link.queue_bytes(), queued);
     other.stop().await;

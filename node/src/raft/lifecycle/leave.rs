@@ -106,7 +106,10 @@ impl Raft {
         let me = Some(self.shared.me);
         let handed_over = lead.wait_for(|lead| lead.id().is_some() && lead.id() != me);
         match self.unless_quorum_lost(DRAIN_STEP, handed_over).await {
-            Some(Ok(lead)) => info!(leader = lead.id(), "leadership handed over"),
+            Some(Ok(lead)) => {
+                let name = lead.leader.as_ref().map(|(_, member)| &member.name);
+                info!(leader = lead.id(), name, "leadership handed over");
+            }
             Some(Err(_)) | None => warn!("leadership could not be handed over"),
         }
     }

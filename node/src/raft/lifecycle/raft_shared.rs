@@ -86,6 +86,11 @@ impl RaftShared {
         LeaderClient::new(self.client_pool.clone(), self.consensus.clone(), self.lead.clone())
     }
 
+    /// The name of a member, for log messages.
+    pub(crate) fn name_of(&self, node: NodeId) -> Option<String> {
+        self.members().remove(&node).map(|member| member.name)
+    }
+
     /// Logs once that this version does not know the feature level of its cluster.
     pub(crate) fn log_too_old(&self, level: FeatureLevel) {
         let known = FeatureLevel::LATEST;

@@ -309,7 +309,7 @@ async fn send_join_request(
     match tokio::time::timeout(JOIN_TIMEOUT, client.join(request)).await {
         Ok(Ok(reply)) => Some(reply.into_inner()),
         Ok(Err(status)) => {
-            debug!(node, %status, "could not ask to join");
+            debug!(node, address, %status, "could not ask to join");
             None
         }
         Err(_elapsed) => None,

@@ -48,7 +48,8 @@ pub(in crate::raft) async fn follow_lead(
             let changed = *lead != next;
             if next.id().is_some() && next.id() != lead.id() {
                 metrics::LEADER_CHANGES.add(1);
-                info!(leader = next.id(), term = next.term, "leader changed");
+                let name = next.leader.as_ref().map(|(_, member)| &member.name);
+                info!(leader = next.id(), name, term = next.term, "leader changed");
             } else if next.id().is_none() && lead.id().is_some() {
                 warn!(term = next.term, "no leader");
             }

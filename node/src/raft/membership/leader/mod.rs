@@ -112,19 +112,19 @@ pub(crate) async fn join(
             return Ok(proto::JoinReply { accepted: true, ..proto::JoinReply::default() });
         }
         Some(_) => {
-            info!(node, address = member.address, "a member moved");
-            let nodes = BTreeMap::from([(node, member)]);
+            info!(node, name = member.name, address = member.address, "a member has a new address");
+            let nodes = BTreeMap::from([(node, member.clone())]);
             shared.consensus.change_membership(ChangeMembers::SetNodes(nodes), true).await
         }
         None => {
-            info!(node, address = member.address, "a node joins");
+            info!(node, name = member.name, address = member.address, "a node joins");
             shared.leader_state.notes().note_joining(node);
             shared.single_node.end();
-            shared.consensus.add_learner(node, member, false).await
+            shared.consensus.add_learner(node, member.clone(), false).await
         }
     };
     if let Err(error) = &changed {
-        warn!(node, %error, "could not change the membership");
+        warn!(node, name = member.name, %error, "could not change the membership");
     }
     Ok(proto::JoinReply { accepted: changed.is_ok(), ..proto::JoinReply::default() })
 }
@@ -148,8 +148,9 @@ async fn expire_leases(shared: &RaftShared) {
     loop {
         ticks.tick().await;
         for owner in expired_leases(shared, Instant::now()) {
-            warn!(node = owner.node, incarnation = owner.incarnation, "a node is dead");
             let Owner { node, incarnation } = owner;
+            let name = shared.name_of(node);
+            warn!(node, name, incarnation, "declaring a node dead, because its lease has run out");
             if shared.proposals.propose_quiet(Change::NodeDown { node, incarnation }).is_err() {
                 // The node will not be declared dead, so it may have a lease again.
                 let mut leases = shared.leader_state.leases();

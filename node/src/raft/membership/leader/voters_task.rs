@@ -55,7 +55,7 @@ pub(in crate::raft::membership) fn handle_report(
         }
         proto::Stage::Left => {
             let Owner { node, incarnation } = owner;
-            info!(node, "a node has left");
+            info!(node, name = shared.name_of(node), "a node has left");
             // If this is refused, the node is declared dead when its lease has run out.
             let _ = shared.proposals.propose_quiet(Change::NodeDown { node, incarnation });
             false
@@ -76,7 +76,7 @@ pub(crate) fn remove_member(shared: &RaftShared, node: NodeId) -> proto::RemoveM
     let is_alive = node == shared.me || shared.view.load().alive(node).is_some();
     if !is_alive {
         if shared.leader_state.notes().removed.insert(node) {
-            info!(node, "an operator removes a member");
+            info!(node, name = shared.name_of(node), "an operator removes a member");
         }
         shared.leader_state.membership_review.notify_one();
     }
