@@ -93,7 +93,7 @@ fn node_raises_its_soft_limit_of_open_files_to_the_hard_one() {
 #[test]
 fn node_refuses_clients_before_its_own_files_run_out() {
     let mut node = Node::start("ulimit -n 200");
-    node.wait_for(&["node is up", "standing changed"]);
+    node.wait_for(&["node is up", "node status changed"]);
     let address = node.address("listen");
     let silent: Vec<TcpStream> = (0..250).map(|_| TcpStream::connect(&address).unwrap()).collect();
     let handshake = "/socket.io/?EIO=4&transport=polling";

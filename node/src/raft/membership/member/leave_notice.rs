@@ -21,7 +21,7 @@ pub(crate) async fn still_votes(shared: &RaftShared) -> bool {
         return false;
     }
     let reply = request_lease(shared, incarnation, Instant::now(), proto::Stage::Leaves).await;
-    reply.is_none_or(|reply| reply.must_wait)
+    reply.ok().is_none_or(|reply| reply.must_wait)
 }
 
 /// Tells the leader that this process ends. Without this, the cluster would notice only when the
@@ -34,7 +34,7 @@ pub(crate) async fn report_exit(shared: &RaftShared) {
     while !shared.leads() {
         let reply = request_lease(shared, incarnation, Instant::now(), proto::Stage::Left).await;
         let lease = reply.map(|reply| reply.lease());
-        if matches!(lease, Some(proto::Lease::Granted | proto::Lease::Dead)) {
+        if matches!(lease, Ok(proto::Lease::Granted | proto::Lease::Dead)) {
             return;
         }
         tokio::time::sleep(RETRY_PAUSE).await;

@@ -14,9 +14,10 @@ use std::time::Duration;
 use flotilla_proto::raft as proto;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use super::duplicate_names::warn_of_duplicates;
+use super::lease_renewal::{RenewalError, RenewalStep};
 use super::status::Status;
 use crate::raft::base::planted::PlantedBug;
 use crate::raft::lifecycle::raft_shared::RaftShared;
@@ -60,10 +61,8 @@ async fn stay_registered(shared: &RaftShared, mut proposer: LeaderClient) {
             warn!(%error, "could not note that this node has joined");
         }
         keep_lease(shared, incarnation, &mut has_been_ready).await;
-        warn!(incarnation, "the cluster gave this node up");
-        shared.own_lease.end();
-        shared.proposals.fence();
-        set_status(shared, Status::Down);
+        warn!(incarnation, "this node was declared dead or missed changes, and registers again");
+        fence(shared, Status::Down);
     }
 }
 
@@ -90,8 +89,8 @@ async fn register(shared: &RaftShared, proposer: &mut LeaderClient) -> Incarnati
     let boot = random::number();
     shared.deliveries.set_boot(boot);
     // The registration carries a timestamp. The reply to this request brings the cluster's time,
-    // but no lease yet.
-    request_lease(shared, 0, Instant::now(), proto::Stage::Starts).await;
+    // but no lease yet. Without a reply, this node uses the time that it has.
+    let _ = request_lease(shared, 0, Instant::now(), proto::Stage::Starts).await;
     let up = NodeUp {
         boot,
         name: shared.member.name.as_str().into(),
@@ -140,24 +139,35 @@ async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_read
         let requested_at = Instant::now();
         let stage = if *has_been_ready { proto::Stage::Serves } else { proto::Stage::Starts };
         let reply = request_lease(shared, incarnation, requested_at, stage).await;
-        let lease = reply.map_or(proto::Lease::Unspecified, |reply| reply.lease());
-        next = Instant::now() + RENEW_PAUSE;
-        if let (proto::Lease::Granted, Some(reply)) = (lease, reply) {
-            shared.own_lease.renew(requested_at, reply.log_end);
-            resume_proposals(shared).await;
-            *has_been_ready |= !reply.must_wait;
-            if *has_been_ready {
-                set_status(shared, Status::Ready);
-                next = requested_at + shared.own_lease.interval();
+        let now = Instant::now();
+        next = now + RENEW_PAUSE;
+        match RenewalStep::after(reply, *has_been_ready, shared.own_lease.is_held(now)) {
+            RenewalStep::Extend { log_end, is_ready } => {
+                shared.own_lease.renew(requested_at, log_end);
+                resume_proposals(shared).await;
+                if is_ready {
+                    *has_been_ready = true;
+                    set_status(shared, Status::Ready);
+                    next = requested_at + shared.own_lease.interval();
+                }
             }
-        } else if shared.deliveries.planted.has(PlantedBug::NoFence) {
-            continue;
-        } else if lease == proto::Lease::Dead || !shared.own_lease.is_held(Instant::now()) {
-            shared.own_lease.end();
-            shared.proposals.fence();
-            set_status(shared, Status::Fenced);
+            RenewalStep::Retry(cause) => debug!(%cause, "could not renew the lease"),
+            RenewalStep::Fence(_) if shared.deliveries.planted.has(PlantedBug::NoFence) => {}
+            RenewalStep::Fence(cause) => {
+                let is_new = fence(shared, Status::Fenced);
+                if is_new {
+                    warn!(%cause, "this node has lost its lease, and refuses changes");
+                }
+            }
         }
     }
+}
+
+/// Ends the lease, refuses proposals, and sets the status. Returns whether the status changed.
+fn fence(shared: &RaftShared, status: Status) -> bool {
+    shared.own_lease.end();
+    shared.proposals.fence();
+    set_status(shared, status)
 }
 
 /// Accepts proposals again after the node was fenced. Before that, each namespace reclaims its open
@@ -174,38 +184,39 @@ async fn resume_proposals(shared: &RaftShared) {
 
 /// Sends one request for a lease. Gives up after one renewal interval, or earlier if the present
 /// lease ends.
-pub(in crate::raft::membership) async fn request_lease(
+pub(super) async fn request_lease(
     shared: &RaftShared,
     incarnation: Incarnation,
     requested_at: Instant,
     stage: proto::Stage,
-) -> Option<proto::RenewReply> {
+) -> Result<proto::RenewReply, RenewalError> {
     let feature_level = shared.cluster.feature_level().number();
     let stage = stage.into();
     let clock_ms = shared.clock.own_ms();
     let request =
         proto::RenewRequest { node: shared.me, incarnation, feature_level, stage, clock_ms };
-    let (leader, member) = shared.lead.borrow().leader.clone()?;
+    let (leader, member) = shared.lead.borrow().leader.clone().ok_or(RenewalError::NoLeader)?;
     if leader == shared.me {
-        return Some(crate::raft::membership::leader::renew(shared, &request));
+        return Ok(crate::raft::membership::leader::renew(shared, &request));
     }
     let mut until = requested_at + shared.own_lease.interval();
     if shared.own_lease.is_held(requested_at) {
         until = until.min(shared.own_lease.until());
     }
-    let mut client =
-        shared.client_pool.client(leader, &member.address, ConnectionKind::Requests).ok()?;
-    let reply = tokio::time::timeout_at(until, client.renew(request)).await.ok()?.ok()?;
-    let reply = reply.into_inner();
+    let client = shared.client_pool.client(leader, &member.address, ConnectionKind::Requests);
+    let mut client = client.map_err(RenewalError::InvalidAddress)?;
+    let reply = tokio::time::timeout_at(until, client.renew(request)).await;
+    let reply = reply.map_err(|_elapsed| RenewalError::Timeout)?;
+    let reply = reply.map_err(RenewalError::Call)?.into_inner();
     if reply.clock_ms > 0 && reply.lease() != proto::Lease::NotLeader {
         shared.clock.set_cluster_time(reply.clock_ms);
     }
-    Some(reply)
+    Ok(reply)
 }
 
 /// Changes the status, with two exceptions: a draining node stays draining, and a node that is
-/// starting or down does not become fenced.
-fn set_status(shared: &RaftShared, status: Status) {
+/// starting or down does not become fenced. Returns whether the status changed.
+fn set_status(shared: &RaftShared, status: Status) -> bool {
     shared.status.send_if_modified(|current| {
         let stays = match *current {
             Status::Draining => true,
@@ -214,9 +225,9 @@ fn set_status(shared: &RaftShared, status: Status) {
         };
         let changes = *current != status && !stays;
         if changes {
-            info!(?status, "standing changed");
+            info!(?status, "node status changed");
             *current = status;
         }
         changes
-    });
+    })
 }
