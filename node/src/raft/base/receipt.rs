@@ -18,8 +18,12 @@ use crate::state::Outcome;
 /// Why a change was not agreed, or may not have been.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// The change will never be applied: there was no leader to propose it to, or this node is
-    /// fenced.
+    /// The change will never be applied. The causes:
+    ///
+    /// - No leader accepted it within `raft.propose_timeout`.
+    /// - This node has no lease: it is starting, is fenced, or was declared dead.
+    /// - The caller [withdrew](crate::raft::ProposalQueue::withdraw) it.
+    /// - It needs a higher feature level than the cluster has. The node logs this as an error.
     #[error("no quorum")]
     NoQuorum,
     /// The outcome is unknown. The node still proposes the change, with the same sequence number,
@@ -29,7 +33,11 @@ pub enum ProposeError {
     /// The change will never be applied: the node is stopping.
     #[error("draining")]
     Draining,
-    /// The change will never be applied: too many changes are waiting already.
+    /// The change will never be applied. The causes:
+    ///
+    /// - The queue has reached `raft.max_queued_changes` or `raft.max_queued_bytes`.
+    /// - The change alone exceeds 16 MiB or `raft.max_queued_bytes`, so a retry fails too. The node
+    ///   logs a warning for the first such change.
     #[error("overloaded")]
     Overloaded,
 }

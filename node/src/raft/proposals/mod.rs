@@ -12,6 +12,7 @@ pub(super) mod batch_timing;
 pub(super) mod batcher;
 pub(super) mod leader_client;
 mod queue;
+pub(super) mod queue_contents;
 pub(super) mod single_node;
 mod task;
 
@@ -20,9 +21,10 @@ use std::sync::Arc;
 use super::base::agreed_level::AgreedLevel;
 use super::base::receipt::{ProposeError, Receipt, Waiter};
 use crate::state::{Change, SocketId};
-use queue::{AcceptPolicy, ChangeQueue, Urgency};
+use queue::ChangeQueue;
+use queue_contents::{AcceptPolicy, Urgency};
 
-pub(crate) use queue::QueueLimits;
+pub(crate) use queue_contents::QueueLimits;
 
 pub(crate) use task::ProposeTask;
 

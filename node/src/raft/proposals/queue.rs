@@ -1,13 +1,12 @@
 //! The queue of changes that wait to be proposed.
 
-use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard};
-use std::time::Duration;
+use std::sync::{Mutex, MutexGuard, Once};
 
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
-use tracing::error;
+use tracing::{error, warn};
 
+use super::queue_contents::{AcceptPolicy, QueueContents, QueueLimits, QueuedChange, Urgency};
 use crate::metrics;
 use crate::raft::base::agreed_level::AgreedLevel;
 use crate::raft::base::receipt::{ProposeError, Waiter};
@@ -16,13 +15,6 @@ use crate::state::{Change, SocketId};
 /// Limits for one log entry. A change that is larger gets an entry of its own.
 const MAX_BATCH_CHANGES: usize = 4096;
 const MAX_BATCH_BYTES: usize = 900 << 10;
-
-/// The queue refuses larger changes. Their log entry would not fit into a message to a follower, so
-/// neither that entry nor any later one could be replicated.
-pub(super) const MAX_CHANGE_BYTES: usize = 16 << 20;
-
-/// How long a deferrable change stays queued, at most, if no urgent change follows it.
-pub(super) const MAX_DEFERRAL: Duration = Duration::from_millis(5);
 
 /// `withdraw` searches only this many changes, the newest ones.
 const MAX_WITHDRAW_SCAN: usize = 512;
@@ -42,63 +34,21 @@ pub(super) struct ChangeQueue {
     pub(super) idle: watch::Sender<bool>,
     limits: QueueLimits,
     agreed_level: AgreedLevel,
-}
-
-#[derive(Debug)]
-struct QueueContents {
-    changes: VecDeque<QueuedChange>,
-    bytes: usize,
-    /// The `Batcher` is woken when this many changes are queued.
-    awaited_count: usize,
-    /// If set, all queued changes are deferrable, and may wait until then.
-    deferred_until: Option<Instant>,
-    /// Why the queue refuses changes. `None` while it is open.
-    refusal: Option<ProposeError>,
-}
-
-#[derive(Debug)]
-pub(super) struct QueuedChange {
-    pub(super) change: Change,
-    bytes: usize,
-    pub(super) waiter: Option<Waiter>,
-    pub(super) deadline: Instant,
-}
-
-/// Whether a change may wait for others.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Urgency {
-    Now,
-    /// It is proposed with the next change that is not deferrable, or after [`MAX_DEFERRAL`].
-    Deferrable,
-}
-
-/// In which state of the queue a change is accepted.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum AcceptPolicy {
-    /// Only while the queue is open.
-    IfOpen,
-    /// Also while the queue is fenced.
-    EvenIfFenced,
+    too_large_logged: Once,
 }
 
 impl ChangeQueue {
     /// The new queue refuses all changes until `open` is called.
     pub(super) fn new(limits: QueueLimits, agreed_level: AgreedLevel) -> Self {
-        let contents = QueueContents {
-            changes: VecDeque::new(),
-            bytes: 0,
-            awaited_count: 0,
-            deferred_until: None,
-            refusal: Some(ProposeError::NoQuorum),
-        };
         let idle = watch::Sender::new(true);
         Self {
-            contents: Mutex::new(contents),
+            contents: Mutex::new(QueueContents::fenced()),
             group: Mutex::default(),
             filled: Notify::new(),
             idle,
             limits,
             agreed_level,
+            too_large_logged: Once::new(),
         }
     }
 
@@ -113,42 +63,40 @@ impl ChangeQueue {
         if change.since() > self.agreed_level.get() {
             // This is a bug in the caller. Nodes of older versions would stop at this change.
             let kind = Change::KINDS[change.kind()];
-            error!(kind, "a change was proposed that not all members know");
+            let (needed, level) = (change.since(), self.agreed_level.get());
+            error!(kind, %needed, %level, "refused a change that needs a higher feature level");
             return Err((ProposeError::NoQuorum, waiter));
         }
-        let limits = self.limits;
         let bytes = CHANGE_BYTES + texts_len(&change);
         let now = Instant::now();
-        let deadline = now + limits.timeout;
+        let deadline = now + self.limits.timeout;
         let mut queue = self.lock();
-        let is_exempt =
-            accept == AcceptPolicy::EvenIfFenced && queue.refusal == Some(ProposeError::NoQuorum);
-        if let Some(error) = queue.refusal.filter(|_| !is_exempt) {
+        if let Err(error) = queue.admit(bytes, accept, &self.limits) {
+            drop(queue);
+            if error == ProposeError::Overloaded {
+                self.report_overload(&change, bytes);
+            }
             return Err((error, waiter));
         }
-        let is_full = queue.changes.len() >= limits.changes || queue.bytes + bytes > limits.bytes;
-        if is_full || bytes > MAX_CHANGE_BYTES {
-            metrics::PROPOSALS_REFUSED.add(1);
-            return Err((ProposeError::Overloaded, waiter));
-        }
-        queue.bytes += bytes;
-        queue.changes.push_back(QueuedChange { change, bytes, waiter, deadline });
-        let was_empty = queue.changes.len() == 1;
-        let has_enough = queue.changes.len() == queue.awaited_count;
-        let wakes = match urgency {
-            Urgency::Now => queue.deferred_until.take().is_some() || was_empty,
-            Urgency::Deferrable => {
-                if was_empty {
-                    queue.deferred_until = Some(now + MAX_DEFERRAL);
-                }
-                was_empty
-            }
-        };
+        let must_wake = queue.add(QueuedChange { change, bytes, waiter, deadline }, urgency, now);
         drop(queue);
-        if wakes || has_enough {
+        if must_wake {
             self.filled.notify_one();
         }
         Ok(())
+    }
+
+    /// Counts a refused change. Also logs the first change that even an empty queue would refuse,
+    /// because `Overloaded` does not show this cause.
+    fn report_overload(&self, change: &Change, bytes: usize) {
+        metrics::PROPOSALS_REFUSED.add(1);
+        let max_bytes = self.limits.max_change_bytes();
+        if bytes > max_bytes {
+            self.too_large_logged.call_once(|| {
+                let kind = Change::KINDS[change.kind()];
+                warn!(kind, bytes, max_bytes, "refused a change that is too large to replicate");
+            });
+        }
     }
 
     /// Proposes the deferrable changes now.
@@ -225,7 +173,7 @@ impl ChangeQueue {
         queue.refusal.is_none()
             && queue.changes.is_empty()
             && *self.idle.borrow()
-            && CHANGE_BYTES + texts_len(change) <= MAX_CHANGE_BYTES.min(self.limits.bytes)
+            && CHANGE_BYTES + texts_len(change) <= self.limits.max_change_bytes()
     }
 
     /// The number of queued changes, and their size in bytes.
@@ -338,12 +286,4 @@ fn texts_len(change: &Change) -> usize {
                 + packet.target.bytes()
         }
     }
-}
-
-/// How much may wait in the queue, and for how long.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct QueueLimits {
-    pub(crate) changes: usize,
-    pub(crate) bytes: usize,
-    pub(crate) timeout: Duration,
 }

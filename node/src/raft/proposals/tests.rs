@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::batch_timing::Destination;
 use super::batcher::Batcher;
 use super::leader_client::{AttemptError, Propose};
-use super::queue::{MAX_CHANGE_BYTES, MAX_DEFERRAL};
+use super::queue_contents::{MAX_CHANGE_BYTES, MAX_DEFERRAL};
 use super::*;
 use crate::raft::apply::deliveries::Deliveries;
 use crate::raft::apply::own_registration::OwnRegistration;

@@ -1,0 +1,154 @@
+//! Decides which changes the queue accepts, and when its task must wake. It does no I/O, and time
+//! is an argument.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::raft::base::receipt::{ProposeError, Waiter};
+use crate::state::Change;
+
+/// The queue refuses larger changes. Their log entry would not fit into a message to a follower, so
+/// neither that entry nor any later one could be replicated.
+pub(super) const MAX_CHANGE_BYTES: usize = 16 << 20;
+
+/// How long a deferrable change stays queued, at most, if no urgent change follows it.
+pub(super) const MAX_DEFERRAL: Duration = Duration::from_millis(5);
+
+/// How much may wait in the queue, and for how long.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct QueueLimits {
+    pub(crate) changes: usize,
+    pub(crate) bytes: usize,
+    pub(crate) timeout: Duration,
+}
+
+impl QueueLimits {
+    /// The size of the largest change that an empty queue accepts.
+    pub(super) fn max_change_bytes(&self) -> usize {
+        MAX_CHANGE_BYTES.min(self.bytes)
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct QueuedChange {
+    pub(super) change: Change,
+    pub(super) bytes: usize,
+    pub(super) waiter: Option<Waiter>,
+    pub(super) deadline: Instant,
+}
+
+/// Whether a change may wait for others.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Urgency {
+    Now,
+    /// It is proposed with the next change that is not deferrable, or after [`MAX_DEFERRAL`].
+    Deferrable,
+}
+
+/// In which state of the queue a change is accepted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum AcceptPolicy {
+    /// Only while the queue is open.
+    IfOpen,
+    /// Also while the queue is fenced.
+    EvenIfFenced,
+}
+
+#[derive(Debug)]
+pub(super) struct QueueContents {
+    pub(super) changes: VecDeque<QueuedChange>,
+    pub(super) bytes: usize,
+    /// The `Batcher` is woken when this many changes are queued.
+    pub(super) awaited_count: usize,
+    /// If set, all queued changes are deferrable, and may wait until then.
+    pub(super) deferred_until: Option<Instant>,
+    /// Why the queue refuses changes. `None` while it is open.
+    pub(super) refusal: Option<ProposeError>,
+}
+
+impl QueueContents {
+    /// An empty queue that refuses changes with `NoQuorum`.
+    pub(super) fn fenced() -> Self {
+        Self {
+            changes: VecDeque::new(),
+            bytes: 0,
+            awaited_count: 0,
+            deferred_until: None,
+            refusal: Some(ProposeError::NoQuorum),
+        }
+    }
+
+    /// Checks whether a change of this size may be added.
+    pub(super) fn admit(
+        &self,
+        bytes: usize,
+        accept: AcceptPolicy,
+        limits: &QueueLimits,
+    ) -> Result<(), ProposeError> {
+        match (self.refusal, accept) {
+            (None, _) | (Some(ProposeError::NoQuorum), AcceptPolicy::EvenIfFenced) => {}
+            (Some(error), _) => return Err(error),
+        }
+        let is_full = self.changes.len() >= limits.changes || self.bytes + bytes > limits.bytes;
+        if is_full || bytes > MAX_CHANGE_BYTES { Err(ProposeError::Overloaded) } else { Ok(()) }
+    }
+
+    /// Adds an admitted change. Returns whether the `ProposeTask` must be woken.
+    pub(super) fn add(&mut self, change: QueuedChange, urgency: Urgency, now: Instant) -> bool {
+        let was_empty = self.changes.is_empty();
+        self.bytes += change.bytes;
+        self.changes.push_back(change);
+        if urgency == Urgency::Deferrable && was_empty {
+            self.deferred_until = Some(now + MAX_DEFERRAL);
+        }
+        let ends_deferral = urgency == Urgency::Now && self.deferred_until.take().is_some();
+        was_empty || ends_deferral || self.changes.len() == self.awaited_count
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::AcceptPolicy::{EvenIfFenced, IfOpen};
+    use super::*;
+
+    const LIMITS: QueueLimits = QueueLimits { changes: 2, bytes: 100, timeout: Duration::ZERO };
+
+    fn add(queue: &mut QueueContents, urgency: Urgency) -> bool {
+        let now = Instant::now();
+        let change =
+            QueuedChange { change: Change::NodeDraining, bytes: 10, waiter: None, deadline: now };
+        queue.add(change, urgency, now)
+    }
+
+    #[test]
+    fn change_may_pass_a_fence_but_not_a_drain() {
+        let mut queue = QueueContents::fenced();
+        assert_eq!(queue.admit(1, IfOpen, &LIMITS), Err(ProposeError::NoQuorum));
+        assert_eq!(queue.admit(1, EvenIfFenced, &LIMITS), Ok(()));
+        queue.refusal = Some(ProposeError::Draining);
+        assert_eq!(queue.admit(1, EvenIfFenced, &LIMITS), Err(ProposeError::Draining));
+    }
+
+    #[test]
+    fn each_limit_refuses_with_overloaded() {
+        let overloaded = Err(ProposeError::Overloaded);
+        let mut queue = QueueContents { refusal: None, ..QueueContents::fenced() };
+        let unlimited = QueueLimits { bytes: usize::MAX, ..LIMITS };
+        assert_eq!(queue.admit(MAX_CHANGE_BYTES + 1, IfOpen, &unlimited), overloaded);
+        add(&mut queue, Urgency::Now);
+        assert_eq!(queue.admit(90, IfOpen, &LIMITS), Ok(()));
+        assert_eq!(queue.admit(91, IfOpen, &LIMITS), overloaded);
+        add(&mut queue, Urgency::Now);
+        assert_eq!(queue.admit(1, IfOpen, &LIMITS), overloaded);
+    }
+
+    #[test]
+    fn task_wakes_for_the_first_change_the_end_of_a_deferral_and_the_awaited_count() {
+        use Urgency::{Deferrable, Now};
+        let mut queue = QueueContents { awaited_count: 5, ..QueueContents::fenced() };
+        let wakes = [Deferrable, Deferrable, Now, Now, Now].map(|urgency| add(&mut queue, urgency));
+        assert_eq!(wakes, [true, false, true, false, true]);
+    }
+}
