@@ -69,7 +69,7 @@ impl PeerLink {
     pub(super) async fn run(self: Arc<Self>, me: Arc<LocalNode>, dialer: Dialer) {
         let channel = match dialer.channel(&self.to.address) {
             Ok(channel) => channel,
-            Err(error) => return warn!(%error, "cannot reach the peer"),
+            Err(error) => return warn!(%error, "the peer's address is not valid"),
         };
         self.stop.run_until_cancelled(self.stay_connected(&me, &channel)).await;
         self.queue.close();
@@ -89,10 +89,10 @@ impl PeerLink {
                 // The first failures cause no warning, because a peer that has just started may not
                 // know yet that it is a member.
                 Err(refused) if has_warned || pause < LONGEST_PAUSE => {
-                    debug!(reason = refused.message(), "the peer is out of reach");
+                    debug!(reason = refused.message(), "the peer is unreachable");
                 }
                 Err(refused) => {
-                    warn!(reason = refused.message(), "the peer is out of reach");
+                    warn!(reason = refused.message(), "the peer is unreachable");
                     has_warned = true;
                 }
             }

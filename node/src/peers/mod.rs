@@ -68,12 +68,12 @@ impl Default for PeersConfig {
 /// Why a message was refused. It will not arrive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
-    #[error("the node is no peer")]
+    #[error("the node is not a known peer")]
     Unknown,
-    #[error("too much waits for the peer")]
+    #[error("the queue for the peer is full")]
     Full,
     /// Only for volatile messages. Others wait until the peer can be reached.
-    #[error("the peer is out of reach")]
+    #[error("the peer is unreachable")]
     Down,
     #[error("the message is too large")]
     TooLarge,

@@ -68,7 +68,7 @@ impl LocalNode {
         // A later incarnation is accepted: the caller may learn of this node's registration before
         // the node itself.
         if hello.to_incarnation < incarnation {
-            return refuse(format!("incarnation {} is over", hello.to_incarnation));
+            return refuse(format!("incarnation {} has ended", hello.to_incarnation));
         }
         Ok(())
     }
@@ -85,10 +85,10 @@ impl PeersRpc for Service {
         let mut frames = request.into_inner();
         let first = timeout(HELLO_TIMEOUT, frames.message())
             .await
-            .map_err(|_elapsed| Status::deadline_exceeded("no hello"))??;
+            .map_err(|_elapsed| Status::deadline_exceeded("timeout before the first frame"))??;
         let hello = first
             .and_then(|frame| frame.hello)
-            .ok_or_else(|| Status::invalid_argument("a stream opens with a hello"))?;
+            .ok_or_else(|| Status::invalid_argument("the first frame has no hello"))?;
         self.me.check(&hello)?;
         let stream = self.streams.open(hello.from, hello.from_incarnation, &self.shutdown)?;
 
@@ -139,7 +139,7 @@ impl IncomingStreams {
         let current = shutdown.child_token();
         let stream = match streams.get(&from) {
             Some(newer) if newer.incarnation > incarnation => {
-                return Err(Status::failed_precondition("a later incarnation is talking"));
+                return Err(Status::failed_precondition("a later incarnation is connected"));
             }
             Some(older) => {
                 older.current.cancel();

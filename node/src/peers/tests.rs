@@ -278,7 +278,7 @@ async fn stream_for_an_old_incarnation_is_refused() {
     let status = call(&network, vec![opening(hello)]).await.unwrap_err();
     assert_eq!(
         (status.code(), status.message()),
-        (Code::FailedPrecondition, "incarnation 10 is over")
+        (Code::FailedPrecondition, "incarnation 10 has ended")
     );
     bob.stop().await;
 }
@@ -391,7 +391,7 @@ async fn newer_stream_of_a_peer_ends_the_older_one() {
     let ended = timeout(PATIENCE, older.message()).await.expect("the older stream ends");
     assert_eq!(ended.unwrap_err().code(), Code::Unavailable);
     let late = talk(&network, hello()).await.unwrap_err();
-    assert_eq!(late.message(), "a later incarnation is talking");
+    assert_eq!(late.message(), "a later incarnation is connected");
     bob.stop().await;
 }
 

@@ -109,7 +109,7 @@ impl Tunnel {
 
     /// A handle with which this end can announce that its node is stopping.
     pub fn stop_notifier(&self) -> StopNotifier {
-        let outbound = self.outbound.get_ref().expect("a tunnel is made open");
+        let outbound = self.outbound.get_ref().expect("the tunnel is not finished yet");
         StopNotifier(outbound.downgrade())
     }
 

@@ -65,9 +65,9 @@ pub struct Accepted {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
     /// The sid names a node that is not a live member of the cluster.
-    #[error("the connection's owner is no member")]
+    #[error("the connection's owner is not a member of the cluster")]
     UnknownOwner,
-    #[error("the connection's owner is out of reach: {0}")]
+    #[error("the connection's owner is unreachable: {0}")]
     Unreachable(String),
 }
 
@@ -173,12 +173,13 @@ impl Relay for RelayService {
         // After this time, the caller has stopped waiting too.
         let first = timeout(OPEN_TIMEOUT, inbound.message())
             .await
-            .map_err(|_elapsed| Status::deadline_exceeded("no opening"))??;
+            .map_err(|_elapsed| Status::deadline_exceeded("timeout before the first chunk"))??;
         let opening = first
             .and_then(|chunk| chunk.opening)
-            .ok_or_else(|| Status::invalid_argument("a tunnel begins with its opening"))?;
+            .ok_or_else(|| Status::invalid_argument("the first chunk has no opening"))?;
         let hello = opening.hello.as_ref();
-        let hello = hello.ok_or_else(|| Status::invalid_argument("an opening has a hello"))?;
+        let hello =
+            hello.ok_or_else(|| Status::invalid_argument("the first chunk has no hello"))?;
         let inner = &self.0.0;
         inner.peers.0.me.check(hello)?;
         let (sid, client) = parse(&opening)?;
@@ -201,9 +202,9 @@ impl Relay for RelayService {
 fn parse(opening: &proto::Opening) -> Result<(Sid, SocketAddr), Status> {
     let text = |bytes| str::from_utf8(bytes).ok();
     let sid = text(&opening.sid).and_then(Sid::parse);
-    let sid = sid.ok_or_else(|| Status::invalid_argument("not a sid"))?;
+    let sid = sid.ok_or_else(|| Status::invalid_argument("invalid sid"))?;
     let client = text(&opening.client).and_then(|client| client.parse().ok());
-    Ok((sid, client.ok_or_else(|| Status::invalid_argument("not a client's address"))?))
+    Ok((sid, client.ok_or_else(|| Status::invalid_argument("invalid client address"))?))
 }
 
 #[cfg(test)]

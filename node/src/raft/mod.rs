@@ -264,19 +264,19 @@ impl Raft {
         self.tasks.close();
         self.tasks.wait().await;
         if let Err(error) = self.shared.consensus.shutdown().await {
-            warn!(%error, "consensus did not end well");
+            warn!(%error, "could not shut down consensus");
         }
         if let Some(threads) = self.take_threads() {
             // The tasks that replicate the log end with these threads.
             let ended = tokio::task::spawn_blocking(|| threads.shutdown(STOP_TIMEOUT));
             if ended.await.is_err() {
-                warn!("the threads of consensus did not end well");
+                warn!("could not shut down the threads of consensus");
             }
         }
         // The tasks of consensus end a moment later, and the last one closes the log.
         let released = self.shared.log_released.cancelled();
         if tokio::time::timeout(STOP_TIMEOUT, released).await.is_err() {
-            warn!("the log is still open");
+            warn!("the raft log was not closed in time");
         }
     }
 

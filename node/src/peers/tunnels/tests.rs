@@ -180,7 +180,7 @@ async fn unknown_owners_are_distinguished_from_unreachable_ones() {
     let owner = Node::start(OWNER, INCARNATION + 1).await;
     entry.knows(INCARNATION, owner.address);
     let refused = entry.tunnels.open(sid(), client()).await.err();
-    assert_eq!(refused, Some(OpenError::Unreachable("incarnation 20 is over".to_owned())));
+    assert_eq!(refused, Some(OpenError::Unreachable("incarnation 20 has ended".to_owned())));
 
     // The owner accepts no more tunnels.
     entry.knows(INCARNATION + 1, owner.address);

@@ -47,7 +47,7 @@ impl Awaited {
         let before = std::mem::take(&mut inner.changes);
         *inner = AwaitedChanges { incarnation, front: first_seq, changes };
         drop(inner);
-        debug_assert!(before.iter().all(Option::is_none), "an incarnation ends with answers");
+        debug_assert!(before.iter().all(Option::is_none), "an old incarnation left waiters");
         answer(before, ProposeError::Timeout);
     }
 

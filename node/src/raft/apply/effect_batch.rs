@@ -61,7 +61,7 @@ impl EffectBatch {
         let Some(waiter) = waiter else { return };
         match queued {
             Some(at) => {
-                let last = self.namespaces[at].1.last_mut().expect("it was just pushed");
+                let last = self.namespaces[at].1.last_mut().expect("a delivery was pushed above");
                 last.waiter = Some((waiter, applied.outcome));
             }
             None => self.answers.push((waiter, applied.outcome)),

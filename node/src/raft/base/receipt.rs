@@ -147,7 +147,7 @@ impl AnswerSlot {
             // The callback belongs to one caller. Its panic must not stop the task that answers.
             SlotState::Callback(act) => {
                 if catch_unwind(AssertUnwindSafe(|| act(answer))).is_err() {
-                    error!("what was to follow an agreement panicked");
+                    error!("the callback of a receipt panicked");
                 }
             }
             // Nobody awaits the receipt yet, or it was dropped.

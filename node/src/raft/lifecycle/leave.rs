@@ -30,7 +30,7 @@ impl Raft {
         self.shared.status.send_replace(Status::Draining);
         let announced = self.shared.proposals.propose(Change::NodeDraining);
         if !matches!(self.unless_quorum_lost(DRAIN_STEP, announced).await, Some(Ok(_))) {
-            warn!("the cluster was not told of the drain");
+            warn!("could not tell the cluster that this node drains");
         }
     }
 
@@ -51,10 +51,10 @@ impl Raft {
         self.transfer_leadership().await;
         let limit = self.shared.settings.propose_timeout + DRAIN_STEP;
         if self.unless_quorum_lost(limit, self.shared.proposals.drain()).await.is_none() {
-            warn!("proposals were not settled");
+            warn!("stopping with proposed changes whose outcome is unknown");
         }
         if self.unless_quorum_lost(DRAIN_STEP, self.give_up_vote()).await.is_none() {
-            warn!("this node still votes, and will not come back");
+            warn!("could not leave the voters; this node's vote is lost with its in-memory log");
         }
         self.unless_quorum_lost(DRAIN_STEP, report_exit(&self.shared)).await;
     }

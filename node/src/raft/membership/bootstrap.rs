@@ -124,7 +124,7 @@ async fn find_or_form_cluster(
         *forming_since = None;
     }
     if let Err(error) = done {
-        warn!(%error, "could not go on forming the cluster");
+        warn!(%error, "could not form or join the cluster");
     }
 }
 
@@ -167,7 +167,7 @@ pub(crate) async fn pledge(
     let mut identity = shared.identity.lock().await;
     if identity.cluster == 0 && included && request.cluster != 0 {
         store_identity(shared, &mut identity, request.cluster, request.founder, Vec::new())?;
-        info!(founder = request.founder, "pledged to a new cluster");
+        info!(founder = request.founder, "agreed to join a new cluster");
     }
     let accepted = included && identity.cluster == request.cluster;
     Ok(proto::PledgeReply { accepted })
@@ -194,7 +194,7 @@ async fn release_pledge(shared: &RaftShared, cluster: u64) -> io::Result<()> {
     if identity.cluster != cluster {
         return Ok(());
     }
-    info!("the founder gave up, the pledge is void");
+    info!("the founder has aborted the new cluster; looking for a cluster again");
     store_identity(shared, &mut identity, 0, 0, Vec::new())
 }
 
@@ -231,12 +231,12 @@ async fn resume_forming(shared: &RaftShared, since: Instant) -> io::Result<()> {
     let asked = others.map(|(_, member)| ask_pledge(shared, identity.cluster, &members, member));
     let answers = join_all(asked).await;
     if answers.iter().all(|answer| *answer == Some(true)) {
-        info!(cluster = identity.cluster, "all members are pledged, the cluster begins");
+        info!(cluster = identity.cluster, "all nodes agreed to join; starting the cluster");
         return shared.consensus.initialize(members).await.map_err(io::Error::other);
     }
     let refused = answers.contains(&Some(false));
     if refused || since.elapsed() >= FORMING_TIMEOUT {
-        info!(refused, "giving up this founding");
+        info!(refused, "aborting the new cluster, because not all nodes agreed to join it");
         store_identity(shared, &mut *shared.identity.lock().await, 0, 0, Vec::new())?;
     }
     Ok(())

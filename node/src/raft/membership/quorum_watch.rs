@@ -57,7 +57,7 @@ async fn watch_voters(shared: &RaftShared) {
         tracker.note_round(&voters, &answering, is_leaving, Instant::now());
         let is_lost = failed || !tracker.has_majority(&voters);
         if is_lost {
-            info!(failed, answering = answering.len(), "too few voters are left to agree with");
+            info!(failed, answering = answering.len(), "lost the quorum while draining");
         }
         shared.quorum_watch.send_replace(QuorumWatch { answering: Some(answering), is_lost });
         tokio::time::sleep(CHECK_INTERVAL).await;

@@ -60,11 +60,11 @@ impl RaftService {
             return Err(WireError::FeatureLevel(level).into());
         }
         if number(TO_KEY) != Some(client_pool.me) {
-            return Err(Status::failed_precondition("another node is here"));
+            return Err(Status::failed_precondition("this address belongs to another node now"));
         }
         let cluster = client_pool.cluster();
         if cluster == 0 || number(CLUSTER_KEY) != Some(cluster) {
-            return Err(Status::failed_precondition("this node is of another cluster"));
+            return Err(Status::failed_precondition("this node is not in the caller's cluster"));
         }
         Ok(())
     }

@@ -111,7 +111,7 @@ impl LeaderClient {
             self.stream = Some(self.open(leader, member).await?);
         }
         self.note_sent(again);
-        let stream = self.stream.as_mut().expect("it was just opened");
+        let stream = self.stream.as_mut().expect("the stream was opened above");
         let result = stream.propose(request).await;
         if result == Err(AttemptError::Unknown) {
             self.stream = None;

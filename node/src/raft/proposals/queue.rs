@@ -205,7 +205,7 @@ impl ChangeQueue {
         let mut expired = Vec::new();
         let mut queue = self.lock();
         while queue.changes.front().is_some_and(|queued| queued.deadline <= now) {
-            let queued = queue.changes.pop_front().expect("the front is there");
+            let queued = queue.changes.pop_front().expect("the queue is not empty");
             queue.bytes -= queued.bytes;
             expired.push(queued);
         }

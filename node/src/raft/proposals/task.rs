@@ -178,11 +178,11 @@ impl<P: Propose> ProposeTask<P> {
                 metrics::PROPOSAL_DURATION.record_all([batch.started.elapsed()].into_iter());
             }
             ProposalEnd::NotSent => {
-                debug!(first_seq = batch.first_seq, "changes found no quorum");
+                debug!(first_seq = batch.first_seq, "no leader accepted the proposal in time");
                 self.deliveries.awaited.fail_from(batch.first_seq, ProposeError::NoQuorum);
             }
             ProposalEnd::IncarnationEnded => {
-                debug!(incarnation = batch.incarnation, "incarnation is over");
+                debug!(incarnation = batch.incarnation, "the proposal's incarnation has ended");
                 // The waiters were answered when the incarnation ended, but not those of a batch
                 // that was numbered at that moment.
                 self.deliveries.awaited.fail_all(ProposeError::Timeout);
@@ -244,7 +244,7 @@ impl<P: Propose> ProposeTask<P> {
     /// The leader refused the proposal because its incarnation has ended. Waits until this node's
     /// own log shows that too.
     async fn wait_after_refusal(&mut self, batch: &InFlight) -> ProposalEnd {
-        warn!(incarnation = batch.incarnation, "proposal was refused");
+        warn!(incarnation = batch.incarnation, "the cluster refused a proposal of this node");
         let until = batch.deadline.max(Instant::now() + ATTEMPT_TIMEOUT);
         match tokio::time::timeout_at(until, outcome_in_log(&mut self.registration, batch)).await {
             Ok(end) => end,

@@ -149,7 +149,7 @@ impl Storage {
         let log = path.join(LOG_DIRECTORY);
         let _lock = log::lock(&log).map_err(with_path(&log))?;
         if data == DataState::MayBeTruncated {
-            tracing::warn!("the machine was restarted: this node begins anew");
+            tracing::warn!("deleting the unsynced log after a reboot; this node gets a new id");
             delete_data(path)?;
             return self.store_new_identity(machine);
         }
@@ -221,7 +221,7 @@ fn delete_data(path: &Path) -> io::Result<()> {
 fn sync(path: &Path) -> io::Result<()> {
     for file in files(path)? {
         File::open(&file)?.sync_all()?;
-        let directory = file.parent().expect("it is in a directory");
+        let directory = file.parent().expect("a listed file has a parent directory");
         File::open(directory)?.sync_all()?;
     }
     Ok(())

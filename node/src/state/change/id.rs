@@ -92,7 +92,7 @@ macro_rules! id {
             }
 
             pub fn as_str(&self) -> &str {
-                std::str::from_utf8(&self.0).expect("an id is ASCII, as its constructors see to it")
+                std::str::from_utf8(&self.0).expect("all constructors produce ASCII")
             }
         }
 

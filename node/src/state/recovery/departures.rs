@@ -111,7 +111,7 @@ impl Departures {
     pub(super) fn drop_before(&mut self, end: u64) {
         let gone = end.min(self.end()).saturating_sub(self.first);
         self.first += gone;
-        let gone = usize::try_from(gone).expect("what waits is in memory");
+        let gone = usize::try_from(gone).expect("the count is at most the list's length");
         self.waiting = self.waiting.skip(gone);
     }
 }

@@ -83,7 +83,7 @@ impl State {
         if !self.windows.contains_key(&namespace) {
             self.windows.insert(namespace.clone(), Arc::default());
         }
-        let window = self.windows.get_mut(&namespace).expect("it was there or inserted");
+        let window = self.windows.get_mut(&namespace).expect("a missing key was inserted above");
         let window = Arc::make_mut(window);
         window.terms = terms;
         window.enter(id, kept);

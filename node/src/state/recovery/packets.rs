@@ -265,7 +265,7 @@ impl RecoveryWindow {
                 let channel = PacketChannel { since: place, ..PacketChannel::default() };
                 self.rooms.insert((**room).into(), channel);
             }
-            visit(self.rooms.get_mut(&**room).expect("it was there or inserted"));
+            visit(self.rooms.get_mut(&**room).expect("a missing key was inserted above"));
         }
     }
 
@@ -345,8 +345,8 @@ impl RecoveryWindow {
     }
 
     pub(super) fn packet(&self, number: u64) -> &Arc<KeptPacket> {
-        let at = usize::try_from(number - self.first).expect("a window is in memory");
-        self.packets.get(at).expect("a number that is kept is in the window")
+        let at = usize::try_from(number - self.first).expect("an index of a list fits usize");
+        self.packets.get(at).expect("channels list only packets of the window")
     }
 }
 

@@ -56,7 +56,7 @@ impl State {
             return Outcome::Lost;
         }
         self.sockets.change_owner(&id, context.owner);
-        let window = self.windows.get_mut(&claim.namespace).expect("it was looked at");
+        let window = self.windows.get_mut(&claim.namespace).expect("the window was found above");
         let data = Arc::make_mut(window).attach(&id, claim.key);
         effects.push(self.recovered(context, claim, from, data));
         Outcome::Applied
@@ -71,7 +71,7 @@ impl State {
         data: Option<Arc<str>>,
     ) -> Effect {
         let id = claim.socket.to_bits();
-        let row = self.sockets.get(&id).expect("a socket that is claimed is there");
+        let row = self.sockets.get(&id).expect("`socket_claim` found the socket");
         let window = &self.windows[&row.home.namespace];
         let session = self.sessions.get(&row.session).map(|session| session.value.clone());
         Effect::SocketRecovered {
@@ -86,7 +86,7 @@ impl State {
                 data,
                 backlog: Backlog {
                     window: window.clone(),
-                    kept: window.kept(&id).expect("a socket that is claimed is kept").clone(),
+                    kept: window.kept(&id).expect("the window has the socket").clone(),
                     socket: id,
                     from,
                     session,

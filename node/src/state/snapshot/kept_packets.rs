@@ -54,7 +54,7 @@ impl State {
         for socket in window.sockets {
             let id = bits(&socket.id)?;
             if self.sockets.get(&id).is_none() {
-                return Err(DecodeError::Invalid("packets are kept for no socket"));
+                return Err(DecodeError::Invalid("packets are kept for an unknown socket"));
             }
             restored.enter(id, decode_socket(socket)?);
         }
@@ -99,7 +99,7 @@ fn decode_packet(packet: proto::KeptPacket) -> Result<KeptPacket, DecodeError> {
     let filter = |text: String| {
         let value = serde_json::from_str::<Value>(&text).ok();
         let filter = value.and_then(|value| SessionFilter::try_from(value).ok());
-        filter.ok_or(DecodeError::Invalid("a packet's filter is none"))
+        filter.ok_or(DecodeError::Invalid("a packet's filter is not valid"))
     };
     let target = Target {
         rooms: packet.rooms.into_iter().map(ByteString::from).collect(),

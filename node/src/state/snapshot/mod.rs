@@ -118,7 +118,7 @@ impl State {
         let mut uses = Vec::with_capacity(snapshot.sockets.len());
         for socket in snapshot.sockets {
             let home = usize::try_from(socket.home).ok().and_then(|at| snapshot.homes.get(at));
-            let home = home.ok_or(DecodeError::Invalid("a socket has no home"))?;
+            let home = home.ok_or(DecodeError::Invalid("a socket has no namespace and owner"))?;
             uses.push(state.restore_socket(socket, home)?);
         }
         // Sorted by session, so that each insertion is close to the previous one in memory.
@@ -281,5 +281,5 @@ fn decode_ended(ended: proto::Ended) -> EndedIncarnation {
 }
 
 pub(super) fn bits(bytes: &[u8]) -> Result<[u8; 15], DecodeError> {
-    bytes.try_into().map_err(|_| DecodeError::Invalid("an id has not 15 bytes"))
+    bytes.try_into().map_err(|_| DecodeError::Invalid("an id is not 15 bytes long"))
 }

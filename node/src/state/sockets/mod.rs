@@ -77,7 +77,7 @@ impl SocketTable {
             self.namespaces.insert(namespace.to_owned().into(), Arc::default());
         }
         let (name, row) =
-            self.namespaces.get_key_value_mut(namespace).expect("it was there or inserted");
+            self.namespaces.get_key_value_mut(namespace).expect("a missing key was inserted above");
         let name = name.clone();
         let home = Arc::make_mut(row).add_to_home(name, owner);
         self.rows.insert(id, SocketRow { pid, session, home, rooms: JoinedRooms::default() });

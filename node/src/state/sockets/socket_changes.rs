@@ -61,7 +61,7 @@ impl State {
         if !(self.owns(context, &id) || is_detached) || self.claim_of(&id) != claim {
             return Outcome::UnknownSocket;
         }
-        let row = self.remove_socket(&id).expect("it was just looked at");
+        let row = self.remove_socket(&id).expect("the socket was found above");
         self.leave_session(&row.session, &id, context.stamp_ms);
         let namespace = row.home.namespace.clone();
         effects.push(Effect::SocketGone { namespace, owner: context.owner, socket });

@@ -58,7 +58,7 @@ async fn stay_registered(shared: &RaftShared, mut proposer: LeaderClient) {
         info!(node = shared.me, incarnation, "registered");
         if let Err(error) = note_joined(shared).await {
             // A disk that cannot be written ends consensus, which reports the error.
-            warn!(%error, "could not note that this node has joined");
+            warn!(%error, "could not store in the identity file that this node has joined");
         }
         keep_lease(shared, incarnation, &mut has_been_ready).await;
         warn!(incarnation, "this node was declared dead or missed changes, and registers again");
@@ -118,7 +118,7 @@ async fn register(shared: &RaftShared, proposer: &mut LeaderClient) -> Incarnati
         tokio::select! {
             biased;
             Ok(registration) = registration.wait_for(|registration| registration.live.is_some()) => {
-                return registration.live.expect("it was waited for");
+                return registration.live.expect("`wait_for` has checked the incarnation");
             }
             () = attempt => {}
         }

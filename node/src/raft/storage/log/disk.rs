@@ -66,7 +66,7 @@ impl DiskLog {
             numbers.pop_back();
         }
         if numbers.is_empty() {
-            return Err(damaged("the log is gone"));
+            return Err(damaged("the files of the log are missing"));
         }
         Self::open(directory, sync)
     }

@@ -131,14 +131,14 @@ pub(super) enum ReadResult {
 pub(super) fn read(bytes: &Bytes) -> io::Result<ReadResult> {
     let Some(head) = bytes.get(..HEAD_BYTES) else { return Ok(ReadResult::CutOff) };
     let word = |at: usize| {
-        u32::from_le_bytes(head[at..at + 4].try_into().expect("four bytes are four bytes"))
+        u32::from_le_bytes(head[at..at + 4].try_into().expect("the range has four bytes"))
     };
     if crc32fast::hash(&head[..4]) != word(4) {
         // A file system may extend a file with zeros before it writes the data.
         if bytes.iter().all(|byte| *byte == 0) {
             return Ok(ReadResult::CutOff);
         }
-        return Err(damaged("a record's length"));
+        return Err(damaged("the length of a record has a wrong checksum"));
     }
     let end = HEAD_BYTES + word(0) as usize;
     if bytes.len() < end {
@@ -146,7 +146,7 @@ pub(super) fn read(bytes: &Bytes) -> io::Result<ReadResult> {
     }
     let body = bytes.slice(HEAD_BYTES..end);
     if crc32fast::hash(&body) != word(8) {
-        return Err(damaged("a record"));
+        return Err(damaged("a record has a wrong checksum"));
     }
     Ok(ReadResult::Record(parse(body)?, end))
 }
@@ -182,9 +182,9 @@ struct FieldReader(Bytes);
 impl FieldReader {
     fn take<const N: usize>(&mut self) -> io::Result<[u8; N]> {
         if self.0.len() < N {
-            return Err(damaged("the fields of a record"));
+            return Err(damaged("a record is too short for its fields"));
         }
-        Ok(self.0.split_to(N)[..].try_into().expect("so many were split off"))
+        Ok(self.0.split_to(N)[..].try_into().expect("the slice has N bytes"))
     }
 
     fn byte(&mut self) -> io::Result<u8> {
@@ -202,7 +202,7 @@ impl FieldReader {
     }
 
     fn some_id(&mut self) -> io::Result<LogId> {
-        self.id()?.ok_or_else(|| damaged("a log id"))
+        self.id()?.ok_or_else(|| damaged("a record has no log id"))
     }
 
     fn vote(&mut self) -> io::Result<Vote> {
@@ -220,7 +220,7 @@ impl FieldReader {
                 let message = proto::Membership::decode(self.0).map_err(damaged)?;
                 EntryPayload::Membership(membership_from_wire(message).map_err(damaged)?)
             }
-            _ => return Err(damaged("a record without a kind")),
+            _ => return Err(damaged("a record has no kind")),
         })
     }
 }

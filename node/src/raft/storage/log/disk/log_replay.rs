@@ -48,7 +48,7 @@ impl OpenLog {
             return Err(of_later_version(format_args!("a file of format {format}")));
         }
         if !bytes.starts_with(MAGIC) {
-            return Err(damaged("a file of the log does not begin as one"));
+            return Err(damaged("a file of the log has wrong magic bytes"));
         }
         let mut at = MAGIC.len();
         while at < bytes.len() {
@@ -61,8 +61,8 @@ impl OpenLog {
                         return Err(damaged("a file of the log does not follow the one before"));
                     }
                 }
-                Record::State(_) => return Err(damaged("a file's head in its middle")),
-                _ if begins => return Err(damaged("a file of the log without its head")),
+                Record::State(_) => return Err(damaged("a file of the log has a second head")),
+                _ if begins => return Err(damaged("a file of the log has no head")),
                 Record::Entry(entry) => {
                     self.add(entry, number, at as u64, len)?;
                     self.evict(number);

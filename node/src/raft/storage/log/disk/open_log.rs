@@ -77,7 +77,7 @@ impl OpenLog {
             create_first_file(directory)?;
             numbers.push_back(0);
         }
-        let open = *numbers.back().expect("there is one, or one was added");
+        let open = *numbers.back().expect("a log has at least one file");
         let files = LogFiles::open(directory, open, sync)?;
         let mut log = Self {
             directory: directory.to_owned(),
@@ -122,12 +122,12 @@ impl OpenLog {
         if reader.as_ref().is_none_or(|(number, _)| *number != row.file) {
             *reader = Some((row.file, File::open(path_of(directory, row.file))?));
         }
-        let (_, file) = reader.as_ref().expect("it was just opened");
+        let (_, file) = reader.as_ref().expect("the file was opened above");
         let mut bytes = vec![0; row.bytes];
         file.read_exact_at(&mut bytes, row.at)?;
         match record::read(&bytes.into())? {
             ReadResult::Record(Record::Entry(entry), _) if entry.log_id == row.id => Ok(entry),
-            _ => Err(damaged("another record where an entry was")),
+            _ => Err(damaged("an entry is no longer at its offset in the file")),
         }
     }
 
@@ -148,7 +148,7 @@ impl OpenLog {
             let (file, at) = (self.open_number(), self.open_bytes);
             let record = Record::Entry(entry);
             let len = self.put(&record);
-            let Record::Entry(entry) = record else { unreachable!("it was just made one") };
+            let Record::Entry(entry) = record else { unreachable!("the record is an entry") };
             self.add(entry, file, at, len)?;
         }
         self.writer.write(&mut self.buffer, WriteWaiter::Entries(callback))?;
