@@ -74,7 +74,7 @@ impl Backbone {
         });
     }
 
-    /// Keeps the links to other nodes in step with the agreed list of nodes.
+    /// Keeps the links to other nodes in step with the replicated list of nodes.
     async fn watch_peers(self) {
         let (mut members, mut status) = (self.raft.peers(), self.raft.status());
         let mut known: Vec<Member> = Vec::new();

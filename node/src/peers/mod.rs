@@ -37,7 +37,7 @@ use crate::net::Dialer;
 use crate::state::{Incarnation, NodeId};
 
 /// The version of the messages in a stream. A node accepts its own version and all earlier ones.
-/// Commit `c4527106` accepts only version 1. A new kind of message needs no new version, because
+/// Version 0.1.0 accepts only version 1. A new kind of message needs no new version, because
 /// nodes ignore the kinds that they do not know.
 const VERSION: u32 = 1;
 

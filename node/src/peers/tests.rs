@@ -20,7 +20,7 @@ use crate::socketio::Payload;
 use crate::state::Target;
 
 const CLUSTER: u64 = 0xc1;
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The addresses of the nodes in a test. A node that restarts gets another port.
 #[derive(Clone, Default)]
@@ -82,14 +82,14 @@ impl Node {
         self.shutdown.cancel();
         self.tasks.close();
         drop(self.inbound);
-        timeout(PATIENCE, self.tasks.wait()).await.expect("all tasks end");
+        timeout(WAIT_TIMEOUT, self.tasks.wait()).await.expect("all tasks end");
     }
 
     /// Receives `count` messages made by `numbered`, and returns their numbers.
     async fn requests(&mut self, count: usize) -> Vec<u64> {
         let mut requests = Vec::new();
         while requests.len() < count {
-            let batch = timeout(PATIENCE, self.inbound.recv()).await;
+            let batch = timeout(WAIT_TIMEOUT, self.inbound.recv()).await;
             let batch = batch.unwrap_or_else(|_| panic!("only {} came", requests.len())).unwrap();
             requests.extend(batch.iter().map(|inbound| match inbound.message {
                 Message::AckCount { request, .. } => request,
@@ -109,7 +109,7 @@ fn numbered(request: u64) -> Message {
 }
 
 async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let waited = timeout(PATIENCE, async {
+    let waited = timeout(WAIT_TIMEOUT, async {
         while !condition() {
             sleep(Duration::from_millis(1)).await;
         }
@@ -139,7 +139,7 @@ async fn messages_arrive_in_order_both_ways_and_in_batches() {
     let mut batches = 0;
     let mut came = Vec::new();
     while came.len() < 5_000 {
-        let batch = timeout(PATIENCE, bob.inbound.recv()).await.unwrap().unwrap();
+        let batch = timeout(WAIT_TIMEOUT, bob.inbound.recv()).await.unwrap().unwrap();
         assert!(batch.iter().all(|inbound| inbound.from == 1));
         batches += 1;
         came.extend(batch.into_iter().map(|inbound| inbound.message));
@@ -168,7 +168,7 @@ async fn broadcast_arrives_as_it_was_sent() {
         uncompressed: false,
     });
     ann.peers.send(2, broadcast.clone()).unwrap();
-    let came = timeout(PATIENCE, bob.inbound.recv()).await.unwrap().unwrap();
+    let came = timeout(WAIT_TIMEOUT, bob.inbound.recv()).await.unwrap().unwrap();
     assert_eq!(came, [Inbound { from: 1, message: broadcast }]);
     ann.stop().await;
     bob.stop().await;
@@ -199,7 +199,7 @@ async fn slow_peer_fills_its_queue_and_senders_do_not_wait() {
     // messages again.
     let mut came = 0;
     while came < sent {
-        for inbound in timeout(PATIENCE, bob.inbound.recv()).await.unwrap().unwrap() {
+        for inbound in timeout(WAIT_TIMEOUT, bob.inbound.recv()).await.unwrap().unwrap() {
             let Message::Ack { request, .. } = inbound.message else { panic!("an ack was sent") };
             assert_eq!(request, came);
             came += 1;
@@ -261,7 +261,7 @@ async fn queued_messages_survive_a_broken_stream() {
     ann.peers.send(2, numbered(0)).unwrap();
     // The first streams are cut as soon as they are opened.
     for _ in 0..2 {
-        drop(timeout(PATIENCE, broken.accept()).await.unwrap().unwrap());
+        drop(timeout(WAIT_TIMEOUT, broken.accept()).await.unwrap().unwrap());
     }
     let mut bob = Node::start(&network, 2, 11).await;
     drop(broken);
@@ -374,7 +374,7 @@ async fn garbage_on_the_port_does_not_affect_other_connections() {
         stream.shutdown().await.unwrap();
         let mut answer = Vec::new();
         // The node may also reset the connection instead of closing it.
-        let _ = timeout(PATIENCE, stream.read_to_end(&mut answer)).await.expect("it is closed");
+        let _ = timeout(WAIT_TIMEOUT, stream.read_to_end(&mut answer)).await.expect("it is closed");
     }
     ann.peers.send(2, numbered(1)).unwrap();
     assert_eq!(bob.requests(1).await, [1]);
@@ -388,7 +388,7 @@ async fn newer_stream_of_a_peer_ends_the_older_one() {
     let bob = Node::start(&network, 2, 11).await;
     let mut older = talk(&network, hello()).await.unwrap();
     let _newer = talk(&network, proto::Hello { from_incarnation: 12, ..hello() }).await.unwrap();
-    let ended = timeout(PATIENCE, older.message()).await.expect("the older stream ends");
+    let ended = timeout(WAIT_TIMEOUT, older.message()).await.expect("the older stream ends");
     assert_eq!(ended.unwrap_err().code(), Code::Unavailable);
     let late = talk(&network, hello()).await.unwrap_err();
     assert_eq!(late.message(), "a later incarnation is connected");
@@ -428,5 +428,5 @@ async fn call(
 ) -> Result<Result<Option<proto::Nothing>, Status>, Status> {
     let channel = network.dialer().channel("node2:1").unwrap();
     let answer = PeersClient::new(channel).talk(stream::iter(frames)).await?;
-    Ok(timeout(PATIENCE, answer.into_inner().message()).await.expect("the stream ends"))
+    Ok(timeout(WAIT_TIMEOUT, answer.into_inner().message()).await.expect("the stream ends"))
 }

@@ -1,6 +1,6 @@
 //! Replicates the state of the cluster with raft, and gives all broadcasts one order.
 //!
-//! A change takes this way:
+//! A change takes this path:
 //!
 //! 1. `proposals` queues it ([`ProposalQueue`]), and sends it to the leader together with others.
 //! 2. The leader writes it to the log, and replicates it (`network`, `storage`).
@@ -156,7 +156,7 @@ impl Raft {
         self.shared.deliveries.peers.subscribe()
     }
 
-    /// Changes when there are more [ended sockets](State::departed) that an application must be
+    /// Changes when there are more [departed sockets](State::departed) that an application must be
     /// told of.
     pub fn departures(&self) -> watch::Receiver<u64> {
         self.shared.deliveries.departures.subscribe()

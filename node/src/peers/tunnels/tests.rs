@@ -16,7 +16,7 @@ use crate::net::{self, Dialer};
 const CLUSTER: u64 = 0xc1;
 const OWNER: NodeId = 2;
 const INCARNATION: u64 = 20;
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Node {
     address: SocketAddr,
@@ -49,14 +49,14 @@ impl Node {
     }
 
     async fn accept(&self) -> Accepted {
-        let accepted = timeout(PATIENCE, self.tunnels.accept()).await;
+        let accepted = timeout(WAIT_TIMEOUT, self.tunnels.accept()).await;
         accepted.expect("a tunnel should come").expect("the node takes tunnels")
     }
 
     async fn stop(self) {
         self.shutdown.cancel();
         self.tasks.close();
-        timeout(PATIENCE, self.tasks.wait()).await.expect("all tasks end");
+        timeout(WAIT_TIMEOUT, self.tasks.wait()).await.expect("all tasks end");
     }
 }
 
@@ -80,12 +80,12 @@ async fn pair() -> (Node, Node, Tunnel, Tunnel) {
 
 async fn read(tunnel: &mut Tunnel, len: usize) -> Vec<u8> {
     let mut bytes = vec![0; len];
-    timeout(PATIENCE, tunnel.read_exact(&mut bytes)).await.expect("bytes should come").unwrap();
+    timeout(WAIT_TIMEOUT, tunnel.read_exact(&mut bytes)).await.expect("bytes should come").unwrap();
     bytes
 }
 
 async fn read_end(tunnel: &mut Tunnel) -> std::io::Result<usize> {
-    timeout(PATIENCE, tunnel.read(&mut [0; 64])).await.expect("an end should come")
+    timeout(WAIT_TIMEOUT, tunnel.read(&mut [0; 64])).await.expect("an end should come")
 }
 
 async fn until(what: &str, condition: impl Fn() -> bool) {
@@ -94,7 +94,7 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("never: {what}"));
+    timeout(WAIT_TIMEOUT, wait).await.unwrap_or_else(|_| panic!("never: {what}"));
 }
 
 #[tokio::test]
@@ -140,7 +140,7 @@ async fn tunnel_that_is_not_read_takes_few_bytes_and_does_not_block_others() {
     assert_eq!(read(&mut other, 7).await, b"through");
 
     read(&mut near, taken).await;
-    let written = timeout(PATIENCE, far.write(&chunk)).await;
+    let written = timeout(WAIT_TIMEOUT, far.write(&chunk)).await;
     written.expect("there is room again").unwrap();
     entry.stop().await;
     owner.stop().await;
@@ -192,7 +192,7 @@ async fn unknown_owners_are_distinguished_from_unreachable_ones() {
     // answers.
     let halted = TcpListener::bind("127.0.0.1:0").await.unwrap();
     entry.knows(INCARNATION + 2, halted.local_addr().unwrap());
-    let asked = timeout(PATIENCE, entry.tunnels.open(sid(), client())).await;
+    let asked = timeout(WAIT_TIMEOUT, entry.tunnels.open(sid(), client())).await;
     assert!(matches!(asked.unwrap(), Err(OpenError::Unreachable(_))));
     assert_eq!(entry.tunnels.opened(), 0);
     entry.stop().await;

@@ -55,9 +55,8 @@ struct LogLength {
 #[derive(Clone, Copy, Debug)]
 struct SnapshotThreshold {
     entries: u64,
-    /// Which part of the limits counts, in 1,024ths: from three quarters to all. Each node draws
-    /// this anew for each snapshot, so that nodes with the same log take their snapshots at
-    /// different times.
+    /// Scales the limits by `parts / 1024`, from 0.75 to 1. Each node draws a new random value for
+    /// each snapshot, so that nodes with the same log take their snapshots at different times.
     parts: u64,
 }
 
@@ -95,7 +94,7 @@ impl Compaction {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut threshold = SnapshotThreshold::draw(self.interval);
         let mut snapshot = None;
-        // `length` has the entries after the snapshot, up to before `counted`.
+        // `length` covers the entries after the snapshot whose index is below `counted`.
         let (mut length, mut counted) = (LogLength::default(), 0);
         loop {
             ticks.tick().await;

@@ -1,5 +1,5 @@
 //! Hands the results of applied changes to this process: effects to its namespaces, answers to its
-//! proposals, and its own standing in the cluster.
+//! proposals, and its own registration.
 
 use std::mem;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -41,7 +41,7 @@ impl NamespaceQueue {
     }
 }
 
-/// A node of the cluster, as the agreed state has it.
+/// A node of the cluster, as the replicated state has it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Peer {
     pub owner: Owner,
@@ -67,7 +67,7 @@ pub(crate) struct Deliveries {
     /// The hasher has a fixed seed, because a simulation must repeat the order in which the
     /// namespaces are told.
     queues: Mutex<HashMap<Namespace, NamespaceQueue, FixedState>>,
-    /// How many sockets have ever waited for the orphaned-socket hook.
+    /// How many departed sockets the state has ever listed.
     pub(crate) departures: watch::Sender<u64>,
     /// Why an entry could not be applied. This ends consensus, and openraft may only report a
     /// consequence of it.
@@ -160,14 +160,15 @@ impl Deliveries {
             let Change::Packet(packet) = change else { continue };
             let Some(queue) = self.queue(&packet.namespace) else { continue };
             let effect = Effect::Packet(packet.clone(), origin);
-            // A full queue drops the packet. That is a bug as well.
+            // A full queue drops the packet, which is acceptable for a planted bug.
             let news = DeliveryEvent::Applied(LogPosition::default(), effect);
             let _ =
                 queue.sender.try_send(queue.counted_batch(vec![Delivery { news, waiter: None }]));
         }
     }
 
-    /// This process no longer knows its standing in the agreed state, so it must register again.
+    /// Clears the registration, so that this process registers again. Called when it cannot tell
+    /// whether its incarnation is still alive.
     pub(crate) fn register_again(&self) {
         self.registration.send_replace(OwnRegistration::default());
         self.awaited.fail_all(ProposeError::Timeout);
@@ -192,7 +193,7 @@ impl Deliveries {
         }
     }
 
-    /// Must be called after a snapshot has replaced the state. The effects of the entries between
+    /// Must be called after a snapshot has replaced the state. The effects of the skipped entries
     /// were not delivered.
     pub(crate) async fn snapshot_installed(&self, state: &State) {
         self.publish_peers(state);

@@ -168,8 +168,8 @@ impl EffectBatch {
         }
         if self.registration_changed {
             deliveries.registration.send_if_modified(|registration| {
-                // This process may have lost track since the batch began. Only a new registration
-                // ends that.
+                // `register_again` may have cleared the value since the batch began. Then only a
+                // new incarnation may replace it.
                 if registration.live.is_none() && self.registration.live == self.began_live {
                     return false;
                 }

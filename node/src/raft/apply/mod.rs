@@ -1,4 +1,4 @@
-//! Applies committed entries to the agreed state, and hands their effects to this process.
+//! Applies committed entries to the replicated state, and hands their effects to this process.
 
 pub(super) mod awaited;
 pub(super) mod compaction;

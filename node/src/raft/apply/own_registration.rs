@@ -11,11 +11,11 @@
 
 use crate::state::Incarnation;
 
-/// This process in the agreed state, as its own applied changes show it.
+/// This process in the replicated state, as its own applied changes show it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct OwnRegistration {
     /// The live incarnation of this process. `None` before it has registered, and after it was
-    /// declared dead or lost track.
+    /// declared dead, skipped entries with a snapshot, or called `register_again`.
     pub(crate) live: Option<Incarnation>,
     /// The sequence number of the last change of this incarnation that was applied.
     pub(crate) last_seq: u64,

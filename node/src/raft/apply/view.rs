@@ -1,4 +1,4 @@
-//! The agreed state: one task changes it, and all others read it.
+//! The replicated state: one task changes it, and all others read it.
 //!
 //! The state is behind a lock, which is held while one entry is applied. Readers get a copy that
 //! shares all rows with the state. So a reader waits for one entry at most: some microseconds, or

@@ -26,7 +26,7 @@ pub(crate) struct ClusterClock {
     /// How far `steady` is ahead of the cluster's time.
     ahead_ms: AtomicI64,
     is_known: AtomicBool,
-    /// Whether the log says that the system clock differs from the cluster's time.
+    /// Whether this node has warned that the system clock differs from the cluster's time.
     difference_logged: AtomicBool,
 }
 

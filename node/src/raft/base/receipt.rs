@@ -15,7 +15,7 @@ use tracing::error;
 
 use crate::state::Outcome;
 
-/// Why a change was not agreed, or may not have been.
+/// Why a change was not applied, or may not have been.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// The change will never be applied. The causes:
@@ -76,12 +76,12 @@ impl Receipt {
         Self(ReceiptState::Answered(Err(error)))
     }
 
-    /// For an operation that needed no agreement.
+    /// For an operation that needed no consensus.
     pub fn done() -> Self {
         Self(ReceiptState::Answered(Ok(Outcome::Applied)))
     }
 
-    /// For an operation that needed no agreement, and gave clients something to read. Awaiting it
+    /// For an operation that needed no consensus, and gave clients something to read. Awaiting it
     /// uses tokio's cooperative budget. So a task that awaits many of these yields now and then,
     /// and the tasks that write to the clients can run.
     pub fn at_once() -> Self {
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn receipts_without_agreement_use_the_cooperative_budget() {
+    async fn receipts_without_consensus_use_the_cooperative_budget() {
         let ready = poll_fn(|context| {
             let mut poll = || Pin::new(&mut Receipt::at_once()).poll(context).is_ready();
             Poll::Ready((0..1_000).take_while(|_| poll()).count())

@@ -48,7 +48,8 @@ impl fmt::Display for EncodedProposal {
 /// when it applies them itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ProposalResult {
-    /// Nothing was applied, because the proposer's incarnation is not alive.
+    /// Nothing was applied, because the proposer's incarnation is not alive, or its sequence
+    /// numbers have a gap.
     pub(crate) refused: bool,
 }
 

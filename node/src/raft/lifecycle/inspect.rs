@@ -14,8 +14,8 @@ use crate::raft::storage::log::LogStore;
 use crate::raft::storage::snapshot_files::decode_state;
 use crate::state::State;
 
-/// The agreed state in `data_dir`: the newest snapshot, and the later entries that the log knows to
-/// be committed. A running node may know more, and keeps its data locked.
+/// The replicated state in `data_dir`: the newest snapshot, and the later entries that the log
+/// knows to be committed. A running node may know more, and keeps its data locked.
 pub async fn inspect(data_dir: &Path) -> Result<State, StartError> {
     Ok(read(data_dir, Entries::Committed).await?.state)
 }

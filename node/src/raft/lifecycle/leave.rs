@@ -20,7 +20,7 @@ use crate::state::{Change, NodeId, NodeStatus};
 /// How long a draining node waits for each step that needs other nodes.
 const DRAIN_STEP: Duration = Duration::from_secs(2);
 
-/// Time between two questions whether this node still votes.
+/// Time between two checks whether this node still votes.
 const VOTE_PAUSE: Duration = Duration::from_millis(50);
 
 impl Raft {

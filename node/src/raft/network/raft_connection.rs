@@ -31,7 +31,7 @@ use crate::state::NodeId;
 const SETUP_PAUSE: Duration = Duration::from_millis(50);
 
 /// A follower replies to entries after it has stored them. This is longer than a sync takes on any
-/// disk that a cluster can live with. HTTP/2 pings detect dead connections earlier.
+/// usable disk. HTTP/2 pings detect dead connections earlier.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
 const SNAPSHOT_CHUNK: usize = 1 << 20;

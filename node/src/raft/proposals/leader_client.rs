@@ -52,9 +52,9 @@ pub(crate) trait Propose: Send + 'static {
 
     /// Makes one attempt to propose `changes` changes, until `until` at the latest.
     ///
-    /// If another node leads, this does not return when the changes are applied: this node's own
-    /// log shows that. If the future is dropped, the outcome is unknown. `again`: an earlier
-    /// attempt may have reached a log.
+    /// A remote leader replies only to a proposal that was not applied. After a success the future
+    /// stays pending until `until`, so the caller must also watch this node's log. If the future is
+    /// dropped, the outcome is unknown. `again`: an earlier attempt may have reached a log.
     fn propose(
         &mut self,
         proposal: Bytes,
@@ -131,7 +131,7 @@ impl LeaderClient {
         leader: NodeId,
         member: &MemberInfo,
     ) -> Result<ProposalStream, AttemptError> {
-        // Room for the proposal in flight, and for some whose attempt was dropped.
+        // Capacity for the proposal in flight, and for some whose attempt was dropped.
         let (requests, receiver) = mpsc::channel(16);
         let opened = async {
             let mut client =

@@ -28,7 +28,8 @@ pub(crate) use queue_contents::QueueLimits;
 
 pub(crate) use task::ProposeTask;
 
-/// What this node wants to propose. Changes are proposed in the order in which they were added.
+/// The changes that this node wants to propose. Changes are proposed in the order in which they
+/// were added.
 ///
 /// Adding a change never waits. The queue refuses a change with `Overloaded` if it exceeds the
 /// limits (`QueueLimits`), and with `NoQuorum` if it could not be sent within the timeout.

@@ -19,7 +19,7 @@ const MAX_BATCH_BYTES: usize = 900 << 10;
 /// `withdraw` searches only this many changes, the newest ones.
 const MAX_WITHDRAW_SCAN: usize = 512;
 
-/// The most that a change without its texts takes in the queue and in a log entry.
+/// The maximum size of a change without its texts, in the queue and in a log entry.
 const CHANGE_BYTES: usize = 96;
 
 /// Changes in the order of their arrival. Callers that propose share it with the `ProposeTask`.

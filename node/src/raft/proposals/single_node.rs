@@ -1,6 +1,6 @@
 //! Decides whether a single node may deliver a packet without the log.
 //!
-//! A node that is a cluster by itself needs no agreement about the order of packets. It delivers a
+//! A node that is a cluster by itself needs no consensus on the order of packets. It delivers a
 //! packet in the thread of the caller that emits it, and writes no log entry. The packet still has
 //! the guarantees of the log:
 //!

@@ -58,12 +58,12 @@ struct World {
 }
 
 #[derive(Clone)]
-struct Fake {
+struct FakeLeader {
     world: Arc<Mutex<World>>,
     deliveries: Arc<Deliveries>,
 }
 
-impl Fake {
+impl FakeLeader {
     fn apply(&self, world: &mut World) {
         while let Some(proposal) = world.unapplied.pop_front() {
             let index = world.state.index() + 1;
@@ -90,7 +90,7 @@ impl Fake {
     }
 }
 
-impl Propose for Fake {
+impl Propose for FakeLeader {
     fn destination(&self) -> Destination {
         self.world.lock().unwrap().destination
     }
@@ -134,13 +134,13 @@ impl Propose for Fake {
     }
 }
 
-struct Bench {
+struct Fixture {
     proposals: ProposalQueue,
-    fake: Fake,
+    fake: FakeLeader,
     stop: CancellationToken,
 }
 
-impl Drop for Bench {
+impl Drop for Fixture {
     fn drop(&mut self) {
         self.stop.cancel();
     }
@@ -150,11 +150,11 @@ fn limits() -> QueueLimits {
     QueueLimits { changes: 10_000, bytes: 4 << 20, timeout: Duration::from_secs(5) }
 }
 
-fn bench(plan: &[Leader], otherwise: Leader) -> Bench {
+fn bench(plan: &[Leader], otherwise: Leader) -> Fixture {
     bench_with(plan, otherwise, limits())
 }
 
-fn bench_with(plan: &[Leader], otherwise: Leader, limits: QueueLimits) -> Bench {
+fn bench_with(plan: &[Leader], otherwise: Leader, limits: QueueLimits) -> Fixture {
     let deliveries = Arc::new(Deliveries::new(ME));
     let mut state = State::default();
     let up = crate::state::NodeUp {
@@ -178,7 +178,7 @@ fn bench_with(plan: &[Leader], otherwise: Leader, limits: QueueLimits) -> Bench 
         unapplied: VecDeque::new(),
         destination: Destination::SingleLog,
     };
-    let fake = Fake { world: Arc::new(Mutex::new(world)), deliveries: deliveries.clone() };
+    let fake = FakeLeader { world: Arc::new(Mutex::new(world)), deliveries: deliveries.clone() };
     let proposals = ProposalQueue::new(limits, AgreedLevel::default());
     deliveries.registration.send_replace(OwnRegistration { live: Some(INCARNATION), last_seq: 0 });
     proposals.open();
@@ -187,7 +187,7 @@ fn bench_with(plan: &[Leader], otherwise: Leader, limits: QueueLimits) -> Bench 
     let task = ProposeTask::new(ME, &proposals, deliveries, batcher, fake.clone(), Arc::new(|| 0));
     let tasks = tokio_util::task::TaskTracker::new();
     tasks.spawn(task.run(stop.clone()));
-    Bench { proposals, fake, stop }
+    Fixture { proposals, fake, stop }
 }
 
 fn change(number: u64) -> Change {
@@ -198,7 +198,7 @@ fn changes(range: std::ops::Range<u64>) -> Vec<Change> {
     range.map(change).collect()
 }
 
-impl Bench {
+impl Fixture {
     fn world(&self) -> MutexGuard<'_, World> {
         self.fake.world.lock().unwrap()
     }

@@ -120,7 +120,7 @@ impl Storage {
         }
     }
 
-    /// The stored identity, or a new one, which is stored at once.
+    /// Loads the identity, or creates and stores a new one. This may delete the log.
     ///
     /// If the machine was restarted and the log was not synced, the end of the log may be lost, and
     /// votes with it. The node must not take part under its old id then. It deletes its data and

@@ -1,4 +1,4 @@
-//! Stores snapshots of the agreed state. A file is complete, or it does not exist.
+//! Stores snapshots of the replicated state. A file is complete, or it does not exist.
 //!
 //! Snapshots are encoded, decoded and written on other threads than consensus, which must answer
 //! heartbeats and renew the lease.
@@ -17,7 +17,7 @@ use crate::raft::base::types::{Snapshot, SnapshotMeta};
 use crate::raft::network::wire::{meta_from_wire, meta_to_wire};
 use crate::state::{DecodeError, State};
 
-/// Where snapshots are stored. Clones share the place.
+/// Where snapshots are stored. Clones use the same storage.
 #[derive(Clone, Debug)]
 pub(crate) enum Snapshots {
     Directory(PathBuf),
@@ -48,8 +48,8 @@ impl Snapshots {
         self.store_as(snapshot, "").await
     }
 
-    /// Stores a snapshot that this node took. Its entries must be durable in this node's own log,
-    /// or must have been.
+    /// Stores a snapshot that this node took. This node's log must have synced the snapshot's
+    /// entries before.
     pub(crate) async fn store_own(&self, snapshot: Snapshot) -> io::Result<()> {
         self.store_as(snapshot, OWN).await
     }
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn own_snapshots_are_told_from_those_of_leaders() {
+    async fn own_snapshots_are_distinguished_from_those_of_leaders() {
         let directory = tempfile::tempdir().unwrap();
         let snapshots = Snapshots::open(directory.path()).unwrap();
         assert_eq!(snapshots.newest_own().unwrap(), None);
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn snapshot_of_a_later_version_is_named_and_not_called_damaged() {
+    async fn snapshot_of_a_later_version_is_reported_as_unsupported() {
         let directory = tempfile::tempdir().unwrap();
         let snapshots = Snapshots::open(directory.path()).unwrap();
         snapshots.store(snapshot(5)).await.unwrap();
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn unfinished_file_is_no_snapshot() {
+    async fn unfinished_snapshot_file_is_ignored() {
         let directory = tempfile::tempdir().unwrap();
         let snapshots = Snapshots::open(directory.path()).unwrap();
         fs::write(directory.path().join("00000000000000000009-1.tmp"), b"half").unwrap();

@@ -9,7 +9,7 @@ use crate::raft::Role;
 use crate::state::{Outcome, SocketId};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_node_agrees_with_itself() {
+async fn single_node_commits_its_changes() {
     let mut machines = Machines::new(1, 1).await;
     let nodes = machines.start_all().await;
     let deliveries = ReceivedPackets::of(&nodes[0]);

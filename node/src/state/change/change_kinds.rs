@@ -30,15 +30,16 @@ impl Change {
         "drop_ended_sockets",
     ];
 
-    /// The number of kinds that commit `c4527106` knows. Its snapshots contain exactly this number
+    /// The number of kinds that version 0.1.0 knows. Its snapshots contain exactly this number
     /// of counters.
     pub(in crate::state) const KINDS_OF_FIRST_LEVEL: usize = 20;
 
     /// The index of [`NodeUp`](Self::NodeUp) in [`KINDS`](Self::KINDS).
     pub(in crate::state) const NODE_UP_KIND: usize = 0;
 
-    /// Whether the time to apply this change can grow with the number of sockets or kept packets.
-    /// Such a change is applied to a copy of the state, so that readers do not wait for it.
+    /// Whether this change may visit all sockets of a node or namespace, or thousands of kept
+    /// packets. Its whole log entry is then applied to a copy of the state, so that readers do not
+    /// wait for it.
     pub fn is_wide(&self) -> bool {
         match self {
             Self::NodeUp(_)

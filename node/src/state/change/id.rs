@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn other_text_is_no_id() {
+    fn malformed_id_is_refused() {
         assert_eq!("room".parse::<SocketId>(), Err(InvalidId));
         assert_eq!("aaaaaaaaaaaaaaaaaaa/".parse::<SocketId>(), Err(InvalidId));
     }

@@ -43,7 +43,8 @@ pub struct Proposal {
     /// 0 while the node registers. Such a proposal contains only one [`Change::NodeUp`].
     pub incarnation: Incarnation,
     pub first_seq: u64,
-    /// Milliseconds since the Unix epoch, by the proposer's clock. The state reads no other clock.
+    /// Milliseconds since the Unix epoch, in the cluster's time as the proposer knew it. The state
+    /// reads no other clock.
     pub stamp_ms: u64,
     pub changes: Vec<Change>,
 }
@@ -143,10 +144,11 @@ pub enum Change {
     WindowExpired {
         namespace: Namespace,
     },
-    /// The proposer's application has a hook for [sockets](super::Departed) that end while none of
-    /// their own handlers can run.
+    /// The proposer's application has a hook for [departed sockets](super::Departed). Their own
+    /// handlers cannot run, because they end without their owner.
     HearDeparted,
-    /// The hook has run for all such sockets with numbers below `end`.
+    /// Removes the departed sockets with numbers below `end` from the list. Either the hook has run
+    /// for them, or the leader has found them expired.
     DepartedTold {
         end: u64,
     },
@@ -163,7 +165,8 @@ pub enum Change {
 /// What a node tells the cluster about itself when it registers.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeUp {
-    /// A random number, drawn at process start. The state recognizes a repeated registration by it.
+    /// A random number, drawn for each new registration. The state recognizes a repeated
+    /// registration by it.
     pub boot: u64,
     /// The node's name from its settings.
     pub name: ByteString,

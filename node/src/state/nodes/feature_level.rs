@@ -12,7 +12,7 @@ use std::fmt;
 pub struct FeatureLevel(u32);
 
 impl FeatureLevel {
-    /// Commit `c4527106`, which does not know feature levels.
+    /// Version 0.1.0, which does not know feature levels.
     pub const FIRST: Self = Self(1);
 
     /// Adds [`Change::RaiseFeatureLevel`](crate::state::Change::RaiseFeatureLevel) and snapshots of

@@ -139,9 +139,9 @@ fn deep_copy(up: &NodeUp) -> NodeUp {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct EndedIncarnation {
     pub(super) owner: Owner,
-    /// The end of the incarnation, by the clock of the node that proposed it.
+    /// When the incarnation ended, in the cluster's time.
     pub(super) stamp_ms: u64,
-    /// Whether any application had a hook for orphaned sockets when the incarnation ended. If so,
+    /// Whether any application had a hook for departed sockets when the incarnation ended. If so,
     /// the hook runs for these sockets.
     pub(super) had_listener: bool,
 }

@@ -88,6 +88,6 @@ impl State {
     }
 }
 
-/// The leader removes sockets from the list after this time (one hour). No application with a hook
-/// has been running for so long.
+/// The leader removes sockets from the list after this time (one hour). A socket stays that long
+/// only if no node runs the hook and confirms it.
 const KEPT_MS: u64 = 3_600_000;

@@ -1,4 +1,4 @@
-//! Keeps sockets that ended without their handlers, until an application has been told.
+//! Lists *departed* sockets, which ended without their owner, until an application has been told.
 //!
 //! A socket's own node normally tells the socket's handlers about its end. Nobody can do this if
 //! the node is dead or if the socket was detached. An application can register a hook for such
@@ -32,7 +32,7 @@ pub enum Departure {
     Disconnected,
 }
 
-/// A socket that ended without its handlers, as it was at its end.
+/// A socket that ended without its owner, as it was at its end.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Departed {
     pub socket: SocketId,

@@ -242,8 +242,8 @@ impl State {
         }
     }
 
-    /// Removes packets and detached sockets that are older than the window. The proposer is the
-    /// leader, and its clock decides.
+    /// Removes packets and detached sockets that are older than the window. The timestamp of the
+    /// leader's proposal decides.
     pub(super) fn window_expired(
         &mut self,
         context: ChangeContext,

@@ -38,8 +38,8 @@ pub(in crate::state) struct RecoveryWindow {
     detached: OrdSet<(u64, SocketBits)>,
     /// The total size of `socket.data` of the detached sockets.
     data_bytes: u64,
-    /// The latest time that the window has seen. Proposers' clocks differ, but the window's time
-    /// never goes back.
+    /// The latest time that the window has seen. Timestamps of different proposers can be out of
+    /// order, but the window's time never goes back.
     latest_ms: u64,
 }
 

@@ -15,7 +15,7 @@ use crate::state::change::target::SessionFilter;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SessionKeys(Arc<[Box<str>]>);
 
-/// An indexed key, by its place in [`SessionKeys`], with one scalar value. The index maps it to all
+/// An indexed key, by its index in [`SessionKeys`], with one scalar value. The index maps it to all
 /// sessions with this value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IndexEntry {
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn sessions_are_found_by_what_they_are_now() {
+    fn sessions_are_found_by_their_current_values() {
         let mut index = index();
         let [guest, admin] = [json!({"name": "guest"}), json!({"name": "admin"})].map(object);
         index.change([1; 15], None, Some(&guest));

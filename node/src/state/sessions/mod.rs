@@ -58,7 +58,8 @@ impl Session {
             (0, false) => SOCKETLESS_SESSION_TTL_MS,
             (keep_ms, _) => keep_ms,
         };
-        // Proposers' clocks differ, but the expiry time must not go back.
+        // Timestamps of different proposers can be out of order, but the expiry time must not go
+        // back.
         self.expires_ms = self.expires_ms.max(stamp_ms.saturating_add(kept_ms));
     }
 }

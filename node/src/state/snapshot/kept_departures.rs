@@ -1,4 +1,4 @@
-//! Encodes and decodes the sockets that ended without their handlers, for snapshots.
+//! Encodes and decodes the departed sockets, for snapshots.
 
 use bytes::Bytes;
 use flotilla_proto::state as proto;

@@ -27,11 +27,11 @@ use super::sockets::Home;
 /// feature level decides which format a node writes, so that every member can read it.
 const FORMAT: u32 = 5;
 
-/// The format that commit `c4527106` writes and reads.
+/// The format that version 0.1.0 writes and reads.
 const FORMAT_OF_FIRST_LEVEL: u32 = 4;
 
 /// The oldest format that this version reads. Format 2 added recovery, 3 sessions that outlive
-/// their sockets, 4 sockets that ended without their handlers, and 5 the feature level.
+/// their sockets, 4 departed sockets, and 5 the feature level.
 const OLDEST_FORMAT: u32 = 1;
 
 /// The bytes are not a snapshot, or this version cannot read it.

@@ -99,10 +99,12 @@ impl State {
         Outcome::Applied
     }
 
-    /// Lets one socket join or leave rooms. If `owner` is given, the socket must belong to it.
+    /// Lets one socket join or leave rooms. If `owner` is given, the socket must belong to it. All
+    /// joins and leaves of an existing socket must use this function, because it also records them
+    /// for recovery.
     ///
-    /// The effect names all requested rooms, also those that the socket had joined or left before:
-    /// the requester finds its answer there.
+    /// The effect names all requested rooms, also those that the socket had joined or left before.
+    /// The only exception is the room named after the socket's id.
     fn apply_room_action(
         &mut self,
         context: ChangeContext,

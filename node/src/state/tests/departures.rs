@@ -1,4 +1,4 @@
-//! Sockets that ended without their handlers are listed until an application has been told.
+//! Departed sockets are listed until an application has been told.
 
 use super::recovery::{LARGE_WINDOW, claim, detached, disconnect, packet, up};
 use super::*;

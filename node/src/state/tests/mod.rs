@@ -230,7 +230,7 @@ fn node_that_was_declared_down_changes_nothing_until_it_registers() {
 }
 
 #[test]
-fn node_down_for_an_older_incarnation_is_void() {
+fn node_down_for_an_older_incarnation_is_ignored() {
     let mut log = Log::new();
     let old = log.owner(1);
     log.register(1, 7);
@@ -718,7 +718,7 @@ fn feature_level_is_raised_and_never_lowered() {
     assert_eq!(State::decode(log.state.encode()).unwrap(), log.state);
 }
 
-/// Commit `c4527106` reads format 4, and counts 20 kinds of changes.
+/// Version 0.1.0 reads format 4, and counts 20 kinds of changes.
 #[test]
 fn snapshot_has_the_format_that_the_feature_level_allows() {
     use prost::Message;

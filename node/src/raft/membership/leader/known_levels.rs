@@ -27,8 +27,7 @@ impl KnownLevels {
     /// Otherwise returns the members that prevent this. `members` has the incarnation of each
     /// member that is alive.
     ///
-    /// A member that is not alive may come back with an old version, so it counts as one of the
-    /// first level.
+    /// A member that is not alive may come back with an old version, so it counts as level 1.
     pub(super) fn next(
         &mut self,
         agreed: FeatureLevel,

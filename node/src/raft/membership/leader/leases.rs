@@ -81,7 +81,7 @@ impl Leases {
         }
     }
 
-    /// Returns those of the `alive` nodes whose leases have run out, to be declared dead. A node
+    /// Returns the `alive` nodes whose leases have run out, to be declared dead. A node
     /// that is still alive after another lease is returned again, because the proposal may have
     /// failed.
     pub(crate) fn expire(

@@ -199,8 +199,8 @@ async fn expire_sessions(shared: &RaftShared) {
     }
 }
 
-/// Removes packets and disconnected sockets that are older than the recovery window of their
-/// namespace. Also removes ended sockets that no application was told of in time.
+/// Removes packets and detached sockets that are older than the recovery window of their
+/// namespace. Also removes departed sockets that no application was told of in time.
 async fn expire_recovery_windows(shared: &RaftShared) {
     let mut ticks = every(WINDOWS_INTERVAL);
     loop {

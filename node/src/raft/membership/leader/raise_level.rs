@@ -65,7 +65,7 @@ fn members(shared: &RaftShared, view: &State) -> BTreeMap<NodeId, Option<Owner>>
     members.chain(registered).map(|node| (node, alive(node))).collect()
 }
 
-/// Describes a member in the log of this process. The id is necessary because a replaced node and
+/// Describes a member for a log message. The id is necessary because a replaced node and
 /// its successor may have the same name.
 fn describe(shared: &RaftShared, view: &State, node: NodeId) -> String {
     let registered = view.node(node).map(|row| row.up.name.to_string());

@@ -176,7 +176,7 @@ fn fence(shared: &RaftShared, status: Status) -> bool {
 async fn resume_proposals(shared: &RaftShared) {
     if shared.proposals.is_fenced() {
         let reclaimed = shared.deliveries.reclaim_sockets();
-        // A namespace that needs longer than this does it when its delivery task gets to it.
+        // After this timeout, proposals resume, and a slow namespace reclaims its sockets later.
         let _ = tokio::time::timeout(shared.own_lease.interval(), reclaimed).await;
         shared.proposals.open();
     }

@@ -10,7 +10,8 @@ pub enum Status {
     /// The lease has run out, or is about to. The node must act as if the cluster had declared it
     /// dead.
     Fenced,
-    /// The cluster has declared this node dead, and the agreed state no longer has its sockets.
+    /// The cluster has declared this node dead, and the node no longer owns its sockets in the
+    /// replicated state.
     Down,
     Draining,
 }

@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn change_of_a_later_version_is_named_and_not_called_damaged() {
+    fn change_of_a_later_version_is_reported_as_unsupported() {
         let mut change = Vec::new();
         encoding::bytes::encode(99, &b"new".to_vec(), &mut change);
         let error = decode_proposal(&with_change(&change)).unwrap_err();

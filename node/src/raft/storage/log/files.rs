@@ -44,7 +44,7 @@ impl WriteWaiter {
     fn notify(self, result: io::Result<()>) {
         match self {
             Self::Entries(callback) => callback.io_completed(result),
-            // The core waits for its vote, unless it is being stopped.
+            // This fails only if the caller has stopped waiting.
             Self::Vote(sender) => drop(sender.send(result)),
             Self::Nobody => {}
         }

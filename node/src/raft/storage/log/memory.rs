@@ -67,8 +67,8 @@ impl MemoryLog {
         Self(Arc::new(Mutex::new(MemoryLogState { disk: Some(disk), ..MemoryLogState::default() })))
     }
 
-    /// Simulates a crash of the machine: removes what was not synced, and returns how many writes
-    /// that were.
+    /// Simulates a crash of the machine: removes what was not synced, and returns the number of
+    /// lost writes.
     pub(crate) fn crash(&self) -> usize {
         let mut inner = self.lock();
         let Some(disk) = &mut inner.disk else { return 0 };

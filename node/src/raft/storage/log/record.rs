@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn record_of_a_later_version_is_named_and_not_called_damaged() {
+    fn record_of_a_later_version_is_reported_as_unsupported() {
         let mut bytes = bytes_of(&Record::PurgedUpto(id(1, 2)));
         bytes[HEAD_BYTES] = 77;
         let crc = crc32fast::hash(&bytes[HEAD_BYTES..]).to_le_bytes();
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn record_that_was_cut_off_is_told_from_a_damaged_one() {
+    fn record_that_was_cut_off_is_distinguished_from_a_damaged_one() {
         for record in records() {
             let bytes = bytes_of(&record);
             for len in 0..bytes.len() {

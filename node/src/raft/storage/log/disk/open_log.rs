@@ -51,7 +51,7 @@ pub(super) struct OpenLog {
     /// Records that the writer does not have yet. The field keeps the allocated memory.
     buffer: Vec<u8>,
     /// `state.committed` has changed since the last write. It is written with the next entries.
-    /// After a restart, it only spares the node some waiting.
+    /// Losing it is safe: after a restart, the node then waits for the leader's commit index.
     pub(super) committed_changed: bool,
     pub(super) writer: LogWriter,
     /// The number of the file that was read last, and the file.
@@ -205,8 +205,7 @@ impl OpenLog {
         len
     }
 
-    /// Puts the head of a new file into the buffer: all that the earlier files say, except the
-    /// entries.
+    /// Puts the head of a new file into the buffer: the magic bytes and the current `LogState`.
     fn put_head(&mut self) {
         put_head(&self.state, &mut self.buffer);
         self.open_bytes = self.buffer.len() as u64;

@@ -148,7 +148,7 @@ async fn entries_of_closed_files_are_read_back_from_disk() {
 }
 
 #[tokio::test]
-async fn purged_entries_leave_with_their_files() {
+async fn purge_deletes_the_files_of_its_entries() {
     for sync in [true, false] {
         let directory = tempfile::tempdir().unwrap();
         let vote = Vote { leader_id: RaftLeaderId::new(1, 7), committed: true };
@@ -227,7 +227,7 @@ async fn flipped_bit_is_found() {
 }
 
 #[tokio::test]
-async fn file_of_a_later_version_is_named_and_not_called_damaged() {
+async fn file_of_a_later_version_is_reported_as_unsupported() {
     let directory = tempfile::tempdir().unwrap();
     let log = DiskLog::open(directory.path(), false).unwrap();
     append(&log, entries(0..2)).await;
