@@ -4,6 +4,7 @@
 
 mod admin_view;
 mod drain;
+mod drain_schedule;
 mod health;
 mod operations;
 mod run;

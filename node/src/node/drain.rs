@@ -11,12 +11,8 @@
 //!    in the same moment. `transport/connection/draining.rs` describes how a connection ends.
 //! 3. The port stays open until the last polling client has left, because these clients come
 //!    through it.
-//! 4. A while after the last client was asked, the node refuses changes. So acks that wait for the
-//!    cluster's agreement come at once.
-//! 5. A sixteenth of `drain_timeout` before the cut-off, the connections become *overdue*: each
-//!    socket can begin only one event with ack at a time (`adapter/acks/pending_answers.rs`).
-//! 6. After half of `drain_timeout`, the node cuts off the remaining clients. If many clients
-//!    leave, this is up to an eighth of `drain_timeout` later.
+//! 4. If clients remain, the node refuses changes, then refuses overlapping events, and finally
+//!    cuts the clients off. `drain_schedule.rs` has a table of these deadlines.
 
 use std::fmt;
 use std::pin::pin;
@@ -26,6 +22,7 @@ use tokio::time::{Instant, timeout_at};
 use tracing::{info, warn};
 
 use super::Node;
+use super::drain_schedule::DrainSchedule;
 use crate::errors::write_with_causes;
 use crate::transport::Pace;
 
@@ -61,8 +58,9 @@ impl Node {
     /// connection, hands over leadership, and waits until all tasks have ended.
     ///
     /// This begins after `drain_delay`, in which `/readyz` is already 503. After half of
-    /// `drain_timeout`, the node cuts off the clients that are still connected. After nine tenths,
-    /// it no longer waits for changes that the cluster has not agreed on.
+    /// `drain_timeout` (up to five eighths, if many clients leave), the node cuts off the clients
+    /// that are still connected. After nine tenths, it no longer waits for changes that the cluster
+    /// has not agreed on.
     pub async fn drain(self) -> Result<(), DrainError> {
         self.drain_requested.cancel();
         // The clients of a node that has failed are gone already.
@@ -70,44 +68,40 @@ impl Node {
             tokio::time::sleep(self.config.drain_delay).await;
         }
         let timeout = self.config.drain_timeout;
-        let begun = Instant::now();
+        let start = Instant::now();
         let window = self.leave_window();
-        let refuse_from = begun + (window + timeout / 16).max(timeout / 8);
-        // The rest of the time is for changes that the cluster still has to agree on, and for tasks
-        // that end.
-        let clients_until = begun + (window + timeout / 8).max(timeout / 2);
-        let nodes_until = begun + timeout * 9 / 10;
-        let raft = self.backbone.raft.clone();
-        let drained = tokio::time::timeout(timeout, async {
-            raft.announce_drain().await;
-            if let Some(gateway) = &self.gateway {
-                gateway.move_workers();
-            }
-            let overdue_from = clients_until - timeout / 16;
-            let leaving = self.disconnect_clients(window, refuse_from, overdue_from);
-            if timeout_at(clients_until, leaving).await.is_err() {
-                self.transport_shutdown.cancel();
-                self.transport.cut_off();
-            }
-            if let Some(gateway) = &self.gateway
-                && timeout_at(begun + timeout * 3 / 4, gateway.finish()).await.is_err()
-            {
-                warn!("there was no time left for workers to finish");
-            }
-            if timeout_at(nodes_until, raft.drain()).await.is_err() {
-                warn!("there was no time left to settle proposals");
-            }
-            self.shutdown.cancel();
-            self.tasks.close();
-            if timeout_at(clients_until, self.tasks.wait()).await.is_err() {
-                self.transport.cut_off();
-                self.tasks.wait().await;
-            }
-        })
-        .await;
+        let schedule = DrainSchedule::new(start, timeout, window);
+        let drained = tokio::time::timeout(timeout, self.stop_parts(window, &schedule)).await;
         self.shutdown.cancel();
-        raft.stop().await;
+        self.backbone.raft.stop().await;
         drained.map_err(|_elapsed| DrainError { remaining: self.tasks.len(), timeout })
+    }
+
+    async fn stop_parts(&self, window: Duration, schedule: &DrainSchedule) {
+        let raft = &self.backbone.raft;
+        raft.announce_drain().await;
+        if let Some(gateway) = &self.gateway {
+            gateway.move_workers();
+        }
+        let leaving = self.disconnect_clients(window, schedule);
+        if timeout_at(schedule.cut_off_clients, leaving).await.is_err() {
+            self.transport_shutdown.cancel();
+            self.transport.cut_off();
+        }
+        if let Some(gateway) = &self.gateway
+            && timeout_at(schedule.abandon_workers, gateway.finish()).await.is_err()
+        {
+            warn!("there was no time left for workers to finish");
+        }
+        if timeout_at(schedule.abandon_changes, raft.drain()).await.is_err() {
+            warn!("there was no time left to settle proposals");
+        }
+        self.shutdown.cancel();
+        self.tasks.close();
+        if timeout_at(schedule.cut_off_clients, self.tasks.wait()).await.is_err() {
+            self.transport.cut_off();
+            self.tasks.wait().await;
+        }
     }
 
     /// Returns the time in which the clients leave.
@@ -123,16 +117,7 @@ impl Node {
     }
 
     /// Asks all clients to leave within `window`, and waits until they have left.
-    ///
-    /// A client that always waits for some ack gives its connection no moment to end. From
-    /// `refuse_from` on, changes are refused as `Draining`, so that such acks come at once. From
-    /// `overdue_from` on, its overlapping events are refused, too.
-    async fn disconnect_clients(
-        &self,
-        window: Duration,
-        refuse_from: Instant,
-        overdue_from: Instant,
-    ) {
+    async fn disconnect_clients(&self, window: Duration, schedule: &DrainSchedule) {
         self.transport.leave_within(window).await;
         // Some may have connected since then.
         self.transport.leave_all();
@@ -146,11 +131,11 @@ impl Node {
                 tokio::time::sleep(DRAIN_POLL).await;
             }
         });
-        if timeout_at(refuse_from, &mut all_left).await.is_ok() {
+        if timeout_at(schedule.refuse_changes, &mut all_left).await.is_ok() {
             return;
         }
         self.backbone.raft.refuse_changes();
-        if timeout_at(overdue_from, &mut all_left).await.is_err() {
+        if timeout_at(schedule.mark_overdue, &mut all_left).await.is_err() {
             self.transport.mark_all_overdue();
             all_left.await;
         }
