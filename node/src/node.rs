@@ -3,10 +3,12 @@
 //! `node/run.rs` waits for a reason to stop, and `node/drain.rs` then stops the parts.
 
 mod admin_view;
+mod built_in_apps;
 mod drain;
 mod drain_schedule;
 mod health;
 mod operations;
+mod ports;
 mod run;
 mod start_error;
 #[cfg(test)]
@@ -15,30 +17,30 @@ mod tests;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use serde::Serialize;
-use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tracing::{info, warn};
+use tracing::info;
 
 use crate::adapter::{Encoder, OutboxLimits};
 use crate::admin::Admin;
-use crate::apps::gateway::{Gateway, NodeDetails};
-use crate::apps::{admin_ui, api, conformance, relay};
+use crate::apps::gateway::Gateway;
 use crate::backbone::Backbone;
-use crate::config::{App, Config};
+use crate::config::{Config, OutboxConfig};
 use crate::limits::Rate;
-use crate::net::{self, Dialer};
+use crate::net;
+use crate::net::{ClientTls, Dialer, NodeTls};
 use crate::raft::{Options, Status, Threads};
 use crate::server::{Io, SessionLayer, Settings};
 use crate::state::SessionKeys;
 use crate::telemetry::{Exporter, start_log_of_node};
-use crate::transport::{Accept, EngineLayer, Pages, Transport};
+use crate::transport::{EngineLayer, Transport};
 use admin_view::AdminView;
 use health::Health;
 use operations::NodeOperations;
+use ports::{Port, Ports, warn_of_open_admin_port, warn_of_plain_links};
 
 pub use drain::DrainError;
+pub use ports::Addresses;
 pub use run::{Drained, RunError, Signals};
 pub use start_error::StartError;
 
@@ -61,18 +63,6 @@ pub struct Node {
     health: Health,
 }
 
-/// The addresses at which a node listens, with the ports that the system chose. The node writes
-/// them to `addresses.json` in its data directory.
-#[derive(Clone, Debug, Serialize)]
-pub struct Addresses {
-    pub name: String,
-    /// The configured address, if the application has its own HTTP server.
-    pub listen: SocketAddr,
-    pub admin: SocketAddr,
-    pub cluster: SocketAddr,
-    pub pid: u32,
-}
-
 impl Node {
     /// Starts the parts one after the other. The node serves clients once it is a member of a
     /// cluster with a leader. Until then it answers 503, and `/readyz` gives the reason.
@@ -92,7 +82,7 @@ impl Node {
     ) -> Result<Self, StartError> {
         config.check()?;
         start_log_of_node(&config.log);
-        let clients = listen("listen.address", config.listen.address)?;
+        let clients = Port::bind("listen.address", config.listen.address)?;
         Self::start_parts(Some(clients), config, register).await
     }
 
@@ -109,103 +99,37 @@ impl Node {
     }
 
     async fn start_parts(
-        clients: Option<(TcpListener, SocketAddr)>,
+        clients: Option<Port>,
         config: Arc<Config>,
         register: impl FnOnce(&Io),
     ) -> Result<Self, StartError> {
+        let ports = Ports::bind(&config, clients).await?;
+        let addresses = ports.addresses(&config);
+        let (node_tls, client_tls) = config.encryption()?;
+
         let tasks = TaskTracker::new();
         let (transport_shutdown, shutdown) = (CancellationToken::new(), CancellationToken::new());
-        let drain_requested = CancellationToken::new();
+        let backbone = start_backbone(&config, ports.cluster, node_tls, &tasks, &shutdown).await?;
 
-        let operators = listen("admin.address", config.admin.address)?;
-        let has_gateway = config.apps.contains(&App::Gateway);
-        let workers =
-            has_gateway.then(|| listen("gateway.address", config.gateway.address)).transpose()?;
-        let (address, nodes) =
-            net::bind(&config.cluster.address).await.map_err(|source| StartError::Listen {
-                setting: "cluster.address",
-                address: config.cluster.address.clone(),
-                source,
-            })?;
-
-        let (node_tls, client_tls) = config.encryption()?;
-        warn_of_plain_links(&config, address, node_tls.is_some());
-
-        let backbone = Backbone::start(
-            raft_options(&config, address, Dialer::with_tls(node_tls.clone())),
-            net::incoming_with_tls(nodes, node_tls),
-            Encoder::new(config.socketio.parser.parser()),
-            tasks.clone(),
-            shutdown.clone(),
-        )
-        .await?;
-        let io = Io::new(backbone.cluster.clone(), settings(&config));
+        let io = Io::new(backbone.cluster.clone(), server_settings(&config));
         register(&io);
-        let mut pages = Pages::new();
-        if config.apps.contains(&App::Relay) {
-            if config.socketio.client_dir.is_none() && !Pages::has_built_in_client() {
-                warn!("the chat page lacks its client: socketio.client_dir is not set");
-            }
-            relay::register(&io);
-            pages = pages.with_page("/", "text/html; charset=utf-8", relay::CHAT_PAGE);
-        }
-        if config.apps.contains(&App::Conformance) {
-            conformance::register(&io);
-        }
-        if config.apps.contains(&App::Admin) {
-            let Config { admin_ui: settings, engine, socketio, node, .. } = &*config;
-            admin_ui::register(&io, settings, &node.name);
-            pages = admin_ui::add_pages(pages, settings, &engine.path, &socketio.parser)
-                .map_err(StartError::AdminUi)?;
-        }
-        let accept: Arc<dyn Accept> = if config.apps.contains(&App::EngineEcho) {
-            Arc::new(conformance::Echo::new(io.clone()))
-        } else {
-            Arc::new(io.clone())
-        };
-        if config.socketio.serve_client {
-            let path = &config.engine.path;
-            let served = match &config.socketio.client_dir {
-                Some(dir) => pages.with_client_bundle(path, dir),
-                None => pages.with_built_in_client(path),
-            };
-            let api_client = format!("{}/api.io.js", path.trim_end_matches('/'));
-            let script = "application/javascript; charset=utf-8";
-            pages =
-                served.map_err(StartError::Pages)?.with_page(&api_client, script, api::PAGE_CLIENT);
-        }
+        built_in_apps::register(&io, &config);
 
+        let OutboxConfig { max_bytes, max_packets, policy, .. } = config.outbox;
         let transport = Transport::new(
             config.engine.clone(),
             backbone.raft.node_id(),
-            OutboxLimits {
-                max_bytes: config.outbox.max_bytes,
-                max_packets: config.outbox.max_packets,
-                policy: config.outbox.policy,
-            },
-            accept,
-            pages,
+            OutboxLimits { max_bytes, max_packets, policy },
+            built_in_apps::acceptor(&io, &config),
+            built_in_apps::pages(&config)?,
             tasks.clone(),
             transport_shutdown.clone(),
         );
         io.set_transport(&transport);
-        let addresses = Addresses {
-            name: config.node.name.clone(),
-            listen: clients.as_ref().map_or(config.listen.address, |clients| clients.1),
-            admin: operators.1,
-            cluster: address,
-            pid: std::process::id(),
-        };
-        let gateway = workers.map(|(listener, address)| {
-            let details = NodeDetails {
-                name: addresses.name.clone(),
-                address,
-                client_port: addresses.listen.port(),
-                client_path: config.engine.path.clone(),
-                tls: client_tls.clone(),
-            };
-            Gateway::start(&io, config.gateway.clone(), details, listener)
+        let gateway = ports.workers.map(|port| {
+            built_in_apps::start_gateway(&io, &config, port, &addresses, client_tls.clone())
         });
+
         let node = Self {
             gateway,
             addresses,
@@ -215,30 +139,39 @@ impl Node {
             tasks,
             transport_shutdown,
             shutdown,
-            drain_requested,
+            drain_requested: CancellationToken::new(),
             health: Health::default(),
             config,
         };
         node.watch_health();
-        node.transport.relay_through(node.backbone.tunnels.clone());
-        let outboxes = node.transport.clone().bound_outboxes(node.config.outbox.total_bytes());
-        node.tasks.spawn(outboxes);
-        node.transport.keep_idle(node.config.listen_options.keep_alive);
-        node.transport.limit_connections(&node.config.limits);
-        let has_client_port = clients.is_some();
-        if let Some((listener, _)) = clients {
-            node.tasks.spawn(node.transport.clone().serve_with_tls(listener, client_tls));
-        }
-        warn_of_open_admin_port(&node.config, operators.1);
-        node.tasks.spawn(node.admin(has_client_port).serve(
-            operators.0,
-            node.tasks.clone(),
-            node.shutdown.clone(),
-        ));
-        node.write_addresses()?;
-        info!(name = %node.addresses.name, listen = %node.addresses.listen, admin = %node.addresses.admin,
-            cluster = %node.addresses.cluster, "node is up");
+        let has_client_port = ports.clients.is_some();
+        node.serve_clients(ports.clients, client_tls);
+        node.serve_admin(ports.admin, has_client_port);
+        node.publish_addresses()?;
         Ok(node)
+    }
+
+    fn serve_clients(&self, port: Option<Port>, tls: Option<ClientTls>) {
+        self.transport.relay_through(self.backbone.tunnels.clone());
+        self.tasks.spawn(self.transport.clone().bound_outboxes(self.config.outbox.total_bytes()));
+        self.transport.keep_idle(self.config.listen_options.keep_alive);
+        self.transport.limit_connections(&self.config.limits);
+        if let Some(port) = port {
+            self.tasks.spawn(self.transport.clone().serve_with_tls(port.listener, tls));
+        }
+    }
+
+    fn serve_admin(&self, port: Port, has_client_port: bool) {
+        warn_of_open_admin_port(&self.config, port.address);
+        let admin = self.admin(has_client_port);
+        self.tasks.spawn(admin.serve(port.listener, self.tasks.clone(), self.shutdown.clone()));
+    }
+
+    fn publish_addresses(&self) -> Result<(), StartError> {
+        self.addresses.write(&self.config.data_dir, self.gateway_address())?;
+        let Addresses { name, listen, admin, cluster, .. } = &self.addresses;
+        info!(%name, %listen, %admin, %cluster, "node is up");
+        Ok(())
     }
 
     /// The server, at which applications register namespaces and handlers.
@@ -308,59 +241,23 @@ impl Node {
         let admin = admin.with_health(move || healthy.health()).with_operations(operations);
         Arc::new(admin.with_token(self.config.admin_options.token.clone()))
     }
-
-    /// Writes the file in one step, because other programs wait for it.
-    fn write_addresses(&self) -> Result<(), StartError> {
-        let path = self.config.data_dir.join("addresses.json");
-        let made = std::fs::create_dir_all(&self.config.data_dir);
-        let partial = self.config.data_dir.join("addresses.json.partial");
-        let mut addresses = serde_json::json!(self.addresses);
-        if let Some(address) = self.gateway_address() {
-            addresses["gateway"] = address.to_string().into();
-        }
-        let json = serde_json::to_vec_pretty(&addresses).expect("addresses are plain values");
-        made.and_then(|()| std::fs::write(&partial, json))
-            .and_then(|()| std::fs::rename(&partial, &path))
-            .map_err(|source| StartError::Write { path, source })
-    }
 }
 
-fn listen(
-    setting: &'static str,
-    address: SocketAddr,
-) -> Result<(TcpListener, SocketAddr), StartError> {
-    let bound = || {
-        let listener = net::listen(address)?;
-        let address = listener.local_addr()?;
-        Ok((listener, address))
-    };
-    bound().map_err(|source| StartError::Listen { setting, address: address.to_string(), source })
+async fn start_backbone(
+    config: &Config,
+    port: Port,
+    tls: Option<NodeTls>,
+    tasks: &TaskTracker,
+    shutdown: &CancellationToken,
+) -> Result<Backbone, StartError> {
+    warn_of_plain_links(config, port.address, tls.is_some());
+    let options = raft_options(config, port.address, Dialer::with_tls(tls.clone()));
+    let incoming = net::incoming_with_tls(port.listener, tls);
+    let encoder = Encoder::new(config.socketio.parser.parser());
+    Ok(Backbone::start(options, incoming, encoder, tasks.clone(), shutdown.clone()).await?)
 }
 
-/// Logs a warning if others could read or forge what the nodes send to each other.
-fn warn_of_plain_links(config: &Config, address: SocketAddr, is_encrypted: bool) {
-    if config.cluster.allow_plain {
-        warn!(
-            "nodes may connect without encryption; remove cluster.allow_plain when all nodes have \
-             cluster.secret or cluster.tls"
-        );
-    } else if !is_encrypted && !address.ip().is_loopback() {
-        warn!(
-            %address,
-            "links to other nodes are neither encrypted nor authenticated; set cluster.secret on \
-             all nodes, `flotilla secret` prints one"
-        );
-    }
-}
-
-/// Logs a warning if other machines can stop the node.
-fn warn_of_open_admin_port(config: &Config, address: SocketAddr) {
-    if config.admin_options.token.is_none() && !address.ip().to_canonical().is_loopback() {
-        warn!(%address, "everyone who reaches the admin port can stop this node; set admin.token");
-    }
-}
-
-fn settings(config: &Config) -> Settings {
+fn server_settings(config: &Config) -> Settings {
     let delivery =
         config.namespaces.iter().map(|(name, namespace)| (name.clone(), namespace.delivery));
     let recovery = config
