@@ -51,7 +51,7 @@ impl Ports {
         let workers = has_gateway
             .then(|| Port::bind("gateway.address", config.gateway.address))
             .transpose()?;
-        let bound = net::bind(&config.cluster.address).await;
+        let bound = net::bind_cluster_port(&config.cluster.address).await;
         let (address, listener) = bound.map_err(|source| StartError::Listen {
             setting: "cluster.address",
             address: config.cluster.address.clone(),

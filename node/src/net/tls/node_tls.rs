@@ -20,7 +20,7 @@ use super::pem_file::PemFile;
 use super::reloaded::Reloaded;
 use super::{ClusterSecret, ClusterTls, FileError};
 use crate::metrics::STRANGERS_REFUSED;
-use crate::net::{BoxedIo, names};
+use crate::net::{BoxedIo, dns};
 
 /// How a node encrypts its streams to other nodes. Clones share the state.
 #[derive(Clone)]
@@ -61,7 +61,7 @@ impl NodeTls {
     /// Connects to a node.
     pub(in crate::net) async fn connect(&self, address: &str) -> io::Result<BoxedIo> {
         let dialled = &self.0.dialled;
-        let stream = names::connect(address).await?;
+        let stream = dns::connect(address).await?;
         // Nodes are not known by a name, but the function needs one.
         let name = ServerName::try_from("flotilla").expect("it is a valid name");
         let connector = self.0.configs.current().connector;
@@ -76,7 +76,7 @@ impl NodeTls {
         };
         let reason = reason(&error);
         if self.0.allow_plain {
-            let stream = names::connect(address).await?;
+            let stream = dns::connect(address).await?;
             if dialled.add(address, true, Instant::now()) {
                 warn!(peer = address, reason, "connection to a node is not encrypted");
             }

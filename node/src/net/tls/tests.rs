@@ -5,7 +5,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::*;
 use crate::metrics::STRANGERS_REFUSED;
-use crate::net::{Dialer, bind, incoming_with_tls};
+use crate::net::{Dialer, bind_cluster_port, incoming_with_tls};
 
 const OLD: &str = "an old secret of thirty-two or more characters";
 const NEW: &str = "a new secret of thirty-two or more characters";
@@ -20,7 +20,7 @@ fn node(secrets: &[&str], allow_plain: bool) -> Option<NodeTls> {
 
 /// Lets one node connect to another one. Returns whether they can exchange bytes.
 async fn can_talk(from: &Option<NodeTls>, to: &Option<NodeTls>) -> bool {
-    let (address, listener) = bind("127.0.0.1:0").await.unwrap();
+    let (address, listener) = bind_cluster_port("127.0.0.1:0").await.unwrap();
     let mut incoming = incoming_with_tls(listener, to.clone());
     let dialer = Dialer::with_tls(from.clone());
     let dial = async {

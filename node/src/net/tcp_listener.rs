@@ -1,0 +1,109 @@
+//! Binds TCP ports, and accepts their connections.
+
+use std::net::SocketAddr;
+use std::{fmt, io};
+
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+
+use crate::errors::write_with_causes;
+
+/// How many connections may wait to be accepted. The system reduces this to its own maximum.
+const BACKLOG: u32 = i32::MAX as u32;
+
+/// Binds a port for clients. After an outage, thousands of clients connect in the same second. If
+/// the system's queue is full, a client waits until TCP tries again. So this queue is as long as
+/// the system allows (`net.core.somaxconn`). That of [`TcpListener::bind`] holds 128.
+pub fn listen(address: SocketAddr) -> Result<TcpListener, ListenError> {
+    let bound = || {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+        // A node that restarts can bind its port again at once.
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)?;
+        socket.listen(BACKLOG)
+    };
+    bound().map_err(|source| ListenError { address, source })
+}
+
+/// Binds the port of the gRPC services.
+pub async fn bind_cluster_port(address: &str) -> io::Result<(SocketAddr, TcpListener)> {
+    let listener = TcpListener::bind(address).await?;
+    Ok((listener.local_addr()?, listener))
+}
+
+/// Accepts the next stream and disables Nagle's delay, because packets are small and are written
+/// when they should leave. Cancel-safe.
+pub(crate) async fn accept(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
+    let (stream, address) = listener.accept().await?;
+    // This fails if the stream has already ended. The first read then reports it.
+    let _ = stream.set_nodelay(true);
+    Ok((stream, address))
+}
+
+/// The node cannot listen on an address for clients.
+#[derive(thiserror::Error)]
+#[error("cannot listen on {address}; {}", listen_advice(.source))]
+pub struct ListenError {
+    pub address: SocketAddr,
+    pub source: io::Error,
+}
+
+impl fmt::Debug for ListenError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_with_causes(self, f)
+    }
+}
+
+impl From<ListenError> for io::Error {
+    fn from(error: ListenError) -> Self {
+        error.source
+    }
+}
+
+/// Returns what an operator can do if a program cannot listen on an address.
+pub(crate) fn listen_advice(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::AddrInUse => "stop the program that listens there, or set another address",
+        io::ErrorKind::PermissionDenied => "set a port from 1024",
+        _ => "set an address of this machine",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::net::dns;
+
+    /// Nobody accepts connections in this test. The system drops attempts to connect when the queue
+    /// is full.
+    #[tokio::test]
+    async fn many_clients_fit_into_the_queue() {
+        let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
+        let count = allowed.trim().parse::<usize>().unwrap().min(400);
+        let listener = listen("127.0.0.1:0".parse().unwrap()).unwrap();
+        let address = listener.local_addr().unwrap();
+        let connecting = (0..count).map(|_| TcpStream::connect(address));
+        let connected = futures_util::future::try_join_all(connecting);
+        let connected = tokio::time::timeout(Duration::from_secs(30), connected).await;
+        assert_eq!(connected.expect("all fit").unwrap().len(), count);
+    }
+
+    #[tokio::test]
+    async fn streams_have_no_nagle_delay() {
+        let (address, listener) = bind_cluster_port("127.0.0.1:0").await.unwrap();
+        let (accepted, dialled) =
+            tokio::join!(accept(&listener), async { dns::connect(&address.to_string()).await });
+        assert!(accepted.unwrap().0.nodelay().unwrap());
+        assert!(dialled.unwrap().nodelay().unwrap());
+    }
+
+    #[tokio::test]
+    async fn every_address_of_a_name_is_tried() {
+        // The name may also have an IPv6 address, at which nobody listens.
+        let (address, _listener) = bind_cluster_port("127.0.0.1:0").await.unwrap();
+        let name = format!("localhost:{}", address.port());
+        assert_eq!(dns::connect(&name).await.unwrap().peer_addr().unwrap(), address);
+        assert!(dns::resolve(&name).await.unwrap().contains(&address.to_string()));
+    }
+}
