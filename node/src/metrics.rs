@@ -17,6 +17,12 @@ pub use refused::{
 };
 pub use samples::{Sample, counters, histograms};
 
+// The names of version 0.1.0.
+#[doc(hidden)]
+pub use self::{
+    NODE_CONNECTIONS_REFUSED as STRANGERS_REFUSED, NodeConnectionsRefused as StrangersRefused,
+};
+
 /// A counter for the hot path. Threads increment different cache lines, so that they do not
 /// contend. A scrape adds them up.
 pub struct Counter {
@@ -303,10 +309,10 @@ impl Default for Recoveries {
 }
 
 /// Connections to the port for nodes that were closed because they did not come from a node.
-pub static STRANGERS_REFUSED: StrangersRefused = StrangersRefused::new();
+pub static NODE_CONNECTIONS_REFUSED: NodeConnectionsRefused = NodeConnectionsRefused::new();
 
 /// Counts connections to the port for nodes that were refused, by reason.
-pub struct StrangersRefused {
+pub struct NodeConnectionsRefused {
     /// The connection sent something other than HTTP/2.
     pub garbage: Counter,
     /// The connection sent nothing in time, or was closed because too many others were silent, too.
@@ -315,7 +321,7 @@ pub struct StrangersRefused {
     pub unauthenticated: Counter,
 }
 
-impl StrangersRefused {
+impl NodeConnectionsRefused {
     const fn new() -> Self {
         Self { garbage: Counter::new(), silent: Counter::new(), unauthenticated: Counter::new() }
     }

@@ -5,11 +5,12 @@ use ::metrics::Unit;
 use super::{
     CONTROLLER_ERRORS, Counter, DELIVERIES, DELIVERY_DELAY, DROPS_INBOUND_FULL, DROPS_OUTBOX_FULL,
     DROPS_SLOW_CONSUMER, DROPS_VOLATILE, Delays, EARLY_COMMITS, ENCODES, EVENTS_REFUSED,
-    LEADER_CHANGES, PACKETS_RECEIVED, PACKETS_SENT, PEER_MESSAGES_RECEIVED, PEER_MESSAGES_REFUSED,
-    PEER_MESSAGES_SENT, PEER_SENT_BYTES, PROPOSAL_DURATION, PROPOSALS_REFUSED, PROPOSALS_REPEATED,
-    PROTOCOL_ERRORS, QUERIES_GIVEN_UP, RECEIVED_BYTES, RECOVERIES, RELAY_FAILURES,
-    RELAYED_REQUESTS, RELAYED_TO_CLIENT_BYTES, RELAYED_TO_OWNER_BYTES, SENT_BYTES,
-    STRANGERS_REFUSED, STREAMS_REFUSED, lock_closed, lock_errors, refused, worker_metrics,
+    LEADER_CHANGES, NODE_CONNECTIONS_REFUSED, PACKETS_RECEIVED, PACKETS_SENT,
+    PEER_MESSAGES_RECEIVED, PEER_MESSAGES_REFUSED, PEER_MESSAGES_SENT, PEER_SENT_BYTES,
+    PROPOSAL_DURATION, PROPOSALS_REFUSED, PROPOSALS_REPEATED, PROTOCOL_ERRORS, QUERIES_GIVEN_UP,
+    RECEIVED_BYTES, RECOVERIES, RELAY_FAILURES, RELAYED_REQUESTS, RELAYED_TO_CLIENT_BYTES,
+    RELAYED_TO_OWNER_BYTES, SENT_BYTES, STREAMS_REFUSED, lock_closed, lock_errors, refused,
+    worker_metrics,
 };
 
 /// One value of a metric, as a scrape shows it.
@@ -124,7 +125,7 @@ pub fn counters() -> Vec<Sample<u64>> {
     samples.extend(drops());
     samples.extend(connections_closed());
     samples.extend(relays());
-    samples.extend(pending_connections());
+    samples.extend(node_connections_refused());
     samples.extend(refused::samples());
     samples.extend(worker_metrics::samples());
     samples.extend(protocol_errors());
@@ -234,11 +235,11 @@ fn relays() -> impl Iterator<Item = Sample<u64>> {
     [requests, failures, bytes].into_iter().flatten()
 }
 
-fn pending_connections() -> impl Iterator<Item = Sample<u64>> {
+fn node_connections_refused() -> impl Iterator<Item = Sample<u64>> {
     let refused = [
-        ("garbage", &STRANGERS_REFUSED.garbage),
-        ("silent", &STRANGERS_REFUSED.silent),
-        ("unauthenticated", &STRANGERS_REFUSED.unauthenticated),
+        ("garbage", &NODE_CONNECTIONS_REFUSED.garbage),
+        ("silent", &NODE_CONNECTIONS_REFUSED.silent),
+        ("unauthenticated", &NODE_CONNECTIONS_REFUSED.unauthenticated),
     ];
     refused.into_iter().map(|(reason, counter)| Sample {
         name: "flotilla_node_connections_refused_total",

@@ -21,7 +21,7 @@ use tracing::{debug, warn};
 
 use super::BoxedIo;
 use super::tls::{NodeTls, begins_with_tls};
-use crate::metrics::STRANGERS_REFUSED;
+use crate::metrics::NODE_CONNECTIONS_REFUSED;
 
 /// The first bytes of the preface with which a client begins every HTTP/2 connection (RFC 9113,
 /// section 3.4). A SETTINGS frame follows.
@@ -82,7 +82,7 @@ impl PendingConnections {
                         Ok(Some(stream)) => return stream,
                         Ok(None) => {}
                         Err(Aborted) => {
-                            STRANGERS_REFUSED.silent.add(1);
+                            NODE_CONNECTIONS_REFUSED.silent.add(1);
                             debug!("too many connections to the port for nodes are silent");
                         }
                     }
@@ -138,7 +138,7 @@ async fn check_preface(
         Ok(Ok(Admission::Admitted(stream))) => Some(stream),
         Ok(Ok(Admission::NotEncrypted)) => None,
         Ok(Ok(Admission::Garbage)) => {
-            STRANGERS_REFUSED.garbage.add(1);
+            NODE_CONNECTIONS_REFUSED.garbage.add(1);
             debug!(%peer, "what came to the port for nodes is no HTTP/2");
             None
         }
@@ -147,7 +147,7 @@ async fn check_preface(
             None
         }
         Err(_elapsed) => {
-            STRANGERS_REFUSED.silent.add(1);
+            NODE_CONNECTIONS_REFUSED.silent.add(1);
             debug!(%peer, "a connection to the port for nodes did not greet in time");
             None
         }
@@ -273,7 +273,7 @@ mod tests {
     #[tokio::test]
     async fn other_protocols_are_closed_at_once_and_counted() {
         let (mut pending, address) = listen().await;
-        let before = STRANGERS_REFUSED.garbage.total();
+        let before = NODE_CONNECTIONS_REFUSED.garbage.total();
         let unset = [PREFACE_START.as_slice(), b"\0\0\x08\x06\0\0\0\0\0ping"].concat();
         let unknown_frame = [PREFACE_START.as_slice(), b"what is this"].concat();
         let http1 = b"GET / HTTP/1.1\r\n\r\n".as_slice();
@@ -292,7 +292,7 @@ mod tests {
             }
         }
         // A connection that stays open and sends no more counts as silent.
-        assert!(STRANGERS_REFUSED.garbage.total() >= before + 6);
+        assert!(NODE_CONNECTIONS_REFUSED.garbage.total() >= before + 6);
     }
 
     #[tokio::test(start_paused = true)]

@@ -19,7 +19,7 @@ use super::peer_failures::PeerFailures;
 use super::pem_file::PemFile;
 use super::reloaded::Reloaded;
 use super::{ClusterSecret, ClusterTls, FileError};
-use crate::metrics::STRANGERS_REFUSED;
+use crate::metrics::NODE_CONNECTIONS_REFUSED;
 use crate::net::{BoxedIo, dns};
 
 /// How a node encrypts its streams to other nodes. Clones share the state.
@@ -116,7 +116,7 @@ impl NodeTls {
     }
 
     fn refuse(&self, peer: IpAddr, reason: &str) {
-        STRANGERS_REFUSED.unauthenticated.add(1);
+        NODE_CONNECTIONS_REFUSED.unauthenticated.add(1);
         if self.0.accepted.add(&peer.to_string(), true, Instant::now()) {
             warn!(%peer, reason, "connection of a node is refused");
         }

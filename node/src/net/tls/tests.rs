@@ -4,7 +4,7 @@ use futures_util::StreamExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::*;
-use crate::metrics::STRANGERS_REFUSED;
+use crate::metrics::NODE_CONNECTIONS_REFUSED;
 use crate::net::{Dialer, bind_cluster_port, incoming_with_tls};
 
 const OLD: &str = "an old secret of thirty-two or more characters";
@@ -62,9 +62,9 @@ async fn secret_is_replaced_in_two_steps_and_in_any_order() {
 #[tokio::test]
 async fn stream_without_encryption_is_refused_unless_it_is_allowed() {
     let (plain, strict, open) = (None, node(&[OLD], false), node(&[OLD], true));
-    let before = STRANGERS_REFUSED.unauthenticated.total();
+    let before = NODE_CONNECTIONS_REFUSED.unauthenticated.total();
     assert!(!can_talk(&plain, &strict).await);
-    assert!(STRANGERS_REFUSED.unauthenticated.total() > before, "it is counted");
+    assert!(NODE_CONNECTIONS_REFUSED.unauthenticated.total() > before, "it is counted");
     assert!(!can_talk(&strict, &plain).await);
     for (one, other) in [(&plain, &open), (&strict, &open)] {
         assert!(can_talk(one, other).await && can_talk(other, one).await);
