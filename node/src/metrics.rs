@@ -1,16 +1,16 @@
 //! Counters and histograms of the whole process, and how a scrape shows them.
 
 mod gauges;
+mod instruments;
 mod refused;
 mod samples;
 pub(crate) mod worker_metrics;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
-use std::time::Duration;
 
 pub use gauges::{Gauges, RAFT_ROLES};
+pub use instruments::{Counter, Delays};
 pub use refused::{
     CONNECTS_REFUSED, ConnectsRefused, HANDSHAKES_REFUSED, HandshakesRefused, RATE_LIMITED,
     RateLimited,
@@ -22,44 +22,6 @@ pub use samples::{Sample, counters, histograms};
 pub use self::{
     NODE_CONNECTIONS_REFUSED as STRANGERS_REFUSED, NodeConnectionsRefused as StrangersRefused,
 };
-
-/// A counter for the hot path. Threads increment different cache lines, so that they do not
-/// contend. A scrape adds them up.
-pub struct Counter {
-    cells: [Cell; CELLS],
-}
-
-#[repr(align(64))]
-struct Cell(AtomicU64);
-
-const CELLS: usize = 8;
-
-thread_local! {
-    static CELL: usize = {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        NEXT.fetch_add(1, Ordering::Relaxed) as usize % CELLS
-    };
-}
-
-impl Counter {
-    pub const fn new() -> Self {
-        Self { cells: [const { Cell(AtomicU64::new(0)) }; CELLS] }
-    }
-
-    pub fn add(&self, count: u64) {
-        CELL.with(|cell| self.cells[*cell].0.fetch_add(count, Ordering::Relaxed));
-    }
-
-    pub fn total(&self) -> u64 {
-        self.cells.iter().map(|cell| cell.0.load(Ordering::Relaxed)).sum()
-    }
-}
-
-impl Default for Counter {
-    fn default() -> Self {
-        Self::new()
-    }
-}
 
 /// Packets that were encoded. Each packet counts once on each node, whatever the number of its
 /// recipients.
@@ -105,70 +67,6 @@ pub static RELAYED_TO_OWNER_BYTES: Counter = Counter::new();
 
 /// Bytes that this node has relayed to clients from the owners of their connections.
 pub static RELAYED_TO_CLIENT_BYTES: Counter = Counter::new();
-
-/// A histogram of durations for the hot path.
-pub struct Delays {
-    buckets: [Counter; Self::BOUNDS_SECONDS.len() + 1],
-    sum_micros: Counter,
-}
-
-impl Delays {
-    /// The upper bounds of the buckets. The last bucket has none.
-    pub const BOUNDS_SECONDS: [f64; 12] =
-        [0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 1.0, 10.0];
-    const BOUNDS: [Duration; Self::BOUNDS_SECONDS.len()] = [
-        Duration::from_micros(100),
-        Duration::from_micros(250),
-        Duration::from_micros(500),
-        Duration::from_millis(1),
-        Duration::from_micros(2_500),
-        Duration::from_millis(5),
-        Duration::from_millis(10),
-        Duration::from_millis(25),
-        Duration::from_millis(50),
-        Duration::from_millis(100),
-        Duration::from_secs(1),
-        Duration::from_secs(10),
-    ];
-
-    pub const fn new() -> Self {
-        Self {
-            buckets: [const { Counter::new() }; Self::BOUNDS_SECONDS.len() + 1],
-            sum_micros: Counter::new(),
-        }
-    }
-
-    /// Records all delays of one write, with one addition for each bucket.
-    pub fn record_all(&self, delays: impl Iterator<Item = Duration>) {
-        let mut counts = [0; Self::BOUNDS_SECONDS.len() + 1];
-        let mut sum_micros = 0;
-        for delay in delays {
-            counts[Self::BOUNDS.partition_point(|bound| *bound < delay)] += 1;
-            sum_micros += delay.as_micros() as u64;
-        }
-        for (bucket, count) in self.buckets.iter().zip(counts) {
-            if count > 0 {
-                bucket.add(count);
-            }
-        }
-        self.sum_micros.add(sum_micros);
-    }
-
-    /// The number of delays in each bucket, without those of lower buckets.
-    pub fn totals(&self) -> [u64; Self::BOUNDS_SECONDS.len() + 1] {
-        std::array::from_fn(|bucket| self.buckets[bucket].total())
-    }
-
-    pub fn sum_seconds(&self) -> f64 {
-        self.sum_micros.total() as f64 / 1e6
-    }
-}
-
-impl Default for Delays {
-    fn default() -> Self {
-        Self::new()
-    }
-}
 
 /// Counts errors of clients in HTTP and Engine.IO, by kind.
 pub struct ProtocolErrors {
@@ -402,18 +300,6 @@ fn lock_closed() -> MutexGuard<'static, BTreeMap<&'static str, u64>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn delays_fall_into_the_bucket_whose_bound_they_do_not_exceed() {
-        let delays = Delays::new();
-        let micros = [0, 100, 101, 1_000, 60_000_000];
-        delays.record_all(micros.into_iter().map(Duration::from_micros));
-        assert_eq!(delays.totals(), [2, 1, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
-        assert!((delays.sum_seconds() - 60.001201).abs() < 1e-9);
-        for (seconds, bound) in Delays::BOUNDS_SECONDS.iter().zip(Delays::BOUNDS) {
-            assert!((seconds - bound.as_secs_f64()).abs() < 1e-9);
-        }
-    }
 
     #[test]
     fn protocol_errors_are_counted_by_kind() {
