@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
-use super::words;
+use super::error_texts;
 
 const EXAMPLES: &str = "\
 Settings have four sources; the later weighs more:
@@ -148,7 +148,7 @@ pub struct AskedNode {
 impl fmt::Debug for Args {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let set: Vec<&str> =
-            self.set.iter().map(|argument| words::redacted_argument(argument)).collect();
+            self.set.iter().map(|argument| error_texts::redacted_argument(argument)).collect();
         let named = self.named().into_iter().filter_map(|(flag, _, text)| Some((flag, text?)));
         f.debug_struct("Args")
             .field("command", &self.command)

@@ -12,7 +12,7 @@ use figment::value::Value;
 
 use super::options::{self, SectionOptions};
 use super::settings_file::SettingsFile;
-use super::{Args, Config, spelling, words};
+use super::{Args, Config, error_texts, spelling};
 use crate::errors::write_with_causes;
 
 /// A wrong setting: which one it is, where it was set, and what is wrong.
@@ -155,13 +155,13 @@ fn from_flags(args: &Args) -> Result<Vec<Override>, ConfigError> {
     let mut overrides = Vec::new();
     for argument in &args.set {
         let Some((key, text)) = argument.split_once('=').filter(|(key, _)| !key.is_empty()) else {
-            let argument = words::redacted_argument(argument).to_owned();
+            let argument = error_texts::redacted_argument(argument).to_owned();
             return Err(ConfigError::NotAnAssignment { argument });
         };
         overrides.push(Override {
             key: key.trim().to_owned(),
             text: text.trim().to_owned(),
-            place: format!("flag --set {}", words::redacted_argument(argument)),
+            place: format!("flag --set {}", error_texts::redacted_argument(argument)),
         });
     }
     for (flag, key, text) in args.named() {
@@ -227,7 +227,7 @@ impl Places {
             path.push(name.clone());
         }
         let key = path.join(".");
-        let problem = words::problem(&key, &error.kind);
+        let problem = error_texts::problem(&key, &error.kind);
         ConfigError::Setting { place: self.of(&key), key, problem }
     }
 }

@@ -1,0 +1,200 @@
+//! Refuses settings that can be parsed but cannot work, alone or in combination.
+
+use std::num::NonZeroUsize;
+use std::time::Duration;
+
+use super::sources::ConfigError;
+use super::{App, Config, NamespaceConfig};
+use crate::adapter::DeliveryMode;
+use crate::admin::AdminToken;
+use crate::limits::RateLimits;
+use crate::net::{ClientTls, FileError, NodeTls};
+use crate::state::KEPT_PACKET_BYTES;
+
+/// A setting that can be parsed, but cannot work.
+pub(super) struct SettingProblem {
+    pub(super) key: String,
+    pub(super) problem: String,
+}
+
+impl From<FileError> for SettingProblem {
+    fn from(FileError { setting, problem }: FileError) -> Self {
+        Self { key: setting.to_owned(), problem }
+    }
+}
+
+impl SettingProblem {
+    fn set_by_application(self) -> ConfigError {
+        let place = "the application".to_owned();
+        ConfigError::Setting { place, key: self.key, problem: self.problem }
+    }
+}
+
+/// The longest time that a setting may make the node wait. Nobody needs more, and the clock does
+/// not overflow.
+const LONGEST_WAIT: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// The longest time for which packets and sockets may be kept. Timestamps in milliseconds do not
+/// overflow.
+const LONGEST_RECOVERY: Duration = Duration::from_secs(366 * 24 * 60 * 60);
+
+/// More clients and events than a node can handle in a second.
+const MAX_RATE: usize = 1_000_000;
+
+/// More threads than any machine has cores.
+const MAX_THREADS: usize = 1024;
+
+fn require(holds: bool, key: &str, problem: &str) -> Result<(), SettingProblem> {
+    if holds {
+        Ok(())
+    } else {
+        Err(SettingProblem { key: key.to_owned(), problem: problem.to_owned() })
+    }
+}
+
+fn require_wait(wait: Duration, key: &str) -> Result<(), SettingProblem> {
+    require(!wait.is_zero(), key, "must be more than zero")?;
+    require(wait <= LONGEST_WAIT, key, "must not exceed a day")
+}
+
+impl Config {
+    /// Refuses settings that cannot work. [`load`](Self::load) has already checked what it returns.
+    /// For settings that an application creates, the node calls this function when it starts.
+    pub fn check(&self) -> Result<(), ConfigError> {
+        self.find_invalid_setting().map_err(SettingProblem::set_by_application)
+    }
+
+    /// Returns how streams are encrypted: those between nodes, and those of clients. `None` if they
+    /// are not. This reads the certificates.
+    pub(crate) fn encryption(&self) -> Result<(Option<NodeTls>, Option<ClientTls>), ConfigError> {
+        self.read_encryption().map_err(SettingProblem::set_by_application)
+    }
+
+    fn read_encryption(&self) -> Result<(Option<NodeTls>, Option<ClientTls>), SettingProblem> {
+        let clients = self.listen_options.tls.as_ref().map(ClientTls::new).transpose()?;
+        Ok((self.cluster.encryption()?, clients))
+    }
+
+    pub(super) fn find_invalid_setting(&self) -> Result<(), SettingProblem> {
+        let invalid = |key: String, problem: String| SettingProblem { key, problem };
+        self.cluster.check().map_err(|e| invalid(e.key.to_owned(), e.problem))?;
+        self.raft.check().map_err(|e| invalid(e.key.to_owned(), e.problem))?;
+        self.read_encryption()?;
+        self.check_lease()?;
+        let engine = self.engine.check();
+        engine.map_err(|e| invalid(format!("engine.{}", e.key), e.reason.to_owned()))?;
+        let session = self.session.check();
+        session.map_err(|e| invalid(format!("session.{}", e.key), e.reason.to_owned()))?;
+        let admin_ui = self.admin_ui.check(self.apps.contains(&App::Admin));
+        admin_ui.map_err(|e| invalid(format!("admin_ui.{}", e.key), e.reason.to_owned()))?;
+        let gateway = self.gateway.check();
+        gateway.map_err(|e| invalid(format!("gateway.{}", e.key), e.reason.to_owned()))?;
+        let fits_gateway = |app: &App| matches!(app, App::Gateway | App::Admin);
+        require(
+            !self.apps.contains(&App::Gateway) || self.apps.iter().all(fits_gateway),
+            "apps",
+            "gateway can be combined only with admin, because its workers serve the namespace /",
+        )?;
+        self.log.check_filter().map_err(|problem| invalid("log.filter".to_owned(), problem))?;
+        for (name, namespace) in &self.namespaces {
+            let key = format!("namespaces.{name}");
+            let problem = "a namespace's name starts with a slash, such as \"/chat\"";
+            require(name.starts_with('/'), &key, problem)?;
+            // A comma ends the name in a packet (Socket.IO v5, "Packet encoding").
+            require(!name.contains(','), &key, "a namespace's name has no comma")?;
+            self.check_recovery(&key, namespace)?;
+        }
+        self.check_node_settings()
+    }
+
+    /// Checks the settings of raft that depend on `cluster.lease`.
+    fn check_lease(&self) -> Result<(), SettingProblem> {
+        let Self { cluster, raft, .. } = self;
+        require(
+            raft.election_timeout_max <= cluster.lease / 2,
+            "raft.election_timeout_max",
+            "must be at most half of cluster.lease: nodes hold their leases while a leader is elected",
+        )?;
+        require(
+            raft.replace_voter_after >= cluster.lease,
+            "raft.replace_voter_after",
+            "must be at least cluster.lease: who may still be alive is not replaced",
+        )
+    }
+
+    fn check_recovery(&self, key: &str, namespace: &NamespaceConfig) -> Result<(), SettingProblem> {
+        let Some(recovery) = &namespace.recovery else { return Ok(()) };
+        let is_replicated = namespace.delivery == DeliveryMode::Replicated;
+        let key = format!("{key}.recovery");
+        require(is_replicated, &key, "needs delivery = \"replicated\"")?;
+        require(!recovery.max_age.is_zero(), &key, "max_age must be more than zero")?;
+        let is_age = recovery.max_age <= LONGEST_RECOVERY;
+        require(is_age, &key, "max_age must be at most a year")?;
+        let has_room = recovery.max_bytes > KEPT_PACKET_BYTES;
+        require(has_room, &key, "max_bytes must be more than 320, for one packet to fit")?;
+        // All packets that are kept may be for the same client. They then wait in its outbox when
+        // it returns.
+        let max_packets = recovery.max_bytes / KEPT_PACKET_BYTES;
+        require(
+            recovery.max_bytes <= self.outbox.max_bytes as u64
+                && max_packets < self.outbox.max_packets as u64,
+            &key,
+            "max_bytes must be at most outbox.max_bytes, and less than 320 for each of \
+             outbox.max_packets",
+        )
+    }
+
+    fn check_rates(&self) -> Result<(), SettingProblem> {
+        let RateLimits { connection_rate, address_rate, event_rate } = self.limits;
+        let rates = [
+            ("drain_rate", self.drain_rate),
+            ("limits.connection_rate", connection_rate),
+            ("limits.address_rate", address_rate),
+            ("limits.event_rate", event_rate),
+        ];
+        for (key, rate) in rates {
+            let is_rate = rate.is_none_or(|rate| rate.get() <= MAX_RATE);
+            require(is_rate, key, "must be at most 1000000")?;
+        }
+        Ok(())
+    }
+
+    fn check_node_settings(&self) -> Result<(), SettingProblem> {
+        let name = &self.node.name;
+        let printable = |c: char| c.is_ascii_graphic();
+        require(
+            (1..=64).contains(&name.len()) && name.chars().all(printable),
+            "node.name",
+            "must be 1 to 64 printable characters without spaces",
+        )?;
+        let threads = self.node.threads.map_or(1, NonZeroUsize::get);
+        require(threads <= MAX_THREADS, "node.threads", "must be at most 1024")?;
+        require(self.drain_delay <= LONGEST_WAIT, "drain_delay", "must not exceed a day")?;
+        require_wait(self.drain_timeout, "drain_timeout")?;
+        self.check_rates()?;
+        require_wait(self.listen_options.keep_alive, "listen.keep_alive")?;
+        let is_token = self.admin_options.token.as_ref().is_none_or(AdminToken::is_usable);
+        let problem = "must be 16 to 256 letters, digits or other characters of ASCII, no spaces";
+        require(is_token, "admin.token", problem)?;
+        // With port 0, the system chooses a different port for each address.
+        let is_distinct =
+            self.listen.address.port() == 0 || self.listen.address != self.admin.address;
+        require(is_distinct, "admin.address", "must differ from listen.address")?;
+        require(!self.data_dir.as_os_str().is_empty(), "data_dir", "must not be empty")?;
+        require_wait(self.socketio.connect_timeout, "socketio.connect_timeout")?;
+        if let Some(dir) = &self.socketio.client_dir {
+            let problem = "is not a directory; set `dist` of the npm package `socket.io-client`";
+            require(dir.is_dir(), "socketio.client_dir", problem)?;
+        }
+        // The outbox must have room for one packet of the largest size.
+        let max_payload_bytes = self.engine.max_payload_bytes;
+        require(
+            self.outbox.max_bytes >= max_payload_bytes,
+            "outbox.max_bytes",
+            "must be at least engine.max_payload_bytes",
+        )?;
+        let is_enough = self.outbox.total_bytes() >= self.outbox.max_bytes;
+        require(is_enough, "outbox.max_total_bytes", "must be at least outbox.max_bytes")?;
+        require(self.outbox.max_packets >= 16, "outbox.max_packets", "must be at least 16")
+    }
+}
