@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 
 use super::handler_error::Error;
-use super::server::{Shared, SocketServer};
+use super::server_state::ServerState;
 use crate::server::{Context, ExtractError, FromContext, Occasion, Socket};
 use crate::socketio::{Elements, Payload, explain_argument, from_element};
 
@@ -39,14 +39,14 @@ impl Occurrence {
 /// One call of a handler.
 pub struct Call<'a> {
     context: Context<'a>,
-    shared: &'a Arc<Shared>,
+    pub(super) shared: &'a Arc<ServerState>,
 }
 
 impl<'a> Call<'a> {
     pub(super) fn new(
         socket: &'a Socket,
         occurrence: &'a Occurrence,
-        shared: &'a Arc<Shared>,
+        shared: &'a Arc<ServerState>,
     ) -> Self {
         Self { context: Context { socket, occasion: occurrence.occasion() }, shared }
     }
@@ -54,10 +54,6 @@ impl<'a> Call<'a> {
     /// The same call, in the form that extractors of the server API take.
     pub fn context(&self) -> &Context<'a> {
         &self.context
-    }
-
-    pub fn server(&self) -> SocketServer {
-        SocketServer::of(self.context.socket, self.shared.clone())
     }
 
     /// The client's arguments. Only an event has arguments.
@@ -96,7 +92,7 @@ impl Arguments<'_> {
 
 /// A type of which the server supplies the value if a handler has a parameter of this type: every
 /// [extractor](FromContext) of the server API, the application's [`State`], and the
-/// [`SocketServer`]. Parameters of other types take the client's arguments.
+/// [`SocketServer`](super::SocketServer). Parameters of other types take the client's arguments.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be injected",
     label = "neither connect, nor disconnect, nor create has arguments of a client",
@@ -112,13 +108,8 @@ impl<T: FromContext> Inject for T {
     }
 }
 
-impl Inject for SocketServer {
-    fn inject(call: &Call<'_>) -> Result<Self, ExtractError> {
-        Ok(call.server())
-    }
-}
-
-/// A value that the application shares between its handlers. [`SocketServer::state`] sets it.
+/// A value that the application shares between its handlers.
+/// [`SocketServer::state`](super::SocketServer::state) sets it.
 #[derive(Debug)]
 pub struct State<T>(pub Arc<T>);
 
@@ -138,6 +129,6 @@ impl<T> Deref for State<T> {
 
 impl<T: Send + Sync + 'static> Inject for State<T> {
     fn inject(call: &Call<'_>) -> Result<Self, ExtractError> {
-        call.server().find_state().map(Self).ok_or(ExtractError::Absent("State"))
+        call.shared.find_state().map(Self).ok_or(ExtractError::Absent("State"))
     }
 }

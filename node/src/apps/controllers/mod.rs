@@ -15,12 +15,11 @@ mod controller;
 #[doc(hidden)]
 pub mod controller_macro;
 mod discovery;
-mod event_matcher;
 mod handler_error;
 mod instance;
 mod sequence;
 mod server;
-mod waiting;
+mod server_state;
 
 pub use call::{Arguments, Call, Inject, Occurrence, State};
 pub use controller::{Controller, Description, Matcher, Method, Subscription};

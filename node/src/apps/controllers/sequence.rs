@@ -13,7 +13,7 @@ use tracing::{debug, error};
 use super::call::{Call, Occurrence};
 use super::controller::{Invoked, Method};
 use super::handler_error::Error;
-use super::server::Shared;
+use super::server_state::ServerState;
 use crate::metrics;
 use crate::server::{EmitError, SharedAck, Socket};
 use crate::socketio::{Payload, Raw, to_payload};
@@ -63,7 +63,7 @@ pub trait Sequence: Send + Sync + 'static {
             if output.value().is_none() && reply.is_observer() {
                 return;
             }
-            let answer = Envelope { result: output.value(), error: None };
+            let answer = AckBody { result: output.value(), error: None };
             let sent = if output.value().is_none() && reply.is_by_pattern() {
                 reply.send_last(&answer)
             } else {
@@ -82,14 +82,14 @@ pub trait Sequence: Send + Sync + 'static {
                 let (sid, socket) = (&reply.socket.handshake().sid, reply.socket.id());
                 debug!(%sid, %socket, %error, "a handler failed unheard");
             }
-            let answer = Envelope { result: None, error: Some(&error) };
+            let answer = AckBody { result: None, error: Some(&error) };
             reply.send(&answer).expect("an error is a JSON object");
         }
     }
 }
 
 #[derive(Serialize)]
-struct Envelope<'a> {
+struct AckBody<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     result: Option<&'a Raw>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -119,7 +119,7 @@ impl<S: Sequence> AnySequence for S {
 pub struct Invocation {
     socket: Socket,
     occurrence: Occurrence,
-    shared: Arc<Shared>,
+    shared: Arc<ServerState>,
     controller: &'static str,
     method: &'static str,
     call: BoxCall,
@@ -133,7 +133,7 @@ impl Invocation {
         method: Method<C>,
         socket: Socket,
         occurrence: Occurrence,
-        shared: Arc<Shared>,
+        shared: Arc<ServerState>,
     ) -> Self {
         let call = Box::new(move |call: &Call<'_>| (method.invoke)(controller, call));
         Self { socket, occurrence, shared, controller: C::NAME, method: method.name, call }
@@ -268,7 +268,7 @@ mod tests {
 
     fn enveloped<T: Serialize>(value: &T) -> Payload {
         let output = Output::new(value).unwrap();
-        to_payload(None, &Envelope { result: output.value(), error: None }).unwrap()
+        to_payload(None, &AckBody { result: output.value(), error: None }).unwrap()
     }
 
     #[test]
@@ -296,7 +296,7 @@ mod tests {
     #[test]
     fn error_is_enveloped() {
         let error = Error::new("no").with_code("E_X");
-        let payload = to_payload(None, &Envelope { result: None, error: Some(&error) }).unwrap();
+        let payload = to_payload(None, &AckBody { result: None, error: Some(&error) }).unwrap();
         assert_eq!(payload.json, r#"[{"error":{"message":"no","code":"E_X"}}]"#);
     }
 }

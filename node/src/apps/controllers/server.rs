@@ -1,55 +1,32 @@
-//! [`SocketServer`]: binds controllers to namespaces, and keeps the settings and values that they
-//! share.
+//! [`SocketServer`]: binds controllers to namespaces.
 
-use std::any::{Any, TypeId};
-use std::collections::{HashMap, HashSet};
+use std::any::TypeId;
 use std::fmt;
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 
+use super::call::{Call, Inject};
 use super::controller::{Controller, Matcher};
 use super::discovery;
-use super::event_matcher::Index;
+use super::instance::event_matcher::EventMatcher;
 use super::instance::{Binding, Instance};
 use super::sequence::{AnySequence, DefaultSequence, Sequence};
-use super::waiting::Bounds;
+use super::server_state::{ServerState, WaitingLimits};
 use crate::errors::write_with_causes;
 use crate::server::{
-    Companion, ConnectError, InvalidPattern, Io, NamespaceHandle, ParentNamespace, Socket,
+    Companion, ConnectError, ExtractError, InvalidPattern, Io, NamespaceHandle, ParentNamespace,
+    Socket,
 };
 
 /// Binds controllers to the namespaces of a node. Cheap to clone.
 #[derive(Clone)]
 pub struct SocketServer {
     io: Io,
-    shared: Arc<Shared>,
+    shared: Arc<ServerState>,
 }
-
-/// The state that all controllers of a server share. Namespaces hold a reference to it. So it must
-/// not hold a reference to a namespace, or neither would ever be dropped.
-pub(super) struct Shared {
-    sequence: ArcSwap<Arc<dyn AnySequence>>,
-    registry: Mutex<Registry>,
-}
-
-/// Read when a controller is bound, when a socket connects, and for each parameter of type
-/// [`State`](super::State).
-#[derive(Default)]
-struct Registry {
-    states: HashMap<TypeId, Arc<dyn Any + Send + Sync>>,
-    /// Controllers that [`discover_and_register`](SocketServer::discover_and_register) skips.
-    registered: HashSet<TypeId>,
-    /// Namespaces by the names that the attributes of controllers give them.
-    names: HashMap<&'static str, String>,
-    limit: Option<Duration>,
-    bounds: Bounds,
-}
-
-/// The default of [`SocketServer::connect_limit`].
-const CONNECT_LIMIT: Duration = Duration::from_secs(30);
 
 /// The reason why a controller cannot be bound.
 #[derive(thiserror::Error)]
@@ -99,7 +76,7 @@ impl SocketServer {
     pub fn new(io: &Io) -> Self {
         let sequence: Arc<dyn AnySequence> = Arc::new(DefaultSequence);
         let sequence = ArcSwap::from_pointee(sequence);
-        let shared = Shared { sequence, registry: Mutex::default() };
+        let shared = ServerState { sequence, values: Mutex::default() };
         Self { io: io.clone(), shared: Arc::new(shared) }
     }
 
@@ -110,7 +87,7 @@ impl SocketServer {
     /// Binds a controller to the namespace that its attribute names. Each socket that connects
     /// later gets an instance.
     pub fn controller<C: Controller>(&self) -> Result<Routed, RouteError> {
-        self.shared.registry().registered.insert(TypeId::of::<C>());
+        self.shared.values().registered.insert(TypeId::of::<C>());
         self.route::<C>(C::namespace())
     }
 
@@ -121,19 +98,19 @@ impl SocketServer {
         namespace: impl Into<Matcher>,
     ) -> Result<Routed, RouteError> {
         let description = C::description();
-        let index = Index::new(&description.subscriptions)
+        let matcher = EventMatcher::new(&description.subscriptions)
             .map_err(|source| RouteError::Events { controller: C::NAME, source })?;
         let routed = self
             .open(namespace.into())
             .map_err(|source| RouteError::Namespace { controller: C::NAME, source })?;
-        let binding = Arc::new(Binding { description, index, shared: self.shared.clone() });
+        let binding = Arc::new(Binding { description, matcher, shared: self.shared.clone() });
         let make =
             move |socket: &Socket| -> Arc<dyn Companion> { Instance::start(&binding, socket) };
         match &routed {
             Routed::Namespace(namespace) => {
                 namespace.add_companion(Arc::new(make));
                 if let Some(name) = C::namespace_name() {
-                    self.shared.registry().names.insert(name, namespace.name().to_owned());
+                    self.shared.values().names.insert(name, namespace.name().to_owned());
                 }
             }
             Routed::Pattern(parent) => parent.add_companion(Arc::new(make)),
@@ -168,12 +145,12 @@ impl SocketServer {
     }
 
     fn is_registered(&self, controller: TypeId) -> bool {
-        self.shared.registry().registered.contains(&controller)
+        self.shared.values().registered.contains(&controller)
     }
 
     /// Returns the namespace to which the attribute of a controller gives this name.
     pub fn namespace(&self, name: &str) -> Option<NamespaceHandle> {
-        let path = self.shared.registry().names.get(name).cloned()?;
+        let path = self.shared.values().names.get(name).cloned()?;
         Some(self.io.of(&path))
     }
 
@@ -208,14 +185,14 @@ impl SocketServer {
     /// Sets the value that handlers get for a parameter of type [`State<T>`](super::State). A type
     /// has one value: a later call replaces it.
     pub fn state<T: Send + Sync + 'static>(&self, value: T) -> &Self {
-        self.shared.registry().states.insert(TypeId::of::<T>(), Arc::new(value));
+        self.shared.values().states.insert(TypeId::of::<T>(), Arc::new(value));
         self
     }
 
     /// Sets how long `#[create]` and the connect handlers of a socket may take together. After this
     /// time the socket is disconnected. The default is 30 seconds.
     pub fn connect_limit(&self, limit: Duration) -> &Self {
-        self.shared.registry().limit = Some(limit);
+        self.shared.values().connect_limit = Some(limit);
         self
     }
 
@@ -223,40 +200,26 @@ impl SocketServer {
     /// connect handlers. The defaults are 256 events and 1 MiB. Further events are refused, with an
     /// error in their ack.
     pub fn waiting(&self, events: usize, bytes: usize) -> &Self {
-        self.shared.registry().bounds = Bounds { events, bytes };
+        self.shared.values().waiting_limits = WaitingLimits { events, bytes };
         self
-    }
-
-    pub(super) fn of(socket: &Socket, shared: Arc<Shared>) -> Self {
-        Self { io: socket.io(), shared }
-    }
-
-    pub(super) fn find_state<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
-        let state = self.shared.registry().states.get(&TypeId::of::<T>())?.clone();
-        state.downcast().ok()
-    }
-}
-
-impl Shared {
-    pub(super) fn sequence(&self) -> Arc<dyn AnySequence> {
-        Arc::clone(&self.sequence.load())
-    }
-
-    pub(super) fn limit(&self) -> Duration {
-        self.registry().limit.unwrap_or(CONNECT_LIMIT)
-    }
-
-    pub(super) fn bounds(&self) -> Bounds {
-        self.registry().bounds
-    }
-
-    fn registry(&self) -> MutexGuard<'_, Registry> {
-        self.registry.lock().expect("nothing panics while it holds the registry")
     }
 }
 
 impl fmt::Debug for SocketServer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SocketServer").finish_non_exhaustive()
+    }
+}
+
+impl Call<'_> {
+    /// The server to which the controller is bound.
+    pub fn server(&self) -> SocketServer {
+        SocketServer { io: self.context().socket.io(), shared: self.shared.clone() }
+    }
+}
+
+impl Inject for SocketServer {
+    fn inject(call: &Call<'_>) -> Result<Self, ExtractError> {
+        Ok(call.server())
     }
 }

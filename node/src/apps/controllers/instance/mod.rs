@@ -8,6 +8,9 @@
 //! to the server's sequence (`sequence.rs`). All handlers of one event share its ack: the first
 //! answer is sent.
 
+pub(super) mod event_matcher;
+mod waiting;
+
 use std::mem;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -18,30 +21,30 @@ use tracing::{debug, error};
 
 use super::call::{Call, Occurrence};
 use super::controller::{Controller, Description};
-use super::event_matcher::{Index, Matches};
 use super::handler_error::Error;
 use super::sequence::{Invocation, Reply};
-use super::server::Shared;
-use super::waiting::{Next, WaitingEvents};
+use super::server_state::ServerState;
 use crate::metrics;
 use crate::server::{Companion, Context, Occasion, SharedAck, Socket};
 use crate::socketio::{Payload, to_payload};
+use event_matcher::{EventMatcher, Matches};
+use waiting::{Next, WaitingEvents};
 
 /// A controller that is bound to a namespace, or to all namespaces that match a pattern.
 pub(super) struct Binding<C> {
     pub(super) description: Description<C>,
-    pub(super) index: Index,
-    pub(super) shared: Arc<Shared>,
+    pub(super) matcher: EventMatcher,
+    pub(super) shared: Arc<ServerState>,
 }
 
 /// The companion that runs a controller's handlers for one socket.
 pub(super) struct Instance<C> {
     binding: Arc<Binding<C>>,
     socket: Socket,
-    phase: Mutex<Phase<C>>,
+    phase: Mutex<InstancePhase<C>>,
 }
 
-enum Phase<C> {
+enum InstancePhase<C> {
     /// The connect handlers run, or the events that arrived in the meantime are being started.
     Connecting(WaitingEvents<MatchedEvent>),
     Open(Arc<C>),
@@ -62,18 +65,18 @@ const EXCEPTION: &str = "exception";
 impl<C: Controller> Instance<C> {
     /// Creates the companion and starts the connect handlers.
     pub(super) fn start(binding: &Arc<Binding<C>>, socket: &Socket) -> Arc<Self> {
-        let waiting = WaitingEvents::new(binding.shared.bounds());
+        let waiting = WaitingEvents::new(binding.shared.waiting_limits());
         let instance = Arc::new(Self {
             binding: binding.clone(),
             socket: socket.clone(),
-            phase: Mutex::new(Phase::Connecting(waiting)),
+            phase: Mutex::new(InstancePhase::Connecting(waiting)),
         });
         socket.run_in_place(Box::pin(instance.clone().connect()));
         instance
     }
 
     async fn connect(self: Arc<Self>) {
-        let limit = self.binding.shared.limit();
+        let limit = self.binding.shared.connect_limit();
         let prepared = AssertUnwindSafe(timeout(limit, self.prepare())).catch_unwind().await;
         match prepared {
             Ok(Ok(Ok(controller))) => self.open(&controller),
@@ -106,19 +109,19 @@ impl<C: Controller> Instance<C> {
     fn open(&self, controller: &Arc<C>) {
         loop {
             let mut phase = self.phase();
-            let Phase::Connecting(waiting) = &mut *phase else { return };
+            let InstancePhase::Connecting(waiting) = &mut *phase else { return };
             match waiting.next() {
                 Next::Event(event) => {
                     drop(phase);
                     self.handle(controller, event);
                 }
                 Next::End(reason) => {
-                    *phase = Phase::Ended;
+                    *phase = InstancePhase::Ended;
                     drop(phase);
                     return self.end(controller, reason);
                 }
                 Next::Nothing => {
-                    *phase = Phase::Open(controller.clone());
+                    *phase = InstancePhase::Open(controller.clone());
                     return;
                 }
             }
@@ -131,7 +134,7 @@ impl<C: Controller> Instance<C> {
         metrics::CONTROLLER_ERRORS.add(1);
         let (sid, socket) = (&self.socket.handshake().sid, self.socket.id());
         debug!(%sid, %socket, controller = C::NAME, %error, "connect handler failed");
-        let waited = mem::replace(&mut *self.phase(), Phase::Ended);
+        let waited = mem::replace(&mut *self.phase(), InstancePhase::Ended);
         drop(waited);
         self.socket.emit(EXCEPTION, error);
         self.socket.disconnect(false);
@@ -181,7 +184,7 @@ impl<C: Controller> Instance<C> {
         ack.answer(&error_answer(&error.with_code(Error::OVERLOADED)));
     }
 
-    fn phase(&self) -> MutexGuard<'_, Phase<C>> {
+    fn phase(&self) -> MutexGuard<'_, InstancePhase<C>> {
         self.phase.lock().expect("nothing panics while it holds a phase")
     }
 }
@@ -193,7 +196,7 @@ fn error_answer(error: &Error) -> Payload {
 impl<C: Controller> Companion for Instance<C> {
     fn handle_event(self: Arc<Self>, context: &Context<'_>, ack: &Arc<SharedAck>) -> bool {
         let Occasion::Event { name, payload, .. } = context.occasion else { return false };
-        let matches = self.binding.index.find(name);
+        let matches = self.binding.matcher.find(name);
         if matches.iter().any(|found| !found.is_observer) {
             ack.mark_handled();
         } else if ack.is_wanted() {
@@ -209,19 +212,19 @@ impl<C: Controller> Companion for Instance<C> {
         let event = MatchedEvent { matches, occurrence, ack: ack.clone() };
         let mut phase = self.phase();
         match &mut *phase {
-            Phase::Connecting(waiting) => {
+            InstancePhase::Connecting(waiting) => {
                 let pushed = waiting.push(event, bytes);
                 drop(phase);
                 if let Err(event) = pushed {
                     self.refuse(&event.ack);
                 }
             }
-            Phase::Open(controller) => {
+            InstancePhase::Open(controller) => {
                 let controller = controller.clone();
                 drop(phase);
                 self.handle(&controller, event);
             }
-            Phase::Ended => {}
+            InstancePhase::Ended => {}
         }
         is_known
     }
@@ -229,14 +232,14 @@ impl<C: Controller> Companion for Instance<C> {
     fn handle_end(self: Arc<Self>, reason: &'static str) {
         let mut phase = self.phase();
         match &mut *phase {
-            Phase::Connecting(waiting) => waiting.end(reason),
-            Phase::Open(controller) => {
+            InstancePhase::Connecting(waiting) => waiting.end(reason),
+            InstancePhase::Open(controller) => {
                 let controller = controller.clone();
-                *phase = Phase::Ended;
+                *phase = InstancePhase::Ended;
                 drop(phase);
                 self.end(&controller, reason);
             }
-            Phase::Ended => {}
+            InstancePhase::Ended => {}
         }
     }
 }

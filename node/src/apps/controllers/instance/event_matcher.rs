@@ -5,12 +5,12 @@ use std::collections::HashMap;
 use regex::RegexSet;
 use smallvec::SmallVec;
 
-use super::controller::{Matcher, Subscription};
+use crate::apps::controllers::controller::{Matcher, Subscription};
 
 /// Finds subscriptions by the name of an event. A search takes time linear in the length of the
 /// name, whatever the patterns are.
 #[derive(Debug)]
-pub(super) struct Index {
+pub(in crate::apps::controllers) struct EventMatcher {
     names: HashMap<String, Vec<usize>>,
     patterns: RegexSet,
     /// For each pattern, the index of its subscription.
@@ -45,8 +45,10 @@ pub(super) struct Match {
 /// Usually one match, so that no allocation is needed.
 pub(super) type Matches = SmallVec<[Match; 2]>;
 
-impl Index {
-    pub(super) fn new<C>(subscriptions: &[Subscription<C>]) -> Result<Self, regex::Error> {
+impl EventMatcher {
+    pub(in crate::apps::controllers) fn new<C>(
+        subscriptions: &[Subscription<C>],
+    ) -> Result<Self, regex::Error> {
         let mut names: HashMap<String, Vec<usize>> = HashMap::new();
         let (mut patterns, mut owners) = (Vec::new(), Vec::new());
         for (place, subscription) in subscriptions.iter().enumerate() {
@@ -102,16 +104,16 @@ mod tests {
     use super::*;
     use crate::apps::controllers::Method;
 
-    fn index(subscriptions: &[&[Matcher]]) -> Index {
+    fn index(subscriptions: &[&[Matcher]]) -> EventMatcher {
         let method: Method<()> = Method { name: "", invoke: |_, _| unreachable!() };
         let subscriptions: Vec<_> = subscriptions
             .iter()
             .map(|events| Subscription { events: events.to_vec(), method })
             .collect();
-        Index::new(&subscriptions).unwrap()
+        EventMatcher::new(&subscriptions).unwrap()
     }
 
-    fn found(index: &Index, event: &str) -> Vec<(usize, bool)> {
+    fn found(index: &EventMatcher, event: &str) -> Vec<(usize, bool)> {
         index.find(event).iter().map(|found| (found.subscription, found.is_by_pattern)).collect()
     }
 
@@ -180,7 +182,7 @@ mod tests {
     fn invalid_pattern_is_refused() {
         let method: Method<()> = Method { name: "", invoke: |_, _| unreachable!() };
         let subscription = Subscription { events: vec![Matcher::pattern("(?=a)")], method };
-        assert!(Index::new(&[subscription]).is_err());
+        assert!(EventMatcher::new(&[subscription]).is_err());
     }
 
     #[test]

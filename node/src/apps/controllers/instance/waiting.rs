@@ -2,24 +2,13 @@
 
 use std::collections::VecDeque;
 
-/// The limits of the queue, set by [`SocketServer::waiting`](super::SocketServer::waiting).
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Bounds {
-    pub(super) events: usize,
-    pub(super) bytes: usize,
-}
-
-impl Default for Bounds {
-    fn default() -> Self {
-        Self { events: 256, bytes: 1024 * 1024 }
-    }
-}
+use crate::apps::controllers::server_state::WaitingLimits;
 
 /// The events in the order in which they arrived, followed by the disconnect if the socket has
 /// left.
 #[derive(Debug)]
 pub(super) struct WaitingEvents<T> {
-    bounds: Bounds,
+    limits: WaitingLimits,
     events: VecDeque<T>,
     /// The size of all events queued so far. Taking an event out does not reduce it. Otherwise a
     /// client that keeps sending could keep the queue filled for ever.
@@ -36,14 +25,14 @@ pub(super) enum Next<T> {
 }
 
 impl<T> WaitingEvents<T> {
-    pub(super) fn new(bounds: Bounds) -> Self {
-        Self { bounds, events: VecDeque::new(), bytes: 0, end: None }
+    pub(super) fn new(limits: WaitingLimits) -> Self {
+        Self { limits, events: VecDeque::new(), bytes: 0, end: None }
     }
 
     /// Returns the event as the error if a limit is reached.
     pub(super) fn push(&mut self, event: T, bytes: usize) -> Result<(), T> {
-        let is_full = self.events.len() >= self.bounds.events
-            || self.bytes.saturating_add(bytes) > self.bounds.bytes;
+        let is_full = self.events.len() >= self.limits.events
+            || self.bytes.saturating_add(bytes) > self.limits.bytes;
         if is_full {
             return Err(event);
         }
@@ -72,7 +61,7 @@ mod tests {
 
     #[test]
     fn events_come_out_in_order_then_the_disconnect() {
-        let mut waiting = WaitingEvents::new(Bounds::default());
+        let mut waiting = WaitingEvents::new(WaitingLimits::default());
         assert_eq!(waiting.next(), Next::<u8>::Nothing);
         waiting.push(1, 10).unwrap();
         waiting.push(2, 10).unwrap();
@@ -84,7 +73,7 @@ mod tests {
 
     #[test]
     fn full_queue_gives_events_back() {
-        let mut waiting = WaitingEvents::new(Bounds { events: 2, bytes: 100 });
+        let mut waiting = WaitingEvents::new(WaitingLimits { events: 2, bytes: 100 });
         waiting.push(1, 60).unwrap();
         assert_eq!(waiting.push(2, 41), Err(2));
         waiting.push(3, 40).unwrap();
