@@ -11,7 +11,7 @@ use http::{Method, Request, Response};
 use http_body::Body;
 use tower::{Layer, Service};
 
-use super::http::decode_part;
+use super::http_call::decode_part;
 use super::{Params, Routes};
 use crate::errors::write_with_causes;
 use crate::transport::embedding::front;

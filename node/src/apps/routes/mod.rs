@@ -16,10 +16,12 @@ mod tour {}
 
 mod forwarding;
 mod http;
+mod http_call;
 mod request;
 mod route_error;
 mod router;
 mod settings;
+mod settings_api;
 mod verbs;
 
 use std::sync::Arc;
@@ -27,19 +29,19 @@ use std::sync::Arc;
 use ::http::HeaderMap;
 use serde::Serialize;
 
-use self::request::IncomingEvent;
-use self::router::Router;
-use self::settings::AppSettings;
-use crate::server::{Agreed, ConnectError, IntoRooms, Io, NamespaceHandle, Socket};
+use crate::server::{Agreed, ConnectError, Io, NamespaceHandle, Socket};
 use crate::transport::{cookie_pairs, decode_cookie};
+use request::IncomingEvent;
+use router::RouteMap;
+use settings::AppSettings;
 
-pub use self::forwarding::{ForwardLayer, ForwardService, InvalidTable, Table};
-pub use self::http::{HttpLimits, Params};
-pub use self::request::Request;
-pub use self::route_error::RouteError;
-pub use self::router::{Group, IntoRoutes, InvalidRoute, Outcome};
-pub use self::settings::NotHere;
-pub use self::verbs::{Receipt, RequestIo, Room};
+pub use forwarding::{ForwardLayer, ForwardService, InvalidTable, Table};
+pub use http_call::{HttpLimits, Params};
+pub use request::Request;
+pub use route_error::{InvalidRoute, RouteError};
+pub use router::{Group, IntoRoutes, Outcome};
+pub use settings::NotHere;
+pub use verbs::{Receipt, RequestIo, Room};
 
 /// The routes of one namespace: express.io's `app.io`. Cheap to clone.
 ///
@@ -47,15 +49,15 @@ pub use self::verbs::{Receipt, RequestIo, Room};
 /// namespace, it does not see the routes of the first.
 #[derive(Clone)]
 pub struct Routes {
-    core: Arc<Core>,
+    state: Arc<RoutesState>,
     io: Io,
     namespace: NamespaceHandle,
 }
 
 /// The state that the handlers of the namespace hold. It must not hold a reference to the
 /// namespace, or neither would ever be dropped.
-struct Core {
-    router: Router,
+struct RoutesState {
+    router: RouteMap,
     values: AppSettings,
     limits: HttpLimits,
 }
@@ -73,12 +75,13 @@ impl Routes {
 
     /// Creates the routes of a namespace, with limits for HTTP requests.
     pub fn with_limits(io: &Io, namespace: &str, limits: HttpLimits) -> Self {
-        let core = Core { router: Router::default(), values: AppSettings::default(), limits };
-        Self { core: Arc::new(core), io: io.clone(), namespace: io.of(namespace) }
+        let state =
+            RoutesState { router: RouteMap::default(), values: AppSettings::default(), limits };
+        Self { state: Arc::new(state), io: io.clone(), namespace: io.of(namespace) }
     }
 
-    fn of_socket(core: &Arc<Core>, socket: &Socket) -> Self {
-        Self { core: core.clone(), io: socket.io(), namespace: socket.namespace() }
+    fn of_socket(state: &Arc<RoutesState>, socket: &Socket) -> Self {
+        Self { state: state.clone(), io: socket.io(), namespace: socket.namespace() }
     }
 
     /// Adds a route. A [`Group`] adds one route `name:key` for each of its keys. A new route
@@ -92,7 +95,7 @@ impl Routes {
             router::check_name(name)?;
         }
         for (name, route) in routes {
-            if self.core.router.insert(&name, route) {
+            if self.state.router.insert(&name, route) {
                 self.bind(&name);
             }
         }
@@ -102,13 +105,13 @@ impl Routes {
     /// Adds the handler for events with this name. It looks the route up for each event, so a route
     /// that is replaced later takes effect at once.
     fn bind(&self, name: &str) {
-        let core = self.core.clone();
+        let state = self.state.clone();
         let route: Arc<str> = name.into();
         self.namespace.on(name, move |event: IncomingEvent| {
-            let (core, route) = (core.clone(), route.clone());
+            let (state, route) = (state.clone(), route.clone());
             async move {
-                if let Some(found) = core.router.find(&route) {
-                    Request::of_event(core, route, event).serve(found).await;
+                if let Some(found) = state.router.find(&route) {
+                    Request::of_event(state, route, event).serve(found).await;
                 }
             }
         });
@@ -116,7 +119,7 @@ impl Routes {
 
     /// Returns whether there is a route with this name.
     pub fn has_route(&self, name: &str) -> bool {
-        self.core.router.find(name).is_some()
+        self.state.router.find(name).is_some()
     }
 
     /// Adds middleware, which decides whether a client may connect: express.io's `app.io.use`.
@@ -134,11 +137,6 @@ impl Routes {
     /// Sends an event to all sockets of the namespace, on all nodes; a tuple is several arguments.
     pub fn broadcast(&self, event: &str, args: impl Serialize) -> Agreed {
         self.namespace.emit(event, args)
-    }
-
-    /// Selects all sockets of a room, on all nodes.
-    pub fn room(&self, room: impl IntoRooms) -> Room {
-        Room::new(self.namespace.to(room))
     }
 
     /// Returns the namespace, for functions of the server API that this dialect does not have.

@@ -9,11 +9,10 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use serde::de::{DeserializeOwned, Error as _};
 use tracing::{debug, error, warn};
 
-use super::http::HttpCall;
-use super::route_error::{Failure, MAX_FORWARDS, RouteError};
+use super::http_call::HttpCall;
+use super::route_error::{ErrorBody, MAX_FORWARDS, RouteError};
 use super::router::BoxRoute;
-use super::verbs::RequestIo;
-use super::{Core, Params, Routes, cookies};
+use super::{Params, Routes, RoutesState, cookies};
 use crate::metrics;
 use crate::server::{
     Ack, Context, ExtractError, FromContext, HandshakeDetails, Occasion, Session, Socket,
@@ -39,14 +38,14 @@ pub struct Request {
 
 /// The part of a request that all its forwards share.
 struct RequestInner {
-    core: Arc<Core>,
+    state: Arc<RoutesState>,
     /// The arguments of the event. An HTTP request has one argument, its body.
     event: Payload,
-    origin: Origin,
+    source: RequestSource,
     headers: OnceLock<HeaderMap>,
 }
 
-enum Origin {
+enum RequestSource {
     Socket {
         socket: Socket,
         /// `None` after the request has been answered.
@@ -76,18 +75,28 @@ impl FromContext for IncomingEvent {
 }
 
 impl Request {
-    pub(super) fn of_event(core: Arc<Core>, route: Arc<str>, event: IncomingEvent) -> Self {
+    pub(super) fn of_event(state: Arc<RoutesState>, route: Arc<str>, event: IncomingEvent) -> Self {
         let IncomingEvent { socket, event, ack } = event;
-        let origin = Origin::Socket { socket, ack: Mutex::new(Some(ack)) };
-        Self::new(core, route, event, origin)
+        let source = RequestSource::Socket { socket, ack: Mutex::new(Some(ack)) };
+        Self::new(state, route, event, source)
     }
 
-    pub(super) fn of_http(core: Arc<Core>, route: &str, event: Payload, call: HttpCall) -> Self {
-        Self::new(core, route.into(), event, Origin::Http(Box::new(call)))
+    pub(super) fn of_http(
+        state: Arc<RoutesState>,
+        route: &str,
+        event: Payload,
+        call: HttpCall,
+    ) -> Self {
+        Self::new(state, route.into(), event, RequestSource::Http(Box::new(call)))
     }
 
-    fn new(core: Arc<Core>, route: Arc<str>, event: Payload, origin: Origin) -> Self {
-        let inner = RequestInner { core, event, origin, headers: OnceLock::new() };
+    fn new(
+        state: Arc<RoutesState>,
+        route: Arc<str>,
+        event: Payload,
+        source: RequestSource,
+    ) -> Self {
+        let inner = RequestInner { state, event, source, headers: OnceLock::new() };
         Self { inner: Arc::new(inner), route, forwards: 0 }
     }
 
@@ -113,16 +122,11 @@ impl Request {
         event.raw(event.args().next().unwrap_or("null"))
     }
 
-    /// Returns the actions for this request, such as `emit` and `respond`.
-    pub fn io(&self) -> RequestIo<'_> {
-        RequestIo::new(self)
-    }
-
     /// Returns the [`Routes`] to which the route belongs.
     pub fn routes(&self) -> Routes {
-        match &self.inner.origin {
-            Origin::Socket { socket, .. } => Routes::of_socket(&self.inner.core, socket),
-            Origin::Http(call) => call.routes.clone(),
+        match &self.inner.source {
+            RequestSource::Socket { socket, .. } => Routes::of_socket(&self.inner.state, socket),
+            RequestSource::Http(call) => call.routes.clone(),
         }
     }
 
@@ -137,9 +141,11 @@ impl Request {
     /// The session always shows the committed state. A change that is made with `update` reaches
     /// all nodes; it needs no `save` as in express.io.
     pub fn session(&self) -> Result<Session, RouteError> {
-        match &self.inner.origin {
-            Origin::Socket { socket, .. } => Ok(socket.session()),
-            Origin::Http(call) => call.parts.extensions.get().cloned().ok_or(RouteError::NoSession),
+        match &self.inner.source {
+            RequestSource::Socket { socket, .. } => Ok(socket.session()),
+            RequestSource::Http(call) => {
+                call.parts.extensions.get().cloned().ok_or(RouteError::NoSession)
+            }
         }
     }
 
@@ -149,11 +155,11 @@ impl Request {
 
     /// Returns the headers of the handshake, or of the HTTP request.
     pub fn headers(&self) -> &HeaderMap {
-        match &self.inner.origin {
-            Origin::Socket { socket, .. } => {
+        match &self.inner.source {
+            RequestSource::Socket { socket, .. } => {
                 self.inner.headers.get_or_init(|| handshake_headers(socket))
             }
-            Origin::Http(call) => &call.parts.headers,
+            RequestSource::Http(call) => &call.parts.headers,
         }
     }
 
@@ -181,9 +187,9 @@ impl Request {
 
     /// Returns the method, URI, headers and extensions of the HTTP request. `None` for an event.
     pub fn http(&self) -> Option<&Parts> {
-        match &self.inner.origin {
-            Origin::Socket { .. } => None,
-            Origin::Http(call) => Some(&call.parts),
+        match &self.inner.source {
+            RequestSource::Socket { .. } => None,
+            RequestSource::Http(call) => Some(&call.parts),
         }
     }
 
@@ -193,9 +199,9 @@ impl Request {
     }
 
     pub(super) fn socket_for(&self, verb: &'static str) -> Result<&Socket, RouteError> {
-        match &self.inner.origin {
-            Origin::Socket { socket, .. } => Ok(socket),
-            Origin::Http(_) => Err(RouteError::NoSocket(verb)),
+        match &self.inner.source {
+            RequestSource::Socket { socket, .. } => Ok(socket),
+            RequestSource::Http(_) => Err(RouteError::NoSocket(verb)),
         }
     }
 
@@ -204,14 +210,14 @@ impl Request {
         if self.forwards == MAX_FORWARDS {
             return Err(RouteError::Loop);
         }
-        let found = self.inner.core.router.find(route);
+        let found = self.inner.state.router.find(route);
         let found = found.ok_or_else(|| RouteError::Missing(route.to_owned()))?;
         let forwards = self.forwards + 1;
         Ok((found, Self { inner: self.inner.clone(), route: route.into(), forwards }))
     }
 
-    pub(super) fn core(&self) -> &Arc<Core> {
-        &self.inner.core
+    pub(super) fn state(&self) -> &Arc<RoutesState> {
+        &self.inner.state
     }
 
     /// Runs a route for this request. If the route fails, answers the request with the error.
@@ -229,14 +235,14 @@ impl Request {
 
     /// Answers the request, unless it has been answered or the client wants no answer.
     pub(super) fn respond(&self, args: &Payload) -> Result<(), RouteError> {
-        match &self.inner.origin {
-            Origin::Socket { ack, .. } => {
+        match &self.inner.source {
+            RequestSource::Socket { ack, .. } => {
                 if let Some(ack) = take(ack) {
                     ack.send_payload(args);
                 }
                 Ok(())
             }
-            Origin::Http(call) => call.respond(args),
+            RequestSource::Http(call) => call.respond(args),
         }
     }
 
@@ -256,14 +262,14 @@ impl Request {
             }
             _ => debug!(route = %self.route, error = %message, "route failed"),
         }
-        match &self.inner.origin {
-            Origin::Socket { ack, .. } => {
+        match &self.inner.source {
+            RequestSource::Socket { ack, .. } => {
                 if let Some(ack) = take(ack) {
-                    let answer = to_payload(None, &Failure::new(&message));
+                    let answer = to_payload(None, &ErrorBody::new(&message));
                     ack.send_payload(&answer.expect("text is JSON"));
                 }
             }
-            Origin::Http(call) => call.fail(failed.status(), &message),
+            RequestSource::Http(call) => call.fail(failed.status(), &message),
         }
     }
 }

@@ -1,11 +1,12 @@
 //! [`RouteError`]: the reasons why a request fails, and the answer that its sender gets.
 
 use std::error::Error;
+use std::fmt;
 
 use http::StatusCode;
 use serde::Serialize;
 
-use super::router::InvalidRoute;
+use crate::errors::write_with_causes;
 use crate::server::{EmitError, SessionError};
 
 /// The number of times that a request may be forwarded. It stops routes that forward to each other.
@@ -68,17 +69,30 @@ impl RouteError {
 
 /// Serializes to `{"error": {"message"}}`, like the errors of the controllers dialect.
 #[derive(Serialize)]
-pub(super) struct Failure<'a> {
-    error: Reason<'a>,
+pub(super) struct ErrorBody<'a> {
+    error: ErrorMessage<'a>,
 }
 
 #[derive(Serialize)]
-struct Reason<'a> {
+struct ErrorMessage<'a> {
     message: &'a str,
 }
 
-impl<'a> Failure<'a> {
+impl<'a> ErrorBody<'a> {
     pub(super) fn new(message: &'a str) -> Self {
-        Self { error: Reason { message } }
+        Self { error: ErrorMessage { message } }
+    }
+}
+
+/// The error for a route with a reserved name.
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{name:?} cannot be a route: Socket.IO keeps the event of that name for itself")]
+pub struct InvalidRoute {
+    pub name: String,
+}
+
+impl fmt::Debug for InvalidRoute {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_with_causes(self, f)
     }
 }

@@ -9,8 +9,7 @@ use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
 
 use super::request::Request;
-use super::route_error::RouteError;
-use crate::errors::write_with_causes;
+use super::route_error::{InvalidRoute, RouteError};
 
 /// A route behind a common type.
 pub(super) type BoxRoute =
@@ -36,32 +35,19 @@ const RESERVED: [&str; 12] = [
     "removeListener",
 ];
 
-/// The error for a route with a reserved name.
-#[derive(Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{name:?} cannot be a route: Socket.IO keeps the event of that name for itself")]
-pub struct InvalidRoute {
-    pub name: String,
-}
-
-impl fmt::Debug for InvalidRoute {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_with_causes(self, f)
-    }
-}
-
 pub(super) fn check_name(name: &str) -> Result<(), InvalidRoute> {
     if RESERVED.contains(&name) { Err(InvalidRoute { name: name.to_owned() }) } else { Ok(()) }
 }
 
 /// The routes by name. They are read for every event and rarely changed, so readers take no lock.
 #[derive(Default)]
-pub(super) struct Router {
+pub(super) struct RouteMap {
     routes: ArcSwap<HashMap<Box<str>, BoxRoute>>,
     /// Locked while a route is added, so that concurrent calls do not lose each other's routes.
     inserting: Mutex<()>,
 }
 
-impl Router {
+impl RouteMap {
     /// Adds or replaces a route. Returns `true` if the name is new.
     pub(super) fn insert(&self, name: &str, route: BoxRoute) -> bool {
         let _guard = self.inserting.lock().unwrap_or_else(PoisonError::into_inner);
@@ -180,7 +166,7 @@ mod tests {
 
     #[test]
     fn later_route_replaces_one_with_the_same_name() {
-        let router = Router::default();
+        let router = RouteMap::default();
         assert!(router.insert("a", nothing()));
         let later = nothing();
         assert!(!router.insert("a", later.clone()), "it is bound already");

@@ -1,4 +1,4 @@
-//! Settings of the application: express.io's `app.io.set`, `get`, `enable` and related functions.
+//! Stores the settings of the application, and refuses those of Socket.IO 0.9.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,7 +6,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde_json::Value;
 
-use super::Routes;
 use crate::errors::write_with_causes;
 
 /// Settings of Socket.IO 0.9 that express.io accepts, and what to use instead.
@@ -74,7 +73,7 @@ impl AppSettings {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn set(&self, key: &str, value: Value) -> Result<(), NotHere> {
+    pub(super) fn set(&self, key: &str, value: Value) -> Result<(), NotHere> {
         if let Some((_, instead)) = REPLACED_SETTINGS.iter().find(|(known, _)| *known == key) {
             return Err(NotHere { key: key.to_owned(), instead });
         }
@@ -82,15 +81,15 @@ impl AppSettings {
         Ok(())
     }
 
-    fn get(&self, key: &str) -> Option<Value> {
+    pub(super) fn get(&self, key: &str) -> Option<Value> {
         self.lock().get(key).cloned()
     }
 
-    fn is_enabled(&self, key: &str) -> bool {
+    pub(super) fn is_enabled(&self, key: &str) -> bool {
         self.lock().get(key).is_some_and(is_truthy)
     }
 
-    fn is_environment(&self, environment: &str) -> bool {
+    pub(super) fn is_environment(&self, environment: &str) -> bool {
         match self.lock().get("env") {
             Some(current) => current == environment,
             None => environment == "development",
@@ -106,60 +105,6 @@ fn is_truthy(value: &Value) -> bool {
         Value::Number(number) => number.as_f64() != Some(0.0),
         Value::String(text) => !text.is_empty(),
         Value::Array(_) | Value::Object(_) => true,
-    }
-}
-
-/// Settings of the application on this node.
-///
-/// The settings of Socket.IO 0.9 cannot be changed here, because a node reads its settings only
-/// when it starts. [`set`](Routes::set) refuses them, and the error says what to use instead.
-impl Routes {
-    pub fn set(&self, key: &str, value: impl Into<Value>) -> Result<&Self, NotHere> {
-        self.core.values.set(key, value.into()).map(|()| self)
-    }
-
-    pub fn get(&self, key: &str) -> Option<Value> {
-        self.core.values.get(key)
-    }
-
-    /// Sets a setting to `true`.
-    pub fn enable(&self, key: &str) -> Result<&Self, NotHere> {
-        self.set(key, true)
-    }
-
-    /// Sets a setting to `false`.
-    pub fn disable(&self, key: &str) -> Result<&Self, NotHere> {
-        self.set(key, false)
-    }
-
-    /// Returns whether a setting has a value that JavaScript treats as true.
-    pub fn enabled(&self, key: &str) -> bool {
-        self.core.values.is_enabled(key)
-    }
-
-    pub fn disabled(&self, key: &str) -> bool {
-        !self.enabled(key)
-    }
-
-    /// Calls `configure` in every environment: `configure(f)` in express.io.
-    pub fn configure_all(&self, configure: impl FnOnce(&Self)) -> &Self {
-        configure(self);
-        self
-    }
-
-    /// Calls `configure` if `environment` is `None` or equals the setting `env`. The default of
-    /// `env` is `development`. The node does not read it from `NODE_ENV` or another environment
-    /// variable.
-    pub fn configure<'a>(
-        &self,
-        environment: impl Into<Option<&'a str>>,
-        configure: impl FnOnce(&Self),
-    ) -> &Self {
-        let environment = environment.into();
-        if environment.is_none_or(|wanted| self.core.values.is_environment(wanted)) {
-            configure(self);
-        }
-        self
     }
 }
 

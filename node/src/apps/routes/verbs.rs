@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 use serde::Serialize;
 use serde_json::Value;
 
+use super::Routes;
 use super::request::{IncomingEvent, Request};
 use super::route_error::RouteError;
 use super::router::{BoxRoute, Outcome, boxed, check_name};
@@ -108,12 +109,12 @@ impl<'a> RequestIo<'a> {
         if !SocketRoutes::of(socket).insert(event, route) {
             return;
         }
-        let core = self.request.core().clone();
+        let state = self.request.state().clone();
         let name: Arc<str> = event.into();
         socket.on(event, move |event: IncomingEvent| {
-            let (core, name) = (core.clone(), name.clone());
+            let (state, name) = (state.clone(), name.clone());
             async move {
-                let request = Request::of_event(core, name.clone(), event);
+                let request = Request::of_event(state, name.clone(), event);
                 let own =
                     request.socket().ok().and_then(|socket| SocketRoutes::of(socket).find(&name));
                 if let Some(own) = own {
@@ -211,5 +212,19 @@ impl SocketRoutes {
 
     fn find(&self, name: &str) -> Option<BoxRoute> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
+    }
+}
+
+impl Request {
+    /// Returns the actions for this request, such as `emit` and `respond`.
+    pub fn io(&self) -> RequestIo<'_> {
+        RequestIo::new(self)
+    }
+}
+
+impl Routes {
+    /// Selects all sockets of a room, on all nodes.
+    pub fn room(&self, room: impl IntoRooms) -> Room {
+        Room::new(self.namespace.to(room))
     }
 }
