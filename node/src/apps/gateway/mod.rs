@@ -16,6 +16,7 @@
 
 mod clients;
 mod config;
+mod fast_map;
 mod protocol;
 mod workers;
 
@@ -23,7 +24,6 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
-use hashbrown::HashMap;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::time::{Interval, MissedTickBehavior};
@@ -36,10 +36,10 @@ use crate::server::{Io, ParentNamespace};
 use crate::socketio::Payload;
 use crate::state::NodeId;
 use clients::{RemoteWorkers, Router};
-pub use config::GatewayConfig;
+use fast_map::FastMap;
 use protocol::{ChannelId, Content, Notice};
 
-type Map<K, V> = HashMap<K, V, foldhash::fast::RandomState>;
+pub use config::GatewayConfig;
 
 /// How often a node that stops checks whether its workers have left.
 const FINISH_POLL: Duration = Duration::from_millis(10);
@@ -58,7 +58,7 @@ pub(crate) struct Gateway {
     /// Locked before `router`, if both are needed.
     remote_workers: Mutex<RemoteWorkers>,
     /// For each link, its queue of notices from other nodes.
-    links: Mutex<Map<u64, mpsc::Sender<(NodeId, Notice)>>>,
+    links: Mutex<FastMap<u64, mpsc::Sender<(NodeId, Notice)>>>,
     /// Cancelled when the workers of this node shall dial another one.
     stopping: CancellationToken,
 }

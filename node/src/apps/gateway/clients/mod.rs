@@ -19,15 +19,17 @@ use std::sync::Arc;
 use bytestring::ByteString;
 use tokio::sync::{Notify, oneshot};
 
+use super::GatewayConfig;
+use super::fast_map::FastMap;
 use super::protocol::SLOTS;
-use super::{GatewayConfig, Map};
 use crate::metrics::Gauges;
 use crate::server::{Conn, ConnectError, Socket};
 use crate::state::SocketId;
-pub(super) use remote_workers::RemoteWorkers;
-pub(super) use server_hooks::add_parent;
 use unanswered::Unanswered;
 use worker_queue::{Item, Stage, Worker};
+
+pub(super) use remote_workers::RemoteWorkers;
+pub(super) use server_hooks::add_parent;
 pub(super) use worker_queue::{Question, WorkerId};
 
 /// A new client is refused after so many workers were lost before their verdict. It may be the
@@ -42,15 +44,15 @@ pub(super) struct Router {
     /// Notified when a worker may have become able to take clients.
     worker_available: Arc<Notify>,
     /// An entry stays until a worker has handled its end. So does an entry of `sockets`.
-    connections: Map<u64, RoutedConnection>,
-    sockets: Map<u64, RoutedSocket>,
+    connections: FastMap<u64, RoutedConnection>,
+    sockets: FastMap<u64, RoutedSocket>,
     /// The connections without a worker.
     waiting: BTreeSet<u64>,
-    by_sid: Map<ByteString, u64>,
+    by_sid: FastMap<ByteString, u64>,
     /// The newest socket with each id.
-    by_id: Map<SocketId, u64>,
+    by_id: FastMap<SocketId, u64>,
     /// During a recovery, two sockets have the same id. Their claims differ.
-    by_claim: Map<(SocketId, u64), u64>,
+    by_claim: FastMap<(SocketId, u64), u64>,
 }
 
 struct RoutedConnection {
@@ -96,12 +98,12 @@ impl Router {
             last_number: 0,
             workers: BTreeMap::new(),
             worker_available: Arc::default(),
-            connections: Map::default(),
-            sockets: Map::default(),
+            connections: FastMap::default(),
+            sockets: FastMap::default(),
             waiting: BTreeSet::new(),
-            by_sid: Map::default(),
-            by_id: Map::default(),
-            by_claim: Map::default(),
+            by_sid: FastMap::default(),
+            by_id: FastMap::default(),
+            by_claim: FastMap::default(),
         }
     }
 
@@ -183,7 +185,7 @@ impl Router {
 }
 
 /// Turns an [`Item::Announce`] into the item that the present worker needs, if it needs one.
-fn announce(item: Item, sockets: &mut Map<u64, RoutedSocket>) -> Option<Item> {
+fn announce(item: Item, sockets: &mut FastMap<u64, RoutedSocket>) -> Option<Item> {
     let Item::Announce(number) = item else { return Some(item) };
     let socket = sockets.get_mut(&number)?;
     let stage = match (socket.announced, &socket.progress) {

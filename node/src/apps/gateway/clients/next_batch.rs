@@ -4,7 +4,7 @@ use bytestring::ByteString;
 use serde_json::json;
 
 use super::{Item, Question, RoutedSocket, Router, Stage, WorkerId};
-use crate::apps::gateway::Map;
+use crate::apps::gateway::fast_map::FastMap;
 use crate::apps::gateway::protocol::{Batch, Frames, Json, Note, OWN_SLOT, Slot, shown_rooms};
 use crate::server::Socket;
 
@@ -46,7 +46,7 @@ impl Router {
 struct ItemWriter<'a> {
     batch: &'a mut Batch,
     slot: Slot,
-    sockets: &'a mut Map<u64, RoutedSocket>,
+    sockets: &'a mut FastMap<u64, RoutedSocket>,
 }
 
 impl ItemWriter<'_> {

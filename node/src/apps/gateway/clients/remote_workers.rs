@@ -6,15 +6,16 @@ use tokio::sync::Notify;
 use tracing::warn;
 
 use super::WorkerId;
+use crate::apps::gateway::fast_map::FastMap;
 use crate::apps::gateway::protocol::{
     Batch, ChannelId, Content, InOrder, Notice, TICK, TICKS_UNTIL_LOST, Unconfirmed, parse_message,
 };
-use crate::apps::gateway::{Gateway, Map, lock, ticks};
+use crate::apps::gateway::{Gateway, lock, ticks};
 use crate::fairness::yield_to_ready;
 use crate::socketio::Payload;
 use crate::state::Incarnation;
 
-pub(crate) type RemoteWorkers = Map<ChannelId, RemoteWorker>;
+pub(crate) type RemoteWorkers = FastMap<ChannelId, RemoteWorker>;
 
 pub(crate) struct RemoteWorker {
     id: WorkerId,

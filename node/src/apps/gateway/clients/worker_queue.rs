@@ -8,8 +8,9 @@ use bytestring::ByteString;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
+use crate::apps::gateway::GatewayConfig;
+use crate::apps::gateway::fast_map::FastMap;
 use crate::apps::gateway::protocol::{Note, OWN_SLOT, Slot};
-use crate::apps::gateway::{GatewayConfig, Map};
 use crate::socketio::Payload;
 
 pub(crate) type WorkerId = u64;
@@ -90,7 +91,7 @@ pub(super) struct Worker {
     pub(super) connections: BTreeSet<u64>,
     /// The connections to resume when the queue has room again.
     pub(super) paused: BTreeSet<u64>,
-    pub(super) questions: Map<u64, oneshot::Sender<ByteString>>,
+    pub(super) questions: FastMap<u64, oneshot::Sender<ByteString>>,
     pub(super) unsent: VecDeque<Queued>,
     /// One entry for each frame that is sent and not done.
     pub(super) sent: VecDeque<Queued>,

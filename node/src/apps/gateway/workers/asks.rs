@@ -2,7 +2,6 @@
 
 use std::future::poll_fn;
 use std::ops::ControlFlow;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -12,9 +11,7 @@ use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
 use super::Link;
-use super::channels::Confirmation;
-use super::link_sockets::UsedNamespace;
-use crate::adapter::AnswersFuture;
+use super::pending_changes::{Confirmation, OpenAsk};
 use crate::apps::gateway::clients::Question;
 use crate::apps::gateway::protocol::{Frames, Json, Selection, shown_rooms};
 use crate::server::{RemoteSocket, SocketDetails};
@@ -27,17 +24,6 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How many questions of one worker may be open. Further ones end at once, as incomplete.
 const MAX_OPEN_ASKS: usize = 100_000;
-
-/// An emit whose recipients answer.
-pub(super) struct OpenAsk {
-    pub(super) ask: u64,
-    /// `None` if the emit was refused.
-    pub(super) answers: Option<AnswersFuture>,
-    pub(super) timeout: Duration,
-    pub(super) namespace: Arc<UsedNamespace>,
-    /// Whether the emit is a `send`.
-    pub(super) is_single: bool,
-}
 
 impl Link {
     pub(super) fn stream_answers(&mut self, open: OpenAsk) {

@@ -12,7 +12,7 @@ use std::mem::take;
 
 use tokio::sync::oneshot;
 
-use super::pending_changes::{PendingChanges, Step};
+use super::pending_changes::{Confirmation, PendingChanges, Step};
 use super::{Link, LinkPhase};
 use crate::adapter::{Adapter, Cluster, EmitFlags};
 use crate::apps::gateway::protocol::{
@@ -21,9 +21,6 @@ use crate::apps::gateway::protocol::{
 };
 use crate::socketio::Payload;
 use crate::state::{Incarnation, Namespace, NodeId};
-
-/// Resolves when a router has handled certain replies, or is lost.
-pub(super) type Confirmation = oneshot::Receiver<()>;
 
 pub(super) struct Channel {
     id: ChannelId,

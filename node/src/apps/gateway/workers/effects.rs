@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use super::Link;
-use super::asks::OpenAsk;
 use super::link_sockets::UsedNamespace;
-use super::pending_changes::{Step, Ticket};
+use super::pending_changes::{OpenAsk, Step, Ticket};
 use crate::adapter::EmitFlags;
 use crate::apps::gateway::protocol::{Action, OWN_SLOT, Selection, shown_room, slot_of};
 use crate::server::{Agreed, Operator};

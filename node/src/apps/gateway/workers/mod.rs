@@ -20,9 +20,10 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 use tracing::debug;
 
+use super::Gateway;
 use super::clients::WorkerId;
+use super::fast_map::FastMap;
 use super::protocol::{Batch, ChannelId, Frame, Frames, Hello, Json, OWN_SLOT, Slot};
-use super::{Gateway, Map};
 use crate::metrics::worker_metrics::FRAMES_REFUSED;
 use channels::Channel;
 use link_sockets::LinkSocket;
@@ -43,7 +44,7 @@ struct Link {
     channels: BTreeMap<Slot, Channel>,
     last_slot: Slot,
     /// The sockets of the worker, by the numbers that it knows.
-    sockets: Map<u64, LinkSocket>,
+    sockets: FastMap<u64, LinkSocket>,
     /// The sockets for which the worker gets a `rooms` frame as soon as there is room for it.
     stale_rooms: BTreeSet<u64>,
     /// The frames of the worker's last message that are not carried out yet.
@@ -84,7 +85,7 @@ impl Link {
             phase: LinkPhase::Serving,
             channels: BTreeMap::new(),
             last_slot: OWN_SLOT,
-            sockets: Map::default(),
+            sockets: FastMap::default(),
             stale_rooms: BTreeSet::new(),
             incoming: VecDeque::new(),
             pending: PendingChanges::default(),

@@ -2,10 +2,14 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
-use super::asks::OpenAsk;
-use super::channels::Confirmation;
+use tokio::sync::oneshot;
+
+use super::link_sockets::UsedNamespace;
+use crate::adapter::AnswersFuture;
 use crate::apps::gateway::protocol::{Selection, Slot};
 use crate::server::{Agreed, EmitError};
 use crate::socketio::Payload;
@@ -32,6 +36,20 @@ pub(super) enum Step {
     },
     Fetch(Selection, u64, Vec<Confirmation>),
 }
+
+/// An emit whose recipients answer.
+pub(super) struct OpenAsk {
+    pub(super) ask: u64,
+    /// `None` if the emit was refused.
+    pub(super) answers: Option<AnswersFuture>,
+    pub(super) timeout: Duration,
+    pub(super) namespace: Arc<UsedNamespace>,
+    /// Whether the emit is a `send`.
+    pub(super) is_single: bool,
+}
+
+/// Resolves when a router has handled certain replies, or is lost.
+pub(super) type Confirmation = oneshot::Receiver<()>;
 
 #[derive(Default)]
 pub(super) struct PendingChanges {
