@@ -11,6 +11,7 @@ use futures_util::FutureExt as _;
 use http::request::Parts;
 use tracing::error;
 
+use super::Api;
 use crate::server::{ConnectError, Socket};
 
 type HookFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -19,7 +20,7 @@ type NameHook = Arc<dyn Fn(&str) + Send + Sync>;
 type RequestCheck = Pin<Box<dyn Future<Output = Result<(), Refusal>> + Send>>;
 type RequestHook = Arc<dyn Fn(Parts) -> RequestCheck + Send + Sync>;
 
-/// Identifies a hook, so that you can remove it with [`Api::off`](super::Api::off). Unique within
+/// Identifies a hook, so that you can remove it with [`Api::off`]. Unique within
 /// the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HookId(u64);
@@ -178,7 +179,7 @@ impl<E: std::error::Error> From<E> for Refusal {
 }
 
 /// Converts an `auth_handler` to middleware of the server API.
-pub(super) fn middleware<F, Fut>(
+fn middleware<F, Fut>(
     handler: F,
 ) -> impl Fn(Socket) -> Pin<Box<dyn Future<Output = Result<(), ConnectError>> + Send>> + Send + Sync
 where
@@ -191,5 +192,97 @@ where
         Box::pin(async move {
             asked.await.map_err(|refusal| ConnectError::new(refusal.into_message(is_legacy)))
         })
+    }
+}
+
+impl Api {
+    /// Removes a hook that [`add_connection_hook`](Self::add_connection_hook),
+    /// [`add_disconnection_hook`](Self::add_disconnection_hook) or
+    /// [`add_namespace_hook`](Self::add_namespace_hook) has added. Returns `false` if it was
+    /// removed before.
+    pub fn off(&self, hook: HookId) -> bool {
+        self.0.hooks.remove(hook)
+    }
+
+    /// Like [`on_connection`](Self::on_connection), but returns an id for [`off`](Self::off).
+    pub fn add_connection_hook<F, Fut>(&self, hook: F) -> HookId
+    where
+        F: Fn(Socket) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = ()> + Send + 'static,
+    {
+        self.0.hooks.add_connection(hook)
+    }
+
+    /// Like [`on_disconnection`](Self::on_disconnection), but returns an id for [`off`](Self::off).
+    pub fn add_disconnection_hook<F, Fut>(&self, hook: F) -> HookId
+    where
+        F: Fn(Socket) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = ()> + Send + 'static,
+    {
+        self.0.hooks.add_disconnection(hook)
+    }
+
+    /// Like [`on_namespace`](Self::on_namespace), but returns an id for [`off`](Self::off).
+    pub fn add_namespace_hook(&self, hook: impl Fn(&str) + Send + Sync + 'static) -> HookId {
+        self.0.hooks.add_namespace(hook)
+    }
+
+    /// Adds a hook that runs for each client that connects. The client gets the list of exports
+    /// only after the hook has finished. So its first call sees what the hook has written to the
+    /// session.
+    pub fn on_connection<F, Fut>(&self, hook: F) -> &Self
+    where
+        F: Fn(Socket) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = ()> + Send + 'static,
+    {
+        self.0.hooks.add_connection(hook);
+        self
+    }
+
+    /// Adds a hook that runs once for each client that leaves. The client's session still exists at
+    /// this time.
+    pub fn on_disconnection<F, Fut>(&self, hook: F) -> &Self
+    where
+        F: Fn(Socket) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = ()> + Send + 'static,
+    {
+        self.0.hooks.add_disconnection(hook);
+        self
+    }
+
+    /// Adds a hook that runs for each name that is registered later.
+    pub fn on_namespace(&self, hook: impl Fn(&str) + Send + Sync + 'static) -> &Self {
+        self.0.hooks.add_namespace(hook);
+        self
+    }
+
+    /// Adds a handler that decides whether a client may connect. It can write to the client's
+    /// session. Several handlers run in the order in which they were added.
+    ///
+    /// An API with such a handler no longer serves its definitions to everyone: see
+    /// [`definitions_handler`](Self::definitions_handler).
+    pub fn auth_handler<F, Fut>(&self, handler: F) -> &Self
+    where
+        F: Fn(Socket) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<(), Refusal>> + Send + 'static,
+    {
+        self.0.hooks.is_guarded.store(true, Ordering::Release);
+        self.0.namespace.with(middleware(handler));
+        self
+    }
+
+    /// Sets the handler that decides whether an HTTP request may get the [served
+    /// definitions](Self::serve_definitions). It replaces an earlier one.
+    ///
+    /// The [`auth_handler`](Self::auth_handler) cannot decide this, because an HTTP request has no
+    /// socket. So if the API has an `auth_handler` but no `definitions_handler`, all requests are
+    /// refused.
+    pub fn definitions_handler<F, Fut>(&self, handler: F) -> &Self
+    where
+        F: Fn(Parts) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<(), Refusal>> + Send + 'static,
+    {
+        self.0.hooks.set_request(handler);
+        self
     }
 }

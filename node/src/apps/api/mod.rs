@@ -10,7 +10,6 @@ mod client_hooks;
 mod connected;
 mod function;
 mod function_registry;
-mod queries;
 mod query;
 mod subscribers;
 mod subscriptions;
@@ -26,17 +25,17 @@ use serde::Serialize;
 use serde_json::json;
 use tracing::warn;
 
+use crate::server::{Agreed, Io, NamespaceHandle};
+use client_hooks::Hooks;
+use function_registry::Definitions;
+use query::query_cache::QueryCache;
+use subscribers::Subscribers;
+
 pub use client_hooks::{HookId, Refusal};
 pub use function::ApiError;
 pub use function_registry::{Exports, RegisterError};
 pub use query::{Query, QueryError, QueryLimits, Work};
 pub use subscriptions::{SubscriptionError, SubscriptionLimits};
-
-use crate::server::{Agreed, Io, NamespaceHandle, Socket};
-use client_hooks::Hooks;
-use function_registry::Definitions;
-use queries::Queries;
-use subscribers::Subscribers;
 
 #[cfg(doctest)]
 #[doc = include_str!("../../../../docs/dialects/api.md")]
@@ -120,7 +119,7 @@ struct Inner {
     definitions: ArcSwap<Definitions>,
     hooks: Hooks,
     limits: SubscriptionLimits,
-    queries: Arc<Queries>,
+    queries: Arc<QueryCache>,
     is_stopped: AtomicBool,
 }
 
@@ -144,7 +143,7 @@ impl Api {
     /// Creates an API in a namespace, with limits for the subscriptions of each client. All nodes
     /// must use the same limits.
     pub fn with_limits(namespace: &NamespaceHandle, limits: SubscriptionLimits) -> Self {
-        let queries = Arc::new(Queries::new(limits.query));
+        let queries = Arc::new(QueryCache::new(limits.query));
         let api = Self(Arc::new(Inner {
             namespace: namespace.clone(),
             definitions: ArcSwap::default(),
@@ -245,96 +244,6 @@ impl Api {
         self.0.is_stopped.store(true, Ordering::Release);
         self.0.definitions.store(Arc::default());
         self.close_connections().await;
-    }
-
-    /// Removes a hook that [`add_connection_hook`](Self::add_connection_hook),
-    /// [`add_disconnection_hook`](Self::add_disconnection_hook) or
-    /// [`add_namespace_hook`](Self::add_namespace_hook) has added. Returns `false` if it was
-    /// removed before.
-    pub fn off(&self, hook: HookId) -> bool {
-        self.0.hooks.remove(hook)
-    }
-
-    /// Like [`on_connection`](Self::on_connection), but returns an id for [`off`](Self::off).
-    pub fn add_connection_hook<F, Fut>(&self, hook: F) -> HookId
-    where
-        F: Fn(Socket) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = ()> + Send + 'static,
-    {
-        self.0.hooks.add_connection(hook)
-    }
-
-    /// Like [`on_disconnection`](Self::on_disconnection), but returns an id for [`off`](Self::off).
-    pub fn add_disconnection_hook<F, Fut>(&self, hook: F) -> HookId
-    where
-        F: Fn(Socket) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = ()> + Send + 'static,
-    {
-        self.0.hooks.add_disconnection(hook)
-    }
-
-    /// Like [`on_namespace`](Self::on_namespace), but returns an id for [`off`](Self::off).
-    pub fn add_namespace_hook(&self, hook: impl Fn(&str) + Send + Sync + 'static) -> HookId {
-        self.0.hooks.add_namespace(hook)
-    }
-
-    /// Adds a hook that runs for each client that connects. The client gets the list of exports
-    /// only after the hook has finished. So its first call sees what the hook has written to the
-    /// session.
-    pub fn on_connection<F, Fut>(&self, hook: F) -> &Self
-    where
-        F: Fn(Socket) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = ()> + Send + 'static,
-    {
-        self.0.hooks.add_connection(hook);
-        self
-    }
-
-    /// Adds a hook that runs once for each client that leaves. The client's session still exists at
-    /// this time.
-    pub fn on_disconnection<F, Fut>(&self, hook: F) -> &Self
-    where
-        F: Fn(Socket) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = ()> + Send + 'static,
-    {
-        self.0.hooks.add_disconnection(hook);
-        self
-    }
-
-    /// Adds a hook that runs for each name that is registered later.
-    pub fn on_namespace(&self, hook: impl Fn(&str) + Send + Sync + 'static) -> &Self {
-        self.0.hooks.add_namespace(hook);
-        self
-    }
-
-    /// Adds a handler that decides whether a client may connect. It can write to the client's
-    /// session. Several handlers run in the order in which they were added.
-    ///
-    /// An API with such a handler no longer serves its definitions to everyone: see
-    /// [`definitions_handler`](Self::definitions_handler).
-    pub fn auth_handler<F, Fut>(&self, handler: F) -> &Self
-    where
-        F: Fn(Socket) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Result<(), Refusal>> + Send + 'static,
-    {
-        self.0.hooks.is_guarded.store(true, Ordering::Release);
-        self.0.namespace.with(client_hooks::middleware(handler));
-        self
-    }
-
-    /// Sets the handler that decides whether an HTTP request may get the [served
-    /// definitions](Self::serve_definitions). It replaces an earlier one.
-    ///
-    /// The [`auth_handler`](Self::auth_handler) cannot decide this, because an HTTP request has no
-    /// socket. So if the API has an `auth_handler` but no `definitions_handler`, all requests are
-    /// refused.
-    pub fn definitions_handler<F, Fut>(&self, handler: F) -> &Self
-    where
-        F: Fn(Parts) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Result<(), Refusal>> + Send + 'static,
-    {
-        self.0.hooks.set_request(handler);
-        self
     }
 
     fn is_stopped(&self) -> bool {

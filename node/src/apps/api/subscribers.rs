@@ -19,7 +19,7 @@ use imbl::OrdMap;
 use serde_json::Value;
 use tracing::warn;
 
-use super::queries::Queries;
+use super::query::query_cache::QueryCache;
 use super::query::{Query, Work};
 use super::subscriptions::{Subscription, event_of};
 use crate::metrics;
@@ -30,7 +30,7 @@ use crate::socketio::{Payload, to_well_formed};
 #[derive(Debug)]
 pub(super) struct Subscribers {
     events: Mutex<HashMap<String, EventRooms>>,
-    queries: Arc<Queries>,
+    queries: Arc<QueryCache>,
     /// True once a warning about a slow query has been logged. It is logged only once.
     has_warned: AtomicBool,
 }
@@ -73,13 +73,13 @@ impl SubscriptionRoom {
         self.subscription.get_or_init(|| parse().map(|(subscription, _)| subscription)).as_ref()
     }
 
-    fn query(&self, text: &str, queries: &Queries) -> Option<&Query> {
-        self.query.get_or_init(|| queries.of_text(text)).as_deref()
+    fn query(&self, text: &str, queries: &QueryCache) -> Option<&Query> {
+        self.query.get_or_init(|| queries.compile_text(text)).as_deref()
     }
 }
 
 impl Subscribers {
-    pub(super) fn new(queries: Arc<Queries>) -> Self {
+    pub(super) fn new(queries: Arc<QueryCache>) -> Self {
         Self { events: Mutex::default(), queries, has_warned: AtomicBool::new(false) }
     }
 
@@ -193,7 +193,7 @@ mod tests {
 
     fn room(name: &str, query: Value) -> ByteString {
         let limits = SubscriptionLimits::default();
-        let queries = Queries::default();
+        let queries = QueryCache::default();
         let rooms = Subscriptions::default().subscribe(name, &query, &limits, &queries).unwrap();
         rooms.last().unwrap().clone()
     }
@@ -273,7 +273,7 @@ mod tests {
         let mut twice = Subscriptions::default();
         let mut rooms = Vec::new();
         for _ in 0..2 {
-            let queries = Queries::default();
+            let queries = QueryCache::default();
             rooms.extend(twice.subscribe("a.b", &json!(false), &limits, &queries).unwrap());
         }
         let subscribers = subscribers(&rooms);

@@ -19,7 +19,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use smallvec::SmallVec;
 
-use super::queries::Queries;
+use super::query::query_cache::QueryCache;
 use super::query::{Query, QueryError, QueryLimits};
 
 /// Limits for the subscriptions of one socket.
@@ -99,7 +99,7 @@ impl Subscription {
         name: &str,
         query: &Value,
         limits: &SubscriptionLimits,
-        queries: &Queries,
+        queries: &QueryCache,
     ) -> Result<(Self, Option<Arc<Query>>), SubscriptionError> {
         let is_name = (1..=limits.max_name_bytes).contains(&name.len());
         if !is_name || name.contains(char::is_control) {
@@ -114,7 +114,7 @@ impl Subscription {
             Value::Array(_) | Value::Object(_) => true,
         };
         let (text, query) = if is_query && !suffix.is_empty() {
-            let (text, query) = queries.of(query)?;
+            let (text, query) = queries.compile(query)?;
             (Some(text), Some(query))
         } else {
             (None, None)
@@ -184,14 +184,14 @@ pub(super) struct Undone {
 
 impl Subscriptions {
     /// Restores the subscriptions of a recovered socket from its rooms.
-    pub(super) fn restore<'a>(rooms: impl Iterator<Item = &'a str>, queries: &Queries) -> Self {
+    pub(super) fn restore<'a>(rooms: impl Iterator<Item = &'a str>, queries: &QueryCache) -> Self {
         let mut restored = Self::default();
         for (subscription, times) in rooms.filter_map(Subscription::of_room) {
             match restored.find(&subscription) {
                 Some(entry) => entry.times = entry.times.max(times),
                 None => {
                     let query =
-                        subscription.query.as_deref().and_then(|text| queries.of_text(text));
+                        subscription.query.as_deref().and_then(|text| queries.compile_text(text));
                     restored.0.push(Entry { subscription, times, query });
                 }
             }
@@ -205,7 +205,7 @@ impl Subscriptions {
         name: &str,
         query: &Value,
         limits: &SubscriptionLimits,
-        queries: &Queries,
+        queries: &QueryCache,
     ) -> Result<Rooms, SubscriptionError> {
         let (subscription, query) = Subscription::parse(name, query, limits, queries)?;
         if self.0.iter().map(|entry| entry.times).sum::<usize>() >= limits.max_subscriptions {
@@ -283,7 +283,7 @@ mod tests {
 
     fn subscribe(of: &mut Subscriptions, name: &str, query: Value) -> Vec<String> {
         let limits = SubscriptionLimits::default();
-        let rooms = of.subscribe(name, &query, &limits, &Queries::default()).unwrap();
+        let rooms = of.subscribe(name, &query, &limits, &QueryCache::default()).unwrap();
         rooms.iter().map(ToString::to_string).collect()
     }
 
@@ -293,7 +293,7 @@ mod tests {
 
     fn refused(of: &mut Subscriptions, name: &str, query: Value) -> String {
         let limits = SubscriptionLimits { max_subscriptions: 3, ..SubscriptionLimits::default() };
-        of.subscribe(name, &query, &limits, &Queries::default()).unwrap_err().to_string()
+        of.subscribe(name, &query, &limits, &QueryCache::default()).unwrap_err().to_string()
     }
 
     #[test]
@@ -314,7 +314,7 @@ mod tests {
     fn query_counts_with_an_id_and_if_it_is_one() {
         let query_of = |name, query| {
             let limits = SubscriptionLimits::default();
-            Subscription::parse(name, &query, &limits, &Queries::default()).unwrap().0.query
+            Subscription::parse(name, &query, &limits, &QueryCache::default()).unwrap().0.query
         };
         for none in [json!(false), json!(null), json!(0), json!("")] {
             assert_eq!(query_of("a.b#1", none), None);
@@ -328,7 +328,7 @@ mod tests {
     fn last_hash_begins_the_id() {
         let limits = SubscriptionLimits::default();
         let (parsed, _) =
-            Subscription::parse("a.b#c#1", &Value::Null, &limits, &Queries::default()).unwrap();
+            Subscription::parse("a.b#c#1", &Value::Null, &limits, &QueryCache::default()).unwrap();
         assert_eq!((&*parsed.event, &*parsed.suffix), ("a.b#c", "#1"));
         assert!(parsed.is_named("a.b#c#1") && !parsed.is_named("a.b#c"));
     }
@@ -347,7 +347,7 @@ mod tests {
         let limits = SubscriptionLimits::default();
         let mut all = Subscriptions::default();
         let mut subscribe =
-            |query: Value| all.subscribe("a.b#1", &query, &limits, &Queries::default()).unwrap();
+            |query: Value| all.subscribe("a.b#1", &query, &limits, &QueryCache::default()).unwrap();
         subscribe(json!({"x": 1}));
         let failed = subscribe(json!({"x": 2}));
         let later = [subscribe(json!({"x": 3})), subscribe(json!({"x": 3}))];
@@ -377,7 +377,7 @@ mod tests {
         ] {
             rooms.extend(subscribe(&mut all, name, query));
         }
-        let queries = Queries::default();
+        let queries = QueryCache::default();
         let mut restored = Subscriptions::restore(rooms.iter().map(|room| &**room), &queries);
         for name in ["a.b#1", "a.b#1", "a.c#\"", "a.b", "a.b"] {
             assert_eq!(unsubscribe(&mut restored, name), unsubscribe(&mut all, name), "{name}");
@@ -422,7 +422,7 @@ mod tests {
         }
         let limits = SubscriptionLimits::default();
         assert_eq!(
-            all.subscribe("a.b#16", &long, &limits, &Queries::default()).unwrap_err(),
+            all.subscribe("a.b#16", &long, &limits, &QueryCache::default()).unwrap_err(),
             SubscriptionError::TooLong(32 * 1024)
         );
     }

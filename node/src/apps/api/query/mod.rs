@@ -8,6 +8,7 @@
 mod js;
 mod parse;
 mod pattern;
+pub(super) mod query_cache;
 #[cfg(test)]
 mod tests;
 mod work;

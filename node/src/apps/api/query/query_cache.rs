@@ -5,20 +5,20 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use serde_json::Value;
 
-use super::query::{Query, QueryError, QueryLimits};
+use super::{Query, QueryError, QueryLimits};
 
 /// Compiled queries by their JSON text. A query stays here as long as a subscription uses it.
 ///
 /// Regular expressions can make the compilation of a query take a millisecond. A query is compiled
 /// when a client subscribes, in the task of that client. So no emit has to wait for it.
 #[derive(Debug)]
-pub(super) struct Queries {
+pub(in crate::apps::api) struct QueryCache {
     limits: QueryLimits,
-    cache: Mutex<Cache>,
+    cache: Mutex<CacheEntries>,
 }
 
 #[derive(Debug, Default)]
-struct Cache {
+struct CacheEntries {
     by_text: HashMap<Box<str>, Weak<Query>>,
     /// The queries that were compiled last. They stay in the cache even if no subscription uses
     /// them: when a client reconnects, its queries are looked up again for each packet that it
@@ -28,19 +28,22 @@ struct Cache {
     sweep_at: usize,
 }
 
-/// The maximum length of `Cache::recent`.
+/// The maximum length of `CacheEntries::recent`.
 const RECENT: usize = 64;
 
-/// The lowest size of `Cache::by_text` at which unused entries are removed.
+/// The lowest size of `CacheEntries::by_text` at which unused entries are removed.
 const FIRST_SWEEP: usize = 1024;
 
-impl Queries {
-    pub(super) fn new(limits: QueryLimits) -> Self {
+impl QueryCache {
+    pub(in crate::apps::api) fn new(limits: QueryLimits) -> Self {
         Self { limits, cache: Mutex::default() }
     }
 
     /// Checks and compiles the query of a client. Also returns its JSON text.
-    pub(super) fn of(&self, query: &Value) -> Result<(String, Arc<Query>), QueryError> {
+    pub(in crate::apps::api) fn compile(
+        &self,
+        query: &Value,
+    ) -> Result<(String, Arc<Query>), QueryError> {
         // Checked first, so that a huge query is refused before it is copied.
         Query::check_length(query, &self.limits)?;
         let text = query.to_string();
@@ -54,26 +57,26 @@ impl Queries {
 
     /// Returns the query from the name of a subscription room. `None` if it is not valid with the
     /// limits of this node.
-    pub(super) fn of_text(&self, text: &str) -> Option<Arc<Query>> {
-        self.find(text).or_else(|| Some(self.of(&serde_json::from_str(text).ok()?).ok()?.1))
+    pub(in crate::apps::api) fn compile_text(&self, text: &str) -> Option<Arc<Query>> {
+        self.find(text).or_else(|| Some(self.compile(&serde_json::from_str(text).ok()?).ok()?.1))
     }
 
     fn find(&self, text: &str) -> Option<Arc<Query>> {
         self.cache().by_text.get(text).and_then(Weak::upgrade)
     }
 
-    fn cache(&self) -> MutexGuard<'_, Cache> {
+    fn cache(&self) -> MutexGuard<'_, CacheEntries> {
         self.cache.lock().expect("nothing panics while it holds the queries")
     }
 }
 
-impl Default for Queries {
+impl Default for QueryCache {
     fn default() -> Self {
         Self::new(QueryLimits::default())
     }
 }
 
-impl Cache {
+impl CacheEntries {
     fn add(&mut self, text: &str, query: &Arc<Query>) {
         if self.by_text.len() >= self.sweep_at.max(FIRST_SWEEP) {
             self.by_text.retain(|_, query| query.strong_count() > 0);
@@ -95,21 +98,24 @@ mod tests {
 
     #[test]
     fn equal_queries_are_compiled_once() {
-        let queries = Queries::default();
-        let (text, query) = queries.of(&json!({"$regex": "a"})).unwrap();
-        assert!(Arc::ptr_eq(&queries.of(&json!({"$regex": "a"})).unwrap().1, &query));
-        assert!(Arc::ptr_eq(&queries.of_text(&text).unwrap(), &query));
-        assert!(queries.of_text("{").is_none() && queries.of_text(r#"{"$where":"1"}"#).is_none());
+        let queries = QueryCache::default();
+        let (text, query) = queries.compile(&json!({"$regex": "a"})).unwrap();
+        assert!(Arc::ptr_eq(&queries.compile(&json!({"$regex": "a"})).unwrap().1, &query));
+        assert!(Arc::ptr_eq(&queries.compile_text(&text).unwrap(), &query));
+        assert!(
+            queries.compile_text("{").is_none()
+                && queries.compile_text(r#"{"$where":"1"}"#).is_none()
+        );
     }
 
     #[test]
     fn unused_queries_are_removed() {
-        let queries = Queries::default();
-        let kept = queries.of(&json!(0)).unwrap().1;
+        let queries = QueryCache::default();
+        let kept = queries.compile(&json!(0)).unwrap().1;
         for n in 1..10 * FIRST_SWEEP {
-            queries.of(&json!(n)).unwrap();
+            queries.compile(&json!(n)).unwrap();
         }
-        assert!(Arc::ptr_eq(&queries.of(&json!(0)).unwrap().1, &kept));
+        assert!(Arc::ptr_eq(&queries.compile(&json!(0)).unwrap().1, &kept));
         assert!(queries.cache().by_text.len() <= FIRST_SWEEP + 1);
     }
 }
