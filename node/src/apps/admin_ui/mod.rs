@@ -4,21 +4,21 @@
 //! Admins connect to the namespace [`NAMESPACE`] of any node, and see the clients of all nodes:
 //!
 //! 1. `login.rs` checks the password.
-//! 2. The node of the admin asks all nodes for their news, about twice a second (`news.rs`).
+//! 2. The node of the admin asks all nodes for updates, about twice a second (`update_poller.rs`).
 //! 3. Each node records what happens to its sockets, while it is asked (`recorder.rs`).
 //! 4. `admin_commands.rs` carries out what the admin wants to change.
 //!
-//! So a cluster without admins does nothing for them.
+//! While no admin is connected, nodes neither poll nor record.
 
 mod admin_commands;
 mod config;
 mod journal;
 mod login;
-mod news;
 mod recorder;
 mod server_stats;
 mod ui_events;
 mod ui_files;
+mod update_poller;
 
 use std::future::{Ready, ready};
 use std::sync::Arc;
@@ -37,14 +37,14 @@ use crate::adapter::DeliveryMode;
 use crate::server::{AckError, Io, NamespaceHandle, ServerEvent, Socket};
 use crate::socketio::from_ack;
 use login::{Logins, NewSession};
-use news::NewsReader;
-use recorder::{Question, Recorder};
+use recorder::{Recorder, UpdateRequest};
+use update_poller::UpdatePoller;
 
 /// The namespace that the page connects to by default.
 pub const NAMESPACE: &str = "/admin";
 
-/// The server-side event that asks for the news of a node.
-const NEWS: &str = "news";
+/// The server-side event that asks a node for an update.
+const GET_UPDATE: &str = "news";
 
 /// The server-side event that asks whether a node knows a login session.
 const HAS_SESSION: &str = "has_session";
@@ -68,19 +68,21 @@ pub fn register(io: &Io, config: &AdminUiConfig, node_name: &str) {
         admin_commands::register(&admins);
     }
     let asked = recorder.clone();
-    admins.on_server_event(NEWS, move |event: ServerEvent| match event.data::<Question>() {
-        Ok(question) => {
-            let news = asked.answer(event.io(), &question);
-            answer(event, &news)
+    admins.on_server_event(GET_UPDATE, move |event: ServerEvent| {
+        match event.data::<UpdateRequest>() {
+            Ok(request) => {
+                let update = asked.answer(event.io(), &request);
+                answer(event, &update)
+            }
+            // A later version may ask in another way. It then knows that there is no answer.
+            Err(_) => ready(()),
         }
-        // A later version may ask in another way. It then knows that there is no answer.
-        Err(_) => ready(()),
     });
     if recorder.shows_sockets() {
         observe_namespaces(io, &recorder);
     }
-    let reader = NewsReader { io: io.clone(), admins, recorder, admin_connected };
-    io.cluster().spawn(reader.run());
+    let poller = UpdatePoller { io: io.clone(), admins, recorder, admin_connected };
+    io.cluster().spawn(poller.run());
 }
 
 fn admit_admins(admins: &NamespaceHandle, config: &AdminUiConfig, admin_connected: Arc<Notify>) {

@@ -1,8 +1,8 @@
 //! Records what happens on this node, for admins at any node.
 //!
-//! The nodes of admins ask for [`News`] (`news.rs`). The first question starts the recording. It
-//! ends when nobody has asked for [`KEEP_RECORDING`]. Without a recording, the hooks do nothing,
-//! and sockets have no listeners.
+//! The nodes of admins ask for a [`NodeUpdate`] (`update_poller.rs`). The first request starts the
+//! recording. It ends when nobody has asked for [`KEEP_RECORDING`]. Without a recording, the hooks
+//! do nothing, and sockets have no listeners.
 //!
 //! A socket has a lock for its data and listeners. The application may emit while it holds this
 //! lock, which calls the listeners here. So the recording must not be locked when this file reads
@@ -28,7 +28,7 @@ use crate::random;
 use crate::server::{Args, EventName, Io, ListenerId, NamespaceHandle, Reason, Socket};
 use crate::state::SocketId;
 
-/// How long a node records although nobody asks for news.
+/// How long a node records although nobody asks for updates.
 const KEEP_RECORDING: Duration = Duration::from_secs(5);
 
 /// How many sockets of this node admins see. A browser cannot show many more.
@@ -37,41 +37,41 @@ const MAX_SOCKETS: usize = 2000;
 /// How long the JSON of all these sockets may be. Further sockets are left out.
 const MAX_SOCKET_BYTES: usize = 4 << 20;
 
-/// How many events of clients are recorded between two questions. Further ones are left out.
+/// How many events of clients are recorded between two requests. Further ones are left out.
 const MAX_EVENTS: usize = 500;
 
-/// What the node of an admin asks all nodes.
+/// The node of an admin sends this request to all nodes.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Question {
-    /// How far it has read the journal of each node.
+pub(super) struct UpdateRequest {
+    /// How far the sender has read the journal of each node.
     pub(super) cursors: Vec<Cursor>,
     pub(super) wants_sockets: bool,
 }
 
 /// The answer of one node.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct News {
+pub(super) struct NodeUpdate {
     pub(super) cursor: Cursor,
-    /// The question has no cursor with which this node can continue. So events are missing.
+    /// The request has no cursor with which this node can continue. So events are missing.
     pub(super) is_new: bool,
     /// The events for admins, as texts.
     pub(super) events: Vec<String>,
-    /// The JSON objects of the sockets, if the question wants them.
+    /// The JSON objects of the sockets, if the request wants them.
     pub(super) sockets: Vec<String>,
 }
 
 pub(super) struct Recorder {
     mode: AdminUiMode,
     stats: ServerStats,
-    /// `None` while no admin looks.
+    /// `None` while no node asks for updates.
     recording: Mutex<Option<Recording>>,
 }
 
 struct Recording {
     journal: Journal,
     sockets: HashMap<SocketId, RecordedSocket>,
-    last_question: Instant,
-    /// How many more events of clients are recorded until the next question.
+    last_request: Instant,
+    /// How many more events of clients are recorded until the next request.
     events_left: usize,
 }
 
@@ -95,8 +95,8 @@ impl Recording {
     fn new() -> Self {
         // Other nodes read this number as JSON. JavaScript's numbers have 53 bits.
         let journal = Journal::new(random::number() >> 11);
-        let (last_question, events_left) = (Instant::now(), MAX_EVENTS);
-        Self { journal, sockets: HashMap::new(), last_question, events_left }
+        let (last_request, events_left) = (Instant::now(), MAX_EVENTS);
+        Self { journal, sockets: HashMap::new(), last_request, events_left }
     }
 }
 
@@ -123,11 +123,11 @@ impl Recorder {
         });
     }
 
-    /// Answers a question of any node, and starts the recording if necessary.
-    pub(super) fn answer(self: &Arc<Self>, io: &Io, question: &Question) -> News {
+    /// Answers a request of any node, and starts the recording if necessary.
+    pub(super) fn answer(self: &Arc<Self>, io: &Io, request: &UpdateRequest) -> NodeUpdate {
         self.start_or_continue(io);
         self.update_sockets();
-        let is_known = |recording: &Recording| recording.journal.can_continue(&question.cursors);
+        let is_known = |recording: &Recording| recording.journal.can_continue(&request.cursors);
         let is_new = !self.recording().as_ref().is_some_and(is_known);
         let stats = self.stats.next_event(io, is_new);
         let mut guard = self.recording();
@@ -135,9 +135,9 @@ impl Recorder {
         if let Some(stats) = &stats {
             recording.journal.push(stats.clone());
         }
-        let unread = recording.journal.unread(&question.cursors);
+        let unread = recording.journal.unread(&request.cursors);
         let cursor = recording.journal.end();
-        let sockets: Vec<(Socket, SocketState)> = if question.wants_sockets {
+        let sockets: Vec<(Socket, SocketState)> = if request.wants_sockets {
             let sockets = recording.sockets.values();
             sockets.map(|recorded| (recorded.socket.clone(), recorded.state.clone())).collect()
         } else {
@@ -153,14 +153,14 @@ impl Recorder {
             bytes += row.len();
             bytes <= MAX_SOCKET_BYTES
         });
-        News { cursor, is_new, events, sockets: sockets.collect() }
+        NodeUpdate { cursor, is_new, events, sockets: sockets.collect() }
     }
 
     fn start_or_continue(self: &Arc<Self>, io: &Io) {
         let mut guard = self.recording();
         let is_start = guard.is_none();
         let recording = guard.get_or_insert_with(Recording::new);
-        recording.last_question = Instant::now();
+        recording.last_request = Instant::now();
         recording.events_left = MAX_EVENTS;
         drop(guard);
         if !is_start {
@@ -168,7 +168,7 @@ impl Recorder {
         }
         let recorder = self.clone();
         io.cluster().spawn(async move {
-            while !recorder.stop_if_unasked() {
+            while !recorder.stop_if_idle() {
                 tokio::time::sleep(KEEP_RECORDING).await;
             }
         });
@@ -179,10 +179,10 @@ impl Recorder {
         }
     }
 
-    /// Ends the recording if nobody has asked for a while. Returns whether it has ended.
-    fn stop_if_unasked(&self) -> bool {
+    /// Ends the recording if nobody has asked for [`KEEP_RECORDING`]. Returns whether it has ended.
+    fn stop_if_idle(&self) -> bool {
         let mut guard = self.recording();
-        if guard.as_ref().is_some_and(|r| r.last_question.elapsed() < KEEP_RECORDING) {
+        if guard.as_ref().is_some_and(|r| r.last_request.elapsed() < KEEP_RECORDING) {
             return false;
         }
         let ended = guard.take();
@@ -238,7 +238,7 @@ impl Recorder {
         recording.journal.push(socket_disconnected(socket, reason));
     }
 
-    /// Records the changes of all sockets since the last question.
+    /// Records the changes of all sockets since the last request.
     fn update_sockets(&self) {
         let sockets: Vec<Socket> = self.recording().as_ref().map_or_else(Vec::new, |recording| {
             recording.sockets.values().map(|recorded| recorded.socket.clone()).collect()
@@ -258,7 +258,7 @@ impl Recorder {
     }
 
     fn listen(self: &Arc<Self>, socket: &Socket) -> Option<(ListenerId, ListenerId)> {
-        // An event to an admin would cause the next one.
+        // An event to an admin would be recorded and sent to the admin again, without end.
         if socket.namespace_name() == NAMESPACE {
             return None;
         }

@@ -1,8 +1,8 @@
-//! Asks all nodes for their news while this node has admins, and passes the news on to them.
+//! Polls all nodes for updates, and sends the updates to the admins of this node.
 //!
-//! The first question asks for all sockets. Later ones ask for what has happened since. If a node
-//! comes, goes or has missed a question, its events do not tell the whole story. Then all sockets
-//! are asked for again.
+//! The first request asks for all sockets. Later ones ask for what has happened since. If a node
+//! joins, leaves or misses a request, events are missing. The poller then asks for all sockets
+//! again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,19 +10,19 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use super::journal::Cursor;
-use super::recorder::{News, Question, Recorder};
+use super::recorder::{NodeUpdate, Recorder, UpdateRequest};
 use super::ui_events::write_event;
-use super::{NEWS, ask_others};
+use super::{GET_UPDATE, ask_others};
 use crate::server::{Io, NamespaceHandle};
 use crate::socketio::Payload;
 
-/// The pause between two questions, if admins see sockets.
+/// The pause between two requests, if admins see sockets.
 const SOCKETS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The pause between two questions, if admins see only the numbers of nodes.
+/// The pause between two requests, if admins see only the numbers of nodes.
 const STATS_INTERVAL: Duration = Duration::from_secs(2);
 
-pub(super) struct NewsReader {
+pub(super) struct UpdatePoller {
     pub(super) io: Io,
     pub(super) admins: NamespaceHandle,
     pub(super) recorder: Arc<Recorder>,
@@ -30,7 +30,7 @@ pub(super) struct NewsReader {
     pub(super) admin_connected: Arc<Notify>,
 }
 
-impl NewsReader {
+impl UpdatePoller {
     /// Runs until the node stops. Does nothing while this node has no admins.
     pub(super) async fn run(self) {
         let shows_sockets = self.recorder.shows_sockets();
@@ -39,7 +39,7 @@ impl NewsReader {
             self.admin_connected.notified().await;
             let mut cursors = Vec::new();
             while !self.admins.sockets().is_empty() {
-                cursors = self.read(cursors).await;
+                cursors = self.poll_nodes(cursors).await;
                 if cursors.is_empty() {
                     // Asks for all sockets at once.
                     continue;
@@ -55,23 +55,25 @@ impl NewsReader {
 
     /// Asks all nodes once. Without cursors, asks for all sockets. Returns the new cursors, or none
     /// if something is missing.
-    async fn read(&self, cursors: Vec<Cursor>) -> Vec<Cursor> {
-        let question = Question { wants_sockets: cursors.is_empty(), cursors };
-        let mut news = ask_others::<News>(&self.admins, NEWS, &question).await;
-        news.push(self.recorder.answer(&self.io, &question));
-        for event in news.iter().flat_map(|news| &news.events) {
+    async fn poll_nodes(&self, cursors: Vec<Cursor>) -> Vec<Cursor> {
+        let request = UpdateRequest { wants_sockets: cursors.is_empty(), cursors };
+        let mut updates = ask_others::<NodeUpdate>(&self.admins, GET_UPDATE, &request).await;
+        updates.push(self.recorder.answer(&self.io, &request));
+        for event in updates.iter().flat_map(|update| &update.events) {
             self.emit(event.clone());
         }
-        if question.wants_sockets {
+        if request.wants_sockets {
             if self.recorder.shows_sockets() {
-                let sockets = news.iter().flat_map(|news| &news.sockets).map(String::as_str);
+                let sockets = updates.iter().flat_map(|update| &update.sockets).map(String::as_str);
                 let sockets = sockets.collect::<Vec<_>>().join(",");
                 self.emit(write_event("all_sockets", &[format!("[{sockets}]")]));
             }
-        } else if news.len() != question.cursors.len() || news.iter().any(|news| news.is_new) {
+        } else if updates.len() != request.cursors.len()
+            || updates.iter().any(|update| update.is_new)
+        {
             return Vec::new();
         }
-        news.iter().map(|news| news.cursor).collect()
+        updates.iter().map(|update| update.cursor).collect()
     }
 
     /// Sends an event to the admins of this node.
