@@ -26,7 +26,7 @@ use tokio_util::task::TaskTracker;
 use tracing::{debug, info, warn};
 
 use crate::telemetry::Exporter;
-use access::Denied;
+use access::AccessDenied;
 
 pub use access::AdminToken;
 pub use cluster_report::{ClusterReport, MemberReport};
@@ -204,7 +204,7 @@ impl Admin {
     }
 
     /// Checks a request that changes something. `is_old`: version 0.1.0 has it, too.
-    fn check(&self, head: &Parts, from: IpAddr, is_old: bool) -> Result<(), Denied> {
+    fn check(&self, head: &Parts, from: IpAddr, is_old: bool) -> Result<(), AccessDenied> {
         access::check(self.token.as_ref(), &head.headers, from, is_old)
     }
 
@@ -240,13 +240,13 @@ impl Admin {
     }
 }
 
-fn refuse(denied: Denied) -> Response<Full<Bytes>> {
+fn refuse(denied: AccessDenied) -> Response<Full<Bytes>> {
     let status = match denied {
-        Denied::NoToken => StatusCode::UNAUTHORIZED,
-        Denied::NotLocal => StatusCode::FORBIDDEN,
+        AccessDenied::NoToken => StatusCode::UNAUTHORIZED,
+        AccessDenied::NotLocal => StatusCode::FORBIDDEN,
     };
     let mut response = plain(status, format!("{denied}\n"));
-    if denied == Denied::NoToken {
+    if denied == AccessDenied::NoToken {
         response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
     }
     response

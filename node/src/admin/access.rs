@@ -55,7 +55,7 @@ impl fmt::Debug for AdminToken {
 
 /// Why a request may not change anything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Denied {
+pub(super) enum AccessDenied {
     #[error("send the header `Authorization: Bearer` with the token of admin.token")]
     NoToken,
     #[error("send this request from the machine of the node, or set admin.token")]
@@ -71,13 +71,13 @@ pub(super) fn check(
     headers: &HeaderMap,
     from: IpAddr,
     is_old: bool,
-) -> Result<(), Denied> {
+) -> Result<(), AccessDenied> {
     if let Some(token) = token {
-        return if token.is_in(headers) { Ok(()) } else { Err(Denied::NoToken) };
+        return if token.is_in(headers) { Ok(()) } else { Err(AccessDenied::NoToken) };
     }
     let is_local = from.to_canonical().is_loopback()
         && !FROM_ELSEWHERE.iter().any(|name| headers.contains_key(name));
-    if is_old || is_local { Ok(()) } else { Err(Denied::NotLocal) }
+    if is_old || is_local { Ok(()) } else { Err(AccessDenied::NotLocal) }
 }
 
 #[cfg(test)]
@@ -104,9 +104,13 @@ mod tests {
             assert_eq!(check(&headers(AUTHORIZATION, value)), Ok(()), "{value}");
         }
         for value in ["", TOKEN, "Basic a-token-of-an-operator", "Bearer a-token"] {
-            assert_eq!(check(&headers(AUTHORIZATION, value)), Err(Denied::NoToken), "{value}");
+            assert_eq!(
+                check(&headers(AUTHORIZATION, value)),
+                Err(AccessDenied::NoToken),
+                "{value}"
+            );
         }
-        assert_eq!(check(&HeaderMap::new()), Err(Denied::NoToken));
+        assert_eq!(check(&HeaderMap::new()), Err(AccessDenied::NoToken));
     }
 
     #[test]
@@ -116,11 +120,15 @@ mod tests {
             assert_eq!(check(None, &none, ip(address), false), Ok(()), "{address}");
         }
         for address in ["10.0.0.1", "::", "0.0.0.0", "::ffff:10.0.0.1", "2001:db8::1"] {
-            assert_eq!(check(None, &none, ip(address), false), Err(Denied::NotLocal), "{address}");
+            assert_eq!(
+                check(None, &none, ip(address), false),
+                Err(AccessDenied::NotLocal),
+                "{address}"
+            );
             assert_eq!(check(None, &none, ip(address), true), Ok(()), "{address}");
         }
         let page = headers(ORIGIN, "http://example.com");
-        assert_eq!(check(None, &page, ip("127.0.0.1"), false), Err(Denied::NotLocal));
+        assert_eq!(check(None, &page, ip("127.0.0.1"), false), Err(AccessDenied::NotLocal));
     }
 
     #[test]

@@ -113,7 +113,7 @@ async fn increment(socket: Socket, key: Parsed<String>, ack: Ack) {
     match updated.await {
         Ok(()) if !is_number.load(Ordering::Relaxed) => {
             let message = "the session has something else than a number there".to_owned();
-            reply(ack, &Refused { error: "NotANumber", message });
+            reply(ack, &ErrorAck { error: "NotANumber", message });
         }
         done => send_session_result(done, ack),
     }
@@ -135,7 +135,7 @@ async fn answer_session(updated: SessionUpdate, ack: Ack) {
 fn send_session_result(done: Result<(), SessionError>, ack: Ack) {
     match done {
         Ok(()) => reply(ack, &()),
-        Err(error) => reply(ack, &Refused { error: error.as_str(), message: error.to_string() }),
+        Err(error) => reply(ack, &ErrorAck { error: error.as_str(), message: error.to_string() }),
     }
 }
 
@@ -156,7 +156,7 @@ async fn answer(ack: Ack, done: Result<Agreed, ExtractError>) {
 fn send_result(ack: Ack, done: Result<(), EmitError>) {
     match done {
         Ok(()) => reply(ack, &()),
-        Err(error) => reply(ack, &Refused { error: error.as_str(), message: error.to_string() }),
+        Err(error) => reply(ack, &ErrorAck { error: error.as_str(), message: error.to_string() }),
     }
 }
 
@@ -169,13 +169,13 @@ struct SessionView<'a> {
 }
 
 #[derive(Serialize)]
-struct Refused {
+struct ErrorAck {
     error: &'static str,
     message: String,
 }
 
 fn refuse(ack: Ack, error: &ExtractError) {
-    reply(ack, &Refused { error: "BadRequest", message: error.to_string() });
+    reply(ack, &ErrorAck { error: "BadRequest", message: error.to_string() });
 }
 
 fn reply(ack: Ack, args: &impl Serialize) {

@@ -135,9 +135,9 @@ async fn check_preface(
     permit: Permit,
 ) -> Option<BoxedIo> {
     match timeout(PREFACE_TIMEOUT, admit(stream, peer.ip(), tls, permit)).await {
-        Ok(Ok(Admission::Admitted(stream))) => Some(stream),
-        Ok(Ok(Admission::NotEncrypted)) => None,
-        Ok(Ok(Admission::Garbage)) => {
+        Ok(Ok(PrefaceOutcome::Admitted(stream))) => Some(stream),
+        Ok(Ok(PrefaceOutcome::NotEncrypted)) => None,
+        Ok(Ok(PrefaceOutcome::Garbage)) => {
             NODE_CONNECTIONS_REFUSED.garbage.add(1);
             debug!(%peer, "what came to the port for nodes is no HTTP/2");
             None
@@ -154,7 +154,7 @@ async fn check_preface(
     }
 }
 
-enum Admission {
+enum PrefaceOutcome {
     Admitted(BoxedIo),
     Garbage,
     /// It comes from a node that does not encrypt, although it must.
@@ -167,23 +167,25 @@ async fn admit(
     peer: IpAddr,
     tls: Option<NodeTls>,
     permit: Permit,
-) -> io::Result<Admission> {
+) -> io::Result<PrefaceOutcome> {
     if let Some(tls) = &tls
         && begins_with_tls(&stream).await?
     {
         let mut stream = tls.accept(stream, peer).await?;
         let Some(preface) = read_preface(&mut stream).await? else {
-            return Ok(Admission::Garbage);
+            return Ok(PrefaceOutcome::Garbage);
         };
         let (reader, writer) = tokio::io::split(stream);
-        return Ok(Admission::Admitted(with_preface(preface, reader, writer, permit)));
+        return Ok(PrefaceOutcome::Admitted(with_preface(preface, reader, writer, permit)));
     }
-    let Some(preface) = read_preface(&mut stream).await? else { return Ok(Admission::Garbage) };
+    let Some(preface) = read_preface(&mut stream).await? else {
+        return Ok(PrefaceOutcome::Garbage);
+    };
     if tls.is_some_and(|tls| !tls.admits_plain(peer)) {
-        return Ok(Admission::NotEncrypted);
+        return Ok(PrefaceOutcome::NotEncrypted);
     }
     let (reader, writer) = stream.into_split();
-    Ok(Admission::Admitted(with_preface(preface, reader, writer, permit)))
+    Ok(PrefaceOutcome::Admitted(with_preface(preface, reader, writer, permit)))
 }
 
 /// Returns a stream whose first bytes were already read.

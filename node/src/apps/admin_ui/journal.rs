@@ -24,7 +24,7 @@ pub(super) struct Journal {
 
 /// How far a reader has come in a journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Cursor {
+pub(super) struct JournalCursor {
     journal: u64,
     read: u64,
 }
@@ -46,23 +46,23 @@ impl Journal {
     }
 
     /// The cursor of a reader that has read everything.
-    pub(super) fn end(&self) -> Cursor {
-        Cursor { journal: self.id, read: self.added }
+    pub(super) fn end(&self) -> JournalCursor {
+        JournalCursor { journal: self.id, read: self.added }
     }
 
     /// Whether the reader can continue: one of its cursors is for this journal, and all texts that
     /// it has not read are still here.
-    pub(super) fn can_continue(&self, cursors: &[Cursor]) -> bool {
+    pub(super) fn can_continue(&self, cursors: &[JournalCursor]) -> bool {
         self.first_unread(cursors).is_some()
     }
 
     /// Returns what the reader has not read yet. `None` if it cannot continue.
-    pub(super) fn unread(&self, cursors: &[Cursor]) -> Option<Vec<String>> {
+    pub(super) fn unread(&self, cursors: &[JournalCursor]) -> Option<Vec<String>> {
         let first = self.first_unread(cursors)?;
         Some(self.entries.range(first..).cloned().collect())
     }
 
-    fn first_unread(&self, cursors: &[Cursor]) -> Option<usize> {
+    fn first_unread(&self, cursors: &[JournalCursor]) -> Option<usize> {
         let cursor = cursors.iter().find(|cursor| cursor.journal == self.id)?;
         let unread = usize::try_from(self.added.checked_sub(cursor.read)?).ok()?;
         self.entries.len().checked_sub(unread)

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::NAMESPACE;
 use super::config::AdminUiMode;
-use super::journal::{Cursor, Journal};
+use super::journal::{Journal, JournalCursor};
 use super::server_stats::ServerStats;
 use super::ui_events::{
     SocketState, client_event, room_left, socket_changes, socket_connected, socket_disconnected,
@@ -44,14 +44,14 @@ const MAX_EVENTS: usize = 500;
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct UpdateRequest {
     /// How far the sender has read the journal of each node.
-    pub(super) cursors: Vec<Cursor>,
+    pub(super) cursors: Vec<JournalCursor>,
     pub(super) wants_sockets: bool,
 }
 
 /// The answer of one node.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct NodeUpdate {
-    pub(super) cursor: Cursor,
+    pub(super) cursor: JournalCursor,
     /// The request has no cursor with which this node can continue. So events are missing.
     pub(super) is_new: bool,
     /// The events for admins, as texts.

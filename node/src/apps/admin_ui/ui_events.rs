@@ -34,7 +34,7 @@ impl SocketState {
 /// A socket as the page shows it.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct SocketRow<'a> {
+struct SocketJson<'a> {
     id: &'a str,
     client_id: String,
     transport: TransportKind,
@@ -60,7 +60,7 @@ pub(super) fn write_socket(socket: &Socket, state: &SocketState) -> String {
         }
     }
     let id = socket.id();
-    let row = SocketRow {
+    let row = SocketJson {
         id: id.as_str(),
         client_id: client_id(socket.conn().id()),
         transport: state.transport,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use super::journal::Cursor;
+use super::journal::JournalCursor;
 use super::recorder::{NodeUpdate, Recorder, UpdateRequest};
 use super::ui_events::write_event;
 use super::{GET_UPDATE, ask_others};
@@ -55,7 +55,7 @@ impl UpdatePoller {
 
     /// Asks all nodes once. Without cursors, asks for all sockets. Returns the new cursors, or none
     /// if something is missing.
-    async fn poll_nodes(&self, cursors: Vec<Cursor>) -> Vec<Cursor> {
+    async fn poll_nodes(&self, cursors: Vec<JournalCursor>) -> Vec<JournalCursor> {
         let request = UpdateRequest { wants_sockets: cursors.is_empty(), cursors };
         let mut updates = ask_others::<NodeUpdate>(&self.admins, GET_UPDATE, &request).await;
         updates.push(self.recorder.answer(&self.io, &request));

@@ -8,7 +8,7 @@ use std::fmt::Display;
 use serde::Serialize;
 
 pub use super::function::Answer;
-use super::function::{Exported, Named, invalid_argument};
+use super::function::{Exported, NamedArguments, invalid_argument};
 use super::{ApiError, Exports};
 pub use crate::apps::by_type::{Answerable, Argument, Parameter, Returned};
 use crate::server::{Context, FromContext};
@@ -18,7 +18,7 @@ use crate::socketio::{Payload, from_element, to_payload};
 pub struct Call<'a> {
     pub(super) context: &'a Context<'a>,
     pub(super) payload: &'a Payload,
-    pub(super) named: Named<'a>,
+    pub(super) named: NamedArguments<'a>,
 }
 
 /// Adds a function to `exports`. `names` has one entry for each parameter: the name of a client's

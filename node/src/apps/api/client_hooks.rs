@@ -37,7 +37,7 @@ type HookList<T> = ArcSwap<Vec<(HookId, T)>>;
 
 /// The hooks of one registry.
 #[derive(Default)]
-pub(super) struct Hooks {
+pub(super) struct ApiHooks {
     connection: HookList<SocketHook>,
     disconnection: HookList<SocketHook>,
     namespace: HookList<NameHook>,
@@ -47,7 +47,7 @@ pub(super) struct Hooks {
     request: ArcSwapOption<RequestHook>,
 }
 
-impl Hooks {
+impl ApiHooks {
     pub(super) fn set_request<F, Fut>(&self, handler: F)
     where
         F: Fn(Parts) -> Fut + Send + Sync + 'static,

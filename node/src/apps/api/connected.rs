@@ -8,7 +8,7 @@ use tracing::debug;
 
 use super::function::{Answer, ApiError};
 use super::function_registry::Definitions;
-use super::subscriptions::{Rooms, Subscriptions};
+use super::subscriptions::{RoomNames, Subscriptions};
 use super::{Api, ApiHandle};
 use crate::engineio::CloseReason;
 use crate::metrics;
@@ -153,7 +153,7 @@ async fn unsubscribe(socket: Socket, name: Result<Data<String>, ExtractError>) {
     }
 }
 
-fn leave(socket: &Socket, rooms: Rooms) {
+fn leave(socket: &Socket, rooms: RoomNames) {
     if !rooms.is_empty() {
         // If this cannot be committed, the client still gets the events, but has no listener for
         // them.

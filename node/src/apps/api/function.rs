@@ -69,7 +69,7 @@ pub(super) enum ArgumentForm {
 impl ArgumentForm {
     fn decode<A: DeserializeOwned>(
         self,
-        named: &Named<'_>,
+        named: &NamedArguments<'_>,
         names: &[String],
         payload: &Payload,
     ) -> Result<A, ApiError> {
@@ -97,7 +97,7 @@ impl ArgumentForm {
 
 /// Returns the error for an argument that could not be decoded.
 pub(super) fn invalid_argument(
-    named: &Named<'_>,
+    named: &NamedArguments<'_>,
     name: &str,
     error: &serde_json::Error,
 ) -> ApiError {
@@ -165,9 +165,9 @@ fn panicked() -> ApiError {
 }
 
 /// The arguments of a call by name, each as JSON text.
-pub(super) type Named<'a> = HashMap<String, &'a RawValue>;
+pub(super) type NamedArguments<'a> = HashMap<String, &'a RawValue>;
 
-fn named(payload: &Payload) -> Result<Named<'_>, ApiError> {
+fn named(payload: &Payload) -> Result<NamedArguments<'_>, ApiError> {
     let first = payload.args().next().filter(|first| first.starts_with('{'));
     let first = first.ok_or_else(|| ApiError::new("the arguments are missing"))?;
     Ok(serde_json::from_str(first)?)
@@ -176,14 +176,14 @@ fn named(payload: &Payload) -> Result<Named<'_>, ApiError> {
 /// Writes the values in the order of `names`, separated by commas. A missing value is `null`. The
 /// result decodes to a tuple with one element for each name, or to a single value if there is one
 /// name.
-fn in_order(named: &Named<'_>, names: &[String]) -> String {
+fn in_order(named: &NamedArguments<'_>, names: &[String]) -> String {
     let values = names.iter().map(|name| named.get(name).map_or("null", |value| value.get()));
     values.collect::<Vec<_>>().join(",")
 }
 
 /// Writes one JSON object with the values that the client has sent. It decodes to a struct whose
 /// [`fields`] are the arguments.
-fn as_object(named: &Named<'_>, names: &[String]) -> String {
+fn as_object(named: &NamedArguments<'_>, names: &[String]) -> String {
     let fields = names.iter().filter_map(|name| {
         let value = named.get(name)?;
         Some(format!("{}:{}", Value::from(name.as_str()), value.get()))

@@ -17,13 +17,13 @@ use crate::socketio::to_json;
 /// Constants and functions that can be registered under a name.
 #[derive(Clone, Default)]
 pub struct Exports {
-    items: IndexMap<String, Item>,
+    items: IndexMap<String, Export>,
     /// The first error of the methods below. Registering the exports returns it.
     invalid: Option<RegisterError>,
 }
 
 #[derive(Clone)]
-enum Item {
+enum Export {
     Constant(Value),
     Function(Exported),
 }
@@ -60,7 +60,7 @@ impl Exports {
     /// Adds a constant. Clients read it as `client.<name>.<constant>`.
     pub fn constant(mut self, name: &str, value: impl Serialize) -> Self {
         match serde_json::to_value(value) {
-            Ok(value) => self.add(name, Item::Constant(value)),
+            Ok(value) => self.add(name, Export::Constant(value)),
             Err(error) => {
                 let reason = error.to_string();
                 let error = RegisterError::Constant { name: name.to_owned(), reason };
@@ -107,11 +107,11 @@ impl Exports {
     }
 
     pub(super) fn with_function(mut self, name: &str, function: Exported) -> Self {
-        self.add(name, Item::Function(function));
+        self.add(name, Export::Function(function));
         self
     }
 
-    fn add(&mut self, name: &str, item: Item) {
+    fn add(&mut self, name: &str, item: Export) {
         if let Err(error) = check(name, &NAMESPACE_MEMBERS) {
             self.invalid.get_or_insert(error);
         }
@@ -156,8 +156,8 @@ impl Definitions {
         let mut definitions = Map::new();
         for (item_name, item) in exports.items {
             let (definition, function) = match item {
-                Item::Constant(value) => (json!({"type": "constant", "value": value}), None),
-                Item::Function(function) => {
+                Export::Constant(value) => (json!({"type": "constant", "value": value}), None),
+                Export::Function(function) => {
                     let names: &[String] = &function.names;
                     (json!({"type": "function", "value": names}), Some(function))
                 }

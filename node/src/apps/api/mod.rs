@@ -26,7 +26,7 @@ use serde_json::json;
 use tracing::warn;
 
 use crate::server::{Agreed, Io, NamespaceHandle};
-use client_hooks::Hooks;
+use client_hooks::ApiHooks;
 use function_registry::Definitions;
 use query::query_cache::QueryCache;
 use subscribers::Subscribers;
@@ -108,16 +108,16 @@ pub use flotilla_macros::api;
 /// the same exports on each node. An event that one node emits reaches the subscribers on all
 /// nodes.
 #[derive(Clone)]
-pub struct Api(Arc<Inner>);
+pub struct Api(Arc<ApiState>);
 
 /// A client of this dialect for web pages. The node serves it beside the client of Socket.IO, which
 /// the page has to load first.
 pub const PAGE_CLIENT: &str = include_str!("page_client.js");
 
-struct Inner {
+struct ApiState {
     namespace: NamespaceHandle,
     definitions: ArcSwap<Definitions>,
-    hooks: Hooks,
+    hooks: ApiHooks,
     limits: SubscriptionLimits,
     queries: Arc<QueryCache>,
     is_stopped: AtomicBool,
@@ -144,10 +144,10 @@ impl Api {
     /// must use the same limits.
     pub fn with_limits(namespace: &NamespaceHandle, limits: SubscriptionLimits) -> Self {
         let queries = Arc::new(QueryCache::new(limits.query));
-        let api = Self(Arc::new(Inner {
+        let api = Self(Arc::new(ApiState {
             namespace: namespace.clone(),
             definitions: ArcSwap::default(),
-            hooks: Hooks::default(),
+            hooks: ApiHooks::default(),
             limits,
             queries: queries.clone(),
             is_stopped: AtomicBool::new(false),

@@ -21,7 +21,7 @@ use tracing::warn;
 
 use super::query::query_cache::QueryCache;
 use super::query::{Query, Work};
-use super::subscriptions::{Subscription, event_of};
+use super::subscriptions::{EventSubscription, event_of};
 use crate::metrics;
 use crate::server::{Part, Projector};
 use crate::socketio::{Payload, to_well_formed};
@@ -57,7 +57,7 @@ type EventRooms = OrdMap<ByteString, Arc<SubscriptionRoom>>;
 #[derive(Debug)]
 struct SubscriptionRoom {
     name: ByteString,
-    subscription: OnceLock<Option<Subscription>>,
+    subscription: OnceLock<Option<EventSubscription>>,
     query: OnceLock<Option<Arc<Query>>>,
 }
 
@@ -68,8 +68,8 @@ impl SubscriptionRoom {
 
     /// Returns the subscription. `None` for the room of a duplicate: the room of the first one
     /// covers it.
-    fn subscription(&self) -> Option<&Subscription> {
-        let parse = || Subscription::of_room(&self.name).filter(|(_, times)| *times == 1);
+    fn subscription(&self) -> Option<&EventSubscription> {
+        let parse = || EventSubscription::of_room(&self.name).filter(|(_, times)| *times == 1);
         self.subscription.get_or_init(|| parse().map(|(subscription, _)| subscription)).as_ref()
     }
 
@@ -172,7 +172,7 @@ fn first_argument(payload: &Payload) -> Option<Value> {
 }
 
 /// Creates a packet under the name on the wire of this subscription, without any rooms yet.
-fn part_of(payload: &Payload, Subscription { event, suffix, .. }: &Subscription) -> Part {
+fn part_of(payload: &Payload, EventSubscription { event, suffix, .. }: &EventSubscription) -> Part {
     Part {
         key: crc32fast::hash(suffix.as_bytes()),
         rooms: Default::default(),

@@ -83,7 +83,7 @@ pub(super) fn event_of(room: &str) -> Option<&str> {
 
 /// One subscription of a client to an event. On the wire, its name is `event` followed by `suffix`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Subscription {
+pub(super) struct EventSubscription {
     pub(super) event: String,
     /// The id with its `#`. Empty if the client gave none.
     pub(super) suffix: String,
@@ -91,7 +91,7 @@ pub(super) struct Subscription {
     pub(super) query: Option<String>,
 }
 
-impl Subscription {
+impl EventSubscription {
     /// Parses the arguments of `_subscribeToEvent`. The last `#` in `name` separates the event from
     /// the id. As in api.io, the query is ignored if there is no id, or if JavaScript treats the
     /// query as false.
@@ -157,42 +157,42 @@ impl Subscription {
 
 /// The subscriptions of one socket, in the order in which they were made.
 #[derive(Debug, Default)]
-pub(super) struct Subscriptions(Vec<Entry>);
+pub(super) struct Subscriptions(Vec<CountedSubscription>);
 
 #[derive(Debug)]
-struct Entry {
-    subscription: Subscription,
+struct CountedSubscription {
+    subscription: EventSubscription,
     times: usize,
     /// Keeps the compiled query in the cache while the socket has the subscription.
     query: Option<Arc<Query>>,
 }
 
-impl Entry {
+impl CountedSubscription {
     fn regexes(&self) -> usize {
         self.query.as_ref().map_or(0, |query| query.regexes())
     }
 }
 
-pub(super) type Rooms = SmallVec<[ByteString; 2]>;
+pub(super) type RoomNames = SmallVec<[ByteString; 2]>;
 
 /// The rooms that a socket has to leave and join after a subscription could not be committed.
 #[derive(Debug, Default)]
 pub(super) struct Undone {
-    pub(super) leave: Rooms,
-    pub(super) join: Rooms,
+    pub(super) leave: RoomNames,
+    pub(super) join: RoomNames,
 }
 
 impl Subscriptions {
     /// Restores the subscriptions of a recovered socket from its rooms.
     pub(super) fn restore<'a>(rooms: impl Iterator<Item = &'a str>, queries: &QueryCache) -> Self {
         let mut restored = Self::default();
-        for (subscription, times) in rooms.filter_map(Subscription::of_room) {
+        for (subscription, times) in rooms.filter_map(EventSubscription::of_room) {
             match restored.find(&subscription) {
                 Some(entry) => entry.times = entry.times.max(times),
                 None => {
                     let query =
                         subscription.query.as_deref().and_then(|text| queries.compile_text(text));
-                    restored.0.push(Entry { subscription, times, query });
+                    restored.0.push(CountedSubscription { subscription, times, query });
                 }
             }
         }
@@ -206,8 +206,8 @@ impl Subscriptions {
         query: &Value,
         limits: &SubscriptionLimits,
         queries: &QueryCache,
-    ) -> Result<Rooms, SubscriptionError> {
-        let (subscription, query) = Subscription::parse(name, query, limits, queries)?;
+    ) -> Result<RoomNames, SubscriptionError> {
+        let (subscription, query) = EventSubscription::parse(name, query, limits, queries)?;
         if self.0.iter().map(|entry| entry.times).sum::<usize>() >= limits.max_subscriptions {
             return Err(SubscriptionError::TooMany(limits.max_subscriptions));
         }
@@ -220,8 +220,9 @@ impl Subscriptions {
             return Ok([subscription.room(entry.times)].into_iter().collect());
         }
         let rooms = [event_room(&subscription.event), subscription.room(1)];
-        let entry = Entry { subscription, times: 1, query };
-        let regexes = self.0.iter().map(Entry::regexes).sum::<usize>() + entry.regexes();
+        let entry = CountedSubscription { subscription, times: 1, query };
+        let regexes =
+            self.0.iter().map(CountedSubscription::regexes).sum::<usize>() + entry.regexes();
         if regexes > limits.max_regexes {
             return Err(SubscriptionError::TooManyRegexes(limits.max_regexes));
         }
@@ -232,17 +233,17 @@ impl Subscriptions {
     /// Removes the first subscription with this name. If the socket has it several times, removes
     /// it once. Returns the rooms that the socket has to leave: none if there is no such
     /// subscription.
-    pub(super) fn unsubscribe(&mut self, name: &str) -> Rooms {
+    pub(super) fn unsubscribe(&mut self, name: &str) -> RoomNames {
         match self.0.iter().position(|entry| entry.subscription.is_named(name)) {
             Some(at) => self.take(at),
-            None => Rooms::new(),
+            None => RoomNames::new(),
         }
     }
 
     /// Removes a subscription that could not be committed. `rooms` is what
     /// [`subscribe`](Self::subscribe) returned for it.
     pub(super) fn undo(&mut self, rooms: &[ByteString]) -> Undone {
-        let failed = rooms.last().and_then(|room| Subscription::of_room(room));
+        let failed = rooms.last().and_then(|room| EventSubscription::of_room(room));
         let Some((subscription, times)) = failed else { return Undone::default() };
         let at = self.0.iter().position(|entry| entry.subscription == subscription);
         // The client may have unsubscribed in the meantime.
@@ -251,18 +252,18 @@ impl Subscriptions {
         };
         // The client has made the same subscription again in the meantime. That one takes the place
         // of the failed one, so the socket needs the rooms of the failed one.
-        let join = if times < self.0[at].times { Rooms::from(rooms) } else { Rooms::new() };
+        let join = if times < self.0[at].times { RoomNames::from(rooms) } else { RoomNames::new() };
         Undone { leave: self.take(at), join }
     }
 
     /// Removes the subscription at an index, once. Returns the rooms that the socket has to leave.
-    fn take(&mut self, at: usize) -> Rooms {
+    fn take(&mut self, at: usize) -> RoomNames {
         let entry = &mut self.0[at];
-        let mut rooms = Rooms::new();
+        let mut rooms = RoomNames::new();
         rooms.push(entry.subscription.room(entry.times));
         entry.times -= 1;
         if entry.times == 0 {
-            let Entry { subscription, .. } = self.0.remove(at);
+            let CountedSubscription { subscription, .. } = self.0.remove(at);
             if !self.0.iter().any(|entry| entry.subscription.event == subscription.event) {
                 rooms.push(event_room(&subscription.event));
             }
@@ -270,7 +271,7 @@ impl Subscriptions {
         rooms
     }
 
-    fn find(&mut self, subscription: &Subscription) -> Option<&mut Entry> {
+    fn find(&mut self, subscription: &EventSubscription) -> Option<&mut CountedSubscription> {
         self.0.iter_mut().find(|entry| entry.subscription == *subscription)
     }
 }
@@ -314,7 +315,7 @@ mod tests {
     fn query_counts_with_an_id_and_if_it_is_one() {
         let query_of = |name, query| {
             let limits = SubscriptionLimits::default();
-            Subscription::parse(name, &query, &limits, &QueryCache::default()).unwrap().0.query
+            EventSubscription::parse(name, &query, &limits, &QueryCache::default()).unwrap().0.query
         };
         for none in [json!(false), json!(null), json!(0), json!("")] {
             assert_eq!(query_of("a.b#1", none), None);
@@ -328,7 +329,8 @@ mod tests {
     fn last_hash_begins_the_id() {
         let limits = SubscriptionLimits::default();
         let (parsed, _) =
-            Subscription::parse("a.b#c#1", &Value::Null, &limits, &QueryCache::default()).unwrap();
+            EventSubscription::parse("a.b#c#1", &Value::Null, &limits, &QueryCache::default())
+                .unwrap();
         assert_eq!((&*parsed.event, &*parsed.suffix), ("a.b#c", "#1"));
         assert!(parsed.is_named("a.b#c#1") && !parsed.is_named("a.b#c"));
     }
@@ -389,7 +391,7 @@ mod tests {
         for room in
             ["a.b", "api:a.b", "api:a.b\n", "api:a.b\n[1]", "api:a.b\n{}", "api:a.b\n[\"\",1,-1]"]
         {
-            assert_eq!(Subscription::of_room(room), None, "{room}");
+            assert_eq!(EventSubscription::of_room(room), None, "{room}");
         }
         assert_eq!(event_of("api:a.b"), Some("a.b"));
         assert_eq!(event_of("api:a.b\n[\"\"]"), Some("a.b"));

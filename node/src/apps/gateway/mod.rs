@@ -37,7 +37,7 @@ use crate::socketio::Payload;
 use crate::state::NodeId;
 use clients::{RemoteWorkers, Router};
 use fast_map::FastMap;
-use protocol::{ChannelId, Content, Notice};
+use protocol::{ChannelId, Notice, NoticeContent};
 
 pub use config::GatewayConfig;
 
@@ -138,7 +138,7 @@ impl Gateway {
         let Some(notice) = Notice::decode(payload) else {
             return warn!(peer = from, "cannot read a message for the gateway");
         };
-        if let Content::Ack { socket, ack } = notice.content {
+        if let NoticeContent::Ack { socket, ack } = notice.content {
             let answer = Payload { json: notice.text, attachments: notice.attachments };
             return self.router().answer_now(socket, ack, &answer);
         }
@@ -155,13 +155,13 @@ impl Gateway {
 
     /// Tells the other end that this node does not have the channel of `notice`.
     fn refuse_notice(&self, from: NodeId, notice: &Notice) {
-        if !matches!(notice.content, Content::Closed) {
-            self.notify(from, notice.channel, 0, Content::Closed);
+        if !matches!(notice.content, NoticeContent::Closed) {
+            self.notify(from, notice.channel, 0, NoticeContent::Closed);
         }
     }
 
     /// Sends a notice that has no frames and may get lost.
-    fn notify(&self, to: NodeId, channel: ChannelId, received: u64, content: Content) {
+    fn notify(&self, to: NodeId, channel: ChannelId, received: u64, content: NoticeContent) {
         let cluster = self.io.cluster();
         if cluster.is_in_reach(to) {
             cluster.send_notice(to, None, Notice::new(channel, received, content).encode());

@@ -24,9 +24,9 @@ use crate::net::{BoxedIo, dns};
 
 /// How a node encrypts its streams to other nodes. Clones share the state.
 #[derive(Clone)]
-pub(crate) struct NodeTls(Arc<Shared>);
+pub(crate) struct NodeTls(Arc<NodeTlsState>);
 
-struct Shared {
+struct NodeTlsState {
     configs: Reloaded<LinkConfigs>,
     allow_plain: bool,
     /// By the address to which this node connects.
@@ -55,7 +55,7 @@ impl NodeTls {
 
     fn new(configs: Reloaded<LinkConfigs>, allow_plain: bool) -> Self {
         let (dialled, accepted) = (PeerFailures::default(), PeerFailures::default());
-        Self(Arc::new(Shared { configs, allow_plain, dialled, accepted }))
+        Self(Arc::new(NodeTlsState { configs, allow_plain, dialled, accepted }))
     }
 
     /// Connects to a node.

@@ -14,15 +14,15 @@ use super::FileError;
 /// How long the files count as unchanged after they were looked at.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-type Read<T> = dyn Fn() -> Result<T, FileError> + Send + Sync;
+type ReadFiles<T> = dyn Fn() -> Result<T, FileError> + Send + Sync;
 
 pub(super) struct Reloaded<T> {
     files: Vec<PathBuf>,
-    read: Box<Read<T>>,
-    state: Mutex<State<T>>,
+    read: Box<ReadFiles<T>>,
+    state: Mutex<Loaded<T>>,
 }
 
-struct State<T> {
+struct Loaded<T> {
     value: T,
     versions: Vec<Option<Version>>,
     checked_at: Instant,
@@ -44,7 +44,7 @@ impl<T: Clone> Reloaded<T> {
     ) -> Result<Self, FileError> {
         // If a file changes while it is read, the next check finds a newer version.
         let versions = versions_of(&files);
-        let state = State { value: read()?, versions, checked_at: Instant::now() };
+        let state = Loaded { value: read()?, versions, checked_at: Instant::now() };
         Ok(Self { files, read: Box::new(read), state: Mutex::new(state) })
     }
 

@@ -26,13 +26,13 @@ pub use work::Work;
 /// A valid query.
 #[derive(Debug)]
 pub struct Query {
-    root: Node,
+    root: Condition,
     regexes: usize,
 }
 
 /// One condition of a query.
 #[derive(Debug)]
-enum Node {
+enum Condition {
     Path(Vec<Box<str>>, Box<Self>),
     All(Vec<Self>),
     Any(Vec<Self>),
@@ -72,7 +72,7 @@ enum Comparison {
 #[derive(Debug)]
 struct Choice {
     value: Value,
-    query: Node,
+    query: Condition,
 }
 
 impl Query {
@@ -101,7 +101,7 @@ impl Query {
     }
 }
 
-impl Node {
+impl Condition {
     /// Returns whether a value matches. The result is meaningless once `work` has no steps left. It
     /// is `true` then, so that every search through elements ends at once.
     fn matches(&self, value: Option<&Value>, work: &Work) -> bool {
@@ -109,14 +109,18 @@ impl Node {
             return true;
         }
         match self {
-            Self::Path(path, node) => {
+            Self::Path(path, condition) => {
                 let mut found = SmallVec::new();
                 find(value.map(Cow::Borrowed), path, &mut found, work);
-                found.iter().any(|value| node.matches(value.as_deref(), work))
+                found.iter().any(|value| condition.matches(value.as_deref(), work))
             }
-            Self::All(nodes) => nodes.iter().all(|node| node.matches(value, work)),
-            Self::Any(nodes) => nodes.iter().any(|node| node.matches(value, work)),
-            Self::Not(node) => !node.matches(value, work),
+            Self::All(conditions) => {
+                conditions.iter().all(|condition| condition.matches(value, work))
+            }
+            Self::Any(conditions) => {
+                conditions.iter().any(|condition| condition.matches(value, work))
+            }
+            Self::Not(condition) => !condition.matches(value, work),
             Self::Equals(wanted) => any_of(value, work, |value| wanted.is(value, work)),
             Self::Differs(wanted) => !any_of(value, work, |value| wanted.is(value, work)),
             Self::Compares(comparison, other) => any_of(value, work, |value| {
@@ -132,11 +136,11 @@ impl Node {
             Self::Matches(expression) => any_of(value, work, |value| {
                 value.and_then(Value::as_str).is_some_and(|text| expression.is_match(text, work))
             }),
-            Self::Element(node) => match value {
+            Self::Element(condition) => match value {
                 Some(Value::Array(elements)) => {
-                    elements.iter().any(|element| node.matches(Some(element), work))
+                    elements.iter().any(|element| condition.matches(Some(element), work))
                 }
-                other => node.matches(other, work),
+                other => condition.matches(other, work),
             },
             Self::Exists(wanted) => value.is_some_and(|value| !value.is_null()) == *wanted,
         }
@@ -198,11 +202,16 @@ fn is_in(choices: &[Choice], value: Option<&Value>, work: &Work) -> bool {
     }
 }
 
-type Found<'a> = SmallVec<[Option<Cow<'a, Value>>; 4]>;
+type PathValues<'a> = SmallVec<[Option<Cow<'a, Value>>; 4]>;
 
 /// Collects the values at a path. If the next key is not a number, the search goes through all
 /// elements of an array.
-fn find<'a>(value: Option<Cow<'a, Value>>, path: &[Box<str>], found: &mut Found<'a>, work: &Work) {
+fn find<'a>(
+    value: Option<Cow<'a, Value>>,
+    path: &[Box<str>],
+    found: &mut PathValues<'a>,
+    work: &Work,
+) {
     if !work.spend(1) {
         return;
     }

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use super::{Choice, Comparison, EqOperand, Node, Query, pattern};
+use super::{Choice, Comparison, Condition, EqOperand, Query, pattern};
 
 /// Limits for the query of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub enum QueryError {
 
 pub(super) fn parse(query: &Value, limits: &QueryLimits) -> Result<Query, QueryError> {
     check_length(query, limits)?;
-    let mut parser = Parser { limits, depth: 0, parts: 0, regexes: 0 };
+    let mut parser = QueryParser { limits, depth: 0, parts: 0, regexes: 0 };
     let root = parser.query(query)?;
     Ok(Query { root, regexes: parser.regexes })
 }
@@ -74,26 +74,28 @@ fn fits(query: &Value, max_bytes: usize) -> bool {
     serde_json::to_writer(ByteBudget(max_bytes), query).is_ok()
 }
 
-struct Parser<'a> {
+struct QueryParser<'a> {
     limits: &'a QueryLimits,
     depth: usize,
     parts: usize,
     regexes: usize,
 }
 
-impl Parser<'_> {
+impl QueryParser<'_> {
     /// Parses a whole query, or the operand of a path or of an operator such as `$not`.
-    fn query(&mut self, query: &Value) -> Result<Node, QueryError> {
+    fn query(&mut self, query: &Value) -> Result<Condition, QueryError> {
         self.count(1)?;
-        let Value::Object(object) = query else { return Ok(Node::Equals(self.eq_operand(query)?)) };
+        let Value::Object(object) = query else {
+            return Ok(Condition::Equals(self.eq_operand(query)?));
+        };
         self.deeper(|parser| {
-            let mut nodes = Vec::new();
+            let mut conditions = Vec::new();
             for (key, operand) in object {
-                nodes.extend(parser.condition(key, operand, object)?);
+                conditions.extend(parser.condition(key, operand, object)?);
             }
-            Ok(match nodes.len() {
-                1 => nodes.swap_remove(0),
-                _ => Node::All(nodes),
+            Ok(match conditions.len() {
+                1 => conditions.swap_remove(0),
+                _ => Condition::All(conditions),
             })
         })
     }
@@ -103,28 +105,28 @@ impl Parser<'_> {
         key: &str,
         operand: &Value,
         beside: &Map<String, Value>,
-    ) -> Result<Option<Node>, QueryError> {
+    ) -> Result<Option<Condition>, QueryError> {
         self.count(1)?;
         Ok(Some(match key {
-            "$eq" => Node::Equals(self.eq_operand(operand)?),
-            "$ne" => Node::Differs(self.eq_operand(operand)?),
+            "$eq" => Condition::Equals(self.eq_operand(operand)?),
+            "$ne" => Condition::Differs(self.eq_operand(operand)?),
             "$gt" => self.compares(Comparison::Greater, operand)?,
             "$gte" => self.compares(Comparison::GreaterOrEqual, operand)?,
             "$lt" => self.compares(Comparison::Less, operand)?,
             "$lte" => self.compares(Comparison::LessOrEqual, operand)?,
             "$mod" => modulo(operand)?,
             "$in" => self.choices("$in", operand)?,
-            "$nin" => Node::Not(Box::new(self.choices("$nin", operand)?)),
-            "$and" => Node::All(self.queries("$and", operand)?),
-            "$all" => Node::All(self.queries("$all", operand)?),
-            "$or" => Node::Any(self.queries("$or", operand)?),
-            "$nor" => Node::Not(Box::new(Node::Any(self.queries("$nor", operand)?))),
-            "$not" => Node::Not(Box::new(self.query(operand)?)),
-            "$elemMatch" => Node::Element(Box::new(self.query(operand)?)),
-            "$exists" => Node::Exists(is_truthy(operand)),
+            "$nin" => Condition::Not(Box::new(self.choices("$nin", operand)?)),
+            "$and" => Condition::All(self.queries("$and", operand)?),
+            "$all" => Condition::All(self.queries("$all", operand)?),
+            "$or" => Condition::Any(self.queries("$or", operand)?),
+            "$nor" => Condition::Not(Box::new(Condition::Any(self.queries("$nor", operand)?))),
+            "$not" => Condition::Not(Box::new(self.query(operand)?)),
+            "$elemMatch" => Condition::Element(Box::new(self.query(operand)?)),
+            "$exists" => Condition::Exists(is_truthy(operand)),
             "$size" => {
                 let wanted = QueryError::Operand { operator: "$size", wanted: "a number" };
-                Node::Size(operand.as_f64().ok_or(wanted)?)
+                Condition::Size(operand.as_f64().ok_or(wanted)?)
             }
             "$regex" => self.regex(operand, beside.get("$options"))?,
             // `$regex` reads its own options.
@@ -137,14 +139,18 @@ impl Parser<'_> {
             path => {
                 let path: Vec<Box<str>> = path.split('.').map(Into::into).collect();
                 self.count(path.len())?;
-                Node::Path(path, Box::new(self.query(operand)?))
+                Condition::Path(path, Box::new(self.query(operand)?))
             }
         }))
     }
 
-    fn compares(&mut self, comparison: Comparison, operand: &Value) -> Result<Node, QueryError> {
+    fn compares(
+        &mut self,
+        comparison: Comparison,
+        operand: &Value,
+    ) -> Result<Condition, QueryError> {
         self.check(operand)?;
-        Ok(Node::Compares(comparison, operand.clone()))
+        Ok(Condition::Compares(comparison, operand.clone()))
     }
 
     fn eq_operand(&mut self, operand: &Value) -> Result<EqOperand, QueryError> {
@@ -161,22 +167,26 @@ impl Parser<'_> {
         &mut self,
         operator: &'static str,
         operand: &Value,
-    ) -> Result<Vec<Node>, QueryError> {
+    ) -> Result<Vec<Condition>, QueryError> {
         let elements = array(operator, operand)?;
         self.deeper(|parser| elements.iter().map(|element| parser.query(element)).collect())
     }
 
-    fn choices(&mut self, operator: &'static str, operand: &Value) -> Result<Node, QueryError> {
+    fn choices(
+        &mut self,
+        operator: &'static str,
+        operand: &Value,
+    ) -> Result<Condition, QueryError> {
         let elements = array(operator, operand)?;
         self.deeper(|parser| {
             let choices = elements
                 .iter()
                 .map(|value| Ok(Choice { value: value.clone(), query: parser.query(value)? }));
-            choices.collect::<Result<_, _>>().map(Node::In)
+            choices.collect::<Result<_, _>>().map(Condition::In)
         })
     }
 
-    fn regex(&mut self, operand: &Value, options: Option<&Value>) -> Result<Node, QueryError> {
+    fn regex(&mut self, operand: &Value, options: Option<&Value>) -> Result<Condition, QueryError> {
         let wanted = |wanted| QueryError::Operand { operator: "$regex", wanted };
         let source = operand.as_str().ok_or_else(|| wanted("a string"))?;
         let flags = match options {
@@ -187,7 +197,7 @@ impl Parser<'_> {
         if self.regexes > self.limits.max_regexes {
             return Err(QueryError::TooManyRegexes(self.limits.max_regexes));
         }
-        pattern::compile(source, flags).map(Node::Matches)
+        pattern::compile(source, flags).map(Condition::Matches)
     }
 
     /// Counts the parts and the depth of an operand that is a value and not a query.
@@ -232,14 +242,14 @@ fn array<'a>(operator: &'static str, operand: &'a Value) -> Result<&'a [Value], 
     operand.as_array().map(Vec::as_slice).ok_or(wanted)
 }
 
-fn modulo(operand: &Value) -> Result<Node, QueryError> {
+fn modulo(operand: &Value) -> Result<Condition, QueryError> {
     let numbers = operand.as_array().and_then(|operand| match operand.as_slice() {
         [divisor, remainder, ..] => Some((divisor.as_f64()?, remainder.as_f64()?)),
         _ => None,
     });
     let wanted = QueryError::Operand { operator: "$mod", wanted: "two numbers" };
     let (divisor, remainder) = numbers.ok_or(wanted)?;
-    Ok(Node::Modulo { divisor, remainder })
+    Ok(Condition::Modulo { divisor, remainder })
 }
 
 /// Returns whether JavaScript treats a value as true.

@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::{Item, MAX_LOST_WORKERS, Progress, Router, Worker, WorkerId};
-use crate::apps::gateway::protocol::{Note, Slot};
+use crate::apps::gateway::protocol::{Note, RouterSlot};
 use crate::apps::gateway::{Gateway, ticks};
 use crate::metrics::worker_metrics::{MOVES_LOST, MOVES_RELEASED};
 
@@ -45,7 +45,7 @@ impl Router {
     /// The caller must call [`next_batch`](Self::next_batch) each time it is notified.
     pub(crate) fn add_worker(
         &mut self,
-        slot: Slot,
+        slot: RouterSlot,
         checks_requests: bool,
     ) -> (WorkerId, Arc<Notify>) {
         let worker = Worker { slot, checks_requests, ..Worker::default() };

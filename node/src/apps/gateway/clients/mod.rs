@@ -30,7 +30,7 @@ use worker_queue::{Item, Stage, Worker};
 
 pub(super) use remote_workers::RemoteWorkers;
 pub(super) use server_hooks::add_parent;
-pub(super) use worker_queue::{Question, WorkerId};
+pub(super) use worker_queue::{WorkerId, WorkerQuestion};
 
 /// A new client is refused after so many workers were lost before their verdict. It may be the
 /// cause, and must not crash all workers in turn.

@@ -3,9 +3,11 @@
 use bytestring::ByteString;
 use serde_json::json;
 
-use super::{Item, Question, RoutedSocket, Router, Stage, WorkerId};
+use super::{Item, RoutedSocket, Router, Stage, WorkerId, WorkerQuestion};
 use crate::apps::gateway::fast_map::FastMap;
-use crate::apps::gateway::protocol::{Batch, Frames, Json, Note, OWN_SLOT, Slot, shown_rooms};
+use crate::apps::gateway::protocol::{
+    FrameBatch, Frames, Json, Note, OWN_SLOT, RouterSlot, shown_rooms,
+};
 use crate::server::Socket;
 
 /// A batch takes no more items at this size.
@@ -14,8 +16,8 @@ const BATCH_NOTES: usize = 1024;
 
 impl Router {
     /// Takes the items that the worker may get now. Wakes the caller again if more are ready.
-    pub(crate) fn next_batch(&mut self, id: WorkerId) -> Batch {
-        let mut batch = Batch::default();
+    pub(crate) fn next_batch(&mut self, id: WorkerId) -> FrameBatch {
+        let mut batch = FrameBatch::default();
         let Some(worker) = self.workers.get_mut(&id) else { return batch };
         while worker.may_send(&self.config)
             && let Some((connection, item)) = worker.unsent.pop_front()
@@ -44,14 +46,14 @@ impl Router {
 }
 
 struct ItemWriter<'a> {
-    batch: &'a mut Batch,
-    slot: Slot,
+    batch: &'a mut FrameBatch,
+    slot: RouterSlot,
     sockets: &'a mut FastMap<u64, RoutedSocket>,
 }
 
 impl ItemWriter<'_> {
     fn write(&mut self, connection: u64, item: &Item) {
-        let (Batch { frames, notes }, slot) = (&mut *self.batch, self.slot);
+        let (FrameBatch { frames, notes }, slot) = (&mut *self.batch, self.slot);
         match item {
             Item::Event { socket, payload, ack, .. } => {
                 let (socket, args, count) =
@@ -129,11 +131,15 @@ impl ItemWriter<'_> {
     }
 }
 
-fn write_question(frames: &mut Frames, number: u64, question: &Question) {
+fn write_question(frames: &mut Frames, number: u64, question: &WorkerQuestion) {
     match question {
-        Question::Request(text) => frames.push("request", format_args!("{number},{text}")),
-        Question::Namespace(text) => frames.push("namespace", format_args!("{number},{text}")),
-        Question::ServerEvent(text) => frames.push("server_event", format_args!("{text},{number}")),
+        WorkerQuestion::Request(text) => frames.push("request", format_args!("{number},{text}")),
+        WorkerQuestion::Namespace(text) => {
+            frames.push("namespace", format_args!("{number},{text}"))
+        }
+        WorkerQuestion::ServerEvent(text) => {
+            frames.push("server_event", format_args!("{text},{number}"))
+        }
     }
 }
 

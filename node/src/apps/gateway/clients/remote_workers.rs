@@ -8,7 +8,8 @@ use tracing::warn;
 use super::WorkerId;
 use crate::apps::gateway::fast_map::FastMap;
 use crate::apps::gateway::protocol::{
-    Batch, ChannelId, Content, InOrder, Notice, TICK, TICKS_UNTIL_LOST, Unconfirmed, parse_message,
+    ChannelId, FrameBatch, InOrder, Notice, NoticeContent, TICK, TICKS_UNTIL_LOST, Unconfirmed,
+    parse_message,
 };
 use crate::apps::gateway::{Gateway, lock, ticks};
 use crate::fairness::yield_to_ready;
@@ -34,7 +35,7 @@ impl Gateway {
     pub(crate) fn handle_link_notice(self: &Arc<Self>, notice: Notice) {
         let (mut workers, channel) = (lock(&self.remote_workers), notice.channel);
         let Some(worker) = workers.get_mut(&channel) else {
-            let Content::Offer { incarnation, checks_requests } = notice.content else {
+            let NoticeContent::Offer { incarnation, checks_requests } = notice.content else {
                 return self.refuse_notice(channel.node, &notice);
             };
             let (id, wake) = self.router().add_worker(channel.slot, checks_requests);
@@ -47,18 +48,23 @@ impl Gateway {
         };
         worker.silent_ticks = 0;
         worker.frames.confirm(notice.received);
-        let mut has_ended = matches!(notice.content, Content::Closed);
-        if let Content::Replies { number, .. } = notice.content {
+        let mut has_ended = matches!(notice.content, NoticeContent::Closed);
+        if let NoticeContent::Replies { number, .. } = notice.content {
             worker.replies.insert(number, notice);
         }
         while let Some(Notice { content, text, attachments, .. }) = worker.replies.pop() {
-            has_ended |= matches!(content, Content::Replies { is_last: true, .. });
+            has_ended |= matches!(content, NoticeContent::Replies { is_last: true, .. });
             let frames = parse_message(&text, attachments).into_iter().flatten();
             for command in frames.filter_map(|frame| frame.command) {
                 self.router().handle_command(worker.id, command);
             }
-            if matches!(content, Content::Replies { needs_confirmation: true, .. }) {
-                self.notify(channel.node, channel, worker.replies.received(), Content::Heartbeat);
+            if matches!(content, NoticeContent::Replies { needs_confirmation: true, .. }) {
+                self.notify(
+                    channel.node,
+                    channel,
+                    worker.replies.received(),
+                    NoticeContent::Heartbeat,
+                );
             }
         }
         if has_ended {
@@ -69,7 +75,7 @@ impl Gateway {
     fn close_channel(&self, workers: &mut RemoteWorkers, channel: ChannelId) {
         if let Some(worker) = workers.remove(&channel) {
             self.router().remove_worker(worker.id);
-            self.notify(channel.node, channel, 0, Content::Closed);
+            self.notify(channel.node, channel, 0, NoticeContent::Closed);
         }
     }
 
@@ -94,12 +100,15 @@ impl Gateway {
     }
 
     fn send_frames(&self, channel: ChannelId, worker: &mut RemoteWorker) {
-        let Batch { frames, notes } = self.router().next_batch(worker.id);
+        let FrameBatch { frames, notes } = self.router().next_batch(worker.id);
         if frames.count == 0 && notes.is_empty() {
             return;
         }
-        let content =
-            Content::Frames { number: worker.frames.next_number(), count: frames.count, notes };
+        let content = NoticeContent::Frames {
+            number: worker.frames.next_number(),
+            count: frames.count,
+            notes,
+        };
         let notice = Notice::new(channel, worker.replies.received(), content);
         let payload = notice.with(frames.text, frames.attachments).encode();
         worker.frames.push(payload.clone());
@@ -115,7 +124,7 @@ impl Gateway {
         let cluster = self.io.cluster();
         let is_reachable = cluster.is_in_reach(channel.node);
         self.router().set_reachable(worker.id, is_reachable);
-        self.notify(channel.node, channel, worker.replies.received(), Content::Heartbeat);
+        self.notify(channel.node, channel, worker.replies.received(), NoticeContent::Heartbeat);
         if worker.frames.handle_tick() && is_reachable {
             for (_, payload) in worker.frames.since(0) {
                 cluster.send_notice(channel.node, None, payload.clone());

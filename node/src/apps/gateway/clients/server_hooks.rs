@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-use super::{Item, MAX_LOST_WORKERS, Progress, Question, WorkerId};
+use super::{Item, MAX_LOST_WORKERS, Progress, WorkerId, WorkerQuestion};
 use crate::apps::gateway::Gateway;
 use crate::apps::gateway::protocol::Json;
 use crate::server::{
@@ -21,7 +21,7 @@ use crate::server::{
 struct Unchecked;
 
 /// `None` allows, and a message refuses.
-type Refusal = Option<String>;
+type RefusalMessage = Option<String>;
 
 /// The time varies, so that the refused clients do not return together.
 fn no_backend() -> ConnectError {
@@ -37,16 +37,16 @@ pub(crate) fn add_parent(io: &Io, gateway: Weak<Gateway>) -> ParentNamespace {
     io.try_of_when(move |name, auth| {
         let gateway = gateway.upgrade();
         let auth = if auth.is_null() { json!({}) } else { auth };
-        let question = Question::Namespace(format!("{},{auth}", Json(name)).into());
+        let question = WorkerQuestion::Namespace(format!("{},{auth}", Json(name)).into());
         async move { Ok(gateway.ok_or_else(no_backend)?.verdict(question).await?.is_none()) }
     })
 }
 
-fn request_question(handshake: &Handshake) -> Question {
+fn request_question(handshake: &Handshake) -> WorkerQuestion {
     let HandshakeDetails { url, headers, address, .. } =
         HandshakeDetails::new(handshake, Value::Null);
     let request = json!({"url": url, "method": "GET", "headers": headers, "address": address});
-    Question::Request(request.to_string().into())
+    WorkerQuestion::Request(request.to_string().into())
 }
 
 impl Gateway {
@@ -144,7 +144,7 @@ impl Gateway {
     }
 
     /// Asks any worker, and the next one if that is lost.
-    async fn verdict(&self, question: Question) -> Result<Refusal, ConnectError> {
+    async fn verdict(&self, question: WorkerQuestion) -> Result<RefusalMessage, ConnectError> {
         let available = self.router().worker_available.clone();
         let asking = async {
             let mut lost_workers = 0;
@@ -155,7 +155,7 @@ impl Gateway {
                     changed.await;
                     continue;
                 };
-                if matches!(question, Question::Request(_)) && !self.checks_requests(worker) {
+                if matches!(question, WorkerQuestion::Request(_)) && !self.checks_requests(worker) {
                     return Ok(None);
                 }
                 let (sender, answer) = oneshot::channel();

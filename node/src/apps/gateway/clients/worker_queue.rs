@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::apps::gateway::GatewayConfig;
 use crate::apps::gateway::fast_map::FastMap;
-use crate::apps::gateway::protocol::{Note, OWN_SLOT, Slot};
+use crate::apps::gateway::protocol::{Note, OWN_SLOT, RouterSlot};
 use crate::socketio::Payload;
 
 pub(crate) type WorkerId = u64;
@@ -44,14 +44,14 @@ pub(super) enum Item {
     Closed(&'static str),
     Question {
         number: Option<u64>,
-        question: Question,
+        question: WorkerQuestion,
     },
     Note(Box<Note>),
 }
 
 /// A question to a worker, with the elements of its frame other than its number.
 #[derive(Clone)]
-pub(crate) enum Question {
+pub(crate) enum WorkerQuestion {
     Request(ByteString),
     Namespace(ByteString),
     ServerEvent(ByteString),
@@ -62,9 +62,9 @@ impl Item {
         match self {
             Self::Event { payload, .. } => payload_bytes(payload),
             Self::Question { question, .. } => {
-                let (Question::Request(text)
-                | Question::Namespace(text)
-                | Question::ServerEvent(text)) = question;
+                let (WorkerQuestion::Request(text)
+                | WorkerQuestion::Namespace(text)
+                | WorkerQuestion::ServerEvent(text)) = question;
                 text.len()
             }
             Self::Connect(.., bytes) => *bytes,
@@ -78,11 +78,11 @@ pub(super) fn payload_bytes(payload: &Payload) -> usize {
 }
 
 /// An item, and the number of its connection.
-pub(super) type Queued = (Option<u64>, Item);
+pub(super) type QueuedItem = (Option<u64>, Item);
 
 #[derive(Default)]
 pub(super) struct Worker {
-    pub(super) slot: Slot,
+    pub(super) slot: RouterSlot,
     pub(super) checks_requests: bool,
     /// It gets no more clients and events.
     pub(super) is_draining: bool,
@@ -92,9 +92,9 @@ pub(super) struct Worker {
     /// The connections to resume when the queue has room again.
     pub(super) paused: BTreeSet<u64>,
     pub(super) questions: FastMap<u64, oneshot::Sender<ByteString>>,
-    pub(super) unsent: VecDeque<Queued>,
+    pub(super) unsent: VecDeque<QueuedItem>,
     /// One entry for each frame that is sent and not done.
-    pub(super) sent: VecDeque<Queued>,
+    pub(super) sent: VecDeque<QueuedItem>,
     /// The size of the items in `unsent` and `sent`.
     pub(super) bytes: usize,
     pub(super) sent_bytes: usize,

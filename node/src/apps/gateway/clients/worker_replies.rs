@@ -4,37 +4,43 @@ use bytestring::ByteString;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::{Item, Progress, Question, RoutedSocket, Router, WorkerId};
-use crate::apps::gateway::protocol::{Action, Command, Reply, without_slot};
+use super::{Item, Progress, RoutedSocket, Router, WorkerId, WorkerQuestion};
+use crate::apps::gateway::protocol::{SocketAction, WorkerCommand, WorkerReply, without_slot};
 use crate::metrics::worker_metrics::DELAY;
 use crate::server::{ConnectError, Socket};
 use crate::socketio::Payload;
 
 impl Router {
     /// Handles a command that a link has passed on.
-    pub(crate) fn handle_command(&mut self, worker: WorkerId, command: Command) {
+    pub(crate) fn handle_command(&mut self, worker: WorkerId, command: WorkerCommand) {
         match command {
-            Command::Reply(number, reply) => self.handle_reply(worker, without_slot(number), reply),
-            Command::Socket(number, action) => self.act_early(worker, without_slot(number), action),
-            Command::Done(count) => self.handle_done(worker, count),
-            Command::Drain => self.drain_worker(worker),
-            Command::Release => self.release_worker(worker),
+            WorkerCommand::Reply(number, reply) => {
+                self.handle_reply(worker, without_slot(number), reply)
+            }
+            WorkerCommand::Socket(number, action) => {
+                self.act_early(worker, without_slot(number), action)
+            }
+            WorkerCommand::Done(count) => self.handle_done(worker, count),
+            WorkerCommand::Drain => self.drain_worker(worker),
+            WorkerCommand::Release => self.release_worker(worker),
             // The link carries these out.
-            Command::Selected(..) | Command::Fetch(..) | Command::ServerEmit { .. } => {}
+            WorkerCommand::Selected(..)
+            | WorkerCommand::Fetch(..)
+            | WorkerCommand::ServerEmit { .. } => {}
         }
     }
 
-    fn handle_reply(&mut self, worker: WorkerId, number: u64, reply: Reply) {
+    fn handle_reply(&mut self, worker: WorkerId, number: u64, reply: WorkerReply) {
         match reply {
-            Reply::Ack(answer, ack) => self.answer_now(number, ack, &answer),
-            Reply::Accept => self.handle_verdict(worker, number, Ok(())),
-            Reply::Refuse(error) => self.handle_verdict(worker, number, Err(*error)),
-            Reply::Data(text) => {
+            WorkerReply::Ack(answer, ack) => self.answer_now(number, ack, &answer),
+            WorkerReply::Accept => self.handle_verdict(worker, number, Ok(())),
+            WorkerReply::Refuse(error) => self.handle_verdict(worker, number, Err(*error)),
+            WorkerReply::Data(text) => {
                 if let Some(routed) = self.socket_of(worker, number) {
                     routed.socket.set_data_text(&text);
                 }
             }
-            Reply::Answer(text) => {
+            WorkerReply::Answer(text) => {
                 let worker = self.workers.get_mut(&worker);
                 if let Some(requester) = worker.and_then(|worker| worker.questions.remove(&number))
                 {
@@ -42,7 +48,7 @@ impl Router {
                     let _ = requester.send(text);
                 }
             }
-            Reply::Close => {
+            WorkerReply::Close => {
                 if let Some(connection) = self.connections.get(&number) {
                     connection.conn.close();
                 }
@@ -101,13 +107,13 @@ impl Router {
 
     /// Carries out an action of middleware. Only this node can, because the cluster does not know
     /// the socket yet.
-    fn act_early(&mut self, worker: WorkerId, number: u64, action: Action) {
+    fn act_early(&mut self, worker: WorkerId, number: u64, action: SocketAction) {
         let Some(RoutedSocket { socket, .. }) = self.socket_of(worker, number) else { return };
         match action {
-            Action::Emit { event, .. } => socket.emit_payload(event),
-            Action::Rooms { rooms, joins: true } => socket.join(rooms),
-            Action::Rooms { rooms, joins: false } => socket.leave(rooms),
-            Action::Disconnect { close } => socket.disconnect(close),
+            SocketAction::Emit { event, .. } => socket.emit_payload(event),
+            SocketAction::Rooms { rooms, joins: true } => socket.join(rooms),
+            SocketAction::Rooms { rooms, joins: false } => socket.leave(rooms),
+            SocketAction::Disconnect { close } => socket.disconnect(close),
         };
     }
 
@@ -161,7 +167,7 @@ impl Router {
     pub(crate) fn ask(
         &mut self,
         worker: WorkerId,
-        question: Question,
+        question: WorkerQuestion,
         answer: Option<oneshot::Sender<ByteString>>,
     ) -> bool {
         let number = answer.is_some().then(|| self.next_number());

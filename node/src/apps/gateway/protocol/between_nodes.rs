@@ -6,7 +6,7 @@ use bytes::Bytes;
 use bytestring::ByteString;
 use serde::{Deserialize, Serialize};
 
-use super::{Note, Slot};
+use super::{Note, RouterSlot};
 use crate::socketio::Payload;
 use crate::state::{Incarnation, NodeId};
 
@@ -22,7 +22,7 @@ pub(crate) struct ChannelId {
     /// The node of the link.
     pub(crate) node: NodeId,
     pub(crate) link: u64,
-    pub(crate) slot: Slot,
+    pub(crate) slot: RouterSlot,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ pub(crate) struct Notice {
     pub(crate) channel: ChannelId,
     /// How many numbered notices the sender has taken from this channel.
     pub(crate) received: u64,
-    pub(crate) content: Content,
+    pub(crate) content: NoticeContent,
     /// Travels as the first attachment, so that it is not encoded again.
     #[serde(skip)]
     pub(crate) text: ByteString,
@@ -39,7 +39,7 @@ pub(crate) struct Notice {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Content {
+pub(crate) enum NoticeContent {
     /// From a link: its worker takes clients. Repeated until the router answers.
     Offer {
         incarnation: Incarnation,
@@ -69,7 +69,7 @@ pub(crate) enum Content {
 }
 
 impl Notice {
-    pub(crate) fn new(channel: ChannelId, received: u64, content: Content) -> Self {
+    pub(crate) fn new(channel: ChannelId, received: u64, content: NoticeContent) -> Self {
         Self { channel, received, content, text: ByteString::new(), attachments: Vec::new() }
     }
 

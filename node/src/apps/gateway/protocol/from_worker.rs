@@ -25,18 +25,18 @@ pub(crate) struct Hello {
 }
 
 #[derive(Debug)]
-pub(crate) struct Frame {
+pub(crate) struct WorkerFrame {
     pub(crate) text: ByteString,
     /// `None` if the frame is unknown or invalid.
-    pub(crate) command: Option<Command>,
+    pub(crate) command: Option<WorkerCommand>,
 }
 
 #[derive(Debug)]
-pub(crate) enum Command {
+pub(crate) enum WorkerCommand {
     /// For the router that has the socket, connection or question with this number.
-    Reply(u64, Reply),
-    Socket(u64, Action),
-    Selected(Selection, Action),
+    Reply(u64, WorkerReply),
+    Socket(u64, SocketAction),
+    Selected(Selection, SocketAction),
     Fetch(Selection, u64),
     ServerEmit {
         namespace: String,
@@ -49,7 +49,7 @@ pub(crate) enum Command {
 }
 
 #[derive(Debug)]
-pub(crate) enum Reply {
+pub(crate) enum WorkerReply {
     Ack(Payload, u64),
     Accept,
     Refuse(Box<ConnectError>),
@@ -60,7 +60,7 @@ pub(crate) enum Reply {
 }
 
 #[derive(Debug)]
-pub(crate) enum Action {
+pub(crate) enum SocketAction {
     Emit { event: Payload, flags: EmitFlags, ask: u64, timeout: Duration },
     Rooms { rooms: Vec<ByteString>, joins: bool },
     Disconnect { close: bool },
@@ -73,11 +73,11 @@ pub(crate) struct Selection {
     pub(crate) except: Vec<ByteString>,
 }
 
-impl Frame {
+impl WorkerFrame {
     pub(crate) fn attachments(&self) -> &[Bytes] {
         match &self.command {
-            Some(Command::Reply(_, Reply::Ack(payload, _))) => &payload.attachments,
-            Some(Command::Socket(_, Action::Emit { event, .. })) => &event.attachments,
+            Some(WorkerCommand::Reply(_, WorkerReply::Ack(payload, _))) => &payload.attachments,
+            Some(WorkerCommand::Socket(_, SocketAction::Emit { event, .. })) => &event.attachments,
             _ => &[],
         }
     }
@@ -93,60 +93,62 @@ pub(crate) fn attachment_count(text: &str) -> Option<usize> {
 pub(crate) fn parse_message(
     text: &ByteString,
     attachments: Vec<Bytes>,
-) -> Option<impl Iterator<Item = Frame>> {
+) -> Option<impl Iterator<Item = WorkerFrame>> {
     let frames: Vec<&RawValue> = serde_json::from_str(text).ok()?;
     let mut attachments = attachments.into_iter();
     Some(frames.into_iter().skip(1).map(move |frame| {
         let elements = Elements::of(frame.get());
-        let mut reader = FrameReader { message: text, elements, attachments: &mut attachments };
-        Frame { text: text.slice_ref(frame.get()), command: reader.command() }
+        let mut reader = CommandParser { message: text, elements, attachments: &mut attachments };
+        WorkerFrame { text: text.slice_ref(frame.get()), command: reader.command() }
     }))
 }
 
-struct FrameReader<'a> {
+struct CommandParser<'a> {
     message: &'a ByteString,
     elements: Elements<'a>,
     attachments: &'a mut std::vec::IntoIter<Bytes>,
 }
 
-impl FrameReader<'_> {
-    fn command(&mut self) -> Option<Command> {
+impl CommandParser<'_> {
+    fn command(&mut self) -> Option<WorkerCommand> {
         Some(match self.elements.next()?.trim_matches('"') {
             "ack" => {
                 let (socket, answer) = (self.number(), self.payload());
-                Command::Reply(socket?, Reply::Ack(answer?, self.number()?))
+                WorkerCommand::Reply(socket?, WorkerReply::Ack(answer?, self.number()?))
             }
-            "done" => Command::Done(self.value()?),
+            "done" => WorkerCommand::Done(self.value()?),
             // The attachments are taken even if the target is invalid. The next frame must not get
             // them.
             "send" => {
                 let (socket, emit) = (self.number(), self.emit());
-                Command::Socket(socket?, emit?)
+                WorkerCommand::Socket(socket?, emit?)
             }
             "emit" => {
                 let (selection, emit) = (self.selection(), self.emit());
-                Command::Selected(selection?, emit?)
+                WorkerCommand::Selected(selection?, emit?)
             }
-            "data" => Command::Reply(self.number()?, Reply::Data(self.text("{")?)),
-            "accept" => Command::Reply(self.number()?, Reply::Accept),
-            "refuse" => Command::Reply(self.number()?, self.refusal()),
-            "verdict" => Command::Reply(self.number()?, Reply::Answer(self.text("")?)),
-            "server_answer" => Command::Reply(self.number()?, Reply::Answer(self.text("[")?)),
-            "close" => Command::Reply(self.number()?, Reply::Close),
-            "join" => Command::Socket(self.number()?, self.change(true)?),
-            "leave" => Command::Socket(self.number()?, self.change(false)?),
-            "disconnect" => Command::Socket(self.number()?, self.disconnect()?),
-            "sockets_join" => Command::Selected(self.selection()?, self.change(true)?),
-            "sockets_leave" => Command::Selected(self.selection()?, self.change(false)?),
-            "sockets_disconnect" => Command::Selected(self.selection()?, self.disconnect()?),
-            "fetch" => Command::Fetch(self.selection()?, self.number()?),
-            "server_emit" => Command::ServerEmit {
+            "data" => WorkerCommand::Reply(self.number()?, WorkerReply::Data(self.text("{")?)),
+            "accept" => WorkerCommand::Reply(self.number()?, WorkerReply::Accept),
+            "refuse" => WorkerCommand::Reply(self.number()?, self.refusal()),
+            "verdict" => WorkerCommand::Reply(self.number()?, WorkerReply::Answer(self.text("")?)),
+            "server_answer" => {
+                WorkerCommand::Reply(self.number()?, WorkerReply::Answer(self.text("[")?))
+            }
+            "close" => WorkerCommand::Reply(self.number()?, WorkerReply::Close),
+            "join" => WorkerCommand::Socket(self.number()?, self.change(true)?),
+            "leave" => WorkerCommand::Socket(self.number()?, self.change(false)?),
+            "disconnect" => WorkerCommand::Socket(self.number()?, self.disconnect()?),
+            "sockets_join" => WorkerCommand::Selected(self.selection()?, self.change(true)?),
+            "sockets_leave" => WorkerCommand::Selected(self.selection()?, self.change(false)?),
+            "sockets_disconnect" => WorkerCommand::Selected(self.selection()?, self.disconnect()?),
+            "fetch" => WorkerCommand::Fetch(self.selection()?, self.number()?),
+            "server_emit" => WorkerCommand::ServerEmit {
                 namespace: self.value()?,
                 args: self.text("[")?,
                 ask: self.number()?,
             },
-            "drain" => Command::Drain,
-            "release" => Command::Release,
+            "drain" => WorkerCommand::Drain,
+            "release" => WorkerCommand::Release,
             _ => return None,
         })
     }
@@ -170,7 +172,7 @@ impl FrameReader<'_> {
         Payload::parse(json?, attachments).ok().filter(|payload| payload.attachments.len() == count)
     }
 
-    fn emit(&mut self) -> Option<Action> {
+    fn emit(&mut self) -> Option<SocketAction> {
         let event = self.payload().filter(|event| event.event_name().is_some())?;
         let (bits, ask) = (self.number()?, self.number()?);
         let flags = EmitFlags {
@@ -180,7 +182,7 @@ impl FrameReader<'_> {
         };
         let millis = self.number().filter(|millis| *millis > 0);
         let timeout = millis.map_or(Duration::MAX, Duration::from_millis);
-        Some(Action::Emit { event, flags, ask, timeout })
+        Some(SocketAction::Emit { event, flags, ask, timeout })
     }
 
     fn selection(&mut self) -> Option<Selection> {
@@ -189,19 +191,19 @@ impl FrameReader<'_> {
         Some(Selection { namespace, rooms: to_select(rooms?), except: to_select(except?) })
     }
 
-    fn change(&mut self, joins: bool) -> Option<Action> {
-        Some(Action::Rooms { rooms: to_join(self.value()?), joins })
+    fn change(&mut self, joins: bool) -> Option<SocketAction> {
+        Some(SocketAction::Rooms { rooms: to_join(self.value()?), joins })
     }
 
-    fn disconnect(&mut self) -> Option<Action> {
-        Some(Action::Disconnect { close: self.value()? })
+    fn disconnect(&mut self) -> Option<SocketAction> {
+        Some(SocketAction::Disconnect { close: self.value()? })
     }
 
     /// A refusal counts even if its error is malformed.
-    fn refusal(&mut self) -> Reply {
+    fn refusal(&mut self) -> WorkerReply {
         let error: Value = self.value().unwrap_or_default();
         let message = error["message"].as_str().unwrap_or_default().to_owned();
-        Reply::Refuse(Box::new(ConnectError { message, data: error.get("data").cloned() }))
+        WorkerReply::Refuse(Box::new(ConnectError { message, data: error.get("data").cloned() }))
     }
 }
 
@@ -209,7 +211,7 @@ impl FrameReader<'_> {
 mod tests {
     use super::*;
 
-    fn parse(text: &str, attachments: &[&'static str]) -> Option<Vec<Frame>> {
+    fn parse(text: &str, attachments: &[&'static str]) -> Option<Vec<WorkerFrame>> {
         let attachments = attachments.iter().copied().map(Bytes::from).collect();
         Some(parse_message(&text.into(), attachments)?.collect())
     }

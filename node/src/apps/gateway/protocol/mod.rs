@@ -6,28 +6,29 @@ mod resending;
 mod room_names;
 mod to_worker;
 
-pub(super) use between_nodes::{ChannelId, Content, Notice, TICK, TICKS_UNTIL_LOST};
+pub(super) use between_nodes::{ChannelId, Notice, NoticeContent, TICK, TICKS_UNTIL_LOST};
 pub(super) use from_worker::{
-    Action, Command, Frame, Hello, Reply, Selection, attachment_count, parse_message,
+    Hello, Selection, SocketAction, WorkerCommand, WorkerFrame, WorkerReply, attachment_count,
+    parse_message,
 };
 pub(super) use resending::{InOrder, Unconfirmed};
 pub(super) use room_names::{shown_room, shown_rooms};
-pub(super) use to_worker::{Batch, Frames, Json, Note};
+pub(super) use to_worker::{FrameBatch, Frames, Json, Note};
 
 /// The version of `docs/worker-protocol.md`.
 pub(super) const VERSION: u32 = 1;
 
 /// Tells the routers of one link apart. A worker sees the number of a socket, a connection or a
 /// question plus the slot of its router. So a link passes frames on without rewriting them.
-pub(super) type Slot = u64;
+pub(super) type RouterSlot = u64;
 
 /// The slot of the router on the link's own node.
-pub(super) const OWN_SLOT: Slot = 0;
+pub(super) const OWN_SLOT: RouterSlot = 0;
 
 /// The numbers of a router are multiples of this.
 pub(super) const SLOTS: u64 = 1024;
 
-pub(super) fn slot_of(number: u64) -> Slot {
+pub(super) fn slot_of(number: u64) -> RouterSlot {
     number % SLOTS
 }
 

@@ -70,7 +70,7 @@ impl Frames {
 
 /// Frames of a router, and the facts that the link needs, because it does not read the frames.
 #[derive(Debug, Default)]
-pub(crate) struct Batch {
+pub(crate) struct FrameBatch {
     pub(crate) frames: Frames,
     pub(crate) notes: Vec<Note>,
 }

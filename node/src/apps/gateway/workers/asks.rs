@@ -10,9 +10,9 @@ use futures_util::stream::FuturesUnordered;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
-use super::Link;
+use super::WorkerLink;
 use super::pending_changes::{Confirmation, OpenAsk};
-use crate::apps::gateway::clients::Question;
+use crate::apps::gateway::clients::WorkerQuestion;
 use crate::apps::gateway::protocol::{Frames, Json, Selection, shown_rooms};
 use crate::server::{RemoteSocket, SocketDetails};
 use crate::socketio::Payload;
@@ -25,7 +25,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many questions of one worker may be open. Further ones end at once, as incomplete.
 const MAX_OPEN_ASKS: usize = 100_000;
 
-impl Link {
+impl WorkerLink {
     pub(super) fn stream_answers(&mut self, open: OpenAsk) {
         let OpenAsk { ask, mut answers, timeout, namespace, is_single } = open;
         if is_single
@@ -72,7 +72,7 @@ impl Link {
     }
 
     pub(super) fn server_emit(&mut self, namespace: &str, args: &str, ask: u64) {
-        let question = Question::ServerEvent(format!("{},{args}", Json(namespace)).into());
+        let question = WorkerQuestion::ServerEvent(format!("{},{args}", Json(namespace)).into());
         let (mut answers, mut is_complete) = (FuturesUnordered::new(), true);
         let mut router = self.gateway.router();
         let others: Vec<_> =

@@ -12,17 +12,17 @@ use std::mem::take;
 
 use tokio::sync::oneshot;
 
-use super::pending_changes::{Confirmation, PendingChanges, Step};
-use super::{Link, LinkPhase};
+use super::pending_changes::{Confirmation, PendingChanges, PendingStep};
+use super::{LinkPhase, WorkerLink};
 use crate::adapter::{Adapter, Cluster, EmitFlags};
 use crate::apps::gateway::protocol::{
-    Batch, ChannelId, Content, Frames, InOrder, Notice, SLOTS, Slot, TICKS_UNTIL_LOST, Unconfirmed,
-    slot_of,
+    ChannelId, FrameBatch, Frames, InOrder, Notice, NoticeContent, RouterSlot, SLOTS,
+    TICKS_UNTIL_LOST, Unconfirmed, slot_of,
 };
 use crate::socketio::Payload;
 use crate::state::{Incarnation, Namespace, NodeId};
 
-pub(super) struct Channel {
+pub(super) struct RouterChannel {
     id: ChannelId,
     /// The node of the router.
     node: NodeId,
@@ -45,7 +45,7 @@ pub(super) struct Channel {
     confirmations: Vec<(u64, oneshot::Sender<()>)>,
 }
 
-impl Channel {
+impl RouterChannel {
     /// Makes the next reply follow the packets of a namespace. A notice can follow only one.
     pub(super) fn follow(&mut self, adapter: &Adapter, pending: &mut PendingChanges) {
         if self.namespace.as_ref().is_some_and(|(name, _)| name != adapter.name()) {
@@ -67,7 +67,7 @@ impl Channel {
             self.release(cluster, number, true);
         } else if is_direct {
             // In the log, the acks could overtake direct emits.
-            let step = Step::Replies { slot: self.id.slot, number, is_logged: false };
+            let step = PendingStep::Replies { slot: self.id.slot, number, is_logged: false };
             pending.last_before_direct = pending.push(None, step);
         } else {
             self.log(cluster, pending);
@@ -103,7 +103,11 @@ impl Channel {
         let notice = Notice::new(
             self.id,
             self.frames.received(),
-            Content::Replies { number, is_last, needs_confirmation: self.needs_confirmation() },
+            NoticeContent::Replies {
+                number,
+                is_last,
+                needs_confirmation: self.needs_confirmation(),
+            },
         );
         let namespace =
             self.namespace.take().map_or_else(|| Namespace::from_static("/"), |(name, _)| name);
@@ -116,7 +120,7 @@ impl Channel {
             let receipt = cluster.propose_notice(self.node, namespace.clone(), payload.clone());
             pending.push(
                 Some(receipt.into()),
-                Step::Replies { slot: self.id.slot, number, is_logged: true },
+                PendingStep::Replies { slot: self.id.slot, number, is_logged: true },
             );
         }
         self.logged = self.notices.next_number();
@@ -139,11 +143,11 @@ impl Channel {
     }
 }
 
-impl Link {
+impl WorkerLink {
     /// Sends the replies so far, and asks their routers to confirm them at once.
     pub(super) fn confirm_replies(&mut self) -> Vec<Confirmation> {
         let used = self.channels.values_mut().filter(|channel| !channel.connections.is_empty());
-        let ask = |channel: &mut Channel| {
+        let ask = |channel: &mut RouterChannel| {
             let (sender, confirmation) = oneshot::channel();
             channel.confirmations.push((channel.notices.next_number(), sender));
             channel.flush(self.gateway.io.cluster(), &mut self.pending);
@@ -162,17 +166,17 @@ impl Link {
         channel.notices.confirm(notice.received);
         channel.confirmations.retain(|(number, _)| *number >= notice.received);
         match notice.content {
-            Content::Frames { number, .. } => channel.frames.insert(number, notice),
-            Content::Closed => self.close_channel(slot),
+            NoticeContent::Frames { number, .. } => channel.frames.insert(number, notice),
+            NoticeContent::Closed => self.close_channel(slot),
             _ => {}
         }
         while let Some(notice) =
             self.channels.get_mut(&slot).and_then(|channel| channel.frames.pop())
         {
-            let Content::Frames { count, notes, .. } = notice.content else { continue };
+            let NoticeContent::Frames { count, notes, .. } = notice.content else { continue };
             let mut frames = Frames::default();
             frames.append_parts(&notice.text, count, &notice.attachments);
-            self.handle_batch(slot, Batch { frames, notes });
+            self.handle_batch(slot, FrameBatch { frames, notes });
         }
     }
 
@@ -191,9 +195,9 @@ impl Link {
                 continue;
             }
             let content = match cluster.raft().incarnation() {
-                _ if channel.is_open => Content::Heartbeat,
+                _ if channel.is_open => NoticeContent::Heartbeat,
                 Some(incarnation) => {
-                    Content::Offer { incarnation, checks_requests: self.hello.allow_request }
+                    NoticeContent::Offer { incarnation, checks_requests: self.hello.allow_request }
                 }
                 None => continue,
             };
@@ -218,7 +222,7 @@ impl Link {
             let mut slots = (self.last_slot + 1..SLOTS).chain(1..self.last_slot);
             let Some(slot) = slots.find(|slot| !self.channels.contains_key(slot)) else { return };
             self.last_slot = slot;
-            let channel = Channel {
+            let channel = RouterChannel {
                 id: self.channel_id(slot),
                 node,
                 incarnation,
@@ -238,7 +242,7 @@ impl Link {
     }
 
     /// A router is lost, and so are its clients for this worker.
-    fn close_channel(&mut self, slot: Slot) {
+    fn close_channel(&mut self, slot: RouterSlot) {
         let Some(channel) = self.channels.remove(&slot) else { return };
         let sockets: Vec<_> =
             self.sockets.extract_if(|number, _| slot_of(*number) == slot).collect();

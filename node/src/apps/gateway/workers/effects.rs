@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use super::Link;
+use super::WorkerLink;
 use super::link_sockets::UsedNamespace;
-use super::pending_changes::{OpenAsk, Step, Ticket};
+use super::pending_changes::{OpenAsk, PendingStep, Ticket};
 use crate::adapter::EmitFlags;
-use crate::apps::gateway::protocol::{Action, OWN_SLOT, Selection, shown_room, slot_of};
+use crate::apps::gateway::protocol::{OWN_SLOT, Selection, SocketAction, shown_room, slot_of};
 use crate::server::{Agreed, Operator};
 
 /// How many emits with an ack may wait for their socket to connect. Further ones get no answer.
 const MAX_DEFERRED: usize = 64;
 
-impl Link {
-    pub(super) fn act_on_socket(&mut self, number: u64, mut action: Action) {
+impl WorkerLink {
+    pub(super) fn act_on_socket(&mut self, number: u64, mut action: SocketAction) {
         let socket = match self.sockets.get_mut(&number) {
             Some(socket) if socket.is_connected => socket,
             Some(socket) if socket.deferred.len() < MAX_DEFERRED => {
@@ -22,7 +22,7 @@ impl Link {
             _ => return self.skip(&action),
         };
         let (id, namespace) = (socket.id, socket.namespace.clone());
-        if let Action::Rooms { rooms, joins } = &mut action {
+        if let SocketAction::Rooms { rooms, joins } = &mut action {
             rooms.retain(|room| shown_room(room) != id.as_str());
             if rooms.is_empty() {
                 return;
@@ -32,7 +32,7 @@ impl Link {
         let adapter = &namespace.adapter;
         match action {
             // The direct emits of this node see such a change at once, so they need not wait.
-            Action::Rooms { rooms, joins } if slot_of(number) == OWN_SLOT => {
+            SocketAction::Rooms { rooms, joins } if slot_of(number) == OWN_SLOT => {
                 let receipt = if joins {
                     adapter.join(id, rooms.into())
                 } else {
@@ -45,13 +45,13 @@ impl Link {
     }
 
     /// Drops an action whose socket is gone.
-    pub(super) fn skip(&mut self, action: &Action) {
-        if let Action::Emit { ask: ask @ 1.., .. } = action {
+    pub(super) fn skip(&mut self, action: &SocketAction) {
+        if let SocketAction::Emit { ask: ask @ 1.., .. } = action {
             self.tell("answered", format_args!("{ask},false"));
         }
     }
 
-    pub(super) fn act_on_selection(&mut self, selection: Selection, action: Action) {
+    pub(super) fn act_on_selection(&mut self, selection: Selection, action: SocketAction) {
         let (operator, namespace) = self.select(selection);
         self.act(operator, namespace, action, false);
     }
@@ -68,11 +68,11 @@ impl Link {
         &mut self,
         operator: Operator,
         namespace: Arc<UsedNamespace>,
-        action: Action,
+        action: SocketAction,
         is_single: bool,
     ) {
         match action {
-            Action::Emit { event, flags, ask, timeout } => {
+            SocketAction::Emit { event, flags, ask, timeout } => {
                 self.send_earlier_replies(namespace.adapter.is_direct(flags));
                 let operator = with_flags(operator, flags);
                 if ask == 0 {
@@ -85,7 +85,7 @@ impl Link {
                     );
                 }
             }
-            Action::Rooms { rooms, joins } => {
+            SocketAction::Rooms { rooms, joins } => {
                 let change = if joins {
                     operator.sockets_join(rooms)
                 } else {
@@ -94,7 +94,7 @@ impl Link {
                 let ticket = self.follow(change, None);
                 (self.pending.last_room_change, self.pending.last_before_direct) = (ticket, ticket);
             }
-            Action::Disconnect { close } => {
+            SocketAction::Disconnect { close } => {
                 self.send_earlier_replies(false);
                 self.pending.last_before_direct =
                     self.follow(operator.disconnect_sockets(close), None);
@@ -116,7 +116,8 @@ impl Link {
 
     fn follow(&mut self, effect: Agreed, ask: Option<Box<OpenAsk>>) -> Ticket {
         let is_pending = effect.is_pending();
-        let ticket = self.pending.push(Some(effect), ask.map_or(Step::Effect, Step::Ask));
+        let ticket =
+            self.pending.push(Some(effect), ask.map_or(PendingStep::Effect, PendingStep::Ask));
         if is_pending {
             self.pending.last_effect = ticket;
         }

@@ -6,10 +6,12 @@ use std::sync::Arc;
 use bytestring::ByteString;
 
 use super::pending_changes::Ticket;
-use super::{Link, LinkPhase};
+use super::{LinkPhase, WorkerLink};
 use crate::adapter::Adapter;
 use crate::apps::gateway::Gateway;
-use crate::apps::gateway::protocol::{Action, Json, Note, Slot, shown_room, shown_rooms};
+use crate::apps::gateway::protocol::{
+    Json, Note, RouterSlot, SocketAction, shown_room, shown_rooms,
+};
 use crate::server::NamespaceGuard;
 use crate::state::{MAX_ROOMS, SocketId};
 
@@ -18,7 +20,7 @@ pub(super) struct LinkSocket {
     pub(super) namespace: Arc<UsedNamespace>,
     pub(super) is_connected: bool,
     /// Emits with an ack, which cannot be sent before the socket is connected.
-    pub(super) deferred: Vec<Action>,
+    pub(super) deferred: Vec<SocketAction>,
     pub(super) rooms: KnownRooms,
     /// The last ack for the socket that goes through the log.
     pub(super) last_ack: Ticket,
@@ -39,7 +41,7 @@ impl Gateway {
     }
 }
 
-impl Link {
+impl WorkerLink {
     /// Returns whether this has queued a frame.
     pub(super) fn tell_stale_rooms(&mut self) -> bool {
         let before = self.outgoing.count;
@@ -53,7 +55,7 @@ impl Link {
         self.outgoing.count > before
     }
 
-    pub(super) fn handle_note(&mut self, slot: Slot, note: Note) {
+    pub(super) fn handle_note(&mut self, slot: RouterSlot, note: Note) {
         match note {
             Note::Socket { socket, connection, id, namespace, rooms } => {
                 let Ok(id) = id.parse() else { return };

@@ -13,7 +13,7 @@ use tokio::time::Interval;
 use tracing::{info, warn};
 
 use super::worker_stream::{LinkEnd, WorkerMessage, WorkerStream};
-use super::{Link, LinkPhase};
+use super::{LinkPhase, WorkerLink};
 use crate::apps::gateway::protocol::{
     Frames, Hello, Notice, OWN_SLOT, TICK, VERSION, parse_message,
 };
@@ -46,7 +46,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
     let (answer_sender, answers) = mpsc::channel(QUEUED_ANSWERS);
     let (worker, router) = gateway.router().add_worker(OWN_SLOT, hello.allow_request);
     let mut inputs = Inputs { router, notices, answers, ticks: ticks(TICK) };
-    let mut link = Link::new(gateway.clone(), hello, worker, answer_sender);
+    let mut link = WorkerLink::new(gateway.clone(), hello, worker, answer_sender);
     lock(&gateway.links).insert(link.id, notice_sender);
     info!(worker = link.hello.name, "worker has connected");
     link.welcome();
@@ -61,7 +61,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
     lock(&gateway.links).remove(&link.id);
 }
 
-impl Link {
+impl WorkerLink {
     fn welcome(&mut self) {
         let Gateway { config, node, .. } = &*self.gateway;
         let welcome = json!({

@@ -23,9 +23,11 @@ use tracing::debug;
 use super::Gateway;
 use super::clients::WorkerId;
 use super::fast_map::FastMap;
-use super::protocol::{Batch, ChannelId, Frame, Frames, Hello, Json, OWN_SLOT, Slot};
+use super::protocol::{
+    ChannelId, FrameBatch, Frames, Hello, Json, OWN_SLOT, RouterSlot, WorkerFrame,
+};
 use crate::metrics::worker_metrics::FRAMES_REFUSED;
-use channels::Channel;
+use channels::RouterChannel;
 use link_sockets::LinkSocket;
 use pending_changes::PendingChanges;
 
@@ -33,7 +35,7 @@ use pending_changes::PendingChanges;
 /// own router, and drops warnings. Other routers are limited by `gateway.max_pending_bytes`.
 const MAX_OUTGOING_BYTES: usize = 256 << 10;
 
-struct Link {
+struct WorkerLink {
     gateway: Arc<Gateway>,
     /// Random, so that a restarted node does not use it again.
     id: u64,
@@ -41,19 +43,19 @@ struct Link {
     /// The worker in the router of this node.
     worker: WorkerId,
     phase: LinkPhase,
-    channels: BTreeMap<Slot, Channel>,
-    last_slot: Slot,
+    channels: BTreeMap<RouterSlot, RouterChannel>,
+    last_slot: RouterSlot,
     /// The sockets of the worker, by the numbers that it knows.
     sockets: FastMap<u64, LinkSocket>,
     /// The sockets for which the worker gets a `rooms` frame as soon as there is room for it.
     stale_rooms: BTreeSet<u64>,
     /// The frames of the worker's last message that are not carried out yet.
-    incoming: VecDeque<Frame>,
+    incoming: VecDeque<WorkerFrame>,
     pending: PendingChanges,
     outgoing: Frames,
     /// Where the frames came from that the worker has not handled: so many from this router, or
     /// (`None`) from the link itself.
-    origins: VecDeque<(Option<Slot>, usize)>,
+    origins: VecDeque<(Option<RouterSlot>, usize)>,
     /// Each task that waits for answers has a clone.
     answers: mpsc::Sender<Frames>,
     /// The answers to `send`. No task waits for them, so that later events cannot overtake them.
@@ -66,11 +68,11 @@ struct Link {
 #[derive(PartialEq, Eq)]
 enum LinkPhase {
     Serving,
-    Draining(BTreeSet<Slot>),
-    Releasing(BTreeSet<Slot>),
+    Draining(BTreeSet<RouterSlot>),
+    Releasing(BTreeSet<RouterSlot>),
 }
 
-impl Link {
+impl WorkerLink {
     fn new(
         gateway: Arc<Gateway>,
         hello: Hello,
@@ -97,7 +99,7 @@ impl Link {
         }
     }
 
-    fn channel_id(&self, slot: Slot) -> ChannelId {
+    fn channel_id(&self, slot: RouterSlot) -> ChannelId {
         ChannelId { node: self.gateway.io.cluster().raft().node_id(), link: self.id, slot }
     }
 
@@ -105,7 +107,7 @@ impl Link {
         self.outgoing.bytes() < MAX_OUTGOING_BYTES
     }
 
-    fn queue(&mut self, origin: Option<Slot>, frames: Frames) {
+    fn queue(&mut self, origin: Option<RouterSlot>, frames: Frames) {
         match self.origins.back_mut() {
             _ if frames.count == 0 => return,
             Some((last, count)) if *last == origin => *count += frames.count,
@@ -137,7 +139,7 @@ impl Link {
         self.handle_batch(OWN_SLOT, batch);
     }
 
-    fn handle_batch(&mut self, slot: Slot, Batch { frames, notes }: Batch) {
+    fn handle_batch(&mut self, slot: RouterSlot, FrameBatch { frames, notes }: FrameBatch) {
         // Answers that came before these frames go first. The task polls again before it sleeps.
         self.finish_steps(&mut Context::from_waker(Waker::noop()));
         self.queue(Some(slot), frames);
@@ -145,7 +147,7 @@ impl Link {
     }
 
     /// A router has confirmed the phase, or is lost. The worker is told after the last one.
-    fn confirm_phase(&mut self, slot: Slot) {
+    fn confirm_phase(&mut self, slot: RouterSlot) {
         let (kind, awaited) = match &mut self.phase {
             LinkPhase::Serving => return,
             LinkPhase::Draining(awaited) => ("drained", awaited),

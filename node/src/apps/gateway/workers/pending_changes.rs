@@ -10,21 +10,21 @@ use tokio::sync::oneshot;
 
 use super::link_sockets::UsedNamespace;
 use crate::adapter::AnswersFuture;
-use crate::apps::gateway::protocol::{Selection, Slot};
+use crate::apps::gateway::protocol::{RouterSlot, Selection};
 use crate::server::{Agreed, EmitError};
 use crate::socketio::Payload;
 
 /// The place of a step, counted from 1.
 pub(super) type Ticket = u64;
 
-pub(super) enum Step {
+pub(super) enum PendingStep {
     /// An emit, a change of rooms or a disconnect.
     Effect,
     /// An emit whose answers are passed on from now.
     Ask(Box<OpenAsk>),
     /// A notice for another router. It is sent directly now, unless the log has carried it.
     Replies {
-        slot: Slot,
+        slot: RouterSlot,
         number: u64,
         is_logged: bool,
     },
@@ -53,7 +53,7 @@ pub(super) type Confirmation = oneshot::Receiver<()>;
 
 #[derive(Default)]
 pub(super) struct PendingChanges {
-    steps: VecDeque<(Option<Agreed>, Step)>,
+    steps: VecDeque<(Option<Agreed>, PendingStep)>,
     finished: Ticket,
     pub(super) last_effect: Ticket,
     pub(super) last_room_change: Ticket,
@@ -62,7 +62,7 @@ pub(super) struct PendingChanges {
 }
 
 impl PendingChanges {
-    pub(super) fn push(&mut self, change: Option<Agreed>, step: Step) -> Ticket {
+    pub(super) fn push(&mut self, change: Option<Agreed>, step: PendingStep) -> Ticket {
         self.steps.push_back((change, step));
         self.finished + self.steps.len() as u64
     }
@@ -83,7 +83,7 @@ impl PendingChanges {
     pub(super) fn poll_next(
         &mut self,
         context: &mut Context<'_>,
-    ) -> Poll<(Step, Result<(), EmitError>)> {
+    ) -> Poll<(PendingStep, Result<(), EmitError>)> {
         let outcome = match self.steps.front_mut() {
             Some((Some(change), _)) => ready!(Pin::new(change).poll(context)),
             Some((None, _)) => Ok(()),
@@ -105,8 +105,8 @@ mod tests {
     fn step_waits_for_all_earlier_changes_even_if_they_fail() {
         let context = &mut Context::from_waker(Waker::noop());
         let (mut pending, (waiter, receipt)) = (PendingChanges::default(), Receipt::pending());
-        let first = pending.push(Some(receipt.into()), Step::Effect);
-        let second = pending.push(None, Step::Effect);
+        let first = pending.push(Some(receipt.into()), PendingStep::Effect);
+        let second = pending.push(None, PendingStep::Effect);
         assert!(pending.poll_next(context).is_pending() && pending.has(first));
         waiter.answer(Err(ProposeError::NoQuorum));
         assert!(matches!(pending.poll_next(context), Poll::Ready((_, Err(_)))));

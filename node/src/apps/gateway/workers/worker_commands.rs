@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::pending_changes::Step;
-use super::{Link, LinkPhase};
+use super::pending_changes::PendingStep;
+use super::{LinkPhase, WorkerLink};
 use crate::apps::gateway::protocol::{
-    Action, Command, Content, Frame, Notice, OWN_SLOT, Reply, Slot, slot_of,
+    Notice, NoticeContent, OWN_SLOT, RouterSlot, SocketAction, WorkerCommand, WorkerFrame,
+    WorkerReply, slot_of,
 };
 use crate::server::EmitError;
 use crate::socketio::Payload;
@@ -13,7 +14,7 @@ use crate::socketio::Payload;
 /// How much of an invalid frame a warning quotes.
 const QUOTED_CHARS: usize = 80;
 
-impl Link {
+impl WorkerLink {
     /// Carries out the incoming frames, up to one that must wait for pending changes.
     pub(super) fn run_incoming(&mut self) {
         if self.incoming.front().is_none_or(|frame| self.must_wait(frame)) {
@@ -36,48 +37,58 @@ impl Link {
     }
 
     /// Whether a frame would overtake pending changes, because it does not go through the log.
-    fn must_wait(&self, frame: &Frame) -> bool {
+    fn must_wait(&self, frame: &WorkerFrame) -> bool {
         match &frame.command {
-            Some(Command::Release | Command::Reply(_, Reply::Close)) => !self.pending.is_empty(),
+            Some(WorkerCommand::Release | WorkerCommand::Reply(_, WorkerReply::Close)) => {
+                !self.pending.is_empty()
+            }
             _ if !self.pending.has(self.pending.last_before_direct) => false,
-            Some(Command::Socket(number, Action::Emit { flags, .. })) => self
+            Some(WorkerCommand::Socket(number, SocketAction::Emit { flags, .. })) => self
                 .sockets
                 .get(number)
                 .is_some_and(|socket| socket.namespace.adapter.is_direct(*flags)),
-            Some(Command::Selected(selection, Action::Emit { flags, .. })) => {
+            Some(WorkerCommand::Selected(selection, SocketAction::Emit { flags, .. })) => {
                 self.gateway.use_namespace(&selection.namespace).adapter.is_direct(*flags)
             }
             _ => false,
         }
     }
 
-    fn run_frame(&mut self, frame: Frame) {
+    fn run_frame(&mut self, frame: WorkerFrame) {
         let max_data_bytes = self.gateway.config.max_data_bytes;
         match frame.command {
-            Some(Command::Reply(socket, Reply::Ack(answer, ack)))
+            Some(WorkerCommand::Reply(socket, WorkerReply::Ack(answer, ack)))
                 if slot_of(socket) == OWN_SLOT =>
             {
                 self.answer_own(socket, ack, answer)
             }
-            Some(Command::Reply(_, Reply::Data(text))) if text.len() > max_data_bytes => {
+            Some(WorkerCommand::Reply(_, WorkerReply::Data(text)))
+                if text.len() > max_data_bytes =>
+            {
                 self.warn("socket.data exceeds gateway.max_data_bytes, and is not kept")
             }
-            Some(Command::Reply(number, _)) => self.pass_on(number, frame),
-            Some(Command::Socket(number, ref action)) if self.note_if_early(number, action) => {
+            Some(WorkerCommand::Reply(number, _)) => self.pass_on(number, frame),
+            Some(WorkerCommand::Socket(number, ref action))
+                if self.note_if_early(number, action) =>
+            {
                 self.pass_on(number, frame)
             }
-            Some(Command::Socket(number, action)) => self.act_on_socket(number, action),
-            Some(Command::Selected(selection, action)) => self.act_on_selection(selection, action),
-            Some(Command::Fetch(selection, ask)) => {
-                let confirmed = self.confirm_replies();
-                self.pending.push(None, Step::Fetch(selection, ask, confirmed));
+            Some(WorkerCommand::Socket(number, action)) => self.act_on_socket(number, action),
+            Some(WorkerCommand::Selected(selection, action)) => {
+                self.act_on_selection(selection, action)
             }
-            Some(Command::ServerEmit { namespace, args, ask }) => {
+            Some(WorkerCommand::Fetch(selection, ask)) => {
+                let confirmed = self.confirm_replies();
+                self.pending.push(None, PendingStep::Fetch(selection, ask, confirmed));
+            }
+            Some(WorkerCommand::ServerEmit { namespace, args, ask }) => {
                 self.server_emit(&namespace, &args, ask)
             }
-            Some(Command::Done(count)) => self.pass_done(count),
-            Some(Command::Drain) => self.phase = LinkPhase::Draining(self.pass_to_all(frame)),
-            Some(Command::Release) => self.phase = LinkPhase::Releasing(self.pass_to_all(frame)),
+            Some(WorkerCommand::Done(count)) => self.pass_done(count),
+            Some(WorkerCommand::Drain) => self.phase = LinkPhase::Draining(self.pass_to_all(frame)),
+            Some(WorkerCommand::Release) => {
+                self.phase = LinkPhase::Releasing(self.pass_to_all(frame))
+            }
             None => {
                 let start: String = frame.text.chars().take(QUOTED_CHARS).collect();
                 self.warn(&format!("unknown or invalid frame: {start}"));
@@ -87,24 +98,25 @@ impl Link {
 
     /// Whether the router must carry out an action, because the socket is not connected yet. If
     /// so, notes its change of rooms.
-    fn note_if_early(&mut self, number: u64, action: &Action) -> bool {
+    fn note_if_early(&mut self, number: u64, action: &SocketAction) -> bool {
         let Some(socket) = self.sockets.get_mut(&number).filter(|socket| !socket.is_connected)
         else {
             return false;
         };
-        if let Action::Rooms { rooms, joins } = action {
+        if let SocketAction::Rooms { rooms, joins } = action {
             for room in rooms {
                 socket.rooms.set(room, *joins);
             }
         }
-        !matches!(action, Action::Emit { ask: 1.., .. })
+        !matches!(action, SocketAction::Emit { ask: 1.., .. })
     }
 
     /// Passes a frame to the router that `number` belongs to.
-    fn pass_on(&mut self, number: u64, frame: Frame) {
+    fn pass_on(&mut self, number: u64, frame: WorkerFrame) {
         if let Some(channel) = self.channels.get_mut(&slot_of(number)) {
             // A connection has the number of its first socket.
-            if let Some(Command::Reply(_, Reply::Ack(..) | Reply::Close)) = frame.command
+            if let Some(WorkerCommand::Reply(_, WorkerReply::Ack(..) | WorkerReply::Close)) =
+                frame.command
                 && let Some(socket) = self.sockets.get(&number)
             {
                 channel.follow(&socket.namespace.adapter, &mut self.pending);
@@ -119,7 +131,7 @@ impl Link {
     }
 
     /// Returns the slots of the routers.
-    fn pass_to_all(&mut self, frame: Frame) -> BTreeSet<Slot> {
+    fn pass_to_all(&mut self, frame: WorkerFrame) -> BTreeSet<RouterSlot> {
         self.channels.retain(|_, channel| channel.is_open);
         self.channels.values_mut().for_each(|channel| channel.replies.push_text(&frame.text));
         self.pass_on(OWN_SLOT, frame);
@@ -137,7 +149,7 @@ impl Link {
                 self.origins.push_front((origin, count - done));
             }
             if origin == Some(OWN_SLOT) {
-                self.gateway.router().handle_command(self.worker, Command::Done(done));
+                self.gateway.router().handle_command(self.worker, WorkerCommand::Done(done));
             } else if let Some(channel) = origin.and_then(|slot| self.channels.get_mut(&slot)) {
                 channel.replies.push("done", format_args!("{done}"));
             }
@@ -152,26 +164,28 @@ impl Link {
         if !self.pending.has(self.pending.last_room_change.max(known.last_ack)) {
             return self.gateway.router().answer(socket, ack, &answer);
         }
-        let notice = Notice::new(channel, 0, Content::Ack { socket, ack });
+        let notice = Notice::new(channel, 0, NoticeContent::Ack { socket, ack });
         let payload = notice.with(answer.json.clone(), answer.attachments.clone()).encode();
         let adapter = &known.namespace.adapter;
         let receipt =
             adapter.cluster().propose_notice(channel.node, adapter.name().clone(), payload);
-        known.last_ack = self.pending.push(Some(receipt.into()), Step::Ack { socket, ack, answer });
+        known.last_ack =
+            self.pending.push(Some(receipt.into()), PendingStep::Ack { socket, ack, answer });
         self.pending.last_before_direct = known.last_ack;
     }
 
     /// Takes a step whose earlier changes are over.
-    pub(super) fn finish_step(&mut self, step: Step, outcome: Result<(), EmitError>) {
+    pub(super) fn finish_step(&mut self, step: PendingStep, outcome: Result<(), EmitError>) {
         match (step, outcome) {
-            (Step::Effect, Ok(()) | Err(EmitError::Gone)) | (Step::Ack { .. }, Ok(())) => {}
-            (Step::Effect, Err(error)) => {
+            (PendingStep::Effect, Ok(()) | Err(EmitError::Gone))
+            | (PendingStep::Ack { .. }, Ok(())) => {}
+            (PendingStep::Effect, Err(error)) => {
                 self.warn(&format!("an emit, join, leave or disconnect has failed: {error}"))
             }
-            (Step::Ack { socket, ack, answer }, Err(_)) => {
+            (PendingStep::Ack { socket, ack, answer }, Err(_)) => {
                 self.gateway.router().answer_now(socket, ack, &answer)
             }
-            (Step::Replies { slot, number, is_logged }, outcome) => {
+            (PendingStep::Replies { slot, number, is_logged }, outcome) => {
                 if let Some(channel) = self.channels.get_mut(&slot) {
                     channel.release(
                         self.gateway.io.cluster(),
@@ -180,12 +194,14 @@ impl Link {
                     );
                 }
             }
-            (Step::Ask(open), Ok(())) => self.stream_answers(*open),
-            (Step::Ask(open), Err(error)) => {
+            (PendingStep::Ask(open), Ok(())) => self.stream_answers(*open),
+            (PendingStep::Ask(open), Err(error)) => {
                 self.warn(&format!("an emit has failed: {error}"));
                 self.tell("answered", format_args!("{},false", open.ask));
             }
-            (Step::Fetch(selection, ask, confirmed), _) => self.fetch(selection, ask, confirmed),
+            (PendingStep::Fetch(selection, ask, confirmed), _) => {
+                self.fetch(selection, ask, confirmed)
+            }
         }
     }
 }

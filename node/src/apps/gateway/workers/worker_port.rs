@@ -61,15 +61,19 @@ impl Gateway {
             }
             let (sender, replaced) = oneshot::channel();
             opening.push_back(sender);
-            let admission =
-                Admission { gateway: self.clone(), address, places: places.clone(), place: None };
-            self.io.cluster().spawn(admission.serve(stream, replaced));
+            let handshake = WorkerHandshake {
+                gateway: self.clone(),
+                address,
+                places: places.clone(),
+                place: None,
+            };
+            self.io.cluster().spawn(handshake.serve(stream, replaced));
         }
     }
 }
 
 /// Decides whether one stream becomes a link.
-struct Admission {
+struct WorkerHandshake {
     gateway: Arc<Gateway>,
     address: SocketAddr,
     places: Arc<Semaphore>,
@@ -77,7 +81,7 @@ struct Admission {
     place: Option<OwnedSemaphorePermit>,
 }
 
-impl Admission {
+impl WorkerHandshake {
     async fn serve(mut self, stream: TcpStream, replaced: oneshot::Receiver<()>) {
         let address = self.address;
         let opened = tokio::select! {
@@ -144,7 +148,7 @@ impl Admission {
     }
 }
 
-impl Callback for &mut Admission {
+impl Callback for &mut WorkerHandshake {
     fn on_request(self, request: &Request, response: Response) -> Result<Response, ErrorResponse> {
         match self.check(request) {
             Ok(place) => {
