@@ -183,8 +183,8 @@ impl Admin {
                 response.headers_mut().insert(CONTENT_TYPE, format);
                 response
             }
-            "/healthz" if reads => checked((self.healthy)(), "ok\n"),
-            "/readyz" if reads => checked((self.ready)(), "ready\n"),
+            "/healthz" if reads => probe_response((self.healthy)(), "ok\n"),
+            "/readyz" if reads => probe_response((self.ready)(), "ready\n"),
             "/status" if reads && self.operations.is_some() => self.report(),
             "/drain" if method == Method::POST => {
                 if let Err(denied) = self.check(head, from, true) {
@@ -203,9 +203,14 @@ impl Admin {
         }
     }
 
-    /// Checks a request that changes something. `is_old`: version 0.1.0 has it, too.
-    fn check(&self, head: &Parts, from: IpAddr, is_old: bool) -> Result<(), AccessDenied> {
-        access::check(self.token.as_ref(), &head.headers, from, is_old)
+    /// Checks a request that changes something. `is_open_by_default`: version 0.1.0 has it, too.
+    fn check(
+        &self,
+        head: &Parts,
+        from: IpAddr,
+        is_open_by_default: bool,
+    ) -> Result<(), AccessDenied> {
+        access::check(self.token.as_ref(), &head.headers, from, is_open_by_default)
     }
 
     fn report(&self) -> Response<Full<Bytes>> {
@@ -252,9 +257,9 @@ fn refuse(denied: AccessDenied) -> Response<Full<Bytes>> {
     response
 }
 
-fn checked(check: Result<(), String>, well: &'static str) -> Response<Full<Bytes>> {
+fn probe_response(check: Result<(), String>, ok_text: &'static str) -> Response<Full<Bytes>> {
     match check {
-        Ok(()) => plain(StatusCode::OK, well),
+        Ok(()) => plain(StatusCode::OK, ok_text),
         Err(reason) => plain(StatusCode::SERVICE_UNAVAILABLE, reason + "\n"),
     }
 }

@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn every_promised_metric_is_shown() {
+    fn every_promised_metric_is_exported() {
         let text = Exporter::new(Gauges::default).render();
         for name in [
             "connections",

@@ -16,7 +16,7 @@ pub struct AdminToken(String);
 
 /// Headers that browsers and proxies add. Such a request does not come from an operator on this
 /// machine, even if its connection does.
-const FROM_ELSEWHERE: [HeaderName; 3] =
+const PROXY_AND_BROWSER_HEADERS: [HeaderName; 3] =
     [FORWARDED, ORIGIN, HeaderName::from_static("x-forwarded-for")];
 
 impl AdminToken {
@@ -64,20 +64,20 @@ pub(super) enum AccessDenied {
 
 /// Checks a request that changes something.
 ///
-/// Without a token, everybody may use what version 0.1.0 has (`is_old`). Everything else must come
-/// from this machine.
+/// Without a token, everybody may use what version 0.1.0 has (`is_open_by_default`). Everything
+/// else must come from this machine.
 pub(super) fn check(
     token: Option<&AdminToken>,
     headers: &HeaderMap,
     from: IpAddr,
-    is_old: bool,
+    is_open_by_default: bool,
 ) -> Result<(), AccessDenied> {
     if let Some(token) = token {
         return if token.is_in(headers) { Ok(()) } else { Err(AccessDenied::NoToken) };
     }
     let is_local = from.to_canonical().is_loopback()
-        && !FROM_ELSEWHERE.iter().any(|name| headers.contains_key(name));
-    if is_old || is_local { Ok(()) } else { Err(AccessDenied::NotLocal) }
+        && !PROXY_AND_BROWSER_HEADERS.iter().any(|name| headers.contains_key(name));
+    if is_open_by_default || is_local { Ok(()) } else { Err(AccessDenied::NotLocal) }
 }
 
 #[cfg(test)]
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn weak_tokens_are_not_usable_and_none_is_shown() {
+    fn weak_tokens_are_refused_and_debug_hides_tokens() {
         assert!(AdminToken::from(TOKEN).is_usable());
         let long = "x".repeat(257);
         for token in

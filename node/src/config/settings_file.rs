@@ -40,7 +40,7 @@ impl SettingsFile {
 
 /// Returns the text of a file, or the line and what is wrong with it, as in `2: invalid string`.
 fn parse(bytes: &[u8]) -> Result<String, String> {
-    let text = with_plain_switches(decode(bytes)?);
+    let text = lowercase_booleans(decode(bytes)?);
     let parsed: Result<Dict, _> = Toml::from_str(&text);
     let Err(error) = parsed else { return Ok(text) };
     // An error at the end of the file belongs to its last line.
@@ -77,7 +77,7 @@ fn line_at(bytes: &[u8], at: usize) -> usize {
 }
 
 /// Writes `True` and `FALSE` as TOML does. Texts and comments stay as they are.
-fn with_plain_switches(text: &str) -> String {
+fn lowercase_booleans(text: &str) -> String {
     let tokens = Regex::new(
         r#"(?sx)
         """ (?: \\. | [^\\] )*? """ | ''' .*? '''   # texts of several lines
@@ -95,8 +95,8 @@ fn with_plain_switches(text: &str) -> String {
 }
 
 /// Characters that look like a space, or like nothing.
-const FALSE_SPACES: [char; 5] = ['\u{a0}', '\u{2007}', '\u{200b}', '\u{202f}', '\u{feff}'];
-const FALSE_QUOTES: [char; 7] = ['“', '”', '„', '‘', '’', '«', '»'];
+const SPECIAL_SPACES: [char; 5] = ['\u{a0}', '\u{2007}', '\u{200b}', '\u{202f}', '\u{feff}'];
+const TYPOGRAPHIC_QUOTES: [char; 7] = ['“', '”', '„', '‘', '’', '«', '»'];
 
 /// Returns the fix for a line with a syntax error, if the error is a frequent one.
 fn advice(line: &str) -> Option<&'static str> {
@@ -106,9 +106,9 @@ fn advice(line: &str) -> Option<&'static str> {
         Some("save the file with line ends of Unix or Windows")
     } else if line.trim_start().starts_with("```") {
         Some("remove the lines with ```")
-    } else if line.contains(FALSE_SPACES) {
+    } else if line.contains(SPECIAL_SPACES) {
         Some("type the spaces of this line again, because one is a special character")
-    } else if line.contains(FALSE_QUOTES) {
+    } else if line.contains(TYPOGRAPHIC_QUOTES) {
         Some("use plain quotes: \"")
     } else if value.starts_with(|c: char| c.is_alphanumeric() || c == '/') {
         Some("texts, durations and addresses need quotes")
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn switches_are_read_in_any_case_and_texts_stay_as_they_are() {
+    fn booleans_are_read_in_any_case_and_strings_stay_unchanged() {
         let text = "a = True # True\nb = { c = FALSE }\nd = 'True'\ne = \"\\\"True\"\n\
                     f = \"\"\"\nTrue \\\"\"\" True\"\"\"\ng = '''\nTrue'''\nh = [False,True]\n";
         let plain = "a = true # True\nb = { c = false }\nd = 'True'\ne = \"\\\"True\"\n\

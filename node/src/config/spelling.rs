@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 /// Converts values to settings. If a text does not fit its setting, the value that it stands for is
 /// tried.
 pub(super) fn read<T: DeserializeOwned>(mut settings: Value) -> Result<T, Box<Error>> {
-    tidy(&mut settings);
+    normalize(&mut settings);
     let mut replaced: Option<Error> = None;
     loop {
         let error = match settings.deserialize::<T>() {
@@ -20,17 +20,17 @@ pub(super) fn read<T: DeserializeOwned>(mut settings: Value) -> Result<T, Box<Er
             return Err(Box::new(first));
         }
         let Some(value) = find(&mut settings, &error.path) else { return Err(Box::new(error)) };
-        let Some(meant) = value.as_str().and_then(|text| meaning(text, &error.kind)) else {
+        let Some(coerced) = value.as_str().and_then(|text| coerce(text, &error.kind)) else {
             return Err(Box::new(error));
         };
-        *value = meant;
+        *value = coerced;
         replaced = Some(error);
     }
 }
 
 /// Removes spaces around texts. No setting but a secret needs them. Makes numbers signed, as those
 /// of a TOML file are: figment accepts an unsigned one in place of a word, by its position.
-fn tidy(value: &mut Value) {
+fn normalize(value: &mut Value) {
     match value {
         Value::String(_, text) => *text = text.trim().to_owned(),
         Value::Num(_, number) => {
@@ -38,11 +38,11 @@ fn tidy(value: &mut Value) {
                 *number = Num::I64(signed);
             }
         }
-        Value::Array(_, items) => items.iter_mut().for_each(tidy),
+        Value::Array(_, items) => items.iter_mut().for_each(normalize),
         Value::Dict(_, entries) => {
             for (key, value) in entries {
                 if key != "secrets" && key != "password" {
-                    tidy(value);
+                    normalize(value);
                 }
             }
         }
@@ -59,18 +59,18 @@ fn find<'v>(settings: &'v mut Value, path: &[String]) -> Option<&'v mut Value> {
 }
 
 /// Returns what a text stands for, if it may be something else than its letters.
-fn meaning(text: &str, problem: &Kind) -> Option<Value> {
-    let plain = text.to_lowercase();
+fn coerce(text: &str, problem: &Kind) -> Option<Value> {
+    let lowercase = text.to_lowercase();
     if let Kind::UnknownVariant(_, words) = problem {
-        return words.iter().find(|word| **word == plain).map(|word| Value::from(*word));
+        return words.iter().find(|word| **word == lowercase).map(|word| Value::from(*word));
     }
-    match plain.as_str() {
+    match lowercase.as_str() {
         "true" => Some(Value::from(true)),
         "false" => Some(Value::from(false)),
-        _ => match plain.parse::<i64>() {
+        _ => match lowercase.parse::<i64>() {
             Ok(number) => Some(Value::from(number)),
             // The units of durations.
-            Err(_) => (plain != text).then(|| Value::from(plain)),
+            Err(_) => (lowercase != text).then(|| Value::from(lowercase)),
         },
     }
 }

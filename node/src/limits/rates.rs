@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_as_in_a_second_may_come_at_once_and_then_at_the_rate() {
+    fn burst_of_one_second_is_admitted_and_then_the_rate_applies() {
         let (start, mut usage) = (Instant::now(), RateUsage::default());
         let rate = Rate::per_second(number(10).unwrap());
         assert_eq!(count_admitted(&mut usage, rate, start), 10);

@@ -98,9 +98,9 @@ fn member_report(
 
 /// Finds the member with this name or id.
 fn find(members: &[GroupMember], wanted: &str) -> Result<NodeId, String> {
-    let is_meant =
+    let matches =
         |member: &&GroupMember| member.name == wanted || member.node.to_string() == wanted;
-    let found: Vec<NodeId> = members.iter().filter(is_meant).map(|member| member.node).collect();
+    let found: Vec<NodeId> = members.iter().filter(matches).map(|member| member.node).collect();
     match found[..] {
         [node] => Ok(node),
         [] => Err(format!("{wanted:?} is neither the name nor the id of a member")),
@@ -117,7 +117,7 @@ fn problems(report: &ClusterReport, unready: Option<String>, numbers: &Numbers) 
     if report.leader.is_none() {
         problems.push(format!("{node} knows no leader. What it tells of the others may be old"));
     }
-    problems.extend(lost_votes(members));
+    problems.extend(quorum_problem(members));
     problems.extend(members.iter().filter_map(|member| problem_of(member, node, members)));
     if numbers.namesakes > 0 {
         problems.push(format!("another node has the name {node}, too"));
@@ -142,8 +142,10 @@ fn problem_of(member: &MemberReport, seen_from: &str, all: &[MemberReport]) -> O
     if member.state == DOWN {
         // A node that lost its data has its old name, but a new id.
         let is_unique = all.iter().filter(|other| other.name == *name).count() == 1;
-        let handle = if is_unique { name.clone() } else { id.to_string() };
-        return Some(format!("{name} is down. If it never comes back: flotilla remove {handle}"));
+        let name_or_id = if is_unique { name.clone() } else { id.to_string() };
+        return Some(format!(
+            "{name} is down. If it never comes back: flotilla remove {name_or_id}"
+        ));
     }
     if member.state == UNREACHABLE {
         return Some(format!("{seen_from} has no connection to {name}"));
@@ -153,16 +155,18 @@ fn problem_of(member: &MemberReport, seen_from: &str, all: &[MemberReport]) -> O
 }
 
 /// Says how many voters are missing, if the cluster cannot lose another one.
-fn lost_votes(members: &[MemberReport]) -> Option<String> {
+fn quorum_problem(members: &[MemberReport]) -> Option<String> {
     let voters: Vec<_> = members.iter().filter(|member| member.role != LEARNER).collect();
-    let is_here = |member: &&&MemberReport| ![DOWN, UNREACHABLE].contains(&&*member.state);
-    let (all, here) = (voters.len(), voters.iter().filter(is_here).count());
-    if here == all {
+    let is_reachable = |member: &&&MemberReport| ![DOWN, UNREACHABLE].contains(&&*member.state);
+    let (all, reachable) = (voters.len(), voters.iter().filter(is_reachable).count());
+    if reachable == all {
         None
-    } else if here * 2 <= all {
-        Some(format!("there is no quorum: {here} of {all} voters are here"))
-    } else if (here - 1) * 2 <= all {
-        Some(format!("{here} of {all} voters are here: without another one, there is no quorum"))
+    } else if reachable * 2 <= all {
+        Some(format!("there is no quorum: {reachable} of {all} voters are here"))
+    } else if (reachable - 1) * 2 <= all {
+        Some(format!(
+            "{reachable} of {all} voters are here: without another one, there is no quorum"
+        ))
     } else {
         None
     }
@@ -194,10 +198,10 @@ mod tests {
 
     #[test]
     fn missing_voters_are_reported_before_the_quorum_is_lost() {
-        let here = |id| member(&format!("n{id}"), id, "voter", "alive");
+        let reachable = |id| member(&format!("n{id}"), id, "voter", "alive");
         let gone = |id| member(&format!("n{id}"), id, "voter", DOWN);
         let first = member("n1", 1, LEADER, "alive");
-        let one_gone = problems_of(vec![first.clone(), here(2), gone(3)]);
+        let one_gone = problems_of(vec![first.clone(), reachable(2), gone(3)]);
         assert_eq!(
             one_gone,
             [
@@ -207,7 +211,8 @@ mod tests {
         );
         let two_gone = problems_of(vec![first.clone(), gone(2), gone(3)]);
         assert_eq!(two_gone[0], "there is no quorum: 1 of 3 voters are here");
-        let one_of_five = problems_of(vec![first, here(2), here(3), here(4), gone(5)]);
+        let one_of_five =
+            problems_of(vec![first, reachable(2), reachable(3), reachable(4), gone(5)]);
         assert_eq!(one_of_five.len(), 1, "{one_of_five:?}");
     }
 

@@ -61,7 +61,7 @@ impl Logins {
             return Ok(());
         }
         if let Some(session) = credentials.session_id
-            && self.finds(&session, socket).await
+            && self.any_node_knows(&session, socket).await
         {
             return Ok(());
         }
@@ -75,8 +75,8 @@ impl Logins {
         else {
             return false;
         };
-        let is_username = is_same(username.as_bytes(), self.username.as_bytes());
-        let is_password = is_same(password.as_bytes(), self.password.as_bytes());
+        let is_username = constant_time_eq(username.as_bytes(), self.username.as_bytes());
+        let is_password = constant_time_eq(password.as_bytes(), self.password.as_bytes());
         // Both are compared in any case, so that the time does not tell which one is wrong.
         is_username & is_password
     }
@@ -87,7 +87,7 @@ impl Logins {
     }
 
     /// Whether any node knows the session.
-    async fn finds(&self, session: &str, socket: &Socket) -> bool {
+    async fn any_node_knows(&self, session: &str, socket: &Socket) -> bool {
         if self.knows(session) {
             return true;
         }
@@ -113,7 +113,7 @@ impl Logins {
 }
 
 /// Compares two texts in a time that does not tell where they differ.
-fn is_same(given: &[u8], expected: &[u8]) -> bool {
+fn constant_time_eq(given: &[u8], expected: &[u8]) -> bool {
     let mut key = [0; 32];
     random::fill(&mut key);
     let hash = Hmac::<Sha256>::new_from_slice(&key).expect("HMAC takes keys of any length");

@@ -38,7 +38,7 @@ impl Api {
             .namespace
             .with(move |socket: Socket| {
                 let is_stopped = middleware_api.is_stopped();
-                async move { if is_stopped { Err(turn_away(&socket).await) } else { Ok(()) } }
+                async move { if is_stopped { Err(close_after_pause(&socket).await) } else { Ok(()) } }
             })
             .on_connect(move |socket: Socket| {
                 let api = connect_api.clone();
@@ -109,7 +109,7 @@ const STOPPED_PAUSE: Duration = Duration::from_secs(1);
 /// Closes the connection of a connecting client after a pause, so that the client tries another
 /// node. It would not try again after a CONNECT_ERROR. The returned error therefore never reaches
 /// it: a closed outbox takes no packets.
-async fn turn_away(socket: &Socket) -> ConnectError {
+async fn close_after_pause(socket: &Socket) -> ConnectError {
     tokio::time::sleep(STOPPED_PAUSE).await;
     close_connection(socket);
     ConnectError::new("the API has stopped")

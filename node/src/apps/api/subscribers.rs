@@ -36,18 +36,19 @@ pub(super) struct Subscribers {
 }
 
 /// The steps that all queries together may use for one emit. This is half a second at worst, during
-/// which the namespace delivers nothing else. After that, each further query gets [`LEAST_WORK`].
+/// which the namespace delivers nothing else. After that, each further query gets
+/// [`MIN_QUERY_WORK`].
 const EMIT_WORK: usize = 1 << 24;
 
 /// The steps that all queries of a recovered socket may use for each packet that it missed.
-const RETURN_WORK: usize = 1 << 20;
+const RECOVERY_WORK: usize = 1 << 20;
 
 /// The steps that one query may use for one emit.
 const QUERY_WORK: usize = 1 << 20;
 
 /// The steps that each query gets in any case. So small queries still work if a hostile client's
 /// queries have used up the rest.
-const LEAST_WORK: usize = 256;
+const MIN_QUERY_WORK: usize = 256;
 
 /// The subscription rooms of one event. Each emit clones this map, which is cheap, because clones
 /// share their entries.
@@ -96,14 +97,14 @@ impl Subscribers {
         let mut parts: HashMap<&str, Part> = HashMap::new();
         for room in rooms {
             let Some(subscription) = room.subscription() else { continue };
-            let is_due = subscription.query.as_deref().is_none_or(|text| {
+            let is_match = subscription.query.as_deref().is_none_or(|text| {
                 *answers.entry(text).or_insert_with(|| {
                     let data: &Option<Value> = data.get_or_init(|| first_argument(payload));
                     let query = room.query(text, &self.queries);
                     query.is_some_and(|query| self.evaluate(query, data.as_ref(), &mut work))
                 })
             });
-            if is_due {
+            if is_match {
                 let part = parts.entry(&subscription.suffix);
                 part.or_insert_with(|| part_of(payload, subscription))
                     .rooms
@@ -116,7 +117,7 @@ impl Subscribers {
     /// Returns whether a query matches, and subtracts the steps that it used from `work`. A query
     /// that needs more steps than it gets does not match.
     fn evaluate(&self, query: &Query, data: Option<&Value>, work: &mut usize) -> bool {
-        let share = (*work).clamp(LEAST_WORK, QUERY_WORK);
+        let share = (*work).clamp(MIN_QUERY_WORK, QUERY_WORK);
         let own = Work::new(share);
         let is_match = query.matches(data, &own);
         *work = work.saturating_sub(share - own.left());
@@ -162,7 +163,7 @@ impl Projector for Subscribers {
         let own = rooms.iter().filter(|other| event_of(other) == event_of(room));
         let own = own.map(|room| SubscriptionRoom::new(ByteString::from(*room)));
         let own: Vec<_> = own.map(Arc::new).collect();
-        self.parts(payload, own.iter(), RETURN_WORK)
+        self.parts(payload, own.iter(), RECOVERY_WORK)
     }
 }
 

@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn query_counts_with_an_id_and_if_it_is_one() {
+    fn query_is_ignored_without_an_id_or_if_it_is_falsy() {
         let query_of = |name, query| {
             let limits = SubscriptionLimits::default();
             EventSubscription::parse(name, &query, &limits, &QueryCache::default()).unwrap().0.query

@@ -70,21 +70,21 @@ impl LinkConfigs {
         let servers = Arc::new(SignedByCa { roots, algorithms });
 
         let (chain, key) = (files.certificate.certificates()?, files.key.private_key()?);
-        let unfit =
+        let key_mismatch =
             |error: Error| files.key.error(&format!("does not fit the certificate: {error}"));
         let server = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])
             .expect(HAS_TLS13)
             .with_client_cert_verifier(clients)
             .with_single_cert(chain.clone(), key.clone_key())
-            .map_err(unfit)?;
+            .map_err(key_mismatch)?;
         let client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
             .expect(HAS_TLS13)
             .dangerous()
             .with_custom_certificate_verifier(servers)
             .with_client_auth_cert(chain, key)
-            .map_err(unfit)?;
+            .map_err(key_mismatch)?;
         Ok(Self::new(client, server))
     }
 
@@ -112,16 +112,16 @@ struct SignedByCa {
 impl ServerCertVerifier for SignedByCa {
     fn verify_server_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        presented: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         _name: &ServerName<'_>,
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let shown = ParsedCertificate::try_from(shown)?;
+        let presented = ParsedCertificate::try_from(presented)?;
         let algorithms = self.algorithms.all;
         verify_server_cert_signed_by_trust_anchor(
-            &shown,
+            &presented,
             &self.roots,
             intermediates,
             now,

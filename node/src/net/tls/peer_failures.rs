@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 /// How long a node must fail for no clear reason before this counts. A node that stops closes its
 /// new connections, too.
-const DOUBT: Duration = Duration::from_secs(3);
+const GRACE_PERIOD: Duration = Duration::from_secs(3);
 
 /// How many addresses are remembered. The failures of further ones are not logged: anyone may
 /// connect to the port for nodes.
@@ -23,18 +23,18 @@ struct Failing {
 }
 
 impl PeerFailures {
-    /// Records a failure, and returns whether to log it. `is_clear`: the reason cannot be that the
-    /// node stops.
-    pub(super) fn add(&self, peer: &str, is_clear: bool, now: Instant) -> bool {
+    /// Records a failure, and returns whether to log it. `is_definite`: the reason cannot be that
+    /// the node stops.
+    pub(super) fn add(&self, peer: &str, is_definite: bool, now: Instant) -> bool {
         let mut peers = self.0.lock().expect("nothing panics while it holds it");
         if peers.len() >= MAX_PEERS && !peers.contains_key(peer) {
             return false;
         }
         let failing = Failing { since: now, is_logged: false };
         let failing = peers.entry(peer.to_owned()).or_insert(failing);
-        let is_news = !failing.is_logged && (is_clear || now >= failing.since + DOUBT);
-        failing.is_logged |= is_news;
-        is_news
+        let must_log = !failing.is_logged && (is_definite || now >= failing.since + GRACE_PERIOD);
+        failing.is_logged |= must_log;
+        must_log
     }
 
     /// Records a success. Returns whether to log it, because a failure was logged before.
@@ -52,7 +52,7 @@ mod tests {
     fn each_change_is_logged_once() {
         let (failures, now) = (PeerFailures::default(), Instant::now());
         assert!(!failures.clear("n1:1"));
-        let logged = [true, true, false].map(|is_clear| failures.add("n1:1", is_clear, now));
+        let logged = [true, true, false].map(|is_definite| failures.add("n1:1", is_definite, now));
         assert_eq!(logged, [true, false, false]);
         assert!(failures.add("n2:1", true, now), "another node");
         assert!(failures.clear("n1:1") && !failures.clear("n1:1"));
@@ -64,7 +64,7 @@ mod tests {
         let (failures, now) = (PeerFailures::default(), Instant::now());
         assert!(!failures.add("n1:1", false, now));
         assert!(!failures.clear("n1:1"), "nothing was logged");
-        let logged = [now, now + DOUBT / 2, now + DOUBT, now + DOUBT * 2]
+        let logged = [now, now + GRACE_PERIOD / 2, now + GRACE_PERIOD, now + GRACE_PERIOD * 2]
             .map(|now| failures.add("n1:1", false, now));
         assert_eq!(logged, [false, false, true, false]);
     }

@@ -59,8 +59,8 @@ impl SecretKeys {
         shared.or_else(|| self.keys.first()).cloned()
     }
 
-    fn check(&self, shown: &CertificateDer<'_>) -> Result<(), Error> {
-        if self.keys.iter().any(|key| *public_key(key) == shown[..]) {
+    fn check(&self, presented: &CertificateDer<'_>) -> Result<(), Error> {
+        if self.keys.iter().any(|key| *public_key(key) == presented[..]) {
             Ok(())
         } else {
             Err(Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure))
@@ -130,13 +130,13 @@ impl ResolvesClientCert for SecretKeys {
 impl ServerCertVerifier for SecretKeys {
     fn verify_server_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        presented: &CertificateDer<'_>,
         _intermediates: &[CertificateDer<'_>],
         _name: &ServerName<'_>,
         _ocsp_response: &[u8],
         _now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.check(shown).map(|()| ServerCertVerified::assertion())
+        self.check(presented).map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -177,11 +177,11 @@ impl ClientCertVerifier for SecretKeys {
 
     fn verify_client_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        presented: &CertificateDer<'_>,
         _intermediates: &[CertificateDer<'_>],
         _now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.check(shown).map(|()| ClientCertVerified::assertion())
+        self.check(presented).map(|()| ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

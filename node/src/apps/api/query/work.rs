@@ -11,7 +11,7 @@ use std::cell::Cell;
 pub struct Work(Cell<usize>);
 
 /// The number of bytes of a text that one step copies or compares.
-const BYTES_A_STEP: usize = 32;
+const BYTES_PER_STEP: usize = 32;
 
 impl Work {
     pub fn new(steps: usize) -> Self {
@@ -36,6 +36,6 @@ impl Work {
 
     /// Uses up the steps for reading a whole text of this length.
     pub(super) fn spend_bytes(&self, bytes: usize) -> bool {
-        self.spend(1 + bytes / BYTES_A_STEP)
+        self.spend(1 + bytes / BYTES_PER_STEP)
     }
 }

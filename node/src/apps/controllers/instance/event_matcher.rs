@@ -51,18 +51,18 @@ impl EventMatcher {
     ) -> Result<Self, regex::Error> {
         let mut names: HashMap<String, Vec<usize>> = HashMap::new();
         let (mut patterns, mut owners) = (Vec::new(), Vec::new());
-        for (place, subscription) in subscriptions.iter().enumerate() {
+        for (position, subscription) in subscriptions.iter().enumerate() {
             for event in &subscription.events {
                 match event {
                     Matcher::Name(name) => {
                         let named = names.entry(name.to_string()).or_default();
-                        if named.last() != Some(&place) {
-                            named.push(place);
+                        if named.last() != Some(&position) {
+                            named.push(position);
                         }
                     }
                     Matcher::Pattern(pattern) => {
                         patterns.push(pattern.as_ref());
-                        owners.push(place);
+                        owners.push(position);
                     }
                 }
             }

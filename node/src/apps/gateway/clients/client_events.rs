@@ -39,7 +39,7 @@ impl Router {
         let replaced = routed.sockets.iter().copied().find(is_replaced);
         routed.sockets.push(number);
         if let Some(replaced) = replaced {
-            self.end_socket(replaced, Reason::CLIENT);
+            self.handle_disconnected(replaced, Reason::CLIENT);
         }
         let routed = RoutedSocket {
             socket: socket.clone(),
@@ -167,7 +167,7 @@ impl Router {
         self.push_for(number, item);
     }
 
-    pub(super) fn end_socket(&mut self, number: u64, reason: &'static str) {
+    pub(super) fn handle_disconnected(&mut self, number: u64, reason: &'static str) {
         let Some(socket) = self.sockets.get_mut(&number).filter(|socket| !socket.has_ended) else {
             return;
         };
@@ -189,7 +189,7 @@ impl Router {
             return;
         }
         for socket in connection.sockets.clone() {
-            self.end_socket(socket, reason);
+            self.handle_disconnected(socket, reason);
         }
         self.push(number, Item::Closed(reason));
         self.remove_if_unknown(number);

@@ -6,7 +6,7 @@ use serde_json::json;
 use super::{Item, RoutedSocket, Router, Stage, WorkerId, WorkerQuestion};
 use crate::apps::gateway::fast_map::FastMap;
 use crate::apps::gateway::protocol::{
-    FrameBatch, Frames, Json, Note, OWN_SLOT, RouterSlot, shown_rooms,
+    FrameBatch, Frames, Json, Note, OWN_SLOT, RouterSlot, names_for_worker,
 };
 use crate::server::Socket;
 
@@ -120,7 +120,7 @@ impl ItemWriter<'_> {
                 Json(&namespace),
                 stage as u8,
                 handshake.auth,
-                Json(shown_rooms(&rooms)),
+                Json(names_for_worker(&rooms)),
                 socket.data_text()
             ),
         );

@@ -89,7 +89,7 @@ impl Gateway {
         namespace.on_disconnect(move |socket: Socket, Reason(reason): Reason| {
             let mut router = gateway.router();
             if let Some(number) = router.number_of(&socket) {
-                router.end_socket(number, reason);
+                router.handle_disconnected(number, reason);
             }
             ready(())
         });
@@ -198,7 +198,7 @@ impl Gateway {
         };
         // The worker gets a recovered socket anew, when it has its rooms and data again.
         if verdict.is_err() || socket.recovered() || !socket.recipient().is_coming() {
-            self.router().end_socket(number, Reason::SERVER);
+            self.router().handle_disconnected(number, Reason::SERVER);
         }
         verdict
     }

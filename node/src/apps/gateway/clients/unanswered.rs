@@ -33,8 +33,8 @@ impl Unanswered {
     }
 
     pub(super) fn remove(&mut self, ack: u64) {
-        if let Some(place) = self.events.iter().position(|event| event.ack == ack) {
-            self.remove_at(place);
+        if let Some(position) = self.events.iter().position(|event| event.ack == ack) {
+            self.remove_at(position);
         }
     }
 
@@ -57,8 +57,8 @@ impl Unanswered {
         self.events.iter_mut().filter_map(|event| Some((event.ack, event.kept.take()?))).collect()
     }
 
-    fn remove_at(&mut self, place: usize) {
-        let kept = self.events.remove(place).and_then(|event| event.kept);
+    fn remove_at(&mut self, position: usize) {
+        let kept = self.events.remove(position).and_then(|event| event.kept);
         self.bytes -= kept.as_ref().map_or(0, payload_bytes);
     }
 }

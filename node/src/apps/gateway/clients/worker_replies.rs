@@ -18,7 +18,7 @@ impl Router {
                 self.handle_reply(worker, without_slot(number), reply)
             }
             WorkerCommand::Socket(number, action) => {
-                self.act_early(worker, without_slot(number), action)
+                self.act_before_connect(worker, without_slot(number), action)
             }
             WorkerCommand::Done(count) => self.handle_done(worker, count),
             WorkerCommand::Drain => self.drain_worker(worker),
@@ -107,7 +107,7 @@ impl Router {
 
     /// Carries out an action of middleware. Only this node can, because the cluster does not know
     /// the socket yet.
-    fn act_early(&mut self, worker: WorkerId, number: u64, action: SocketAction) {
+    fn act_before_connect(&mut self, worker: WorkerId, number: u64, action: SocketAction) {
         let Some(RoutedSocket { socket, .. }) = self.socket_of(worker, number) else { return };
         match action {
             SocketAction::Emit { event, .. } => socket.emit_payload(event),

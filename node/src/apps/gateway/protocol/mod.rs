@@ -12,7 +12,7 @@ pub(super) use from_worker::{
     parse_message,
 };
 pub(super) use resending::{InOrder, Unconfirmed};
-pub(super) use room_names::{shown_room, shown_rooms};
+pub(super) use room_names::{name_for_worker, names_for_worker};
 pub(super) use to_worker::{FrameBatch, Frames, Json, Note};
 
 /// The version of `docs/worker-protocol.md`.

@@ -30,10 +30,12 @@ pub(super) fn to_select(mut rooms: Vec<ByteString>) -> Vec<ByteString> {
 }
 
 /// The name that workers have for a room.
-pub(crate) fn shown_room(room: &ByteString) -> &str {
+pub(crate) fn name_for_worker(room: &ByteString) -> &str {
     room.strip_prefix(PREFIX).filter(|id| is_id(id)).unwrap_or(room)
 }
 
-pub(crate) fn shown_rooms<'a>(rooms: impl IntoIterator<Item = &'a ByteString>) -> Vec<&'a str> {
-    rooms.into_iter().map(shown_room).collect()
+pub(crate) fn names_for_worker<'a>(
+    rooms: impl IntoIterator<Item = &'a ByteString>,
+) -> Vec<&'a str> {
+    rooms.into_iter().map(name_for_worker).collect()
 }

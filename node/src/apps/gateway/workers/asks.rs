@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use super::WorkerLink;
 use super::pending_changes::{Confirmation, OpenAsk};
 use crate::apps::gateway::clients::WorkerQuestion;
-use crate::apps::gateway::protocol::{Frames, Json, Selection, shown_rooms};
+use crate::apps::gateway::protocol::{Frames, Json, Selection, names_for_worker};
 use crate::server::{RemoteSocket, SocketDetails};
 use crate::socketio::Payload;
 
@@ -134,7 +134,7 @@ fn answered(ask: u64, is_complete: bool) -> Frames {
 /// `None` if the socket has just ended, or its node has not answered.
 fn describe((socket, details): (RemoteSocket, Option<SocketDetails>)) -> Option<Value> {
     let SocketDetails { handshake, data } = details?;
-    let mut rooms = shown_rooms(&socket.rooms);
+    let mut rooms = names_for_worker(&socket.rooms);
     rooms.insert(0, socket.id.as_str());
     Some(json!({"id": socket.id, "handshake": handshake, "rooms": rooms, "data": data}))
 }

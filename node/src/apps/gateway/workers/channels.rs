@@ -47,7 +47,7 @@ pub(super) struct RouterChannel {
 
 impl RouterChannel {
     /// Makes the next reply follow the packets of a namespace. A notice can follow only one.
-    pub(super) fn follow(&mut self, adapter: &Adapter, pending: &mut PendingChanges) {
+    pub(super) fn set_namespace(&mut self, adapter: &Adapter, pending: &mut PendingChanges) {
         if self.namespace.as_ref().is_some_and(|(name, _)| name != adapter.name()) {
             self.flush(adapter.cluster(), pending);
         }
@@ -248,10 +248,10 @@ impl WorkerLink {
             self.sockets.extract_if(|number, _| slot_of(*number) == slot).collect();
         if !matches!(self.phase, LinkPhase::Releasing(_)) {
             for (socket, _) in sockets {
-                self.tell("disconnected", format_args!("{socket},\"transport close\""));
+                self.queue_frame("disconnected", format_args!("{socket},\"transport close\""));
             }
             for connection in channel.connections {
-                self.tell("closed", format_args!("{connection},\"transport close\""));
+                self.queue_frame("closed", format_args!("{connection},\"transport close\""));
             }
         }
         self.confirm_phase(slot);

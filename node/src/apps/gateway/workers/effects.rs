@@ -6,7 +6,7 @@ use super::WorkerLink;
 use super::link_sockets::UsedNamespace;
 use super::pending_changes::{OpenAsk, PendingStep, Ticket};
 use crate::adapter::EmitFlags;
-use crate::apps::gateway::protocol::{OWN_SLOT, Selection, SocketAction, shown_room, slot_of};
+use crate::apps::gateway::protocol::{OWN_SLOT, Selection, SocketAction, name_for_worker, slot_of};
 use crate::server::{Agreed, Operator};
 
 /// How many emits with an ack may wait for their socket to connect. Further ones get no answer.
@@ -23,7 +23,7 @@ impl WorkerLink {
         };
         let (id, namespace) = (socket.id, socket.namespace.clone());
         if let SocketAction::Rooms { rooms, joins } = &mut action {
-            rooms.retain(|room| shown_room(room) != id.as_str());
+            rooms.retain(|room| name_for_worker(room) != id.as_str());
             if rooms.is_empty() {
                 return;
             }
@@ -38,7 +38,7 @@ impl WorkerLink {
                 } else {
                     adapter.leave(id, rooms.into())
                 };
-                self.pending.last_room_change = self.follow(receipt.into(), None);
+                self.pending.last_room_change = self.track_effect(receipt.into(), None);
             }
             action => self.act(Operator::new(adapter.clone()).to(id), namespace, action, true),
         }
@@ -47,7 +47,7 @@ impl WorkerLink {
     /// Drops an action whose socket is gone.
     pub(super) fn skip(&mut self, action: &SocketAction) {
         if let SocketAction::Emit { ask: ask @ 1.., .. } = action {
-            self.tell("answered", format_args!("{ask},false"));
+            self.queue_frame("answered", format_args!("{ask},false"));
         }
     }
 
@@ -76,10 +76,10 @@ impl WorkerLink {
                 self.send_earlier_replies(namespace.adapter.is_direct(flags));
                 let operator = with_flags(operator, flags);
                 if ask == 0 {
-                    self.follow(operator.emit_payload(event), None);
+                    self.track_effect(operator.emit_payload(event), None);
                 } else {
                     let (emit, answers) = operator.emit_payload_with_ack(event).into_parts();
-                    self.follow(
+                    self.track_effect(
                         emit,
                         Some(Box::new(OpenAsk { ask, answers, timeout, namespace, is_single })),
                     );
@@ -91,13 +91,13 @@ impl WorkerLink {
                 } else {
                     operator.sockets_leave(rooms)
                 };
-                let ticket = self.follow(change, None);
+                let ticket = self.track_effect(change, None);
                 (self.pending.last_room_change, self.pending.last_before_direct) = (ticket, ticket);
             }
             SocketAction::Disconnect { close } => {
                 self.send_earlier_replies(false);
                 self.pending.last_before_direct =
-                    self.follow(operator.disconnect_sockets(close), None);
+                    self.track_effect(operator.disconnect_sockets(close), None);
             }
         }
     }
@@ -114,7 +114,7 @@ impl WorkerLink {
         }
     }
 
-    fn follow(&mut self, effect: Agreed, ask: Option<Box<OpenAsk>>) -> Ticket {
+    fn track_effect(&mut self, effect: Agreed, ask: Option<Box<OpenAsk>>) -> Ticket {
         let is_pending = effect.is_pending();
         let ticket =
             self.pending.push(Some(effect), ask.map_or(PendingStep::Effect, PendingStep::Ask));

@@ -10,7 +10,7 @@ use super::{LinkPhase, WorkerLink};
 use crate::adapter::Adapter;
 use crate::apps::gateway::Gateway;
 use crate::apps::gateway::protocol::{
-    Json, Note, RouterSlot, SocketAction, shown_room, shown_rooms,
+    Json, Note, RouterSlot, SocketAction, name_for_worker, names_for_worker,
 };
 use crate::server::NamespaceGuard;
 use crate::state::{MAX_ROOMS, SocketId};
@@ -43,14 +43,14 @@ impl Gateway {
 
 impl WorkerLink {
     /// Returns whether this has queued a frame.
-    pub(super) fn tell_stale_rooms(&mut self) -> bool {
+    pub(super) fn queue_stale_rooms(&mut self) -> bool {
         let before = self.outgoing.count;
-        while self.has_room()
+        while self.has_capacity()
             && let Some(socket) = self.stale_rooms.pop_first()
         {
             let Some(known) = self.sockets.get(&socket) else { continue };
-            let rooms = Json(shown_rooms(&known.rooms.rooms)).to_string();
-            self.tell("rooms", format_args!("{socket},{rooms}"));
+            let rooms = Json(names_for_worker(&known.rooms.rooms)).to_string();
+            self.queue_frame("rooms", format_args!("{socket},{rooms}"));
         }
         self.outgoing.count > before
     }
@@ -95,13 +95,13 @@ impl WorkerLink {
             }
             Note::Room { socket, room, is_member } => {
                 let Some(known) = self.sockets.get_mut(&socket) else { return };
-                let is_news = known.rooms.handle_report(&room, is_member);
-                if is_news && !self.has_room() {
+                let must_report = known.rooms.handle_report(&room, is_member);
+                if must_report && !self.has_capacity() {
                     self.stale_rooms.insert(socket);
-                } else if is_news {
-                    self.tell(
+                } else if must_report {
+                    self.queue_frame(
                         "room",
-                        format_args!("{socket},{},{is_member}", Json(shown_room(&room))),
+                        format_args!("{socket},{},{is_member}", Json(name_for_worker(&room))),
                     );
                 }
             }
@@ -149,11 +149,11 @@ impl KnownRooms {
 
     /// Returns whether the worker must be told.
     fn handle_report(&mut self, room: &ByteString, is_member: bool) -> bool {
-        let Some(place) = self.own_changes.iter().position(|(own, _)| own == room) else {
+        let Some(position) = self.own_changes.iter().position(|(own, _)| own == room) else {
             return self.set(room, is_member);
         };
-        if self.own_changes[place].1 == is_member {
-            self.own_changes.remove(place);
+        if self.own_changes[position].1 == is_member {
+            self.own_changes.remove(position);
         }
         false
     }

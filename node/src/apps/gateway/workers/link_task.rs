@@ -33,7 +33,7 @@ const MAX_PENDING_CHANGES: usize = 4096;
 const MAX_PROPOSED_BYTES: usize = 4 << 20;
 
 /// The sources of work for a link, other than its worker.
-struct Inputs {
+struct LinkInputs {
     router: Arc<Notify>,
     notices: mpsc::Receiver<(NodeId, Notice)>,
     answers: mpsc::Receiver<Frames>,
@@ -45,7 +45,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
     let (notice_sender, notices) = mpsc::channel(QUEUED_NOTICES);
     let (answer_sender, answers) = mpsc::channel(QUEUED_ANSWERS);
     let (worker, router) = gateway.router().add_worker(OWN_SLOT, hello.allow_request);
-    let mut inputs = Inputs { router, notices, answers, ticks: ticks(TICK) };
+    let mut inputs = LinkInputs { router, notices, answers, ticks: ticks(TICK) };
     let mut link = WorkerLink::new(gateway.clone(), hello, worker, answer_sender);
     lock(&gateway.links).insert(link.id, notice_sender);
     info!(worker = link.hello.name, "worker has connected");
@@ -75,43 +75,43 @@ impl WorkerLink {
             "max_message_bytes": config.max_message_bytes,
             "max_data_bytes": config.max_data_bytes,
         });
-        self.tell("welcome", format_args!("{welcome}"));
+        self.queue_frame("welcome", format_args!("{welcome}"));
     }
 
     async fn serve(
         &mut self,
         stream: &mut WorkerStream,
-        inputs: &mut Inputs,
+        inputs: &mut LinkInputs,
     ) -> Result<std::convert::Infallible, LinkEnd> {
         let mut pings = ticks(self.gateway.config.heartbeat());
         let mut stopping = pin!(self.gateway.stopping.clone().cancelled_owned().fuse());
         loop {
-            let has_room = self.has_room();
+            let has_capacity = self.has_capacity();
             tokio::select! {
-                progress = poll_fn(|context| self.poll_worker(context, stream, has_room)) => {
+                progress = poll_fn(|context| self.poll_worker(context, stream, has_capacity)) => {
                     progress?;
                 }
-                () = inputs.router.notified(), if has_room => {
+                () = inputs.router.notified(), if has_capacity => {
                     // The other connections that are ready add their events to the same message.
                     yield_to_ready().await;
                     self.take_from_own_router();
                 }
                 Some((from, notice)) = inputs.notices.recv() => self.handle_notice(from, notice),
-                Some(frames) = inputs.answers.recv(), if has_room => self.queue(None, frames),
+                Some(frames) = inputs.answers.recv(), if has_capacity => self.queue(None, frames),
                 _ = inputs.ticks.tick() => self.check_channels(),
                 _ = pings.tick() => stream.ping(self.may_read())?,
-                () = &mut stopping => self.tell("stopping", format_args!("")),
+                () = &mut stopping => self.queue_frame("stopping", format_args!("")),
             }
         }
     }
 
     /// Writes to the worker, and carries out its next message. Ready after a message, and when
-    /// `has_room` is out of date.
+    /// `has_capacity` is out of date.
     fn poll_worker(
         &mut self,
         context: &mut Context<'_>,
         stream: &mut WorkerStream,
-        has_room: bool,
+        has_capacity: bool,
     ) -> Poll<Result<(), LinkEnd>> {
         self.finish_steps(context);
         // After a failed write, the last messages of the worker are still read. Then the read
@@ -125,7 +125,7 @@ impl WorkerLink {
             self.run_incoming();
             return Poll::Ready(Ok(()));
         }
-        let is_idle = !self.tell_stale_rooms() && has_room == self.has_room();
+        let is_idle = !self.queue_stale_rooms() && has_capacity == self.has_capacity();
         if is_idle { Poll::Pending } else { Poll::Ready(Ok(())) }
     }
 
@@ -150,7 +150,7 @@ impl WorkerLink {
 
     /// Completes the worker's effects, so that those of the next worker follow them. Then tells all
     /// routers that the worker is gone, until they confirm it or are lost.
-    async fn finish(&mut self, mut inputs: Inputs) {
+    async fn finish(&mut self, mut inputs: LinkInputs) {
         inputs.answers.close();
         self.gateway.router().drain_worker(self.worker);
         poll_fn(|context| {

@@ -103,7 +103,7 @@ impl WorkerLink {
         ChannelId { node: self.gateway.io.cluster().raft().node_id(), link: self.id, slot }
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.outgoing.bytes() < MAX_OUTGOING_BYTES
     }
 
@@ -116,7 +116,7 @@ impl WorkerLink {
         self.outgoing.append(frames);
     }
 
-    fn tell(&mut self, kind: &str, elements: fmt::Arguments<'_>) {
+    fn queue_frame(&mut self, kind: &str, elements: fmt::Arguments<'_>) {
         self.queue(None, Frames::one(kind, elements));
     }
 
@@ -124,8 +124,8 @@ impl WorkerLink {
     fn warn(&mut self, problem: &str) {
         FRAMES_REFUSED.add(1);
         debug!(worker = self.hello.name, problem, "frame of a worker refused");
-        if self.has_room() {
-            self.tell("warning", format_args!("{}", Json(problem)));
+        if self.has_capacity() {
+            self.queue_frame("warning", format_args!("{}", Json(problem)));
         }
     }
 
@@ -134,7 +134,7 @@ impl WorkerLink {
         let (batch, count) = (router.next_batch(self.worker), router.active_workers().count());
         drop(router);
         if std::mem::replace(&mut self.worker_count, count) != count {
-            self.tell("workers", format_args!("{count}"));
+            self.queue_frame("workers", format_args!("{count}"));
         }
         self.handle_batch(OWN_SLOT, batch);
     }
@@ -154,7 +154,7 @@ impl WorkerLink {
             LinkPhase::Releasing(awaited) => ("released", awaited),
         };
         if awaited.remove(&slot) && awaited.is_empty() {
-            self.tell(kind, format_args!(""));
+            self.queue_frame(kind, format_args!(""));
         }
     }
 }

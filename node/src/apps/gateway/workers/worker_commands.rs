@@ -60,7 +60,7 @@ impl WorkerLink {
             Some(WorkerCommand::Reply(socket, WorkerReply::Ack(answer, ack)))
                 if slot_of(socket) == OWN_SLOT =>
             {
-                self.answer_own(socket, ack, answer)
+                self.ack_local_client(socket, ack, answer)
             }
             Some(WorkerCommand::Reply(_, WorkerReply::Data(text)))
                 if text.len() > max_data_bytes =>
@@ -119,7 +119,7 @@ impl WorkerLink {
                 frame.command
                 && let Some(socket) = self.sockets.get(&number)
             {
-                channel.follow(&socket.namespace.adapter, &mut self.pending);
+                channel.set_namespace(&socket.namespace.adapter, &mut self.pending);
             }
             channel.replies.push_text(&frame.text);
             channel.replies.attach(frame.attachments());
@@ -158,7 +158,7 @@ impl WorkerLink {
 
     /// Answers a client of this node. The adapter keeps an ack behind emits, but not behind changes
     /// of rooms. While one is pending, the ack follows it through the log.
-    fn answer_own(&mut self, socket: u64, ack: u64, answer: Payload) {
+    fn ack_local_client(&mut self, socket: u64, ack: u64, answer: Payload) {
         let channel = self.channel_id(OWN_SLOT);
         let Some(known) = self.sockets.get_mut(&socket) else { return };
         if !self.pending.has(self.pending.last_room_change.max(known.last_ack)) {
@@ -197,7 +197,7 @@ impl WorkerLink {
             (PendingStep::Ask(open), Ok(())) => self.stream_answers(*open),
             (PendingStep::Ask(open), Err(error)) => {
                 self.warn(&format!("an emit has failed: {error}"));
-                self.tell("answered", format_args!("{},false", open.ask));
+                self.queue_frame("answered", format_args!("{},false", open.ask));
             }
             (PendingStep::Fetch(selection, ask, confirmed), _) => {
                 self.fetch(selection, ask, confirmed)

@@ -44,7 +44,7 @@ const READ_BUFFER_BYTES: usize = 16 << 10;
 impl Gateway {
     pub(crate) async fn accept_workers(self: Arc<Self>, listener: TcpListener) {
         info!(address = %self.node.address, "gateway accepts workers");
-        let places = Arc::new(Semaphore::new(self.config.max_workers.min(Semaphore::MAX_PERMITS)));
+        let permits = Arc::new(Semaphore::new(self.config.max_workers.min(Semaphore::MAX_PERMITS)));
         let mut opening = VecDeque::<oneshot::Sender<()>>::new();
         loop {
             let (stream, address) = match net::accept(&listener).await {
@@ -64,8 +64,8 @@ impl Gateway {
             let handshake = WorkerHandshake {
                 gateway: self.clone(),
                 address,
-                places: places.clone(),
-                place: None,
+                permits: permits.clone(),
+                permit: None,
             };
             self.io.cluster().spawn(handshake.serve(stream, replaced));
         }
@@ -76,9 +76,9 @@ impl Gateway {
 struct WorkerHandshake {
     gateway: Arc<Gateway>,
     address: SocketAddr,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     /// One of `gateway.max_workers`, once the key is checked.
-    place: Option<OwnedSemaphorePermit>,
+    permit: Option<OwnedSemaphorePermit>,
 }
 
 impl WorkerHandshake {
@@ -143,16 +143,16 @@ impl WorkerHandshake {
         if self.gateway.io.ready().is_err() || self.gateway.stopping.is_cancelled() {
             return Err(unavailable("the node is not ready, or is stopping"));
         }
-        let place = self.places.clone().try_acquire_owned();
-        place.map_err(|_full| unavailable("the node has gateway.max_workers"))
+        let permit = self.permits.clone().try_acquire_owned();
+        permit.map_err(|_full| unavailable("the node has gateway.max_workers"))
     }
 }
 
 impl Callback for &mut WorkerHandshake {
     fn on_request(self, request: &Request, response: Response) -> Result<Response, ErrorResponse> {
         match self.check(request) {
-            Ok(place) => {
-                self.place = Some(place);
+            Ok(permit) => {
+                self.permit = Some(permit);
                 Ok(response)
             }
             Err((status, reason)) => {
