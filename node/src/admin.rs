@@ -117,7 +117,8 @@ impl Admin {
     ) {
         let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         loop {
-            let permit = permits.clone().acquire_owned().await.expect("it is never closed");
+            let permit =
+                permits.clone().acquire_owned().await.expect("the semaphore is never closed");
             let accepted = tokio::select! {
                 () = shutdown.cancelled() => return,
                 accepted = listener.accept() => accepted,
@@ -132,7 +133,7 @@ impl Admin {
                     });
                 }
                 Err(error) => {
-                    warn!(%error, "admin port cannot accept");
+                    warn!(%error, "cannot accept a connection on the admin port");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             }
@@ -190,7 +191,7 @@ impl Admin {
                 if let Err(denied) = self.check(head, from, true) {
                     return refuse(denied);
                 }
-                info!("drain was asked for");
+                info!("drain requested on the admin port");
                 self.drain.cancel();
                 plain(StatusCode::ACCEPTED, "draining\n")
             }

@@ -47,7 +47,7 @@ mod linux {
         let is_default =
             thread_schedule_policy() == Ok(OTHER) && getpriority_process(None) == Ok(0);
         if !is_default {
-            debug!("the scheduling is the operator's");
+            debug!("keeping the scheduling policy and niceness that the operator has set");
             return;
         }
         // The niceness stays 0.
@@ -55,7 +55,7 @@ mod linux {
         if let Err(error) = set_thread_priority_and_policy(thread_native_id(), priority, BATCH) {
             // For example, a container may forbid it. The node then works as well, but needs more
             // CPU time.
-            debug!(?error, "threads are not scheduled in batches");
+            debug!(?error, "cannot set the scheduling policy SCHED_BATCH");
         }
     }
 

@@ -8,7 +8,7 @@ use clap::{Parser, Subcommand};
 use super::error_texts;
 
 const EXAMPLES: &str = "\
-Settings have four sources; the later weighs more:
+Settings have four sources; a later one overrides an earlier one:
   1. defaults
   2. the file: TOML, with sections [node] [listen] [admin] [cluster] [raft] [engine]
      [socketio] [session] [namespaces.\"/\"] [outbox] [limits] [log] [admin_ui] [gateway]
@@ -48,7 +48,7 @@ pub struct Args {
     #[arg(short, long, value_name = "SECTION.KEY=VALUE", help_heading = "Settings")]
     pub set: Vec<String>,
 
-    /// Read all settings, say whether they are right, and end
+    /// Check the settings and exit
     #[arg(long, help_heading = "Settings")]
     pub check_config: bool,
 
@@ -68,7 +68,7 @@ pub struct Args {
     #[arg(long, value_name = "DIR", help_heading = "This node")]
     pub data_dir: Option<String>,
 
-    /// Built-in applications to serve, by comma: relay, admin, conformance, engine-echo, gateway
+    /// Built-in applications, comma-separated: relay, admin, conformance, engine-echo, gateway
     #[arg(long, value_name = "APPS", help_heading = "This node")]
     pub apps: Option<String>,
 
@@ -80,7 +80,7 @@ pub struct Args {
     #[arg(long, value_name = "ADDRESS", help_heading = "Its cluster")]
     pub cluster_address: Option<String>,
 
-    /// Nodes to ask for the cluster, by comma; this one may be among them
+    /// Nodes to ask for the cluster, comma-separated; this one may be among them
     #[arg(long, value_name = "ADDRESSES", help_heading = "Its cluster")]
     pub seeds: Option<String>,
 
@@ -117,7 +117,7 @@ pub enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Stop a running node in good order, as SIGTERM does
+    /// Stop a running node gracefully, as SIGTERM does
     Drain {
         #[command(flatten)]
         node: AskedNode,

@@ -118,7 +118,7 @@ impl Config {
         require(
             raft.replace_voter_after >= cluster.lease,
             "raft.replace_voter_after",
-            "must be at least cluster.lease: who may still be alive is not replaced",
+            "must be at least cluster.lease: a voter must not be replaced while it holds a lease",
         )
     }
 

@@ -54,7 +54,7 @@ impl Gauges {
         RAFT_ROLES.into_iter().map(|role| Sample {
             name: "flotilla_raft_role",
             unit: Unit::Count,
-            help: "1 for what the node is in raft, 0 for what it is not.",
+            help: "1 for the node's current raft role, 0 for the other roles.",
             label: Some(("role", role.to_owned())),
             value: u64::from(self.raft_role == Some(role)),
         })
@@ -68,18 +68,18 @@ impl Gauges {
             gauge(
                 "flotilla_outbox_bytes",
                 Unit::Bytes,
-                "What waits for clients. Broadcasts count for each.",
+                "Bytes queued for clients. A broadcast counts once for each recipient.",
                 self.outbox_bytes,
             ),
             count("flotilla_outbox_packets", "Packets that wait for clients.", self.outbox_packets),
             gauge(
                 "flotilla_outbox_largest_bytes",
                 Unit::Bytes,
-                "What waits for the client that most waits for.",
+                "Bytes in the fullest outbox.",
                 self.outbox_largest_bytes,
             ),
             count("flotilla_sockets", "Sockets of this node, in all namespaces.", self.sockets),
-            count("flotilla_rooms", "Rooms with members, on whatever node.", self.rooms),
+            count("flotilla_rooms", "Rooms with members, on any node.", self.rooms),
             count("flotilla_sessions", "Sessions that were written, of all nodes.", self.sessions),
             count("flotilla_raft_term", "Raft's term.", self.raft_term),
             count(
@@ -118,7 +118,7 @@ impl Gauges {
             gauge(
                 "flotilla_peer_queue_bytes",
                 Unit::Bytes,
-                "What waits to be written to peers.",
+                "Bytes queued for peers.",
                 self.peer_queue_bytes,
             ),
             count(
@@ -144,13 +144,13 @@ impl Gauges {
             gauge(
                 "flotilla_recovery_window_bytes",
                 Unit::Bytes,
-                "What they count for.",
+                "Size of the packets kept for recovery, as counted against recovery.max_bytes.",
                 self.window_bytes,
             ),
             gauge(
                 "flotilla_detached_data_bytes",
                 Unit::Bytes,
-                "What applications keep with sockets whose clients are away, of all nodes.",
+                "Bytes of socket.data kept for detached sockets, on all nodes.",
                 self.detached_data_bytes,
             ),
             count("flotilla_workers", "Workers with a link to this node.", self.workers),

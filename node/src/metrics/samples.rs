@@ -75,19 +75,19 @@ pub fn counters() -> Vec<Sample<u64>> {
         plain(
             "flotilla_controller_errors_total",
             Unit::Count,
-            "Connects of controllers that failed, and errors of their handlers that no ack took to the client.",
+            "Failed connects of controllers, and handler errors that no ack reported.",
             &CONTROLLER_ERRORS,
         ),
         plain(
             "flotilla_raft_changes_refused_total",
             Unit::Count,
-            "Changes refused: for want of a quorum, or because too much was waiting.",
+            "Changes refused because there was no quorum or the proposal queue was full.",
             &PROPOSALS_REFUSED,
         ),
         plain(
             "flotilla_raft_proposals_repeated_total",
             Unit::Count,
-            "Proposals sent once more, for nobody knew what had become of the last attempt. They are applied once.",
+            "Proposals sent again after an attempt with an unknown result. Each is applied once.",
             &PROPOSALS_REPEATED,
         ),
         plain(
@@ -99,7 +99,7 @@ pub fn counters() -> Vec<Sample<u64>> {
         plain(
             "flotilla_raft_leader_changes_total",
             Unit::Count,
-            "Times that this node saw another leader than before.",
+            "Leader changes that this node has seen.",
             &LEADER_CHANGES,
         ),
         plain(
@@ -140,7 +140,7 @@ fn recoveries() -> impl Iterator<Item = Sample<u64>> {
         label: label.map(|outcome| ("outcome", outcome.to_owned())),
         value: counter.total(),
     };
-    let help = "Clients that came back for their sockets.";
+    let help = "Attempts to recover a socket.";
     let name = "flotilla_recoveries_total";
     [
         sample(name, help, Some("recovered"), &RECOVERIES.recovered),
@@ -244,7 +244,7 @@ fn node_connections_refused() -> impl Iterator<Item = Sample<u64>> {
     refused.into_iter().map(|(reason, counter)| Sample {
         name: "flotilla_node_connections_refused_total",
         unit: Unit::Count,
-        help: "Connections to the port for nodes that did not greet as nodes do.",
+        help: "Connections to the cluster port refused at the TLS handshake or HTTP/2 preface.",
         label: Some(("reason", reason.to_owned())),
         value: counter.total(),
     })
@@ -257,7 +257,7 @@ fn protocol_errors() -> impl Iterator<Item = Sample<u64>> {
     engine.into_iter().chain(socketio).map(|(kind, value)| Sample {
         name: "flotilla_protocol_errors_total",
         unit: Unit::Count,
-        help: "What clients did wrong in HTTP, Engine.IO and Socket.IO.",
+        help: "Protocol errors of clients in HTTP, Engine.IO and Socket.IO.",
         label: Some(("kind", kind.replace(' ', "_"))),
         value,
     })

@@ -83,7 +83,7 @@ impl PendingConnections {
                         Ok(None) => {}
                         Err(Aborted) => {
                             NODE_CONNECTIONS_REFUSED.silent.add(1);
-                            debug!("too many connections to the port for nodes are silent");
+                            debug!("too many pending connections to the cluster port; closed the oldest");
                         }
                     }
                 }
@@ -115,7 +115,7 @@ async fn accept(
     listener: &TcpListener,
     permits: &Arc<Semaphore>,
 ) -> (TcpStream, SocketAddr, Permit) {
-    let permit = permits.clone().acquire_owned().await.expect("it is never closed");
+    let permit = permits.clone().acquire_owned().await.expect("the semaphore is never closed");
     loop {
         match super::accept(listener).await {
             Ok((stream, peer)) => return (stream, peer, permit),
@@ -139,16 +139,16 @@ async fn check_preface(
         Ok(Ok(PrefaceOutcome::NotEncrypted)) => None,
         Ok(Ok(PrefaceOutcome::Garbage)) => {
             NODE_CONNECTIONS_REFUSED.garbage.add(1);
-            debug!(%peer, "what came to the port for nodes is no HTTP/2");
+            debug!(%peer, "connection to the cluster port does not use HTTP/2");
             None
         }
         Ok(Err(error)) => {
-            debug!(%peer, %error, "a connection to the port for nodes broke before its greeting");
+            debug!(%peer, %error, "connection to the cluster port failed before its preface");
             None
         }
         Err(_elapsed) => {
             NODE_CONNECTIONS_REFUSED.silent.add(1);
-            debug!(%peer, "a connection to the port for nodes did not greet in time");
+            debug!(%peer, "connection to the cluster port sent no HTTP/2 preface in time");
             None
         }
     }

@@ -40,7 +40,7 @@ pub(super) fn pages(config: &Config) -> Result<Pages, StartError> {
     let mut pages = Pages::new();
     if config.apps.contains(&App::Relay) {
         if config.socketio.client_dir.is_none() && !Pages::has_built_in_client() {
-            warn!("the chat page lacks its client: socketio.client_dir is not set");
+            warn!("the chat page has no client script: socketio.client_dir is not set");
         }
         pages = pages.with_page("/", "text/html; charset=utf-8", relay::CHAT_PAGE);
     }

@@ -91,10 +91,10 @@ impl Node {
         if let Some(gateway) = &self.gateway
             && timeout_at(schedule.abandon_workers, gateway.finish()).await.is_err()
         {
-            warn!("there was no time left for workers to finish");
+            warn!("drain timed out while waiting for workers");
         }
         if timeout_at(schedule.abandon_changes, raft.drain()).await.is_err() {
-            warn!("there was no time left to settle proposals");
+            warn!("drain timed out while waiting for proposals to be committed");
         }
         self.shutdown.cancel();
         self.tasks.close();

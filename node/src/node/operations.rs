@@ -49,7 +49,7 @@ impl Operations for NodeOperations {
 async fn remove(raft: Arc<Raft>, member: String) -> Result<String, String> {
     let node = find(&raft.members(), &member)?;
     match raft.remove_member(node).await {
-        Ok(()) => Ok(format!("{member} is no member any more")),
+        Ok(()) => Ok(format!("{member} was removed from the cluster")),
         Err(error) => Err(format!("{member} stays a member: {error}")),
     }
 }
@@ -115,7 +115,8 @@ fn problems(report: &ClusterReport, unready: Option<String>, numbers: &Numbers) 
     let mut problems = Vec::new();
     problems.extend(unready.map(|reason| format!("{node} accepts no clients: {reason}")));
     if report.leader.is_none() {
-        problems.push(format!("{node} knows no leader. What it tells of the others may be old"));
+        problems
+            .push(format!("{node} knows no leader. Its view of the other members may be outdated"));
     }
     problems.extend(quorum_problem(members));
     problems.extend(members.iter().filter_map(|member| problem_of(member, node, members)));
@@ -162,10 +163,10 @@ fn quorum_problem(members: &[MemberReport]) -> Option<String> {
     if reachable == all {
         None
     } else if reachable * 2 <= all {
-        Some(format!("there is no quorum: {reachable} of {all} voters are here"))
+        Some(format!("there is no quorum: {reachable} of {all} voters are reachable"))
     } else if (reachable - 1) * 2 <= all {
         Some(format!(
-            "{reachable} of {all} voters are here: without another one, there is no quorum"
+            "{reachable} of {all} voters are reachable: if one more fails, the quorum is lost"
         ))
     } else {
         None
@@ -205,12 +206,12 @@ mod tests {
         assert_eq!(
             one_gone,
             [
-                "2 of 3 voters are here: without another one, there is no quorum",
+                "2 of 3 voters are reachable: if one more fails, the quorum is lost",
                 "n3 is down. If it never comes back: flotilla remove n3",
             ]
         );
         let two_gone = problems_of(vec![first.clone(), gone(2), gone(3)]);
-        assert_eq!(two_gone[0], "there is no quorum: 1 of 3 voters are here");
+        assert_eq!(two_gone[0], "there is no quorum: 1 of 3 voters are reachable");
         let one_of_five =
             problems_of(vec![first, reachable(2), reachable(3), reachable(4), gone(5)]);
         assert_eq!(one_of_five.len(), 1, "{one_of_five:?}");

@@ -131,7 +131,7 @@ fn observe_namespaces(io: &Io, recorder: &Arc<Recorder>) {
 
 fn answer(event: ServerEvent, args: impl Serialize) -> Ready<()> {
     if let Err(error) = event.answer(args) {
-        debug!(%error, "question about admins is not answered");
+        debug!(%error, "cannot answer an admin UI request of another node");
     }
     ready(())
 }

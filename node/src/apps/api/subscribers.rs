@@ -124,7 +124,7 @@ impl Subscribers {
         if own.left() == 0 {
             metrics::QUERIES_GIVEN_UP.add(1);
             if !self.has_warned.swap(true, Ordering::Relaxed) {
-                warn!(share, "a subscriber's query takes too long, and counts as not met");
+                warn!(share, "a subscriber's query exceeded its step limit, so it does not match");
             }
         }
         is_match

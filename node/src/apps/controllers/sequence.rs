@@ -69,7 +69,7 @@ pub trait Sequence: Send + Sync + 'static {
             } else {
                 reply.send(&answer)
             };
-            sent.expect("what a handler returned has become JSON before");
+            sent.expect("an Output holds valid JSON");
         }
     }
 
@@ -80,7 +80,7 @@ pub trait Sequence: Send + Sync + 'static {
             if !reply.is_wanted() {
                 metrics::CONTROLLER_ERRORS.add(1);
                 let (sid, socket) = (&reply.socket.handshake().sid, reply.socket.id());
-                debug!(%sid, %socket, %error, "a handler failed unheard");
+                debug!(%sid, %socket, %error, "handler failed, and the client asked for no ack");
             }
             let answer = AckBody { result: None, error: Some(&error) };
             reply.send(&answer).expect("an error is a JSON object");
@@ -190,7 +190,7 @@ impl Output {
     /// `null`. `None` is the value `null`.
     pub fn new<T: Serialize>(value: &T) -> Result<Self, Error> {
         let payload = to_payload(None, &(value,)).map_err(|error| {
-            error!(%error, "what a handler returned is no JSON");
+            error!(%error, "cannot encode the result of a handler as JSON");
             Error::internal()
         })?;
         let element = payload.elements().next().unwrap_or("null");

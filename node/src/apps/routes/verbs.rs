@@ -201,7 +201,7 @@ impl SocketRoutes {
         if socket.extension::<Self>().is_none() {
             socket.set_extension(Self::default());
         }
-        socket.extension().expect("it was set above, and nothing takes it away")
+        socket.extension().expect("the extension was set above, and is never removed")
     }
 
     /// Adds or replaces a route. Returns `true` if the name is new.

@@ -74,7 +74,7 @@ fn key_pair(secret: &ClusterSecret) -> CertifiedKey {
     let der = [&PKCS8_START[..], &mac.finalize().into_bytes()[..]].concat();
     let key = ring::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(der));
     let key = key.expect("any 32 bytes are an Ed25519 key");
-    let public = key.public_key().expect("the provider knows it").to_vec();
+    let public = key.public_key().expect("an Ed25519 key pair has a public key").to_vec();
     CertifiedKey::new(vec![CertificateDer::from(public)], key)
 }
 

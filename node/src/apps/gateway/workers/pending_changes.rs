@@ -90,7 +90,7 @@ impl PendingChanges {
             None => return Poll::Pending,
         };
         self.finished += 1;
-        Poll::Ready((self.steps.pop_front().expect("it was just polled").1, outcome))
+        Poll::Ready((self.steps.pop_front().expect("the first step exists").1, outcome))
     }
 }
 

@@ -86,7 +86,7 @@ impl WorkerHandshake {
         let address = self.address;
         let opened = tokio::select! {
             opened = self.open(stream) => opened,
-            () = tokio::time::sleep(HELLO_TIMEOUT) => return debug!(%address, "no hello in time"),
+            () = tokio::time::sleep(HELLO_TIMEOUT) => return debug!(%address, "worker sent no hello"),
             _ = replaced => return debug!(%address, "too many streams without a hello"),
         };
         match opened {

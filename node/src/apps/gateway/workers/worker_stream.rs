@@ -127,8 +127,9 @@ impl WorkerStream {
         loop {
             while !self.unwritten.is_empty() {
                 ready!(self.socket.poll_ready_unpin(context))?;
-                self.socket
-                    .start_send_unpin(self.unwritten.pop_front().expect("it is not empty"))?;
+                self.socket.start_send_unpin(
+                    self.unwritten.pop_front().expect("the queue is not empty"),
+                )?;
                 self.needs_flush = true;
             }
             if self.needs_flush {
