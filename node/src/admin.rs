@@ -173,7 +173,7 @@ impl Admin {
         }
     }
 
-    /// Answers all requests but a removal, which takes longer.
+    /// Answers all requests except `POST /remove`, which must wait for the cluster.
     fn answer(&self, head: &Parts, from: IpAddr) -> Response<Full<Bytes>> {
         let method = &head.method;
         let reads = method == Method::GET || method == Method::HEAD;
@@ -204,7 +204,7 @@ impl Admin {
         }
     }
 
-    /// Checks a request that changes something. `is_open_by_default`: version 0.1.0 has it, too.
+    /// Checks a request that changes something. See [`access::check`].
     fn check(
         &self,
         head: &Parts,

@@ -36,7 +36,7 @@ static STARTED_BY_NODE: OnceLock<LogConfig> = OnceLock::new();
 /// Starts the log of the whole process, which goes to standard error.
 ///
 /// A node calls this function when it starts, unless the program has a logger. So a program needs
-/// it only to log what it does before.
+/// it only to log before it starts a node.
 pub fn start_log(config: &LogConfig) -> Result<(), LogError> {
     if STARTED_BY_NODE.get() == Some(config) {
         return Ok(());

@@ -64,8 +64,8 @@ pub(super) enum AccessDenied {
 
 /// Checks a request that changes something.
 ///
-/// Without a token, everybody may use what version 0.1.0 has (`is_open_by_default`). Everything
-/// else must come from this machine.
+/// If no token is configured, the request must come from this machine, unless its path
+/// `is_open_by_default`. Only `/drain` is, for compatibility with version 0.1.0.
 pub(super) fn check(
     token: Option<&AdminToken>,
     headers: &HeaderMap,

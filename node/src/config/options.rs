@@ -41,7 +41,7 @@ pub struct AdminOptions {
     pub token: Option<AdminToken>,
 }
 
-/// The second part of the sections.
+/// The keys of `[listen]` and `[admin]` other than `address`.
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(super) struct SectionOptions {
@@ -49,7 +49,7 @@ pub(super) struct SectionOptions {
     pub(super) admin: AdminOptions,
 }
 
-/// Takes the second part of each section out of the settings.
+/// Removes the keys of [`SectionOptions`] from the settings, and returns them.
 pub(super) fn take(settings: &mut Value) -> Value {
     let mut taken = Dict::new();
     if let Value::Dict(_, sections) = settings {
@@ -63,7 +63,7 @@ pub(super) fn take(settings: &mut Value) -> Value {
     Value::from(taken)
 }
 
-/// The keys of a section that its first part does not know, for the error about an unknown key.
+/// The keys that [`take`] removes from a section, for the error about an unknown key.
 pub(super) fn keys_of(section: &str) -> &'static [&'static str] {
     KEYS.iter().find(|(name, _)| *name == section).map_or(&[], |(_, keys)| *keys)
 }

@@ -5,8 +5,8 @@ use figment::error::Kind;
 use figment::value::{Num, Value};
 use serde::de::DeserializeOwned;
 
-/// Converts values to settings. If a text does not fit its setting, the value that it stands for is
-/// tried.
+/// Converts values to settings. If a setting refuses a string, tries again with the result of
+/// [`coerce`].
 pub(super) fn read<T: DeserializeOwned>(mut settings: Value) -> Result<T, Box<Error>> {
     normalize(&mut settings);
     let mut replaced: Option<Error> = None;
@@ -15,7 +15,7 @@ pub(super) fn read<T: DeserializeOwned>(mut settings: Value) -> Result<T, Box<Er
             Ok(read) => return Ok(read),
             Err(error) => error,
         };
-        // What the text stands for does not fit either. The first error shows what was typed.
+        // The coerced value is refused too. The first error shows what was typed.
         if let Some(first) = replaced.take_if(|first| first.path == error.path) {
             return Err(Box::new(first));
         }
@@ -29,7 +29,7 @@ pub(super) fn read<T: DeserializeOwned>(mut settings: Value) -> Result<T, Box<Er
 }
 
 /// Removes spaces around texts. No setting but a secret needs them. Makes numbers signed, as those
-/// of a TOML file are: figment accepts an unsigned one in place of a word, by its position.
+/// of a TOML file are: figment would accept an unsigned number as the index of an enum variant.
 fn normalize(value: &mut Value) {
     match value {
         Value::String(_, text) => *text = text.trim().to_owned(),
@@ -58,7 +58,7 @@ fn find<'v>(settings: &'v mut Value, path: &[String]) -> Option<&'v mut Value> {
     })
 }
 
-/// Returns what a text stands for, if it may be something else than its letters.
+/// Converts a string to a boolean, a number or lower case. `None` if no conversion applies.
 fn coerce(text: &str, problem: &Kind) -> Option<Value> {
     let lowercase = text.to_lowercase();
     if let Kind::UnknownVariant(_, words) = problem {

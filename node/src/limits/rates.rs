@@ -23,13 +23,13 @@ pub struct RateLimits {
     pub event_rate: Option<NonZeroUsize>,
 }
 
-/// How much may happen at once after a pause: as much as in this time.
+/// After a pause, the allowance for this much time may be used at once.
 const BURST: Duration = Duration::from_secs(1);
 
 /// How often something may happen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rate {
-    /// The average time between two.
+    /// The average time between two connections or events.
     interval: Duration,
 }
 
@@ -43,12 +43,13 @@ impl Rate {
 /// How much of a [`Rate`] is used up.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RateUsage {
-    /// When nothing will be used up any more.
+    /// When the full burst is available again.
     free_at: Option<Instant>,
 }
 
 impl RateUsage {
-    /// Counts one more. Returns false, and does not count it, if this would exceed the rate.
+    /// Counts a connection or event. Returns false, and does not count it, if this would exceed the
+    /// rate.
     pub fn admit(&mut self, rate: Rate, now: Instant) -> bool {
         let free_at = self.free_at.map_or(now, |free_at| free_at.max(now)) + rate.interval;
         let is_admitted = free_at <= now + BURST;

@@ -23,10 +23,10 @@ pub(super) async fn resolve(address: &str) -> io::Result<Vec<String>> {
 /// thirty times slower.
 pub(super) async fn connect(address: &str) -> io::Result<TcpStream> {
     let addresses = (0..).zip(lookup_host(address).await?);
-    let attempts = addresses.map(|(before, address)| {
+    let attempts = addresses.map(|(index, address)| {
         Box::pin(async move {
-            if before > 0 {
-                tokio::time::sleep(NEXT_ADDRESS_DELAY * before).await;
+            if index > 0 {
+                tokio::time::sleep(NEXT_ADDRESS_DELAY * index).await;
             }
             TcpStream::connect(address).await
         })

@@ -110,7 +110,7 @@ impl PendingConnections {
     }
 }
 
-/// Cancel-safe.
+/// Waits for a free permit, then accepts a connection. Cancel-safe.
 async fn accept(
     listener: &TcpListener,
     permits: &Arc<Semaphore>,
@@ -188,7 +188,7 @@ async fn admit(
     Ok(PrefaceOutcome::Admitted(with_preface(preface, reader, writer, permit)))
 }
 
-/// Returns a stream whose first bytes were already read.
+/// Returns a stream that yields `preface` again, followed by the unread bytes.
 fn with_preface(
     preface: [u8; PREFACE_LEN],
     reader: impl AsyncRead + Send + Unpin + 'static,

@@ -10,9 +10,10 @@ use crate::errors::write_with_causes;
 /// How many connections may wait to be accepted. The system reduces this to its own maximum.
 const BACKLOG: u32 = i32::MAX as u32;
 
-/// Binds a port for clients. After an outage, thousands of clients connect in the same second. If
-/// the system's queue is full, a client waits until TCP tries again. So this queue is as long as
-/// the system allows (`net.core.somaxconn`). That of [`TcpListener::bind`] holds 128.
+/// Binds a port for clients, workers or operators. After an outage, thousands of clients connect in
+/// the same second. If the system's queue is full, a client waits until TCP tries again. So this
+/// queue is as long as the system allows (`net.core.somaxconn`). That of [`TcpListener::bind`]
+/// holds 128.
 pub fn listen(address: SocketAddr) -> Result<TcpListener, ListenError> {
     let bound = || {
         let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
@@ -24,14 +25,15 @@ pub fn listen(address: SocketAddr) -> Result<TcpListener, ListenError> {
     bound().map_err(|source| ListenError { address, source })
 }
 
-/// Binds the port of the gRPC services.
+/// Binds the port for other nodes, and returns the bound address too. Unlike [`listen`], it accepts
+/// a host name, and has the default backlog.
 pub async fn bind_cluster_port(address: &str) -> io::Result<(SocketAddr, TcpListener)> {
     let listener = TcpListener::bind(address).await?;
     Ok((listener.local_addr()?, listener))
 }
 
-/// Accepts the next stream and disables Nagle's delay, because packets are small and are written
-/// when they should leave. Cancel-safe.
+/// Accepts the next stream and disables Nagle's delay, because packets are small and must be sent
+/// at once. Cancel-safe.
 pub(crate) async fn accept(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
     let (stream, address) = listener.accept().await?;
     // This fails if the stream has already ended. The first read then reports it.

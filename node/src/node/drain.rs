@@ -119,7 +119,7 @@ impl Node {
     /// Asks all clients to leave within `window`, and waits until they have left.
     async fn disconnect_clients(&self, window: Duration, schedule: &DrainSchedule) {
         self.transport.leave_within(window).await;
-        // Some may have connected since then.
+        // More clients may have connected during the window.
         self.transport.leave_all();
         let mut all_left = pin!(async {
             // Polling clients fetch their last packets through the same port.

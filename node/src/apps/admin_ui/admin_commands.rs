@@ -1,4 +1,4 @@
-//! Carries out what admins want: emit to sockets, move them between rooms, and disconnect them.
+//! Runs the commands of admins: emit to sockets, move them between rooms, and disconnect them.
 //!
 //! Each command names a namespace, and the room or the id of the socket that it is for. Without a
 //! room, it is for the whole namespace.

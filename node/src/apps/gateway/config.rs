@@ -28,11 +28,11 @@ pub struct GatewayConfig {
     pub no_worker_timeout: Duration,
     /// How many workers may have a link to this node.
     pub max_workers: usize,
-    /// With so many frames that a worker has not handled, its clients are not read.
+    /// The node stops reading from a worker's clients at this number of unhandled frames.
     pub max_pending_frames: usize,
     /// The same for the size of the events among these frames.
     pub max_pending_bytes: usize,
-    /// With so many waiting events, a client without a worker is not read.
+    /// The node stops reading from a client without a worker at this number of waiting events.
     pub max_waiting_events: usize,
     /// The same for the size of these events.
     pub max_waiting_bytes: usize,
@@ -122,7 +122,7 @@ impl GatewayConfig {
     }
 }
 
-/// So many pings fit into `worker_timeout`.
+/// The number of pings within `worker_timeout`.
 pub(super) const PINGS_UNTIL_LOST: u32 = 4;
 
 fn require(holds: bool, key: &'static str, reason: &'static str) -> Result<(), InvalidSetting> {

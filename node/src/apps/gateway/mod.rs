@@ -177,8 +177,8 @@ fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
     state.lock().expect("nothing panics while it holds a lock of the gateway")
 }
 
-/// Timeouts are counted in ticks, and missed ticks do not count. So a node that stood still does
-/// not take the others for dead.
+/// Timeouts are counted in ticks, and missed ticks do not count. So a node that was suspended does
+/// not declare its workers and channels lost when it resumes.
 fn ticks(period: Duration) -> Interval {
     let mut ticks = tokio::time::interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

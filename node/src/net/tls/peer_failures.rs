@@ -6,8 +6,8 @@ use std::time::Duration;
 use hashbrown::HashMap;
 use tokio::time::Instant;
 
-/// How long a node must fail for no clear reason before this counts. A node that stops closes its
-/// new connections, too.
+/// How long a peer must keep closing connections without a TLS error before this is logged. A peer
+/// that is shutting down does the same for a short time.
 const GRACE_PERIOD: Duration = Duration::from_secs(3);
 
 /// How many addresses are remembered. The failures of further ones are not logged: anyone may
@@ -23,8 +23,8 @@ struct Failing {
 }
 
 impl PeerFailures {
-    /// Records a failure, and returns whether to log it. `is_definite`: the reason cannot be that
-    /// the node stops.
+    /// Records a failure, and returns whether to log it. A failure `is_definite` if a shutdown of
+    /// the peer cannot explain it.
     pub(super) fn add(&self, peer: &str, is_definite: bool, now: Instant) -> bool {
         let mut peers = self.0.lock().expect("nothing panics while it holds it");
         if peers.len() >= MAX_PEERS && !peers.contains_key(peer) {

@@ -11,7 +11,7 @@ use tracing::{info, warn};
 
 use super::FileError;
 
-/// How long the files count as unchanged after they were looked at.
+/// The minimum time between two checks of the files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 type ReadFiles<T> = dyn Fn() -> Result<T, FileError> + Send + Sync;

@@ -1,12 +1,12 @@
 //! Turns the texts of `cluster.secret` into keys with which nodes recognise each other.
 //!
 //! Each secret gives one Ed25519 key pair, which is the same on all nodes. In the handshake of TLS,
-//! both sides show the public key in place of a certificate (RFC 7250), and sign with the private
-//! one. Each side accepts only the keys of its own secrets.
+//! both sides present the public key in place of a certificate (RFC 7250), and sign with the
+//! private one. Each side accepts only the keys of its own secrets.
 //!
 //! A node has two secrets while one of them is replaced. So each side also tells the other which
-//! keys it accepts, in the field for the names of accepted CAs. The other side then shows one that
-//! both know.
+//! keys it accepts, in the field for the names of accepted CAs. The other side then presents one
+//! that both know.
 
 use std::sync::Arc;
 
@@ -41,7 +41,7 @@ const PKCS8_START: [u8; 16] = [
 #[derive(Debug)]
 pub(super) struct SecretKeys {
     keys: Vec<Arc<CertifiedKey>>,
-    /// The public keys, as the other side is told of them.
+    /// The public keys, in the form of CA names for the handshake.
     names: Vec<DistinguishedName>,
 }
 

@@ -38,7 +38,7 @@ impl ClusterSecret {
     /// The length of the shortest secret. 32 random hexadecimal digits cannot be guessed.
     pub(crate) const MIN_LEN: usize = 32;
 
-    /// The secret without the spaces and line ends that it may have got on its way.
+    /// The secret without leading and trailing white space.
     pub(crate) fn text(&self) -> &str {
         self.0.trim()
     }

@@ -64,8 +64,8 @@ impl Router {
         (number, connection == number)
     }
 
-    /// A client has recovered a socket whose end no worker has got. The new socket takes its
-    /// events, so that the next worker does not get two sockets with one id.
+    /// Moves the held events of an ended socket to the socket that recovers it, if no worker knows
+    /// the old socket. Otherwise the next worker would get two sockets with one id.
     fn inherit_events(&mut self, previous: u64, number: u64) {
         let Some(old) = self.sockets.get(&previous) else { return };
         if !old.has_ended || old.announced.is_some() {
@@ -154,8 +154,8 @@ impl Router {
         if socket.announced.is_none() || socket.has_stale_rooms || !socket.socket.is_connected() {
             return;
         }
-        // Pausing a client does not stop others from changing its rooms. So one item stands for
-        // all.
+        // Pausing a client does not stop others from changing its rooms. So one `Item::Rooms`
+        // replaces all changes during the pause.
         let is_paused = self.connections.get(&socket.connection).is_some_and(|own| own.is_paused);
         let item = match change {
             Some((room, is_member)) if !is_paused => Item::Room(number, room, is_member),

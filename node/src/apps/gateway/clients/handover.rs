@@ -28,7 +28,8 @@ impl Gateway {
 }
 
 impl Router {
-    /// Stops holding items for an `accept` that does not come. Their connection could never end.
+    /// Stops holding items for an `accept` that does not come. Otherwise their connection could
+    /// never be removed.
     fn end_late_adoptions(&mut self) {
         let mut late = Vec::new();
         for (number, connection) in &mut self.connections {

@@ -1,7 +1,7 @@
 //! The router: gives each connection of this node to a worker.
 //!
-//! Everything that happens to a connection is an [`Item`]. An item waits with its connection while
-//! this has no worker. Then it stays in the worker's queue until the worker has handled it. If the
+//! Everything that happens to a connection is an [`Item`]. A connection holds its items until it
+//! has a worker. Then each item stays in the worker's queue until the worker has handled it. If the
 //! worker leaves, its items return to their connections.
 
 mod client_events;
@@ -32,8 +32,8 @@ pub(super) use remote_workers::RemoteWorkers;
 pub(super) use server_hooks::add_parent;
 pub(super) use worker_queue::{WorkerId, WorkerQuestion};
 
-/// A new client is refused after so many workers were lost before their verdict. It may be the
-/// cause, and must not crash all workers in turn.
+/// A new client is refused after this many workers were lost before their verdict. The client may
+/// be the cause, and must not crash all workers in turn.
 const MAX_LOST_WORKERS: u32 = 2;
 
 /// The connections and sockets of this node by their numbers, and the workers of the cluster.
@@ -61,7 +61,9 @@ struct RoutedConnection {
     worker: Option<WorkerId>,
     /// A connected socket that the worker has not accepted yet. Items are held meanwhile.
     adopting: Option<u64>,
+    /// How many periodic checks have found `adopting` still set.
     adopting_checks: u32,
+    /// The items that are not yet in the queue of a worker.
     held: VecDeque<Item>,
     held_bytes: usize,
     is_paused: bool,
@@ -83,6 +85,7 @@ struct RoutedSocket {
 
 /// How far a socket has come, with any worker.
 enum Progress {
+    /// The node's middleware waits for the verdict of a worker.
     Asking(oneshot::Sender<Result<(), ConnectError>>),
     /// The verdict is given, and the socket is not connected.
     Decided,

@@ -118,8 +118,8 @@ impl Gateway {
     /// Sends a heartbeat, and repeats lost frames. Returns false if the worker is lost.
     ///
     /// A broken stream is not enough for that: the log may still bring effects of the worker, with
-    /// the `done` for their events. None follow the death of its node. The delivery tasks then get
-    /// one more tick for the last ones.
+    /// the `done` for their events. No effect is committed after the worker's node is declared
+    /// dead. The delivery tasks then get one more tick to deliver the last effects.
     fn check_channel(&self, channel: ChannelId, worker: &mut RemoteWorker) -> bool {
         let cluster = self.io.cluster();
         let is_reachable = cluster.is_in_reach(channel.node);

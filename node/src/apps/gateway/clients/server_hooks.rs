@@ -16,7 +16,7 @@ use crate::server::{
     ParentNamespace, Reason, RoomEvent, Socket,
 };
 
-/// Marks a handshake that no worker could check. Each CONNECT of the connection makes up for it.
+/// Marks a handshake that no worker could check. A worker then checks it at each CONNECT.
 #[derive(Clone)]
 struct Unchecked;
 

@@ -56,7 +56,7 @@ impl Router {
         }
     }
 
-    /// Sends an ack whose place among the emits has come.
+    /// Sends an ack at once. The caller has ensured that it follows the earlier emits.
     pub(crate) fn answer_now(&mut self, socket: u64, ack: u64, answer: &Payload) {
         self.answer_with(socket, ack, |socket, id| socket.answer_now(id, answer));
     }
@@ -172,7 +172,8 @@ impl Router {
     ) -> bool {
         let number = answer.is_some().then(|| self.next_number());
         let Some(worker) = self.workers.get_mut(&worker) else { return false };
-        // Clients fill the queue of a busy worker up to the limits. Questions need room beyond.
+        // Clients fill the queue of a busy worker up to the limits. So questions may fill it to
+        // four times the limits.
         if worker.pending() / 4 >= self.config.max_pending_frames
             || worker.bytes / 4 >= self.config.max_pending_bytes
         {

@@ -13,8 +13,7 @@ use crate::state::{Incarnation, NodeId};
 /// How often each end of a channel sends a heartbeat.
 pub(crate) const TICK: Duration = Duration::from_millis(500);
 
-/// A channel ends after so many ticks without a notice, even if the cluster takes both nodes for
-/// alive.
+/// A channel ends after this many ticks without a notice, even if both nodes are live members.
 pub(crate) const TICKS_UNTIL_LOST: u32 = 40;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -3,10 +3,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// After so many ticks without a confirmation, messages are sent again.
+/// After this many ticks without a confirmation, messages are sent again.
 const TICKS_UNTIL_RESEND: u32 = 3;
 
-/// Further early messages are dropped. Their sender repeats them.
+/// How many out-of-order messages are kept. Further ones are dropped, and their sender repeats
+/// them.
 const MAX_EARLY: usize = 16_384;
 
 /// The messages that the other end has not confirmed. They are numbered from 0.

@@ -75,6 +75,7 @@ pub(crate) struct FrameBatch {
     pub(crate) notes: Vec<Note>,
 }
 
+/// A change that a router reports to a link, so that the link need not parse the frames.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Note {
     Socket { socket: u64, connection: u64, id: String, namespace: String, rooms: Vec<ByteString> },

@@ -126,7 +126,7 @@ impl RouterChannel {
         self.logged = self.notices.next_number();
     }
 
-    /// The changes before a notice are over.
+    /// Marks a notice as free to send, because all earlier changes are committed or have failed.
     pub(super) fn release(&mut self, cluster: &Cluster, number: u64, must_send: bool) {
         self.released = self.released.max(number + 1);
         if must_send {
@@ -241,7 +241,7 @@ impl WorkerLink {
         }
     }
 
-    /// A router is lost, and so are its clients for this worker.
+    /// Removes the channel to a lost router, and tells the worker that its clients there are gone.
     fn close_channel(&mut self, slot: RouterSlot) {
         let Some(channel) = self.channels.remove(&slot) else { return };
         let sockets: Vec<_> =

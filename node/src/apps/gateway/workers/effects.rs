@@ -102,7 +102,8 @@ impl WorkerLink {
         }
     }
 
-    /// Sends the acks for other nodes on the way that the next packet takes.
+    /// Sends the acks for other nodes by the same path as the next packet: directly or through the
+    /// log.
     fn send_earlier_replies(&mut self, is_direct: bool) {
         let cluster = self.gateway.io.cluster();
         for channel in self.channels.values_mut() {

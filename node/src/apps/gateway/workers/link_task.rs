@@ -27,9 +27,10 @@ const QUEUED_NOTICES: usize = 4096;
 /// How many answers may wait for a link. The tasks with further ones wait.
 const QUEUED_ANSWERS: usize = 64;
 
-/// A worker is not read while it has so many pending changes, or while it has one and so much
-/// waits to be proposed. Otherwise a fast worker would fill the proposal queue and lose emits.
+/// The link stops reading from a worker that has this many pending changes. Otherwise a fast worker
+/// would fill the proposal queue and lose emits.
 const MAX_PENDING_CHANGES: usize = 4096;
+/// While the proposal queue has this size, a single pending change stops the reading.
 const MAX_PROPOSED_BYTES: usize = 4 << 20;
 
 /// The sources of work for a link, other than its worker.

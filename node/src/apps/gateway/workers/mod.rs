@@ -31,8 +31,8 @@ use channels::RouterChannel;
 use link_sockets::LinkSocket;
 use pending_changes::PendingChanges;
 
-/// While so much waits to be written to a worker, its link takes no answers and no frames of its
-/// own router, and drops warnings. Other routers are limited by `gateway.max_pending_bytes`.
+/// While this many bytes wait to be written to a worker, its link takes no answers and no frames of
+/// its own router, and drops warnings. Other routers are limited by `gateway.max_pending_bytes`.
 const MAX_OUTGOING_BYTES: usize = 256 << 10;
 
 struct WorkerLink {
@@ -53,8 +53,8 @@ struct WorkerLink {
     incoming: VecDeque<WorkerFrame>,
     pending: PendingChanges,
     outgoing: Frames,
-    /// Where the frames came from that the worker has not handled: so many from this router, or
-    /// (`None`) from the link itself.
+    /// The origins of the frames that the worker has not handled, in order: the slot of a router
+    /// (`None` for the link itself), and the number of consecutive frames from it.
     origins: VecDeque<(Option<RouterSlot>, usize)>,
     /// Each task that waits for answers has a clone.
     answers: mpsc::Sender<Frames>,
@@ -116,6 +116,7 @@ impl WorkerLink {
         self.outgoing.append(frames);
     }
 
+    /// Queues a frame of the link itself for the worker.
     fn queue_frame(&mut self, kind: &str, elements: fmt::Arguments<'_>) {
         self.queue(None, Frames::one(kind, elements));
     }

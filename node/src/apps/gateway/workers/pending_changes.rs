@@ -1,4 +1,4 @@
-//! Follows the changes that a link has proposed, and holds the steps that must come after them.
+//! Tracks the changes that a link has proposed, and holds the steps that must come after them.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -14,7 +14,7 @@ use crate::apps::gateway::protocol::{RouterSlot, Selection};
 use crate::server::{Agreed, EmitError};
 use crate::socketio::Payload;
 
-/// The place of a step, counted from 1.
+/// The sequence number of a step, counted from 1.
 pub(super) type Ticket = u64;
 
 pub(super) enum PendingStep {
@@ -67,6 +67,7 @@ impl PendingChanges {
         self.finished + self.steps.len() as u64
     }
 
+    /// Whether the step with this ticket is still pending.
     pub(super) fn has(&self, ticket: Ticket) -> bool {
         ticket > self.finished
     }

@@ -174,7 +174,7 @@ impl WorkerLink {
         self.pending.last_before_direct = known.last_ack;
     }
 
-    /// Takes a step whose earlier changes are over.
+    /// Runs a step after all earlier changes are committed or have failed.
     pub(super) fn finish_step(&mut self, step: PendingStep, outcome: Result<(), EmitError>) {
         match (step, outcome) {
             (PendingStep::Effect, Ok(()) | Err(EmitError::Gone))

@@ -31,8 +31,8 @@ const PATH: &str = "/v1/workers";
 /// How long a worker may take from its TCP connection to its hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How many streams may be before their hello. A further one replaces the oldest, so that silent
-/// streams cannot keep workers out.
+/// How many streams may be open without having sent a hello. A further one replaces the oldest, so
+/// that silent streams cannot keep workers out.
 const MAX_OPENING: usize = 256;
 
 /// The pause after a failed accept, for example with too many open files.
