@@ -4,6 +4,7 @@
 //! The code is written for revision 4. [`v3`] contains what revision 3 encodes differently, and
 //! [`Revision`] tells which one a connection uses.
 
+mod close_reason;
 mod config;
 mod connection;
 mod encoding;
@@ -16,6 +17,7 @@ mod proxies;
 mod sid;
 pub mod v3;
 
+pub use close_reason::CloseReason;
 pub use config::{EngineConfig, InvalidSetting};
 pub use connection::{Connection, Output, Overlap, UpgradeRefused};
 pub use encoding::{Encoding, Revision};
@@ -25,7 +27,7 @@ pub(crate) use http_config::pattern as origin_pattern;
 pub use http_config::{
     CompressionConfig, CookieConfig, CookiePriority, CorsConfig, Origins, SameSite,
 };
-pub use message::{CloseReason, Message};
+pub use message::Message;
 pub use packet::{Packet, ParseError};
 pub use proxies::TrustProxy;
 pub use sid::Sid;

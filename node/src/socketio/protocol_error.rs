@@ -53,7 +53,7 @@ pub enum ProtocolError {
 }
 
 impl ProtocolError {
-    /// The label in the metrics.
+    /// A short name. The label in the metrics has underscores instead of the spaces.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::UnknownType => "unknown type",
