@@ -16,6 +16,7 @@ mod compiler_messages;
 mod compression;
 mod conformance;
 mod controllers;
+mod disconnect_logs;
 mod drain;
 mod eio3;
 mod eio3_server;

@@ -1,6 +1,8 @@
 //! Why a connection ends: the reason that applications see, and the precise cause for the log.
 
-use std::fmt;
+use std::{fmt, io};
+
+use super::ParseError;
 
 /// Why a connection ended. `Display` writes the reason as the official server does, and
 /// applications see this text. `docs/disconnects.md` lists all causes of each reason.
@@ -56,5 +58,73 @@ impl CloseReason {
 impl fmt::Display for CloseReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
+    }
+}
+
+/// The precise cause of a close that Engine.IO or the transport has decided. Only the log shows it.
+/// Code that closes a connection through its outbox gives only a [`CloseReason`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum CloseCause {
+    #[error("the client closed the connection")]
+    ClientClosed,
+    #[error("the websocket ended without a close frame")]
+    StreamEnded,
+    #[error("a read from the websocket failed: {0}")]
+    ReadFailed(io::ErrorKind),
+    #[error("a write to the websocket failed: {0}")]
+    WriteFailed(io::ErrorKind),
+    #[error("invalid websocket frame")]
+    InvalidFrame,
+    #[error("a websocket message exceeded engine.max_payload_bytes")]
+    MessageTooLong,
+    #[error("a POST body exceeded engine.max_payload_bytes")]
+    PostTooLong,
+    #[error("a POST took longer than engine.ping_interval + engine.ping_timeout")]
+    PostTooSlow,
+    #[error("a POST was aborted")]
+    PostAborted,
+    #[error("a POST had a binary content type, which Engine.IO 4 does not allow")]
+    BinaryPost,
+    #[error("a second POST arrived while one was open")]
+    OverlappingPosts,
+    #[error("a second poll arrived while one was open")]
+    OverlappingPolls,
+    #[error("the open poll was aborted")]
+    PollAborted,
+    #[error("the client sent a ping in Engine.IO 4, or a pong in Engine.IO 3")]
+    WrongHeartbeat,
+    #[error("no pong within engine.ping_timeout")]
+    NoPong,
+    #[error("no ping within engine.ping_interval + engine.ping_timeout")]
+    NoPing,
+    #[error("the client read nothing from its websocket for engine.ping_timeout")]
+    WriteStalled,
+    #[error("invalid Engine.IO packet: {0}")]
+    InvalidPacket(ParseError),
+    #[error("the connection handler panicked")]
+    HandlerPanicked,
+}
+
+impl CloseCause {
+    pub(crate) fn reason(self) -> CloseReason {
+        match self {
+            Self::ClientClosed | Self::StreamEnded | Self::ReadFailed(_) => {
+                CloseReason::TransportClose
+            }
+            Self::WriteFailed(_)
+            | Self::InvalidFrame
+            | Self::MessageTooLong
+            | Self::PostTooLong
+            | Self::PostTooSlow
+            | Self::PostAborted
+            | Self::BinaryPost
+            | Self::OverlappingPosts
+            | Self::OverlappingPolls
+            | Self::PollAborted
+            | Self::WrongHeartbeat => CloseReason::TransportError,
+            Self::NoPong | Self::NoPing | Self::WriteStalled => CloseReason::PingTimeout,
+            Self::InvalidPacket(_) => CloseReason::ParseError,
+            Self::HandlerPanicked => CloseReason::ForcedServerClose,
+        }
     }
 }

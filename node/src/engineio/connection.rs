@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::engineio::{
-    CloseReason, EngineConfig, Message, Packet, ParseError, Revision, TransportKind,
+use super::{
+    CloseCause, CloseReason, EngineConfig, Message, Packet, ParseError, Revision, TransportKind,
 };
 
 #[cfg(test)]
@@ -45,7 +45,7 @@ enum State {
         beat_at: Instant,
         revision: Revision,
     },
-    Closed,
+    Closed(Option<CloseCause>),
 }
 
 #[derive(Debug)]
@@ -153,7 +153,7 @@ impl Connection {
             State::AwaitingPong { pong_by, .. } => pong_by,
             State::AwaitingPing { ping_by } => ping_by,
             State::Paused { beat_at, .. } => beat_at,
-            State::Closed => return None,
+            State::Closed(_) => return None,
         };
         let upgrade = match &self.transport {
             TransportState::Polling(Polling { upgrade: Some(upgrade), .. }) => upgrade,
@@ -180,16 +180,17 @@ impl Connection {
                 }));
                 self.state = State::Paused { beat_at: now + self.config.ping_interval, revision };
             }
-            State::AwaitingPong { pong_by: end, .. } | State::AwaitingPing { ping_by: end }
-                if end <= now =>
-            {
-                return self.close(CloseReason::PingTimeout);
+            State::AwaitingPong { pong_by, .. } if pong_by <= now => {
+                return self.close_because(CloseCause::NoPong);
+            }
+            State::AwaitingPing { ping_by } if ping_by <= now => {
+                return self.close_because(CloseCause::NoPing);
             }
             State::Idle { .. }
             | State::AwaitingPong { .. }
             | State::AwaitingPing { .. }
             | State::Paused { .. } => {}
-            State::Closed => return,
+            State::Closed(_) => return,
         }
         self.handle_upgrade_deadline(now);
     }
@@ -234,7 +235,7 @@ impl Connection {
     /// Handles a packet from the current transport.
     pub fn handle_packet(&mut self, packet: Packet, now: Instant) {
         match &mut self.state {
-            State::Closed => return,
+            State::Closed(_) => return,
             // Any packet shows that the client is alive; its pong may be behind a large message.
             // This extends the deadline only once, so that a client that never sends a pong is
             // still closed.
@@ -254,7 +255,7 @@ impl Connection {
             Packet::Ping(_) | Packet::Pong(_) => self.handle_heartbeat(&packet, now),
             Packet::Close => {
                 self.end_poll();
-                self.close(CloseReason::TransportClose);
+                self.close_because(CloseCause::ClientClosed);
             }
             // The official server ignores these packets.
             Packet::Open(_) | Packet::Upgrade | Packet::Noop => {}
@@ -277,7 +278,7 @@ impl Connection {
                 self.outputs.push_back(Output::Heartbeat);
             }
             (_, State::Paused { .. }) => {}
-            _ => self.close(CloseReason::TransportError),
+            _ => self.close_because(CloseCause::WrongHeartbeat),
         }
     }
 
@@ -286,15 +287,15 @@ impl Connection {
     }
 
     /// Handles data from the current transport that is not a valid packet.
-    pub fn handle_parse_error(&mut self, _error: ParseError) {
-        self.close(CloseReason::ParseError);
+    pub fn handle_parse_error(&mut self, error: ParseError) {
+        self.close_because(CloseCause::InvalidPacket(error));
     }
 
     /// Handles the start of a GET request.
     pub fn handle_poll(&mut self) -> Result<(), Overlap> {
         let TransportState::Polling(polling) = &mut self.transport else { return Err(Overlap) };
         if std::mem::replace(&mut polling.has_poll, true) {
-            self.close(CloseReason::TransportError);
+            self.close_because(CloseCause::OverlappingPolls);
             return Err(Overlap);
         }
         if let Some(upgrade) = &mut polling.upgrade {
@@ -318,7 +319,7 @@ impl Connection {
     pub fn handle_post(&mut self) -> Result<(), Overlap> {
         let TransportState::Polling(polling) = &mut self.transport else { return Err(Overlap) };
         if std::mem::replace(&mut polling.has_post, true) {
-            self.close(CloseReason::TransportError);
+            self.close_because(CloseCause::OverlappingPosts);
             return Err(Overlap);
         }
         Ok(())
@@ -370,7 +371,7 @@ impl Connection {
                         *pong_by = now + self.config.ping_timeout
                     }
                     State::AwaitingPing { .. } => self.state = self.awaiting_ping(now),
-                    State::Idle { .. } | State::Paused { .. } | State::Closed => {}
+                    State::Idle { .. } | State::Paused { .. } | State::Closed(_) => {}
                 }
             }
             _ => self.handle_probe_lost(),
@@ -389,10 +390,27 @@ impl Connection {
 
     /// Closes the connection. Only the first call has an effect, so the first reason counts.
     pub fn close(&mut self, reason: CloseReason) {
-        if matches!(self.state, State::Closed) {
+        self.close_once(reason, None);
+    }
+
+    /// Like [`close`](Self::close), and remembers the cause.
+    pub(crate) fn close_because(&mut self, cause: CloseCause) {
+        self.close_once(cause.reason(), Some(cause));
+    }
+
+    /// `None` while the connection is open, and if it was closed with a reason only.
+    pub(crate) fn close_cause(&self) -> Option<CloseCause> {
+        match self.state {
+            State::Closed(cause) => cause,
+            _ => None,
+        }
+    }
+
+    fn close_once(&mut self, reason: CloseReason, cause: Option<CloseCause>) {
+        if matches!(self.state, State::Closed(_)) {
             return;
         }
-        self.state = State::Closed;
+        self.state = State::Closed(cause);
         self.handle_probe_lost();
         self.outputs.push_back(Output::Close(reason));
     }

@@ -17,6 +17,7 @@ mod proxies;
 mod sid;
 pub mod v3;
 
+pub(crate) use close_reason::CloseCause;
 pub use close_reason::CloseReason;
 pub use config::{EngineConfig, InvalidSetting};
 pub use connection::{Connection, Output, Overlap, UpgradeRefused};

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::MissedTickBehavior;
-use tracing::warn;
+use tracing::{debug, warn};
 
-use crate::adapter::{Encoded, Outbox};
+use crate::adapter::Encoded;
 
 use super::connection::connection_registry::Connections;
 use super::http::listener::Transport;
@@ -30,7 +30,7 @@ impl Transport {
             if clients > 0 {
                 warn!(
                     clients,
-                    max_bytes, "too much waits for all clients: disconnected the slowest"
+                    max_bytes, "outbox.max_total_bytes exceeded, disconnected the slowest clients"
                 );
             }
         }
@@ -43,14 +43,19 @@ impl Transport {
 /// A broadcast counts in each recipient's outbox, so this may free less memory than `excess`. The
 /// next check then disconnects more clients.
 fn disconnect_fullest(connections: &Connections, excess: usize) -> usize {
-    let waiting = |outbox: Arc<Outbox>| Some((outbox.size().bytes, outbox)).filter(|it| it.0 > 0);
-    let mut outboxes: Vec<_> = connections.outboxes().into_iter().filter_map(waiting).collect();
-    outboxes.sort_unstable_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
+    let mut outboxes: Vec<_> = connections
+        .outboxes_with_sids()
+        .into_iter()
+        .map(|(sid, outbox)| (outbox.size().bytes, sid, outbox))
+        .filter(|(bytes, ..)| *bytes > 0)
+        .collect();
+    outboxes.sort_unstable_by_key(|(bytes, ..)| std::cmp::Reverse(*bytes));
     let (mut clients, mut freed) = (0, 0);
-    for (bytes, outbox) in outboxes {
+    for (bytes, sid, outbox) in outboxes {
         if freed > excess {
             break;
         }
+        debug!(%sid, bytes, "outbox.max_total_bytes exceeded, disconnecting this client");
         outbox.give_up();
         clients += 1;
         freed += bytes;
@@ -63,7 +68,7 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     use super::*;
-    use crate::adapter::OutboxLimits;
+    use crate::adapter::{Outbox, OutboxLimits};
     use crate::engineio::{CloseReason, Sid};
     use crate::transport::connection::connection_registry::Handle;
     use crate::transport::shutdown::ShutdownPhases;
@@ -90,7 +95,7 @@ mod tests {
             outboxes.each_ref().map(|outbox| outbox.closing()),
             [None, slow, None, slow, None]
         );
-        assert_eq!(outboxes[1].size().bytes, 0, "what waited for it is dropped");
+        assert_eq!(outboxes[1].size().bytes, 0, "its queued packets are dropped");
     }
 
     #[test]

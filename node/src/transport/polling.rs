@@ -12,13 +12,12 @@ use http_body_util::{BodyExt, Full};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use crate::adapter::Encoded;
-use crate::engineio::v3::{self, Form, Piece};
-use crate::engineio::{Encoding, EngineConfig, Revision, payload};
-use crate::metrics;
-
 use super::http::body::RequestBody;
 use super::websocket::WebSocket;
+use crate::adapter::Encoded;
+use crate::engineio::v3::{Form, Piece};
+use crate::engineio::{CloseCause, Encoding, EngineConfig, Revision, payload, v3};
+use crate::metrics;
 
 /// A message from the task of an HTTP request to the connection's task.
 pub(crate) enum Command {
@@ -42,7 +41,7 @@ pub(crate) type ProbeSender = oneshot::Sender<OpenedWebSocket>;
 pub(crate) type OpenedWebSocket = (Box<WebSocket>, Bytes);
 
 pub(crate) struct Post {
-    pub(crate) body: oneshot::Receiver<Bytes>,
+    pub(crate) body: oneshot::Receiver<Result<Bytes, CloseCause>>,
     pub(crate) answer: oneshot::Sender<PostAnswer>,
 }
 
@@ -92,8 +91,8 @@ pub(crate) struct Polling {
 /// An event on the requests of a polling connection.
 pub(crate) enum PollingEvent {
     Command(Command),
-    /// The body of the open POST, or `None` if it was refused or its client went away.
-    PostBody(Option<Bytes>),
+    /// The body of the open POST, or why there is none.
+    PostBody(Result<Bytes, CloseCause>),
     PollAborted,
     /// The announced WebSocket has come, with the bytes that its client has already sent. `None` if
     /// the client went away.
@@ -140,7 +139,9 @@ impl Polling {
             && let Some(post) = &mut self.post
             && let Poll::Ready(body) = Pin::new(&mut post.body).poll(context)
         {
-            return Poll::Ready(PollingEvent::PostBody(body.ok()));
+            return Poll::Ready(PollingEvent::PostBody(
+                body.unwrap_or(Err(CloseCause::PostAborted)),
+            ));
         }
         if let Some(poll) = &mut self.poll {
             ready!(poll.poll_closed(context));
@@ -306,28 +307,14 @@ pub(crate) async fn post(
     let (body_sender, body_receiver) = oneshot::channel();
     let (answer, answered) = oneshot::channel();
     commands.send(Command::Post(Post { body: body_receiver, answer })).await.ok()?;
-    // In revision 4, binary data is sent as base64 text (Engine.IO v4, "Payload"). The sender is
-    // dropped here and below, which tells the connection that no body will come.
-    let is_bytes = headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind == OCTET_STREAM);
-    if is_bytes && revision == Revision::V4 {
-        metrics::PROTOCOL_ERRORS.packet.add(1);
-        return Some(empty(StatusCode::BAD_REQUEST));
-    }
-    // A slower client would miss its heartbeat anyway.
-    let timeout = config.ping_interval + config.ping_timeout;
-    match tokio::time::timeout(timeout, read_body(headers, body, config.max_payload_bytes)).await {
-        Ok(Ok(body)) => {
+    match receive_body(headers, body, revision, config).await {
+        Ok(body) => {
             metrics::RECEIVED_BYTES.add(body.len() as u64);
-            let _ = body_sender.send(body);
+            let _ = body_sender.send(Ok(body));
         }
-        Ok(Err(BodyError::TooLong)) => {
-            metrics::PROTOCOL_ERRORS.too_long.add(1);
-            return Some(empty(StatusCode::PAYLOAD_TOO_LARGE));
-        }
-        Ok(Err(BodyError::Lost)) => return Some(empty(StatusCode::BAD_REQUEST)),
-        Err(_elapsed) => {
-            metrics::PROTOCOL_ERRORS.slow_request.add(1);
-            return Some(empty(StatusCode::REQUEST_TIMEOUT));
+        Err((status, cause)) => {
+            let _ = body_sender.send(Err(cause));
+            return Some(empty(status));
         }
     }
     Some(match answered.await.ok()? {
@@ -336,7 +323,38 @@ pub(crate) async fn post(
     })
 }
 
-/// The official server's response. With other content types, some browsers offer a download.
+/// Reads the body of a POST within the limits. An error has the status of the response, and ends
+/// the connection.
+async fn receive_body(
+    headers: &HeaderMap,
+    body: RequestBody,
+    revision: Revision,
+    config: &EngineConfig,
+) -> Result<Bytes, (StatusCode, CloseCause)> {
+    // In revision 4, binary data is sent as base64 text (Engine.IO v4, "Payload").
+    let is_bytes = headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind == OCTET_STREAM);
+    if is_bytes && revision == Revision::V4 {
+        metrics::PROTOCOL_ERRORS.packet.add(1);
+        return Err((StatusCode::BAD_REQUEST, CloseCause::BinaryPost));
+    }
+    // A slower client would miss its heartbeat anyway.
+    let timeout = config.ping_interval + config.ping_timeout;
+    match tokio::time::timeout(timeout, read_body(headers, body, config.max_payload_bytes)).await {
+        Ok(Ok(body)) => Ok(body),
+        Ok(Err(BodyError::TooLong)) => {
+            metrics::PROTOCOL_ERRORS.too_long.add(1);
+            Err((StatusCode::PAYLOAD_TOO_LARGE, CloseCause::PostTooLong))
+        }
+        Ok(Err(BodyError::Lost)) => Err((StatusCode::BAD_REQUEST, CloseCause::PostAborted)),
+        Err(_elapsed) => {
+            metrics::PROTOCOL_ERRORS.slow_request.add(1);
+            Err((StatusCode::REQUEST_TIMEOUT, CloseCause::PostTooSlow))
+        }
+    }
+}
+
+/// The official server's response to a POST. With other content types, some browsers offer a
+/// download.
 fn taken() -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::from("ok"));
     response.headers_mut().insert(header::CONTENT_TYPE, TEXT_HTML);

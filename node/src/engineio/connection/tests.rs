@@ -377,3 +377,12 @@ fn paused_client_gets_heartbeats_and_times_out_only_after_the_pause() {
         assert_eq!(last, Some(Output::Close(CloseReason::PingTimeout)));
     }
 }
+
+#[test]
+fn first_close_cause_is_kept() {
+    let (mut connection, _) = connection(TransportKind::Polling);
+    assert_eq!(connection.close_cause(), None);
+    connection.handle_parse_error(ParseError::Empty);
+    connection.close_because(CloseCause::PollAborted);
+    assert_eq!(connection.close_cause(), Some(CloseCause::InvalidPacket(ParseError::Empty)));
+}

@@ -81,6 +81,14 @@ impl Connections {
         self.shards.iter().flat_map(outboxes).collect()
     }
 
+    /// The outboxes of all connections, each with its sid.
+    pub(in crate::transport) fn outboxes_with_sids(&self) -> Vec<(Sid, Arc<Outbox>)> {
+        let outboxes = |shard| -> Vec<_> {
+            lock(shard).iter().map(|(sid, handle)| (*sid, Arc::clone(&handle.outbox))).collect()
+        };
+        self.shards.iter().flat_map(outboxes).collect()
+    }
+
     /// The number of connections that use polling.
     pub(crate) fn polling_count(&self) -> usize {
         let count = |shard| lock(shard).values().filter(|handle| handle.commands.is_some()).count();

@@ -128,8 +128,16 @@ impl ConnectionTask {
         self.ending.get_or_insert(ending);
     }
 
+    fn log_close(&self, reason: CloseReason) {
+        // A close through the outbox may have come first, for another reason.
+        let cause = self.core.close_cause().filter(|cause| cause.reason() == reason);
+        let cause = cause.map(tracing::field::display);
+        debug!(sid = %self.registration.sid(), %reason, cause, "connection closed");
+    }
+
+    /// The last step of every connection.
     pub(super) async fn end(mut self: Box<Self>, ending: Ending) {
-        debug!(sid = %self.registration.sid(), reason = %ending.reason, "connection closed");
+        self.log_close(ending.reason);
         metrics::connection_closed(ending.reason.as_str());
         // From now on the outbox drops all packets, because nobody can receive them.
         self.outbox.close(ending.reason);

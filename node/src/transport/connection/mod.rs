@@ -23,7 +23,9 @@ use super::client_handler::Client;
 use super::polling::{Polling, PollingEvent};
 use super::websocket::{Received, WebSocket, encoded};
 use crate::adapter::Outbox;
-use crate::engineio::{CloseReason, Connection, EngineConfig, Output, Packet, TransportKind};
+use crate::engineio::{
+    CloseCause, CloseReason, Connection, EngineConfig, Output, Packet, TransportKind,
+};
 use crate::fairness::yield_to_ready;
 use connection_registry::Registration;
 use ending::Ending;
@@ -248,7 +250,7 @@ impl ConnectionTask {
             self.call_client(|client| client.handle_deadline(now));
         }
         if self.progress_by.is_some_and(|progress_by| progress_by <= now) {
-            self.core.close(CloseReason::PingTimeout);
+            self.core.close_because(CloseCause::WriteStalled);
         }
         if self.pause.deadline().is_some_and(|end| end <= now) {
             self.handle_outbox();
@@ -348,8 +350,8 @@ impl ConnectionTask {
             self.mark_writable(true);
         }
         if let Err(error) = result {
-            debug!(sid = %self.registration.sid(), %error, "stream failed");
-            self.core.close(CloseReason::TransportError);
+            debug!(sid = %self.registration.sid(), %error, "websocket write failed");
+            self.core.close_because(CloseCause::WriteFailed(error.kind()));
         }
     }
 
@@ -371,7 +373,7 @@ impl ConnectionTask {
             Ok(deadline) => self.client_deadline = deadline,
             Err(_panic) => {
                 error!(sid = %self.registration.sid(), "the layer above a connection panicked");
-                self.core.close(CloseReason::ForcedServerClose);
+                self.core.close_because(CloseCause::HandlerPanicked);
             }
         }
     }

@@ -8,15 +8,14 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::debug;
 
+use super::{ActiveTransport, ConnectionTask};
 use crate::adapter::Encoded;
-use crate::engineio::{CloseReason, Packet, TransportKind};
+use crate::engineio::{CloseCause, CloseReason, Packet, TransportKind};
 use crate::metrics;
-
-use super::super::polling::{
+use crate::transport::polling::{
     Command, PollAnswer, Polling, PollingEvent, Post, PostAnswer, ProbeSender,
 };
-use super::super::websocket::{WebSocket, encoded};
-use super::{ActiveTransport, ConnectionTask};
+use crate::transport::websocket::{WebSocket, encoded};
 
 impl ConnectionTask {
     pub(super) fn handle_requests(&mut self, event: PollingEvent) {
@@ -39,7 +38,7 @@ impl ConnectionTask {
             PollingEvent::NewProbe(None) => self.core.handle_probe_lost(),
             PollingEvent::Command(Command::EndPoll) => self.handle_end_poll(),
             PollingEvent::PostBody(body) => self.handle_post_body(body),
-            PollingEvent::PollAborted => self.core.close(CloseReason::TransportError),
+            PollingEvent::PollAborted => self.core.close_because(CloseCause::PollAborted),
         }
     }
 
@@ -75,11 +74,11 @@ impl ConnectionTask {
         self.polling().open_post(post);
     }
 
-    fn handle_post_body(&mut self, body: Option<Bytes>) {
+    fn handle_post_body(&mut self, body: Result<Bytes, CloseCause>) {
         let answer = match body {
-            Some(body) => self.handle_payload(&body),
-            None => {
-                self.core.close(CloseReason::TransportError);
+            Ok(body) => self.handle_payload(&body),
+            Err(cause) => {
+                self.core.close_because(cause);
                 PostAnswer::Refused
             }
         };

@@ -8,7 +8,7 @@ use tracing::debug;
 
 use super::ending::Ending;
 use super::{ActiveTransport, ConnectionTask};
-use crate::engineio::CloseReason;
+use crate::engineio::CloseCause;
 use crate::metrics;
 use crate::transport::websocket::Received;
 use crate::transport::websocket::frames::{Frame, FrameError};
@@ -73,14 +73,15 @@ impl ConnectionTask {
 
     fn handle_frame_error(&mut self, error: FrameError) {
         debug!(sid = %self.registration.sid(), %error, "client broke the websocket protocol");
-        match error {
-            FrameError::TooLong => metrics::PROTOCOL_ERRORS.too_long.add(1),
-            FrameError::Protocol(_) | FrameError::Utf8 => metrics::PROTOCOL_ERRORS.frame.add(1),
-        }
+        let errors = &metrics::PROTOCOL_ERRORS;
+        let (counter, cause) = match error {
+            FrameError::TooLong => (&errors.too_long, CloseCause::MessageTooLong),
+            FrameError::Protocol(_) | FrameError::Utf8 => (&errors.frame, CloseCause::InvalidFrame),
+        };
+        counter.add(1);
         let code = Some(error.close_code());
         if self.is_websocket() {
-            let reason = CloseReason::TransportError;
-            self.end_with(Ending { reason, is_orderly: false, code });
+            self.close_with_code(cause, code);
         } else {
             self.core.handle_probe_lost();
         }
@@ -89,24 +90,30 @@ impl ConnectionTask {
     fn handle_close_frame(&mut self, code: Option<CloseCode>) {
         if let ActiveTransport::WebSocket(websocket) = &mut self.transport {
             websocket.mark_client_closed();
-            let reason = CloseReason::TransportClose;
-            self.end_with(Ending { reason, is_orderly: false, code });
+            self.close_with_code(CloseCause::ClientClosed, code);
         } else {
             self.core.handle_probe_lost();
         }
     }
 
+    /// Ends the connection, with `code` in the close frame.
+    fn close_with_code(&mut self, cause: CloseCause, code: Option<CloseCode>) {
+        self.end_with(Ending { reason: cause.reason(), is_orderly: false, code });
+        self.core.close_because(cause);
+    }
+
     /// The stream has ended or failed. Applications see no difference, as with the official server.
     pub(super) fn handle_stream_lost(&mut self, error: Option<&io::Error>) {
         if let Some(error) = error {
-            debug!(sid = %self.registration.sid(), %error, "stream failed");
+            debug!(sid = %self.registration.sid(), %error, "websocket read failed");
         }
         if let ActiveTransport::WebSocket(websocket) = &mut self.transport {
             match error {
                 Some(_) => websocket.mark_client_gone(),
                 None => websocket.mark_client_closed(),
             }
-            self.core.close(CloseReason::TransportClose);
+            let failure = error.map(|error| CloseCause::ReadFailed(error.kind()));
+            self.core.close_because(failure.unwrap_or(CloseCause::StreamEnded));
         } else {
             self.core.handle_probe_lost();
         }

@@ -256,6 +256,7 @@ impl Transport {
             // If the command queue is full, the connection answers its polls anyway.
             let _ = commands.try_send(Command::EndPoll);
         } else {
+            debug!(%sid, "the node that relays this websocket is stopping");
             let ending = async move { end_relayed(&outbox).await };
             self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(ending));
         }
