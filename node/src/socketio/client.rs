@@ -532,7 +532,7 @@ impl Client {
             early.unanswered_bytes += bytes;
             let is_full = early.unanswered > usize::from(self.limits.max_early_packets);
             if is_full || early.unanswered_bytes > self.limits.max_early_bytes as usize {
-                return Err(ProtocolError::NotConnected);
+                return Err(ProtocolError::TooManyEarlyEvents);
             }
         }
         let event = Output::Event { namespace: namespace.clone(), id, payload };

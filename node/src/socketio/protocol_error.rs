@@ -32,11 +32,10 @@ pub enum ProtocolError {
     UnexpectedText,
     #[error("attachment without a packet")]
     UnexpectedBinary,
-    /// A second CONNECT to a namespace.
-    #[error("already connected")]
+    #[error("second CONNECT to a namespace")]
     AlreadyConnected,
     /// A packet for a namespace to which the client is not connected (yet).
-    #[error("not connected")]
+    #[error("packet for a namespace that the client is not connected to")]
     NotConnected,
     /// Only servers send CONNECT_ERROR.
     #[error("unexpected connect error")]
@@ -44,11 +43,12 @@ pub enum ProtocolError {
     /// Only the CONNECT is refused, and the connection stays open.
     #[error("too many namespaces")]
     TooManyNamespaces,
-    /// The client sent too many events before the cluster knew its socket.
-    #[error("too many early events")]
+    /// The events that wait for the answer to a CONNECT, or for the commit of the socket, exceed
+    /// the [`Limits`](super::Limits).
+    #[error("too many events or bytes before the namespace accepted the client")]
     TooManyEarlyEvents,
     /// The client did not connect to any namespace in time.
-    #[error("connect timeout")]
+    #[error("not connected to any namespace within socketio.connect_timeout")]
     ConnectTimeout,
 }
 

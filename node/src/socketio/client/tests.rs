@@ -131,9 +131,9 @@ fn events_before_an_answer_are_bounded() {
     let mut client = connecting();
     assert_eq!(text(&mut client, r#"2["a"]"#), None);
     assert_eq!(text(&mut client, r#"2["b"]"#), None);
-    assert_eq!(text(&mut client, r#"2["c"]"#), closed(ProtocolError::NotConnected));
+    assert_eq!(text(&mut client, r#"2["c"]"#), closed(ProtocolError::TooManyEarlyEvents));
     let long = r#"2["0123456789 0123456789"]"#;
-    assert_eq!(text(&mut connecting(), long), closed(ProtocolError::NotConnected));
+    assert_eq!(text(&mut connecting(), long), closed(ProtocolError::TooManyEarlyEvents));
 }
 
 #[test]
