@@ -1,4 +1,5 @@
-//! Carries packets between clients and the layer above, over HTTP long-polling and WebSockets.
+//! Carries packets between clients and their [`ConnectionHandler`]s, over HTTP long-polling and
+//! WebSockets.
 //!
 //! `http/listener.rs` accepts streams on the node's own port. `embedding/layer.rs` gets requests
 //! from the HTTP server of an application. Both pass each request to `http/routes.rs`, which finds
@@ -13,8 +14,8 @@
 //!
 //! An upgraded stream is taken out of HTTP (`websocket::into_stream`).
 
-mod client_handler;
 mod connection;
+mod connection_handler;
 pub(crate) mod embedding;
 mod http;
 mod outboxes;
@@ -23,7 +24,7 @@ mod relay;
 mod shutdown;
 mod websocket;
 
-pub use client_handler::{Accept, Admitted, Client, Denied, Handshake, Refusal};
+pub use connection_handler::{Accept, Admitted, ConnectionHandler, Denied, Handshake, Refusal};
 pub use embedding::engine_hooks::{
     ConnectionError, Engine, ErrorContext, Exchange, Forbidden, Halt,
 };
@@ -34,3 +35,7 @@ pub(crate) use http::cookie::{cookie_pairs, decode_cookie, write_cookie};
 pub use http::listener::Transport;
 pub use http::stream::idle_timer::KEEP_ALIVE;
 pub use shutdown::pacing::Pace;
+
+/// The name in version 0.1.0.
+#[doc(hidden)]
+pub use connection_handler::ConnectionHandler as Client;

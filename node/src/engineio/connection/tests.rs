@@ -113,7 +113,7 @@ fn each_ping_may_be_extended_anew() {
 }
 
 #[test]
-fn messages_reach_the_layer_above_in_order() {
+fn messages_are_output_in_order() {
     let (mut connection, now) = connection(TransportKind::WebSocket);
     connection.handle_packet(text("a"), now);
     connection.handle_packet(Packet::from_binary(b"b"), now);

@@ -31,7 +31,7 @@ impl ConnectionTask {
     pub(super) fn may_end(&self) -> bool {
         self.outbox.is_asked_to_end()
             && self.outbox.is_all_answered()
-            && !self.client.holds_messages()
+            && !self.handler.holds_messages()
             && self.pause.deadline().is_none()
             && match &self.transport {
                 ActiveTransport::Polling(polling) => !polling.has_post() && polling.probe.is_none(),
@@ -52,7 +52,7 @@ impl ConnectionTask {
         self.ending = None;
         match &self.transport {
             ActiveTransport::Polling(_) => self.await_last_poll().await,
-            ActiveTransport::WebSocket(_) if self.client.may_come_back() => {}
+            ActiveTransport::WebSocket(_) if self.handler.may_come_back() => {}
             ActiveTransport::WebSocket(_) => self.close_and_drain().await,
         }
     }

@@ -1,5 +1,5 @@
-//! Closes the transport of a connection that has ended. The layer above is dropped by then, and the
-//! outbox accepts no more packets.
+//! Ends a connection. `ConnectionTask::end` logs and counts the reason, closes the outbox and tells
+//! the handler. Then `end_websocket` or `end_polling` closes the transport.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -146,9 +146,9 @@ impl ConnectionTask {
             self.drain_input().await;
         }
         self.core.close(ending.reason);
-        self.call_client(|client| client.handle_close(ending.reason));
-        let Self { transport, outbox, registration, client, .. } = *self;
-        drop(client);
+        self.call_handler(|handler| handler.handle_close(ending.reason));
+        let Self { transport, outbox, registration, handler, .. } = *self;
+        drop(handler);
         let phases = registration.phases();
         match transport {
             ActiveTransport::Polling(mut polling) if is_asked => {

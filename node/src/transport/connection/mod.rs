@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, error};
 
-use super::client_handler::Client;
+use super::connection_handler::ConnectionHandler;
 use super::polling::{Polling, PollingEvent};
 use super::websocket::{Received, WebSocket, encoded};
 use crate::adapter::Outbox;
@@ -40,14 +40,14 @@ mod requests;
 mod timer;
 pub(super) mod websocket_input;
 
-/// One connection: its protocol core, the layer above, and the transport below.
+/// One connection: its protocol core, its handler and its transport.
 ///
 /// Other tasks only use the outbox, or send the command of an HTTP request. An idle connection has
 /// no buffer and, once it is a WebSocket, no channel.
 pub(crate) struct ConnectionTask {
     core: Connection,
-    client: Box<dyn Client>,
-    client_deadline: Option<Instant>,
+    handler: Box<dyn ConnectionHandler>,
+    handler_deadline: Option<Instant>,
     outbox: Arc<Outbox>,
     transport: ActiveTransport,
     timer: Timer,
@@ -97,7 +97,7 @@ enum Wake {
 impl ConnectionTask {
     pub(crate) fn new(
         transport: ActiveTransport,
-        client: Box<dyn Client>,
+        handler: Box<dyn ConnectionHandler>,
         outbox: Arc<Outbox>,
         registration: Registration,
         config: Arc<EngineConfig>,
@@ -111,8 +111,8 @@ impl ConnectionTask {
         Self {
             timer: Timer::new(core.deadline().expect("a new connection has a ping ahead")),
             core,
-            client_deadline: client.deadline(),
-            client,
+            handler_deadline: handler.deadline(),
+            handler,
             outbox,
             transport,
             progress_by: None,
@@ -166,7 +166,7 @@ impl ConnectionTask {
 
     async fn wake(&mut self) -> Wake {
         let deadlines =
-            [self.core.deadline(), self.client_deadline, self.progress_by, self.pause.deadline()];
+            [self.core.deadline(), self.handler_deadline, self.progress_by, self.pause.deadline()];
         let deadline = deadlines.into_iter().flatten().min();
         let deadline = deadline.expect("an open connection has a heartbeat");
         poll_fn(|context| match self.poll_wake(context, deadline) {
@@ -228,7 +228,7 @@ impl ConnectionTask {
         }
     }
 
-    /// Tells the core when the layer above has paused or resumed reading.
+    /// Tells the core when the handler has paused or resumed reading.
     fn follow_input_pause(&mut self) {
         let is_paused = self.outbox.is_input_paused();
         if is_paused != self.core.is_paused() {
@@ -246,8 +246,8 @@ impl ConnectionTask {
 
     fn handle_deadline(&mut self, now: Instant) {
         self.core.handle_deadline(now);
-        if self.client_deadline.is_some_and(|deadline| deadline <= now) {
-            self.call_client(|client| client.handle_deadline(now));
+        if self.handler_deadline.is_some_and(|deadline| deadline <= now) {
+            self.call_handler(|handler| handler.handle_deadline(now));
         }
         if self.progress_by.is_some_and(|progress_by| progress_by <= now) {
             self.core.close_because(CloseCause::WriteStalled);
@@ -263,14 +263,14 @@ impl ConnectionTask {
             return;
         }
         let is_websocket = self.is_websocket();
-        // On a WebSocket, the answer to a CONNECT is written before the layer above sends the
+        // On a WebSocket, the answer to a CONNECT is written before the handler sends the
         // packets that follow it. A poll gets both together, because a second poll would be
         // expensive.
         if is_websocket {
             self.write();
         }
         let mut was_accepted = false;
-        self.call_client(|client| was_accepted = client.handle_wake());
+        self.call_handler(|handler| was_accepted = handler.handle_wake());
         if was_accepted && is_websocket {
             self.pause = Pause::after(now);
         }
@@ -294,9 +294,9 @@ impl ConnectionTask {
         while let Some(output) = self.core.poll_output() {
             match output {
                 Output::Message(message) => {
-                    self.call_client(|client| client.handle_message(message));
+                    self.call_handler(|handler| handler.handle_message(message));
                 }
-                Output::Heartbeat => self.call_client(|client| client.handle_heartbeat()),
+                Output::Heartbeat => self.call_handler(|handler| handler.handle_heartbeat()),
                 Output::Send(Packet::Noop) => self.end_poll(),
                 Output::Send(packet) => self.send(&packet),
                 Output::SendProbe(packet) => self.send_probe(&packet),
@@ -362,17 +362,17 @@ impl ConnectionTask {
         }
     }
 
-    /// Calls the layer above. If it panics, only this connection ends.
-    fn call_client(&mut self, call: impl FnOnce(&mut dyn Client)) {
-        let client = &mut *self.client;
+    /// Calls the handler. If it panics, only this connection ends.
+    fn call_handler(&mut self, call: impl FnOnce(&mut dyn ConnectionHandler)) {
+        let handler = &mut *self.handler;
         let result = catch_unwind(AssertUnwindSafe(|| {
-            call(client);
-            client.deadline()
+            call(handler);
+            handler.deadline()
         }));
         match result {
-            Ok(deadline) => self.client_deadline = deadline,
+            Ok(deadline) => self.handler_deadline = deadline,
             Err(_panic) => {
-                error!(sid = %self.registration.sid(), "the layer above a connection panicked");
+                error!(sid = %self.registration.sid(), "connection handler panicked");
                 self.core.close_because(CloseCause::HandlerPanicked);
             }
         }
@@ -383,7 +383,7 @@ impl ConnectionTask {
 mod tests {
     use super::*;
 
-    /// An idle connection needs this much memory, in addition to that of the layer above and of the
+    /// An idle connection needs this much memory, in addition to that of the handler and of the
     /// system.
     #[test]
     fn idle_connection_is_small() {

@@ -203,7 +203,7 @@ impl ConnectionTask {
         self.transport = ActiveTransport::WebSocket(*websocket);
         self.registration.stop_polling();
         self.outbox.mark_transport(TransportKind::WebSocket);
-        self.call_client(|client| client.handle_upgrade(TransportKind::WebSocket));
+        self.call_handler(|handler| handler.handle_upgrade(TransportKind::WebSocket));
         self.write_frames();
     }
 }

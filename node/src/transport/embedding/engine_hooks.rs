@@ -13,8 +13,8 @@ use http::{Extensions, HeaderMap, HeaderValue, Request, Response, header};
 
 use crate::engineio::RequestError;
 
-use crate::transport::client_handler::Handshake;
 use crate::transport::connection::connection_registry::Connections;
+use crate::transport::connection_handler::Handshake;
 use crate::transport::http::cors::AllowOrigin;
 
 /// Registers the hooks of a node. A hook can be registered at any time, and applies to later

@@ -25,10 +25,10 @@ use super::answer::{RejectedRequest, RequestInfo, add_headers};
 use super::body::RequestBody;
 use super::cookie::{header_text, set_cookie};
 use super::listener::Transport;
-use crate::transport::client_handler::{Client, Denied, Handshake, Refusal};
 use crate::transport::connection;
 use crate::transport::connection::ConnectionTask;
 use crate::transport::connection::connection_registry::{Handle, Registration};
+use crate::transport::connection_handler::{ConnectionHandler, Denied, Handshake, Refusal};
 use crate::transport::embedding::engine_hooks::{Forbidden, Halt, Hooks, head};
 use crate::transport::embedding::layer::Secure;
 use crate::transport::polling;
@@ -148,7 +148,7 @@ impl Transport {
         }
     }
 
-    /// Opens a connection, if the layer above accepts it.
+    /// Opens a connection, if the limits and the application allow it.
     async fn open(
         self: Arc<Self>,
         mut request: Request<RequestBody>,
@@ -198,14 +198,14 @@ impl Transport {
     ) -> Response<Full<Bytes>> {
         let sid = self.new_sid();
         let handshake = Arc::new(self.handshake(sid, &mut request, address));
-        let Some((client, outbox)) = self.accept(handshake, encoding) else {
+        let Some((handler, outbox)) = self.accept(handshake, encoding) else {
             return empty(StatusCode::INTERNAL_SERVER_ERROR);
         };
         let (commands, receiver) = mpsc::channel(polling::COMMANDS);
         let registration = self.register(sid, &outbox, Some(commands));
         let transport =
             connection::ActiveTransport::Polling(Box::new(Polling::new(receiver, encoding)));
-        self.run(transport, client, outbox, registration, Bytes::new());
+        self.run(transport, handler, outbox, registration, Bytes::new());
         let open = open_packet(sid, TransportKind::Polling, &self.config);
         metrics::PACKETS_SENT.add(1);
         let mut response = polling::packets_response(polling::open_body(open, encoding));
@@ -242,14 +242,14 @@ impl Transport {
         mut websocket: WebSocket,
         read_ahead: Bytes,
     ) {
-        let Some((client, outbox)) = self.accept(handshake, websocket.encoding()) else {
+        let Some((handler, outbox)) = self.accept(handshake, websocket.encoding()) else {
             return websocket.abort();
         };
         let open = open_packet(sid, TransportKind::WebSocket, &self.config);
         websocket.writer.pending.push_back(Encoded::engine_text(&open));
         let registration = self.register(sid, &outbox, None);
         let transport = connection::ActiveTransport::WebSocket(websocket);
-        self.run(transport, client, outbox, registration, read_ahead);
+        self.run(transport, handler, outbox, registration, read_ahead);
     }
 
     /// Serves a request of an existing connection.
@@ -356,23 +356,23 @@ impl Transport {
         Sid::new(self.node, bytes)
     }
 
-    /// Asks the layer above for a client. Returns `None` if that panicked, which ends only this
-    /// connection.
+    /// Creates the handler and the outbox of a connection. Returns `None` if that panicked, which
+    /// ends only this connection.
     fn accept(
         &self,
         handshake: Arc<Handshake>,
         encoding: Encoding,
-    ) -> Option<(Box<dyn Client>, Arc<Outbox>)> {
+    ) -> Option<(Box<dyn ConnectionHandler>, Arc<Outbox>)> {
         let outbox = Arc::new(Outbox::for_revision(encoding.revision(), self.limits));
         let accept = || {
-            let client = self.accept.accept(Arc::clone(&handshake), Arc::clone(&outbox));
+            let handler = self.accept.accept(Arc::clone(&handshake), Arc::clone(&outbox));
             self.engine.hooks().call_connection_hooks(&handshake);
-            client
+            handler
         };
         match catch_unwind(AssertUnwindSafe(accept)) {
-            Ok(client) => Some((client, outbox)),
+            Ok(handler) => Some((handler, outbox)),
             Err(_panic) => {
-                error!(sid = %handshake.sid, "the layer above panicked at a new connection");
+                error!(sid = %handshake.sid, "application panicked while accepting a connection");
                 None
             }
         }
@@ -398,14 +398,14 @@ impl Transport {
     fn run(
         &self,
         transport: connection::ActiveTransport,
-        client: Box<dyn Client>,
+        handler: Box<dyn ConnectionHandler>,
         outbox: Arc<Outbox>,
         registration: Registration,
         read_ahead: Bytes,
     ) {
         let config = Arc::clone(&self.config);
         let tasks = self.tasks.clone();
-        let task = ConnectionTask::new(transport, client, outbox, registration, config, tasks);
+        let task = ConnectionTask::new(transport, handler, outbox, registration, config, tasks);
         self.tasks.spawn(Box::new(task).run(read_ahead));
     }
 

@@ -1,4 +1,5 @@
-//! The interface between the transport and the layer above it, which handles the packets.
+//! The interface between the transport and the code that handles messages. `server/connection/`
+//! implements it for Socket.IO.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,14 +15,15 @@ use crate::engineio::{CloseReason, Message, TransportKind};
 
 use super::embedding::engine_hooks::{Engine, Forbidden};
 
-/// The layer above, for one connection. The connection's task owns it, and makes one call at a
-/// time. To send packets or to close the connection, the layer above uses the outbox.
-pub trait Client: Send + 'static {
+/// Handles the messages of one connection. The connection's task owns it, and makes one call at a
+/// time. To send packets or to close the connection, the handler uses the outbox.
+pub trait ConnectionHandler: Send + 'static {
     fn handle_message(&mut self, message: Message);
-    /// The outbox has woken the connection, because something may have happened that the client
-    /// waits for. A WebSocket gets the queued packets before this call, a poll after it. Returns
-    /// true if the client was accepted into a namespace: the transport then sends nothing more on a
-    /// WebSocket for a moment.
+    /// Called when the outbox has woken the task: it has packets, a nudge or a reason to close. A
+    /// WebSocket gets the queued packets before this call, a poll after it.
+    ///
+    /// Returns true if a namespace has accepted the client. On a WebSocket, the transport then
+    /// delays the next packets (`connection/post_connect_delay.rs`).
     fn handle_wake(&mut self) -> bool;
     fn handle_deadline(&mut self, now: Instant);
     /// When the task must call [`handle_deadline`](Self::handle_deadline). The task asks again
@@ -32,7 +34,7 @@ pub trait Client: Send + 'static {
     /// The connection has changed to another transport.
     fn handle_upgrade(&mut self, _transport: TransportKind) {}
     /// Whether a message of the client is not handled yet, because it waits until the cluster has
-    /// agreed on a change.
+    /// committed a change.
     fn holds_messages(&self) -> bool {
         false
     }
@@ -44,13 +46,13 @@ pub trait Client: Send + 'static {
     fn handle_close(&mut self, reason: CloseReason);
 }
 
-/// Creates a [`Client`] for each new connection.
+/// Creates a [`ConnectionHandler`] for each new connection.
 pub trait Accept: Send + Sync + 'static {
     /// Whether the node accepts new connections. The transport asks before it checks the handshake.
     fn ready(&self) -> Result<(), Refusal>;
-    fn accept(&self, handshake: Arc<Handshake>, outbox: Arc<Outbox>) -> Box<dyn Client>;
-    /// Whether [`admit`](Self::admit) must check handshakes before they are accepted. The transport
-    /// asks for each handshake.
+    fn accept(&self, handshake: Arc<Handshake>, outbox: Arc<Outbox>) -> Box<dyn ConnectionHandler>;
+    /// Whether the transport must call [`admit`](Self::admit) for the next handshake. False does
+    /// not refuse the handshake: it skips the check, which saves a copy of the request.
     fn admits(&self) -> bool {
         false
     }
