@@ -32,7 +32,7 @@ impl ConnectionTask {
         self.outbox.is_asked_to_end()
             && self.outbox.is_all_answered()
             && !self.handler.holds_messages()
-            && self.pause.deadline().is_none()
+            && self.post_connect_delay.deadline().is_none()
             && match &self.transport {
                 ActiveTransport::Polling(polling) => !polling.has_post() && polling.probe.is_none(),
                 ActiveTransport::WebSocket(websocket) => !websocket.is_stalled(),

@@ -6,7 +6,7 @@
 //! - If a packet is for many clients, the task first lets other tasks run, which often push more
 //!   packets.
 //! - Packets for this client alone, such as an ack, are written without that step.
-//! - After the answer to a CONNECT there is a short pause (`pause.rs`).
+//! - After the answer to a CONNECT there is a short delay (`post_connect_delay.rs`).
 
 use std::future::poll_fn;
 use std::io;
@@ -29,13 +29,13 @@ use crate::engineio::{
 use crate::fairness::yield_to_ready;
 use connection_registry::Registration;
 use ending::Ending;
-use pause::Pause;
+use post_connect_delay::PostConnectDelay;
 use timer::Timer;
 
 pub(super) mod connection_registry;
 mod draining;
 mod ending;
-mod pause;
+mod post_connect_delay;
 mod requests;
 mod timer;
 pub(super) mod websocket_input;
@@ -54,7 +54,7 @@ pub(crate) struct ConnectionTask {
     /// If a stalled stream takes no bytes until then, the connection ends.
     progress_by: Option<Instant>,
     /// Delays the packets that follow the answer to a CONNECT.
-    pause: Pause,
+    post_connect_delay: PostConnectDelay,
     /// Alternates between reading and writing, so that neither can starve the other.
     reads_first: bool,
     /// What the outbox was last told. It accepts volatile packets only if this is true.
@@ -116,7 +116,7 @@ impl ConnectionTask {
             outbox,
             transport,
             progress_by: None,
-            pause: Pause::default(),
+            post_connect_delay: PostConnectDelay::default(),
             reads_first: true,
             is_writable,
             ending: None,
@@ -165,8 +165,12 @@ impl ConnectionTask {
     }
 
     async fn wake(&mut self) -> Wake {
-        let deadlines =
-            [self.core.deadline(), self.handler_deadline, self.progress_by, self.pause.deadline()];
+        let deadlines = [
+            self.core.deadline(),
+            self.handler_deadline,
+            self.progress_by,
+            self.post_connect_delay.deadline(),
+        ];
         let deadline = deadlines.into_iter().flatten().min();
         let deadline = deadline.expect("an open connection has a heartbeat");
         poll_fn(|context| match self.poll_wake(context, deadline) {
@@ -186,8 +190,8 @@ impl ConnectionTask {
             self.reads_first = false;
             return Poll::Ready(wake);
         }
-        let outbox = if self.pause.deadline().is_some() {
-            // During the pause, everything stays in the outbox: packets, nudges and a reason to
+        let outbox = if self.post_connect_delay.deadline().is_some() {
+            // During the delay, everything stays in the outbox: packets, nudges and a reason to
             // close.
             Poll::Pending
         } else if self.takes_packets() {
@@ -252,14 +256,14 @@ impl ConnectionTask {
         if self.progress_by.is_some_and(|progress_by| progress_by <= now) {
             self.core.close_because(CloseCause::WriteStalled);
         }
-        if self.pause.deadline().is_some_and(|end| end <= now) {
+        if self.post_connect_delay.deadline().is_some_and(|end| end <= now) {
             self.handle_outbox();
         }
     }
 
     fn handle_outbox(&mut self) {
         let now = Instant::now();
-        if self.pause.holds(now) {
+        if self.post_connect_delay.holds(now) {
             return;
         }
         let is_websocket = self.is_websocket();
@@ -272,7 +276,7 @@ impl ConnectionTask {
         let mut was_accepted = false;
         self.call_handler(|handler| was_accepted = handler.handle_wake());
         if was_accepted && is_websocket {
-            self.pause = Pause::after(now);
+            self.post_connect_delay = PostConnectDelay::after(now);
         }
         match self.outbox.closing() {
             // The next look at the outbox finds the packets that were pushed meanwhile.
@@ -336,7 +340,7 @@ impl ConnectionTask {
         if !websocket.writer.pending.is_empty() {
             result = websocket.write(now);
         }
-        if websocket.writer.pending.is_empty() && self.pause.deadline().is_none() {
+        if websocket.writer.pending.is_empty() && self.post_connect_delay.deadline().is_none() {
             let writer = &mut websocket.writer;
             writer.left_bytes = self.outbox.take_pending(&mut writer.pending);
             result = websocket.write(now);

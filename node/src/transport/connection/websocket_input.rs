@@ -15,7 +15,7 @@ use crate::transport::websocket::frames::{Frame, FrameError};
 
 impl ConnectionTask {
     pub(super) fn handle_received(&mut self, mut received: Received) {
-        if self.pause.end() {
+        if self.post_connect_delay.end() {
             self.handle_outbox();
         }
         if received.is_empty() {

@@ -1,4 +1,4 @@
-//! A short pause between the answer to a CONNECT and the packets that follow it.
+//! A short delay between the answer to a CONNECT and the packets that follow it.
 
 use std::time::Duration;
 
@@ -6,31 +6,31 @@ use tokio::time::Instant;
 
 /// Some clients, such as those of the official test suites, wait for one packet and only then begin
 /// to wait for the next. They lose the second packet if both arrive in the same read. Without a
-/// pause, this nearly always happens to a packet that the application sends on `connection`. The
+/// delay, this nearly always happens to a packet that the application sends on `connection`. The
 /// official server sends such a packet a moment later.
-const PAUSE: Duration = Duration::from_millis(1);
+const DELAY: Duration = Duration::from_millis(1);
 
-/// Holds back the packets behind the answer until the client sends something or [`PAUSE`] has
+/// Holds back the packets behind the answer until the client sends something or [`DELAY`] has
 /// passed.
 ///
 /// The connection needs a timer only once a packet is queued.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) enum Pause {
+pub(super) enum PostConnectDelay {
     #[default]
     Over,
-    /// The pause lasts until then. No packet is queued yet.
+    /// The delay lasts until then. No packet is queued yet.
     Until(Instant),
     /// Packets are held back until then.
     Holding(Instant),
 }
 
-impl Pause {
-    /// Starts the pause after an answer that was written at `now`.
+impl PostConnectDelay {
+    /// Starts the delay after an answer that was written at `now`.
     pub(super) fn after(now: Instant) -> Self {
-        Self::Until(now + PAUSE)
+        Self::Until(now + DELAY)
     }
 
-    /// Ends the pause, because the client has sent something and so has read the answer. Returns
+    /// Ends the delay, because the client has sent something and so has read the answer. Returns
     /// whether packets were held back.
     pub(super) fn end(&mut self) -> bool {
         matches!(std::mem::take(self), Self::Holding(_))
@@ -59,26 +59,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queued_packets_wait_until_the_pause_is_over() {
+    fn queued_packets_wait_until_the_delay_is_over() {
         let now = Instant::now();
-        assert!(!Pause::default().holds(now));
-        let mut pause = Pause::after(now);
-        assert_eq!(pause.deadline(), None, "nobody wakes for nothing");
-        assert!(pause.holds(now));
-        assert_eq!(pause.deadline(), Some(now + PAUSE));
-        assert!(!pause.holds(now + PAUSE));
-        assert_eq!(pause.deadline(), None);
+        assert!(!PostConnectDelay::default().holds(now));
+        let mut delay = PostConnectDelay::after(now);
+        assert_eq!(delay.deadline(), None, "no timer without a queued packet");
+        assert!(delay.holds(now));
+        assert_eq!(delay.deadline(), Some(now + DELAY));
+        assert!(!delay.holds(now + DELAY));
+        assert_eq!(delay.deadline(), None);
     }
 
     #[test]
-    fn client_that_sends_something_ends_the_pause() {
+    fn client_that_sends_something_ends_the_delay() {
         let now = Instant::now();
-        let mut pause = Pause::after(now);
-        assert!(!pause.end(), "nothing was held back");
-        assert!(!pause.holds(now));
-        pause = Pause::after(now);
-        assert!(pause.holds(now));
-        assert!(pause.end());
-        assert!(!pause.holds(now));
+        let mut delay = PostConnectDelay::after(now);
+        assert!(!delay.end(), "nothing was held back");
+        assert!(!delay.holds(now));
+        delay = PostConnectDelay::after(now);
+        assert!(delay.holds(now));
+        assert!(delay.end());
+        assert!(!delay.holds(now));
     }
 }
