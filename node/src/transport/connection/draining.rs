@@ -48,8 +48,6 @@ impl ConnectionTask {
     /// If the client may recover its sockets, this function leaves the WebSocket open: the close
     /// frame must follow after the sockets are given up.
     pub(super) async fn drain_input(&mut self) {
-        // Without this, requests and messages would be refused.
-        self.ending = None;
         match &self.transport {
             ActiveTransport::Polling(_) => self.await_last_poll().await,
             ActiveTransport::WebSocket(_) if self.handler.may_come_back() => {}

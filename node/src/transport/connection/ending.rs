@@ -23,8 +23,8 @@ use crate::transport::websocket::{WebSocket, encoded};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ending {
     pub(super) reason: CloseReason,
-    /// Queued packets are sent first. This is so where the node ends the connection and nothing is
-    /// wrong with the client.
+    /// Queued packets are sent first. True for draining and for a close through the outbox, which
+    /// includes violations of Socket.IO. False for a slow consumer and for each `CloseCause`.
     pub(super) is_orderly: bool,
     /// The code in the WebSocket's close frame. The official server sends none.
     pub(super) code: Option<CloseCode>,
@@ -124,6 +124,7 @@ async fn next_poll(polling: &mut Polling) {
 }
 
 impl ConnectionTask {
+    /// Makes the task end the connection. Only the first call has an effect.
     pub(super) fn end_with(&mut self, ending: Ending) {
         self.ending.get_or_insert(ending);
     }

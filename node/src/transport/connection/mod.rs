@@ -59,6 +59,8 @@ pub(crate) struct ConnectionTask {
     reads_first: bool,
     /// What the outbox was last told. It accepts volatile packets only if this is true.
     is_writable: bool,
+    /// Set to stop handling input. `run` takes it and ends the connection. If it is set again
+    /// during `drain_input`, it only stops that function.
     ending: Option<Ending>,
     registration: Registration,
     tasks: TaskTracker,
@@ -137,7 +139,7 @@ impl ConnectionTask {
         drop(read_ahead);
         loop {
             self.drain_outputs();
-            if let Some(ending) = self.ending {
+            if let Some(ending) = self.ending.take() {
                 return Box::pin(self.end(ending)).await;
             }
             let wake = self.wake().await;
