@@ -18,17 +18,17 @@ mod connection;
 mod connection_handler;
 pub(crate) mod embedding;
 mod http;
-mod outboxes;
+mod outbox_memory_limit;
 mod polling;
 mod relay;
 mod shutdown;
 mod websocket;
 
 pub use connection_handler::{Accept, Admitted, ConnectionHandler, Denied, Handshake, Refusal};
+pub use embedding::either_response::{EitherBody, EitherFuture};
 pub use embedding::engine_hooks::{
     ConnectionError, Engine, ErrorContext, Exchange, Forbidden, Halt,
 };
-pub use embedding::front::{EitherBody, EitherFuture};
 pub use embedding::layer::{EngineLayer, EngineService, NotFound};
 pub use embedding::pages::Pages;
 pub(crate) use http::cookie::{cookie_pairs, decode_cookie, write_cookie};

@@ -13,8 +13,8 @@ use http_body_util::Full;
 use hyper::body::Body;
 use tower::{Layer, Service};
 
-use super::front;
-use super::front::{EitherBody, EitherFuture};
+use super::either_response;
+use super::either_response::{EitherBody, EitherFuture};
 use crate::transport::http::body::{BoxError, RequestBody};
 use crate::transport::http::listener::Transport;
 use crate::transport::polling::empty;
@@ -126,9 +126,9 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         if !self.engine.transport.serves(request.uri().path()) {
-            return front::pass(self.inner.call(request));
+            return either_response::pass(self.inner.call(request));
         }
-        front::answer(self.engine.respond(request))
+        either_response::answer(self.engine.respond(request))
     }
 }
 

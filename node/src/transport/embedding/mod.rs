@@ -1,7 +1,9 @@
 //! Connects the transport with the HTTP of an application: hooks, pages, and the application's own
 //! server.
 
+pub(crate) mod either_response;
 pub(super) mod engine_hooks;
-pub(crate) mod front;
 pub(super) mod layer;
 pub(super) mod pages;
+
+pub(crate) use either_response as front;
