@@ -24,6 +24,20 @@ mod relay;
 mod shutdown;
 mod websocket;
 
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::adapter::{OutboxLimits, OutboxSize};
+use crate::engineio::{CloseReason, EngineConfig};
+use crate::limits::ConnectionRates;
+use crate::peers::Tunnels;
+use connection::connection_registry::Connections;
+use http::cors::Cors;
+use shutdown::ShutdownPhases;
+
 pub use connection_handler::{Accept, Admitted, ConnectionHandler, Denied, Handshake, Refusal};
 pub use embedding::either_response::{EitherBody, EitherFuture};
 pub use embedding::engine_hooks::{
@@ -32,10 +46,121 @@ pub use embedding::engine_hooks::{
 pub use embedding::layer::{EngineLayer, EngineService, NotFound};
 pub use embedding::pages::Pages;
 pub(crate) use http::cookie::{cookie_pairs, decode_cookie, write_cookie};
-pub use http::listener::Transport;
 pub use http::stream::idle_timer::KEEP_ALIVE;
 pub use shutdown::pacing::Pace;
 
 /// The name in version 0.1.0.
 #[doc(hidden)]
 pub use connection_handler::ConnectionHandler as Client;
+
+/// The transport of a node: its connections, and the HTTP server that clients connect to.
+///
+/// Other modules add the methods for their jobs: `http/` serves requests, `relay/` relays them,
+/// `shutdown/pacing.rs` drains the node, and `outbox_memory_limit.rs` limits the memory.
+pub struct Transport {
+    config: Arc<EngineConfig>,
+    /// The path prefix of requests to Engine.IO.
+    prefix: String,
+    node: u64,
+    limits: OutboxLimits,
+    accept: Arc<dyn Accept>,
+    pages: Pages,
+    cors: Cors,
+    engine: Arc<Engine>,
+    connections: Arc<Connections>,
+    /// Set by [`relay_through`](Self::relay_through).
+    tunnels: OnceLock<Tunnels>,
+    /// Set by [`keep_idle`](Self::keep_idle).
+    keep_alive: OnceLock<Duration>,
+    /// Set by [`limit_connections`](Self::limit_connections).
+    connection_rates: OnceLock<Mutex<ConnectionRates>>,
+    tasks: TaskTracker,
+    shutdown: CancellationToken,
+}
+
+impl Transport {
+    /// `node` is the 48-bit id that the sids of this node's connections contain.
+    pub fn new(
+        config: EngineConfig,
+        node: u64,
+        limits: OutboxLimits,
+        accept: Arc<dyn Accept>,
+        pages: Pages,
+        tasks: TaskTracker,
+        shutdown: CancellationToken,
+    ) -> Arc<Self> {
+        let connections = Arc::new(Connections::new(ShutdownPhases::new(&shutdown)));
+        let engine = accept.engine();
+        engine.attach(&connections);
+        Arc::new(Self {
+            prefix: config.prefix(),
+            cors: Cors::new(&config),
+            engine,
+            config: Arc::new(config),
+            node,
+            limits,
+            accept,
+            pages,
+            connections,
+            tunnels: OnceLock::new(),
+            keep_alive: OnceLock::new(),
+            connection_rates: OnceLock::new(),
+            tasks,
+            shutdown,
+        })
+    }
+
+    /// Sets how long an HTTP connection may be idle between two requests, instead of
+    /// [`KEEP_ALIVE`]. Only the first call has an effect.
+    pub fn keep_idle(&self, keep_alive: Duration) {
+        let _ = self.keep_alive.set(keep_alive);
+    }
+
+    /// The number of open connections.
+    pub fn connection_count(&self) -> usize {
+        self.connections.len()
+    }
+
+    /// The length of the longest message that a client may send, in bytes.
+    pub(crate) fn max_payload_bytes(&self) -> usize {
+        self.config.max_payload_bytes
+    }
+
+    /// The size of all outboxes together, and the number of bytes in the fullest one.
+    pub fn outbox_sizes(&self) -> (OutboxSize, usize) {
+        self.connections.outbox_sizes()
+    }
+
+    /// Whether requests to `path` are for Engine.IO. Only the prefix counts, as with the official
+    /// server.
+    pub fn serves(&self, path: &str) -> bool {
+        path.starts_with(&self.prefix)
+    }
+
+    /// Whether any client uses polling, and so needs the listener.
+    pub fn has_polling(&self) -> bool {
+        self.connections.has_polling()
+    }
+
+    /// The number of clients that use polling.
+    pub(crate) fn polling_count(&self) -> usize {
+        self.connections.polling_count()
+    }
+
+    /// Ends every connection after its queued packets are sent.
+    pub fn close_all(&self, reason: CloseReason) {
+        self.connections.close_all(reason);
+    }
+
+    /// Asks every connection to end, because the node stops. Each one ends when its client has all
+    /// the acks that it waits for. Until shutdown, the node serves requests of these connections.
+    pub fn leave_all(&self) {
+        self.connections.leave_all();
+    }
+
+    /// Cuts off the clients that are still connected, because the node stops.
+    pub fn cut_off(&self) {
+        self.close_all(CloseReason::ServerShutdown);
+        self.connections.phases.force();
+    }
+}

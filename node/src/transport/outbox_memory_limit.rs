@@ -10,10 +10,9 @@ use std::time::Duration;
 use tokio::time::MissedTickBehavior;
 use tracing::{debug, warn};
 
-use crate::adapter::Encoded;
-
+use super::Transport;
 use super::connection::connection_registry::Connections;
-use super::http::listener::Transport;
+use crate::adapter::Encoded;
 
 /// How often the node checks the counter.
 const INTERVAL: Duration = Duration::from_millis(100);

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use futures_util::future::{self, Ready};
+use futures_util::future;
+use futures_util::future::Ready;
 use http::{Extensions, Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Body;
@@ -15,8 +16,8 @@ use tower::{Layer, Service};
 
 use super::either_response;
 use super::either_response::{EitherBody, EitherFuture};
+use crate::transport::Transport;
 use crate::transport::http::body::{BoxError, RequestBody};
-use crate::transport::http::listener::Transport;
 use crate::transport::polling::empty;
 
 /// Answers the requests to Engine.IO's path, including WebSockets, and passes all others on.

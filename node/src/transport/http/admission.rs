@@ -9,10 +9,10 @@ use http_body_util::Full;
 use tokio::time::Instant;
 
 use super::answer::RejectedRequest;
-use super::listener::Transport;
 use super::routes::{client_address, unavailable};
 use crate::limits::{ConnectionRates, ExceededRate, RateLimits};
 use crate::metrics;
+use crate::transport::Transport;
 use crate::transport::embedding::engine_hooks::Forbidden;
 
 impl Transport {

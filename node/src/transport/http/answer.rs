@@ -5,12 +5,11 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::Full;
 
-use crate::engineio::{RequestError, query_parameter};
-use crate::metrics;
-
 use super::compression::{Encoding, compress_response};
 use super::cookie::header_text;
-use super::listener::Transport;
+use crate::engineio::{RequestError, query_parameter};
+use crate::metrics;
+use crate::transport::Transport;
 use crate::transport::connection::connection_registry::Connections;
 use crate::transport::embedding::engine_hooks::{
     ConnectionError, ErrorContext, Forbidden, Hooks, head,

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -13,52 +13,17 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 
-use crate::adapter::{OutboxLimits, OutboxSize};
-use crate::engineio::{CloseReason, EngineConfig};
-use crate::limits;
-use crate::limits::ConnectionRates;
-use crate::metrics;
-use crate::net::{self, ClientTls};
-use crate::peers::Tunnels;
-
 use super::body::RequestBody;
-use super::cors::Cors;
 use super::stream::Stream;
 use super::stream::http_stream::HttpStream;
 use super::stream::idle_timer::{IdleTimer, KEEP_ALIVE};
-use crate::transport::connection::connection_registry::Connections;
-use crate::transport::connection_handler::Accept;
-use crate::transport::embedding::engine_hooks::Engine;
+use crate::net::ClientTls;
+use crate::transport::Transport;
 use crate::transport::embedding::layer::Secure;
-use crate::transport::embedding::pages::Pages;
 use crate::transport::relay::RelayedByNode;
-use crate::transport::shutdown::ShutdownPhases;
-
-/// The transport of a node: its connections, and the HTTP server that clients connect to.
-pub struct Transport {
-    pub(in crate::transport) config: Arc<EngineConfig>,
-    /// The path prefix of requests to Engine.IO.
-    pub(in crate::transport) prefix: String,
-    pub(in crate::transport) node: u64,
-    pub(in crate::transport) limits: OutboxLimits,
-    pub(in crate::transport) accept: Arc<dyn Accept>,
-    pub(in crate::transport) pages: Pages,
-    pub(in crate::transport) cors: Cors,
-    pub(in crate::transport) engine: Arc<Engine>,
-    pub(in crate::transport) connections: Arc<Connections>,
-    /// Set by [`relay_through`](Self::relay_through).
-    pub(in crate::transport) tunnels: OnceLock<Tunnels>,
-    /// Set by [`keep_idle`](Self::keep_idle).
-    keep_alive: OnceLock<Duration>,
-    /// Set by [`limit_connections`](Self::limit_connections).
-    pub(super) connection_rates: OnceLock<Mutex<ConnectionRates>>,
-    pub(in crate::transport) tasks: TaskTracker,
-    pub(in crate::transport) shutdown: CancellationToken,
-}
+use crate::{limits, metrics, net};
 
 /// The number of header fields in a request, as for Node.js. By default hyper refuses more than
 /// 100, and some proxies add many.
@@ -71,91 +36,6 @@ const MAX_BUFFER_BYTES: usize = 24 * 1024;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 impl Transport {
-    /// `node` is the 48-bit id that the sids of this node's connections contain.
-    pub fn new(
-        config: EngineConfig,
-        node: u64,
-        limits: OutboxLimits,
-        accept: Arc<dyn Accept>,
-        pages: Pages,
-        tasks: TaskTracker,
-        shutdown: CancellationToken,
-    ) -> Arc<Self> {
-        let connections = Arc::new(Connections::new(ShutdownPhases::new(&shutdown)));
-        let engine = accept.engine();
-        engine.attach(&connections);
-        Arc::new(Self {
-            prefix: config.prefix(),
-            cors: Cors::new(&config),
-            engine,
-            config: Arc::new(config),
-            node,
-            limits,
-            accept,
-            pages,
-            connections,
-            tunnels: OnceLock::new(),
-            keep_alive: OnceLock::new(),
-            connection_rates: OnceLock::new(),
-            tasks,
-            shutdown,
-        })
-    }
-
-    /// Sets how long an HTTP connection may be idle between two requests, instead of
-    /// [`KEEP_ALIVE`]. Only the first call has an effect.
-    pub fn keep_idle(&self, keep_alive: Duration) {
-        let _ = self.keep_alive.set(keep_alive);
-    }
-
-    /// The number of open connections.
-    pub fn connection_count(&self) -> usize {
-        self.connections.len()
-    }
-
-    /// The length of the longest message that a client may send, in bytes.
-    pub(crate) fn max_payload_bytes(&self) -> usize {
-        self.config.max_payload_bytes
-    }
-
-    /// The size of all outboxes together, and the number of bytes in the fullest one.
-    pub fn outbox_sizes(&self) -> (OutboxSize, usize) {
-        self.connections.outbox_sizes()
-    }
-
-    /// Whether requests to `path` are for Engine.IO. Only the prefix counts, as with the official
-    /// server.
-    pub fn serves(&self, path: &str) -> bool {
-        path.starts_with(&self.prefix)
-    }
-
-    /// Whether any client uses polling, and so needs the listener.
-    pub fn has_polling(&self) -> bool {
-        self.connections.has_polling()
-    }
-
-    /// The number of clients that use polling.
-    pub(crate) fn polling_count(&self) -> usize {
-        self.connections.polling_count()
-    }
-
-    /// Ends every connection after its queued packets are sent.
-    pub fn close_all(&self, reason: CloseReason) {
-        self.connections.close_all(reason);
-    }
-
-    /// Asks every connection to end, because the node stops. Each one ends when its client has all
-    /// the acks that it waits for. Until shutdown, the node serves requests of these connections.
-    pub fn leave_all(&self) {
-        self.connections.leave_all();
-    }
-
-    /// Cuts off the clients that are still connected, because the node stops.
-    pub fn cut_off(&self) {
-        self.close_all(CloseReason::ServerShutdown);
-        self.connections.phases.force();
-    }
-
     /// Serves clients until shutdown. Then the open connections end, each in its own task.
     pub async fn serve(self: Arc<Self>, listener: TcpListener) {
         self.serve_with_tls(listener, None).await;

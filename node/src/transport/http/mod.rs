@@ -6,6 +6,6 @@ pub(super) mod body;
 pub(super) mod compression;
 pub(super) mod cookie;
 pub(super) mod cors;
-pub(super) mod listener;
+mod listener;
 pub(super) mod routes;
 pub(super) mod stream;

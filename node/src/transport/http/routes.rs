@@ -14,28 +14,22 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tracing::{debug, error};
 
-use crate::adapter::{Encoded, Outbox};
-use crate::engineio;
-use crate::engineio::{Encoding, RequestError, Sid, TransportKind, TrustProxy, open_packet};
-use crate::metrics;
-use crate::random;
-
 use super::admission::refuse_excess;
 use super::answer::{RejectedRequest, RequestInfo, add_headers};
 use super::body::RequestBody;
 use super::cookie::{header_text, set_cookie};
-use super::listener::Transport;
-use crate::transport::connection;
+use crate::adapter::{Encoded, Outbox};
+use crate::engineio::{Encoding, RequestError, Sid, TransportKind, TrustProxy, open_packet};
 use crate::transport::connection::ConnectionTask;
 use crate::transport::connection::connection_registry::{Handle, Registration};
 use crate::transport::connection_handler::{ConnectionHandler, Denied, Handshake, Refusal};
 use crate::transport::embedding::engine_hooks::{Forbidden, Halt, Hooks, head};
 use crate::transport::embedding::layer::Secure;
-use crate::transport::polling;
 use crate::transport::polling::{Command, Polling, empty};
 use crate::transport::relay::Relayed;
-use crate::transport::websocket;
 use crate::transport::websocket::WebSocket;
+use crate::transport::{Transport, connection, polling, websocket};
+use crate::{engineio, metrics, random};
 
 /// The delay between the response to a WebSocket handshake and the open packet. Some clients, such
 /// as those of the official test suites, begin to listen only after the handshake. They lose a

@@ -33,18 +33,17 @@ use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use tracing::debug;
 
-use crate::engineio::{self, Sid};
-use crate::metrics::{self, Counter};
-use crate::peers::{Accepted, OpenError, StopNotifier, Tunnel, Tunnels};
-
 use super::connection::connection_registry::Handle;
 use super::http::body::RequestBody;
-use super::http::listener::Transport;
 use super::http::stream::Stream;
 use super::http::stream::http_stream::HttpStream;
 use super::polling::Command;
 use super::shutdown::pacing::end_relayed;
-use super::websocket;
+use super::{Transport, websocket};
+use crate::engineio::Sid;
+use crate::metrics::Counter;
+use crate::peers::{Accepted, OpenError, StopNotifier, Tunnel, Tunnels};
+use crate::{engineio, metrics};
 use splice::Splice;
 
 /// What came of the attempt to relay a request.

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::adapter::Outbox;
 use crate::peers::Tunnels;
-use crate::transport::http::listener::Transport;
+use crate::transport::Transport;
 
 /// How fast clients leave a node that stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

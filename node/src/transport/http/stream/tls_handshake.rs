@@ -12,7 +12,7 @@ use tracing::debug;
 use super::Stream;
 use crate::metrics;
 use crate::net::{ClientTls, begins_with_tls};
-use crate::transport::http::listener::Transport;
+use crate::transport::Transport;
 
 /// The answer to clients that use HTTP without TLS.
 const NEEDS_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\n\
