@@ -2,7 +2,7 @@
 //! WebSockets.
 //!
 //! `http/listener.rs` accepts streams on the node's own port. `embedding/layer.rs` gets requests
-//! from the HTTP server of an application. Both pass each request to `http/routes.rs`, which finds
+//! from the HTTP server of an application. Both pass each request to `http/routes/`, which finds
 //! out who answers it:
 //!
 //! 1. `http/cors.rs` checks the origin.

@@ -1,6 +1,5 @@
 //! Serves HTTP: accepts streams, and answers each request.
 
-mod admission;
 pub(super) mod answer;
 pub(super) mod body;
 pub(super) mod compression;

@@ -1,19 +1,21 @@
-//! Refuses new connections while clients open more than the operator allows (section `[limits]`).
+//! Refuses new connections while the node is not ready, or while clients open more than the
+//! operator allows (section `[limits]`).
 
 use std::net::SocketAddr;
 use std::sync::Mutex;
 
 use bytes::Bytes;
-use http::{Request, Response};
+use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use tokio::time::Instant;
 
-use super::answer::RejectedRequest;
-use super::routes::{client_address, unavailable};
+use super::build_handshake::client_address;
 use crate::limits::{ConnectionRates, ExceededRate, RateLimits};
 use crate::metrics;
 use crate::transport::Transport;
+use crate::transport::connection_handler::Refusal;
 use crate::transport::embedding::engine_hooks::Forbidden;
+use crate::transport::http::answer::RejectedRequest;
 
 impl Transport {
     /// Limits how many connections clients may open in a second. Only the first call with a limit
@@ -54,4 +56,24 @@ pub(super) fn refuse_excess(
             Err(Forbidden::from(message).into())
         }
     }
+}
+
+/// Answers 503, so that a load balancer tries another node.
+pub(super) fn refuse_for_now(refusal: Refusal) -> Response<Full<Bytes>> {
+    let counters = &metrics::HANDSHAKES_REFUSED;
+    match refusal {
+        Refusal::Draining => counters.draining.add(1),
+        Refusal::NoQuorum => counters.no_quorum.add(1),
+    }
+    unavailable(refusal.to_string())
+}
+
+/// A response with status 503.
+fn unavailable(reason: String) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::from(reason));
+    *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=UTF-8"));
+    headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+    response
 }
