@@ -21,14 +21,14 @@ mod tests;
 /// do not change its state.
 #[derive(Debug)]
 pub struct Connection {
-    state: State,
+    state: HeartbeatState,
     transport: TransportState,
     config: Arc<EngineConfig>,
     outputs: VecDeque<Output>,
 }
 
 #[derive(Debug)]
-enum State {
+enum HeartbeatState {
     Idle {
         ping_at: Instant,
     },
@@ -42,7 +42,7 @@ enum State {
     },
     /// The client is not read. It still gets heartbeats, so that it does not give up.
     Paused {
-        beat_at: Instant,
+        heartbeat_at: Instant,
         revision: Revision,
     },
     Closed(Option<CloseCause>),
@@ -50,12 +50,12 @@ enum State {
 
 #[derive(Debug)]
 enum TransportState {
-    Polling(Polling),
+    Polling(PollingState),
     WebSocket,
 }
 
 #[derive(Debug, Default)]
-struct Polling {
+struct PollingState {
     /// A GET request is open and waits for packets.
     has_poll: bool,
     /// The server is reading a POST request.
@@ -126,11 +126,13 @@ impl Connection {
         let ping_at = now + config.ping_interval;
         Self {
             state: match revision {
-                Revision::V4 => State::Idle { ping_at },
-                Revision::V3 => State::AwaitingPing { ping_by: ping_at + config.ping_timeout },
+                Revision::V4 => HeartbeatState::Idle { ping_at },
+                Revision::V3 => {
+                    HeartbeatState::AwaitingPing { ping_by: ping_at + config.ping_timeout }
+                }
             },
             transport: match transport {
-                TransportKind::Polling => TransportState::Polling(Polling::default()),
+                TransportKind::Polling => TransportState::Polling(PollingState::default()),
                 TransportKind::WebSocket => TransportState::WebSocket,
             },
             config,
@@ -149,14 +151,14 @@ impl Connection {
     /// The time at which to call [`handle_deadline`](Self::handle_deadline). None after the close.
     pub fn deadline(&self) -> Option<Instant> {
         let heartbeat = match self.state {
-            State::Idle { ping_at } => ping_at,
-            State::AwaitingPong { pong_by, .. } => pong_by,
-            State::AwaitingPing { ping_by } => ping_by,
-            State::Paused { beat_at, .. } => beat_at,
-            State::Closed(_) => return None,
+            HeartbeatState::Idle { ping_at } => ping_at,
+            HeartbeatState::AwaitingPong { pong_by, .. } => pong_by,
+            HeartbeatState::AwaitingPing { ping_by } => ping_by,
+            HeartbeatState::Paused { heartbeat_at, .. } => heartbeat_at,
+            HeartbeatState::Closed(_) => return None,
         };
         let upgrade = match &self.transport {
-            TransportState::Polling(Polling { upgrade: Some(upgrade), .. }) => upgrade,
+            TransportState::Polling(PollingState { upgrade: Some(upgrade), .. }) => upgrade,
             TransportState::Polling(_) | TransportState::WebSocket => return Some(heartbeat),
         };
         let noop_at = upgrade.noop_at.unwrap_or(upgrade.finish_by);
@@ -165,54 +167,57 @@ impl Connection {
 
     pub fn handle_deadline(&mut self, now: Instant) {
         match self.state {
-            State::Idle { ping_at } if ping_at <= now => {
+            HeartbeatState::Idle { ping_at } if ping_at <= now => {
                 self.outputs.push_back(Output::Send(Packet::Ping("".into())));
                 // Counted from the time at which the ping was due. Otherwise small timer delays
                 // would add up.
                 let soonest = now + self.config.ping_timeout.saturating_sub(MAX_TIMER_DELAY);
                 let pong_by = soonest.max(ping_at + self.config.ping_timeout);
-                self.state = State::AwaitingPong { pong_by, is_extended: false };
+                self.state = HeartbeatState::AwaitingPong { pong_by, is_extended: false };
             }
-            State::Paused { beat_at, revision } if beat_at <= now => {
+            HeartbeatState::Paused { heartbeat_at, revision } if heartbeat_at <= now => {
                 self.outputs.push_back(Output::Send(match revision {
                     Revision::V4 => Packet::Ping("".into()),
                     Revision::V3 => Packet::Pong("".into()),
                 }));
-                self.state = State::Paused { beat_at: now + self.config.ping_interval, revision };
+                self.state = HeartbeatState::Paused {
+                    heartbeat_at: now + self.config.ping_interval,
+                    revision,
+                };
             }
-            State::AwaitingPong { pong_by, .. } if pong_by <= now => {
+            HeartbeatState::AwaitingPong { pong_by, .. } if pong_by <= now => {
                 return self.close_because(CloseCause::NoPong);
             }
-            State::AwaitingPing { ping_by } if ping_by <= now => {
+            HeartbeatState::AwaitingPing { ping_by } if ping_by <= now => {
                 return self.close_because(CloseCause::NoPing);
             }
-            State::Idle { .. }
-            | State::AwaitingPong { .. }
-            | State::AwaitingPing { .. }
-            | State::Paused { .. } => {}
-            State::Closed(_) => return,
+            HeartbeatState::Idle { .. }
+            | HeartbeatState::AwaitingPong { .. }
+            | HeartbeatState::AwaitingPing { .. }
+            | HeartbeatState::Paused { .. } => {}
+            HeartbeatState::Closed(_) => return,
         }
         self.handle_upgrade_deadline(now);
     }
 
     pub(crate) fn is_paused(&self) -> bool {
-        matches!(self.state, State::Paused { .. })
+        matches!(self.state, HeartbeatState::Paused { .. })
     }
 
     /// Call this when the server stops reading from the client, or continues. There is no ping
     /// timeout in between.
     pub(crate) fn set_paused(&mut self, is_paused: bool, now: Instant) {
-        let paused = |beat_at, revision| State::Paused { beat_at, revision };
+        let paused = |heartbeat_at, revision| HeartbeatState::Paused { heartbeat_at, revision };
         self.state = match (&self.state, is_paused) {
-            (&State::Idle { ping_at }, true) => paused(ping_at, Revision::V4),
-            (State::AwaitingPong { .. }, true) => paused(now, Revision::V4),
-            (&State::AwaitingPing { ping_by }, true) => {
+            (&HeartbeatState::Idle { ping_at }, true) => paused(ping_at, Revision::V4),
+            (HeartbeatState::AwaitingPong { .. }, true) => paused(now, Revision::V4),
+            (&HeartbeatState::AwaitingPing { ping_by }, true) => {
                 paused(ping_by - self.config.ping_timeout, Revision::V3)
             }
-            (&State::Paused { beat_at, revision: Revision::V4 }, false) => {
-                State::Idle { ping_at: beat_at }
+            (&HeartbeatState::Paused { heartbeat_at, revision: Revision::V4 }, false) => {
+                HeartbeatState::Idle { ping_at: heartbeat_at }
             }
-            (State::Paused { .. }, false) => self.awaiting_ping(now),
+            (HeartbeatState::Paused { .. }, false) => self.awaiting_ping(now),
             _ => return,
         };
     }
@@ -235,20 +240,20 @@ impl Connection {
     /// Handles a packet from the current transport.
     pub fn handle_packet(&mut self, packet: Packet, now: Instant) {
         match &mut self.state {
-            State::Closed(_) => return,
+            HeartbeatState::Closed(_) => return,
             // Any packet shows that the client is alive; its pong may be behind a large message.
             // This extends the deadline only once, so that a client that never sends a pong is
             // still closed.
-            State::AwaitingPong { pong_by, is_extended }
+            HeartbeatState::AwaitingPong { pong_by, is_extended }
                 if !*is_extended && !matches!(packet, Packet::Pong(_)) =>
             {
                 *pong_by = now + self.config.ping_timeout;
                 *is_extended = true;
             }
-            State::Idle { .. }
-            | State::AwaitingPong { .. }
-            | State::AwaitingPing { .. }
-            | State::Paused { .. } => {}
+            HeartbeatState::Idle { .. }
+            | HeartbeatState::AwaitingPong { .. }
+            | HeartbeatState::AwaitingPing { .. }
+            | HeartbeatState::Paused { .. } => {}
         }
         match packet {
             Packet::Message(message) => self.outputs.push_back(Output::Message(message)),
@@ -267,23 +272,28 @@ impl Connection {
     /// closes.
     fn handle_heartbeat(&mut self, packet: &Packet, now: Instant) {
         match (packet, &self.state) {
-            (Packet::Ping(_), State::AwaitingPing { .. }) => {
+            (Packet::Ping(_), HeartbeatState::AwaitingPing { .. }) => {
                 self.state = self.awaiting_ping(now);
                 self.outputs.push_back(Output::Heartbeat);
                 // The official server does not return the content of the ping either.
                 self.outputs.push_back(Output::Send(Packet::Pong("".into())));
             }
-            (Packet::Pong(_), State::Idle { .. } | State::AwaitingPong { .. }) => {
-                self.state = State::Idle { ping_at: now + self.config.ping_interval };
+            (
+                Packet::Pong(_),
+                HeartbeatState::Idle { .. } | HeartbeatState::AwaitingPong { .. },
+            ) => {
+                self.state = HeartbeatState::Idle { ping_at: now + self.config.ping_interval };
                 self.outputs.push_back(Output::Heartbeat);
             }
-            (_, State::Paused { .. }) => {}
+            (_, HeartbeatState::Paused { .. }) => {}
             _ => self.close_because(CloseCause::WrongHeartbeat),
         }
     }
 
-    fn awaiting_ping(&self, now: Instant) -> State {
-        State::AwaitingPing { ping_by: now + self.config.ping_interval + self.config.ping_timeout }
+    fn awaiting_ping(&self, now: Instant) -> HeartbeatState {
+        HeartbeatState::AwaitingPing {
+            ping_by: now + self.config.ping_interval + self.config.ping_timeout,
+        }
     }
 
     /// Handles data from the current transport that is not a valid packet.
@@ -367,11 +377,13 @@ impl Connection {
                 // The server may have sent a ping on the old transport. The client gets new time to
                 // answer it on the new one.
                 match &mut self.state {
-                    State::AwaitingPong { pong_by, .. } => {
+                    HeartbeatState::AwaitingPong { pong_by, .. } => {
                         *pong_by = now + self.config.ping_timeout
                     }
-                    State::AwaitingPing { .. } => self.state = self.awaiting_ping(now),
-                    State::Idle { .. } | State::Paused { .. } | State::Closed(_) => {}
+                    HeartbeatState::AwaitingPing { .. } => self.state = self.awaiting_ping(now),
+                    HeartbeatState::Idle { .. }
+                    | HeartbeatState::Paused { .. }
+                    | HeartbeatState::Closed(_) => {}
                 }
             }
             _ => self.handle_probe_lost(),
@@ -401,22 +413,22 @@ impl Connection {
     /// `None` while the connection is open, and if it was closed with a reason only.
     pub(crate) fn close_cause(&self) -> Option<CloseCause> {
         match self.state {
-            State::Closed(cause) => cause,
+            HeartbeatState::Closed(cause) => cause,
             _ => None,
         }
     }
 
     fn close_once(&mut self, reason: CloseReason, cause: Option<CloseCause>) {
-        if matches!(self.state, State::Closed(_)) {
+        if matches!(self.state, HeartbeatState::Closed(_)) {
             return;
         }
-        self.state = State::Closed(cause);
+        self.state = HeartbeatState::Closed(cause);
         self.handle_probe_lost();
         self.outputs.push_back(Output::Close(reason));
     }
 
     fn end_poll(&mut self) {
-        if let TransportState::Polling(Polling { has_poll: true, .. }) = &self.transport {
+        if let TransportState::Polling(PollingState { has_poll: true, .. }) = &self.transport {
             self.outputs.push_back(Output::Send(Packet::Noop));
         }
     }

@@ -61,7 +61,7 @@ impl RequestError {
 impl Request {
     /// The id of the connection that a request refers to. Ignores all other parameters.
     pub fn sid(query: &str) -> Option<Sid> {
-        Query::parse(query).sid.as_deref().and_then(Sid::parse)
+        EngineQuery::parse(query).sid.as_deref().and_then(Sid::parse)
     }
 
     /// Parses and checks a request. The order of the checks is that of the official server, because
@@ -74,7 +74,7 @@ impl Request {
         is_upgrade: bool,
         config: &EngineConfig,
     ) -> Result<Self, RequestError> {
-        let Query { transport, sid, eio, b64 } = Query::parse(query);
+        let EngineQuery { transport, sid, eio, b64 } = EngineQuery::parse(query);
         let transport = match transport.as_deref() {
             Some("polling") => TransportKind::Polling,
             Some("websocket") => TransportKind::WebSocket,
@@ -108,14 +108,14 @@ impl Request {
 
 /// The parameters that Engine.IO uses. If one occurs twice, the last value counts.
 #[derive(Default)]
-struct Query<'a> {
+struct EngineQuery<'a> {
     transport: Option<Cow<'a, str>>,
     sid: Option<Cow<'a, str>>,
     eio: Option<Cow<'a, str>>,
     b64: Option<Cow<'a, str>>,
 }
 
-impl<'a> Query<'a> {
+impl<'a> EngineQuery<'a> {
     fn parse(query: &'a str) -> Self {
         let mut parsed = Self::default();
         for pair in query.split('&') {

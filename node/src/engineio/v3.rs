@@ -45,20 +45,22 @@ pub fn parse_bytes(bytes: &[u8]) -> Result<Packet, ParseError> {
 pub fn parse_payload(body: &[u8]) -> impl Iterator<Item = Result<Packet, ParseError>> {
     // The text form begins with a digit, never with these bytes.
     match body.first() {
-        Some(0 | 1) => Payload::Bytes(body),
-        Some(_) => str::from_utf8(body).map_or(Payload::Bad(ParseError::Utf8), Payload::Text),
-        None => Payload::Bad(ParseError::Empty),
+        Some(0 | 1) => PayloadReader::Bytes(body),
+        Some(_) => {
+            str::from_utf8(body).map_or(PayloadReader::Bad(ParseError::Utf8), PayloadReader::Text)
+        }
+        None => PayloadReader::Bad(ParseError::Empty),
     }
 }
 
 /// The part of a payload that is not parsed yet.
-enum Payload<'a> {
+enum PayloadReader<'a> {
     Text(&'a str),
     Bytes(&'a [u8]),
     Bad(ParseError),
 }
 
-impl Payload<'_> {
+impl PayloadReader<'_> {
     fn next_packet(&mut self) -> Result<Option<Packet>, ParseError> {
         match self {
             Self::Text(text) => {
@@ -87,7 +89,7 @@ impl Payload<'_> {
     }
 }
 
-impl Iterator for Payload<'_> {
+impl Iterator for PayloadReader<'_> {
     type Item = Result<Packet, ParseError>;
 
     fn next(&mut self) -> Option<Self::Item> {

@@ -70,7 +70,7 @@ pub struct Transport {
     connections: Arc<Connections>,
     /// Set by [`relay_through`](Self::relay_through).
     tunnels: OnceLock<Tunnels>,
-    /// Set by [`keep_idle`](Self::keep_idle).
+    /// Set by [`set_keep_alive`](Self::set_keep_alive).
     keep_alive: OnceLock<Duration>,
     /// Set by [`limit_connections`](Self::limit_connections).
     connection_rates: OnceLock<Mutex<ConnectionRates>>,
@@ -112,8 +112,14 @@ impl Transport {
 
     /// Sets how long an HTTP connection may be idle between two requests, instead of
     /// [`KEEP_ALIVE`]. Only the first call has an effect.
-    pub fn keep_idle(&self, keep_alive: Duration) {
+    pub fn set_keep_alive(&self, keep_alive: Duration) {
         let _ = self.keep_alive.set(keep_alive);
+    }
+
+    /// The name in version 0.1.0.
+    #[doc(hidden)]
+    pub fn keep_idle(&self, keep_alive: Duration) {
+        self.set_keep_alive(keep_alive);
     }
 
     /// The number of open connections.
@@ -154,8 +160,14 @@ impl Transport {
 
     /// Asks every connection to end, because the node stops. Each one ends when its client has all
     /// the acks that it waits for. Until shutdown, the node serves requests of these connections.
+    pub fn drain_all(&self) {
+        self.connections.drain_all();
+    }
+
+    /// The name in version 0.1.0.
+    #[doc(hidden)]
     pub fn leave_all(&self) {
-        self.connections.leave_all();
+        self.drain_all();
     }
 
     /// Cuts off the clients that are still connected, because the node stops.

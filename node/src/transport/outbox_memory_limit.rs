@@ -69,7 +69,7 @@ mod tests {
     use super::*;
     use crate::adapter::{Outbox, OutboxLimits};
     use crate::engineio::{CloseReason, Sid};
-    use crate::transport::connection::connection_registry::Handle;
+    use crate::transport::connection::connection_registry::ConnectionHandle;
     use crate::transport::shutdown::ShutdownPhases;
 
     #[test]
@@ -85,7 +85,7 @@ mod tests {
         });
         let mut registrations = Vec::new();
         for (n, outbox) in (0..).zip(&outboxes) {
-            let handle = Handle { outbox: outbox.clone(), commands: None };
+            let handle = ConnectionHandle { outbox: outbox.clone(), commands: None };
             registrations.push(connections.register(Sid::new(1, [n; 9]), handle));
         }
         assert_eq!(disconnect_fullest(&connections, 5_000), 2);

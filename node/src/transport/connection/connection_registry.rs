@@ -9,20 +9,20 @@ use tokio::sync::mpsc;
 use crate::adapter::{Outbox, OutboxSize};
 use crate::engineio::{CloseReason, Revision, Sid, TransportKind};
 
-use crate::transport::polling::Command;
+use crate::transport::polling::PollingCommand;
 use crate::transport::shutdown::ShutdownPhases;
 
 /// How other tasks reach a connection.
 #[derive(Clone)]
-pub(crate) struct Handle {
+pub(crate) struct ConnectionHandle {
     pub(crate) outbox: Arc<Outbox>,
     /// Passes HTTP requests to the connection. `None` once the connection is a WebSocket.
-    pub(crate) commands: Option<mpsc::Sender<Command>>,
+    pub(crate) commands: Option<mpsc::Sender<PollingCommand>>,
 }
 
 /// The connections of this node, in shards so that threads rarely wait for one another.
 pub(crate) struct Connections {
-    shards: [Mutex<HashMap<Sid, Handle>>; SHARDS],
+    shards: [Mutex<HashMap<Sid, ConnectionHandle>>; SHARDS],
     count: AtomicUsize,
     pub(in crate::transport) phases: ShutdownPhases,
 }
@@ -36,14 +36,14 @@ impl Connections {
     }
 
     /// Adds a connection. It can be found until the registration is dropped.
-    pub(crate) fn register(self: &Arc<Self>, sid: Sid, handle: Handle) -> Registration {
+    pub(crate) fn register(self: &Arc<Self>, sid: Sid, handle: ConnectionHandle) -> RegistryGuard {
         let previous = self.shard(sid).insert(sid, handle);
         assert!(previous.is_none(), "72 random bits do not come twice");
         self.count.fetch_add(1, Ordering::Relaxed);
-        Registration { connections: Arc::clone(self), sid }
+        RegistryGuard { connections: Arc::clone(self), sid }
     }
 
-    pub(crate) fn get(&self, sid: Sid) -> Option<Handle> {
+    pub(crate) fn get(&self, sid: Sid) -> Option<ConnectionHandle> {
         self.shard(sid).get(&sid).cloned()
     }
 
@@ -106,7 +106,7 @@ impl Connections {
     }
 
     /// Asks every connection to end as soon as its client waits for nothing.
-    pub(crate) fn leave_all(&self) {
+    pub(crate) fn drain_all(&self) {
         self.phases.start_draining();
         self.for_each(Outbox::end_when_answered);
     }
@@ -118,24 +118,26 @@ impl Connections {
         }
     }
 
-    fn shard(&self, sid: Sid) -> MutexGuard<'_, HashMap<Sid, Handle>> {
+    fn shard(&self, sid: Sid) -> MutexGuard<'_, HashMap<Sid, ConnectionHandle>> {
         // The last character of a sid is random.
         lock(&self.shards[usize::from(sid.as_bytes()[Sid::LEN - 1]) % SHARDS])
     }
 }
 
-fn lock(shard: &Mutex<HashMap<Sid, Handle>>) -> MutexGuard<'_, HashMap<Sid, Handle>> {
+fn lock(
+    shard: &Mutex<HashMap<Sid, ConnectionHandle>>,
+) -> MutexGuard<'_, HashMap<Sid, ConnectionHandle>> {
     shard.lock().expect("nothing panics while it holds a shard")
 }
 
 /// Keeps a connection in the registry. The connection's task owns this guard, so the connection is
 /// removed however the task ends.
-pub(crate) struct Registration {
+pub(crate) struct RegistryGuard {
     connections: Arc<Connections>,
     sid: Sid,
 }
 
-impl Registration {
+impl RegistryGuard {
     pub(crate) fn sid(&self) -> Sid {
         self.sid
     }
@@ -152,17 +154,17 @@ impl Registration {
     }
 }
 
-impl Registration {
+impl RegistryGuard {
     /// Removes the connection, so that requests cannot find it any more.
-    pub(crate) fn withdraw(&self) {
+    pub(crate) fn unregister(&self) {
         let handle = self.connections.shard(self.sid).remove(&self.sid);
         drop(handle);
     }
 }
 
-impl Drop for Registration {
+impl Drop for RegistryGuard {
     fn drop(&mut self) {
-        self.withdraw();
+        self.unregister();
         self.connections.count.fetch_sub(1, Ordering::Relaxed);
     }
 }

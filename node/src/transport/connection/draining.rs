@@ -22,7 +22,7 @@ use super::super::websocket::CLOSE_TIMEOUT;
 use super::ending::{Ending, FLUSH_TIMEOUT};
 use super::{ActiveTransport, ConnectionTask, Wake};
 
-const ORDERLY: Ending =
+const DRAINED: Ending =
     Ending { reason: CloseReason::ServerShutdown, is_orderly: true, code: None };
 
 impl ConnectionTask {
@@ -39,8 +39,8 @@ impl ConnectionTask {
             }
     }
 
-    pub(super) fn end_orderly(&mut self) {
-        self.end_with(ORDERLY);
+    pub(super) fn end_drained(&mut self) {
+        self.end_with(DRAINED);
     }
 
     /// Handles what the client still sends before it learns of the end.

@@ -10,12 +10,12 @@ use tokio::time::Instant;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tracing::debug;
 
-use super::connection_registry::Registration;
+use super::connection_registry::RegistryGuard;
 use super::{ActiveTransport, ConnectionTask};
 use crate::adapter::{Encoded, Outbox};
 use crate::engineio::{CloseReason, Packet};
 use crate::metrics;
-use crate::transport::polling::{Command, Polling, PollingEvent, PostAnswer};
+use crate::transport::polling::{Polling, PollingCommand, PollingEvent, PostAnswer};
 use crate::transport::shutdown::ShutdownPhases;
 use crate::transport::websocket::{WebSocket, encoded};
 
@@ -56,7 +56,7 @@ pub(super) async fn end_websocket(mut websocket: WebSocket, outbox: &Outbox, end
 pub(super) async fn end_polling(
     mut polling: Box<Polling>,
     outbox: &Outbox,
-    registration: Registration,
+    registration: RegistryGuard,
     phases: &ShutdownPhases,
     ending: Ending,
 ) {
@@ -78,9 +78,9 @@ pub(super) async fn end_polling(
     } else {
         polling.answer_post(PostAnswer::Taken);
         let is_shutdown = ending.reason == CloseReason::ServerShutdown;
-        let patience = if is_shutdown { phases.last_poll_timeout() } else { FLUSH_TIMEOUT };
+        let flush_timeout = if is_shutdown { phases.last_poll_timeout() } else { FLUSH_TIMEOUT };
         let flushed = flush_polling(&mut polling, &mut queued);
-        let flushed = tokio::time::timeout(patience, flushed);
+        let flushed = tokio::time::timeout(flush_timeout, flushed);
         phases.until_forced(phases.until_polling_ends(flushed)).await;
     }
     drop(registration);
@@ -110,12 +110,12 @@ async fn flush_polling(polling: &mut Polling, queued: &mut VecDeque<Arc<Encoded>
 async fn next_poll(polling: &mut Polling) {
     while !polling.has_poll() {
         match poll_fn(|context| polling.poll_event(context, true)).await {
-            PollingEvent::Command(Command::Poll(answer)) => polling.open_poll(answer),
-            PollingEvent::Command(Command::Post(post)) => {
+            PollingEvent::Command(PollingCommand::Poll(answer)) => polling.open_poll(answer),
+            PollingEvent::Command(PollingCommand::Post(post)) => {
                 polling.open_post(post);
                 polling.answer_post(PostAnswer::Taken);
             }
-            PollingEvent::Command(Command::WebSocket(_) | Command::EndPoll)
+            PollingEvent::Command(PollingCommand::WebSocket(_) | PollingCommand::EndPoll)
             | PollingEvent::PostBody(_)
             | PollingEvent::PollAborted
             | PollingEvent::NewProbe(_) => {}
@@ -142,8 +142,8 @@ impl ConnectionTask {
         metrics::connection_closed(ending.reason.as_str());
         // From now on the outbox drops all packets, because nobody can receive them.
         self.outbox.close(ending.reason);
-        let is_asked = ending.is_orderly && self.outbox.is_asked_to_end();
-        if is_asked {
+        let is_draining = ending.is_orderly && self.outbox.is_asked_to_end();
+        if is_draining {
             self.drain_input().await;
         }
         self.core.close(ending.reason);
@@ -152,7 +152,7 @@ impl ConnectionTask {
         drop(handler);
         let phases = registration.phases();
         match transport {
-            ActiveTransport::Polling(mut polling) if is_asked => {
+            ActiveTransport::Polling(mut polling) if is_draining => {
                 drop(registration);
                 polling.answer_poll(
                     VecDeque::new(),

@@ -21,13 +21,13 @@ use tracing::{debug, error};
 
 use super::connection_handler::ConnectionHandler;
 use super::polling::{Polling, PollingEvent};
-use super::websocket::{Received, WebSocket, encoded};
+use super::websocket::{ReceivedBytes, WebSocket, encoded};
 use crate::adapter::Outbox;
 use crate::engineio::{
     CloseCause, CloseReason, Connection, EngineConfig, Output, Packet, TransportKind,
 };
 use crate::fairness::yield_to_ready;
-use connection_registry::Registration;
+use connection_registry::RegistryGuard;
 use ending::Ending;
 use post_connect_delay::PostConnectDelay;
 use timer::Timer;
@@ -52,7 +52,7 @@ pub(crate) struct ConnectionTask {
     transport: ActiveTransport,
     timer: Timer,
     /// If a stalled stream takes no bytes until then, the connection ends.
-    progress_by: Option<Instant>,
+    stall_deadline: Option<Instant>,
     /// Delays the packets that follow the answer to a CONNECT.
     post_connect_delay: PostConnectDelay,
     /// Alternates between reading and writing, so that neither can starve the other.
@@ -62,7 +62,7 @@ pub(crate) struct ConnectionTask {
     /// Set to stop handling input. `run` takes it and ends the connection. If it is set again
     /// during `drain_input`, it only stops that function.
     ending: Option<Ending>,
-    registration: Registration,
+    registration: RegistryGuard,
     tasks: TaskTracker,
 }
 
@@ -90,7 +90,7 @@ enum Wake {
     },
     /// A stalled stream takes bytes again.
     Writable,
-    Received(io::Result<Received>),
+    Received(io::Result<ReceivedBytes>),
     Requests(PollingEvent),
     /// The node stops, and the client waits for nothing.
     MayEnd,
@@ -101,7 +101,7 @@ impl ConnectionTask {
         transport: ActiveTransport,
         handler: Box<dyn ConnectionHandler>,
         outbox: Arc<Outbox>,
-        registration: Registration,
+        registration: RegistryGuard,
         config: Arc<EngineConfig>,
         tasks: TaskTracker,
     ) -> Self {
@@ -117,7 +117,7 @@ impl ConnectionTask {
             handler,
             outbox,
             transport,
-            progress_by: None,
+            stall_deadline: None,
             post_connect_delay: PostConnectDelay::default(),
             reads_first: true,
             is_writable,
@@ -161,7 +161,7 @@ impl ConnectionTask {
                 Wake::Received(Ok(received)) => self.handle_received(received),
                 Wake::Received(Err(error)) => self.handle_stream_lost(Some(&error)),
                 Wake::Requests(event) => self.handle_requests(event),
-                Wake::MayEnd => self.end_orderly(),
+                Wake::MayEnd => self.end_drained(),
             }
         }
     }
@@ -170,7 +170,7 @@ impl ConnectionTask {
         let deadlines = [
             self.core.deadline(),
             self.handler_deadline,
-            self.progress_by,
+            self.stall_deadline,
             self.post_connect_delay.deadline(),
         ];
         let deadline = deadlines.into_iter().flatten().min();
@@ -255,7 +255,7 @@ impl ConnectionTask {
         if self.handler_deadline.is_some_and(|deadline| deadline <= now) {
             self.call_handler(|handler| handler.handle_deadline(now));
         }
-        if self.progress_by.is_some_and(|progress_by| progress_by <= now) {
+        if self.stall_deadline.is_some_and(|stall_deadline| stall_deadline <= now) {
             self.core.close_because(CloseCause::WriteStalled);
         }
         if self.post_connect_delay.deadline().is_some_and(|end| end <= now) {
@@ -344,14 +344,14 @@ impl ConnectionTask {
         }
         if websocket.writer.pending.is_empty() && self.post_connect_delay.deadline().is_none() {
             let writer = &mut websocket.writer;
-            writer.left_bytes = self.outbox.take_pending(&mut writer.pending);
+            writer.unwritten_bytes = self.outbox.take_pending(&mut writer.pending);
             result = websocket.write(now);
         }
         let is_stalled = websocket.is_stalled();
-        self.progress_by = is_stalled.then(|| now + self.core.config().ping_timeout);
+        self.stall_deadline = is_stalled.then(|| now + self.core.config().ping_timeout);
         if is_stalled {
             self.is_writable = false;
-            self.outbox.mark_stalled(websocket.writer.left());
+            self.outbox.mark_stalled(websocket.writer.unwritten_size());
         } else {
             self.mark_writable(true);
         }

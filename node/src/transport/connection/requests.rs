@@ -13,7 +13,7 @@ use crate::adapter::Encoded;
 use crate::engineio::{CloseCause, CloseReason, Packet, TransportKind};
 use crate::metrics;
 use crate::transport::polling::{
-    Command, PollAnswer, Polling, PollingEvent, Post, PostAnswer, ProbeSender,
+    PollAnswer, Polling, PollingCommand, PollingEvent, Post, PostAnswer, ProbeSender,
 };
 use crate::transport::websocket::{WebSocket, encoded};
 
@@ -28,15 +28,17 @@ impl ConnectionTask {
         if self.ending.is_some() {
             // The connection has just ended. It is removed before the request is dropped, so that
             // the client gets the answer for an unknown sid.
-            return self.registration.withdraw();
+            return self.registration.unregister();
         }
         match event {
-            PollingEvent::Command(Command::Poll(answer)) => self.handle_poll(answer),
-            PollingEvent::Command(Command::Post(post)) => self.handle_post(post),
-            PollingEvent::Command(Command::WebSocket(answer)) => self.handle_announced(answer),
+            PollingEvent::Command(PollingCommand::Poll(answer)) => self.handle_poll(answer),
+            PollingEvent::Command(PollingCommand::Post(post)) => self.handle_post(post),
+            PollingEvent::Command(PollingCommand::WebSocket(answer)) => {
+                self.handle_announced(answer)
+            }
             PollingEvent::NewProbe(Some(read_ahead)) => self.handle_bytes(&mut read_ahead.to_vec()),
             PollingEvent::NewProbe(None) => self.core.handle_probe_lost(),
-            PollingEvent::Command(Command::EndPoll) => self.handle_end_poll(),
+            PollingEvent::Command(PollingCommand::EndPoll) => self.handle_end_poll(),
             PollingEvent::PostBody(body) => self.handle_post_body(body),
             PollingEvent::PollAborted => self.core.close_because(CloseCause::PollAborted),
         }
@@ -181,12 +183,12 @@ impl ConnectionTask {
     pub(super) fn close_probe(&mut self) {
         let ActiveTransport::Polling(polling) = &mut self.transport else { return };
         if let Some(probe) = polling.take_probe() {
-            self.dismiss(*probe);
+            self.close_unused(*probe);
         }
     }
 
     /// Closes a WebSocket that this connection does not use.
-    fn dismiss(&self, websocket: WebSocket) {
+    fn close_unused(&self, websocket: WebSocket) {
         let flush_by = Instant::now() + self.core.config().ping_timeout;
         let phases = self.registration.phases();
         self.tasks.spawn(async move {

@@ -10,11 +10,11 @@ use super::ending::Ending;
 use super::{ActiveTransport, ConnectionTask};
 use crate::engineio::CloseCause;
 use crate::metrics;
-use crate::transport::websocket::Received;
+use crate::transport::websocket::ReceivedBytes;
 use crate::transport::websocket::frames::{Frame, FrameError};
 
 impl ConnectionTask {
-    pub(super) fn handle_received(&mut self, mut received: Received) {
+    pub(super) fn handle_received(&mut self, mut received: ReceivedBytes) {
         if self.post_connect_delay.end() {
             self.handle_outbox();
         }

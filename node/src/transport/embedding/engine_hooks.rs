@@ -26,13 +26,13 @@ use crate::transport::http::cors::AllowOrigin;
 /// change the headers of the response.
 #[derive(Default)]
 pub struct Engine {
-    hooks: ArcSwap<Hooks>,
+    hooks: ArcSwap<EngineHooks>,
     connections: OnceLock<Arc<Connections>>,
 }
 
 /// All registered hooks.
 #[derive(Clone, Default)]
-pub(crate) struct Hooks {
+pub(crate) struct EngineHooks {
     pub(crate) allow_origin: Option<Arc<AllowOrigin>>,
     middleware: Vec<Arc<Middleware>>,
     allow_request: Option<Arc<AllowRequest>>,
@@ -244,16 +244,16 @@ impl Engine {
         self.register(|hooks| hooks.check_handshake = Some(check.clone()));
     }
 
-    fn register(&self, register: impl Fn(&mut Hooks)) -> &Self {
+    fn register(&self, register: impl Fn(&mut EngineHooks)) -> &Self {
         self.hooks.rcu(|hooks| {
-            let mut hooks = Hooks::clone(hooks);
+            let mut hooks = EngineHooks::clone(hooks);
             register(&mut hooks);
             hooks
         });
         self
     }
 
-    pub(crate) fn hooks(&self) -> Arc<Hooks> {
+    pub(crate) fn hooks(&self) -> Arc<EngineHooks> {
         self.hooks.load_full()
     }
 
@@ -270,7 +270,7 @@ impl fmt::Debug for Engine {
     }
 }
 
-impl Hooks {
+impl EngineHooks {
     /// Whether a hook needs the head of a request after it was answered.
     pub(crate) fn want_head(&self) -> bool {
         !(self.initial_headers.is_empty()

@@ -9,7 +9,7 @@ use hashbrown::HashMap;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use http_body_util::Full;
 
-use crate::transport::http::compression::{Encoding, encode};
+use crate::transport::http::compression::{ContentEncoding, encode};
 
 /// The files to serve, by path. They are read once, at the start.
 #[derive(Clone, Debug, Default)]
@@ -34,12 +34,12 @@ impl Page {
         Self { status: StatusCode::OK, body, content_type, etag, gzip, deflate }
     }
 
-    fn encoded(&self, encoding: Encoding) -> Bytes {
-        let made = match encoding {
-            Encoding::Gzip => &self.gzip,
-            Encoding::Deflate => &self.deflate,
+    fn encoded(&self, encoding: ContentEncoding) -> Bytes {
+        let cached = match encoding {
+            ContentEncoding::Gzip => &self.gzip,
+            ContentEncoding::Deflate => &self.deflate,
         };
-        made.get_or_init(|| encode(encoding, LEVEL, &self.body)).clone()
+        cached.get_or_init(|| encode(encoding, LEVEL, &self.body)).clone()
     }
 }
 
@@ -162,7 +162,7 @@ impl Pages {
             *response.status_mut() = StatusCode::NOT_MODIFIED;
             return Some(response);
         }
-        let encoding = Encoding::choose(headers).filter(|_| page.etag.is_some());
+        let encoding = ContentEncoding::choose(headers).filter(|_| page.etag.is_some());
         let body = encoding.map_or_else(|| page.body.clone(), |encoding| page.encoded(encoding));
         let mut response = Response::new(Full::new(body));
         *response.status_mut() = page.status;

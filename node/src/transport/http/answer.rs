@@ -5,14 +5,14 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::Full;
 
-use super::compression::{Encoding, compress_response};
+use super::compression::{ContentEncoding, compress_response};
 use super::cookie::header_text;
 use crate::engineio::{RequestError, query_parameter};
 use crate::metrics;
 use crate::transport::Transport;
 use crate::transport::connection::connection_registry::Connections;
 use crate::transport::embedding::engine_hooks::{
-    ConnectionError, ErrorContext, Forbidden, Hooks, head,
+    ConnectionError, EngineHooks, ErrorContext, Forbidden, head,
 };
 use crate::transport::polling::Uncompressed;
 
@@ -21,21 +21,21 @@ pub(crate) struct RequestInfo {
     is_upgrade: bool,
     /// Whether this is the first request of a connection, provided that it is accepted.
     is_initial: bool,
-    encoding: Option<Encoding>,
+    encoding: Option<ContentEncoding>,
     is_internet_explorer: bool,
     /// Set only if a hook needs it.
     head: Option<Parts>,
 }
 
 impl RequestInfo {
-    pub(crate) fn new<B>(request: &Request<B>, is_upgrade: bool, hooks: &Hooks) -> Self {
+    pub(crate) fn new<B>(request: &Request<B>, is_upgrade: bool, hooks: &EngineHooks) -> Self {
         let query = request.uri().query().unwrap_or_default();
         let agent = request.headers().get(header::USER_AGENT);
         let agent = agent.map(|agent| header_text(agent.as_bytes())).unwrap_or_default();
         Self {
             is_upgrade,
             is_initial: query_parameter(query, "sid").is_none_or(|sid| sid.is_empty()),
-            encoding: Encoding::choose(request.headers()),
+            encoding: ContentEncoding::choose(request.headers()),
             is_internet_explorer: agent.contains(";MSIE") || agent.contains("Trident/"),
             head: hooks.want_head().then(|| head(request)),
         }
@@ -48,7 +48,7 @@ impl Transport {
         &self,
         mut response: Response<Full<Bytes>>,
         info: &RequestInfo,
-        hooks: &Hooks,
+        hooks: &EngineHooks,
     ) -> Response<Full<Bytes>> {
         match response.status() {
             StatusCode::OK => {}
@@ -77,7 +77,7 @@ impl Transport {
         &self,
         rejected: RejectedRequest,
         info: &RequestInfo,
-        hooks: &Hooks,
+        hooks: &EngineHooks,
     ) -> Response<Full<Bytes>> {
         let RejectedRequest { code, context, headers } = rejected;
         count(code);
@@ -150,7 +150,7 @@ impl RejectedRequest {
 }
 
 impl RequestInfo {
-    fn edit_headers(&self, response: &mut Response<Full<Bytes>>, hooks: &Hooks) {
+    fn edit_headers(&self, response: &mut Response<Full<Bytes>>, hooks: &EngineHooks) {
         if let Some(head) = &self.head {
             hooks.edit(response.headers_mut(), head, self.is_initial);
         }

@@ -15,13 +15,13 @@ use smallvec::SmallVec;
 use crate::engineio::CompressionConfig;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Encoding {
+pub(crate) enum ContentEncoding {
     Gzip,
     /// zlib's format. HTTP calls it `deflate` (RFC 9110, section 8.4.1.2).
     Deflate,
 }
 
-impl Encoding {
+impl ContentEncoding {
     /// Chooses the encoding that the client prefers. If it prefers none, the first one in its list
     /// is chosen. npm's `negotiator` does the same.
     pub(crate) fn choose(headers: &HeaderMap) -> Option<Self> {
@@ -32,9 +32,9 @@ impl Encoding {
         // For the same quality, a name ranks above `*`, and an earlier entry above a later one.
         let rank = |encoding: Self| {
             let named = |wanted: &str| {
-                let mut places = accepted.iter().enumerate();
-                let found = places.find(|(_, (name, _))| name.eq_ignore_ascii_case(wanted));
-                found.map(|(place, &(_, quality))| (quality, wanted != "*", Reverse(place)))
+                let mut entries = accepted.iter().enumerate();
+                let found = entries.find(|(_, (name, _))| name.eq_ignore_ascii_case(wanted));
+                found.map(|(index, &(_, quality))| (quality, wanted != "*", Reverse(index)))
             };
             let named = named(encoding.as_str()).or_else(|| named("*"));
             named.filter(|&(quality, ..)| quality > 0.0)
@@ -59,7 +59,7 @@ const BLOCKING_FROM_BYTES: usize = 64 * 1024;
 /// Compresses a response if it has at least `config.threshold_bytes`.
 pub(crate) async fn compress_response(
     config: CompressionConfig,
-    encoding: Encoding,
+    encoding: ContentEncoding,
     response: Response<Full<Bytes>>,
 ) -> Response<Full<Bytes>> {
     let len = response.body().size_hint().lower();
@@ -68,7 +68,7 @@ pub(crate) async fn compress_response(
         return response;
     }
     let (mut head, body) = response.into_parts();
-    let compress = move || encode(encoding, config.level, &whole(body));
+    let compress = move || encode(encoding, config.level, &into_bytes(body));
     let body = if len < BLOCKING_FROM_BYTES as u64 {
         compress()
     } else {
@@ -81,19 +81,19 @@ pub(crate) async fn compress_response(
 }
 
 /// The bytes of a complete body.
-fn whole(body: Full<Bytes>) -> Bytes {
+fn into_bytes(body: Full<Bytes>) -> Bytes {
     let collected = body.collect().now_or_never().expect("nothing of it is still to come");
     collected.map_or_else(|never| match never {}, Collected::to_bytes)
 }
 
-pub(crate) fn encode(encoding: Encoding, level: u32, body: &[u8]) -> Bytes {
+pub(crate) fn encode(encoding: ContentEncoding, level: u32, body: &[u8]) -> Bytes {
     let level = Compression::new(level);
     let encoded = match encoding {
-        Encoding::Gzip => {
+        ContentEncoding::Gzip => {
             let mut encoder = GzEncoder::new(Vec::new(), level);
             encoder.write_all(body).and_then(|()| encoder.finish())
         }
-        Encoding::Deflate => {
+        ContentEncoding::Deflate => {
             let mut encoder = ZlibEncoder::new(Vec::new(), level);
             encoder.write_all(body).and_then(|()| encoder.finish())
         }
@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn client_chooses_the_encoding() {
-        let (gzip, deflate) = (Some(Encoding::Gzip), Some(Encoding::Deflate));
+        let (gzip, deflate) = (Some(ContentEncoding::Gzip), Some(ContentEncoding::Deflate));
         for (accepted, chosen) in [
             ("gzip, deflate, br, zstd", gzip),
             ("deflate, gzip", deflate),
@@ -142,15 +142,15 @@ mod tests {
             ("gzip;q=0", None),
             ("", None),
         ] {
-            assert_eq!(Encoding::choose(&accepting(accepted)), chosen, "{accepted}");
+            assert_eq!(ContentEncoding::choose(&accepting(accepted)), chosen, "{accepted}");
         }
-        assert_eq!(Encoding::choose(&HeaderMap::new()), None);
+        assert_eq!(ContentEncoding::choose(&HeaderMap::new()), None);
     }
 
     async fn compressed(body: &str, accepted: &str) -> (Option<String>, Vec<u8>) {
         let config = CompressionConfig::default();
         let response = Response::new(Full::from(body.to_owned()));
-        let Some(encoding) = Encoding::choose(&accepting(accepted)) else {
+        let Some(encoding) = ContentEncoding::choose(&accepting(accepted)) else {
             return (None, body.into());
         };
         let response = compress_response(config, encoding, response).await;

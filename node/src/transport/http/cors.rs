@@ -16,7 +16,7 @@ pub(crate) struct Cors(Option<Policy>);
 
 #[derive(Clone, Debug)]
 struct Policy {
-    origin: Origin,
+    origin: AllowedOrigins,
     methods: HeaderValue,
     allowed_headers: Option<HeaderValue>,
     exposed_headers: Option<HeaderValue>,
@@ -28,16 +28,16 @@ struct Policy {
 }
 
 #[derive(Clone, Debug)]
-enum Origin {
+enum AllowedOrigins {
     Any,
     Reflected,
     Off,
     One(HeaderValue),
-    Listed(Box<[Entry]>),
+    Listed(Box<[OriginMatcher]>),
 }
 
 #[derive(Clone, Debug)]
-enum Entry {
+enum OriginMatcher {
     Exact(String),
     Pattern(Regex),
 }
@@ -58,25 +58,31 @@ impl Cors {
         Self(config.cross_origin().as_ref().map(Policy::new))
     }
 
-    /// Decides about a request. `ask` is the application's own check, which replaces the configured
-    /// origins.
+    /// Decides about a request. `origin_hook` is the application's own check, which replaces the
+    /// configured origins.
     pub(crate) fn decide(
         &self,
         method: &Method,
         request: &HeaderMap,
-        ask: Option<&AllowOrigin>,
+        origin_hook: Option<&AllowOrigin>,
     ) -> Decision {
-        match (&self.0, ask) {
+        match (&self.0, origin_hook) {
             (None, None) => Decision::default(),
-            (Some(policy), ask) => policy.decide(method, request, ask),
+            (Some(policy), origin_hook) => policy.decide(method, request, origin_hook),
             // The application decides about origins. All other options have their defaults.
-            (None, ask) => Policy::new(&CorsConfig::default()).decide(method, request, ask),
+            (None, origin_hook) => {
+                Policy::new(&CorsConfig::default()).decide(method, request, origin_hook)
+            }
         }
     }
 
     /// Whether the request comes from no page, from a page of this server, or from one of an
-    /// allowed origin. `ask` is the application's own check.
-    pub(crate) fn accepts_page<B>(&self, request: &Request<B>, ask: Option<&AllowOrigin>) -> bool {
+    /// allowed origin. `origin_hook` is the application's own check.
+    pub(crate) fn accepts_page<B>(
+        &self,
+        request: &Request<B>,
+        origin_hook: Option<&AllowOrigin>,
+    ) -> bool {
         let headers = request.headers();
         let Some(origin) = origin_of(headers) else { return true };
         let origin = origin.to_str().unwrap_or_default();
@@ -88,8 +94,8 @@ impl Cors {
         if host.is_some_and(|host| is_page_of(origin, host)) {
             return true;
         }
-        match (ask, &self.0) {
-            (Some(ask), _) => ask(Some(origin)),
+        match (origin_hook, &self.0) {
+            (Some(origin_hook), _) => origin_hook(Some(origin)),
             (None, Some(policy)) => policy.origin.accepts(origin),
             (None, None) => false,
         }
@@ -119,7 +125,7 @@ impl Policy {
         let status = StatusCode::from_u16(config.options_success_status);
         let status = status.expect("the settings allow 200 to 299 only");
         Self {
-            origin: Origin::new(&config.origin),
+            origin: AllowedOrigins::new(&config.origin),
             methods: list(&config.methods).unwrap_or(HeaderValue::from_static("")),
             allowed_headers: list(&config.allowed_headers),
             exposed_headers: list(&config.exposed_headers),
@@ -129,17 +135,23 @@ impl Policy {
         }
     }
 
-    fn decide(&self, method: &Method, request: &HeaderMap, ask: Option<&AllowOrigin>) -> Decision {
+    fn decide(
+        &self,
+        method: &Method,
+        request: &HeaderMap,
+        origin_hook: Option<&AllowOrigin>,
+    ) -> Decision {
         let mut decision = Decision::default();
         let origin = origin_of(request);
-        let is_refused = ask.is_some_and(|ask| !ask(origin.and_then(|o| o.to_str().ok())));
-        if is_refused || matches!((&self.origin, ask), (Origin::Off, None)) {
+        let is_refused = origin_hook
+            .is_some_and(|origin_hook| !origin_hook(origin.and_then(|o| o.to_str().ok())));
+        if is_refused || matches!((&self.origin, origin_hook), (AllowedOrigins::Off, None)) {
             // The response is the same as without a policy. A preflight request then goes to
             // Engine.IO, which refuses it.
             return decision;
         }
         let headers = &mut decision.headers;
-        let named = if ask.is_some() { &Origin::Reflected } else { &self.origin };
+        let named = if origin_hook.is_some() { &AllowedOrigins::Reflected } else { &self.origin };
         named.allow(origin, headers);
         if self.has_credentials {
             let yes = HeaderValue::from_static("true");
@@ -175,7 +187,7 @@ impl Policy {
     }
 }
 
-impl Origin {
+impl AllowedOrigins {
     fn new(config: &Origins) -> Self {
         match config {
             Origins::Any => Self::Any,
@@ -184,7 +196,9 @@ impl Origin {
             Origins::One(origin) => {
                 Self::One(HeaderValue::try_from(origin).expect("the settings allow ASCII only"))
             }
-            Origins::Listed(origins) => Self::Listed(origins.iter().map(Entry::new).collect()),
+            Origins::Listed(origins) => {
+                Self::Listed(origins.iter().map(OriginMatcher::new).collect())
+            }
         }
     }
 
@@ -221,7 +235,7 @@ impl Origin {
     }
 }
 
-impl Entry {
+impl OriginMatcher {
     fn new(origin: impl AsRef<str>) -> Self {
         let origin = origin.as_ref();
         match origin_pattern(origin) {
@@ -264,7 +278,7 @@ mod tests {
         config: &str,
         method: Method,
         origin: &'static str,
-        ask: Option<&AllowOrigin>,
+        origin_hook: Option<&AllowOrigin>,
     ) -> (Vec<String>, Option<u16>) {
         let config: EngineConfig = serde_json::from_str(config).unwrap();
         config.check().unwrap();
@@ -274,7 +288,7 @@ mod tests {
         }
         let asked = HeaderValue::from_static("x-one,x-two");
         request.insert(header::ACCESS_CONTROL_REQUEST_HEADERS, asked);
-        let decision = Cors::new(&config).decide(&method, &request, ask);
+        let decision = Cors::new(&config).decide(&method, &request, origin_hook);
         let lines = decision.headers.iter().map(|(name, value)| {
             let name = name.as_str().trim_start_matches("access-control-");
             format!("{name}: {}", value.to_str().unwrap())
@@ -389,12 +403,12 @@ mod tests {
 
     #[test]
     fn foreign_pages_are_told_from_others() {
-        let accepts = |config: &str, origin: &'static str, ask: Option<&AllowOrigin>| {
+        let accepts = |config: &str, origin: &'static str, origin_hook: Option<&AllowOrigin>| {
             let config: EngineConfig = serde_json::from_str(config).unwrap();
             let mut request = Request::new(());
             request.headers_mut().insert(header::HOST, HeaderValue::from_static("Node:3001"));
             request.headers_mut().insert(header::ORIGIN, HeaderValue::from_static(origin));
-            Cors::new(&config).accepts_page(&request, ask)
+            Cors::new(&config).accepts_page(&request, origin_hook)
         };
         for own in ["", "http://node:3001", "https://node:3001"] {
             assert!(accepts("{}", own, None), "{own}");
@@ -409,8 +423,11 @@ mod tests {
         assert!(!accepts(listed, "http://b", None));
         let one = r#"{"cors":{"origin":"http://a"}}"#;
         assert!(accepts(one, "http://a", None) && !accepts(one, "http://b", None));
-        let ask: &AllowOrigin = &|origin| origin == Some("http://b");
-        assert!(accepts(listed, "http://b", Some(ask)) && !accepts(listed, "http://a", Some(ask)));
+        let origin_hook: &AllowOrigin = &|origin| origin == Some("http://b");
+        assert!(
+            accepts(listed, "http://b", Some(origin_hook))
+                && !accepts(listed, "http://a", Some(origin_hook))
+        );
     }
 
     #[test]
@@ -422,13 +439,13 @@ mod tests {
 
     #[test]
     fn application_decides_in_place_of_the_settings() {
-        let ask: &AllowOrigin = &|origin| origin == Some("http://a");
+        let origin_hook: &AllowOrigin = &|origin| origin == Some("http://a");
         for config in ["{}", r#"{"cors":{"origin":"http://other"}}"#] {
-            let (lines, _) = decide(config, Method::GET, "http://a", Some(ask));
+            let (lines, _) = decide(config, Method::GET, "http://a", Some(origin_hook));
             assert_eq!(lines, ["allow-origin: http://a", "vary: Origin"]);
-            let refused = decide(config, Method::OPTIONS, "http://b", Some(ask));
+            let refused = decide(config, Method::OPTIONS, "http://b", Some(origin_hook));
             assert_eq!(refused, (vec![], None));
-            assert_eq!(decide(config, Method::OPTIONS, "", Some(ask)), (vec![], None));
+            assert_eq!(decide(config, Method::OPTIONS, "", Some(origin_hook)), (vec![], None));
         }
     }
 }

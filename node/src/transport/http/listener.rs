@@ -33,7 +33,7 @@ const MAX_HEADERS: usize = 2000;
 const MAX_BUFFER_BYTES: usize = 24 * 1024;
 /// How long to wait after a failed accept. If the system has no file descriptors left, it takes a
 /// while until some are free again.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl Transport {
     /// Serves clients until shutdown. Then the open connections end, each in its own task.
@@ -76,7 +76,7 @@ impl Transport {
                     if !std::mem::replace(&mut is_failing, true) {
                         warn!(%error, "no stream accepted");
                     }
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
@@ -88,7 +88,7 @@ impl Transport {
         // The port closes before clients are told to leave. Otherwise they could connect to it
         // again, and would then be cut off.
         drop(listener);
-        self.leave_all();
+        self.drain_all();
     }
 
     fn spawn_stream(

@@ -21,7 +21,7 @@ use crate::metrics;
 pub(crate) use poll_and_post::{announce, empty, open_body, packets_response, poll, post};
 
 /// A message from the task of an HTTP request to the connection's task.
-pub(crate) enum Command {
+pub(crate) enum PollingCommand {
     /// A GET asks for packets.
     Poll(oneshot::Sender<PollAnswer>),
     /// A POST has come. Its body follows, unless the client goes away.
@@ -73,11 +73,11 @@ pub(crate) enum PostAnswer {
 
 /// How many requests can wait for the connection's task. A client sends two at a time. If more
 /// come, their tasks wait.
-pub(crate) const COMMANDS: usize = 4;
+pub(crate) const MAX_QUEUED_COMMANDS: usize = 4;
 
 /// The open requests of a polling connection.
 pub(crate) struct Polling {
-    commands: mpsc::Receiver<Command>,
+    commands: mpsc::Receiver<PollingCommand>,
     poll: Option<oneshot::Sender<PollAnswer>>,
     post: Option<Post>,
     encoding: Encoding,
@@ -91,7 +91,7 @@ pub(crate) struct Polling {
 
 /// An event on the requests of a polling connection.
 pub(crate) enum PollingEvent {
-    Command(Command),
+    Command(PollingCommand),
     /// The body of the open POST, or why there is none.
     PostBody(Result<Bytes, CloseCause>),
     PollAborted,
@@ -101,7 +101,7 @@ pub(crate) enum PollingEvent {
 }
 
 impl Polling {
-    pub(crate) fn new(commands: mpsc::Receiver<Command>, encoding: Encoding) -> Self {
+    pub(crate) fn new(commands: mpsc::Receiver<PollingCommand>, encoding: Encoding) -> Self {
         Self {
             commands,
             poll: None,

@@ -5,7 +5,7 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full};
 use tokio::sync::{mpsc, oneshot};
 
-use super::{Command, PacketsBody, PollAnswer, Post, PostAnswer, ProbeSender, Uncompressed};
+use super::{PacketsBody, PollAnswer, PollingCommand, Post, PostAnswer, ProbeSender, Uncompressed};
 use crate::engineio::v3::{Form, Piece};
 use crate::engineio::{CloseCause, Encoding, EngineConfig, Revision, v3};
 use crate::metrics;
@@ -23,9 +23,9 @@ pub(crate) fn open_body(open: String, encoding: Encoding) -> Vec<u8> {
 
 /// Answers a GET once there are packets. Returns `None` if the connection does not use polling any
 /// more.
-pub(crate) async fn poll(commands: &mpsc::Sender<Command>) -> Option<Response<Full<Bytes>>> {
+pub(crate) async fn poll(commands: &mpsc::Sender<PollingCommand>) -> Option<Response<Full<Bytes>>> {
     let (answer, answered) = oneshot::channel();
-    commands.send(Command::Poll(answer)).await.ok()?;
+    commands.send(PollingCommand::Poll(answer)).await.ok()?;
     Some(match answered.await.ok()? {
         PollAnswer::Packets(PacketsBody { bytes, is_compressible }) => {
             let mut response = packets_response(bytes);
@@ -39,9 +39,9 @@ pub(crate) async fn poll(commands: &mpsc::Sender<Command>) -> Option<Response<Fu
 }
 
 /// Announces a WebSocket to its connection. Returns `None` if the connection does not want it.
-pub(crate) async fn announce(commands: &mpsc::Sender<Command>) -> Option<ProbeSender> {
+pub(crate) async fn announce(commands: &mpsc::Sender<PollingCommand>) -> Option<ProbeSender> {
     let (answer, answered) = oneshot::channel();
-    commands.send(Command::WebSocket(answer)).await.ok()?;
+    commands.send(PollingCommand::WebSocket(answer)).await.ok()?;
     answered.await.ok()
 }
 
@@ -71,7 +71,7 @@ pub(crate) fn empty(status: StatusCode) -> Response<Full<Bytes>> {
 /// Passes the packets of a POST to the connection. Returns `None` if the connection does not use
 /// polling any more.
 pub(crate) async fn post(
-    commands: &mpsc::Sender<Command>,
+    commands: &mpsc::Sender<PollingCommand>,
     headers: &HeaderMap,
     body: RequestBody,
     revision: Revision,
@@ -79,7 +79,7 @@ pub(crate) async fn post(
 ) -> Option<Response<Full<Bytes>>> {
     let (body_sender, body_receiver) = oneshot::channel();
     let (answer, answered) = oneshot::channel();
-    commands.send(Command::Post(Post { body: body_receiver, answer })).await.ok()?;
+    commands.send(PollingCommand::Post(Post { body: body_receiver, answer })).await.ok()?;
     match receive_body(headers, body, revision, config).await {
         Ok(body) => {
             metrics::RECEIVED_BYTES.add(body.len() as u64);
@@ -91,7 +91,7 @@ pub(crate) async fn post(
         }
     }
     Some(match answered.await.ok()? {
-        PostAnswer::Taken => taken(),
+        PostAnswer::Taken => post_response(),
         PostAnswer::Refused => empty(StatusCode::BAD_REQUEST),
     })
 }
@@ -128,7 +128,7 @@ async fn receive_body(
 
 /// The official server's response to a POST. With other content types, some browsers offer a
 /// download.
-fn taken() -> Response<Full<Bytes>> {
+fn post_response() -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::from("ok"));
     response.headers_mut().insert(header::CONTENT_TYPE, TEXT_HTML);
     response.headers_mut().insert(header::CACHE_CONTROL, NO_STORE);

@@ -33,11 +33,11 @@ use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use tracing::debug;
 
-use super::connection::connection_registry::Handle;
+use super::connection::connection_registry::ConnectionHandle;
 use super::http::body::RequestBody;
 use super::http::stream::Stream;
 use super::http::stream::http_stream::HttpStream;
-use super::polling::Command;
+use super::polling::PollingCommand;
 use super::shutdown::pacing::end_relayed;
 use super::{Transport, websocket};
 use crate::engineio::Sid;
@@ -74,7 +74,7 @@ enum ExchangeError {
     #[error(transparent)]
     Tunnel(#[from] hyper::Error),
     #[error("this node stops")]
-    Leaving,
+    Stopping,
 }
 
 /// The future that drives the HTTP connection to the owner.
@@ -160,7 +160,7 @@ impl Transport {
         mut request: Request<RequestBody>,
         sid: Sid,
     ) -> Result<Response<Full<Bytes>>, ExchangeError> {
-        let leaver = tunnel.leaver();
+        let stop_notifier = tunnel.leaver();
         let client = hyper::upgrade::on(&mut request);
         // A load balancer may speak HTTP/1.0. The owner's answer is the same.
         *request.version_mut() = Version::HTTP_11;
@@ -182,13 +182,19 @@ impl Transport {
                 ended?;
                 answer.await?
             }
-            () = self.until_request_ends(&leaver) => return Err(ExchangeError::Leaving),
+            () = self.until_request_ends(&stop_notifier) => return Err(ExchangeError::Stopping),
         };
         // The transfer encoding is valid for one hop only.
         response.headers_mut().remove(header::TRANSFER_ENCODING);
         if is_upgrade {
             let owner = hyper::upgrade::on(&mut response);
-            self.tasks.spawn(Arc::clone(self).splice(sid, client, owner, connection, leaver));
+            self.tasks.spawn(Arc::clone(self).splice(
+                sid,
+                client,
+                owner,
+                connection,
+                stop_notifier,
+            ));
         }
         Ok(response)
     }
@@ -200,7 +206,7 @@ impl Transport {
         client: OnUpgrade,
         owner: OnUpgrade,
         connection: ConnectionDriver,
-        leaver: StopNotifier,
+        stop_notifier: StopNotifier,
     ) {
         if !connection.is_terminated()
             && let Err(error) = connection.await
@@ -221,26 +227,26 @@ impl Transport {
                     debug!(%sid, %error, "a relayed websocket failed");
                 }
             }
-            () = self.until_websocket_ends(&leaver) => debug!(%sid, "a relayed websocket is cut"),
+            () = self.until_websocket_ends(&stop_notifier) => debug!(%sid, "a relayed websocket is cut"),
         }
     }
 
     /// Waits until this node stops, and then ends a relayed request.
-    async fn until_request_ends(&self, leaver: &StopNotifier) {
+    async fn until_request_ends(&self, stop_notifier: &StopNotifier) {
         self.shutdown.cancelled().await;
-        self.end_relay(leaver).await;
+        self.end_relay(stop_notifier).await;
     }
 
     /// Waits until the client of a relayed WebSocket has to leave, and then ends the WebSocket.
-    async fn until_websocket_ends(&self, leaver: &StopNotifier) {
-        self.connections.phases.until_turn().await;
-        self.end_relay(leaver).await;
+    async fn until_websocket_ends(&self, stop_notifier: &StopNotifier) {
+        self.connections.phases.until_relayed_client_must_leave().await;
+        self.end_relay(stop_notifier).await;
     }
 
     /// Asks the owner to end the relayed stream. Resolves when the time for this has passed.
-    async fn end_relay(&self, leaver: &StopNotifier) {
+    async fn end_relay(&self, stop_notifier: &StopNotifier) {
         let left = async {
-            leaver.leave().await;
+            stop_notifier.leave().await;
             std::future::pending::<()>().await;
         };
         let left = tokio::time::timeout(LEAVE_TIMEOUT, left);
@@ -250,10 +256,10 @@ impl Transport {
     /// The node that relays requests of this connection is stopping. An open poll is answered, so
     /// that the next one comes through another node. A WebSocket must be closed.
     fn handle_relay_stopping(&self, sid: Sid) {
-        let Some(Handle { outbox, commands }) = self.connections.get(sid) else { return };
+        let Some(ConnectionHandle { outbox, commands }) = self.connections.get(sid) else { return };
         if let Some(commands) = commands {
             // If the command queue is full, the connection answers its polls anyway.
-            let _ = commands.try_send(Command::EndPoll);
+            let _ = commands.try_send(PollingCommand::EndPoll);
         } else {
             debug!(%sid, "the node that relays this websocket is stopping");
             let ending = async move { end_relayed(&outbox).await };

@@ -47,15 +47,15 @@ impl ShutdownPhases {
 
     /// Resolves when a client whose stream this node relays has to leave: at a random moment of the
     /// time in which clients leave, so that they do not all connect again together.
-    pub(crate) async fn until_turn(&self) {
-        let turn = async {
+    pub(crate) async fn until_relayed_client_must_leave(&self) {
+        let random_moment = async {
             self.draining.cancelled().await;
             let window = self.window.get().copied().unwrap_or_default();
             let wait = window * (random::number() % 1000) as u32 / 1000;
             // Boxed, because each relayed stream has memory for this future.
             Box::pin(tokio::time::sleep(wait)).await;
         };
-        self.shutdown.run_until_cancelled(turn).await;
+        self.shutdown.run_until_cancelled(random_moment).await;
     }
 
     pub(crate) fn is_draining(&self) -> bool {

@@ -69,7 +69,7 @@ impl FrameError {
 }
 
 /// Where the content of a complete frame or message is stored.
-enum Content<'a> {
+enum ContentLocation<'a> {
     Input(&'a [u8]),
     /// In `partial`, after a header of this many bytes.
     Partial(usize),
@@ -119,7 +119,7 @@ impl FrameReader {
     fn next_frame<'a>(
         &mut self,
         input: &mut &'a mut [u8],
-    ) -> Result<Option<(FrameHeader, Content<'a>)>, FrameError> {
+    ) -> Result<Option<(FrameHeader, ContentLocation<'a>)>, FrameError> {
         if !self.partial.is_empty() {
             return self.complete_partial(input);
         }
@@ -137,14 +137,14 @@ impl FrameReader {
         *input = rest;
         let content = &mut frame[start..];
         unmask(content, &header);
-        Ok(Some((header, Content::Input(content))))
+        Ok(Some((header, ContentLocation::Input(content))))
     }
 
     /// Completes the frame that has begun. Takes only the bytes of this frame from `input`.
     fn complete_partial<'a>(
         &mut self,
         input: &mut &'a mut [u8],
-    ) -> Result<Option<(FrameHeader, Content<'a>)>, FrameError> {
+    ) -> Result<Option<(FrameHeader, ContentLocation<'a>)>, FrameError> {
         let (header, start, end) = loop {
             if let Some(parsed) = self.parse_header(&self.partial)? {
                 break parsed;
@@ -164,7 +164,7 @@ impl FrameReader {
             return Ok(None);
         }
         unmask(&mut self.partial[start..], &header);
-        Ok(Some((header, Content::Partial(start))))
+        Ok(Some((header, ContentLocation::Partial(start))))
     }
 
     /// Returns the header, and where the content starts and ends. An invalid frame is refused
@@ -215,31 +215,31 @@ impl FrameReader {
         &mut self,
         kind: Data,
         is_final: bool,
-        content: Content<'a>,
-    ) -> Result<Option<(Data, Content<'a>)>, FrameError> {
+        content: ContentLocation<'a>,
+    ) -> Result<Option<(Data, ContentLocation<'a>)>, FrameError> {
         if is_final && self.message_kind.is_none() {
             return Ok(Some((kind, content)));
         }
         match content {
-            Content::Input(bytes) => self.message.extend_from_slice(bytes),
-            Content::Partial(start) => {
+            ContentLocation::Input(bytes) => self.message.extend_from_slice(bytes),
+            ContentLocation::Partial(start) => {
                 self.message.extend_from_slice(&self.partial[start..]);
                 self.partial = Vec::new();
             }
-            Content::Message => unreachable!("a frame lies in the input or in `partial`"),
+            ContentLocation::Message => unreachable!("a frame lies in the input or in `partial`"),
         }
         let kind = *self.message_kind.get_or_insert(kind);
         if !is_final {
             return Ok(None);
         }
         self.message_kind = None;
-        Ok(Some((kind, Content::Message)))
+        Ok(Some((kind, ContentLocation::Message)))
     }
 
     fn lend_message<'a>(
         &'a mut self,
         kind: Data,
-        content: Content<'a>,
+        content: ContentLocation<'a>,
     ) -> Result<Frame<'a>, FrameError> {
         let bytes = self.lend(content);
         match kind {
@@ -251,7 +251,7 @@ impl FrameReader {
     fn lend_control<'a>(
         &'a mut self,
         kind: Control,
-        content: Content<'a>,
+        content: ContentLocation<'a>,
     ) -> Result<Frame<'a>, FrameError> {
         let bytes = self.lend(content);
         match kind {
@@ -261,14 +261,14 @@ impl FrameReader {
         }
     }
 
-    fn lend<'a>(&'a mut self, content: Content<'a>) -> &'a [u8] {
+    fn lend<'a>(&'a mut self, content: ContentLocation<'a>) -> &'a [u8] {
         match content {
-            Content::Input(bytes) => bytes,
-            Content::Partial(start) => {
+            ContentLocation::Input(bytes) => bytes,
+            ContentLocation::Partial(start) => {
                 self.lent = Some(Lent::Partial);
                 &self.partial[start..]
             }
-            Content::Message => {
+            ContentLocation::Message => {
                 self.lent = Some(Lent::Message);
                 &self.message
             }

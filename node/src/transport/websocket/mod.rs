@@ -77,14 +77,17 @@ impl WebSocket {
 
     /// Reads the available bytes into a scratch buffer. An empty result means the end of the
     /// stream.
-    pub(crate) fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Received>> {
+    pub(crate) fn poll_read(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<ReceivedBytes>> {
         let mut scratch = Scratch::take();
         let mut buffer = ReadBuf::new(&mut scratch);
         // Unlike `try_read`, this notices that a short read has emptied the stream, and saves a
         // system call at the next wait.
         ready!(Pin::new(&mut self.stream).poll_read(context, &mut buffer))?;
         let len = buffer.filled().len();
-        Poll::Ready(Ok(Received { scratch, len }))
+        Poll::Ready(Ok(ReceivedBytes { scratch, len }))
     }
 
     /// The client has sent its last bytes: a close frame, or the end of the stream.
@@ -172,12 +175,12 @@ impl WebSocket {
 }
 
 /// Bytes from a client, in a scratch buffer of the thread.
-pub(crate) struct Received {
+pub(crate) struct ReceivedBytes {
     scratch: Scratch,
     len: usize,
 }
 
-impl Received {
+impl ReceivedBytes {
     pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }

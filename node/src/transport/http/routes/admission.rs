@@ -27,7 +27,7 @@ impl Transport {
     }
 
     /// Counts a new connection. Returns the limit that it would exceed, and does not count it then.
-    pub(super) fn count_new<B>(
+    pub(super) fn check_connection_rate<B>(
         &self,
         request: &Request<B>,
         peer: SocketAddr,
@@ -42,7 +42,7 @@ impl Transport {
 /// Answers a handshake that exceeds a limit. If it is the limit of this node, a load balancer can
 /// try another one.
 #[allow(clippy::result_large_err, reason = "the error becomes the response at once")]
-pub(super) fn refuse_excess(
+pub(super) fn refuse_rate_limited(
     exceeded: ExceededRate,
 ) -> Result<Response<Full<Bytes>>, RejectedRequest> {
     match exceeded {

@@ -10,9 +10,9 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::engineio::{Encoding, RequestError, Sid, TransportKind};
-use crate::transport::connection::connection_registry::Handle;
+use crate::transport::connection::connection_registry::ConnectionHandle;
 use crate::transport::http::body::RequestBody;
-use crate::transport::polling::{Command, empty};
+use crate::transport::polling::{PollingCommand, empty};
 use crate::transport::{Transport, polling, websocket};
 
 /// The delay before the node refuses a request or another WebSocket of a connection that has
@@ -32,11 +32,11 @@ impl Transport {
         transport: TransportKind,
         encoding: Encoding,
     ) -> Result<Response<Full<Bytes>>, RequestError> {
-        let Handle { commands, outbox } =
+        let ConnectionHandle { commands, outbox } =
             self.connections.get(sid).ok_or(RequestError::UnknownSid)?;
         let is_websocket = transport == TransportKind::WebSocket;
-        let is_its_revision = encoding.revision() == outbox.revision();
-        if !is_its_revision || is_upgrade != is_websocket {
+        let is_same_revision = encoding.revision() == outbox.revision();
+        if !is_same_revision || is_upgrade != is_websocket {
             return Err(RequestError::BadRequest);
         }
         if is_upgrade {
@@ -74,7 +74,7 @@ impl Transport {
         sid: Sid,
         request: Request<RequestBody>,
         encoding: Encoding,
-        commands: Option<mpsc::Sender<Command>>,
+        commands: Option<mpsc::Sender<PollingCommand>>,
     ) -> Result<Response<Full<Bytes>>, RequestError> {
         let response = websocket::accept(&request).ok_or(RequestError::BadRequest)?;
         let probe_sender = match commands {

@@ -17,7 +17,7 @@ use super::answer::{RejectedRequest, RequestInfo, add_headers};
 use super::body::RequestBody;
 use crate::engineio;
 use crate::engineio::{Encoding, RequestError, Sid};
-use crate::transport::embedding::engine_hooks::{Forbidden, Halt, Hooks};
+use crate::transport::embedding::engine_hooks::{EngineHooks, Forbidden, Halt};
 use crate::transport::polling::empty;
 use crate::transport::relay::Relayed;
 use crate::transport::websocket::WebSocket;
@@ -43,8 +43,8 @@ impl Transport {
                 None => page.unwrap_or_else(|| empty(StatusCode::NOT_FOUND)),
             };
         }
-        let ask = hooks.allow_origin.as_deref();
-        let cors = self.cors.decide(request.method(), request.headers(), ask);
+        let origin_hook = hooks.allow_origin.as_deref();
+        let cors = self.cors.decide(request.method(), request.headers(), origin_hook);
         let (mut response, headers) = match (cors.preflight, page) {
             (Some(status), _) => (empty(status), cors.headers),
             (None, Some(page)) => (page, cors.headers),
@@ -60,12 +60,12 @@ impl Transport {
         request: Request<RequestBody>,
         address: SocketAddr,
         headers: HeaderMap,
-        hooks: &Hooks,
+        hooks: &EngineHooks,
     ) -> (Response<Full<Bytes>>, HeaderMap) {
         let is_upgrade = websocket::is_upgrade(request.headers());
         let info = RequestInfo::new(&request, is_upgrade, hooks);
-        let ask = hooks.allow_origin.as_deref();
-        if self.config.check_origin && !self.cors.accepts_page(&request, ask) {
+        let origin_hook = hooks.allow_origin.as_deref();
+        if self.config.check_origin && !self.cors.accepts_page(&request, origin_hook) {
             let refused = RejectedRequest::from(Forbidden::from("Origin not allowed"));
             return (self.refuse(refused, &info, hooks), headers);
         }
@@ -96,7 +96,7 @@ impl Transport {
         self: Arc<Self>,
         request: Request<RequestBody>,
         address: SocketAddr,
-        hooks: &Hooks,
+        hooks: &EngineHooks,
     ) -> Result<Response<Full<Bytes>>, RejectedRequest> {
         let is_upgrade = websocket::is_upgrade(request.headers());
         let query = request.uri().query().unwrap_or_default();

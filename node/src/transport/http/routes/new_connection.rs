@@ -11,17 +11,17 @@ use http_body_util::Full;
 use tokio::sync::mpsc;
 use tracing::error;
 
-use super::admission::{refuse_excess, refuse_for_now};
+use super::admission::{refuse_for_now, refuse_rate_limited};
 use crate::adapter::{Encoded, Outbox};
 use crate::engineio::{Encoding, RequestError, Sid, TransportKind, open_packet};
 use crate::transport::connection::ConnectionTask;
-use crate::transport::connection::connection_registry::{Handle, Registration};
+use crate::transport::connection::connection_registry::{ConnectionHandle, RegistryGuard};
 use crate::transport::connection_handler::{ConnectionHandler, Denied, Handshake};
-use crate::transport::embedding::engine_hooks::{Hooks, head};
+use crate::transport::embedding::engine_hooks::{EngineHooks, head};
 use crate::transport::http::answer::{RejectedRequest, add_headers};
 use crate::transport::http::body::RequestBody;
 use crate::transport::http::cookie::set_cookie;
-use crate::transport::polling::{Command, Polling, empty};
+use crate::transport::polling::{Polling, PollingCommand, empty};
 use crate::transport::websocket::WebSocket;
 use crate::transport::{Transport, connection, polling, websocket};
 use crate::{metrics, random};
@@ -40,13 +40,13 @@ impl Transport {
         transport: TransportKind,
         encoding: Encoding,
         address: SocketAddr,
-        hooks: &Hooks,
+        hooks: &EngineHooks,
     ) -> Result<Response<Full<Bytes>>, RejectedRequest> {
         if let Err(refusal) = self.accept.ready() {
             return Ok(refuse_for_now(refusal));
         }
-        if let Err(exceeded) = self.count_new(&request, address) {
-            return refuse_excess(exceeded);
+        if let Err(exceeded) = self.check_connection_rate(&request, address) {
+            return refuse_rate_limited(exceeded);
         }
         if let Some(check) = &hooks.check_handshake {
             let mut copy = Request::from_parts(head(&request), ());
@@ -86,7 +86,7 @@ impl Transport {
         let Some((handler, outbox)) = self.accept(handshake, encoding) else {
             return empty(StatusCode::INTERNAL_SERVER_ERROR);
         };
-        let (commands, receiver) = mpsc::channel(polling::COMMANDS);
+        let (commands, receiver) = mpsc::channel(polling::MAX_QUEUED_COMMANDS);
         let registration = self.register(sid, &outbox, Some(commands));
         let transport =
             connection::ActiveTransport::Polling(Box::new(Polling::new(receiver, encoding)));
@@ -169,9 +169,9 @@ impl Transport {
         &self,
         sid: Sid,
         outbox: &Arc<Outbox>,
-        commands: Option<mpsc::Sender<Command>>,
-    ) -> Registration {
-        let handle = Handle { outbox: Arc::clone(outbox), commands };
+        commands: Option<mpsc::Sender<PollingCommand>>,
+    ) -> RegistryGuard {
+        let handle = ConnectionHandle { outbox: Arc::clone(outbox), commands };
         let registration = self.connections.register(sid, handle);
         // The other connections may have been asked to end before this one was registered.
         if self.connections.phases.is_draining() {
@@ -187,7 +187,7 @@ impl Transport {
         transport: connection::ActiveTransport,
         handler: Box<dyn ConnectionHandler>,
         outbox: Arc<Outbox>,
-        registration: Registration,
+        registration: RegistryGuard,
         read_ahead: Bytes,
     ) {
         let config = Arc::clone(&self.config);

@@ -16,30 +16,31 @@ pub(crate) struct HttpStream {
     stream: Stream,
     write_timeout: Duration,
     /// The timer that runs while the stream takes no bytes.
-    give_up: Option<Pin<Box<Sleep>>>,
+    stall_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl HttpStream {
     pub(crate) fn new(stream: Stream, write_timeout: Duration) -> Self {
-        Self { stream, write_timeout, give_up: None }
+        Self { stream, write_timeout, stall_timer: None }
     }
 
     pub(crate) fn into_inner(self) -> Stream {
         self.stream
     }
 
-    fn bound<T>(
+    fn fail_if_stalled<T>(
         &mut self,
         written: Poll<io::Result<T>>,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<T>> {
         if written.is_ready() {
-            self.give_up = None;
+            self.stall_timer = None;
             return written;
         }
         let timeout = self.write_timeout;
-        let give_up = self.give_up.get_or_insert_with(|| Box::pin(tokio::time::sleep(timeout)));
-        give_up.as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
+        let stall_timer =
+            self.stall_timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(timeout)));
+        stall_timer.as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 }
 
@@ -60,7 +61,7 @@ impl AsyncWrite for HttpStream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.bound(written, context)
+        self.fail_if_stalled(written, context)
     }
 
     fn poll_write_vectored(
@@ -69,7 +70,7 @@ impl AsyncWrite for HttpStream {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
-        self.bound(written, context)
+        self.fail_if_stalled(written, context)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -27,7 +27,7 @@ const KEPT_CAPACITY: usize = 16;
 pub(crate) struct FrameWriter {
     pub(crate) pending: VecDeque<Arc<Encoded>>,
     /// How many bytes from the outbox are not written yet.
-    pub(crate) left_bytes: usize,
+    pub(crate) unwritten_bytes: usize,
     /// Decides which form of a packet is written.
     encoding: Encoding,
     /// How many bytes of the first packet are written.
@@ -35,7 +35,7 @@ pub(crate) struct FrameWriter {
 }
 
 /// A part of one write.
-enum Part {
+enum WriteSlice {
     Copied(Range<usize>),
     Long(usize),
 }
@@ -49,9 +49,9 @@ impl FrameWriter {
         self.encoding
     }
 
-    /// What is left until the stream takes bytes again.
-    pub(crate) fn left(&self) -> OutboxSize {
-        OutboxSize { bytes: self.left_bytes, packets: self.pending.len() }
+    /// The bytes and packets that are not written yet.
+    pub(crate) fn unwritten_size(&self) -> OutboxSize {
+        OutboxSize { bytes: self.unwritten_bytes, packets: self.pending.len() }
     }
 
     /// Whether a packet is written in part.
@@ -106,14 +106,14 @@ impl FrameWriter {
         let slices: SmallVec<[IoSlice<'_>; 8]> = parts
             .iter()
             .map(|part| match part {
-                Part::Copied(range) => IoSlice::new(&scratch[range.clone()]),
-                Part::Long(index) => IoSlice::new(self.unwritten(*index)),
+                WriteSlice::Copied(range) => IoSlice::new(&scratch[range.clone()]),
+                WriteSlice::Long(index) => IoSlice::new(self.unwritten(*index)),
             })
             .collect();
         try_write(&slices)
     }
 
-    fn copy_short_packets(&self, scratch: &mut Scratch) -> SmallVec<[Part; 8]> {
+    fn copy_short_packets(&self, scratch: &mut Scratch) -> SmallVec<[WriteSlice; 8]> {
         let mut parts = SmallVec::new();
         let mut copied = 0;
         let mut start = 0;
@@ -121,14 +121,14 @@ impl FrameWriter {
             let bytes = self.unwritten(index);
             let is_long = bytes.len() >= VECTORED_FROM_BYTES;
             if is_long && start < copied {
-                parts.push(Part::Copied(start..copied));
+                parts.push(WriteSlice::Copied(start..copied));
                 start = copied;
             }
             if parts.len() + 1 >= MAX_SLICES {
                 break;
             }
             if is_long {
-                parts.push(Part::Long(index));
+                parts.push(WriteSlice::Long(index));
             } else if copied + bytes.len() <= scratch.len() {
                 scratch[copied..copied + bytes.len()].copy_from_slice(bytes);
                 copied += bytes.len();
@@ -137,7 +137,7 @@ impl FrameWriter {
             }
         }
         if start < copied {
-            parts.push(Part::Copied(start..copied));
+            parts.push(WriteSlice::Copied(start..copied));
         }
         parts
     }
@@ -159,7 +159,7 @@ impl FrameWriter {
             complete += 1;
         }
         self.written_bytes = left;
-        self.left_bytes = self.left_bytes.saturating_sub(written);
+        self.unwritten_bytes = self.unwritten_bytes.saturating_sub(written);
         metrics::SENT_BYTES.add(written as u64);
         metrics::PACKETS_SENT.add(complete as u64);
         let packets = self.pending.drain(..complete);
