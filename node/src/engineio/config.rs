@@ -107,7 +107,7 @@ impl EngineConfig {
             if holds { Ok(()) } else { Err(InvalidSetting { key, reason }) }
         };
         require(self.path.starts_with('/'), "path", "must start with a slash")?;
-        require(self.path.len() > 1, "path", "must not be the root, where pages live")?;
+        require(self.path.len() > 1, "path", "must not be the root, where pages are served")?;
         require(
             is_path(&self.path),
             "path",

@@ -40,7 +40,8 @@ enum HeartbeatState {
     AwaitingPing {
         ping_by: Instant,
     },
-    /// The client is not read. It still gets heartbeats, so that it does not give up.
+    /// The server does not read from the client. It still sends heartbeats, so that the client does
+    /// not time out.
     Paused {
         heartbeat_at: Instant,
         revision: Revision,
@@ -85,9 +86,9 @@ const MAX_TIMER_DELAY: Duration = Duration::from_millis(20);
 /// An action for the caller. The order matters.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Pass this message to the application layer.
+    /// Pass this message to the connection handler.
     Message(Message),
-    /// Tell the application layer that the client has answered a ping, or has sent one in revision
+    /// Tell the connection handler that the client has answered a ping, or has sent one in revision
     /// 3.
     Heartbeat,
     /// Send a packet on the current transport. A noop answers the open poll.

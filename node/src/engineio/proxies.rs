@@ -31,7 +31,7 @@ enum Setting {
 
 /// The text is neither an address nor a network.
 #[derive(Debug, thiserror::Error)]
-#[error("\"{0}\" is no address and no network such as 10.0.0.0/8")]
+#[error("\"{0}\" is neither an address nor a network such as 10.0.0.0/8")]
 struct InvalidNetwork(String);
 
 impl TryFrom<Setting> for TrustProxy {

@@ -38,7 +38,7 @@ impl Connections {
     /// Adds a connection. It can be found until the registration is dropped.
     pub(crate) fn register(self: &Arc<Self>, sid: Sid, handle: ConnectionHandle) -> RegistryGuard {
         let previous = self.shard(sid).insert(sid, handle);
-        assert!(previous.is_none(), "72 random bits do not come twice");
+        assert!(previous.is_none(), "sids are unique: they have 72 random bits");
         self.count.fetch_add(1, Ordering::Relaxed);
         RegistryGuard { connections: Arc::clone(self), sid }
     }
@@ -105,7 +105,7 @@ impl Connections {
         self.for_each(|outbox| outbox.close(reason));
     }
 
-    /// Asks every connection to end as soon as its client waits for nothing.
+    /// Asks every connection to end as soon as its client has all its acks.
     pub(crate) fn drain_all(&self) {
         self.phases.start_draining();
         self.for_each(Outbox::end_when_answered);
@@ -152,9 +152,7 @@ impl RegistryGuard {
             self.connections.shard(self.sid).get_mut(&self.sid).and_then(|h| h.commands.take());
         drop(commands);
     }
-}
 
-impl RegistryGuard {
     /// Removes the connection, so that requests cannot find it any more.
     pub(crate) fn unregister(&self) {
         let handle = self.connections.shard(self.sid).remove(&self.sid);

@@ -1,4 +1,4 @@
-//! Ends the connections of a node that stops, each when its client waits for nothing.
+//! Ends the connections of a node that stops, each when its client has all its acks.
 //!
 //! A connection that is asked to end works as before until no ack is due and there is nothing to
 //! read or write. Then the client learns of the end:
@@ -7,7 +7,7 @@
 //!   the node waits two seconds for the next one.
 //! - A WebSocket gets a close frame. The node still handles what the client sent before it saw that
 //!   frame.
-//! - A client that may recover its sockets is an exception: its sockets are given up before the
+//! - A client that may recover its sockets is an exception: its sockets are detached before the
 //!   close frame is written, so that another node finds them free. What the client sends at that
 //!   moment is lost.
 
@@ -46,7 +46,7 @@ impl ConnectionTask {
     /// Handles what the client still sends before it learns of the end.
     ///
     /// If the client may recover its sockets, this function leaves the WebSocket open: the close
-    /// frame must follow after the sockets are given up.
+    /// frame must follow after the sockets are detached.
     pub(super) async fn drain_input(&mut self) {
         match &self.transport {
             ActiveTransport::Polling(_) => self.await_last_poll().await,

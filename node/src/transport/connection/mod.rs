@@ -57,7 +57,8 @@ pub(crate) struct ConnectionTask {
     post_connect_delay: PostConnectDelay,
     /// Alternates between reading and writing, so that neither can starve the other.
     reads_first: bool,
-    /// What the outbox was last told. It accepts volatile packets only if this is true.
+    /// The last value passed to `Outbox::mark_writable`. The outbox accepts volatile packets only
+    /// if this is true.
     is_writable: bool,
     /// Set to stop handling input. `run` takes it and ends the connection. If it is set again
     /// during `drain_input`, it only stops that function.
@@ -92,7 +93,7 @@ enum Wake {
     Writable,
     Received(io::Result<ReceivedBytes>),
     Requests(PollingEvent),
-    /// The node stops, and the client waits for nothing.
+    /// The node stops, and the client has all its acks.
     MayEnd,
 }
 
@@ -111,7 +112,7 @@ impl ConnectionTask {
         let revision = outbox.revision();
         let core = Connection::new(transport.kind(), revision, config, Instant::now());
         Self {
-            timer: Timer::new(core.deadline().expect("a new connection has a ping ahead")),
+            timer: Timer::new(core.deadline().expect("a new connection has a heartbeat")),
             core,
             handler_deadline: handler.deadline(),
             handler,

@@ -47,7 +47,7 @@ impl ConnectionTask {
     fn polling(&mut self) -> &mut Polling {
         match &mut self.transport {
             ActiveTransport::Polling(polling) => polling,
-            ActiveTransport::WebSocket(_) => unreachable!("a connection that polls has requests"),
+            ActiveTransport::WebSocket(_) => unreachable!("only polling gets HTTP requests"),
         }
     }
 
@@ -175,7 +175,7 @@ impl ConnectionTask {
         let Some(probe) = &mut polling.probe else { return };
         let result = probe.write(Instant::now());
         if result.is_err() || probe.is_stalled() {
-            debug!(sid = %self.registration.sid(), ?result, "upgrade failed at its probe");
+            debug!(sid = %self.registration.sid(), ?result, "could not answer the upgrade probe");
             self.core.handle_probe_lost();
         }
     }
@@ -196,8 +196,8 @@ impl ConnectionTask {
         });
     }
 
-    /// Replaces polling by the WebSocket that has probed. The client gets the packets there that no
-    /// poll has fetched.
+    /// Replaces polling by the WebSocket that has probed. Packets that no poll has fetched go to
+    /// the WebSocket.
     pub(super) fn upgrade(&mut self) {
         let polling = self.polling();
         let mut websocket = polling.probe.take().expect("only a WebSocket that probes upgrades");

@@ -82,7 +82,7 @@ pub(crate) async fn compress_response(
 
 /// The bytes of a complete body.
 fn into_bytes(body: Full<Bytes>) -> Bytes {
-    let collected = body.collect().now_or_never().expect("nothing of it is still to come");
+    let collected = body.collect().now_or_never().expect("a `Full` body is ready at once");
     collected.map_or_else(|never| match never {}, Collected::to_bytes)
 }
 

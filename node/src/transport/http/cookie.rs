@@ -21,7 +21,7 @@ pub(crate) fn set_cookie(config: &CookieConfig, sid: Sid) -> HeaderValue {
 pub(crate) fn write_cookie(config: &CookieConfig, value: &str) -> HeaderValue {
     let mut cookie = format!("{}={value}", config.name);
     let mut attribute = |name: &str, value: &dyn std::fmt::Display| {
-        write!(cookie, "; {name}={value}").expect("a string takes all");
+        write!(cookie, "; {name}={value}").expect("writing to a string does not fail");
     };
     if let Some(max_age) = config.max_age {
         attribute("Max-Age", &max_age.as_secs());

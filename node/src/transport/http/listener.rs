@@ -74,7 +74,7 @@ impl Transport {
                 }
                 Err(error) => {
                     if !std::mem::replace(&mut is_failing, true) {
-                        warn!(%error, "no stream accepted");
+                        warn!(%error, "failed to accept a TCP connection on the client port");
                     }
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
@@ -152,9 +152,9 @@ impl Transport {
                 if error.is_parse() {
                     metrics::PROTOCOL_ERRORS.http.add(1);
                 }
-                debug!(%error, %address, "stream failed");
+                debug!(%error, %address, "HTTP connection failed");
             }
-            None => debug!(%address, "stream is cut off"),
+            None => debug!(%address, "HTTP connection cut off by the shutdown"),
         }
     }
 }

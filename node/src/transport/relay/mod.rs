@@ -46,7 +46,7 @@ use crate::peers::{Accepted, OpenError, StopNotifier, Tunnel, Tunnels};
 use crate::{engineio, metrics};
 use splice::Splice;
 
-/// What came of the attempt to relay a request.
+/// The result of the attempt to relay a request.
 pub(super) enum Relayed {
     Answered(Response<Full<Bytes>>),
     /// This node must answer the request. Either it owns the connection, or the owner cannot be
@@ -227,7 +227,7 @@ impl Transport {
                     debug!(%sid, %error, "a relayed websocket failed");
                 }
             }
-            () = self.until_websocket_ends(&stop_notifier) => debug!(%sid, "a relayed websocket is cut"),
+            () = self.until_websocket_ends(&stop_notifier) => debug!(%sid, "relayed websocket cut off by the shutdown"),
         }
     }
 

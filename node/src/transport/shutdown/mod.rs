@@ -1,4 +1,8 @@
-//! The phases in which clients leave a node that stops: draining, then forced.
+//! The three phases of a node that stops.
+//!
+//! 1. *Draining*: connections are asked to end. Clients still get their queued packets.
+//! 2. *Shutdown*: the port is closed, so no new requests arrive.
+//! 3. *Forced*: the node no longer waits for clients that do not read or do not finish a request.
 
 pub(super) mod pacing;
 
@@ -14,16 +18,13 @@ use crate::random;
 const LAST_POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Tells the tasks of all connections how far the shutdown is.
-///
-/// While the node drains, clients still get what is queued for them. In the forced phase, the node
-/// no longer waits for a client that does not read, or that does not finish a request.
 #[derive(Clone)]
 pub(crate) struct ShutdownPhases {
     draining: CancellationToken,
-    /// The port is closed: no new requests come.
     shutdown: CancellationToken,
     forced: CancellationToken,
-    /// The time in which clients leave, once draining has begun. Not set: they leave at once.
+    /// The drain window: the time over which the disconnects are spread. Not set: they leave at
+    /// once.
     window: Arc<OnceLock<Duration>>,
 }
 
@@ -45,8 +46,8 @@ impl ShutdownPhases {
         self.start_draining();
     }
 
-    /// Resolves when a client whose stream this node relays has to leave: at a random moment of the
-    /// time in which clients leave, so that they do not all connect again together.
+    /// Resolves at a random moment of the drain window, so that relayed clients do not all
+    /// reconnect together. Resolves at once when the port closes.
     pub(crate) async fn until_relayed_client_must_leave(&self) {
         let random_moment = async {
             self.draining.cancelled().await;

@@ -19,8 +19,8 @@ pub struct Pace {
     pub limit: Duration,
 }
 
-/// Clients that leave at this rate are no burst. So a node with few clients needs less time than
-/// the limit.
+/// The minimum number of clients that leave in a second if no rate is set. A node with few clients
+/// therefore stops before the limit.
 const SLOWEST_RATE: u32 = 10;
 
 impl Pace {
@@ -41,8 +41,9 @@ impl Pace {
     }
 }
 
-/// How long a connection may end directly after an ack, before it is asked to end without one. A
-/// client that gets no ack for so long is unlikely to send an event just when its connection ends.
+/// How long a draining connection waits for its next ack. The best moment to end is directly after
+/// an ack, before the client sends its next event. Without an ack in this time, the client is
+/// probably idle, and the connection ends as soon as no ack is due.
 const ACK_WAIT: Duration = Duration::from_millis(100);
 
 /// How long a relayed connection may take to end before it is overdue. With the default
@@ -102,8 +103,8 @@ pub(in crate::transport) async fn end_relayed(outbox: &Outbox) {
     outbox.mark_overdue();
 }
 
-/// How many of `count` clients have had their turn, if the turns are spread over `window`. The
-/// first turn comes at once.
+/// How many of `count` clients must have been asked to leave after `elapsed`. The first one is
+/// asked at once, the others evenly over `window`.
 fn due(elapsed: Duration, window: Duration, count: usize) -> usize {
     if elapsed >= window {
         return count;
@@ -135,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn turns_are_spread_evenly() {
+    fn disconnects_are_spread_evenly() {
         let after = |millis| due(Duration::from_millis(millis), LIMIT, 5_000);
         assert_eq!([0, 1_000, 5_000, 9_999, 10_000].map(after), [1, 501, 2_501, 5_000, 5_000]);
         assert_eq!(due(Duration::ZERO, Duration::ZERO, 3), 3);

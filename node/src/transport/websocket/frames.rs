@@ -198,10 +198,10 @@ impl FrameReader {
             }
             OpCode::Control(_) => Ok(()),
             OpCode::Data(Data::Continue) if self.message_kind.is_none() => {
-                Err(FrameError::Protocol("continuation of nothing"))
+                Err(FrameError::Protocol("continuation without a first fragment"))
             }
             OpCode::Data(Data::Text | Data::Binary) if self.message_kind.is_some() => {
-                Err(FrameError::Protocol("message within a message"))
+                Err(FrameError::Protocol("new message before the final fragment"))
             }
             OpCode::Data(_) => {
                 let room = self.max_message_bytes - self.message.len();
@@ -281,7 +281,7 @@ fn parse_close(content: &[u8]) -> Result<Option<CloseCode>, FrameError> {
     let [high, low, reason @ ..] = content else {
         return match content {
             [] => Ok(None),
-            _ => Err(FrameError::Protocol("half a close code")),
+            _ => Err(FrameError::Protocol("incomplete close code")),
         };
     };
     let code = CloseCode::from(u16::from_be_bytes([*high, *low]));

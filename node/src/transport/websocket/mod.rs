@@ -420,14 +420,14 @@ mod tests {
     async fn client_that_closed_its_side_is_not_waited_for() {
         const CLOSE: &[u8] = &[0x88, 0];
         let (took, read) = closing(|_| {}).await;
-        assert!(took >= CLOSE_TIMEOUT, "it may have more to say: {took:?}");
+        assert!(took >= CLOSE_TIMEOUT, "the client may still send: {took:?}");
         assert_eq!(read, CLOSE);
         let (took, read) = closing(WebSocket::mark_client_closed).await;
         assert!(took < CLOSE_TIMEOUT, "{took:?}");
         assert_eq!(read, CLOSE);
         let (took, read) = closing(WebSocket::mark_client_gone).await;
         assert!(took < CLOSE_TIMEOUT, "{took:?}");
-        assert_eq!(read, b"", "nobody is told anything");
+        assert_eq!(read, b"", "nothing is written to a failed stream");
     }
 
     #[tokio::test]

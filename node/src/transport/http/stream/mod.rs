@@ -1,4 +1,4 @@
-//! The byte stream of a client: TCP as a rule, or TLS or any other stream in a box.
+//! The byte stream of a client: plain TCP, or a boxed stream such as TLS.
 
 pub(in crate::transport) mod http_stream;
 pub(in crate::transport) mod idle_timer;

@@ -41,8 +41,10 @@ impl Transport {
                 }
                 debug!(%error, %address, "TLS handshake failed");
             }
-            Some(Err(_elapsed)) => debug!(%address, "TLS handshake took too long"),
-            None => debug!(%address, "stream is cut off"),
+            Some(Err(_elapsed)) => {
+                debug!(%address, "TLS handshake took longer than engine.ping_timeout")
+            }
+            None => debug!(%address, "TLS handshake cut off by the shutdown"),
         }
     }
 }
