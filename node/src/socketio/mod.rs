@@ -6,39 +6,30 @@
 //!   the log and the other nodes all use this form.
 //! - [`codec`] is the default text form of packets. [`Parser`] is the interface for other formats,
 //!   such as [`Msgpack`].
+//! - `value/` converts payloads from and to Rust types, with serde.
+//! - `json/` works on JSON text without parsing it into values.
 
-mod argument_errors;
-mod arguments;
-mod attachments;
-mod binary;
 mod client;
 pub mod codec;
-mod javascript;
 mod json;
 mod msgpack;
-mod namespace_map;
 mod packet;
 mod parser;
 mod payload;
 mod protocol_error;
-mod raw;
-mod shape;
-mod surrogates;
-mod v4;
 mod value;
-mod value_context;
 
-pub(crate) use argument_errors::{argument_number, explain_argument, explain_arguments};
-pub use binary::Binary;
+pub(crate) use client::namespace_map::{InNamespace, NamespaceMap};
 pub use client::{Client, Limits, Output, Received};
-pub use javascript::to_json;
 pub use json::MAX_DEPTH;
+pub use json::surrogates::to_well_formed;
 pub use msgpack::Msgpack;
-pub(crate) use namespace_map::{InNamespace, NamespaceMap};
 pub use packet::{Body, Packet};
 pub use parser::{Decoder, OutgoingPacket, Parser, ParserChoice};
 pub use payload::{Elements, Payload};
 pub use protocol_error::ProtocolError;
-pub use raw::Raw;
-pub use surrogates::to_well_formed;
+pub(crate) use value::argument_errors::{argument_number, explain_argument, explain_arguments};
+pub use value::binary::Binary;
+pub use value::javascript::to_json;
+pub use value::raw::Raw;
 pub use value::{from_ack, from_element, from_event, to_payload};

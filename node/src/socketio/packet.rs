@@ -3,7 +3,10 @@
 use bytes::Bytes;
 use bytestring::ByteString;
 
-use super::{Limits, Payload, ProtocolError, json};
+use super::{Payload, ProtocolError, json};
+
+/// The most attachments that the official parser accepts in one packet.
+pub(super) const DEFAULT_MAX_ATTACHMENTS: u16 = 10;
 
 /// One packet, without its attachments. The protocol has seven packet types. Here the binary types
 /// are events and acks with attachments.
@@ -99,7 +102,7 @@ pub(super) fn check_placeholders(text: &str, attachments: usize) -> Result<(), P
         return Err(ProtocolError::IllegalPlaceholder);
     }
     // With this limit, a shared attachment takes no more memory than ten of its size.
-    let max_placeholders = attachments.max(usize::from(Limits::default().max_attachments));
+    let max_placeholders = attachments.max(usize::from(DEFAULT_MAX_ATTACHMENTS));
     if found.len() > max_placeholders {
         return Err(ProtocolError::TooManyAttachments);
     }

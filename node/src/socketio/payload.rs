@@ -6,7 +6,7 @@ use bytes::Bytes;
 use bytestring::ByteString;
 
 use super::packet::Body;
-use super::{ProtocolError, Raw, json};
+use super::{ProtocolError, json};
 
 /// A JSON array of arguments. Its placeholders (`{"_placeholder":true,"num":N}`) stand for binary
 /// attachments (Socket.IO v5, "Packet encoding").
@@ -66,12 +66,6 @@ impl Payload {
     /// All elements. For an ack these are its arguments.
     pub fn elements(&self) -> Elements<'_> {
         Elements::of(&self.json)
-    }
-
-    /// Copies one element of this payload, with the attachments that it refers to, to send it
-    /// unchanged.
-    pub fn raw(&self, element: &str) -> Raw {
-        Raw::extract(self.slice(element), &self.attachments)
     }
 
     /// Returns `part` as a string that shares the payload's memory if possible. Copies it

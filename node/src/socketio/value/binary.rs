@@ -19,14 +19,15 @@ use std::slice;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use serde::de::{self, Deserializer};
+use serde::de::Deserializer;
 use serde::ser::{SerializeStruct as _, Serializer};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de};
 use serde_json::Value;
 
-use super::surrogates::{has_unpaired_surrogate, to_well_formed};
 use super::value_context::{attach, take_attachment};
-use super::{Limits, json};
+use crate::socketio::json;
+use crate::socketio::json::surrogates::{has_unpaired_surrogate, to_well_formed};
+use crate::socketio::packet::DEFAULT_MAX_ATTACHMENTS;
 
 /// The key of a binary object.
 pub(super) const KEY: &str = "_flotilla_binary";
@@ -136,7 +137,7 @@ pub(super) fn take_objects(text: &str, attachments: &mut Vec<Bytes>) -> String {
     if !has_valid_placeholders(text, attachments.len()) {
         return text.to_owned();
     }
-    let max_attachments = usize::from(Limits::default().max_attachments);
+    let max_attachments = usize::from(DEFAULT_MAX_ATTACHMENTS);
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while attachments.len() < max_attachments

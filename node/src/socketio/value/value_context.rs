@@ -1,11 +1,11 @@
 //! The payload that this thread is encoding or decoding. Serde's traits have no parameter for it,
-//! so [`Binary`](super::Binary) and [`Raw`] find it here.
+//! so [`Binary`](crate::socketio::Binary) and [`Raw`] find it here.
 
 use std::cell::RefCell;
 
 use bytes::Bytes;
 
-use super::{Payload, Raw, json};
+use crate::socketio::{Payload, Raw, json};
 
 thread_local! {
     static CONTEXT: RefCell<Option<Context>> = const { RefCell::new(None) };

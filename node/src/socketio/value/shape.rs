@@ -3,8 +3,8 @@
 use std::convert::Infallible;
 use std::fmt;
 
-use serde::Serialize;
-use serde::ser::{self, Impossible, Serializer};
+use serde::ser::{Impossible, Serializer};
+use serde::{Serialize, ser};
 
 /// The number of arguments that a value stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,8 @@
 //! Works on JSON text without parsing it into values: checks it, finds the end of a value, and
 //! finds placeholders.
 
+pub(super) mod surrogates;
+
 use std::ops::Range;
 
 use smallvec::SmallVec;

@@ -2,20 +2,22 @@
 
 use bytes::Bytes;
 use bytestring::ByteString;
-use serde::de::{self, Deserializer};
-use serde::ser::{self, Serializer};
-use serde::{Deserialize, Serialize};
+use serde::de::Deserializer;
+use serde::ser::Serializer;
+use serde::{Deserialize, Serialize, de, ser};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::binary::{self, take_objects, to_value};
-use super::packet::check_placeholders;
+use super::binary;
+use super::binary::{take_objects, to_value};
 use super::value_context::{attach, is_decoding, take_raw};
-use super::{Payload, ProtocolError, json};
+use crate::socketio::packet::check_placeholders;
+use crate::socketio::{Payload, ProtocolError, json};
 
 /// One argument in its original form, as text and attachments, to send it unchanged.
 ///
-/// In JSON outside of a payload, its attachments have the same form as [`Binary`](super::Binary).
+/// In JSON outside of a payload, its attachments have the same form as
+/// [`Binary`](crate::socketio::Binary).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Raw {
     json: ByteString,
@@ -25,7 +27,7 @@ pub struct Raw {
 
 impl Raw {
     /// Checks one JSON value from outside. The rules for placeholders are those of
-    /// [`Body::parse`](super::Body::parse).
+    /// [`Body::parse`](crate::socketio::Body::parse).
     pub fn parse(json: ByteString, attachments: Vec<Bytes>) -> Result<Self, ProtocolError> {
         json::check(&json)?;
         check_placeholders(&json, attachments.len())?;
@@ -34,7 +36,7 @@ impl Raw {
 
     /// Takes one element of a payload. Keeps only the attachments that the element refers to, and
     /// renumbers them.
-    pub(super) fn extract(json: ByteString, attachments: &[Bytes]) -> Self {
+    fn extract(json: ByteString, attachments: &[Bytes]) -> Self {
         if attachments.is_empty() {
             return Self { json, attachments: Vec::new() };
         }
@@ -85,6 +87,14 @@ impl Raw {
     /// Creates an ack with this value as its only argument.
     pub fn into_ack(self) -> Payload {
         Payload::ack(&self.json, self.attachments)
+    }
+}
+
+impl Payload {
+    /// Copies one element of this payload, with the attachments that it refers to, to send it
+    /// unchanged.
+    pub fn raw(&self, element: &str) -> Raw {
+        Raw::extract(self.slice(element), &self.attachments)
     }
 }
 

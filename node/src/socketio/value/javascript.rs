@@ -1,7 +1,8 @@
 //! Writes JSON as JavaScript does, so that clients get the same numbers as from the official
 //! server.
 
-use std::io::{self, Write};
+use std::io;
+use std::io::Write;
 
 use serde::Serialize;
 use serde_json::Error;
@@ -26,8 +27,8 @@ pub(super) fn write_json(
 }
 
 /// Compact JSON with floats in ECMAScript's notation (ECMA-262, "Number::toString"). NaN and
-/// infinities become `null`, as in JavaScript. The text of a [`Raw`](super::Raw) is copied
-/// unchanged.
+/// infinities become `null`, as in JavaScript. The text of a [`Raw`](crate::socketio::Raw) is
+/// copied unchanged.
 ///
 /// Also finds the [binary objects](super::binary) that must become attachments. Doing this here
 /// costs one comparison for each string, and no search of the finished text.

@@ -1,12 +1,13 @@
 //! Deserializes the arguments of a payload into one value.
 
 use bytes::Bytes;
-use serde::de::{self, DeserializeSeed, Deserializer, SeqAccess, Visitor};
+use serde::de;
+use serde::de::{DeserializeSeed, Deserializer, SeqAccess, Visitor};
 use serde_json::Value;
 
-use super::Elements;
 use super::binary::{needs_to_value, to_value};
 use super::value_context::outside;
+use crate::socketio::Elements;
 
 /// Deserializes arguments. A tuple takes one argument for each field, any other type takes the
 /// first argument.
@@ -66,7 +67,8 @@ enum Source<'a> {
     Value(Value),
 }
 
-/// The name under which `serde_json` deserializes a `RawValue`. [`Raw`](super::Raw) uses one.
+/// The name under which `serde_json` deserializes a `RawValue`. [`Raw`](crate::socketio::Raw) uses
+/// one.
 const RAW_VALUE: &str = "$serde_json::private::RawValue";
 
 impl<'a> Argument<'a> {

@@ -10,9 +10,9 @@ const ESCAPE_LEN: usize = 6;
 /// Replaces each unpaired surrogate by U+FFFD, like `toWellFormed` of JavaScript's strings.
 ///
 /// A client sends one (`"\ud83c"`) if it has cut a string in the middle of a character. This is
-/// valid JSON, but `serde_json` refuses to read it into a string. [`from_event`](super::from_event)
-/// and its siblings handle such text. Call this function before you parse JSON of a client by other
-/// means.
+/// valid JSON, but `serde_json` refuses to read it into a string.
+/// [`from_event`](crate::socketio::from_event) and the other `from_*` functions handle such text.
+/// Call this function before you parse JSON of a client by other means.
 ///
 /// Returns the same text if there is nothing to replace. Text without `\u` is only searched.
 pub fn to_well_formed(json: &str) -> Cow<'_, str> {
@@ -34,7 +34,7 @@ pub fn to_well_formed(json: &str) -> Cow<'_, str> {
 }
 
 /// Does the same for text with shared memory.
-pub(super) fn into_well_formed(json: ByteString) -> ByteString {
+pub(in crate::socketio) fn into_well_formed(json: ByteString) -> ByteString {
     let replaced = match to_well_formed(&json) {
         Cow::Owned(text) => Some(text),
         Cow::Borrowed(_) => None,
@@ -42,7 +42,7 @@ pub(super) fn into_well_formed(json: ByteString) -> ByteString {
     replaced.map_or(json, ByteString::from)
 }
 
-pub(super) fn has_unpaired_surrogate(json: &str) -> bool {
+pub(in crate::socketio) fn has_unpaired_surrogate(json: &str) -> bool {
     json.contains("\\u") && find_unpaired(json).is_some()
 }
 

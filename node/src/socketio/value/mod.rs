@@ -1,17 +1,25 @@
 //! Converts payloads from and to Rust types. Binary data can be at any place in a value.
 
+pub(super) mod argument_errors;
+mod arguments;
+pub(super) mod binary;
+pub(super) mod javascript;
+pub(super) mod raw;
+mod shape;
+mod value_context;
+
 use bytes::Bytes;
 use bytestring::ByteString;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize, ser};
 
-use super::arguments::{Argument, Arguments};
-use super::binary::{has_valid_placeholders, take_objects};
-use super::javascript::write_json;
-use super::shape::Shape;
-use super::surrogates::has_unpaired_surrogate;
-use super::value_context::{Encoded, decoding, encoding, outside};
+use super::json::surrogates::has_unpaired_surrogate;
 use super::{Elements, Payload};
+use arguments::{Argument, Arguments};
+use binary::{has_valid_placeholders, take_objects};
+use javascript::write_json;
+use shape::Shape;
+use value_context::{Encoded, decoding, encoding, outside};
 
 /// Encodes an event, or an ack if there is no name. A tuple or an array stands for several
 /// arguments, `()` for none, and any other value for one.

@@ -5,18 +5,23 @@
 //! (`Provisional`). The connection queues these events and returns them when the namespace accepts
 //! the client.
 
+mod attachments;
+pub(super) mod namespace_map;
+mod v4;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use bytestring::ByteString;
 use tokio::time::Instant;
 
-use super::attachments::Attachments;
-use super::namespace_map::{InNamespace, NamespaceMap};
+use super::json::surrogates::into_well_formed;
+use super::packet::DEFAULT_MAX_ATTACHMENTS;
 use super::payload::event_name;
-use super::surrogates::into_well_formed;
-use super::{Decoder, Packet, Payload, ProtocolError, codec, v4};
+use super::{Decoder, Packet, Payload, ProtocolError, codec};
 use crate::engineio::{Message, Revision};
+use attachments::Attachments;
+use namespace_map::{InNamespace, NamespaceMap};
 
 /// The Socket.IO state of one connection.
 ///
@@ -74,7 +79,7 @@ impl Default for Limits {
     /// and have a lower limit in `server/connection/`.
     fn default() -> Self {
         Self {
-            max_attachments: 10,
+            max_attachments: DEFAULT_MAX_ATTACHMENTS,
             max_namespaces: 10_000,
             max_attachment_bytes: 10_000_000,
             max_early_packets: 4096,

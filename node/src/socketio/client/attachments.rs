@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Packet, ProtocolError};
+use crate::socketio::{Packet, ProtocolError};
 
 /// The packet that waits for its attachments, if there is one. It is boxed because every connection
 /// has this field, and it is rarely used.
