@@ -19,8 +19,10 @@ mod payload;
 mod protocol_error;
 mod value;
 
+pub use client::client_limits::Limits;
+pub use client::message_decoding::Received;
 pub(crate) use client::namespace_map::{InNamespace, NamespaceMap};
-pub use client::{Client, Limits, Output, Received};
+pub use client::{Client, Output};
 pub use json::MAX_DEPTH;
 pub use json::surrogates::to_well_formed;
 pub use msgpack::Msgpack;

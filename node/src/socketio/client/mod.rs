@@ -6,21 +6,23 @@
 //! the client.
 
 mod attachments;
+pub(super) mod client_limits;
+mod early_events;
+pub(super) mod message_decoding;
 pub(super) mod namespace_map;
 mod v4;
-
-use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use bytestring::ByteString;
 use tokio::time::Instant;
 
 use super::json::surrogates::into_well_formed;
-use super::packet::DEFAULT_MAX_ATTACHMENTS;
-use super::payload::event_name;
-use super::{Decoder, Packet, Payload, ProtocolError, codec};
+use super::{Body, Decoder, Packet, Payload, ProtocolError, codec};
 use crate::engineio::{Message, Revision};
 use attachments::Attachments;
+use client_limits::Limits;
+use early_events::EarlyEvents;
+use message_decoding::Received;
 use namespace_map::{InNamespace, NamespaceMap};
 
 /// The Socket.IO state of one connection.
@@ -53,58 +55,6 @@ pub struct Client {
     closed: bool,
 }
 
-/// The limits on what one client can make the server keep in memory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
-    /// The number of attachments of one packet.
-    pub max_attachments: u16,
-    /// The number of namespaces that one connection is in, or has asked for. The server refuses
-    /// further ones (see [`Client::check_limits`]).
-    pub max_namespaces: u16,
-    /// The total size of the attachments of one packet, in bytes.
-    pub max_attachment_bytes: u32,
-    /// The number of events that arrive before their CONNECT is answered.
-    pub max_early_packets: u16,
-    /// The total size of those events, in bytes.
-    pub max_early_bytes: u32,
-    /// The total size of the events that arrive after an early accept but before the commit, in
-    /// bytes.
-    pub max_welcomed_bytes: u32,
-}
-
-impl Default for Limits {
-    /// The number of attachments is the limit of the official parser. Their total size is ten times
-    /// the default of `engine.max_payload_bytes`. An idle connection takes 5 KiB with one socket,
-    /// so a client in all these namespaces takes less than 50 MiB. Dynamic namespaces take more,
-    /// and have a lower limit in `server/connection/`.
-    fn default() -> Self {
-        Self {
-            max_attachments: DEFAULT_MAX_ATTACHMENTS,
-            max_namespaces: 10_000,
-            max_attachment_bytes: 10_000_000,
-            max_early_packets: 4096,
-            max_early_bytes: 1_000_000,
-            max_welcomed_bytes: 10_000_000,
-        }
-    }
-}
-
-impl Limits {
-    /// The limits for clients whose messages may have `max_payload_bytes`. An event is never too
-    /// large as a whole if each of its messages is short enough.
-    pub fn for_payloads(max_payload_bytes: usize) -> Self {
-        let limits = Self::default();
-        let message = u32::try_from(max_payload_bytes).unwrap_or(u32::MAX);
-        let event = message.saturating_mul(u32::from(limits.max_attachments));
-        Self {
-            max_attachment_bytes: limits.max_attachment_bytes.max(event),
-            max_early_bytes: limits.max_early_bytes.max(message),
-            max_welcomed_bytes: limits.max_welcomed_bytes.max(event),
-            ..limits
-        }
-    }
-}
-
 /// After how many other ends a namespace that the server has ended is forgotten. Official clients
 /// never confirm a DISCONNECT, but by then the client has surely noticed it.
 const ENDED_KEPT: u16 = 1024;
@@ -134,43 +84,6 @@ enum State {
     /// The server disconnected the client. Packets that the client sent before it knew this may
     /// still arrive. The number is that of [`Client::ended`] at the time.
     Left(u16),
-}
-
-/// Events that wait until their namespace accepts the client.
-///
-/// The official server answers a CONNECT before it reads the next packet, unless middleware delays
-/// the answer. Clients therefore may send events at once. Here the answer can take longer because
-/// the cluster must commit the socket, so the events wait too.
-#[derive(Debug, Default)]
-struct EarlyEvents {
-    /// By namespace, each in the order of arrival.
-    waiting: BTreeMap<ByteString, Vec<Output>>,
-    /// The number of events that arrived before the answer to their CONNECT, and their size.
-    unanswered: usize,
-    unanswered_bytes: usize,
-    /// The size of the events that arrived after an early accept.
-    provisional_bytes: usize,
-    /// Events whose namespaces have accepted the client.
-    ready: VecDeque<Output>,
-}
-
-/// A complete packet from the client, for [`Client::handle_packet`].
-#[derive(Debug)]
-pub struct Received {
-    packet: Packet,
-    parts: Vec<Bytes>,
-}
-
-impl Received {
-    /// The namespace that the packet is for.
-    pub fn namespace(&self) -> &ByteString {
-        match &self.packet {
-            Packet::Connect { namespace, .. }
-            | Packet::Disconnect { namespace }
-            | Packet::ConnectError { namespace, .. } => namespace,
-            Packet::Event(body) | Packet::Ack(body) => &body.namespace,
-        }
-    }
 }
 
 /// The result of an input.
@@ -236,32 +149,6 @@ impl Client {
     pub fn handle_message(&mut self, message: Message) {
         if let Some(received) = self.decode(message) {
             self.handle_packet(received);
-        }
-    }
-
-    /// Decodes the content of one Engine.IO message. Returns the packet if the message completes
-    /// one. Pass the packet to [`handle_packet`](Self::handle_packet) before the next message.
-    pub fn decode(&mut self, message: Message) -> Option<Received> {
-        if self.closed {
-            return None;
-        }
-        debug_assert!(self.output.is_none(), "outputs are taken before the next input");
-        let decoded = match (self.decoder.as_mut(), message) {
-            (Some(decoder), message) => {
-                let decoded = decoder.decode(message);
-                self.check_decoded(decoded)
-            }
-            (None, Message::Text(text)) => self.parse_text(&text),
-            (None, Message::Binary(part)) => {
-                self.attachments.handle_part(part, self.limits.max_attachment_bytes as usize)
-            }
-        };
-        match decoded {
-            Ok(decoded) => decoded.map(|(packet, parts)| Received { packet, parts }),
-            Err(error) => {
-                self.close(error);
-                None
-            }
         }
     }
 
@@ -367,48 +254,6 @@ impl Client {
         output
     }
 
-    fn parse_text(
-        &mut self,
-        text: &ByteString,
-    ) -> Result<Option<(Packet, Vec<Bytes>)>, ProtocolError> {
-        self.attachments.check_none_awaited()?;
-        let mut packet = codec::parse(text, usize::from(self.limits.max_attachments))?;
-        if self.revision == Revision::V3
-            && let Packet::Connect { namespace, auth } = &mut packet
-        {
-            *auth = v4::auth(text);
-            *namespace = v4::name(namespace);
-        }
-        Ok(self.attachments.handle_packet(packet))
-    }
-
-    /// Checks the result of a parser other than the default one.
-    fn check_decoded(
-        &self,
-        decoded: Result<Option<(Packet, Vec<Bytes>)>, ProtocolError>,
-    ) -> Result<Option<(Packet, Vec<Bytes>)>, ProtocolError> {
-        let Some((mut packet, parts)) = decoded? else { return Ok(None) };
-        if self.revision == Revision::V3
-            && let Packet::Connect { namespace, auth } = &mut packet
-        {
-            *auth = v4::auth(namespace);
-            *namespace = v4::name(namespace);
-        }
-        if let Packet::Event(body) | Packet::Ack(body) = &packet
-            && body.attachments() != parts.len()
-        {
-            return Err(ProtocolError::IllegalAttachments);
-        }
-        if let Packet::Event(body) = &packet
-            && let Some(name) = event_name(body.json())
-        {
-            // The official msgpack parser accepts reserved names. Handlers of these events trust
-            // that no client can send them.
-            codec::check_unreserved(&name)?;
-        }
-        Ok(Some((packet, parts)))
-    }
-
     /// Changes the state as `packet` demands, and returns the output.
     fn apply(
         &mut self,
@@ -432,25 +277,7 @@ impl Client {
                     Some(_) | None => Ok(connected.then_some(Output::Disconnect { namespace })),
                 }
             }
-            Packet::Event(body) => {
-                let state = self.state_of(&body.namespace)?;
-                let (namespace, id) = (body.namespace.clone(), body.id);
-                let payload = body.into_payload(parts);
-                // The official server accepts an event without a payload. No handler can listen to
-                // it.
-                let has_name = payload.event_name().is_some();
-                match state {
-                    State::Connected if has_name => {
-                        Ok(Some(Output::Event { namespace, id, payload }))
-                    }
-                    State::Connecting | State::Provisional if has_name => {
-                        self.queue_early(state, namespace, id, payload)
-                    }
-                    State::Connecting | State::Provisional | State::Connected | State::Left(_) => {
-                        Ok(None)
-                    }
-                }
-            }
+            Packet::Event(body) => self.handle_event(body, parts),
             Packet::Ack(body) => {
                 let connected = self.check_connected(&body.namespace)?;
                 let (namespace, id) = (body.namespace.clone(), body.id);
@@ -459,6 +286,31 @@ impl Client {
                 let output = id.map(|id| Output::Ack { namespace, id, payload });
                 Ok(output.filter(|_| connected))
             }
+        }
+    }
+
+    fn handle_event(
+        &mut self,
+        body: Body,
+        parts: Vec<Bytes>,
+    ) -> Result<Option<Output>, ProtocolError> {
+        let state = self.state_of(&body.namespace)?;
+        let (namespace, id) = (body.namespace.clone(), body.id);
+        let payload = body.into_payload(parts);
+        // The official server accepts an event without a payload. No handler can listen to
+        // it.
+        let has_name = payload.event_name().is_some();
+        match state {
+            State::Connected if has_name => Ok(Some(Output::Event { namespace, id, payload })),
+            State::Connecting | State::Provisional if has_name => {
+                let is_provisional = state == State::Provisional;
+                let early = self.early.get_or_insert_default();
+                early.reserve(&payload, is_provisional, &self.limits)?;
+                let event = Output::Event { namespace: namespace.clone(), id, payload };
+                early.waiting.entry(namespace).or_default().push(event);
+                Ok(None)
+            }
+            State::Connecting | State::Provisional | State::Connected | State::Left(_) => Ok(None),
         }
     }
 
@@ -511,38 +363,6 @@ impl Client {
 
     fn state_of(&mut self, namespace: &str) -> Result<State, ProtocolError> {
         self.state_mut(namespace).copied().ok_or(ProtocolError::NotConnected)
-    }
-
-    /// Queues an event until the namespace accepts the client.
-    fn queue_early(
-        &mut self,
-        state: State,
-        namespace: ByteString,
-        id: Option<u64>,
-        payload: Payload,
-    ) -> Result<Option<Output>, ProtocolError> {
-        let early = self.early.get_or_insert_default();
-        let attachments: usize = payload.attachments.iter().map(Bytes::len).sum();
-        let bytes = payload.json.len() + attachments;
-        if state == State::Provisional {
-            // The client knows that it is connected, so it may send any number of events. Only
-            // their total size is limited, and the first event may exceed the limit.
-            let is_first = early.provisional_bytes == 0;
-            early.provisional_bytes += size_of::<Output>() + bytes;
-            if !is_first && early.provisional_bytes > self.limits.max_welcomed_bytes as usize {
-                return Err(ProtocolError::TooManyEarlyEvents);
-            }
-        } else {
-            early.unanswered += 1;
-            early.unanswered_bytes += bytes;
-            let is_full = early.unanswered > usize::from(self.limits.max_early_packets);
-            if is_full || early.unanswered_bytes > self.limits.max_early_bytes as usize {
-                return Err(ProtocolError::TooManyEarlyEvents);
-            }
-        }
-        let event = Output::Event { namespace: namespace.clone(), id, payload };
-        early.waiting.entry(namespace).or_default().push(event);
-        Ok(None)
     }
 
     /// Removes and returns the queued events of one namespace, in order. Their bytes count against
