@@ -81,7 +81,7 @@ impl Body {
 
     /// Combines the JSON with all its attachments.
     pub(super) fn into_payload(self, attachments: Vec<Bytes>) -> Payload {
-        debug_assert_eq!(attachments.len(), self.attachments, "a payload is made when complete");
+        debug_assert_eq!(attachments.len(), self.attachments, "all attachments have arrived");
         Payload { json: self.json, attachments }
     }
 }

@@ -41,7 +41,7 @@ impl Payload {
             text.extend_from_slice(arguments.as_bytes());
         }
         text.push(b']');
-        let json = ByteString::try_from(text).expect("pieces of text are joined at commas");
+        let json = ByteString::try_from(text).expect("all parts are UTF-8");
         Self { json, attachments }
     }
 

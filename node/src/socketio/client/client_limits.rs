@@ -16,8 +16,8 @@ pub struct Limits {
     pub max_early_packets: u16,
     /// The total size of those events, in bytes.
     pub max_early_bytes: u32,
-    /// The total size of the events that arrive after an early accept but before the commit, in
-    /// bytes.
+    /// The total size of the events of provisional sockets, in bytes. A socket is provisional
+    /// ("welcomed") from the answer to its CONNECT until the cluster has committed it.
     pub max_welcomed_bytes: u32,
 }
 

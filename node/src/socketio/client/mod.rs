@@ -34,12 +34,12 @@ use namespace_map::{InNamespace, NamespaceMap};
 /// allocation is the namespace's name.
 #[derive(Debug)]
 pub struct Client {
-    namespaces: NamespaceMap<Membership>,
+    namespaces: NamespaceMap<NamespaceEntry>,
     /// The number of namespaces that the client is in or has asked for. The others are
-    /// [`Left`](State::Left).
-    member_count: u32,
-    /// The number of namespaces that the server has ended. It wraps around.
-    ended: u16,
+    /// [`DisconnectedByServer`](NamespaceState::DisconnectedByServer).
+    namespace_count: u32,
+    /// How often the server has disconnected the client from a namespace. It wraps around.
+    server_disconnects: u16,
     attachments: Attachments,
     /// Decodes the messages if the server does not use the default parser.
     decoder: Option<Box<dyn Decoder>>,
@@ -55,18 +55,18 @@ pub struct Client {
     closed: bool,
 }
 
-/// After how many other ends a namespace that the server has ended is forgotten. Official clients
-/// never confirm a DISCONNECT, but by then the client has surely noticed it.
-const ENDED_KEPT: u16 = 1024;
+/// How many of the server's latest disconnects are remembered at least, so that late packets for
+/// their namespaces are ignored. Clients never confirm a DISCONNECT, so older ones are forgotten.
+const REMEMBERED_DISCONNECTS: u16 = 1024;
 
 /// A namespace that the client has asked for.
 #[derive(Debug)]
-struct Membership {
+struct NamespaceEntry {
     namespace: ByteString,
-    state: State,
+    state: NamespaceState,
 }
 
-impl InNamespace for Membership {
+impl InNamespace for NamespaceEntry {
     fn namespace(&self) -> &ByteString {
         &self.namespace
     }
@@ -74,7 +74,7 @@ impl InNamespace for Membership {
 
 /// The client's state in a namespace that it has asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum NamespaceState {
     /// The client has sent a CONNECT, and the server has not answered it.
     Connecting,
     /// Early accept: the server has answered the CONNECT, but the cluster does not know the socket
@@ -82,8 +82,8 @@ enum State {
     Provisional,
     Connected,
     /// The server disconnected the client. Packets that the client sent before it knew this may
-    /// still arrive. The number is that of [`Client::ended`] at the time.
-    Left(u16),
+    /// still arrive. The number is that of [`Client::server_disconnects`] at the time.
+    DisconnectedByServer(u16),
 }
 
 /// The result of an input.
@@ -122,8 +122,8 @@ impl Client {
     pub fn for_revision(revision: Revision, connect_by: Instant, limits: Limits) -> Self {
         let mut client = Self {
             namespaces: NamespaceMap::new(),
-            member_count: 0,
-            ended: 0,
+            namespace_count: 0,
+            server_disconnects: 0,
             attachments: Attachments::default(),
             decoder: None,
             output: None,
@@ -168,8 +168,8 @@ impl Client {
     /// yet. The client's events wait until [`handle_accepted`](Self::handle_accepted). Acks and
     /// DISCONNECT packets do not wait.
     pub fn handle_provisional(&mut self, namespace: &str) {
-        if let Some(state @ State::Connecting) = self.state_mut(namespace) {
-            *state = State::Provisional;
+        if let Some(state @ NamespaceState::Connecting) = self.state_mut(namespace) {
+            *state = NamespaceState::Provisional;
             self.connect_by = None;
         }
     }
@@ -188,12 +188,14 @@ impl Client {
     /// The namespace has accepted the client. The events that have waited for this become outputs
     /// now.
     pub fn handle_accepted(&mut self, namespace: &str) {
-        if let Some(state @ (State::Connecting | State::Provisional)) = self.state_mut(namespace) {
-            *state = State::Connected;
+        if let Some(state @ (NamespaceState::Connecting | NamespaceState::Provisional)) =
+            self.state_mut(namespace)
+        {
+            *state = NamespaceState::Connected;
             self.connect_by = None;
             let early = self.take_early(namespace);
-            if let Some(held) = &mut self.early {
-                held.ready.extend(early);
+            if let Some(queued) = &mut self.early {
+                queued.ready.extend(early);
             }
         }
     }
@@ -203,7 +205,7 @@ impl Client {
     /// its client would only reconnect and ask for the same namespaces again.
     pub fn check_limits(&self, namespace: &str) -> Result<(), ProtocolError> {
         codec::check_namespace(namespace)?;
-        if self.member_count > u32::from(self.limits.max_namespaces) {
+        if self.namespace_count > u32::from(self.limits.max_namespaces) {
             return Err(ProtocolError::TooManyNamespaces);
         }
         Ok(())
@@ -219,16 +221,22 @@ impl Client {
     }
 
     /// The server disconnected the client from this namespace. The connection stays open.
-    pub fn handle_left(&mut self, namespace: &str) {
-        let ended = self.ended;
-        if let Some(state @ State::Connected) = self.state_mut(namespace) {
-            *state = State::Left(ended);
-            self.member_count -= 1;
-            self.ended = ended.wrapping_add(1);
-            if self.ended.is_multiple_of(ENDED_KEPT) {
-                self.forget_ended();
+    pub fn handle_server_disconnect(&mut self, namespace: &str) {
+        let server_disconnects = self.server_disconnects;
+        if let Some(state @ NamespaceState::Connected) = self.state_mut(namespace) {
+            *state = NamespaceState::DisconnectedByServer(server_disconnects);
+            self.namespace_count -= 1;
+            self.server_disconnects = server_disconnects.wrapping_add(1);
+            if self.server_disconnects.is_multiple_of(REMEMBERED_DISCONNECTS) {
+                self.forget_old_disconnects();
             }
         }
+    }
+
+    /// The name in version 0.1.0.
+    #[doc(hidden)]
+    pub fn handle_left(&mut self, namespace: &str) {
+        self.handle_server_disconnect(namespace);
     }
 
     pub fn handle_deadline(&mut self, now: Instant) {
@@ -266,11 +274,11 @@ impl Client {
             Packet::Disconnect { namespace } => {
                 let connected = self.check_connected(&namespace)?;
                 self.forget(&namespace);
-                let held = self.take_early(&namespace);
+                let queued = self.take_early(&namespace);
                 match &mut self.early {
                     // The events that the client sent before the DISCONNECT come first.
-                    Some(early) if !held.is_empty() => {
-                        early.ready.extend(held);
+                    Some(early) if !queued.is_empty() => {
+                        early.ready.extend(queued);
                         early.ready.push_back(Output::Disconnect { namespace });
                         Ok(None)
                     }
@@ -301,16 +309,21 @@ impl Client {
         // it.
         let has_name = payload.event_name().is_some();
         match state {
-            State::Connected if has_name => Ok(Some(Output::Event { namespace, id, payload })),
-            State::Connecting | State::Provisional if has_name => {
-                let is_provisional = state == State::Provisional;
+            NamespaceState::Connected if has_name => {
+                Ok(Some(Output::Event { namespace, id, payload }))
+            }
+            NamespaceState::Connecting | NamespaceState::Provisional if has_name => {
+                let is_provisional = state == NamespaceState::Provisional;
                 let early = self.early.get_or_insert_default();
                 early.reserve(&payload, is_provisional, &self.limits)?;
                 let event = Output::Event { namespace: namespace.clone(), id, payload };
                 early.waiting.entry(namespace).or_default().push(event);
                 Ok(None)
             }
-            State::Connecting | State::Provisional | State::Connected | State::Left(_) => Ok(None),
+            NamespaceState::Connecting
+            | NamespaceState::Provisional
+            | NamespaceState::Connected
+            | NamespaceState::DisconnectedByServer(_) => Ok(None),
         }
     }
 
@@ -320,34 +333,45 @@ impl Client {
         auth: Option<ByteString>,
     ) -> Result<Output, ProtocolError> {
         match self.state_mut(&namespace) {
-            Some(state @ State::Left(_)) => *state = State::Connecting,
-            Some(State::Connecting | State::Provisional | State::Connected) => {
+            Some(state @ NamespaceState::DisconnectedByServer(_)) => {
+                *state = NamespaceState::Connecting
+            }
+            Some(
+                NamespaceState::Connecting
+                | NamespaceState::Provisional
+                | NamespaceState::Connected,
+            ) => {
                 return Err(ProtocolError::AlreadyConnected);
             }
             None => {
                 let namespace = namespace.clone();
-                self.namespaces.insert(Membership { namespace, state: State::Connecting });
+                self.namespaces
+                    .insert(NamespaceEntry { namespace, state: NamespaceState::Connecting });
             }
         }
-        self.member_count += 1;
-        // Nobody passes `auth` on, so its text need not stay as it is.
+        self.namespace_count += 1;
+        // Unpaired surrogates are replaced once here, so that all users of `auth` can parse it.
         Ok(Output::Connect { namespace, auth: auth.map(into_well_formed) })
     }
 
     fn forget(&mut self, namespace: &str) {
-        if let Some(membership) = self.namespaces.remove(namespace)
-            && !matches!(membership.state, State::Left(_))
+        if let Some(entry) = self.namespaces.remove(namespace)
+            && !matches!(entry.state, NamespaceState::DisconnectedByServer(_))
         {
-            self.member_count -= 1;
+            self.namespace_count -= 1;
         }
     }
 
-    /// Forgets the namespaces that the server ended long ago.
-    fn forget_ended(&mut self) {
-        let ended = self.ended;
-        self.namespaces.retain(|membership| match membership.state {
-            State::Left(number) => ended.wrapping_sub(number) <= ENDED_KEPT,
-            State::Connecting | State::Provisional | State::Connected => true,
+    /// Forgets the namespaces from which the server disconnected the client long ago.
+    fn forget_old_disconnects(&mut self) {
+        let server_disconnects = self.server_disconnects;
+        self.namespaces.retain(|entry| match entry.state {
+            NamespaceState::DisconnectedByServer(number) => {
+                server_disconnects.wrapping_sub(number) <= REMEMBERED_DISCONNECTS
+            }
+            NamespaceState::Connecting
+            | NamespaceState::Provisional
+            | NamespaceState::Connected => true,
         });
     }
 
@@ -355,13 +379,13 @@ impl Client {
     /// not know this yet.
     fn check_connected(&mut self, namespace: &str) -> Result<bool, ProtocolError> {
         match self.state_of(namespace)? {
-            State::Provisional | State::Connected => Ok(true),
-            State::Left(_) => Ok(false),
-            State::Connecting => Err(ProtocolError::NotConnected),
+            NamespaceState::Provisional | NamespaceState::Connected => Ok(true),
+            NamespaceState::DisconnectedByServer(_) => Ok(false),
+            NamespaceState::Connecting => Err(ProtocolError::NotConnected),
         }
     }
 
-    fn state_of(&mut self, namespace: &str) -> Result<State, ProtocolError> {
+    fn state_of(&mut self, namespace: &str) -> Result<NamespaceState, ProtocolError> {
         self.state_mut(namespace).copied().ok_or(ProtocolError::NotConnected)
     }
 
@@ -372,15 +396,15 @@ impl Client {
         early.and_then(|early| early.waiting.remove(namespace)).unwrap_or_default()
     }
 
-    fn state_mut(&mut self, namespace: &str) -> Option<&mut State> {
-        self.namespaces.get_mut(namespace).map(|membership| &mut membership.state)
+    fn state_mut(&mut self, namespace: &str) -> Option<&mut NamespaceState> {
+        self.namespaces.get_mut(namespace).map(|entry| &mut entry.state)
     }
 
     fn close(&mut self, error: ProtocolError) {
         self.closed = true;
         self.connect_by = None;
         self.namespaces = NamespaceMap::new();
-        self.member_count = 0;
+        self.namespace_count = 0;
         self.attachments = Attachments::default();
         self.early = None;
         self.output = Some(Output::Close(error));

@@ -47,7 +47,7 @@ fn closed(error: ProtocolError) -> Option<Output> {
 }
 
 #[test]
-fn client_asks_for_a_namespace_and_then_speaks_in_it() {
+fn client_connects_to_a_namespace_and_then_sends_to_it() {
     let (mut client, _) = new_client();
     let auth = Some(ByteString::from(r#"{"token":1}"#));
     let asked = text(&mut client, r#"0/chat,{"token":1}"#);
@@ -224,14 +224,14 @@ fn client_may_connect_again_after_it_disconnected() {
 #[test]
 fn packets_sent_before_the_client_knew_of_its_disconnect_are_dropped() {
     let mut client = connected();
-    client.handle_left("/chat");
+    client.handle_server_disconnect("/chat");
     for packet in [r#"2/chat,["a"]"#, "3/chat,1[]"] {
         assert_eq!(text(&mut client, packet), None, "{packet}");
     }
     assert_eq!(text(&mut client, "0/chat,"), connect("/chat"));
     client.handle_accepted("/chat");
     assert_eq!(text(&mut client, r#"2/chat,["a"]"#), event("/chat", None, r#"["a"]"#));
-    client.handle_left("/chat");
+    client.handle_server_disconnect("/chat");
     assert_eq!(text(&mut client, "1/chat,"), None);
 }
 
@@ -305,7 +305,7 @@ fn acks_with_unknown_ids_are_passed_on() {
 }
 
 #[test]
-fn harmless_oddities_are_tolerated() {
+fn event_without_name_and_ack_without_id_are_ignored() {
     let mut client = connected();
     assert_eq!(text(&mut client, "2[7]"), event("/", None, "[7]"));
     // An event without a name, and an ack without an id.
@@ -370,7 +370,7 @@ fn one_namespace_too_many_is_refused_and_the_connection_stays_open() {
     client.handle_rejected("/more");
     assert_eq!(text(&mut client, r#"2/7,["a"]"#), event("/7", None, r#"["a"]"#));
     // One that the server has ended makes room for another.
-    client.handle_left("/7");
+    client.handle_server_disconnect("/7");
     assert_eq!(text(&mut client, "0/more"), connect("/more"));
     assert_eq!(client.check_limits("/more"), Ok(()));
 }
@@ -388,13 +388,13 @@ fn namespaces_that_the_client_left_or_was_refused_do_not_count() {
     for _ in 0..2 {
         ask(|client| {
             client.handle_accepted("/a");
-            client.handle_left("/a");
+            client.handle_server_disconnect("/a");
         });
     }
     // This DISCONNECT crosses with the server's.
     ask(|client| {
         client.handle_accepted("/a");
-        client.handle_left("/a");
+        client.handle_server_disconnect("/a");
         assert_eq!(text(client, "1/a,"), None);
     });
     ask(|client| {
@@ -457,9 +457,9 @@ fn oldest_namespaces_that_the_server_ended_are_forgotten() {
         let namespace = format!("/{number}");
         assert_eq!(text(&mut client, &format!("0{namespace}")), connect(&namespace));
         client.handle_accepted(&namespace);
-        client.handle_left(&namespace);
-        assert!(client.namespaces.len() <= 2 * usize::from(ENDED_KEPT));
-        assert_eq!(client.member_count, 0);
+        client.handle_server_disconnect(&namespace);
+        assert!(client.namespaces.len() <= 2 * usize::from(REMEMBERED_DISCONNECTS));
+        assert_eq!(client.namespace_count, 0);
     }
     // The latest ones are remembered, because their client may not know yet that they have ended.
     for number in [69_000, 69_999] {
@@ -472,7 +472,7 @@ fn answers_that_come_too_late_change_nothing() {
     let mut client = connected();
     text(&mut client, "1/chat,");
     client.handle_accepted("/chat");
-    client.handle_left("/chat");
+    client.handle_server_disconnect("/chat");
     assert_eq!(text(&mut client, r#"2/chat,["a"]"#), closed(ProtocolError::NotConnected));
 }
 

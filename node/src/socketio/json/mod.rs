@@ -19,8 +19,8 @@ pub const MAX_DEPTH: u32 = 127;
 /// Accepts unpaired surrogates (`"\ud83d"`). JavaScript writes one if a string was cut in the
 /// middle of a character.
 pub(super) fn check(text: &str) -> Result<(), ProtocolError> {
-    let mut cursor = Cursor { bytes: text.as_bytes(), at: 0 };
-    let mut open = Open::default();
+    let mut cursor = JsonCursor { bytes: text.as_bytes(), at: 0 };
+    let mut open = ContainerStack::default();
     loop {
         match cursor.next_token()? {
             b'{' => {
@@ -74,12 +74,12 @@ enum Container {
 /// The open containers, one bit for each. The lowest bit is the innermost one, and is set for an
 /// object.
 #[derive(Default)]
-struct Open {
+struct ContainerStack {
     kinds: u128,
     depth: u32,
 }
 
-impl Open {
+impl ContainerStack {
     fn push(&mut self, container: Container) -> Result<(), ProtocolError> {
         if self.depth == MAX_DEPTH {
             return Err(ProtocolError::PayloadTooDeep);
@@ -100,12 +100,12 @@ impl Open {
     }
 }
 
-struct Cursor<'a> {
+struct JsonCursor<'a> {
     bytes: &'a [u8],
     at: usize,
 }
 
-impl Cursor<'_> {
+impl JsonCursor<'_> {
     fn peek(&self) -> Option<u8> {
         self.bytes.get(self.at).copied()
     }

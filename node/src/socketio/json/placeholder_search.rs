@@ -26,15 +26,15 @@ pub(in crate::socketio) type Placeholders = SmallVec<[Placeholder; 4]>;
 pub(in crate::socketio) fn placeholders(text: &str) -> Result<Placeholders, ProtocolError> {
     let bytes = text.as_bytes();
     let mut found = Placeholders::new();
-    let mut open: SmallVec<[Level; 8]> = SmallVec::new();
+    let mut open: SmallVec<[OpenContainer; 8]> = SmallVec::new();
     let mut at = 0;
     while let Some(byte) = bytes.get(at) {
         let start = at;
         at += 1;
         match byte {
             b'{' | b'[' => {
-                record(&mut open, Value::Other);
-                open.push(Level { expects_key: *byte == b'{', ..Level::default() });
+                record(&mut open, FieldValue::Other);
+                open.push(OpenContainer { expects_key: *byte == b'{', ..OpenContainer::default() });
             }
             b'}' | b']' => {
                 let closed = open.pop().unwrap_or_default();
@@ -51,7 +51,7 @@ pub(in crate::socketio) fn placeholders(text: &str) -> Result<Placeholders, Prot
                 at = end_of_string(bytes, start);
                 match open.last_mut() {
                     Some(level) if level.expects_key => level.set_key(&text[start..at]),
-                    _ => record(&mut open, Value::Other),
+                    _ => record(&mut open, FieldValue::Other),
                 }
             }
             b':' => {}
@@ -59,9 +59,9 @@ pub(in crate::socketio) fn placeholders(text: &str) -> Result<Placeholders, Prot
             _ => {
                 at = end_of_scalar(bytes, start);
                 let value = match byte {
-                    b't' => Value::True,
-                    b'-' | b'0'..=b'9' => Value::Number(start..at),
-                    _ => Value::Other,
+                    b't' => FieldValue::True,
+                    b'-' | b'0'..=b'9' => FieldValue::Number(start..at),
+                    _ => FieldValue::Other,
                 };
                 record(&mut open, value);
             }
@@ -75,7 +75,7 @@ pub(in crate::socketio) fn placeholders(text: &str) -> Result<Placeholders, Prot
 
 /// The state of an open array or object.
 #[derive(Default)]
-struct Level {
+struct OpenContainer {
     expects_key: bool,
     key: Key,
     is_placeholder: bool,
@@ -92,13 +92,13 @@ enum Key {
     Other,
 }
 
-enum Value {
+enum FieldValue {
     True,
     Number(Range<usize>),
     Other,
 }
 
-impl Level {
+impl OpenContainer {
     fn is_object(&self) -> bool {
         self.key != Key::None
     }
@@ -130,12 +130,12 @@ impl Level {
 }
 
 /// Records a value for the current key of the innermost container.
-fn record(open: &mut [Level], value: Value) {
+fn record(open: &mut [OpenContainer], value: FieldValue) {
     let Some(level) = open.last_mut() else { return };
     match level.key {
-        Key::Placeholder => level.is_placeholder = matches!(value, Value::True),
+        Key::Placeholder => level.is_placeholder = matches!(value, FieldValue::True),
         Key::Number => {
-            level.number = if let Value::Number(at) = value { Some(at) } else { None };
+            level.number = if let FieldValue::Number(at) = value { Some(at) } else { None };
         }
         Key::None | Key::Other => {}
     }

@@ -20,7 +20,7 @@ mod reader;
 mod tests;
 mod writer;
 
-use reader::{JsonText, Reader, Value, as_integer};
+use reader::{JsonText, MsgpackReader, ValueKind, as_integer};
 
 /// The parser for clients that use `socket.io-msgpack-parser`.
 #[derive(Clone, Copy, Debug, Default)]
@@ -43,7 +43,7 @@ struct MsgpackDecoder;
 impl Decoder for MsgpackDecoder {
     fn decode(&mut self, message: Message) -> Result<Option<(Packet, Vec<Bytes>)>, ProtocolError> {
         match message {
-            Message::Binary(bytes) => Envelope::read(&bytes)?.into_packet().map(Some),
+            Message::Binary(bytes) => PacketFields::read(&bytes)?.into_packet().map(Some),
             Message::Text(_) => Err(ProtocolError::UnexpectedText),
         }
     }
@@ -51,23 +51,23 @@ impl Decoder for MsgpackDecoder {
 
 /// The fields of a packet's map.
 #[derive(Default)]
-struct Envelope {
-    kind: Option<Value>,
+struct PacketFields {
+    kind: Option<ValueKind>,
     namespace: Option<ByteString>,
-    id: Option<Value>,
-    data: Option<(Value, JsonText)>,
+    id: Option<ValueKind>,
+    data: Option<(ValueKind, JsonText)>,
 }
 
-impl Envelope {
+impl PacketFields {
     fn read(message: &Bytes) -> Result<Self, ProtocolError> {
-        let mut reader = Reader::new(message);
-        let mut envelope = Self::default();
+        let mut reader = MsgpackReader::new(message);
+        let mut fields = Self::default();
         for _ in 0..reader.map()? {
             let key = reader.key()?;
-            envelope.read_field(key, &mut reader)?;
+            fields.read_field(key, &mut reader)?;
         }
         reader.end()?;
-        Ok(envelope)
+        Ok(fields)
     }
 
     /// Reads one field. Refuses a field that occurs twice, because other parsers could take the
@@ -75,10 +75,10 @@ impl Envelope {
     fn read_field(
         &mut self,
         key: Cow<'_, str>,
-        reader: &mut Reader<'_>,
+        reader: &mut MsgpackReader<'_>,
     ) -> Result<(), ProtocolError> {
         let mut text = JsonText::default();
-        let is_second = match &*key {
+        let is_duplicate = match &*key {
             "type" => self.kind.replace(reader.value(&mut text, 0)?).is_some(),
             "id" => self.id.replace(reader.value(&mut text, 0)?).is_some(),
             "nsp" => self.namespace.replace(namespace(reader.string()?)).is_some(),
@@ -91,7 +91,7 @@ impl Envelope {
                 false
             }
         };
-        if is_second { Err(ProtocolError::InvalidPayload) } else { Ok(()) }
+        if is_duplicate { Err(ProtocolError::InvalidPayload) } else { Ok(()) }
     }
 
     /// Checks the fields by the rules of `checkPacket` in the official parser.
@@ -99,28 +99,30 @@ impl Envelope {
         let namespace = self.namespace.ok_or(ProtocolError::IllegalNamespace)?;
         let id = self.id.map_or(Ok(None), packet_id)?;
         let (value, data) = self.data.unwrap_or_default();
-        let Some(Value::Number(kind)) = self.kind else { return Err(ProtocolError::UnknownType) };
+        let Some(ValueKind::Number(kind)) = self.kind else {
+            return Err(ProtocolError::UnknownType);
+        };
         let kind = as_integer(kind);
         if kind != Some(0) {
             check_namespace(&namespace)?;
         }
         let packet = match (kind, value) {
-            (Some(0), Value::Undefined) => Packet::Connect { namespace, auth: None },
-            (Some(0), Value::Object) => {
+            (Some(0), ValueKind::Undefined) => Packet::Connect { namespace, auth: None },
+            (Some(0), ValueKind::Object) => {
                 Packet::Connect { namespace, auth: Some(data.into_json_only()?) }
             }
-            (Some(1), Value::Undefined) => Packet::Disconnect { namespace },
-            (Some(2), Value::Array) => {
+            (Some(1), ValueKind::Undefined) => Packet::Disconnect { namespace },
+            (Some(2), ValueKind::Array) => {
                 let (json, parts) = data.into_json()?;
                 let body = Body::checked(namespace, id, json, parts.len());
                 return Ok((Packet::Event(body), parts));
             }
-            (Some(3), Value::Array) => {
+            (Some(3), ValueKind::Array) => {
                 let (json, parts) = data.into_json()?;
                 let body = Body::checked(namespace, id, json, parts.len());
                 return Ok((Packet::Ack(body), parts));
             }
-            (Some(4), Value::Object | Value::String) => {
+            (Some(4), ValueKind::Object | ValueKind::String) => {
                 Packet::ConnectError { namespace, error: Some(data.into_json_only()?) }
             }
             (Some(0..=4), _) => return Err(ProtocolError::InvalidPayload),
@@ -139,10 +141,10 @@ fn namespace(name: Cow<'_, str>) -> ByteString {
 /// ack could reach the wrong event.
 const MAX_SAFE_INTEGER: f64 = 9_007_199_254_740_991.0;
 
-fn packet_id(value: Value) -> Result<Option<u64>, ProtocolError> {
+fn packet_id(value: ValueKind) -> Result<Option<u64>, ProtocolError> {
     let id = match value {
-        Value::Undefined => return Ok(None),
-        Value::Number(id) => as_integer(id).and_then(|id| u64::try_from(id).ok()),
+        ValueKind::Undefined => return Ok(None),
+        ValueKind::Number(id) => as_integer(id).and_then(|id| u64::try_from(id).ok()),
         _ => None,
     };
     id.map(Some).ok_or(ProtocolError::IllegalId)

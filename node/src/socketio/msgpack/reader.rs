@@ -18,7 +18,7 @@ pub(super) const MAX_ATTACHMENTS: usize = 1000;
 
 /// The type of a value that was read.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) enum Value {
+pub(super) enum ValueKind {
     /// JavaScript's `undefined`, which notepack writes as an extension. The reader writes nothing
     /// for it; the caller handles it according to the container.
     #[default]
@@ -63,7 +63,7 @@ impl JsonText {
         self.json.extend_from_slice(text.as_bytes());
     }
 
-    fn literal(&mut self, text: &str, value: Value) -> Value {
+    fn literal(&mut self, text: &str, value: ValueKind) -> ValueKind {
         self.push(text);
         value
     }
@@ -87,12 +87,12 @@ impl JsonText {
 
 /// Reads one message. A client can claim any length, so the reader allocates memory only for bytes
 /// that have arrived.
-pub(super) struct Reader<'a> {
+pub(super) struct MsgpackReader<'a> {
     message: &'a Bytes,
     at: usize,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> MsgpackReader<'a> {
     pub(super) fn new(message: &'a Bytes) -> Self {
         Self { message, at: 0 }
     }
@@ -136,12 +136,12 @@ impl<'a> Reader<'a> {
         &mut self,
         text: &mut JsonText,
         depth: u32,
-    ) -> Result<Value, ProtocolError> {
+    ) -> Result<ValueKind, ProtocolError> {
         let marker = self.marker()?;
         match marker {
             Marker::FixStr(_) | Marker::Str8 | Marker::Str16 | Marker::Str32 => {
                 text.scalar(&*self.text(marker)?);
-                Ok(Value::String)
+                Ok(ValueKind::String)
             }
             Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => {
                 let len = self.len(marker)?;
@@ -164,10 +164,10 @@ impl<'a> Reader<'a> {
             Marker::FixExt4 => self.fixed_extension(4, text, depth),
             Marker::FixExt8 => self.fixed_extension(8, text, depth),
             Marker::FixExt16 => self.fixed_extension(16, text, depth),
-            Marker::Null => Ok(text.literal("null", Value::Other)),
-            Marker::False => Ok(text.literal("false", Value::Other)),
-            Marker::True => Ok(text.literal("true", Value::True)),
-            _ => self.number(marker, text).map(Value::Number),
+            Marker::Null => Ok(text.literal("null", ValueKind::Other)),
+            Marker::False => Ok(text.literal("false", ValueKind::Other)),
+            Marker::True => Ok(text.literal("true", ValueKind::True)),
+            _ => self.number(marker, text).map(ValueKind::Number),
         }
     }
 
@@ -176,19 +176,19 @@ impl<'a> Reader<'a> {
         len: usize,
         text: &mut JsonText,
         depth: u32,
-    ) -> Result<Value, ProtocolError> {
+    ) -> Result<ValueKind, ProtocolError> {
         let depth = deeper(depth)?;
         text.push("[");
         for index in 0..len {
             if index > 0 {
                 text.push(",");
             }
-            if self.value(text, depth)? == Value::Undefined {
+            if self.value(text, depth)? == ValueKind::Undefined {
                 text.push("null");
             }
         }
         text.push("]");
-        Ok(Value::Array)
+        Ok(ValueKind::Array)
     }
 
     fn object(
@@ -196,7 +196,7 @@ impl<'a> Reader<'a> {
         len: usize,
         text: &mut JsonText,
         depth: u32,
-    ) -> Result<Value, ProtocolError> {
+    ) -> Result<ValueKind, ProtocolError> {
         let depth = deeper(depth)?;
         text.push("{");
         let start = text.json.len();
@@ -210,13 +210,13 @@ impl<'a> Reader<'a> {
             text.push(":");
             match self.value(text, depth)? {
                 // `JSON.stringify` leaves out such a key too.
-                Value::Undefined => text.json.truncate(before),
-                Value::True if key == "_placeholder" => text.has_lookalike = true,
+                ValueKind::Undefined => text.json.truncate(before),
+                ValueKind::True if key == "_placeholder" => text.has_lookalike = true,
                 _ => {}
             }
         }
         text.push("}");
-        Ok(Value::Object)
+        Ok(ValueKind::Object)
     }
 
     fn binary(
@@ -224,12 +224,12 @@ impl<'a> Reader<'a> {
         len: usize,
         text: &mut JsonText,
         depth: u32,
-    ) -> Result<Value, ProtocolError> {
+    ) -> Result<ValueKind, ProtocolError> {
         // The placeholder is an object, so it counts as a level.
         deeper(depth)?;
         self.take(len)?;
         text.attach(self.message.slice(self.at - len..self.at))?;
-        Ok(Value::Other)
+        Ok(ValueKind::Other)
     }
 
     /// Reads an extension. notepack writes an ArrayBuffer, or a typed array in Node, as type 0.
@@ -238,7 +238,7 @@ impl<'a> Reader<'a> {
         len: usize,
         text: &mut JsonText,
         depth: u32,
-    ) -> Result<Value, ProtocolError> {
+    ) -> Result<ValueKind, ProtocolError> {
         match i8::from_be_bytes(self.bytes()?) {
             0 => self.binary(len, text, depth),
             kind => self.tagged(kind, len, text, depth),
@@ -251,12 +251,12 @@ impl<'a> Reader<'a> {
         len: usize,
         text: &mut JsonText,
         depth: u32,
-    ) -> Result<Value, ProtocolError> {
+    ) -> Result<ValueKind, ProtocolError> {
         match (i8::from_be_bytes(self.bytes()?), len) {
-            (0, 1) => self.take(1).map(|_anything| Value::Undefined),
+            (0, 1) => self.take(1).map(|_anything| ValueKind::Undefined),
             (0, 8) => {
                 text.scalar(&iso_date(i64::from_be_bytes(self.bytes()?)));
-                Ok(Value::Other)
+                Ok(ValueKind::Other)
             }
             (kind, _) => self.tagged(kind, len, text, depth),
         }
@@ -269,14 +269,14 @@ impl<'a> Reader<'a> {
         len: usize,
         text: &mut JsonText,
         depth: u32,
-    ) -> Result<Value, ProtocolError> {
+    ) -> Result<ValueKind, ProtocolError> {
         let depth = deeper(depth)?;
         text.push("[");
         text.scalar(&kind);
         text.push(",");
         self.binary(len, text, depth)?;
         text.push("]");
-        Ok(Value::Array)
+        Ok(ValueKind::Array)
     }
 
     /// Reads a number. Infinities and NaN become `null`, as with `JSON.stringify`.

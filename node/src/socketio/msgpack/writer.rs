@@ -14,7 +14,7 @@ use super::reader::as_integer;
 pub(super) fn encode(packet: &OutgoingPacket<'_>) -> Vec<u8> {
     let binary_len: usize = packet.attachments.iter().map(Bytes::len).sum();
     let len = packet.json.len() + packet.namespace.len() + binary_len + 32;
-    let mut out = Writer(Vec::with_capacity(len));
+    let mut out = MsgpackWriter(Vec::with_capacity(len));
     let has_data = packet.kind != Kind::Disconnect && !packet.json.is_empty();
     out.map_len(2 + u32::from(has_data) + u32::from(packet.id.is_some()));
     out.string("type");
@@ -34,7 +34,7 @@ pub(super) fn encode(packet: &OutgoingPacket<'_>) -> Vec<u8> {
 
 /// The facts about a container that the writer needs before it writes the content.
 #[derive(Clone, Copy, Debug, Default)]
-struct Container {
+struct ContainerInfo {
     /// The number of elements of an array, or of pairs of an object.
     len: u32,
     /// The number of the attachment, if the container is a placeholder.
@@ -47,8 +47,8 @@ struct Container {
 
 /// Collects these facts for all containers of a checked text, in the order in which they open.
 /// MessagePack writes the length of a container before its content.
-fn containers(text: &str, placeholders: &Placeholders) -> Vec<Container> {
-    let mut found: Vec<Container> = Vec::new();
+fn containers(text: &str, placeholders: &Placeholders) -> Vec<ContainerInfo> {
+    let mut found: Vec<ContainerInfo> = Vec::new();
     let mut open: Vec<usize> = Vec::new();
     let mut placeholders = placeholders.iter().peekable();
     let mut at = 0;
@@ -56,7 +56,7 @@ fn containers(text: &str, placeholders: &Placeholders) -> Vec<Container> {
         let start = at;
         at = json::end_of_token(text, start);
         let opened = found.len();
-        let innermost = open.last().map(|place| &mut found[*place]);
+        let innermost = open.last().map(|index| &mut found[*index]);
         match byte {
             b',' => {
                 if let Some(container) = innermost {
@@ -81,7 +81,7 @@ fn containers(text: &str, placeholders: &Placeholders) -> Vec<Container> {
                 }
                 if matches!(byte, b'[' | b'{') {
                     open.push(opened);
-                    found.push(Container::default());
+                    found.push(ContainerInfo::default());
                 }
             }
         }
@@ -89,9 +89,9 @@ fn containers(text: &str, placeholders: &Placeholders) -> Vec<Container> {
     found
 }
 
-struct Writer(Vec<u8>);
+struct MsgpackWriter(Vec<u8>);
 
-impl Writer {
+impl MsgpackWriter {
     /// Writes a JSON value token by token. Text that was not checked gives an undefined result, but
     /// does not panic.
     fn value(&mut self, text: &str, attachments: &[Bytes]) {

@@ -26,7 +26,7 @@ pub(crate) fn explain_argument(argument: &str, text: &str, error: &Error) -> Str
     match quoted_after(message, "missing field ") {
         Some(field) if property.is_empty() => format!("{} is missing", about(field)),
         Some(field) => format!("{} is missing", about(&format!("{property}.{field}"))),
-        None => format!("{} {}", about(&property), complain(message)),
+        None => format!("{} {}", about(&property), describe_problem(message)),
     }
 }
 
@@ -60,7 +60,7 @@ fn split_number(message: &str) -> (&str, Option<usize>) {
 }
 
 /// The part of the sentence that says what is wrong, from serde's message without its position.
-fn complain(message: &str) -> String {
+fn describe_problem(message: &str) -> String {
     let of_type = |kind: &str| message.strip_prefix(kind)?.rsplit_once(", expected ");
     if let Some((found, wanted)) = of_type("invalid type: ").or_else(|| of_type("invalid value: "))
     {
@@ -147,15 +147,15 @@ fn shorten(text: &str) -> String {
     }
 }
 
-/// Converts the position of an error to a place in `text`. An error without a position is about
+/// Converts the position of an error to an offset in `text`. An error without a position is about
 /// the whole text.
 fn offset(text: &str, error: &Error) -> usize {
     let lines_before = error.line().saturating_sub(1);
     text.split_inclusive('\n').take(lines_before).map(str::len).sum::<usize>() + error.column()
 }
 
-/// An open object, with the key that was read last, or an open array, with the place in it.
-enum Open<'a> {
+/// An open object, with the key that was read last, or an open array, with the index in it.
+enum PathSegment<'a> {
     Object(Option<&'a str>),
     Array(usize),
 }
@@ -164,25 +164,25 @@ enum Open<'a> {
 /// empty for the whole text.
 fn property_at(text: &str, offset: usize) -> String {
     let bytes = text.as_bytes();
-    let mut open: Vec<Open<'_>> = Vec::new();
+    let mut open: Vec<PathSegment<'_>> = Vec::new();
     let mut at = 0;
     while at < offset.min(bytes.len()) {
         let start = at;
         at += 1;
         match bytes[start] {
-            b'{' => open.push(Open::Object(None)),
-            b'[' => open.push(Open::Array(0)),
+            b'{' => open.push(PathSegment::Object(None)),
+            b'[' => open.push(PathSegment::Array(0)),
             b'}' | b']' => drop(open.pop()),
             b',' => match open.last_mut() {
-                Some(Open::Object(key)) => *key = None,
-                Some(Open::Array(place)) => *place += 1,
+                Some(PathSegment::Object(key)) => *key = None,
+                Some(PathSegment::Array(index)) => *index += 1,
                 None => {}
             },
             b'"' => {
                 while !matches!(bytes.get(at), None | Some(b'"')) {
                     at += if bytes[at] == b'\\' { 2 } else { 1 };
                 }
-                if let Some(Open::Object(key @ None)) = open.last_mut() {
+                if let Some(PathSegment::Object(key @ None)) = open.last_mut() {
                     *key = text.get(start + 1..at);
                 }
                 at += 1;
@@ -193,10 +193,10 @@ fn property_at(text: &str, offset: usize) -> String {
     let mut path = String::new();
     for container in open {
         match container {
-            Open::Object(Some(key)) if path.is_empty() => path.push_str(key),
-            Open::Object(Some(key)) => path += &format!(".{key}"),
-            Open::Object(None) => {}
-            Open::Array(place) => path += &format!("[{place}]"),
+            PathSegment::Object(Some(key)) if path.is_empty() => path.push_str(key),
+            PathSegment::Object(Some(key)) => path += &format!(".{key}"),
+            PathSegment::Object(None) => {}
+            PathSegment::Array(index) => path += &format!("[{index}]"),
         }
     }
     path

@@ -6,29 +6,29 @@ use serde::de::{DeserializeSeed, Deserializer, SeqAccess, Visitor};
 use serde_json::Value;
 
 use super::binary::{needs_to_value, to_value};
-use super::value_context::outside;
+use super::value_context::without_context;
 use crate::socketio::Elements;
 
 /// Deserializes arguments. A tuple takes one argument for each field, any other type takes the
 /// first argument.
-pub(super) struct Arguments<'a> {
+pub(super) struct ArgumentListDeserializer<'a> {
     elements: Elements<'a>,
     /// The number of arguments that have been read.
     taken: usize,
     attachments: Option<&'a [Bytes]>,
 }
 
-impl<'a> Arguments<'a> {
-    /// `attachments` has the meaning that it has for [`Argument::new`].
+impl<'a> ArgumentListDeserializer<'a> {
+    /// `attachments` has the meaning that it has for [`ArgumentDeserializer::new`].
     pub(super) fn new(elements: Elements<'a>, attachments: Option<&'a [Bytes]>) -> Self {
         Self { elements, taken: 0, attachments }
     }
 
-    fn next(&mut self) -> (Argument<'a>, Position) {
+    fn next(&mut self) -> (ArgumentDeserializer<'a>, Position) {
         self.taken += 1;
         let element = self.elements.next();
         let position = Position { number: self.taken, is_missing: element.is_none() };
-        (Argument::new(element.unwrap_or("null"), self.attachments), position)
+        (ArgumentDeserializer::new(element.unwrap_or("null"), self.attachments), position)
     }
 }
 
@@ -56,7 +56,7 @@ impl Position {
 }
 
 /// Deserializes one argument.
-pub(super) struct Argument<'a> {
+pub(super) struct ArgumentDeserializer<'a> {
     text: &'a str,
     attachments: Option<&'a [Bytes]>,
 }
@@ -71,7 +71,7 @@ enum Source<'a> {
 /// one.
 const RAW_VALUE: &str = "$serde_json::private::RawValue";
 
-impl<'a> Argument<'a> {
+impl<'a> ArgumentDeserializer<'a> {
     /// Without `attachments`, reads directly from the text. With the attachments of the payload,
     /// goes by way of a [`Value`] where this is needed to read all strings and binary data.
     pub(super) fn new(text: &'a str, attachments: Option<&'a [Bytes]>) -> Self {
@@ -96,7 +96,7 @@ macro_rules! read {
                 serde_json::Deserializer::from_str(text).$method($($argument),*)
             }
             // The value contains no placeholders, so it is read like any JSON.
-            Source::Value(value) => outside(|| value.$method($($argument),*)),
+            Source::Value(value) => without_context(|| value.$method($($argument),*)),
         }
     };
 }
@@ -126,7 +126,8 @@ macro_rules! read_first {
     };
 }
 
-/// Passes the methods that [`Argument`] and [`Arguments`] implement in the same way to a macro.
+/// Passes the methods that [`ArgumentDeserializer`] and [`ArgumentListDeserializer`] implement in
+/// the same way to a macro.
 macro_rules! with_common_methods {
     ($implement:ident) => {
         $implement! {
@@ -161,7 +162,7 @@ macro_rules! with_common_methods {
     };
 }
 
-impl<'de> Deserializer<'de> for Argument<'de> {
+impl<'de> Deserializer<'de> for ArgumentDeserializer<'de> {
     type Error = serde_json::Error;
 
     with_common_methods!(read_argument);
@@ -183,7 +184,7 @@ impl<'de> Deserializer<'de> for Argument<'de> {
     }
 }
 
-impl<'de> Deserializer<'de> for Arguments<'de> {
+impl<'de> Deserializer<'de> for ArgumentListDeserializer<'de> {
     type Error = serde_json::Error;
 
     with_common_methods!(read_first);
@@ -201,7 +202,7 @@ impl<'de> Deserializer<'de> for Arguments<'de> {
         len: usize,
         visitor: V,
     ) -> Result<V::Value, serde_json::Error> {
-        visitor.visit_seq(First { len, arguments: self })
+        visitor.visit_seq(FirstArguments { len, arguments: self })
     }
 
     fn deserialize_tuple_struct<V: Visitor<'de>>(
@@ -210,17 +211,17 @@ impl<'de> Deserializer<'de> for Arguments<'de> {
         len: usize,
         visitor: V,
     ) -> Result<V::Value, serde_json::Error> {
-        visitor.visit_seq(First { len, arguments: self })
+        visitor.visit_seq(FirstArguments { len, arguments: self })
     }
 }
 
 /// The first `len` arguments.
-struct First<'a> {
+struct FirstArguments<'a> {
     len: usize,
-    arguments: Arguments<'a>,
+    arguments: ArgumentListDeserializer<'a>,
 }
 
-impl<'de> SeqAccess<'de> for First<'de> {
+impl<'de> SeqAccess<'de> for FirstArguments<'de> {
     type Error = serde_json::Error;
 
     fn next_element_seed<T: DeserializeSeed<'de>>(

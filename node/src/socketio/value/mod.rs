@@ -15,11 +15,11 @@ use serde::{Deserialize, Serialize, ser};
 
 use super::json::surrogates::has_unpaired_surrogate;
 use super::{Elements, Payload};
-use arguments::{Argument, Arguments};
+use arguments::{ArgumentDeserializer, ArgumentListDeserializer};
 use binary::{has_valid_placeholders, take_objects};
 use javascript::write_json;
 use shape::Shape;
-use value_context::{Encoded, decoding, encoding, outside};
+use value_context::{EncodedBinaries, decoding, encoding, without_context};
 
 /// Encodes an event, or an ack if there is no name. A tuple or an array stands for several
 /// arguments, `()` for none, and any other value for one.
@@ -28,7 +28,7 @@ pub fn to_payload(
     args: &(impl Serialize + ?Sized),
 ) -> Result<Payload, serde_json::Error> {
     // This pass only finds out the type of the value. It must not add attachments.
-    let shape = outside(|| Shape::of(args));
+    let shape = without_context(|| Shape::of(args));
     let mut text = Vec::with_capacity(64);
     if let Some(name) = event {
         text.push(b'[');
@@ -39,7 +39,7 @@ pub fn to_payload(
     let encoded = match shape {
         Shape::Nothing => {
             text.extend_from_slice(if event.is_some() { b"]" } else { b"[]" });
-            Encoded::default()
+            EncodedBinaries::default()
         }
         Shape::One => {
             text.push(if event.is_some() { b',' } else { b'[' });
@@ -54,7 +54,7 @@ pub fn to_payload(
         }
     };
     let mut json = ByteString::try_from(text).map_err(ser::Error::custom)?;
-    let Encoded { mut attachments, has_binary_object } = encoded;
+    let EncodedBinaries { mut attachments, has_binary_object } = encoded;
     // A client may have sent an object that looks like a placeholder. Without attachments it is an
     // object. Beside attachments, official clients would close their connection for it.
     if !attachments.is_empty() && !has_valid_placeholders(&json, attachments.len()) {
@@ -98,7 +98,9 @@ pub fn from_element<T: DeserializeOwned>(
     payload: &Payload,
     element: &str,
 ) -> Result<T, serde_json::Error> {
-    decode(payload, element, |attachments| T::deserialize(Argument::new(element, attachments)))
+    decode(payload, element, |attachments| {
+        T::deserialize(ArgumentDeserializer::new(element, attachments))
+    })
 }
 
 fn from_elements<'a, T: Deserialize<'a>>(
@@ -106,7 +108,7 @@ fn from_elements<'a, T: Deserialize<'a>>(
     elements: Elements<'a>,
 ) -> Result<T, serde_json::Error> {
     decode(payload, &payload.json, |attachments| {
-        T::deserialize(Arguments::new(elements.clone(), attachments))
+        T::deserialize(ArgumentListDeserializer::new(elements.clone(), attachments))
     })
 }
 
@@ -120,9 +122,9 @@ fn decode<'a, T>(
     text: &str,
     read: impl Fn(Option<&'a [Bytes]>) -> Result<T, serde_json::Error>,
 ) -> Result<T, serde_json::Error> {
-    let (first, leaves_attachments) = decoding(payload, || read(None));
+    let (first, has_unread_attachments) = decoding(payload, || read(None));
     let is_incomplete = match &first {
-        Ok(_) => leaves_attachments,
+        Ok(_) => has_unread_attachments,
         Err(_) => has_unpaired_surrogate(text),
     };
     if !is_incomplete {

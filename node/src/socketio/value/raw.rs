@@ -101,13 +101,13 @@ impl Payload {
 impl Serialize for Raw {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         // A newtype is one argument. So `Shape::of` need not read the text.
-        serializer.serialize_newtype_struct("Raw", &Content(self))
+        serializer.serialize_newtype_struct("Raw", &RawContent(self))
     }
 }
 
-struct Content<'a>(&'a Raw);
+struct RawContent<'a>(&'a Raw);
 
-impl Serialize for Content<'_> {
+impl Serialize for RawContent<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Raw { json, attachments } = self.0;
         let Some(first) = attach(attachments) else {
