@@ -154,7 +154,7 @@ impl Node {
     fn serve_clients(&self, port: Option<Port>, tls: Option<ClientTls>) {
         self.transport.relay_through(self.backbone.tunnels.clone());
         self.tasks.spawn(self.transport.clone().bound_outboxes(self.config.outbox.total_bytes()));
-        self.transport.keep_idle(self.config.listen_options.keep_alive);
+        self.transport.set_keep_alive(self.config.listen_options.keep_alive);
         self.transport.limit_connections(&self.config.limits);
         if let Some(port) = port {
             self.tasks.spawn(self.transport.clone().serve_with_tls(port.listener, tls));

@@ -116,12 +116,6 @@ impl Transport {
         let _ = self.keep_alive.set(keep_alive);
     }
 
-    /// The name in version 0.1.0.
-    #[doc(hidden)]
-    pub fn keep_idle(&self, keep_alive: Duration) {
-        self.set_keep_alive(keep_alive);
-    }
-
     /// The number of open connections.
     pub fn connection_count(&self) -> usize {
         self.connections.len()
