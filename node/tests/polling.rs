@@ -300,7 +300,7 @@ async fn stopping_node_sends_the_close_in_a_separate_payload() {
     let sid = node.open().await;
     let poll = node.begin_open_poll(&sid).await;
     node.echo.outbox(0).push(message("last"));
-    node.transport.leave_all();
+    node.transport.drain_all();
     assert_eq!(receive(poll).await.body, "4last");
     assert_eq!(node.poll(&sid).await.body, "1");
     assert_eq!(node.echo.closed(1).await, [CloseReason::ServerShutdown]);
@@ -312,7 +312,7 @@ async fn client_between_two_polls_gets_queued_packets_before_the_node_stops() {
     let node = Node::start().await;
     let sid = node.open().await;
     node.echo.outbox(0).push(message("waits"));
-    node.transport.leave_all();
+    node.transport.drain_all();
     assert_eq!(node.post(&sid, "4does not know yet").await.body, "ok");
     assert_eq!(node.poll(&sid).await.body, "4waits");
     assert_eq!(node.poll(&sid).await.body, "1");

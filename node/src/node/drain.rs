@@ -120,7 +120,7 @@ impl Node {
     async fn disconnect_clients(&self, window: Duration, schedule: &DrainSchedule) {
         self.transport.leave_within(window).await;
         // More clients may have connected during the window.
-        self.transport.leave_all();
+        self.transport.drain_all();
         let mut all_left = pin!(async {
             // Polling clients fetch their last packets through the same port.
             while self.transport.has_polling() {

@@ -158,12 +158,6 @@ impl Transport {
         self.connections.drain_all();
     }
 
-    /// The name in version 0.1.0.
-    #[doc(hidden)]
-    pub fn leave_all(&self) {
-        self.drain_all();
-    }
-
     /// Cuts off the clients that are still connected, because the node stops.
     pub fn cut_off(&self) {
         self.close_all(CloseReason::ServerShutdown);
