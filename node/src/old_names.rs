@@ -128,6 +128,11 @@ impl State {
 }
 
 impl Client {
+    #[deprecated(note = "use handle_server_disconnect")]
+    pub fn handle_left(&mut self, namespace: &str) {
+        self.handle_server_disconnect(namespace);
+    }
+
     #[deprecated(note = "use handle_provisional")]
     pub fn handle_welcomed(&mut self, namespace: &str) {
         self.handle_provisional(namespace);

@@ -150,7 +150,7 @@ fn client_of(revision: Revision, input: &[u8]) {
                 }
             }
             Some(b'!') => {
-                client.handle_left(&rest());
+                client.handle_server_disconnect(&rest());
                 connected.retain(|name, connected| !*connected || *name != rest());
             }
             Some(b't') => client.handle_deadline(start),

@@ -80,7 +80,7 @@ impl ConnectionSockets {
                     entry.handled = Phase::Connected;
                     self.accept(&socket);
                 }
-                self.core.handle_left(namespace);
+                self.core.handle_server_disconnect(namespace);
                 self.end_socket(namespace, Reason::SERVER);
                 if phase == Phase::Closed {
                     self.disconnect_all();
@@ -114,7 +114,7 @@ impl ConnectionSockets {
             let Some(entry) = self.sockets.get(&name) else { continue };
             let socket = entry.socket.clone();
             socket.namespace_inner().disconnect_local(&socket.id(), false);
-            self.core.handle_left(socket.namespace_name());
+            self.core.handle_server_disconnect(socket.namespace_name());
             self.end_socket(socket.namespace_name(), Reason::SERVER);
         }
     }

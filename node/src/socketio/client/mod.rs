@@ -233,12 +233,6 @@ impl Client {
         }
     }
 
-    /// The name in version 0.1.0.
-    #[doc(hidden)]
-    pub fn handle_left(&mut self, namespace: &str) {
-        self.handle_server_disconnect(namespace);
-    }
-
     pub fn handle_deadline(&mut self, now: Instant) {
         if self.connect_by.is_some_and(|deadline| deadline <= now) {
             self.close(ProtocolError::ConnectTimeout);
