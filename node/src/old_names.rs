@@ -11,7 +11,7 @@ use crate::adapter::{
     Adapter, Encoded, Local, Outbox, Phase, Plane, Pushed, Recipient, SocketHandler,
 };
 use crate::net::{Dialer, InvalidAddress};
-use crate::peers::{Tunnel, Tunnels};
+use crate::peers::{StopNotifier, Tunnel, Tunnels};
 use crate::raft::{ProposalQueue, ProposeError, Raft, Receipt, Waiter};
 use crate::socketio::Client;
 use crate::state::{Change, NodeId, SocketId, State};
@@ -159,6 +159,11 @@ impl Tunnels {
 }
 
 impl Tunnel {
+    #[deprecated(note = "use stop_notifier")]
+    pub fn leaver(&self) -> StopNotifier {
+        self.stop_notifier()
+    }
+
     #[deprecated(note = "use on_stopping")]
     pub fn on_leaving(&mut self, call: impl FnOnce() + Send + 'static) {
         self.on_stopping(call);

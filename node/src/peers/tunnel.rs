@@ -120,12 +120,6 @@ impl Tunnel {
 
     /// The name of version 0.1.0.
     #[doc(hidden)]
-    pub fn leaver(&self) -> StopNotifier {
-        self.stop_notifier()
-    }
-
-    /// The name of version 0.1.0.
-    #[doc(hidden)]
     pub fn poll_room(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.poll_send_ready(context)
     }

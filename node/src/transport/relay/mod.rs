@@ -160,7 +160,7 @@ impl Transport {
         mut request: Request<RequestBody>,
         sid: Sid,
     ) -> Result<Response<Full<Bytes>>, ExchangeError> {
-        let stop_notifier = tunnel.leaver();
+        let stop_notifier = tunnel.stop_notifier();
         let client = hyper::upgrade::on(&mut request);
         // A load balancer may speak HTTP/1.0. The owner's answer is the same.
         *request.version_mut() = Version::HTTP_11;
