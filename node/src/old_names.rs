@@ -159,6 +159,11 @@ impl Tunnels {
 }
 
 impl Tunnel {
+    #[deprecated(note = "use poll_send_ready")]
+    pub fn poll_room(&mut self, context: &mut Context<'_>) -> Poll<std::io::Result<()>> {
+        self.poll_send_ready(context)
+    }
+
     #[deprecated(note = "use stop_notifier")]
     pub fn leaver(&self) -> StopNotifier {
         self.stop_notifier()

@@ -118,12 +118,6 @@ impl Tunnel {
         self.outbound.poll_reserve(context).map_err(|_closed| io::ErrorKind::BrokenPipe.into())
     }
 
-    /// The name of version 0.1.0.
-    #[doc(hidden)]
-    pub fn poll_room(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_send_ready(context)
-    }
-
     /// Sends bytes. Call this only after [`poll_send_ready`](Self::poll_send_ready) was ready.
     pub fn send(&mut self, bytes: Bytes) -> io::Result<()> {
         if let Some(sent) = self.counts.sent {

@@ -48,7 +48,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Splice<S> {
     /// Ready when the client has ended its side and the owner has been told.
     fn poll_to_owner(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.is_open {
-            ready!(self.tunnel.poll_room(context))?;
+            ready!(self.tunnel.poll_send_ready(context))?;
             let mut bytes = std::mem::take(&mut self.to_owner);
             if bytes.is_empty() {
                 bytes = ready!(self.poll_read(context))?;
