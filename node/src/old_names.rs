@@ -14,7 +14,7 @@ use crate::net::{Dialer, InvalidAddress};
 use crate::peers::{StopNotifier, Tunnel, Tunnels};
 use crate::raft::{ProposalQueue, ProposeError, Raft, Receipt, Waiter};
 use crate::socketio::Client;
-use crate::state::{Change, NodeId, SocketId, State};
+use crate::state::{Change, NodeId, Owner, SocketId, State};
 
 #[allow(non_upper_case_globals, reason = "it was a variant")]
 impl Phase {
@@ -121,6 +121,11 @@ impl ProposalQueue {
 }
 
 impl State {
+    #[deprecated(note = "use has_departure_listener")]
+    pub fn hears_departed(&self, owner: Owner) -> bool {
+        self.has_departure_listener(owner)
+    }
+
     #[deprecated(note = "use hook_node")]
     pub fn teller(&self, leader: Option<NodeId>) -> Option<NodeId> {
         self.hook_node(leader)

@@ -143,7 +143,7 @@ async fn announce_hook(cluster: &Cluster) -> bool {
     let (node, view) = (raft.node_id(), cluster.view());
     let is_done = view.alive(node).is_none_or(|incarnation| {
         // A node that is not alive must register before it can announce its hook.
-        view.hears_departed(Owner { node, incarnation })
+        view.has_departure_listener(Owner { node, incarnation })
     });
     drop(view);
     is_done || raft.proposals().propose(Change::HearDeparted).await.is_ok()
@@ -305,7 +305,7 @@ mod tests {
                 nodes.iter().all(|other| {
                     let node = other.io().cluster().raft().node_id();
                     let owner = |incarnation| Owner { node, incarnation };
-                    view.alive(node).is_some_and(|alive| view.hears_departed(owner(alive)))
+                    view.alive(node).is_some_and(|alive| view.has_departure_listener(owner(alive)))
                 })
             };
             nodes.iter().all(knows_all).then_some(())

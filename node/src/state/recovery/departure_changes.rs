@@ -23,7 +23,7 @@ impl State {
     }
 
     /// Whether the application of this incarnation has a hook.
-    pub fn hears_departed(&self, owner: Owner) -> bool {
+    pub fn has_departure_listener(&self, owner: Owner) -> bool {
         self.departures.listeners.contains(&owner)
     }
 

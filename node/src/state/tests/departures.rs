@@ -90,7 +90,7 @@ fn snapshot_contains_listed_sockets_and_hooks() {
     log.propose(1, Change::DepartedTold { end: 1 });
     let back = State::decode(log.state.encode()).unwrap();
     assert_eq!(back, log.state);
-    assert!(back.hears_departed(log.owner(1)));
+    assert!(back.has_departure_listener(log.owner(1)));
     assert_eq!(back.departed(9).1, 2);
 }
 
