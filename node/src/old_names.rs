@@ -12,6 +12,7 @@ use crate::adapter::{
 };
 use crate::net::{Dialer, InvalidAddress};
 use crate::peers::{StopNotifier, Tunnel, Tunnels};
+use crate::raft::config::ClusterConfig;
 use crate::raft::{ProposalQueue, ProposeError, Raft, Receipt, Waiter};
 use crate::socketio::Client;
 use crate::state::{Change, NodeId, Owner, SocketId, State};
@@ -177,5 +178,12 @@ impl Tunnel {
     #[deprecated(note = "use on_stopping")]
     pub fn on_leaving(&mut self, call: impl FnOnce() + Send + 'static) {
         self.on_stopping(call);
+    }
+}
+
+impl ClusterConfig {
+    #[deprecated(note = "use is_single_node")]
+    pub fn is_alone(&self, address: &str) -> bool {
+        self.is_single_node(address)
     }
 }
