@@ -47,6 +47,11 @@ impl Adapter {
 }
 
 impl Recipient {
+    #[deprecated(note = "use is_connecting")]
+    pub fn is_coming(&self) -> bool {
+        self.is_connecting()
+    }
+
     #[deprecated(note = "use handler")]
     pub fn above(&self) -> Option<Arc<dyn SocketHandler>> {
         self.handler()

@@ -103,7 +103,7 @@ impl Recipient {
     }
 
     /// Whether the socket may still connect, and its connect handlers have not run yet.
-    pub fn is_coming(&self) -> bool {
+    pub fn is_connecting(&self) -> bool {
         self.phase() <= Phase::Provisional
     }
 

@@ -116,7 +116,7 @@ async fn run_middleware(socket: &Socket, middleware: Vec<BoxMiddleware>) -> bool
             reject(socket, &error);
             return false;
         }
-        if !socket.recipient().is_coming() {
+        if !socket.recipient().is_connecting() {
             return false;
         }
     }

@@ -178,7 +178,7 @@ impl Gateway {
         {
             return Err(ConnectError::new(message));
         }
-        if !socket.recipient().is_coming() {
+        if !socket.recipient().is_connecting() {
             return Ok(());
         }
         let (sender, mut answer) = oneshot::channel();
@@ -191,13 +191,14 @@ impl Gateway {
             match timeout(self.config.no_worker_timeout, &mut answer).await {
                 Ok(Ok(verdict)) => break verdict,
                 // Slow middleware is no reason to refuse a client.
-                Err(_) if socket.recipient().is_coming() && !self.router().lacks_worker(number) => {
-                }
+                Err(_)
+                    if socket.recipient().is_connecting()
+                        && !self.router().lacks_worker(number) => {}
                 Ok(Err(_)) | Err(_) => break Err(no_backend()),
             }
         };
         // The worker gets a recovered socket anew, when it has its rooms and data again.
-        if verdict.is_err() || socket.recovered() || !socket.recipient().is_coming() {
+        if verdict.is_err() || socket.recovered() || !socket.recipient().is_connecting() {
             self.router().handle_disconnected(number, Reason::SERVER);
         }
         verdict
