@@ -8,7 +8,7 @@ use bytestring::ByteString;
 use tonic::transport::Channel;
 
 use crate::adapter::{
-    Adapter, Encoded, Local, Outbox, Phase, Plane, Pushed, Recipient, SocketHandler,
+    Adapter, Cluster, Encoded, Local, Outbox, Phase, Plane, Pushed, Recipient, SocketHandler,
 };
 use crate::net::{Dialer, InvalidAddress};
 use crate::peers::{StopNotifier, Tunnel, Tunnels};
@@ -190,5 +190,12 @@ impl ClusterConfig {
     #[deprecated(note = "use is_single_node")]
     pub fn is_alone(&self, address: &str) -> bool {
         self.is_single_node(address)
+    }
+}
+
+impl Cluster {
+    #[deprecated(note = "use is_connected_to")]
+    pub fn is_in_reach(&self, node: NodeId) -> bool {
+        self.is_connected_to(node)
     }
 }

@@ -40,7 +40,7 @@ impl Cluster {
     }
 
     /// Whether there is a connection to the node now.
-    pub fn is_in_reach(&self, node: NodeId) -> bool {
+    pub fn is_connected_to(&self, node: NodeId) -> bool {
         self.peers.is_up(node)
     }
 

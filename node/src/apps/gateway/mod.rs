@@ -163,7 +163,7 @@ impl Gateway {
     /// Sends a notice that has no frames and may get lost.
     fn notify(&self, to: NodeId, channel: ChannelId, received: u64, content: NoticeContent) {
         let cluster = self.io.cluster();
-        if cluster.is_in_reach(to) {
+        if cluster.is_connected_to(to) {
             cluster.send_notice(to, None, Notice::new(channel, received, content).encode());
         }
     }

@@ -52,7 +52,7 @@ impl Socket {
         let previous = if owner == adapter.node_id() {
             let recipient = adapter.local_recipient(&claim.socket);
             recipient.and_then(|recipient| Self::of(&recipient)).map(PreviousSocket::Here)
-        } else if adapter.cluster().is_in_reach(owner) {
+        } else if adapter.cluster().is_connected_to(owner) {
             let socket = RemoteSocket {
                 id: claim.socket,
                 node: owner,

@@ -122,7 +122,7 @@ impl Gateway {
     /// dead. The delivery tasks then get one more tick to deliver the last effects.
     fn check_channel(&self, channel: ChannelId, worker: &mut RemoteWorker) -> bool {
         let cluster = self.io.cluster();
-        let is_reachable = cluster.is_in_reach(channel.node);
+        let is_reachable = cluster.is_connected_to(channel.node);
         self.router().set_reachable(worker.id, is_reachable);
         self.notify(channel.node, channel, worker.replies.received(), NoticeContent::Heartbeat);
         if worker.frames.handle_tick() && is_reachable {

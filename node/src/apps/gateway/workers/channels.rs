@@ -202,7 +202,7 @@ impl WorkerLink {
                 None => continue,
             };
             self.gateway.notify(channel.node, channel.id, channel.frames.received(), content);
-            if channel.notices.handle_tick() && cluster.is_in_reach(channel.node) {
+            if channel.notices.handle_tick() && cluster.is_connected_to(channel.node) {
                 channel.send(cluster, 0, channel.released);
             }
         }
