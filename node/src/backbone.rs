@@ -109,7 +109,7 @@ impl Backbone {
         let mut status = self.raft.status();
         loop {
             if *status.borrow_and_update() == Status::Ready {
-                self.cluster.settle();
+                self.cluster.propose_postponed_ends();
             }
             if status.changed().await.is_err() {
                 return;

@@ -194,6 +194,11 @@ impl ClusterConfig {
 }
 
 impl Cluster {
+    #[deprecated(note = "use propose_postponed_ends")]
+    pub fn settle(self: &Arc<Self>) {
+        self.propose_postponed_ends();
+    }
+
     #[deprecated(note = "use is_connected_to")]
     pub fn is_in_reach(&self, node: NodeId) -> bool {
         self.is_connected_to(node)

@@ -216,13 +216,13 @@ impl Cluster {
     fn postpone_end(self: &Arc<Self>, end: Change, error: ProposeError) {
         let mut postponed_ends = self.postponed_ends();
         postponed_ends.push(end);
-        // Without a quorum, `settle` proposes the ends when the quorum is back. A full queue needs
+        // Without a quorum, `propose_postponed_ends` proposes the ends when the quorum is back. A full queue needs
         // a retry.
         if error == ProposeError::Overloaded && postponed_ends.len() == 1 {
             let cluster = self.clone();
             self.spawn(async move {
                 tokio::time::sleep(PROPOSE_RETRY).await;
-                cluster.settle();
+                cluster.propose_postponed_ends();
             });
         }
     }
@@ -239,7 +239,7 @@ impl Cluster {
     }
 
     /// Proposes the ends that were refused. Called when this node holds its lease again.
-    pub fn settle(self: &Arc<Self>) {
+    pub fn propose_postponed_ends(self: &Arc<Self>) {
         let ended = std::mem::take(&mut *self.postponed_ends());
         for end in ended {
             self.end_socket(end, false);
