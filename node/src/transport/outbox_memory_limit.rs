@@ -55,7 +55,7 @@ fn disconnect_fullest(connections: &Connections, excess: usize) -> usize {
             break;
         }
         debug!(%sid, bytes, "outbox.max_total_bytes exceeded, disconnecting this client");
-        outbox.give_up();
+        outbox.close_slow_consumer();
         clients += 1;
         freed += bytes;
     }

@@ -215,7 +215,7 @@ impl Outbox {
     }
 
     /// Closes the connection of a client that reads too slowly, and drops its queued packets.
-    pub fn give_up(&self) {
+    pub fn close_slow_consumer(&self) {
         let inner = self.lock();
         if inner.closing.is_none() {
             close_slow_consumer(inner);
