@@ -198,7 +198,7 @@ impl Cluster {
 
     /// Proposes `end`, the change that ends a socket. If the queue refuses it, the node proposes it
     /// again later. A deferrable change may wait a few milliseconds for others.
-    pub(super) fn end_socket(self: &Arc<Self>, end: Change, is_deferrable: bool) {
+    pub(super) fn propose_socket_end(self: &Arc<Self>, end: Change, is_deferrable: bool) {
         let (waiter, _receipt) = Receipt::pending();
         let (cluster, again) = (self.clone(), end.clone());
         let waiter = waiter.then(move |answer| match answer {
@@ -242,7 +242,7 @@ impl Cluster {
     pub fn propose_postponed_ends(self: &Arc<Self>) {
         let ended = std::mem::take(&mut *self.postponed_ends());
         for end in ended {
-            self.end_socket(end, false);
+            self.propose_socket_end(end, false);
         }
     }
 

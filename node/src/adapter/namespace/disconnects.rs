@@ -31,10 +31,10 @@ impl Adapter {
         if was_connecting {
             // If its `SocketUp` is still deferred, the cluster never learns of the socket.
             if !(self.accepts_early() && self.cluster.raft.proposals().withdraw(recipient.id)) {
-                self.cluster.end_socket(end, is_deferrable);
+                self.cluster.propose_socket_end(end, is_deferrable);
             }
         } else if was_connected {
-            self.cluster.end_socket(end, is_deferrable);
+            self.cluster.propose_socket_end(end, is_deferrable);
         }
         drop(connecting);
         self.local.remove_recipient(recipient);
