@@ -42,7 +42,7 @@ impl State {
     fn drop_all(&mut self, ended: &EndedIncarnation) {
         let gone: Vec<SocketBits> = self.sockets.of_owner(ended.owner).collect();
         for id in gone {
-            self.end_socket(&id, ended);
+            self.end_ownerless_socket(&id, ended);
         }
     }
 
@@ -63,13 +63,13 @@ impl State {
         let Some(owner) = self.sockets.get(id).map(|row| row.home.owner) else { return };
         let Some(at) = self.ended.iter().position(|ended| ended.owner == owner) else { return };
         let ended = self.ended[at];
-        self.end_socket(id, &ended);
+        self.end_ownerless_socket(id, &ended);
         if !self.sockets.has_owner(owner) {
             self.ended.remove(at);
         }
     }
 
-    fn end_socket(&mut self, id: &SocketBits, ended: &EndedIncarnation) {
+    fn end_ownerless_socket(&mut self, id: &SocketBits, ended: &EndedIncarnation) {
         if self.is_recoverable(id) {
             self.detach(id, ended.stamp_ms, None);
         } else if let Some(row) = self.remove_socket(id) {
