@@ -43,13 +43,13 @@ impl ConnectionControl {
 }
 
 impl Outbox {
-    /// The client waits for one more ack, until [`settle_answer`](Self::settle_answer) is called.
+    /// The client waits for one more ack, until [`finish_answer`](Self::finish_answer) is called.
     pub fn expect_answer(&self) {
         self.control.acks_due.fetch_add(1, Ordering::SeqCst);
     }
 
     /// The client waits for one ack less: it has been queued, or will not come.
-    pub fn settle_answer(&self) {
+    pub fn finish_answer(&self) {
         let was_last = self.control.acks_due.fetch_sub(1, Ordering::SeqCst) <= 1;
         if was_last && self.control.has_reached(DrainStage::AfterNextAck) {
             self.end_when_answered();
@@ -134,15 +134,15 @@ mod tests {
         let outbox = Outbox::new(OutboxLimits::default());
         let is_woken = || outbox.poll_nudge(&Context::from_waker(Waker::noop())).is_ready();
         outbox.expect_answer();
-        outbox.settle_answer();
+        outbox.finish_answer();
         assert!(!is_woken(), "nobody asked");
         outbox.expect_answer();
         outbox.expect_answer();
         outbox.end_when_answered();
         assert!(is_woken() && !outbox.is_all_answered());
-        outbox.settle_answer();
+        outbox.finish_answer();
         assert!(!is_woken(), "one is due");
-        outbox.settle_answer();
+        outbox.finish_answer();
         assert!(is_woken() && outbox.is_all_answered());
         assert_eq!(outbox.closing(), None, "packets are taken until it ends");
     }
@@ -153,7 +153,7 @@ mod tests {
         outbox.end_after_answer();
         assert!(!outbox.is_asked_to_end());
         outbox.expect_answer();
-        outbox.settle_answer();
+        outbox.finish_answer();
         assert!(outbox.is_asked_to_end());
     }
 }

@@ -85,7 +85,7 @@ impl AnswerGuard {
 impl Drop for AnswerGuard {
     fn drop(&mut self) {
         if self.is_waiting {
-            self.socket.recipient().outbox.settle_answer();
+            self.socket.recipient().outbox.finish_answer();
         }
     }
 }
