@@ -74,9 +74,9 @@ impl Local {
         self.end_call(id, rooms);
     }
 
-    #[deprecated(note = "use set_agreed")]
+    #[deprecated(note = "use apply_committed")]
     pub fn agree(&self, id: &SocketId, rooms: &[ByteString], joins: bool) {
-        self.set_agreed(id, rooms, joins);
+        self.apply_committed(id, rooms, joins);
     }
 }
 

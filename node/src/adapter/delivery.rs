@@ -101,8 +101,10 @@ fn handle_effect(adapter: &Arc<Adapter>, place: LogPosition, effect: Effect) -> 
         Effect::SocketUp { socket, rooms, value, .. } => {
             adapter.complete_connect(&socket, &rooms, value);
         }
-        Effect::Joined { socket, rooms, .. } => adapter.local.set_agreed(&socket, &rooms, true),
-        Effect::Left { socket, rooms, .. } => adapter.local.set_agreed(&socket, &rooms, false),
+        Effect::Joined { socket, rooms, .. } => {
+            adapter.local.apply_committed(&socket, &rooms, true)
+        }
+        Effect::Left { socket, rooms, .. } => adapter.local.apply_committed(&socket, &rooms, false),
         Effect::Disconnect { socket, close, .. } => adapter.disconnect_local(&socket, close),
         Effect::SessionChanged { socket, value, .. } => adapter.local.set_session(&socket, value),
         Effect::Packet(packet, origin) => {

@@ -149,7 +149,7 @@ impl Local {
     }
 
     /// Applies a join or leave from the log.
-    pub fn set_agreed(&self, id: &SocketId, rooms: &[ByteString], joins: bool) {
+    pub fn apply_committed(&self, id: &SocketId, rooms: &[ByteString], joins: bool) {
         self.change_rooms(id, rooms, |membership| membership.apply_committed(joins));
     }
 

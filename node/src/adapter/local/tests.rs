@@ -66,7 +66,7 @@ fn own_id_is_a_room_that_others_may_join() {
     local.insert(b.clone(), &[], None, |_| {});
     let own = to(&[a.id.as_str()]);
     assert_eq!(met(&local, &own, Plane::Replicated), [a.id]);
-    local.set_agreed(&b.id, &own.rooms, true);
+    local.apply_committed(&b.id, &own.rooms, true);
     assert_eq!(met(&local, &own, Plane::Replicated).len(), 2);
 }
 
@@ -92,7 +92,7 @@ fn join_counts_for_direct_packets_at_once_and_for_replicated_ones_when_committed
     local.begin_call(&a.id, &room.rooms, true);
     assert_eq!(met(&local, &room, Plane::Direct), [a.id]);
     assert_eq!(met(&local, &room, Plane::Replicated), []);
-    local.set_agreed(&a.id, &room.rooms, true);
+    local.apply_committed(&a.id, &room.rooms, true);
     local.end_call(&a.id, &room.rooms);
     assert_eq!(met(&local, &room, Plane::Replicated), [a.id]);
     assert_eq!(met(&local, &room, Plane::Direct), [a.id]);
@@ -146,9 +146,9 @@ fn join_that_is_committed_after_its_timeout_counts() {
     local.begin_call(&a.id, &room.rooms, true);
     local.end_call(&a.id, &room.rooms);
     assert_eq!(met(&local, &room, Plane::Direct), []);
-    local.set_agreed(&a.id, &room.rooms, true);
+    local.apply_committed(&a.id, &room.rooms, true);
     assert_eq!(met(&local, &room, Plane::Direct), [a.id]);
-    local.set_agreed(&a.id, &room.rooms, false);
+    local.apply_committed(&a.id, &room.rooms, false);
     assert_eq!(met(&local, &room, Plane::Direct), []);
     assert!(local.shards[0].lock().unwrap().rooms.is_empty());
 }
@@ -173,11 +173,11 @@ fn commit_of_a_join_does_not_undo_a_later_leave() {
     let room = to(&["r"]);
     local.begin_call(&a.id, &room.rooms, true);
     local.begin_call(&a.id, &room.rooms, false);
-    local.set_agreed(&a.id, &room.rooms, true);
+    local.apply_committed(&a.id, &room.rooms, true);
     local.end_call(&a.id, &room.rooms);
     assert_eq!(met(&local, &room, Plane::Direct), []);
     assert_eq!(met(&local, &room, Plane::Replicated), [a.id]);
-    local.set_agreed(&a.id, &room.rooms, false);
+    local.apply_committed(&a.id, &room.rooms, false);
     local.end_call(&a.id, &room.rooms);
     assert_eq!(met(&local, &room, Plane::Replicated), []);
     assert!(local.shards[0].lock().unwrap().rooms.is_empty());
@@ -340,7 +340,7 @@ fn take_step(local: &Local, sockets: &[Arc<Recipient>], model: &mut Model, step:
             }
         }
         Step::Agree { socket, room, joins } => {
-            local.set_agreed(&id(socket), &[name(room)], joins);
+            local.apply_committed(&id(socket), &[name(room)], joins);
             let Some(row) = model.0.get_mut(&socket) else { return };
             if joins {
                 row.replicated.insert(room)
