@@ -14,7 +14,9 @@ use crate::adapter::Outbox;
 use crate::engineio::{CloseReason, EngineConfig};
 use crate::raft::Status;
 use crate::server::io::Io;
-use crate::transport::{Accept, Admitted, Client, Denied, Engine, Handshake, Refusal, Transport};
+use crate::transport::{
+    Accept, Admitted, ConnectionHandler, Denied, Engine, Handshake, Refusal, Transport,
+};
 
 /// The interval between two checks whether all connections have ended.
 const CLOSE_POLL: Duration = Duration::from_millis(20);
@@ -80,7 +82,7 @@ impl Accept for Io {
         }
     }
 
-    fn accept(&self, handshake: Arc<Handshake>, outbox: Arc<Outbox>) -> Box<dyn Client> {
+    fn accept(&self, handshake: Arc<Handshake>, outbox: Arc<Outbox>) -> Box<dyn ConnectionHandler> {
         let connect_by = Instant::now() + self.0.settings.connect_timeout;
         Box::new(ConnectionSockets::new(self.clone(), handshake, outbox, connect_by))
     }

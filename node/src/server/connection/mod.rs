@@ -33,7 +33,7 @@ use crate::engineio::{CloseReason, Message, TransportKind};
 use crate::limits::RateUsage;
 use crate::socketio::{InNamespace, NamespaceMap, Output, Payload};
 use crate::state::SessionId;
-use crate::transport::{Client, Handshake};
+use crate::transport::{ConnectionHandler, Handshake};
 use crate::{metrics, socketio};
 use conn::SharedConnection;
 
@@ -199,7 +199,7 @@ impl ConnectionSockets {
     }
 }
 
-impl Client for ConnectionSockets {
+impl ConnectionHandler for ConnectionSockets {
     fn handle_message(&mut self, message: Message) {
         if let Some(received) = self.core.decode(message) {
             self.handle_phases_before_message(received.namespace());

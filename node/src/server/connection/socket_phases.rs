@@ -16,7 +16,7 @@ use crate::server::handlers::event_values::Reason;
 use crate::server::handlers::handler;
 use crate::server::handlers::handler_context::{Context, Occasion};
 use crate::server::socket::{Socket, companions};
-use crate::transport::Client as _;
+use crate::transport::ConnectionHandler as _;
 
 /// A connection with more sockets and searches for parents than this does not look at all of them
 /// for each message.
