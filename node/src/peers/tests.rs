@@ -65,7 +65,7 @@ impl Node {
         cluster: u64,
         config: PeersConfig,
     ) -> Self {
-        let (address, listener) = net::bind("127.0.0.1:0").await.unwrap();
+        let (address, listener) = net::bind_cluster_port("127.0.0.1:0").await.unwrap();
         network.0.lock().unwrap().insert(node, address);
         let (tasks, shutdown) = (TaskTracker::new(), CancellationToken::new());
         let (peers, inbound) =

@@ -14,8 +14,8 @@ use tower::{Layer, Service};
 use super::http_call::decode_part;
 use super::{Params, Routes};
 use crate::errors::write_with_causes;
-use crate::transport::embedding::front;
-use crate::transport::embedding::front::{EitherBody, EitherFuture};
+use crate::transport::embedding::either_response;
+use crate::transport::embedding::either_response::{EitherBody, EitherFuture};
 
 /// Assigns routes to HTTP methods and path patterns.
 ///
@@ -179,11 +179,11 @@ where
         let ForwardLayer { routes, table } = &self.layer;
         let found = table.find(request.method(), request.uri().path());
         let Some((route, params)) = found.filter(|(route, _)| routes.has_route(route)) else {
-            return front::pass(self.inner.call(request));
+            return either_response::pass(self.inner.call(request));
         };
         request.extensions_mut().insert(params);
         let routes = routes.clone();
-        front::answer(async move { routes.forward(request, &route).await })
+        either_response::answer(async move { routes.forward(request, &route).await })
     }
 }
 

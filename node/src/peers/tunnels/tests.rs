@@ -28,7 +28,7 @@ struct Node {
 
 impl Node {
     async fn start(node: NodeId, incarnation: u64) -> Self {
-        let (address, listener) = net::bind("127.0.0.1:0").await.unwrap();
+        let (address, listener) = net::bind_cluster_port("127.0.0.1:0").await.unwrap();
         let (tasks, shutdown) = (TaskTracker::new(), CancellationToken::new());
         let config = PeersConfig::default();
         let (peers, _inbound) =

@@ -44,7 +44,7 @@ impl Machines {
         let mut seeds = Vec::new();
         let mut listeners = Vec::new();
         for _ in 0..count {
-            let (address, listener) = net::bind("127.0.0.1:0").await.unwrap();
+            let (address, listener) = net::bind_cluster_port("127.0.0.1:0").await.unwrap();
             seeds.push(address);
             listeners.push(Some(listener));
         }
@@ -116,7 +116,7 @@ impl Machines {
 async fn rebind(address: SocketAddr) -> TcpListener {
     let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
     loop {
-        match net::bind(&address.to_string()).await {
+        match net::bind_cluster_port(&address.to_string()).await {
             Ok((_, listener)) => return listener,
             Err(error) => {
                 assert!(tokio::time::Instant::now() < deadline, "{address}: {error}");

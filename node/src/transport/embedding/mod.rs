@@ -5,5 +5,3 @@ pub(crate) mod either_response;
 pub(super) mod engine_hooks;
 pub(super) mod layer;
 pub(super) mod pages;
-
-pub(crate) use either_response as front;

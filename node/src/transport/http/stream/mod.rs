@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
-use crate::net::{BoxedIo, Io};
+use crate::net::{BoxedIo, ByteStream};
 
 /// The stream of one client. For TCP, this type adds no cost.
 pub(crate) enum Stream {
@@ -30,7 +30,7 @@ pub(crate) struct BoxedStream {
 }
 
 /// What a stream in a box can do besides reading and writing.
-trait ClientIo: Io {
+trait ClientIo: ByteStream {
     /// The TCP stream below TLS, if this is TLS.
     fn below_tls(&self) -> Option<&TcpStream> {
         None
@@ -60,7 +60,7 @@ impl Wake for WriteReadiness {
 }
 
 impl Stream {
-    pub(crate) fn boxed(io: impl Io + 'static) -> Self {
+    pub(crate) fn boxed(io: impl ByteStream + 'static) -> Self {
         Self::in_box(Box::new(BoxedIo::new(io)))
     }
 
