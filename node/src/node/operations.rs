@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 
 use super::admin_view::AdminView;
 use crate::admin::{ClusterReport, MemberReport, Operations};
-use crate::raft::{GroupMember, Numbers, Raft};
+use crate::raft::{GroupMember, Raft, RaftStats};
 use crate::state::{NodeId, NodeStatus, State};
 
 /// What operators see and change through the admin port of a node.
@@ -110,7 +110,7 @@ fn find(members: &[GroupMember], wanted: &str) -> Result<NodeId, String> {
 
 /// Lists what is wrong, the most important first. `unready` is the reason why the node accepts no
 /// clients.
-fn problems(report: &ClusterReport, unready: Option<String>, numbers: &Numbers) -> Vec<String> {
+fn problems(report: &ClusterReport, unready: Option<String>, numbers: &RaftStats) -> Vec<String> {
     let ClusterReport { node, members, .. } = report;
     let mut problems = Vec::new();
     problems.extend(unready.map(|reason| format!("{node} accepts no clients: {reason}")));
@@ -187,7 +187,7 @@ mod tests {
         let leader = leader.map(|leader| leader.name.clone());
         let node = "n1".to_owned();
         let report = ClusterReport { node, leader, members, ..ClusterReport::default() };
-        problems(&report, None, &Numbers::default())
+        problems(&report, None, &RaftStats::default())
     }
 
     #[test]

@@ -60,7 +60,7 @@ pub use base::receipt::{Answer, ProposeError, Receipt, Waiter};
 pub use lifecycle::inspect::{inspect, last_entry};
 pub use lifecycle::recover::{Recovered, recover};
 pub use lifecycle::start_options::{Options, StartError, Threads};
-pub use lifecycle::stats::Numbers;
+pub use lifecycle::stats::RaftStats;
 pub use membership::leader_watch::LeaderWatch;
 pub use membership::member::role::Role;
 pub use membership::member::status::Status;
@@ -73,6 +73,8 @@ pub use storage::MemoryDisk;
 pub use apply::delivery_batch::{BatchGuard as BeingHandled, UnhandledBatches as Unhandled};
 #[doc(hidden)]
 pub use apply::delivery_batch::{DeliveryBatch as Handed, DeliveryEvent as News};
+#[doc(hidden)]
+pub use lifecycle::stats::RaftStats as Numbers;
 #[doc(hidden)]
 pub use proposals::ProposalQueue as Pump;
 

@@ -8,7 +8,7 @@ use crate::raft::membership::member::role::Role;
 
 /// Values for the metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Numbers {
+pub struct RaftStats {
     pub term: u64,
     pub is_leader: bool,
     /// None once consensus has ended.
@@ -34,12 +34,12 @@ pub struct Numbers {
 }
 
 impl Raft {
-    pub fn numbers(&self) -> Numbers {
+    pub fn numbers(&self) -> RaftStats {
         let metrics = self.shared.consensus.metrics().borrow_watched().clone();
         let membership = metrics.membership_config.membership();
         let (queued_changes, queued_bytes) = self.shared.proposals.queued();
         let view = self.shared.view.load();
-        Numbers {
+        RaftStats {
             term: metrics.current_term,
             is_leader: self.shared.leads(),
             role: Role::of(metrics.state),
