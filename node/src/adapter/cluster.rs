@@ -216,8 +216,8 @@ impl Cluster {
     fn postpone_end(self: &Arc<Self>, end: Change, error: ProposeError) {
         let mut postponed_ends = self.postponed_ends();
         postponed_ends.push(end);
-        // Without a quorum, `propose_postponed_ends` proposes the ends when the quorum is back. A full queue needs
-        // a retry.
+        // Without a quorum, `propose_postponed_ends` proposes the ends when the quorum is back. A
+        // full queue needs a retry.
         if error == ProposeError::Overloaded && postponed_ends.len() == 1 {
             let cluster = self.clone();
             self.spawn(async move {

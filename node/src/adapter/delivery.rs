@@ -77,10 +77,10 @@ fn handle_batch(
 ) {
     for Delivery { news, waiter } in batch {
         match news {
-            DeliveryEvent::Applied(place, effect) => {
+            DeliveryEvent::Applied(position, effect) => {
                 let delivery_lock = adapter.delivery_lock();
-                let delivered = adapter.advance_delivered(place);
-                let events = handle_effect(adapter, place, effect);
+                let delivered = adapter.advance_delivered(position);
+                let events = handle_effect(adapter, position, effect);
                 drop((delivered, delivery_lock));
                 events.notify();
             }
@@ -96,7 +96,7 @@ fn handle_batch(
     }
 }
 
-fn handle_effect(adapter: &Arc<Adapter>, place: LogPosition, effect: Effect) -> OutgoingEvents {
+fn handle_effect(adapter: &Arc<Adapter>, position: LogPosition, effect: Effect) -> OutgoingEvents {
     match effect {
         Effect::SocketUp { socket, rooms, value, .. } => {
             adapter.complete_connect(&socket, &rooms, value);
@@ -119,7 +119,7 @@ fn handle_effect(adapter: &Arc<Adapter>, place: LogPosition, effect: Effect) -> 
             }
             let flags = EmitFlags { uncompressed: packet.uncompressed, ..EmitFlags::default() };
             return adapter.deliver(Outgoing {
-                place: Some(place),
+                position: Some(position),
                 target: &packet.target,
                 payload: &packet.payload,
                 plane: Plane::Replicated,
@@ -144,7 +144,7 @@ fn handle_broadcast(adapter: &Adapter, from: NodeId, broadcast: &Broadcast) {
     let Broadcast { volatile, uncompressed, .. } = *broadcast;
     let flags = EmitFlags { volatile, uncompressed, ..EmitFlags::default() };
     let events = adapter.deliver(Outgoing {
-        place: None,
+        position: None,
         target: &broadcast.target,
         payload: &broadcast.payload,
         plane: Plane::Direct,

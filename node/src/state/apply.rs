@@ -61,11 +61,11 @@ impl State {
         let skipped =
             usize::try_from(expected - first_seq).unwrap_or(usize::MAX).min(changes.len());
         let mut context =
-            ChangeContext { owner, stamp_ms, place: LogPosition { index, position: 0 } };
+            ChangeContext { owner, stamp_ms, position: LogPosition { index, position: 0 } };
         let mut last_seq = expected - 1;
         for change in changes.into_iter().skip(skipped) {
             last_seq += 1;
-            context.place = LogPosition::of(index, first_seq, last_seq);
+            context.position = LogPosition::of(index, first_seq, last_seq);
             self.applied[change.kind()] += 1;
             self.drop_affected(&change);
             let mut effects = Effects::new();

@@ -55,8 +55,8 @@ impl PendingAcks {
     }
 
     pub(super) fn take(&mut self, id: u64) -> Option<Requester> {
-        let place = self.0.iter().position(|(pending, _)| *pending == id)?;
-        let (_, requester) = self.0.remove(place)?;
+        let index = self.0.iter().position(|(pending, _)| *pending == id)?;
+        let (_, requester) = self.0.remove(index)?;
         if self.0.is_empty() {
             // Frees the memory, because most sockets have no pending acks most of the time.
             self.0 = VecDeque::new();
@@ -166,11 +166,11 @@ impl AckCollector {
     }
 
     fn acks_of(&mut self, node: NodeId) -> &mut NodeAcks {
-        let place = self.nodes.iter().position(|acks| acks.node == node).unwrap_or_else(|| {
+        let index = self.nodes.iter().position(|acks| acks.node == node).unwrap_or_else(|| {
             self.nodes.push(NodeAcks { node, sent: None, settled: 0 });
             self.nodes.len() - 1
         });
-        &mut self.nodes[place]
+        &mut self.nodes[index]
     }
 }
 

@@ -1,5 +1,5 @@
-//! Notices: messages for the gateway of one node, which can keep their place among the packets of a
-//! namespace. The acks of a worker travel in them.
+//! Notices: messages for the gateway of one node, which can keep their position among the packets
+//! of a namespace. The acks of a worker travel in them.
 //!
 //! A notice is a packet whose target excludes its own room. So it reaches no socket, also on a node
 //! of a version that knows no notices. Its text starts with an object, which no event does.

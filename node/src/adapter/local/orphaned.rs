@@ -15,14 +15,14 @@ use crate::state::{LogPosition, SessionValue, SocketId};
 
 impl Local {
     /// Marks all sockets as orphaned, so that replicated packets skip them. The sockets have
-    /// received their packets up to `place`. Those that were orphaned before keep their earlier
+    /// received their packets up to `position`. Those that were orphaned before keep their earlier
     /// position.
-    pub(in crate::adapter) fn orphan_all(&self, place: LogPosition) {
+    pub(in crate::adapter) fn orphan_all(&self, position: LogPosition) {
         for shard in &self.shards {
             let mut shard = lock(shard);
             let before = shard.orphaned.len();
             for slot in shard.slots.values().copied().collect::<Vec<_>>() {
-                shard.orphaned.entry(slot).or_insert(place);
+                shard.orphaned.entry(slot).or_insert(position);
             }
             self.orphaned.fetch_add(shard.orphaned.len() - before, Ordering::Relaxed);
         }
@@ -37,9 +37,9 @@ impl Local {
         let mut orphaned = Vec::new();
         for shard in &self.shards {
             let shard = lock(shard);
-            orphaned.extend(shard.orphaned.iter().filter_map(|(slot, place)| {
+            orphaned.extend(shard.orphaned.iter().filter_map(|(slot, position)| {
                 let socket = shard.sockets[*slot as usize].as_ref()?;
-                Some((socket.recipient.clone(), *place))
+                Some((socket.recipient.clone(), *position))
             }));
         }
         orphaned

@@ -118,9 +118,9 @@ fn replicated_packets_skip_orphaned_sockets() {
 
     // An orphaned socket has its packets up to the position at which it became orphaned.
     local.orphan_all(second);
-    let places: BTreeMap<_, _> =
-        local.orphaned().into_iter().map(|(recipient, place)| (recipient.id, place)).collect();
-    assert_eq!(places, BTreeMap::from([(a.id, first), (b.id, second)]));
+    let positions: BTreeMap<_, _> =
+        local.orphaned().into_iter().map(|(recipient, at)| (recipient.id, at)).collect();
+    assert_eq!(positions, BTreeMap::from([(a.id, first), (b.id, second)]));
     assert!(local.orphaned_by(&a.id, 7).is_none(), "another connection");
     assert!(local.orphaned_by(&a.id, 0).is_some());
     local.remove(&b.id);
@@ -262,17 +262,17 @@ const ROOMS: usize = 4;
 
 fn step() -> impl Strategy<Value = Step> {
     let rooms = || proptest::collection::btree_set(0..ROOMS, 0..3);
-    let place = || (0..SOCKETS, 0..ROOMS - 1);
+    let membership = || (0..SOCKETS, 0..ROOMS - 1);
     prop_oneof![
         3 => (0..SOCKETS, rooms(), proptest::option::of(0..3_i64))
             .prop_map(|(socket, rooms, session)| Step::Insert { socket, rooms, session }),
         1 => (0..SOCKETS).prop_map(|socket| Step::Remove { socket }),
         1 => (0..SOCKETS, 0..3_i64).prop_map(|(socket, value)| Step::Session { socket, value }),
-        4 => (place(), any::<bool>())
+        4 => (membership(), any::<bool>())
             .prop_map(|((socket, room), joins)| Step::Call { socket, room, joins }),
-        4 => (place(), any::<bool>())
+        4 => (membership(), any::<bool>())
             .prop_map(|((socket, room), joins)| Step::Agree { socket, room, joins }),
-        4 => place().prop_map(|(socket, room)| Step::Settle { socket, room }),
+        4 => membership().prop_map(|(socket, room)| Step::Settle { socket, room }),
         6 => (rooms(), rooms(), proptest::option::of(0..3_i64), any::<bool>())
             .prop_map(|(rooms, except, filter, direct)| Step::Visit { rooms, except, filter, direct }),
     ]

@@ -87,7 +87,7 @@ impl Adapter {
             self.cluster.ack_collectors.feed(key, |collector| collector.handle_asked(asked));
         }
         let events = self.deliver(Outgoing {
-            place: None,
+            position: None,
             target: &target,
             payload: &payload,
             plane: Plane::Direct,

@@ -41,7 +41,7 @@ impl OutgoingEvents {
 #[derive(Clone, Copy)]
 pub(in crate::adapter) struct Outgoing<'a> {
     /// Its position in the log. `None` for a direct packet, and for one that skips the log.
-    pub(in crate::adapter) place: Option<LogPosition>,
+    pub(in crate::adapter) position: Option<LogPosition>,
     pub(in crate::adapter) target: &'a Target,
     pub(in crate::adapter) payload: &'a Payload,
     pub(in crate::adapter) plane: Plane,
@@ -65,11 +65,11 @@ impl Adapter {
     /// Delivers a packet to this node's sockets that match its target, or the parts that replace
     /// it.
     pub(in crate::adapter) fn deliver(&self, outgoing: Outgoing<'_>) -> OutgoingEvents {
-        let Outgoing { place, target, payload, plane, flags, requester } = outgoing;
+        let Outgoing { position, target, payload, plane, flags, requester } = outgoing;
         let projected = if requester.is_none() { self.parts(target, payload) } else { None };
         let Some((parts, rest)) = projected else {
-            let payload = match place {
-                Some(place) => self.stamped_at(place, payload, requester.is_some()),
+            let payload = match position {
+                Some(position) => self.stamped_at(position, payload, requester.is_some()),
                 None => self.stamped_now(payload, requester.is_some()),
             };
             let listening = self.push_to_sockets(target, &payload, plane, flags, requester);
@@ -114,8 +114,8 @@ impl Adapter {
     /// may be encoded twice, because the offset of a socket's last part says that the client has
     /// the whole packet.
     fn deliver_parts(&self, parts: Vec<Part>, outgoing: Outgoing<'_>) -> OutgoingEvents {
-        let Outgoing { place, target, plane, flags, .. } = outgoing;
-        let stamp = self.stamp(place);
+        let Outgoing { position, target, plane, flags, .. } = outgoing;
+        let stamp = self.stamp(position);
         let mut encoded: Vec<[Option<Arc<Encoded>>; 2]> = vec![[None, None]; parts.len()];
         let marks_last_part = self.recovery.is_some();
         let any_outgoing_listeners = self.any_outgoing_listeners();

@@ -61,7 +61,7 @@ impl Adapter {
         // There were no outgoing listeners before the delivery. One that was added since does not
         // see this packet.
         let _events = self.deliver(Outgoing {
-            place: None,
+            position: None,
             target: &packet.target,
             payload: &packet.payload,
             plane: Plane::Replicated,

@@ -27,13 +27,13 @@ impl Claim {
     pub(super) fn parse(auth: &str, cluster: u64) -> Option<Self> {
         let fields: AuthFields<'_> = serde_json::from_str(auth).ok()?;
         let (socket, pid) = parse_pid(&fields.pid)?;
-        let (place, part) = match fields.offset {
+        let (position, part) = match fields.offset {
             Some(text) => parse_offset(&text, cluster)?,
             None => (LogPosition::default(), None),
         };
         // The client may have missed the remaining parts of this packet.
-        let offset = if part.is_some() { place.before() } else { place };
-        let partial_packet = part.map(|part| (place, part));
+        let offset = if part.is_some() { position.before() } else { position };
+        let partial_packet = part.map(|part| (position, part));
         // 0 stands for the socket's first connection.
         Some(Self { socket, pid, offset, partial_packet, key: random::number().max(1) })
     }
@@ -65,20 +65,20 @@ pub(super) fn offset_text(cluster: u64, LogPosition { index, position }: LogPosi
 }
 
 /// The offset for a client that has the packet's parts up to the one with this key.
-pub(super) fn part_offset_text(cluster: u64, place: LogPosition, key: u32) -> String {
-    format!("{}-{key:x}", offset_text(cluster, place))
+pub(super) fn part_offset_text(cluster: u64, position: LogPosition, key: u32) -> String {
+    format!("{}-{key:x}", offset_text(cluster, position))
 }
 
 fn parse_offset(text: &str, cluster: u64) -> Option<(LogPosition, Option<u32>)> {
     let mut parts = text.split('-');
     let mut part = || u64::from_str_radix(parts.next()?, 16).ok();
     let (of, index, position) = (part()?, part()?, part()?);
-    let place = LogPosition { index, position: position.try_into().ok()? };
+    let position = LogPosition { index, position: position.try_into().ok()? };
     let part = match parts.next() {
         Some(key) => Some(u32::from_str_radix(key, 16).ok()?),
         None => None,
     };
-    (of == cluster && parts.next().is_none()).then_some((place, part))
+    (of == cluster && parts.next().is_none()).then_some((position, part))
 }
 
 #[cfg(test)]
@@ -87,11 +87,11 @@ mod tests {
 
     #[test]
     fn offset_is_read_as_it_was_written_and_only_by_its_own_cluster() {
-        let place = LogPosition { index: 1 << 41, position: 17 };
-        let text = offset_text(0xabc, place);
-        assert_eq!(parse_offset(&text, 0xabc), Some((place, None)));
-        let part = part_offset_text(0xabc, place, 0xf00d);
-        assert_eq!(parse_offset(&part, 0xabc), Some((place, Some(0xf00d))));
+        let position = LogPosition { index: 1 << 41, position: 17 };
+        let text = offset_text(0xabc, position);
+        assert_eq!(parse_offset(&text, 0xabc), Some((position, None)));
+        let part = part_offset_text(0xabc, position, 0xf00d);
+        assert_eq!(parse_offset(&part, 0xabc), Some((position, Some(0xf00d))));
         assert_eq!(parse_offset(&text, 0xabd), None);
         for text in [
             "",
@@ -110,11 +110,11 @@ mod tests {
     #[test]
     fn claim_is_read_from_a_pid_and_an_optional_offset() {
         let (socket, pid) = (SocketId::random(), Pid::random());
-        let place = LogPosition { index: 7, position: 2 };
-        let [text, offset] = [pid_text(socket, pid), offset_text(1, place)];
+        let position = LogPosition { index: 7, position: 2 };
+        let [text, offset] = [pid_text(socket, pid), offset_text(1, position)];
         let parse = |auth: &str| Claim::parse(auth, 1).map(|claim| (claim.socket, claim.offset));
         let auth = format!(r#"{{"token":[1],"pid":"{text}","offset":"{offset}"}}"#);
-        assert_eq!(parse(&auth), Some((socket, place)));
+        assert_eq!(parse(&auth), Some((socket, position)));
         let fresh = format!(r#"{{"pid":"{text}"}}"#);
         assert_eq!(parse(&fresh), Some((socket, LogPosition::default())));
     }

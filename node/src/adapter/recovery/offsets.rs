@@ -42,15 +42,15 @@ impl Stamp<'_> {
         let adapter = self.adapter;
         let payload = &part.payload;
         match &self.offset {
-            Offset::Replicated(place) if is_last => {
-                Cow::Owned(adapter.with_offset(payload, *place))
+            Offset::Replicated(position) if is_last => {
+                Cow::Owned(adapter.with_offset(payload, *position))
             }
-            Offset::Replicated(place) => {
-                let offset = part_offset_text(adapter.cluster_id(), *place, part.key);
+            Offset::Replicated(position) => {
+                let offset = part_offset_text(adapter.cluster_id(), *position, part.key);
                 Cow::Owned(with_text_argument(payload, &offset))
             }
-            Offset::Direct(place) if ends_in_text(payload) => {
-                Cow::Owned(adapter.with_delivered_offset(payload, **place))
+            Offset::Direct(position) if ends_in_text(payload) => {
+                Cow::Owned(adapter.with_delivered_offset(payload, **position))
             }
             Offset::Direct(_) | Offset::Omitted => Cow::Borrowed(payload),
         }
@@ -67,23 +67,23 @@ enum Offset<'a> {
 
 impl Adapter {
     /// For the parts of a packet at this position in the log, or (`None`) of a direct packet.
-    pub(in crate::adapter) fn stamp(&self, place: Option<LogPosition>) -> Stamp<'_> {
-        let offset = match (&self.recovery, place) {
+    pub(in crate::adapter) fn stamp(&self, position: Option<LogPosition>) -> Stamp<'_> {
+        let offset = match (&self.recovery, position) {
             (None, _) => Offset::Omitted,
-            (Some(_), Some(place)) => Offset::Replicated(place),
+            (Some(_), Some(position)) => Offset::Replicated(position),
             (Some(recovery), None) => Offset::Direct(recovery.delivered()),
         };
         Stamp { adapter: self, offset }
     }
 
-    /// Called before the delivery task handles the change at `place`. The task keeps the returned
-    /// guard until it has finished.
+    /// Called before the delivery task handles the change at `position`. The task keeps the
+    /// returned guard until it has finished.
     pub(in crate::adapter) fn advance_delivered(
         &self,
-        place: LogPosition,
+        position: LogPosition,
     ) -> Option<MutexGuard<'_, LogPosition>> {
         let mut delivered = self.recovery.as_ref()?.delivered();
-        *delivered = place;
+        *delivered = position;
         Some(delivered)
     }
 
@@ -91,12 +91,12 @@ impl Adapter {
     /// client takes its last argument for the callback.
     pub(in crate::adapter) fn stamped_at<'a>(
         &self,
-        place: LogPosition,
+        position: LogPosition,
         payload: &'a Payload,
         wants_ack: bool,
     ) -> Stamped<'a> {
         let payload = if self.recovery.is_some() && !wants_ack {
-            Cow::Owned(self.with_offset(payload, place))
+            Cow::Owned(self.with_offset(payload, position))
         } else {
             Cow::Borrowed(payload)
         };
@@ -130,8 +130,8 @@ impl Adapter {
         self.with_offset(&payload, claim.map(|claim| claim.offset).unwrap_or_default())
     }
 
-    pub(super) fn with_offset(&self, payload: &Payload, place: LogPosition) -> Payload {
-        with_text_argument(payload, &offset_text(self.cluster_id(), place))
+    pub(super) fn with_offset(&self, payload: &Payload, position: LogPosition) -> Payload {
+        with_text_argument(payload, &offset_text(self.cluster_id(), position))
     }
 
     /// Adds the current offset to a direct packet. While there are orphaned sockets, `delivered` is

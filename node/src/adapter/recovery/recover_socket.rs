@@ -142,7 +142,7 @@ impl Adapter {
         let has_listeners = recipient.has_outgoing_listeners();
         let mut events = OutgoingEvents::default();
         for packet in missed {
-            let partial = partial_packet.filter(|(place, _)| *place == packet.place);
+            let partial = partial_packet.filter(|(position, _)| *position == packet.place);
             let last_key = partial.map(|(_, key)| key);
             let Some(parts) = self.missed_parts(&packet, backlog, last_key) else {
                 recipient.outbox.push(self.replay_frames(&packet));

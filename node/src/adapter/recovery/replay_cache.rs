@@ -41,20 +41,20 @@ impl ReplayCache {
         Self { max_bytes, cached: Mutex::default() }
     }
 
-    /// The frames of the packet at `place`. Calls `encode` if they are not cached.
+    /// The frames of the packet at `position`. Calls `encode` if they are not cached.
     pub(in crate::adapter) fn frames(
         &self,
-        place: LogPosition,
+        position: LogPosition,
         encode: impl FnOnce() -> Arc<Encoded>,
     ) -> Arc<Encoded> {
         let mut cached = self.cached();
         cached.lookups += 1;
-        if let Some(frames) = cached.frames.get(&place) {
+        if let Some(frames) = cached.frames.get(&position) {
             return frames.clone();
         }
         let frames = encode();
         cached.bytes += frames.frames().len() as u64;
-        cached.frames.insert(place, frames.clone());
+        cached.frames.insert(position, frames.clone());
         while cached.bytes > self.max_bytes
             && let Some((_, oldest)) = cached.frames.pop_first()
         {
@@ -95,7 +95,7 @@ mod tests {
     use crate::socketio::Payload;
     use crate::socketio::codec::Kind;
 
-    fn place(index: u64) -> LogPosition {
+    fn position(index: u64) -> LogPosition {
         LogPosition { index, position: 0 }
     }
 
@@ -103,7 +103,7 @@ mod tests {
     fn ask(replays: &ReplayCache, index: u64) -> bool {
         let mut made = false;
         let payload = Payload { json: r#"["m"]"#.into(), attachments: Vec::new() };
-        replays.frames(place(index), || {
+        replays.frames(position(index), || {
             made = true;
             Encoded::packet(Kind::Event, "/", None, &payload)
         });

@@ -87,7 +87,7 @@
 
     /** @type {(method: string, names: string[], args: unknown[]) => Promise<unknown>} */
     function call(method, names, args) {
-      const data = Object.fromEntries(names.map((name, place) => [name, args[place]]));
+      const data = Object.fromEntries(names.map((name, index) => [name, args[index]]));
       return new Promise((resolve, reject) => {
         if (!socket.connected) return reject(new Error("not connected"));
         calls.add(reject);

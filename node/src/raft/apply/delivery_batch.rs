@@ -25,7 +25,7 @@ pub struct Delivery {
 
 #[derive(Debug)]
 pub enum DeliveryEvent {
-    /// A change was applied, at its place in the log.
+    /// A change was applied, at its position in the log.
     Applied(LogPosition, Effect),
     /// This process has a new incarnation from here on. For the cluster, none of its open sockets
     /// belongs to it any more.

@@ -34,12 +34,13 @@ impl EffectBatch {
         self.peers_changed = true;
     }
 
-    /// Adds the results of one change, which `proposer` proposed and which was applied at `place`.
+    /// Adds the results of one change, which `proposer` proposed and which was applied at
+    /// `position`.
     pub(crate) fn add(
         &mut self,
         deliveries: &Deliveries,
         view: &View,
-        place: LogPosition,
+        position: LogPosition,
         proposer: Owner,
         applied: Applied,
     ) {
@@ -54,7 +55,7 @@ impl EffectBatch {
         let mut queued = None;
         for effect in applied.effects {
             if let Some(namespace) = self.receiving_namespace(deliveries, view, &effect) {
-                let news = DeliveryEvent::Applied(place, effect);
+                let news = DeliveryEvent::Applied(position, effect);
                 queued = Some(self.push(&namespace, Delivery { news, waiter: None }));
             }
         }

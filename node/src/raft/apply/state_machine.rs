@@ -129,8 +129,8 @@ impl StateMachine {
         }
         for mut change in self.changes.drain(..) {
             self.deliveries.planted.shift_backlog(&mut change.effects);
-            let place = LogPosition::of(index, first_seq, change.seq);
-            batch.add(&self.deliveries, &self.view, place, proposer, change);
+            let position = LogPosition::of(index, first_seq, change.seq);
+            batch.add(&self.deliveries, &self.view, position, proposer, change);
         }
         Ok(())
     }

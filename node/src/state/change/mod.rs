@@ -248,5 +248,5 @@ pub(super) struct ChangeContext {
     pub(super) owner: Owner,
     pub(super) stamp_ms: u64,
     /// The log position of the change that is being applied.
-    pub(super) place: LogPosition,
+    pub(super) position: LogPosition,
 }

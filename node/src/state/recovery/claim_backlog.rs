@@ -38,7 +38,7 @@ impl Backlog {
 
     /// The rooms that the socket was in at a position after the start of the backlog, without the
     /// room named after its own id.
-    pub fn rooms_at(&self, place: LogPosition) -> Vec<&str> {
-        self.kept.rooms_at(place).collect()
+    pub fn rooms_at(&self, position: LogPosition) -> Vec<&str> {
+        self.kept.rooms_at(position).collect()
     }
 }

@@ -96,13 +96,13 @@ fn is_match(
     kept: &KeptSocket,
     session: Option<&Arc<SessionValue>>,
 ) -> bool {
-    let KeptPacket { place, target, .. } = packet;
+    let KeptPacket { place: position, target, .. } = packet;
     let was_in =
-        |room: &bytestring::ByteString| is_own_room(socket, room) || kept.was_in(room, *place);
+        |room: &bytestring::ByteString| is_own_room(socket, room) || kept.was_in(room, *position);
     (target.rooms.is_empty() || target.rooms.iter().any(was_in))
         && !target.except.iter().any(was_in)
         && target.filter.as_ref().is_none_or(|filter| {
-            match kept.session_at(*place, session) {
+            match kept.session_at(*position, session) {
                 Some(session) => filter.matches(&session.object),
                 // A session that nobody has written is an empty object.
                 None => filter.pairs().is_empty(),

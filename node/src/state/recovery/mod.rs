@@ -74,9 +74,9 @@ impl State {
     pub(super) fn keep_socket(&mut self, context: ChangeContext, up: &SocketUp) {
         let Some(terms) = up.recovery else { return };
         let id = up.socket.to_bits();
-        let mut kept = KeptSocket { start: context.place, ..KeptSocket::default() };
+        let mut kept = KeptSocket { start: context.position, ..KeptSocket::default() };
         for room in self.sockets.get(&id).into_iter().flat_map(|row| row.rooms.iter()) {
-            kept.join(room.clone(), context.place);
+            kept.join(room.clone(), context.position);
         }
         let namespace = self.sockets.get(&id).map(|row| row.home.namespace.clone());
         let namespace = namespace.unwrap_or_else(|| up.namespace.clone());
@@ -104,11 +104,11 @@ impl State {
         let Some(window) = self.windows.get_mut(&packet.namespace) else { return };
         let sockets = &self.sockets;
         let has_members = |room: &str| sockets.room(&packet.namespace, room).is_some();
-        Arc::make_mut(window).push(context.place, context.stamp_ms, packet, has_members);
+        Arc::make_mut(window).push(context.position, context.stamp_ms, packet, has_members);
     }
 
     /// Records which of the rooms the socket is now in, and which it has left.
-    pub(super) fn note_rooms(&mut self, id: &SocketBits, rooms: &Rooms, place: LogPosition) {
+    pub(super) fn note_rooms(&mut self, id: &SocketBits, rooms: &Rooms, position: LogPosition) {
         if self.windows.is_empty() {
             return;
         }
@@ -120,8 +120,8 @@ impl State {
             let last = window.last_packet_in(room, id);
             let Some(kept) = window.kept_mut(id) else { return };
             match joined {
-                Some(room) => kept.join(room.clone(), place),
-                None => kept.leave(room, place, last),
+                Some(room) => kept.join(room.clone(), position),
+                None => kept.leave(room, position, last),
             }
             kept.forget_past(oldest);
             let sockets = &self.sockets;
@@ -133,7 +133,7 @@ impl State {
     pub(super) fn note_session(
         &mut self,
         session: &SessionBits,
-        place: LogPosition,
+        position: LogPosition,
         before: Option<&Arc<SessionValue>>,
     ) {
         if self.windows.is_empty() {
@@ -144,7 +144,7 @@ impl State {
             let Some(window) = window_of(&mut self.windows, row, id) else { continue };
             let oldest = window.oldest();
             if let Some(kept) = window.kept_mut(id) {
-                kept.change_session(place, before.cloned(), oldest);
+                kept.change_session(position, before.cloned(), oldest);
             }
         }
     }

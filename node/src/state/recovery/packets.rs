@@ -68,11 +68,11 @@ pub(in crate::state) struct Evicted {
 }
 
 impl Evicted {
-    fn note(&mut self, place: LogPosition, excluded: Option<SocketBits>) {
+    fn note(&mut self, position: LogPosition, excluded: Option<SocketBits>) {
         if excluded.is_none() || excluded != self.excluded {
             self.last_for_excluded = self.last;
         }
-        self.last = place;
+        self.last = position;
         self.excluded = excluded;
     }
 
@@ -224,13 +224,13 @@ impl RecoveryWindow {
     /// room has members.
     pub(in crate::state) fn push(
         &mut self,
-        place: LogPosition,
+        position: LogPosition,
         stamp_ms: u64,
         packet: &Packet,
         has_members: impl Fn(&str) -> bool,
     ) {
         let stamp_ms = self.now(stamp_ms);
-        self.add(KeptPacket::new(place, stamp_ms, &packet.target, &packet.payload));
+        self.add(KeptPacket::new(position, stamp_ms, &packet.target, &packet.payload));
         while self.bytes > self.terms.max_bytes {
             self.evict(&has_members);
         }
@@ -249,12 +249,12 @@ impl RecoveryWindow {
         self.packets.push_back(Arc::new(packet));
     }
 
-    /// Calls `visit` for each channel of a packet's target. Creates the missing ones, with `place`
-    /// as their first packet.
+    /// Calls `visit` for each channel of a packet's target. Creates the missing ones, with
+    /// `position` as their first packet.
     fn each_channel(
         &mut self,
         target: &Target,
-        place: LogPosition,
+        position: LogPosition,
         mut visit: impl FnMut(&mut PacketChannel),
     ) {
         if target.rooms.is_empty() {
@@ -262,7 +262,7 @@ impl RecoveryWindow {
         }
         for room in &target.rooms {
             if !self.rooms.contains_key(&**room) {
-                let channel = PacketChannel { since: place, ..PacketChannel::default() };
+                let channel = PacketChannel { since: position, ..PacketChannel::default() };
                 self.rooms.insert((**room).into(), channel);
             }
             visit(self.rooms.get_mut(&**room).expect("a missing key was inserted above"));

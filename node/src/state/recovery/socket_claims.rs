@@ -30,7 +30,7 @@ impl State {
             return Outcome::UnknownSocket;
         };
         let Some(kept) = window.kept(&id) else { return Outcome::UnknownSocket };
-        let is_forged = row.pid != claim.pid.to_bits() || claim.offset > context.place;
+        let is_forged = row.pid != claim.pid.to_bits() || claim.offset > context.position;
         if is_forged || kept.is_disconnected || row.home.namespace != claim.namespace {
             return Outcome::UnknownSocket;
         }

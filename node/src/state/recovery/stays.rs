@@ -62,34 +62,35 @@ impl KeptSocket {
         self.stays.iter().filter(move |stay| stay.left > from)
     }
 
-    pub(in crate::state) fn was_in(&self, room: &str, place: LogPosition) -> bool {
+    pub(in crate::state) fn was_in(&self, room: &str, position: LogPosition) -> bool {
         self.stays
             .iter()
-            .any(|stay| stay.joined < place && place < stay.left && *stay.room == *room)
+            .any(|stay| stay.joined < position && position < stay.left && *stay.room == *room)
     }
 
-    pub(in crate::state) fn rooms_at(&self, place: LogPosition) -> impl Iterator<Item = &str> {
-        let stays = self.stays.iter().filter(move |stay| stay.joined < place && place < stay.left);
+    pub(in crate::state) fn rooms_at(&self, position: LogPosition) -> impl Iterator<Item = &str> {
+        let stays =
+            self.stays.iter().filter(move |stay| stay.joined < position && position < stay.left);
         stays.map(|stay| &*stay.room)
     }
 
     pub(in crate::state) fn session_at<'a>(
         &'a self,
-        place: LogPosition,
+        position: LogPosition,
         now: Option<&'a Arc<SessionValue>>,
     ) -> Option<&'a Arc<SessionValue>> {
-        match self.versions.iter().find(|(until, _)| *until > place) {
+        match self.versions.iter().find(|(until, _)| *until > position) {
             Some((_, value)) => value.as_ref(),
             None => now,
         }
     }
 
     /// Records that the socket joined a room. Does nothing if it is already there.
-    pub(in crate::state) fn join(&mut self, room: Arc<str>, place: LogPosition) {
+    pub(in crate::state) fn join(&mut self, room: Arc<str>, position: LogPosition) {
         if !self.stays.iter().any(|stay| stay.is_open() && stay.room == room) {
             self.stays.push(Stay {
                 room,
-                joined: place,
+                joined: position,
                 left: LogPosition::END,
                 last: LogPosition::default(),
             });
@@ -98,23 +99,23 @@ impl KeptSocket {
 
     /// Records that the socket left a room. Does nothing if it is not there. `last` is the position
     /// of the room's last packet.
-    pub(in crate::state) fn leave(&mut self, room: &str, place: LogPosition, last: LogPosition) {
+    pub(in crate::state) fn leave(&mut self, room: &str, position: LogPosition, last: LogPosition) {
         let stay = self.stays.iter_mut().find(|stay| stay.is_open() && *stay.room == *room);
         if let Some(stay) = stay {
-            stay.left = place;
+            stay.left = position;
             stay.last = last;
         }
     }
 
-    /// Records that the session changed at `place`. `before` is its previous value.
+    /// Records that the session changed at `position`. `before` is its previous value.
     pub(in crate::state) fn change_session(
         &mut self,
-        place: LogPosition,
+        position: LogPosition,
         before: Option<Arc<SessionValue>>,
         oldest: LogPosition,
     ) {
         self.versions.retain(|(until, _)| *until > oldest);
-        self.versions.push((place, before));
+        self.versions.push((position, before));
         let len = |(_, value): &(LogPosition, Option<Arc<SessionValue>>)| {
             value.as_ref().map_or(0, |value| value.text.len())
         };

@@ -20,7 +20,7 @@ pub struct KeptPacket {
 
 impl KeptPacket {
     pub(in crate::state) fn new(
-        place: LogPosition,
+        position: LogPosition,
         stamp_ms: u64,
         target: &Target,
         payload: &Payload,
@@ -29,7 +29,7 @@ impl KeptPacket {
             texts.iter().map(|text| text.to_string().into()).collect()
         };
         Self {
-            place,
+            place: position,
             stamp_ms,
             target: Target {
                 rooms: copied(&target.rooms),

@@ -22,7 +22,7 @@ impl State {
         let outcome =
             self.sessions.put(id, expected, text, context.owner.node ^ salt, context.stamp_ms);
         if matches!(outcome, Outcome::Written { .. }) {
-            self.note_session(&id, context.place, before.as_ref());
+            self.note_session(&id, context.position, before.as_ref());
         }
         if let (Outcome::Written { .. }, Some(row)) = (&outcome, self.sessions.get(&id)) {
             self.push_session_changes(&id, &row.value, effects);
@@ -38,7 +38,7 @@ impl State {
     ) -> Outcome {
         let id = session.to_bits();
         let Some(row) = self.sessions.destroy(&id) else { return Outcome::UnknownSession };
-        self.note_session(&id, context.place, Some(&row.value));
+        self.note_session(&id, context.position, Some(&row.value));
         self.push_session_changes(&id, &SessionValue::empty(), effects);
         Outcome::Applied
     }

@@ -59,7 +59,8 @@ impl State {
             restored.enter(id, decode_socket(socket)?);
         }
         for channel in window.channels {
-            let (since, evicted) = (place(channel.since), decode_evicted(channel.evicted)?);
+            let (since, evicted) =
+                (decode_position(channel.since), decode_evicted(channel.evicted)?);
             restored.restore_channel(&channel.room, since, evicted);
         }
         let evictions = [decode_evicted(window.all)?, decode_evicted(window.filtered)?];
@@ -69,20 +70,20 @@ impl State {
     }
 }
 
-fn encode_place(place: LogPosition) -> proto::Place {
-    proto::Place { index: place.index, position: place.position }
+fn encode_position(position: LogPosition) -> proto::Place {
+    proto::Place { index: position.index, position: position.position }
 }
 
-fn place(place: Option<proto::Place>) -> LogPosition {
-    let place = place.unwrap_or_default();
-    LogPosition { index: place.index, position: place.position }
+fn decode_position(position: Option<proto::Place>) -> LogPosition {
+    let position = position.unwrap_or_default();
+    LogPosition { index: position.index, position: position.position }
 }
 
 fn encode_packet(packet: &KeptPacket) -> proto::KeptPacket {
     let texts = |texts: &[ByteString]| texts.iter().map(ByteString::to_string).collect();
     let KeptPacket { target, payload, .. } = packet;
     proto::KeptPacket {
-        place: Some(encode_place(packet.place)),
+        place: Some(encode_position(packet.place)),
         stamp_ms: packet.stamp_ms,
         rooms: texts(&target.rooms),
         except: texts(&target.except),
@@ -108,25 +109,25 @@ fn decode_packet(packet: proto::KeptPacket) -> Result<KeptPacket, DecodeError> {
     };
     let payload = Payload { json: packet.json.into(), attachments: packet.attachments };
     // `KeptPacket::new` copies the texts. Otherwise the whole snapshot would stay in memory.
-    Ok(KeptPacket::new(place(packet.place), packet.stamp_ms, &target, &payload))
+    Ok(KeptPacket::new(decode_position(packet.place), packet.stamp_ms, &target, &payload))
 }
 
 fn encode_socket(id: &SocketBits, kept: &KeptSocket) -> proto::KeptSocket {
     proto::KeptSocket {
         id: Bytes::copy_from_slice(id),
         claim: kept.claim,
-        start: Some(encode_place(kept.start)),
+        start: Some(encode_position(kept.start)),
         detached_ms: kept.detached_ms,
         data: kept.data.as_deref().map(str::to_owned),
         node: kept.node,
-        lost: Some(encode_place(kept.lost)),
+        lost: Some(encode_position(kept.lost)),
         is_over: kept.is_disconnected,
         stays: kept.stays.iter().map(encode_stay).collect(),
         versions: kept
             .versions
             .iter()
             .map(|(until, value)| proto::Version {
-                until: Some(encode_place(*until)),
+                until: Some(encode_position(*until)),
                 value: value.as_ref().map(|value| value.text.to_string()),
             })
             .collect(),
@@ -139,15 +140,15 @@ fn decode_socket(socket: proto::KeptSocket) -> Result<KeptSocket, DecodeError> {
             let value = SessionValue::parse(&text);
             value.map(Arc::new).ok_or(DecodeError::Invalid("a session is not a JSON object"))
         };
-        Ok((place(version.until), version.value.map(parse).transpose()?))
+        Ok((decode_position(version.until), version.value.map(parse).transpose()?))
     };
     Ok(KeptSocket {
         claim: socket.claim,
-        start: place(socket.start),
+        start: decode_position(socket.start),
         detached_ms: socket.detached_ms,
         data: socket.data.map(Arc::from),
         node: socket.node,
-        lost: place(socket.lost),
+        lost: decode_position(socket.lost),
         is_disconnected: socket.is_over,
         stays: socket.stays.into_iter().map(decode_stay).collect(),
         versions: socket.versions.into_iter().map(version).collect::<Result<_, DecodeError>>()?,
@@ -157,42 +158,42 @@ fn decode_socket(socket: proto::KeptSocket) -> Result<KeptSocket, DecodeError> {
 fn encode_stay(stay: &Stay) -> proto::Stay {
     proto::Stay {
         room: stay.room.to_string(),
-        joined: Some(encode_place(stay.joined)),
-        left: (!stay.is_open()).then(|| encode_place(stay.left)),
-        last: Some(encode_place(stay.last)),
+        joined: Some(encode_position(stay.joined)),
+        left: (!stay.is_open()).then(|| encode_position(stay.left)),
+        last: Some(encode_position(stay.last)),
     }
 }
 
 fn decode_stay(stay: proto::Stay) -> Stay {
     Stay {
         room: stay.room.into(),
-        joined: place(stay.joined),
-        left: stay.left.map_or(LogPosition::END, |left| place(Some(left))),
-        last: place(stay.last),
+        joined: decode_position(stay.joined),
+        left: stay.left.map_or(LogPosition::END, |left| decode_position(Some(left))),
+        last: decode_position(stay.last),
     }
 }
 
 fn encode_channel(room: &str, channel: &PacketChannel) -> proto::Channel {
     proto::Channel {
         room: room.to_owned(),
-        since: Some(encode_place(channel.since)),
+        since: Some(encode_position(channel.since)),
         evicted: Some(encode_evicted(&channel.evicted)),
     }
 }
 
 fn encode_evicted(evicted: &Evicted) -> proto::Evicted {
     proto::Evicted {
-        last: Some(encode_place(evicted.last)),
+        last: Some(encode_position(evicted.last)),
         spared: evicted.excluded.as_ref().map(|id| Bytes::copy_from_slice(id)),
-        before: Some(encode_place(evicted.last_for_excluded)),
+        before: Some(encode_position(evicted.last_for_excluded)),
     }
 }
 
 fn decode_evicted(evicted: Option<proto::Evicted>) -> Result<Evicted, DecodeError> {
     let evicted = evicted.unwrap_or_default();
     Ok(Evicted {
-        last: place(evicted.last),
+        last: decode_position(evicted.last),
         excluded: evicted.spared.as_deref().map(bits).transpose()?,
-        last_for_excluded: place(evicted.before),
+        last_for_excluded: decode_position(evicted.before),
     })
 }

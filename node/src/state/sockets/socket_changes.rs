@@ -123,7 +123,7 @@ impl State {
             Err(RoomChangeError::UnknownSocket) => return Outcome::UnknownSocket,
             Err(RoomChangeError::TooManyRooms) => return Outcome::TooManyRooms,
         };
-        self.note_rooms(id, &rooms, context.place);
+        self.note_rooms(id, &rooms, context.position);
         let rooms = without_own_room(id, rooms);
         if !rooms.is_empty() {
             effects.push(effect(home.namespace.clone(), home.owner, socket, rooms));

@@ -80,7 +80,7 @@ fn data(applied: &Applied) -> Option<&str> {
 
 impl Log {
     /// Proposes a single change, and returns its position.
-    fn place(&mut self, node: NodeId, change: Change) -> LogPosition {
+    fn position(&mut self, node: NodeId, change: Change) -> LogPosition {
         self.propose(node, change);
         LogPosition { index: self.index, position: 0 }
     }
@@ -109,13 +109,13 @@ fn claim_moves_the_socket_and_its_missed_packets_to_another_node() {
     let mut log = Log::new();
     log.propose(1, up(1, LARGE_WINDOW, &["a"]));
     log.propose(1, put(1, 0, r#"{"u":"x"}"#));
-    let seen = log.place(2, packet(to(&["a"])));
+    let seen = log.position(2, packet(to(&["a"])));
     log.propose(1, detached(1, 0));
-    let one = log.place(2, packet(to(&["a", "b"])));
+    let one = log.position(2, packet(to(&["a", "b"])));
     log.propose(2, packet(to(&["b"])));
     log.propose(2, packet(except(&["a"])));
-    let two = log.place(3, packet(Target::default()));
-    let three = log.place(3, packet(to(&[socket(1).as_str()])));
+    let two = log.position(3, packet(Target::default()));
+    let three = log.position(3, packet(to(&[socket(1).as_str()])));
     let applied = log.propose(2, claim(1, seen, 7));
     assert_eq!(
         (&applied.outcome, missed(&applied)),
@@ -169,7 +169,7 @@ fn client_that_received_nothing_gets_all_packets_since_its_connect() {
     log.propose(1, up(9, LARGE_WINDOW, &[]));
     log.propose(1, packet(Target::default()));
     log.propose(1, up(1, LARGE_WINDOW, &[]));
-    let one = log.place(1, packet(Target::default()));
+    let one = log.position(1, packet(Target::default()));
     log.propose(1, detached(1, 0));
     let older = LogPosition { index: 2, position: 9 };
     assert_eq!(missed(&log.propose(2, claim(1, LogPosition::default(), 5))), Some(vec![one]));
@@ -185,17 +185,17 @@ fn packets_are_matched_with_the_state_at_their_log_position() {
         filter: Some(SessionFilter::try_from(json!({"u": name})).unwrap()),
         ..Target::default()
     };
-    let one = log.place(2, packet(to(&["a"])));
-    let two = log.place(2, packet(by_user("x")));
+    let one = log.position(2, packet(to(&["a"])));
+    let two = log.position(2, packet(by_user("x")));
     log.propose(2, packet(by_user("y")));
     log.propose(1, leave(1, &["a"]));
     log.propose(2, packet(to(&["a"])));
     let revision = log.revision(1);
     log.propose(1, put(1, revision, r#"{"u":"y"}"#));
     log.propose(2, packet(by_user("x")));
-    let three = log.place(2, packet(by_user("y")));
+    let three = log.position(2, packet(by_user("y")));
     log.propose(1, join(1, &["a"]));
-    let four = log.place(2, packet(to(&["a"])));
+    let four = log.position(2, packet(to(&["a"])));
     let applied = log.propose(3, claim(1, LogPosition::default(), 5));
     assert_eq!(missed(&applied), Some(vec![one, two, three, four]));
 }
@@ -231,7 +231,7 @@ fn recoverable_sockets_of_a_dead_node_are_detached_and_others_end() {
     log.declare_down(2, 1, 100);
     assert!(log.is_detached(1));
     assert!(log.state.socket(socket(2)).is_none());
-    let one = log.place(2, packet(to(&["a"])));
+    let one = log.position(2, packet(to(&["a"])));
     assert_eq!(missed(&log.propose(3, claim(1, LogPosition::default(), 7))), Some(vec![one]));
 }
 
@@ -314,7 +314,7 @@ fn socket_that_missed_an_evicted_packet_ends_and_its_owner_is_told() {
     let mut log = Log::new();
     log.propose(1, up(1, terms, &["a"]));
     log.propose(1, up(2, terms, &[]));
-    let seen = log.place(1, packet(to(&["a"])));
+    let seen = log.position(1, packet(to(&["a"])));
     log.propose(1, packet(to(&["a"])));
     for _ in 0..3 {
         log.propose(1, packet(to(&["b"])));
@@ -331,7 +331,7 @@ fn client_that_missed_nothing_comes_back_though_its_last_packet_is_evicted() {
     let terms = RecoveryTerms { max_bytes: 1_000, ..LARGE_WINDOW };
     let mut log = Log::new();
     log.propose(1, up(1, terms, &["a"]));
-    let seen = log.place(1, packet(Target::default()));
+    let seen = log.position(1, packet(Target::default()));
     let mine = socket(1);
     for _ in 0..10 {
         log.propose(1, packet(to(&["b"])));
@@ -350,7 +350,7 @@ fn own_packets_to_a_room_that_was_left_are_not_missed() {
     log.propose(1, packet(Target { rooms: rooms(&["a"]), ..except(&[mine.as_str()]) }));
     log.propose(1, leave(1, &["a"]));
     log.propose(1, packet(to(&["a"])));
-    let kept = log.place(1, packet(to(&[mine.as_str()])));
+    let kept = log.position(1, packet(to(&[mine.as_str()])));
     log.propose(1, packet(to(&["a"])));
     log.propose(1, packet(to(&["a"])));
     assert_eq!(log.state.window_numbers().packets, 3);
@@ -363,8 +363,8 @@ fn evicted_packets_to_a_left_room_still_count_as_missed() {
     let mut log = Log::new();
     log.propose(1, up(1, terms, &["a"]));
     log.propose(1, up(2, terms, &[]));
-    let seen = log.place(1, packet(Target::default()));
-    let one = log.place(1, packet(to(&["a"])));
+    let seen = log.position(1, packet(Target::default()));
+    let one = log.position(1, packet(to(&["a"])));
     log.propose(1, leave(1, &["a"]));
     let early = log.state.clone();
     for _ in 0..10 {
@@ -409,7 +409,7 @@ fn record_of_left_rooms_is_bounded_and_older_positions_are_lost() {
     for n in 0..200 {
         let room = format!("r{n}");
         log.propose(1, join(1, &[&room]));
-        left.push(log.place(1, packet(to(&[&room]))));
+        left.push(log.position(1, packet(to(&[&room]))));
         log.propose(1, leave(1, &[&room]));
     }
     let kept = log.state.windows["/"].kept(&socket(1).to_bits()).unwrap();
@@ -452,7 +452,7 @@ struct Model {
 }
 
 impl Model {
-    fn handle_packet(&mut self, target: &Target, place: LogPosition) {
+    fn handle_packet(&mut self, target: &Target, position: LogPosition) {
         for (n, meant) in &mut self.meant {
             let id = socket(*n);
             let is_in = |room: &ByteString| {
@@ -463,7 +463,7 @@ impl Model {
                 && !target.except.iter().any(is_in)
                 && target.filter.as_ref().is_none_or(|filter| filter.matches(&session))
             {
-                meant.push(place);
+                meant.push(position);
             }
         }
     }
@@ -577,8 +577,8 @@ impl History {
                 }
             }
             Step::Packet(target) => {
-                let (_, place) = self.propose(2, packet(target.clone()));
-                self.model.handle_packet(&target, place);
+                let (_, position) = self.propose(2, packet(target.clone()));
+                self.model.handle_packet(&target, position);
             }
             Step::Detach(n) => {
                 if let Some(node) = self.owner_of(n) {
@@ -678,7 +678,7 @@ impl History {
         let has = meant.len().saturating_sub(back);
         let offset = has.checked_sub(1).map(|last| meant[last]).unwrap_or_default();
         let oldest = self.log.state.windows["/"].oldest();
-        let is_gone = meant[has..].iter().any(|place| *place < oldest);
+        let is_gone = meant[has..].iter().any(|position| *position < oldest);
         let (applied, _) = self.propose(node, claim(offset));
         match missed(&applied) {
             Some(missed) => {
@@ -735,7 +735,7 @@ proptest! {
             let Some(meant) = history.model.meant.get(&n).cloned() else { continue };
             let has = meant.len().saturating_sub(back);
             let oldest = history.log.state.windows["/"].oldest();
-            let is_gone = meant[has..].iter().any(|place| *place < oldest);
+            let is_gone = meant[has..].iter().any(|position| *position < oldest);
             history.come_back(n, back);
             prop_assert_eq!(history.log.state.socket(socket(n)).is_none(), is_gone);
         }

@@ -12,7 +12,7 @@ pub(super) fn reclaim(n: u8, offset: LogPosition, key: u64) -> Change {
 fn declared_dead() -> (Log, LogPosition) {
     let mut log = Log::new();
     log.propose(1, up(1, LARGE_WINDOW, &["a"]));
-    let seen = log.place(2, packet(to(&["a"])));
+    let seen = log.position(2, packet(to(&["a"])));
     log.declare_down(2, 1, 0);
     (log, seen)
 }
@@ -20,7 +20,7 @@ fn declared_dead() -> (Log, LogPosition) {
 #[test]
 fn next_incarnation_reclaims_the_socket_and_its_missed_packets() {
     let (mut log, seen) = declared_dead();
-    let one = log.place(2, packet(to(&["a"])));
+    let one = log.position(2, packet(to(&["a"])));
     log.propose(
         3,
         Change::JoinMatching {
@@ -31,7 +31,7 @@ fn next_incarnation_reclaims_the_socket_and_its_missed_packets() {
     );
     let registered = log.register(1, 7);
     assert_eq!(registered.outcome, Outcome::Registered { incarnation: log.index, last_seq: 1 });
-    let two = log.place(2, packet(to(&["b"])));
+    let two = log.position(2, packet(to(&["b"])));
     let applied = log.propose(1, reclaim(1, seen, 0));
     assert_eq!((&applied.outcome, missed(&applied)), (&Outcome::Applied, Some(vec![one, two])));
     let Effect::SocketRecovered { owner, recovered, .. } = &applied.effects[0] else { panic!() };
@@ -92,7 +92,7 @@ fn socket_that_missed_an_evicted_packet_is_not_reclaimed() {
     let terms = RecoveryTerms { max_bytes: 1_000, ..LARGE_WINDOW };
     let mut log = Log::new();
     log.propose(1, up(1, terms, &["a"]));
-    let seen = log.place(2, packet(to(&["a"])));
+    let seen = log.position(2, packet(to(&["a"])));
     log.declare_down(2, 1, 0);
     for _ in 0..4 {
         log.propose(2, packet(to(&["a"])));
