@@ -7,7 +7,6 @@
 
 mod ack_order;
 mod admin_ui;
-mod alone;
 mod api;
 mod api_attribute;
 mod architecture;
@@ -56,6 +55,7 @@ mod session_layer;
 mod sessions;
 mod settings;
 mod short_forms;
+mod single_node;
 mod support;
 mod upgrade;
 mod websocket;
