@@ -27,11 +27,11 @@ const PARTS: [&str; 17] = [
 
 const CORES: [&str; 3] = ["socketio", "engineio", "state"];
 
-/// What a core never says, tests aside.
+/// Text that the code of a core must not contain.
 const IO: [&str; 7] =
     [".await", "async ", "tokio::net", "tokio::spawn", "std::net::Tcp", "Mutex", "Instant::now"];
 
-fn sources(of: &str) -> Vec<(PathBuf, String)> {
+pub(crate) fn sources(of: &str) -> Vec<(PathBuf, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut found = Vec::new();
     let mut folders = vec![root.join(of)];
@@ -53,12 +53,12 @@ fn sources(of: &str) -> Vec<(PathBuf, String)> {
     found.into_iter().map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect()
 }
 
-fn is_test(path: &Path) -> bool {
+pub(crate) fn is_test(path: &Path) -> bool {
     path.iter().any(|part| part == "tests" || part == "tests.rs")
 }
 
 /// The code without its tests and comments.
-fn code(text: &str) -> String {
+pub(crate) fn code(text: &str) -> String {
     let production = text.split("#[cfg(test)]").next().unwrap();
     production
         .lines()
@@ -70,10 +70,10 @@ fn code(text: &str) -> String {
 #[test]
 fn imports_point_down() {
     let mut seen = 0;
-    for (place, part) in PARTS.iter().enumerate() {
+    for (index, part) in PARTS.iter().enumerate() {
         for (path, text) in sources(part) {
             seen += 1;
-            for above in &PARTS[..place] {
+            for above in &PARTS[..index] {
                 let import = format!("crate::{above}::");
                 assert!(
                     !code(&text).contains(&import),
@@ -145,7 +145,9 @@ fn file_names_are_unique() {
 
 #[test]
 fn folders_of_the_large_parts_have_at_most_ten_entries() {
-    for (path, _) in ["server", "transport", "adapter", "raft"].into_iter().flat_map(sources) {
+    for (path, _) in
+        ["server", "transport", "adapter", "raft", "socketio"].into_iter().flat_map(sources)
+    {
         let folder = path.parent().unwrap();
         let entries = fs::read_dir(folder).unwrap().count();
         assert!(entries <= 10, "{} has {entries} entries", folder.display());
@@ -161,6 +163,25 @@ fn comments_are_at_most_100_columns_wide() {
             assert!(!is_comment || is_short, "{}:{number} is too wide", path.display());
         }
     }
+}
+
+#[test]
+fn files_that_comments_and_the_map_name_exist() {
+    let node = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let sources = sources("");
+    let pages = ["../docs/ARCHITECTURE.md", "../docs/upgrading.md"]
+        .map(|page| (PathBuf::from(page), fs::read_to_string(node.join(page)).unwrap()));
+    let file_name = regex::Regex::new(r"`([\w/-]+\.rs)`").unwrap();
+    let mut missing = Vec::new();
+    for (path, text) in sources.iter().chain(&pages) {
+        for (_, [name]) in file_name.captures_iter(text).map(|found| found.extract()) {
+            let is_outside = node.join(name).exists() || node.join("..").join(name).exists();
+            if !is_outside && !sources.iter().any(|(source, _)| source.ends_with(name)) {
+                missing.push(format!("{}: {name}", path.display()));
+            }
+        }
+    }
+    assert!(missing.is_empty(), "{missing:#?}");
 }
 
 /// A file that no program names is not compiled, and its tests do not run.

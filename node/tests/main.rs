@@ -27,6 +27,7 @@ mod examples;
 mod fuzz_short;
 mod gateway;
 mod header_fields;
+mod import_circles;
 mod isolation;
 mod limits;
 mod links;

@@ -1,0 +1,144 @@
+//! Checks that the files of a part have a reading order: only a few import each other in a circle.
+//!
+//! Only `use` lines count. A call of a method that another file defines is no import.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use syn::{Item, UseTree, Visibility};
+
+use crate::architecture::{code, is_test, sources};
+
+const MAX_CIRCLE: usize = 4;
+
+/// The objects of Socket.IO's API refer to each other: see `server/mod.rs`.
+const MAX_CIRCLE_OF_SERVER: usize = 19;
+
+/// The path of a module or an item, without `crate`.
+type ItemPath = Vec<String>;
+
+struct Import {
+    path: ItemPath,
+    /// False for a `pub use` that only passes the name on.
+    is_used: bool,
+}
+
+/// The imports of each module, by the names that they have in it.
+struct Modules(BTreeMap<ItemPath, BTreeMap<String, Import>>);
+
+impl Modules {
+    fn parse<'a>(files: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
+        let module = |(file, text): (&str, &str)| {
+            let file = file.trim_end_matches(".rs").trim_end_matches("/mod");
+            let module: ItemPath = file.split('/').map(str::to_owned).collect();
+            let imports = imports(&module, text);
+            (module, imports)
+        };
+        Self(files.into_iter().map(module).collect())
+    }
+
+    /// The module that defines an item, behind any re-exports.
+    fn defining(&self, path: &[String]) -> Option<&ItemPath> {
+        let (module, imports) =
+            (1..=path.len()).rev().find_map(|length| self.0.get_key_value(&path[..length]))?;
+        match path.get(module.len()).and_then(|name| imports.get(name)) {
+            Some(import) if !import.path.starts_with(&path[..=module.len()]) => {
+                self.defining(&import.path)
+            }
+            _ => Some(module),
+        }
+    }
+
+    fn reachable<'a>(&'a self, from: &'a ItemPath) -> BTreeSet<&'a ItemPath> {
+        let (mut reached, mut next) = (BTreeSet::new(), vec![from]);
+        while let Some(module) = next.pop() {
+            if reached.insert(module) {
+                let used = self.0[module].values().filter(|import| import.is_used);
+                next.extend(used.filter_map(|import| self.defining(&import.path)));
+            }
+        }
+        reached
+    }
+
+    /// The groups of modules in which each reaches all others.
+    fn circles(&self) -> BTreeSet<Vec<String>> {
+        let reach: BTreeMap<_, _> =
+            self.0.keys().map(|from| (from, self.reachable(from))).collect();
+        let circle = |module| {
+            let members = reach[module].iter().filter(|other| reach[**other].contains(module));
+            members.map(|member| member.join("/")).collect::<Vec<_>>()
+        };
+        self.0.keys().map(circle).filter(|circle| circle.len() > 1).collect()
+    }
+}
+
+fn imports(module: &ItemPath, text: &str) -> BTreeMap<String, Import> {
+    let code = code(text);
+    let words = || code.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
+    let mut imports = BTreeMap::new();
+    for item in syn::parse_file(text).unwrap().items {
+        let Item::Use(item) = item else { continue };
+        for (name, path) in flatten(&item.tree, module.clone()) {
+            let is_private = matches!(item.vis, Visibility::Inherited);
+            let is_used = is_private || words().filter(|word| *word == name).count() > 1;
+            imports.insert(name, Import { path, is_used });
+        }
+    }
+    imports
+}
+
+/// The names that a `use` brings in, with their paths. The path of another crate looks like one
+/// inside the importing module, and so leads to no other module.
+fn flatten(tree: &UseTree, mut path: ItemPath) -> Vec<(String, ItemPath)> {
+    let mut follow = |name: String| match &*name {
+        "crate" => path.clear(),
+        "super" => drop(path.pop()),
+        "self" => {}
+        _ => path.push(name),
+    };
+    match tree {
+        UseTree::Path(step) => {
+            follow(step.ident.to_string());
+            flatten(&step.tree, path)
+        }
+        UseTree::Name(last) => {
+            follow(last.ident.to_string());
+            vec![(path.last().unwrap().clone(), path)]
+        }
+        UseTree::Rename(last) => {
+            follow(last.ident.to_string());
+            let name = if last.rename == "_" { &last.ident } else { &last.rename };
+            vec![(name.to_string(), path)]
+        }
+        UseTree::Glob(_) => vec![(path.join("::"), path)],
+        UseTree::Group(group) => {
+            group.items.iter().flat_map(|tree| flatten(tree, path.clone())).collect()
+        }
+    }
+}
+
+#[test]
+fn circle_is_found_through_a_re_export() {
+    let modules = Modules::parse([
+        ("part/mod.rs", "pub use one::One;"),
+        ("part/one.rs", "use std::fmt; use super::{leaf::Leaf, two::Two};"),
+        ("part/two.rs", "use crate::part::One;"),
+        ("part/leaf.rs", ""),
+    ]);
+    assert_eq!(Vec::from_iter(modules.circles()), [["part/one", "part/two"]]);
+}
+
+#[test]
+fn only_a_few_files_import_each_other_in_a_circle() {
+    let root = concat!(env!("CARGO_MANIFEST_DIR"), "/src");
+    let sources = sources("");
+    let files = sources.iter().filter(|(path, _)| !is_test(path));
+    let files =
+        files.map(|(path, text)| (path.strip_prefix(root).unwrap().to_str().unwrap(), &**text));
+    let mut circles = Modules::parse(files).circles();
+    assert!(!circles.is_empty(), "the imports were not read");
+    circles.retain(|circle| {
+        let is_server = circle.iter().any(|module| module == "server/io");
+        circle.len() > if is_server { MAX_CIRCLE_OF_SERVER } else { MAX_CIRCLE }
+    });
+    assert!(circles.is_empty(), "move what these files share into a file below them: {circles:#?}");
+}
