@@ -5,7 +5,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Top to bottom; a part may use those below it.
-const PARTS: [&str; 17] = [
+const PARTS: [&str; 22] = [
+    "application",
+    "node",
+    "admin",
+    "telemetry",
     "config",
     "apps",
     "server",
@@ -23,7 +27,11 @@ const PARTS: [&str; 17] = [
     "metrics",
     "random",
     "fairness",
+    "errors",
 ];
+
+/// The first parts are one level, and may use each other.
+const TOP_PARTS: usize = 5;
 
 const CORES: [&str; 3] = ["socketio", "engineio", "state"];
 
@@ -57,20 +65,23 @@ pub(crate) fn is_test(path: &Path) -> bool {
     path.iter().any(|part| part == "tests" || part == "tests.rs")
 }
 
-/// The code without its tests and comments.
+/// The code without its comments, and without the module of tests at its end.
 pub(crate) fn code(text: &str) -> String {
-    let production = text.split("#[cfg(test)]").next().unwrap();
-    production
-        .lines()
-        .filter(|line| !line.trim_start().starts_with("//"))
-        .collect::<Vec<_>>()
-        .join("\n")
+    let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
+    lines.filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n")
+}
+
+#[test]
+fn code_after_the_declaration_of_a_file_of_tests_is_checked() {
+    let code =
+        code("#[cfg(test)]\nmod tests;\nfn kept() {}\n#[cfg(test)]\nmod tests {\nfn cut() {}\n}");
+    assert!(code.contains("kept") && !code.contains("cut"), "{code}");
 }
 
 #[test]
 fn imports_point_down() {
     let mut seen = 0;
-    for (index, part) in PARTS.iter().enumerate() {
+    for (index, part) in PARTS.iter().enumerate().skip(TOP_PARTS) {
         for (path, text) in sources(part) {
             seen += 1;
             for above in &PARTS[..index] {

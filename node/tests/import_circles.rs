@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use syn::{Item, UseTree, Visibility};
+use syn::{Item, ItemUse, UseTree, Visibility};
 
 use crate::architecture::{code, is_test, sources};
 
@@ -76,7 +76,7 @@ fn imports(module: &ItemPath, text: &str) -> BTreeMap<String, Import> {
     let words = || code.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
     let mut imports = BTreeMap::new();
     for item in syn::parse_file(text).unwrap().items {
-        let Item::Use(item) = item else { continue };
+        let Item::Use(item @ ItemUse { leading_colon: None, .. }) = item else { continue };
         for (name, path) in flatten(&item.tree, module.clone()) {
             let is_private = matches!(item.vis, Visibility::Inherited);
             let is_used = is_private || words().filter(|word| *word == name).count() > 1;

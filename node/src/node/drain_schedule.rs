@@ -23,7 +23,7 @@ pub(super) struct DrainSchedule {
     /// only when its client waits for no ack.
     pub(super) refuse_changes: Instant,
     /// The connections become *overdue*: each socket may have only one unanswered event at a time
-    /// (`adapter/acks/pending_answers.rs`).
+    /// (`adapter/acks/overdue_event.rs`).
     pub(super) mark_overdue: Instant,
     /// The node closes the remaining connections.
     pub(super) cut_off_clients: Instant,
