@@ -50,7 +50,7 @@ use network::service::RaftService;
 
 /// [`crate::state`], for applications that use it by this path.
 pub use crate::state;
-pub use apply::deliveries::Peer;
+pub use apply::apply_outputs::Peer;
 pub use apply::delivery_batch::{BatchGuard, UnhandledBatches};
 pub use apply::delivery_batch::{Delivery, DeliveryBatch, DeliveryEvent};
 pub use base::cluster_clock::Clock;
@@ -138,12 +138,12 @@ impl Raft {
         &self,
         namespace: Namespace,
     ) -> (mpsc::Receiver<DeliveryBatch>, UnhandledBatches) {
-        self.shared.deliveries.subscribe(namespace)
+        self.shared.outputs.subscribe(namespace)
     }
 
     /// Ends the subscription of a namespace.
     pub fn unsubscribe(&self, namespace: &Namespace) {
-        self.shared.deliveries.unsubscribe(namespace);
+        self.shared.outputs.unsubscribe(namespace);
     }
 
     /// The status of this node in the cluster. A node can be declared dead and become ready again
@@ -155,13 +155,13 @@ impl Raft {
 
     /// All nodes that have ever registered, including dead ones.
     pub fn peers(&self) -> watch::Receiver<Arc<[Peer]>> {
-        self.shared.deliveries.peers.subscribe()
+        self.shared.outputs.peers.subscribe()
     }
 
     /// Changes when there are more [departed sockets](State::departed) that an application must be
     /// told of.
     pub fn departures(&self) -> watch::Receiver<u64> {
-        self.shared.deliveries.departures.subscribe()
+        self.shared.outputs.departures.subscribe()
     }
 
     pub fn node_id(&self) -> NodeId {
@@ -189,12 +189,12 @@ impl Raft {
     /// Makes this node register again, as if the cluster had declared it dead.
     #[cfg(test)]
     pub(crate) fn register_again(&self) {
-        self.shared.deliveries.register_again();
+        self.shared.outputs.register_again();
     }
 
     /// The number of this registration. None while the node is not registered.
     pub fn incarnation(&self) -> Option<Incarnation> {
-        self.shared.deliveries.registration.borrow().live
+        self.shared.outputs.registration.borrow().live
     }
 
     /// The [`status`](Self::status), but `Fenced` as soon as the lease has run out. After a pause
@@ -218,7 +218,7 @@ impl Raft {
 
     /// Resolves once the effects of all entries up to `index` are in the queues of the namespaces.
     pub async fn handed_over(&self, index: u64) {
-        let sender = &self.shared.deliveries.handed_over;
+        let sender = &self.shared.outputs.handed_over;
         if *sender.borrow() < index {
             // `self` holds the sender, so the channel stays open.
             let _ = sender.subscribe().wait_for(|reached| *reached >= index).await;
@@ -251,7 +251,7 @@ impl Raft {
         loop {
             let state = metrics.borrow_watched().running_state.clone();
             if let Err(error) = state {
-                let reason = self.shared.deliveries.failure(&error);
+                let reason = self.shared.outputs.failure(&error);
                 error!(reason, "consensus has failed");
                 return reason;
             }
@@ -310,7 +310,7 @@ impl Raft {
         let is_elsewhere =
             |peer: &Peer| peer.owner.node != shared.me && peer.status != NodeStatus::Down;
         shared.single_node.is_only_member()
-            && !shared.deliveries.peers.borrow().iter().any(is_elsewhere)
+            && !shared.outputs.peers.borrow().iter().any(is_elsewhere)
     }
 
     /// Whether this node may deliver `change`, a packet, without the log. All of these must hold:

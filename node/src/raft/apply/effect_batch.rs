@@ -2,7 +2,7 @@
 
 use std::mem;
 
-use super::deliveries::Deliveries;
+use super::apply_outputs::ApplyOutputs;
 use super::delivery_batch::{Delivery, DeliveryEvent};
 use super::own_registration::OwnRegistration;
 use super::view::View;
@@ -24,8 +24,8 @@ pub(crate) struct EffectBatch {
 }
 
 impl EffectBatch {
-    pub(crate) fn begin(deliveries: &Deliveries) -> Self {
-        let registration = *deliveries.registration.borrow();
+    pub(crate) fn begin(outputs: &ApplyOutputs) -> Self {
+        let registration = *outputs.registration.borrow();
         Self { registration, began_live: registration.live, ..Self::default() }
     }
 
@@ -38,23 +38,23 @@ impl EffectBatch {
     /// `position`.
     pub(crate) fn add(
         &mut self,
-        deliveries: &Deliveries,
+        outputs: &ApplyOutputs,
         view: &View,
         position: LogPosition,
         proposer: Owner,
         applied: Applied,
     ) {
         let own =
-            proposer.node == deliveries.me && self.registration.live == Some(proposer.incarnation);
+            proposer.node == outputs.me && self.registration.live == Some(proposer.incarnation);
         let mut waiter = None;
         if own {
             self.registration.last_seq = applied.seq;
             self.registration_changed = true;
-            waiter = deliveries.awaited.take(proposer.incarnation, applied.seq);
+            waiter = outputs.awaited.take(proposer.incarnation, applied.seq);
         }
         let mut queued = None;
         for effect in applied.effects {
-            if let Some(namespace) = self.receiving_namespace(deliveries, view, &effect) {
+            if let Some(namespace) = self.receiving_namespace(outputs, view, &effect) {
                 let news = DeliveryEvent::Applied(position, effect);
                 queued = Some(self.push(&namespace, Delivery { news, waiter: None }));
             }
@@ -73,29 +73,29 @@ impl EffectBatch {
     /// act.
     fn receiving_namespace(
         &mut self,
-        deliveries: &Deliveries,
+        outputs: &ApplyOutputs,
         view: &View,
         effect: &Effect,
     ) -> Option<Namespace> {
         let (namespace, owner) = match effect {
             Effect::Packet(_, origin)
-                if origin.node == deliveries.me
-                    && deliveries.planted.has(PlantedBug::DeliveryBeforeCommit) =>
+                if origin.node == outputs.me
+                    && outputs.planted.has(PlantedBug::DeliveryBeforeCommit) =>
             {
                 return None;
             }
-            Effect::SocketTaken { .. } if deliveries.planted.has(PlantedBug::NoYield) => {
+            Effect::SocketTaken { .. } if outputs.planted.has(PlantedBug::NoYield) => {
                 return None;
             }
             Effect::Packet(packet, _) => {
                 return self.registration.live.map(|_| packet.namespace.clone());
             }
             Effect::NodeUp { owner } => {
-                self.node_up(deliveries, view, *owner);
+                self.node_up(outputs, view, *owner);
                 return None;
             }
             Effect::NodeDown { owner } => {
-                self.node_down(deliveries, *owner);
+                self.node_down(outputs, *owner);
                 return None;
             }
             Effect::SocketUp { namespace, owner, .. }
@@ -107,29 +107,29 @@ impl EffectBatch {
             | Effect::SocketRecovered { namespace, owner, .. }
             | Effect::SessionChanged { namespace, owner, .. } => (namespace, owner),
         };
-        let own = owner.node == deliveries.me && self.registration.live == Some(owner.incarnation);
+        let own = owner.node == outputs.me && self.registration.live == Some(owner.incarnation);
         own.then(|| namespace.clone())
     }
 
-    fn node_up(&mut self, deliveries: &Deliveries, view: &View, owner: Owner) {
+    fn node_up(&mut self, outputs: &ApplyOutputs, view: &View, owner: Owner) {
         self.peers_changed = true;
-        let is_own = |state: &State| deliveries.own_incarnation(state) == Some(owner.incarnation);
-        if owner.node == deliveries.me && view.read_state(is_own) {
+        let is_own = |state: &State| outputs.own_incarnation(state) == Some(owner.incarnation);
+        if owner.node == outputs.me && view.read_state(is_own) {
             self.registration = OwnRegistration { live: Some(owner.incarnation), last_seq: 0 };
             self.registration_changed = true;
             // This message keeps its order among the packets: earlier ones were for another
             // incarnation.
-            for (namespace, _) in deliveries.queues() {
+            for (namespace, _) in outputs.queues() {
                 self.push(&namespace, Delivery { news: DeliveryEvent::Registered, waiter: None });
             }
         }
     }
 
-    fn node_down(&mut self, deliveries: &Deliveries, owner: Owner) {
+    fn node_down(&mut self, outputs: &ApplyOutputs, owner: Owner) {
         self.peers_changed = true;
-        if owner.node == deliveries.me && self.registration.live == Some(owner.incarnation) {
+        if owner.node == outputs.me && self.registration.live == Some(owner.incarnation) {
             // From here on, nothing that this incarnation proposed will be applied.
-            deliveries.awaited.fail_all(ProposeError::NoQuorum);
+            outputs.awaited.fail_all(ProposeError::NoQuorum);
             self.registration = OwnRegistration::default();
             self.registration_changed = true;
         }
@@ -146,13 +146,13 @@ impl EffectBatch {
     }
 
     /// Hands over the whole batch. Waits while a queue is full.
-    pub(crate) async fn deliver(self, deliveries: &Deliveries, view: &View) {
+    pub(crate) async fn deliver(self, outputs: &ApplyOutputs, view: &View) {
         if self.peers_changed {
-            deliveries.publish_peers(&view.load());
+            outputs.publish_peers(&view.load());
         }
-        deliveries.publish_departures(view.read_state(State::departures_end));
+        outputs.publish_departures(view.read_state(State::departures_end));
         for (namespace, mut batch) in self.namespaces {
-            if let Some(queue) = deliveries.queue(&namespace) {
+            if let Some(queue) = outputs.queue(&namespace) {
                 match queue.send(batch).await {
                     Ok(()) => continue,
                     // The task has ended, because the process is stopping.
@@ -163,12 +163,12 @@ impl EffectBatch {
                 waiter.answer(Ok(outcome));
             }
         }
-        deliveries.handed_over.send_replace(view.index());
+        outputs.handed_over.send_replace(view.index());
         for (waiter, outcome) in self.answers {
             waiter.answer(Ok(outcome));
         }
         if self.registration_changed {
-            deliveries.registration.send_if_modified(|registration| {
+            outputs.registration.send_if_modified(|registration| {
                 // `register_again` may have cleared the value since the batch began. Then only a
                 // new incarnation may replace it.
                 if registration.live.is_none() && self.registration.live == self.began_live {

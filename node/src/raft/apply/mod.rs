@@ -1,8 +1,8 @@
 //! Applies committed entries to the replicated state, and hands their effects to this process.
 
+pub(super) mod apply_outputs;
 pub(super) mod awaited;
 pub(super) mod compaction;
-pub(super) mod deliveries;
 pub(super) mod delivery_batch;
 pub(super) mod effect_batch;
 pub(super) mod own_registration;

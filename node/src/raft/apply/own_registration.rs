@@ -1,6 +1,6 @@
 //! Whether this process is registered in the replicated state.
 //!
-//! `Deliveries::registration` publishes the value. It has two writers:
+//! `ApplyOutputs::registration` publishes the value. It has two writers:
 //!
 //! - The apply task sets it after a batch of entries or a snapshot.
 //! - The `ProposeTask` clears it (`register_again`) if the leader has refused a proposal, and this

@@ -9,8 +9,8 @@ use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, Raf
 use openraft::{EntryPayload, OptionalSend};
 use tracing::{error, info};
 
+use super::apply_outputs::ApplyOutputs;
 use super::compaction::SnapshotSize;
-use super::deliveries::Deliveries;
 use super::effect_batch::EffectBatch;
 use super::view::View;
 use crate::raft::base::planted::PlantedBug;
@@ -35,7 +35,7 @@ pub(crate) struct StateMachine {
     view: Arc<View>,
     applied: Option<LogId>,
     membership: StoredMembership,
-    deliveries: Arc<Deliveries>,
+    outputs: Arc<ApplyOutputs>,
     snapshots: Snapshots,
     /// The last entry of the snapshot that is on disk. When openraft installs that snapshot, it
     /// need not be written again.
@@ -47,12 +47,12 @@ pub(crate) struct StateMachine {
 }
 
 impl StateMachine {
-    pub(crate) fn new(view: Arc<View>, deliveries: Arc<Deliveries>, snapshots: Snapshots) -> Self {
+    pub(crate) fn new(view: Arc<View>, outputs: Arc<ApplyOutputs>, snapshots: Snapshots) -> Self {
         Self {
             view,
             applied: None,
             membership: StoredMembership::default(),
-            deliveries,
+            outputs,
             snapshots,
             stored_snapshot: None,
             changes: Vec::new(),
@@ -105,7 +105,7 @@ impl StateMachine {
         result: &mut ProposalResult,
     ) -> io::Result<()> {
         let mut proposal = decode_proposal(&bytes)?;
-        if self.deliveries.planted.has(PlantedBug::NoDedup) {
+        if self.outputs.planted.has(PlantedBug::NoDedup) {
             let last_seq = |state: &State| state.node(proposal.node).map(|node| node.last_seq);
             if let Some(last_seq) = self.view.read_state(last_seq) {
                 proposal.first_seq = last_seq + 1;
@@ -128,9 +128,9 @@ impl StateMachine {
             }
         }
         for mut change in self.changes.drain(..) {
-            self.deliveries.planted.shift_backlog(&mut change.effects);
+            self.outputs.planted.shift_backlog(&mut change.effects);
             let position = LogPosition::of(index, first_seq, change.seq);
-            batch.add(&self.deliveries, &self.view, position, proposer, change);
+            batch.add(&self.outputs, &self.view, position, proposer, change);
         }
         Ok(())
     }
@@ -172,21 +172,21 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let deliveries = self.deliveries.clone();
+        let outputs = self.outputs.clone();
         let mut answers: Vec<(ApplyResponder<TypeConfig>, ProposalResult)> = Vec::new();
         let mut ready = entries.ready_chunks(MAX_BATCH);
         while let Some(chunk) = ready.next().await {
-            let mut batch = EffectBatch::begin(&deliveries);
+            let mut batch = EffectBatch::begin(&outputs);
             for item in chunk {
                 let (entry, responder) = item?;
                 let result = self.apply_entry(&entry, &mut batch).inspect_err(|error| {
                     let index = entry.log_id.index;
                     // Only the first failure matters.
-                    let _ = deliveries.failure.set(format!("log entry {index}: {error}"));
+                    let _ = outputs.failure.set(format!("log entry {index}: {error}"));
                 })?;
                 answers.extend(responder.map(|responder| (responder, result)));
             }
-            batch.deliver(&deliveries, &self.view).await;
+            batch.deliver(&outputs, &self.view).await;
             for (responder, result) in answers.drain(..) {
                 responder.send(result);
             }
@@ -221,7 +221,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.snapshots.run(move || drop(before)).await?;
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
-        self.deliveries.snapshot_installed(&self.view.load()).await;
+        self.outputs.snapshot_installed(&self.view.load()).await;
         Ok(())
     }
 

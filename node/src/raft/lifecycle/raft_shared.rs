@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::error;
 
-use crate::raft::apply::deliveries::Deliveries;
+use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::state_machine::Consensus;
 use crate::raft::apply::view::View;
 use crate::raft::base::cluster_clock::ClusterClock;
@@ -48,7 +48,7 @@ pub(crate) struct RaftShared {
     pub(crate) sync_waiter: Option<SyncWaiter>,
     /// While this node leads, it batches the proposals of all nodes, its own included.
     pub(crate) batcher: Arc<Batcher>,
-    pub(crate) deliveries: Arc<Deliveries>,
+    pub(crate) outputs: Arc<ApplyOutputs>,
     pub(crate) view: Arc<View>,
     pub(crate) lead: watch::Receiver<Lead>,
     pub(crate) single_node: Arc<SingleNode>,

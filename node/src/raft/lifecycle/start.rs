@@ -14,8 +14,8 @@ use super::start_openraft::{StartedConsensus, start_consensus};
 use super::start_options::{Options, StartError, Threads};
 use super::threads::OwnThreads;
 use crate::raft::Raft;
+use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::compaction::Compaction;
-use crate::raft::apply::deliveries::Deliveries;
 use crate::raft::apply::view::View;
 use crate::raft::base::cluster_clock::ClusterClock;
 use crate::raft::base::types::MemberInfo;
@@ -83,7 +83,7 @@ async fn build(
     let identity = storage.load_or_reset_identity().map_err(storage_error)?;
     info!(node = identity.node, cluster = identity.cluster, "starting consensus");
     let planted = options.disk.as_ref().map(MemoryDisk::planted_bug).unwrap_or_default();
-    let deliveries = Arc::new(Deliveries::new(identity.node).with_planted_bug(planted));
+    let outputs = Arc::new(ApplyOutputs::new(identity.node).with_planted_bug(planted));
     let view =
         Arc::new(View::new(State::default().with_session_keys(options.session_keys.clone())));
     let agreed_level = view.agreed_level().clone();
@@ -95,7 +95,7 @@ async fn build(
     ));
     let network = ConnectionFactory { client_pool: client_pool.clone() };
     let StartedConsensus { consensus, log_released, sync_waiter, compaction } =
-        start_consensus(&options, &storage, &identity, network, &deliveries, &view).await?;
+        start_consensus(&options, &storage, &identity, network, &outputs, &view).await?;
     let (lead_sender, lead) = watch::channel(Lead::default());
     let shared = Arc::new(RaftShared {
         me: identity.node,
@@ -109,7 +109,7 @@ async fn build(
         log_released,
         sync_waiter,
         batcher: Arc::new(Batcher::new(options.raft.gather_interval)),
-        deliveries,
+        outputs,
         view,
         lead,
         single_node: Arc::default(),
@@ -170,7 +170,7 @@ fn propose_task(shared: &RaftShared) -> ProposeTask<LeaderClient> {
     ProposeTask::new(
         shared.me,
         &shared.proposals,
-        shared.deliveries.clone(),
+        shared.outputs.clone(),
         shared.batcher.clone(),
         shared.leader_client(),
         Arc::new(move || clock.now_ms()),

@@ -8,8 +8,8 @@ use openraft::SnapshotPolicy;
 use tokio_util::sync::CancellationToken;
 
 use super::start_options::{Options, StartError};
+use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::compaction::Compaction;
-use crate::raft::apply::deliveries::Deliveries;
 use crate::raft::apply::state_machine::{Consensus, StateMachine};
 use crate::raft::apply::view::View;
 use crate::raft::config::RaftConfig;
@@ -35,7 +35,7 @@ pub(super) async fn start_consensus(
     storage: &Storage,
     identity: &Identity,
     network: ConnectionFactory,
-    deliveries: &Arc<Deliveries>,
+    outputs: &Arc<ApplyOutputs>,
     view: &Arc<View>,
 ) -> Result<StartedConsensus, StartError> {
     let storage_error = |error| StartError::storage(options.data_dir.clone(), error);
@@ -50,12 +50,12 @@ pub(super) async fn start_consensus(
     // openraft would fail on a damaged snapshot, too, but not say that it is damaged.
     snapshots.newest().await.map_err(storage_error)?;
     check_log_covers_snapshot(&log, &snapshots).map_err(storage_error)?;
-    let machine = StateMachine::new(view.clone(), deliveries.clone(), snapshots)
+    let machine = StateMachine::new(view.clone(), outputs.clone(), snapshots)
         .with_sync_waiter(sync_waiter.clone());
     let (gauge, snapshot_size) = (log.gauge(), machine.snapshot_size());
     let consensus = Consensus::new(identity.node, Arc::new(config), network, log, machine)
         .await
-        .map_err(|error| StartError::Consensus { reason: deliveries.failure(&error) })?;
+        .map_err(|error| StartError::Consensus { reason: outputs.failure(&error) })?;
     let interval = options.raft.snapshot_interval;
     let compaction =
         Compaction { consensus: consensus.clone(), log: gauge, snapshot_size, interval };

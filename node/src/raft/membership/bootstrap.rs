@@ -100,7 +100,7 @@ async fn find_or_form_cluster(
     // old answer looks as if the founder had given up.
     let mut local = own_report(shared).await;
     let (reports, all_answered) = query_peers(shared).await;
-    if shared.deliveries.planted.has(PlantedBug::PledgeReadLate) {
+    if shared.outputs.planted.has(PlantedBug::PledgeReadLate) {
         local = own_report(shared).await;
     }
     remember_seen(shared, &reports);

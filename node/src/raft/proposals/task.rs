@@ -17,8 +17,8 @@ use super::leader_client::{AttemptError, Propose};
 use super::queue::ChangeQueue;
 use super::queue_contents::QueuedChange;
 use crate::metrics;
+use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::awaited::PendingWaiter;
-use crate::raft::apply::deliveries::Deliveries;
 use crate::raft::apply::own_registration::OwnRegistration;
 use crate::raft::base::cluster_clock::Clock;
 use crate::raft::base::planted::PlantedBug;
@@ -35,7 +35,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct ProposeTask<P> {
     me: NodeId,
     queue: Arc<ChangeQueue>,
-    deliveries: Arc<Deliveries>,
+    outputs: Arc<ApplyOutputs>,
     registration: watch::Receiver<OwnRegistration>,
     batcher: Arc<Batcher>,
     leader: P,
@@ -72,17 +72,17 @@ impl<P: Propose> ProposeTask<P> {
     pub(crate) fn new(
         me: NodeId,
         proposals: &ProposalQueue,
-        deliveries: Arc<Deliveries>,
+        outputs: Arc<ApplyOutputs>,
         batcher: Arc<Batcher>,
         leader: P,
         clock: Clock,
     ) -> Self {
-        let registration = deliveries.registration.subscribe();
+        let registration = outputs.registration.subscribe();
         let queue = proposals.queue.clone();
         Self {
             me,
             queue,
-            deliveries,
+            outputs,
             registration,
             batcher,
             leader,
@@ -105,7 +105,7 @@ impl<P: Propose> ProposeTask<P> {
                 () = &mut stopped => break,
             }
         }
-        self.deliveries.awaited.fail_all(ProposeError::Timeout);
+        self.outputs.awaited.fail_all(ProposeError::Timeout);
     }
 
     /// Waits until this node is registered and changes are queued. Returns these as a numbered
@@ -140,7 +140,7 @@ impl<P: Propose> ProposeTask<P> {
     /// number below `seq`. Returns the next deadline.
     fn expire(&self, seq: u64) -> Option<Instant> {
         let now = Instant::now();
-        earlier(self.queue.expire(now), self.deliveries.awaited.expire(now, seq))
+        earlier(self.queue.expire(now), self.outputs.awaited.expire(now, seq))
     }
 
     /// Gives the changes their sequence numbers, registers their waiters, and encodes the proposal.
@@ -158,9 +158,9 @@ impl<P: Propose> ProposeTask<P> {
             awaited.push_back(waiter.map(|waiter| PendingWaiter { waiter, deadline }));
             changes.push(change);
         }
-        self.deliveries.awaited.add(incarnation, first_seq, awaited);
-        if self.deliveries.planted.has(PlantedBug::DeliveryBeforeCommit) {
-            self.deliveries.deliver_before_commit(Owner { node: self.me, incarnation }, &changes);
+        self.outputs.awaited.add(incarnation, first_seq, awaited);
+        if self.outputs.planted.has(PlantedBug::DeliveryBeforeCommit) {
+            self.outputs.deliver_before_commit(Owner { node: self.me, incarnation }, &changes);
         }
         let proposal =
             Proposal { node: self.me, incarnation, first_seq, stamp_ms: (self.clock)(), changes };
@@ -179,13 +179,13 @@ impl<P: Propose> ProposeTask<P> {
             }
             ProposalEnd::NotSent => {
                 debug!(first_seq = batch.first_seq, "no leader accepted the proposal in time");
-                self.deliveries.awaited.fail_from(batch.first_seq, ProposeError::NoQuorum);
+                self.outputs.awaited.fail_from(batch.first_seq, ProposeError::NoQuorum);
             }
             ProposalEnd::IncarnationEnded => {
                 debug!(incarnation = batch.incarnation, "the proposal's incarnation has ended");
                 // The waiters were answered when the incarnation ended, but not those of a batch
                 // that was numbered at that moment.
-                self.deliveries.awaited.fail_all(ProposeError::Timeout);
+                self.outputs.awaited.fail_all(ProposeError::Timeout);
             }
         }
     }
@@ -210,7 +210,7 @@ impl<P: Propose> ProposeTask<P> {
                 if !sent {
                     return ProposalEnd::NotSent;
                 }
-                self.deliveries.awaited.give_up_from(batch.first_seq);
+                self.outputs.awaited.give_up_from(batch.first_seq);
             }
         }
     }
@@ -228,7 +228,7 @@ impl<P: Propose> ProposeTask<P> {
         tokio::pin!(attempt);
         loop {
             let now = Instant::now();
-            let sent = self.deliveries.awaited.expire(now, batch.first_seq);
+            let sent = self.outputs.awaited.expire(now, batch.first_seq);
             let next_expiry = earlier(self.queue.expire(now), sent);
             tokio::select! {
                 biased;
@@ -249,7 +249,7 @@ impl<P: Propose> ProposeTask<P> {
         match tokio::time::timeout_at(until, outcome_in_log(&mut self.registration, batch)).await {
             Ok(end) => end,
             Err(_elapsed) => {
-                self.deliveries.register_again();
+                self.outputs.register_again();
                 ProposalEnd::IncarnationEnded
             }
         }

@@ -13,7 +13,7 @@ use super::batcher::Batcher;
 use super::leader_client::{AttemptError, Propose};
 use super::queue_contents::{MAX_CHANGE_BYTES, MAX_DEFERRAL};
 use super::*;
-use crate::raft::apply::deliveries::Deliveries;
+use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::own_registration::OwnRegistration;
 use crate::raft::base::agreed_level::AgreedLevel;
 use crate::raft::base::types::ProposalResult;
@@ -60,7 +60,7 @@ struct World {
 #[derive(Clone)]
 struct FakeLeader {
     world: Arc<Mutex<World>>,
-    deliveries: Arc<Deliveries>,
+    outputs: Arc<ApplyOutputs>,
 }
 
 impl FakeLeader {
@@ -73,10 +73,10 @@ impl FakeLeader {
             world.state.apply(index, proposal, &mut applied);
             for change in applied {
                 world.applied.push(changes[(change.seq - first) as usize].clone());
-                if let Some(waiter) = self.deliveries.awaited.take(incarnation, change.seq) {
+                if let Some(waiter) = self.outputs.awaited.take(incarnation, change.seq) {
                     waiter.answer(Ok(change.outcome));
                 }
-                self.deliveries
+                self.outputs
                     .registration
                     .send_modify(|registration| registration.last_seq = change.seq);
             }
@@ -155,7 +155,7 @@ fn bench(plan: &[Leader], otherwise: Leader) -> Fixture {
 }
 
 fn bench_with(plan: &[Leader], otherwise: Leader, limits: QueueLimits) -> Fixture {
-    let deliveries = Arc::new(Deliveries::new(ME));
+    let outputs = Arc::new(ApplyOutputs::new(ME));
     let mut state = State::default();
     let up = crate::state::NodeUp {
         boot: 1,
@@ -178,13 +178,13 @@ fn bench_with(plan: &[Leader], otherwise: Leader, limits: QueueLimits) -> Fixtur
         unapplied: VecDeque::new(),
         destination: Destination::SingleLog,
     };
-    let fake = FakeLeader { world: Arc::new(Mutex::new(world)), deliveries: deliveries.clone() };
+    let fake = FakeLeader { world: Arc::new(Mutex::new(world)), outputs: outputs.clone() };
     let proposals = ProposalQueue::new(limits, AgreedLevel::default());
-    deliveries.registration.send_replace(OwnRegistration { live: Some(INCARNATION), last_seq: 0 });
+    outputs.registration.send_replace(OwnRegistration { live: Some(INCARNATION), last_seq: 0 });
     proposals.open();
     let stop = CancellationToken::new();
     let batcher = Arc::new(Batcher::new(Duration::from_millis(1)));
-    let task = ProposeTask::new(ME, &proposals, deliveries, batcher, fake.clone(), Arc::new(|| 0));
+    let task = ProposeTask::new(ME, &proposals, outputs, batcher, fake.clone(), Arc::new(|| 0));
     let tasks = tokio_util::task::TaskTracker::new();
     tasks.spawn(task.run(stop.clone()));
     Fixture { proposals, fake, stop }
@@ -430,11 +430,11 @@ async fn changes_fail_when_their_incarnation_ends() {
     let receipt = bench.proposals.propose(change(0));
     tokio::time::sleep(Duration::from_millis(1)).await;
     // The apply task finds that the cluster has declared this node dead.
-    let deliveries = &bench.fake.deliveries;
-    deliveries.awaited.fail_all(ProposeError::NoQuorum);
-    deliveries.registration.send_replace(OwnRegistration::default());
+    let outputs = &bench.fake.outputs;
+    outputs.awaited.fail_all(ProposeError::NoQuorum);
+    outputs.registration.send_replace(OwnRegistration::default());
     assert_eq!(receipt.await, Err(ProposeError::NoQuorum));
-    deliveries.registration.send_replace(OwnRegistration { live: Some(50), last_seq: 0 });
+    outputs.registration.send_replace(OwnRegistration { live: Some(50), last_seq: 0 });
     let _again = bench.proposals.propose(change(1));
     tokio::time::sleep(Duration::from_millis(1)).await;
     let world = bench.world();

@@ -12,13 +12,13 @@ use crate::state::{Outcome, SocketId};
 async fn single_node_commits_its_changes() {
     let mut machines = Machines::new(1, 1).await;
     let nodes = machines.start_all().await;
-    let deliveries = ReceivedPackets::of(&nodes[0]);
+    let outputs = ReceivedPackets::of(&nodes[0]);
     let socket = SocketId::random();
     let proposals = nodes[0].raft.proposals();
     assert_eq!(proposals.propose(socket_up(socket)).await, Ok(Outcome::Applied));
     assert!(nodes[0].raft.view().socket(socket).is_some());
     assert_eq!(proposals.propose(packet("hello")).await, Ok(Outcome::Applied));
-    assert_eq!(deliveries.texts(), [r#"["hello"]"#]);
+    assert_eq!(outputs.texts(), [r#"["hello"]"#]);
 }
 
 /// A single node shares its replication rounds with nobody, so it does not wait for other
@@ -77,7 +77,7 @@ async fn three_nodes_form_one_cluster_in_any_order() {
 async fn changes_of_any_node_are_seen_by_all_in_one_order() {
     let mut machines = Machines::new(3, 3).await;
     let nodes = machines.start_all().await;
-    let deliveries: Vec<_> = nodes.iter().map(ReceivedPackets::of).collect();
+    let outputs: Vec<_> = nodes.iter().map(ReceivedPackets::of).collect();
     let socket = SocketId::random();
     assert_eq!(nodes[0].raft.proposals().propose(socket_up(socket)).await, Ok(Outcome::Applied));
     for node in &nodes {
@@ -92,11 +92,11 @@ async fn changes_of_any_node_are_seen_by_all_in_one_order() {
     for receipt in receipts {
         assert_eq!(receipt.await, Ok(Outcome::Applied));
     }
-    for delivered in &deliveries {
+    for delivered in &outputs {
         eventually("all packets are there", || delivered.texts().len() == 600).await;
     }
-    let order = deliveries[0].texts();
-    assert!(deliveries.iter().all(|delivered| delivered.texts() == order));
+    let order = outputs[0].texts();
+    assert!(outputs.iter().all(|delivered| delivered.texts() == order));
     for at in 0..3 {
         let own = order.iter().filter(|text| text.starts_with(&format!("[\"{at}-")));
         let wanted = (0..200).map(|round| format!("[\"{at}-{round}\"]"));

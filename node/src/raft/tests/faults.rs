@@ -51,7 +51,7 @@ async fn dead_leader_is_replaced_and_declared_down() {
     let mut nodes = machines.start_all().await;
     let at = leader(&nodes).await;
     let victim = nodes.remove(at);
-    let deliveries: Vec<_> = nodes.iter().map(ReceivedPackets::of).collect();
+    let outputs: Vec<_> = nodes.iter().map(ReceivedPackets::of).collect();
     let id = victim.raft.node_id();
     let flow = async {
         for round in 0..300 {
@@ -62,13 +62,13 @@ async fn dead_leader_is_replaced_and_declared_down() {
         }
     };
     tokio::join!(flow, victim.kill());
-    for delivered in &deliveries {
+    for delivered in &outputs {
         eventually("all packets are there", || delivered.texts().len() >= 600).await;
     }
-    let order = deliveries[0].texts();
+    let order = outputs[0].texts();
     assert_eq!(order.len(), 600, "none is doubled");
     assert_eq!(order.iter().collect::<BTreeSet<_>>().len(), 600);
-    assert_eq!(deliveries[1].texts(), order);
+    assert_eq!(outputs[1].texts(), order);
     nodes[0].view("the leader is down", |view| view.alive(id).is_none()).await;
 }
 
@@ -79,7 +79,7 @@ async fn packet_is_delivered_once_if_the_reply_to_its_proposal_is_lost() {
     let nodes = start_linked(&links, &mut machines).await;
     let lead = leader(&nodes).await;
     let follower = (lead + 1) % 3;
-    let deliveries: Vec<_> = nodes.iter().map(ReceivedPackets::of).collect();
+    let outputs: Vec<_> = nodes.iter().map(ReceivedPackets::of).collect();
     let (from, to) = (machines.seeds[follower], machines.seeds[lead]);
     for round in 0..200 {
         let sent = nodes[follower].raft.proposals().propose(packet(&round.to_string()));
@@ -93,7 +93,7 @@ async fn packet_is_delivered_once_if_the_reply_to_its_proposal_is_lost() {
         assert_eq!(sent.await, Ok(Outcome::Applied));
     }
     let wanted: Vec<_> = (0..200).map(|round| format!("[\"{round}\"]")).collect();
-    for delivered in &deliveries {
+    for delivered in &outputs {
         eventually("all packets are there", || delivered.texts().len() >= 200).await;
         assert_eq!(delivered.texts(), wanted);
     }
@@ -168,7 +168,7 @@ async fn draining_leader_transfers_leadership_and_loses_no_change() {
     let mut nodes = machines.start_all().await;
     let at = leader(&nodes).await;
     let leaving = nodes.remove(at);
-    let deliveries = ReceivedPackets::of(&nodes[0]);
+    let outputs = ReceivedPackets::of(&nodes[0]);
     let receipts: Vec<_> = (0..500)
         .map(|round| leaving.raft.proposals().propose(packet(&round.to_string())))
         .collect();
@@ -186,7 +186,7 @@ async fn draining_leader_transfers_leadership_and_loses_no_change() {
         })
         .await;
     leaving.kill().await;
-    eventually("all packets are there", || deliveries.texts().len() == 500).await;
+    eventually("all packets are there", || outputs.texts().len() == 500).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

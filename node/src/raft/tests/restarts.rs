@@ -114,13 +114,13 @@ async fn snapshots_are_taken_and_bring_a_new_node_up_to_date() {
     let mut machines = Machines::new(4, 3).await;
     machines.tune = |options| options.raft.snapshot_interval = 100;
     let nodes = machines.start_all().await;
-    let deliveries = ReceivedPackets::of(&nodes[0]);
+    let outputs = ReceivedPackets::of(&nodes[0]);
     let session = SessionId::random();
     nodes[0].raft.proposals().propose(session_put(session, r#"{"a":1}"#)).await.unwrap();
     for round in 0..1000 {
         nodes[0].raft.proposals().propose(packet(&round.to_string())).await.unwrap();
     }
-    assert_eq!(deliveries.texts().len(), 1000);
+    assert_eq!(outputs.texts().len(), 1000);
     for node in &nodes {
         eventually("a late snapshot is there", || node.raft.numbers().snapshot_index > 800).await;
     }

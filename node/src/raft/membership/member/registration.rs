@@ -87,7 +87,7 @@ async fn note_joined(shared: &RaftShared) -> io::Result<()> {
 /// Proposes this process as a new incarnation, until this node has applied the registration.
 async fn register(shared: &RaftShared, proposer: &mut LeaderClient) -> Incarnation {
     let boot = random::number();
-    shared.deliveries.set_boot(boot);
+    shared.outputs.set_boot(boot);
     // The registration carries a timestamp. The reply to this request brings the cluster's time,
     // but no lease yet. Without a reply, this node uses the time that it has.
     let _ = request_lease(shared, 0, Instant::now(), proto::Stage::Starts).await;
@@ -105,7 +105,7 @@ async fn register(shared: &RaftShared, proposer: &mut LeaderClient) -> Incarnati
         changes: vec![Change::NodeUp(Box::new(up))],
     };
     let bytes = encode_proposal(&proposal);
-    let mut registration = shared.deliveries.registration.subscribe();
+    let mut registration = shared.outputs.registration.subscribe();
     loop {
         let until = Instant::now() + REGISTER_TIMEOUT;
         let attempt = async {
@@ -128,7 +128,7 @@ async fn register(shared: &RaftShared, proposer: &mut LeaderClient) -> Incarnati
 /// Renews the lease until this node has applied that its incarnation is dead. Sets the status to
 /// ready when the leader allows it.
 async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_ready: &mut bool) {
-    let mut registration = shared.deliveries.registration.subscribe();
+    let mut registration = shared.outputs.registration.subscribe();
     let mut next = Instant::now();
     loop {
         tokio::select! {
@@ -152,7 +152,7 @@ async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_read
                 }
             }
             RenewalStep::Retry(cause) => debug!(%cause, "could not renew the lease"),
-            RenewalStep::Fence(_) if shared.deliveries.planted.has(PlantedBug::NoFence) => {}
+            RenewalStep::Fence(_) if shared.outputs.planted.has(PlantedBug::NoFence) => {}
             RenewalStep::Fence(cause) => {
                 let is_new = fence(shared, Status::Fenced);
                 if is_new {
@@ -175,7 +175,7 @@ fn fence(shared: &RaftShared, status: Status) -> bool {
 /// they belong to this node.
 async fn resume_proposals(shared: &RaftShared) {
     if shared.proposals.is_fenced() {
-        let reclaimed = shared.deliveries.reclaim_sockets();
+        let reclaimed = shared.outputs.reclaim_sockets();
         // After this timeout, proposals resume, and a slow namespace reclaims its sockets later.
         let _ = tokio::time::timeout(shared.own_lease.interval(), reclaimed).await;
         shared.proposals.open();

@@ -6,7 +6,7 @@ use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use tempfile::TempDir;
 
-use crate::raft::apply::deliveries::Deliveries;
+use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::state_machine::StateMachine;
 use crate::raft::apply::view::View;
 use crate::raft::base::types::TypeConfig;
@@ -22,7 +22,7 @@ struct InMemory;
 fn open(storage: &Storage) -> (LogStore, StateMachine) {
     let view = Arc::new(View::new(State::default()));
     let snapshots = storage.open_snapshots().unwrap();
-    let machine = StateMachine::new(view, Arc::new(Deliveries::new(0)), snapshots);
+    let machine = StateMachine::new(view, Arc::new(ApplyOutputs::new(0)), snapshots);
     (storage.open_log().unwrap(), machine)
 }
 

@@ -53,7 +53,7 @@ pub struct Peer {
 
 /// What the apply task tells the rest of this process.
 #[derive(Debug)]
-pub(crate) struct Deliveries {
+pub(crate) struct ApplyOutputs {
     pub(super) me: NodeId,
     /// The boot number of this process's last registration. Registrations of this node with another
     /// number belong to earlier processes.
@@ -75,7 +75,7 @@ pub(crate) struct Deliveries {
     pub(crate) planted: Planted,
 }
 
-impl Deliveries {
+impl ApplyOutputs {
     pub(crate) fn new(me: NodeId) -> Self {
         Self {
             me,
@@ -104,7 +104,7 @@ impl Deliveries {
         self.boot.store(boot, Ordering::Release);
     }
 
-    /// Returns the deliveries of a namespace from now on. A second subscription replaces the first.
+    /// Returns the outputs of a namespace from now on. A second subscription replaces the first.
     pub(crate) fn subscribe(
         &self,
         namespace: Namespace,
