@@ -10,7 +10,7 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use tokio::sync::{mpsc, watch};
 
-use super::awaited::Awaited;
+use super::awaited::InFlightWaiters;
 use super::delivery_batch::{Delivery, DeliveryBatch, DeliveryEvent, UnhandledBatches};
 use super::own_registration::OwnRegistration;
 use crate::raft::base::planted::Planted;
@@ -58,7 +58,7 @@ pub(crate) struct ApplyOutputs {
     /// The boot number of this process's last registration. Registrations of this node with another
     /// number belong to earlier processes.
     boot: AtomicU64,
-    pub(crate) awaited: Awaited,
+    pub(crate) awaited: InFlightWaiters,
     /// Written by the apply task and by the `ProposeTask`: see `own_registration.rs`.
     pub(crate) registration: watch::Sender<OwnRegistration>,
     pub(crate) peers: watch::Sender<Arc<[Peer]>>,
@@ -80,7 +80,7 @@ impl ApplyOutputs {
         Self {
             me,
             boot: AtomicU64::new(0),
-            awaited: Awaited::default(),
+            awaited: InFlightWaiters::default(),
             registration: watch::Sender::new(OwnRegistration::default()),
             peers: watch::Sender::new(Arc::new([])),
             handed_over: watch::Sender::new(0),

@@ -12,7 +12,7 @@ use crate::state::Incarnation;
 /// applies. A leader may answer before this node has applied the changes, so changes of several
 /// entries can be awaited at once.
 #[derive(Debug, Default)]
-pub(crate) struct Awaited(Mutex<AwaitedChanges>);
+pub(crate) struct InFlightWaiters(Mutex<AwaitedChanges>);
 
 #[derive(Debug, Default)]
 struct AwaitedChanges {
@@ -29,7 +29,7 @@ pub(crate) struct PendingWaiter {
     pub(crate) deadline: Instant,
 }
 
-impl Awaited {
+impl InFlightWaiters {
     /// Adds changes, whose sequence numbers begin with `first_seq`. In the same incarnation they
     /// continue the numbers of the changes before.
     pub(crate) fn add(
@@ -131,7 +131,12 @@ mod tests {
     use crate::raft::base::receipt::Receipt;
     use crate::state::Outcome;
 
-    fn send(awaited: &Awaited, first_seq: u64, count: usize, deadline: Instant) -> Vec<Receipt> {
+    fn send(
+        awaited: &InFlightWaiters,
+        first_seq: u64,
+        count: usize,
+        deadline: Instant,
+    ) -> Vec<Receipt> {
         let (changes, receipts) = (0..count)
             .map(|_| {
                 let (waiter, receipt) = Receipt::pending();
@@ -148,7 +153,7 @@ mod tests {
 
     #[tokio::test]
     async fn entries_sent_before_their_predecessor_is_applied_are_all_awaited() {
-        let awaited = Awaited::default();
+        let awaited = InFlightWaiters::default();
         let deadline = Instant::now() + Duration::from_secs(5);
         let mut receipts = send(&awaited, 1, 2, deadline);
         receipts.extend(send(&awaited, 3, 2, deadline));
@@ -162,7 +167,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_older_changes_expire() {
-        let awaited = Awaited::default();
+        let awaited = InFlightWaiters::default();
         let now = Instant::now();
         let older = send(&awaited, 1, 1, now);
         let newer = send(&awaited, 2, 1, now + Duration::from_secs(1));
@@ -177,7 +182,7 @@ mod tests {
 
     #[tokio::test]
     async fn unsent_changes_fail_and_their_numbers_are_used_again() {
-        let awaited = Awaited::default();
+        let awaited = InFlightWaiters::default();
         let now = Instant::now();
         let _sent = send(&awaited, 1, 1, now);
         for receipt in send(&awaited, 2, 2, now) {
@@ -190,7 +195,7 @@ mod tests {
 
     #[test]
     fn other_incarnations_are_not_awaited() {
-        let awaited = Awaited::default();
+        let awaited = InFlightWaiters::default();
         let _receipts = send(&awaited, 1, 1, Instant::now());
         assert!(awaited.take(6, 1).is_none());
         assert!(awaited.take(7, 1).is_some());
