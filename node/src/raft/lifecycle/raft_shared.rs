@@ -21,7 +21,7 @@ use crate::raft::membership::{LeaderState, OwnLease};
 use crate::raft::network::client_pool::ClientPool;
 use crate::raft::proposals::ProposalQueue;
 use crate::raft::proposals::batcher::Batcher;
-use crate::raft::proposals::leader_client::{Lead, LeaderClient};
+use crate::raft::proposals::leader_client::{KnownLeader, LeaderClient};
 use crate::raft::proposals::single_node::SingleNode;
 use crate::raft::storage::Storage;
 use crate::raft::storage::identity::Identity;
@@ -50,7 +50,7 @@ pub(crate) struct RaftShared {
     pub(crate) batcher: Arc<Batcher>,
     pub(crate) outputs: Arc<ApplyOutputs>,
     pub(crate) view: Arc<View>,
-    pub(crate) lead: watch::Receiver<Lead>,
+    pub(crate) lead: watch::Receiver<KnownLeader>,
     pub(crate) single_node: Arc<SingleNode>,
     pub(crate) proposals: ProposalQueue,
     pub(crate) status: watch::Sender<Status>,

@@ -27,7 +27,7 @@ use crate::raft::membership::{LeaderState, OwnLease, run_leader_tasks, run_membe
 use crate::raft::network::client_pool::ClientPool;
 use crate::raft::network::raft_connection::ConnectionFactory;
 use crate::raft::proposals::batcher::Batcher;
-use crate::raft::proposals::leader_client::{Lead, LeaderClient};
+use crate::raft::proposals::leader_client::{KnownLeader, LeaderClient};
 use crate::raft::proposals::{ProposalQueue, ProposeTask, QueueLimits};
 use crate::raft::storage::{MemoryDisk, Storage};
 use crate::state::State;
@@ -96,7 +96,7 @@ async fn build(
     let network = ConnectionFactory { client_pool: client_pool.clone() };
     let StartedConsensus { consensus, log_released, sync_waiter, compaction } =
         start_consensus(&options, &storage, &identity, network, &outputs, &view).await?;
-    let (lead_sender, lead) = watch::channel(Lead::default());
+    let (lead_sender, lead) = watch::channel(KnownLeader::default());
     let shared = Arc::new(RaftShared {
         me: identity.node,
         member: MemberInfo { name: options.name, address: options.address },
@@ -139,7 +139,7 @@ fn queue_limits(settings: &RaftConfig) -> QueueLimits {
 /// Starts the tasks that run beside those of openraft. They end when `stop` is cancelled.
 fn spawn_tasks(
     shared: &Arc<RaftShared>,
-    lead: watch::Sender<Lead>,
+    lead: watch::Sender<KnownLeader>,
     compaction: Compaction,
     tasks: &TaskTracker,
     stop: CancellationToken,

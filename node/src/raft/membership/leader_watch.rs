@@ -8,12 +8,12 @@ use tracing::{info, warn};
 
 use crate::metrics;
 use crate::raft::apply::state_machine::Consensus;
-use crate::raft::proposals::leader_client::Lead;
+use crate::raft::proposals::leader_client::KnownLeader;
 use crate::raft::proposals::single_node::SingleNode;
 
 /// Resolves when the leader changes.
 #[derive(Debug)]
-pub struct LeaderWatch(pub(in crate::raft) watch::Receiver<Lead>);
+pub struct LeaderWatch(pub(in crate::raft) watch::Receiver<KnownLeader>);
 
 impl LeaderWatch {
     pub fn mark_unchanged(&mut self) {
@@ -29,7 +29,7 @@ impl LeaderWatch {
 /// Publishes the leader whenever it changes.
 pub(in crate::raft) async fn follow_lead(
     consensus: Consensus,
-    lead: watch::Sender<Lead>,
+    lead: watch::Sender<KnownLeader>,
     single_node: Arc<SingleNode>,
 ) {
     let mut metrics = consensus.server_metrics();
@@ -41,7 +41,7 @@ pub(in crate::raft) async fn follow_lead(
             Some((node, member))
         });
         let is_only_voter = now.membership_config.voter_ids().eq([now.id]);
-        let next = Lead { leader, term: now.vote.leader_id.term, is_only_voter };
+        let next = KnownLeader { leader, term: now.vote.leader_id.term, is_only_voter };
         let members = now.membership_config.nodes().map(|(node, _)| *node);
         single_node.set_only_member(next.id() == Some(now.id) && members.eq([now.id]));
         lead.send_if_modified(|lead| {
@@ -63,6 +63,6 @@ pub(in crate::raft) async fn follow_lead(
     // Consensus has ended on this node, so it knows no leader any more. Keep the sender: tasks that
     // wait for a leader would return from a closed channel at once, again and again.
     single_node.set_only_member(false);
-    lead.send_replace(Lead::default());
+    lead.send_replace(KnownLeader::default());
     std::future::pending().await
 }

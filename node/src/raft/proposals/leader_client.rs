@@ -23,14 +23,14 @@ use crate::state::NodeId;
 
 /// The current leader, as far as this node knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Lead {
+pub(crate) struct KnownLeader {
     pub(crate) leader: Option<(NodeId, MemberInfo)>,
     pub(crate) term: u64,
     /// This node is the only voter.
     pub(crate) is_only_voter: bool,
 }
 
-impl Lead {
+impl KnownLeader {
     pub(crate) fn id(&self) -> Option<NodeId> {
         self.leader.as_ref().map(|(node, _)| *node)
     }
@@ -72,7 +72,7 @@ const REFUSED_PAUSE: Duration = Duration::from_millis(15);
 pub(crate) struct LeaderClient {
     client_pool: Arc<ClientPool>,
     consensus: Consensus,
-    lead: watch::Receiver<Lead>,
+    lead: watch::Receiver<KnownLeader>,
     stream: Option<ProposalStream>,
     /// The current attempt may have reached a log.
     sent: bool,
@@ -91,7 +91,7 @@ impl LeaderClient {
     pub(crate) fn new(
         client_pool: Arc<ClientPool>,
         consensus: Consensus,
-        lead: watch::Receiver<Lead>,
+        lead: watch::Receiver<KnownLeader>,
     ) -> Self {
         Self { client_pool, consensus, lead, stream: None, sent: false }
     }

@@ -11,7 +11,7 @@ use super::harness::{
     Machines, ReceivedPackets, TEST_TIMEOUT, TestNode, eventually, leader, packet, socket_up,
 };
 use super::links::Links;
-use crate::raft::proposals::leader_client::{Lead, LeaderClient, Propose};
+use crate::raft::proposals::leader_client::{KnownLeader, LeaderClient, Propose};
 use crate::raft::{ProposeError, Status};
 use crate::state::{NodeStatus, Outcome, SocketId};
 
@@ -247,8 +247,9 @@ async fn failed_proposal_without_a_leader_pauses_before_it_returns() {
     let node = machines.start_all().await.remove(0);
     let shared = &node.raft.shared;
     shared.consensus.shutdown().await.unwrap();
-    let own = Lead { leader: Some((shared.me, shared.member.clone())), ..Lead::default() };
-    for lead in [Lead::default(), own] {
+    let own =
+        KnownLeader { leader: Some((shared.me, shared.member.clone())), ..KnownLeader::default() };
+    for lead in [KnownLeader::default(), own] {
         let (_, closed) = watch::channel(lead);
         let (client_pool, consensus) = (shared.client_pool.clone(), shared.consensus.clone());
         let mut proposer = LeaderClient::new(client_pool, consensus, closed);
