@@ -54,12 +54,12 @@ pub(crate) trait Propose: Send + 'static {
     ///
     /// A remote leader replies only to a proposal that was not applied. After a success the future
     /// stays pending until `until`, so the caller must also watch this node's log. If the future is
-    /// dropped, the outcome is unknown. `again`: an earlier attempt may have reached a log.
+    /// dropped, the outcome is unknown. `is_repeat`: an earlier attempt may have reached a log.
     fn propose(
         &mut self,
         proposal: Bytes,
         changes: u32,
-        again: bool,
+        is_repeat: bool,
         until: Instant,
     ) -> impl Future<Output = Result<ProposalResult, AttemptError>> + Send;
 }
@@ -101,16 +101,16 @@ impl LeaderClient {
         leader: NodeId,
         member: &MemberInfo,
         request: proto::ProposeRequest,
-        again: bool,
+        is_repeat: bool,
     ) -> Result<ProposalResult, AttemptError> {
         if leader == self.client_pool.me {
-            self.note_sent(again);
+            self.note_sent(is_repeat);
             return propose_here(&self.consensus, request.proposal).await;
         }
         if self.stream.as_ref().is_none_or(|stream| stream.leader != leader) {
             self.stream = Some(self.open(leader, member).await?);
         }
-        self.note_sent(again);
+        self.note_sent(is_repeat);
         let stream = self.stream.as_mut().expect("the stream was opened above");
         let result = stream.propose(request).await;
         if result == Err(AttemptError::Unknown) {
@@ -119,9 +119,9 @@ impl LeaderClient {
         result
     }
 
-    fn note_sent(&mut self, again: bool) {
+    fn note_sent(&mut self, is_repeat: bool) {
         self.sent = true;
-        if again {
+        if is_repeat {
             metrics::PROPOSALS_REPEATED.add(1);
         }
     }
@@ -191,7 +191,7 @@ impl Propose for LeaderClient {
         &mut self,
         proposal: Bytes,
         changes: u32,
-        again: bool,
+        is_repeat: bool,
         until: Instant,
     ) -> Result<ProposalResult, AttemptError> {
         let lead = self.lead.borrow_and_update().clone();
@@ -215,7 +215,7 @@ impl Propose for LeaderClient {
         self.sent = false;
         let request = proto::ProposeRequest { proposal, changes };
         let result = tokio::select! {
-            result = self.propose_to(leader, &member, request, again) => Some(result),
+            result = self.propose_to(leader, &member, request, is_repeat) => Some(result),
             () = another_leads => None,
             () = tokio::time::sleep_until(until) => None,
         };
