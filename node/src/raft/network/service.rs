@@ -270,7 +270,7 @@ async fn propose(
     proposer: Proposer,
     request: proto::ProposeRequest,
 ) -> Option<Reply> {
-    shared.batcher.pass_remote(proposer, request.changes).await;
+    shared.batcher.wait_for_remote_batch(proposer, request.changes).await;
     match propose_here(&shared.consensus, request.proposal).await {
         Ok(result) => result.refused.then_some(Reply::Refused(true)),
         Err(AttemptError::NotSent) => {

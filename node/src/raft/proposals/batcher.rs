@@ -40,7 +40,7 @@ impl Batcher {
     }
 
     /// Waits until this node's queued changes may be proposed.
-    pub(super) async fn pass_own(&self, queue: &ChangeQueue, destination: Destination) {
+    pub(super) async fn wait_for_own_batch(&self, queue: &ChangeQueue, destination: Destination) {
         if destination == Destination::SingleLog {
             // No other node takes part, so a round is cheap. Wait only for tasks that are about to
             // propose too.
@@ -56,7 +56,7 @@ impl Batcher {
     }
 
     /// Waits until another node's proposal may be written to this node's log.
-    pub(crate) async fn pass_remote(&self, proposer: Proposer, changes: u32) {
+    pub(crate) async fn wait_for_remote_batch(&self, proposer: Proposer, changes: u32) {
         self.wait(proposer, Destination::ReplicatedLog, std::future::ready(())).await;
         self.lock().note_sent(proposer, changes, Instant::now());
     }
@@ -111,7 +111,7 @@ mod tests {
         let batcher = Batcher::new(Duration::from_millis(1));
         let proposers = std::array::from_fn(|_| batcher.new_proposer());
         for proposer in proposers {
-            batcher.pass_remote(proposer, 20).await;
+            batcher.wait_for_remote_batch(proposer, 20).await;
         }
         (batcher, proposers)
     }
@@ -119,7 +119,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn last_expected_burst_releases_all() {
         let (batcher, proposers) = expecting_three().await;
-        let [mut a, mut b, c] = proposers.map(|proposer| batcher.pass_remote(proposer, 20).boxed());
+        let [mut a, mut b, c] =
+            proposers.map(|proposer| batcher.wait_for_remote_batch(proposer, 20).boxed());
         assert!((&mut a).now_or_never().is_none() && (&mut b).now_or_never().is_none());
         assert!([c, a, b].into_iter().all(|passing| passing.now_or_never().is_some()));
     }
@@ -127,7 +128,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn batch_leaves_although_its_first_proposer_has_given_up() {
         let (batcher, [a, b, _missing]) = expecting_three().await;
-        assert!(batcher.pass_remote(a, 20).now_or_never().is_none());
-        tokio::time::timeout(Duration::from_secs(1), batcher.pass_remote(b, 20)).await.unwrap();
+        assert!(batcher.wait_for_remote_batch(a, 20).now_or_never().is_none());
+        tokio::time::timeout(Duration::from_secs(1), batcher.wait_for_remote_batch(b, 20))
+            .await
+            .unwrap();
     }
 }

@@ -116,7 +116,7 @@ impl<P: Propose> ProposeTask<P> {
             let deferred_until = self.queue.deferred_until(Instant::now());
             if deferred_until.is_none() {
                 if !self.queue.is_empty() {
-                    self.batcher.pass_own(&self.queue, self.leader.destination()).await;
+                    self.batcher.wait_for_own_batch(&self.queue, self.leader.destination()).await;
                 }
                 let live = self.registration.borrow_and_update().live;
                 if let Some(incarnation) = live {
