@@ -67,7 +67,7 @@ impl ChangeQueue {
             error!(kind, %needed, %level, "refused a change that needs a higher feature level");
             return Err((ProposeError::NoQuorum, waiter));
         }
-        let bytes = CHANGE_BYTES + texts_len(&change);
+        let bytes = CHANGE_BYTES + variable_bytes(&change);
         let now = Instant::now();
         let deadline = now + self.limits.timeout;
         let mut queue = self.lock();
@@ -173,7 +173,7 @@ impl ChangeQueue {
         queue.refusal.is_none()
             && queue.changes.is_empty()
             && *self.idle.borrow()
-            && CHANGE_BYTES + texts_len(change) <= self.limits.max_change_bytes()
+            && CHANGE_BYTES + variable_bytes(change) <= self.limits.max_change_bytes()
     }
 
     /// The number of queued changes, and their size in bytes.
@@ -255,7 +255,7 @@ fn refuse(queued: QueuedChange, error: ProposeError) {
 }
 
 /// The size of the texts and attachments that a change carries.
-fn texts_len(change: &Change) -> usize {
+fn variable_bytes(change: &Change) -> usize {
     let texts = |texts: &[bytestring::ByteString]| texts.iter().map(|t| t.len() + 4).sum::<usize>();
     match change {
         Change::NodeUp(_)
