@@ -75,7 +75,7 @@ impl State {
         } else if let Some(row) = self.remove_socket(id) {
             if ended.had_listener {
                 let (node, stamp_ms) = (ended.owner.node, ended.stamp_ms);
-                self.keep_departed(id, &row, node, Departure::NodeDown, stamp_ms);
+                self.record_departed(id, &row, node, Departure::NodeDown, stamp_ms);
             }
             self.sessions.abandon(row.session, *id, ended.stamp_ms);
         }

@@ -54,7 +54,7 @@ impl State {
 
     /// Adds a socket to the list if any application has a hook. `node` is the last node that had
     /// the socket.
-    pub(in crate::state) fn note_departed(
+    pub(in crate::state) fn record_departed_if_hooked(
         &mut self,
         id: &SocketBits,
         row: &SocketRow,
@@ -63,12 +63,12 @@ impl State {
         stamp_ms: u64,
     ) {
         if self.departures.has_listeners() {
-            self.keep_departed(id, row, node, departure, stamp_ms);
+            self.record_departed(id, row, node, departure, stamp_ms);
         }
     }
 
     /// Adds a socket to the list, even if no application has a hook now.
-    pub(in crate::state) fn keep_departed(
+    pub(in crate::state) fn record_departed(
         &mut self,
         id: &SocketBits,
         row: &SocketRow,

@@ -236,7 +236,7 @@ impl State {
         if let Some(row) = self.remove_socket(id) {
             // If a node still has the socket, this node tells the handlers itself.
             if let (Some(node), Owner::NOBODY) = (node, row.home.owner) {
-                self.note_departed(id, &row, node, departure, stamp_ms);
+                self.record_departed_if_hooked(id, &row, node, departure, stamp_ms);
             }
             self.leave_session(&row.session, id, stamp_ms);
         }
