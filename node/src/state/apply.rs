@@ -67,7 +67,7 @@ impl State {
             last_seq += 1;
             context.position = LogPosition::of(index, first_seq, last_seq);
             self.applied[change.kind()] += 1;
-            self.drop_affected(&change);
+            self.drop_ended_sockets_for(&change);
             let mut effects = Effects::new();
             let outcome = self.apply_change(context, change, &mut effects);
             applied.push(Applied { seq: last_seq, outcome, effects });

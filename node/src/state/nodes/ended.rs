@@ -6,7 +6,7 @@
 //!
 //! - Readers use [`owner_of`](State::owner_of), which knows the ended incarnations.
 //! - A change that concerns such a socket removes its row first
-//!   ([`drop_affected`](State::drop_affected)).
+//!   ([`drop_ended_sockets_for`](State::drop_ended_sockets_for)).
 //!
 //! The leader proposes [`Change::DropEndedSockets`] until no such row is left.
 
@@ -83,7 +83,7 @@ impl State {
 
     /// Removes the ended sockets that a change may concern. The result of the change is then the
     /// same as if all of them had been removed at once.
-    pub(in crate::state) fn drop_affected(&mut self, change: &Change) {
+    pub(in crate::state) fn drop_ended_sockets_for(&mut self, change: &Change) {
         if self.ended.is_empty() {
             return;
         }
