@@ -80,7 +80,7 @@ impl PeerLink {
         let mut pause = FIRST_PAUSE;
         let mut has_warned = false;
         loop {
-            match self.talk(me, channel.clone()).await {
+            match self.run_stream(me, channel.clone()).await {
                 Ok(ended) => {
                     warn!(reason = ended.message(), "lost the link to the peer");
                     pause = FIRST_PAUSE;
@@ -103,7 +103,7 @@ impl PeerLink {
 
     /// Opens a stream, and sends queued messages until it ends. Returns `Err` if the peer did not
     /// accept the stream.
-    pub(super) async fn talk(
+    pub(super) async fn run_stream(
         self: &Arc<Self>,
         me: &LocalNode,
         channel: Channel,

@@ -312,7 +312,8 @@ async fn link_to_another_cluster_sends_no_messages() {
     link.send(numbered(0)).unwrap();
     let queued = link.queue_bytes();
 
-    let refused = link.talk(&me, network.dialer().channel("node2:1").unwrap()).await.unwrap_err();
+    let refused =
+        link.run_stream(&me, network.dialer().channel("node2:1").unwrap()).await.unwrap_err();
     assert_eq!(refused.message(), "the call is for cluster 193, not 194");
     assert!(!link.is_up());
     assert_eq!(link.queue_bytes(), queued);
