@@ -75,7 +75,7 @@ impl ConnectionTask {
                 Some(Ok(Wake::Received(Ok(received)))) => self.handle_received(received),
                 _ => return,
             }
-            self.drain_outputs();
+            self.handle_outputs();
         }
     }
 
@@ -98,7 +98,7 @@ impl ConnectionTask {
                 return;
             };
             self.handle_received(received);
-            self.drain_outputs();
+            self.handle_outputs();
         }
     }
 }

@@ -139,7 +139,7 @@ impl ConnectionTask {
         // `read_ahead` is mostly empty, but it keeps the buffer of the HTTP connection alive.
         drop(read_ahead);
         loop {
-            self.drain_outputs();
+            self.handle_outputs();
             if let Some(ending) = self.ending.take() {
                 return Box::pin(self.end(ending)).await;
             }
@@ -297,7 +297,7 @@ impl ConnectionTask {
         matches!(self.transport, ActiveTransport::WebSocket(_))
     }
 
-    fn drain_outputs(&mut self) {
+    fn handle_outputs(&mut self) {
         while let Some(output) = self.core.poll_output() {
             match output {
                 Output::Message(message) => {

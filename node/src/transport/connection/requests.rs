@@ -23,7 +23,7 @@ impl ConnectionTask {
         if self.core.deadline().is_some_and(|deadline| deadline <= now) {
             // The timer is late, so its work is done here.
             self.core.handle_deadline(now);
-            self.drain_outputs();
+            self.handle_outputs();
         }
         if self.ending.is_some() {
             // The connection has just ended. It is removed before the request is dropped, so that
@@ -109,7 +109,7 @@ impl ConnectionTask {
                     return PostAnswer::Taken;
                 }
             }
-            self.drain_outputs();
+            self.handle_outputs();
         }
         PostAnswer::Taken
     }

@@ -67,7 +67,7 @@ impl ConnectionTask {
                     self.core.handle_parse_error(error);
                 }
             }
-            self.drain_outputs();
+            self.handle_outputs();
         }
     }
 
