@@ -70,7 +70,7 @@ impl ConnectionTask {
             let until = Instant::now() + phases.last_poll_timeout();
             let next = timeout_at(until, poll_fn(|context| self.poll_transport(context)));
             match phases.until_forced(next).await {
-                Some(Ok(Wake::Requests(event))) => self.handle_requests(event),
+                Some(Ok(Wake::Requests(event))) => self.handle_polling_event(event),
                 // The client may be upgrading to a WebSocket.
                 Some(Ok(Wake::Received(Ok(received)))) => self.handle_received(received),
                 _ => return,

@@ -161,7 +161,7 @@ impl ConnectionTask {
                 Wake::Writable => self.write_frames(),
                 Wake::Received(Ok(received)) => self.handle_received(received),
                 Wake::Received(Err(error)) => self.handle_stream_lost(Some(&error)),
-                Wake::Requests(event) => self.handle_requests(event),
+                Wake::Requests(event) => self.handle_polling_event(event),
                 Wake::MayEnd => self.end_drained(),
             }
         }

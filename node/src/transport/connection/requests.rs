@@ -18,7 +18,7 @@ use crate::transport::polling::{
 use crate::transport::websocket::{WebSocket, encoded};
 
 impl ConnectionTask {
-    pub(super) fn handle_requests(&mut self, event: PollingEvent) {
+    pub(super) fn handle_polling_event(&mut self, event: PollingEvent) {
         let now = Instant::now();
         if self.core.deadline().is_some_and(|deadline| deadline <= now) {
             // The timer is late, so its work is done here.
@@ -34,7 +34,7 @@ impl ConnectionTask {
             PollingEvent::Command(PollingCommand::Poll(answer)) => self.handle_poll(answer),
             PollingEvent::Command(PollingCommand::Post(post)) => self.handle_post(post),
             PollingEvent::Command(PollingCommand::WebSocket(answer)) => {
-                self.handle_announced(answer)
+                self.handle_upgrade_request(answer)
             }
             PollingEvent::NewProbe(Some(read_ahead)) => self.handle_bytes(&mut read_ahead.to_vec()),
             PollingEvent::NewProbe(None) => self.core.handle_probe_lost(),
@@ -153,7 +153,7 @@ impl ConnectionTask {
         self.mark_writable(is_writable);
     }
 
-    fn handle_announced(&mut self, answer: oneshot::Sender<ProbeSender>) {
+    fn handle_upgrade_request(&mut self, answer: oneshot::Sender<ProbeSender>) {
         if self.core.handle_probe_opened(Instant::now()).is_ok() {
             // If the client has just gone away, this drops the sender, and the expected WebSocket
             // counts as lost.
