@@ -21,14 +21,14 @@ mod tests;
 /// do not change its state.
 #[derive(Debug)]
 pub struct Connection {
-    state: HeartbeatState,
+    state: ConnectionState,
     transport: TransportState,
     config: Arc<EngineConfig>,
     outputs: VecDeque<Output>,
 }
 
 #[derive(Debug)]
-enum HeartbeatState {
+enum ConnectionState {
     Idle {
         ping_at: Instant,
     },
@@ -127,9 +127,9 @@ impl Connection {
         let ping_at = now + config.ping_interval;
         Self {
             state: match revision {
-                Revision::V4 => HeartbeatState::Idle { ping_at },
+                Revision::V4 => ConnectionState::Idle { ping_at },
                 Revision::V3 => {
-                    HeartbeatState::AwaitingPing { ping_by: ping_at + config.ping_timeout }
+                    ConnectionState::AwaitingPing { ping_by: ping_at + config.ping_timeout }
                 }
             },
             transport: match transport {
@@ -152,11 +152,11 @@ impl Connection {
     /// The time at which to call [`handle_deadline`](Self::handle_deadline). None after the close.
     pub fn deadline(&self) -> Option<Instant> {
         let heartbeat = match self.state {
-            HeartbeatState::Idle { ping_at } => ping_at,
-            HeartbeatState::AwaitingPong { pong_by, .. } => pong_by,
-            HeartbeatState::AwaitingPing { ping_by } => ping_by,
-            HeartbeatState::Paused { heartbeat_at, .. } => heartbeat_at,
-            HeartbeatState::Closed(_) => return None,
+            ConnectionState::Idle { ping_at } => ping_at,
+            ConnectionState::AwaitingPong { pong_by, .. } => pong_by,
+            ConnectionState::AwaitingPing { ping_by } => ping_by,
+            ConnectionState::Paused { heartbeat_at, .. } => heartbeat_at,
+            ConnectionState::Closed(_) => return None,
         };
         let upgrade = match &self.transport {
             TransportState::Polling(PollingState { upgrade: Some(upgrade), .. }) => upgrade,
@@ -168,57 +168,57 @@ impl Connection {
 
     pub fn handle_deadline(&mut self, now: Instant) {
         match self.state {
-            HeartbeatState::Idle { ping_at } if ping_at <= now => {
+            ConnectionState::Idle { ping_at } if ping_at <= now => {
                 self.outputs.push_back(Output::Send(Packet::Ping("".into())));
                 // Counted from the time at which the ping was due. Otherwise small timer delays
                 // would add up.
                 let soonest = now + self.config.ping_timeout.saturating_sub(MAX_TIMER_DELAY);
                 let pong_by = soonest.max(ping_at + self.config.ping_timeout);
-                self.state = HeartbeatState::AwaitingPong { pong_by, is_extended: false };
+                self.state = ConnectionState::AwaitingPong { pong_by, is_extended: false };
             }
-            HeartbeatState::Paused { heartbeat_at, revision } if heartbeat_at <= now => {
+            ConnectionState::Paused { heartbeat_at, revision } if heartbeat_at <= now => {
                 self.outputs.push_back(Output::Send(match revision {
                     Revision::V4 => Packet::Ping("".into()),
                     Revision::V3 => Packet::Pong("".into()),
                 }));
-                self.state = HeartbeatState::Paused {
+                self.state = ConnectionState::Paused {
                     heartbeat_at: now + self.config.ping_interval,
                     revision,
                 };
             }
-            HeartbeatState::AwaitingPong { pong_by, .. } if pong_by <= now => {
+            ConnectionState::AwaitingPong { pong_by, .. } if pong_by <= now => {
                 return self.close_because(CloseCause::NoPong);
             }
-            HeartbeatState::AwaitingPing { ping_by } if ping_by <= now => {
+            ConnectionState::AwaitingPing { ping_by } if ping_by <= now => {
                 return self.close_because(CloseCause::NoPing);
             }
-            HeartbeatState::Idle { .. }
-            | HeartbeatState::AwaitingPong { .. }
-            | HeartbeatState::AwaitingPing { .. }
-            | HeartbeatState::Paused { .. } => {}
-            HeartbeatState::Closed(_) => return,
+            ConnectionState::Idle { .. }
+            | ConnectionState::AwaitingPong { .. }
+            | ConnectionState::AwaitingPing { .. }
+            | ConnectionState::Paused { .. } => {}
+            ConnectionState::Closed(_) => return,
         }
         self.handle_upgrade_deadline(now);
     }
 
     pub(crate) fn is_paused(&self) -> bool {
-        matches!(self.state, HeartbeatState::Paused { .. })
+        matches!(self.state, ConnectionState::Paused { .. })
     }
 
     /// Call this when the server stops reading from the client, or continues. There is no ping
     /// timeout in between.
     pub(crate) fn set_paused(&mut self, is_paused: bool, now: Instant) {
-        let paused = |heartbeat_at, revision| HeartbeatState::Paused { heartbeat_at, revision };
+        let paused = |heartbeat_at, revision| ConnectionState::Paused { heartbeat_at, revision };
         self.state = match (&self.state, is_paused) {
-            (&HeartbeatState::Idle { ping_at }, true) => paused(ping_at, Revision::V4),
-            (HeartbeatState::AwaitingPong { .. }, true) => paused(now, Revision::V4),
-            (&HeartbeatState::AwaitingPing { ping_by }, true) => {
+            (&ConnectionState::Idle { ping_at }, true) => paused(ping_at, Revision::V4),
+            (ConnectionState::AwaitingPong { .. }, true) => paused(now, Revision::V4),
+            (&ConnectionState::AwaitingPing { ping_by }, true) => {
                 paused(ping_by - self.config.ping_timeout, Revision::V3)
             }
-            (&HeartbeatState::Paused { heartbeat_at, revision: Revision::V4 }, false) => {
-                HeartbeatState::Idle { ping_at: heartbeat_at }
+            (&ConnectionState::Paused { heartbeat_at, revision: Revision::V4 }, false) => {
+                ConnectionState::Idle { ping_at: heartbeat_at }
             }
-            (HeartbeatState::Paused { .. }, false) => self.awaiting_ping(now),
+            (ConnectionState::Paused { .. }, false) => self.awaiting_ping(now),
             _ => return,
         };
     }
@@ -241,20 +241,20 @@ impl Connection {
     /// Handles a packet from the current transport.
     pub fn handle_packet(&mut self, packet: Packet, now: Instant) {
         match &mut self.state {
-            HeartbeatState::Closed(_) => return,
+            ConnectionState::Closed(_) => return,
             // Any packet shows that the client is alive; its pong may be behind a large message.
             // This extends the deadline only once, so that a client that never sends a pong is
             // still closed.
-            HeartbeatState::AwaitingPong { pong_by, is_extended }
+            ConnectionState::AwaitingPong { pong_by, is_extended }
                 if !*is_extended && !matches!(packet, Packet::Pong(_)) =>
             {
                 *pong_by = now + self.config.ping_timeout;
                 *is_extended = true;
             }
-            HeartbeatState::Idle { .. }
-            | HeartbeatState::AwaitingPong { .. }
-            | HeartbeatState::AwaitingPing { .. }
-            | HeartbeatState::Paused { .. } => {}
+            ConnectionState::Idle { .. }
+            | ConnectionState::AwaitingPong { .. }
+            | ConnectionState::AwaitingPing { .. }
+            | ConnectionState::Paused { .. } => {}
         }
         match packet {
             Packet::Message(message) => self.outputs.push_back(Output::Message(message)),
@@ -273,7 +273,7 @@ impl Connection {
     /// closes.
     fn handle_heartbeat(&mut self, packet: &Packet, now: Instant) {
         match (packet, &self.state) {
-            (Packet::Ping(_), HeartbeatState::AwaitingPing { .. }) => {
+            (Packet::Ping(_), ConnectionState::AwaitingPing { .. }) => {
                 self.state = self.awaiting_ping(now);
                 self.outputs.push_back(Output::Heartbeat);
                 // The official server does not return the content of the ping either.
@@ -281,18 +281,18 @@ impl Connection {
             }
             (
                 Packet::Pong(_),
-                HeartbeatState::Idle { .. } | HeartbeatState::AwaitingPong { .. },
+                ConnectionState::Idle { .. } | ConnectionState::AwaitingPong { .. },
             ) => {
-                self.state = HeartbeatState::Idle { ping_at: now + self.config.ping_interval };
+                self.state = ConnectionState::Idle { ping_at: now + self.config.ping_interval };
                 self.outputs.push_back(Output::Heartbeat);
             }
-            (_, HeartbeatState::Paused { .. }) => {}
+            (_, ConnectionState::Paused { .. }) => {}
             _ => self.close_because(CloseCause::WrongHeartbeat),
         }
     }
 
-    fn awaiting_ping(&self, now: Instant) -> HeartbeatState {
-        HeartbeatState::AwaitingPing {
+    fn awaiting_ping(&self, now: Instant) -> ConnectionState {
+        ConnectionState::AwaitingPing {
             ping_by: now + self.config.ping_interval + self.config.ping_timeout,
         }
     }
@@ -378,13 +378,13 @@ impl Connection {
                 // The server may have sent a ping on the old transport. The client gets new time to
                 // answer it on the new one.
                 match &mut self.state {
-                    HeartbeatState::AwaitingPong { pong_by, .. } => {
+                    ConnectionState::AwaitingPong { pong_by, .. } => {
                         *pong_by = now + self.config.ping_timeout
                     }
-                    HeartbeatState::AwaitingPing { .. } => self.state = self.awaiting_ping(now),
-                    HeartbeatState::Idle { .. }
-                    | HeartbeatState::Paused { .. }
-                    | HeartbeatState::Closed(_) => {}
+                    ConnectionState::AwaitingPing { .. } => self.state = self.awaiting_ping(now),
+                    ConnectionState::Idle { .. }
+                    | ConnectionState::Paused { .. }
+                    | ConnectionState::Closed(_) => {}
                 }
             }
             _ => self.handle_probe_lost(),
@@ -414,16 +414,16 @@ impl Connection {
     /// `None` while the connection is open, and if it was closed with a reason only.
     pub(crate) fn close_cause(&self) -> Option<CloseCause> {
         match self.state {
-            HeartbeatState::Closed(cause) => cause,
+            ConnectionState::Closed(cause) => cause,
             _ => None,
         }
     }
 
     fn close_once(&mut self, reason: CloseReason, cause: Option<CloseCause>) {
-        if matches!(self.state, HeartbeatState::Closed(_)) {
+        if matches!(self.state, ConnectionState::Closed(_)) {
             return;
         }
-        self.state = HeartbeatState::Closed(cause);
+        self.state = ConnectionState::Closed(cause);
         self.handle_probe_lost();
         self.outputs.push_back(Output::Close(reason));
     }
