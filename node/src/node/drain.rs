@@ -69,7 +69,7 @@ impl Node {
         }
         let timeout = self.config.drain_timeout;
         let start = Instant::now();
-        let window = self.leave_window();
+        let window = self.drain_window();
         let schedule = DrainSchedule::new(start, timeout, window);
         let drained = tokio::time::timeout(timeout, self.stop_parts(window, &schedule)).await;
         self.shutdown.cancel();
@@ -105,7 +105,7 @@ impl Node {
     }
 
     /// Returns the time in which the clients leave.
-    fn leave_window(&self) -> Duration {
+    fn drain_window(&self) -> Duration {
         let clients = self.transport.client_count();
         let pace = Pace { rate: self.config.drain_rate, limit: self.config.drain_timeout / 2 };
         let window = pace.window(clients);
