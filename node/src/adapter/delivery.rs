@@ -87,7 +87,7 @@ fn handle_batch(
             DeliveryEvent::Registered => adapter.handle_new_incarnation(),
             DeliveryEvent::Opening => {
                 adapter.reclaim_sockets();
-                adapter.propose_unknown_sockets();
+                adapter.propose_uncommitted_sockets();
             }
         }
         if let Some((waiter, outcome)) = waiter {

@@ -51,7 +51,7 @@ impl Adapter {
         let (adapter, mine) = (self.clone(), target.clone());
         // Only sockets that exist now are disconnected, not those that connect before the change is
         // committed.
-        let unknown = self.unknown_sockets(&target);
+        let unknown = self.uncommitted_sockets(&target);
         let waiter = waiter.then(move |answer| {
             if matches!(answer, Err(error) if error.is_final()) {
                 for id in adapter.local.matching(&mine, Plane::Direct) {

@@ -142,7 +142,7 @@ impl Adapter {
         let is_fresh = raft.is_fresh();
         let view = raft.view();
         let me = raft.node_id();
-        if is_fresh && !self.may_be_unknown(&view, target) {
+        if is_fresh && !self.may_match_uncommitted(&view, target) {
             view.nodes_of_target(&self.name, target)
                 .into_iter()
                 .filter(|node| *node != me)

@@ -13,7 +13,7 @@
 //!   the socket. [`flush`](Adapter::flush) sends the `SocketUp` at once.
 //! - A provisional socket takes part in direct packets only.
 //! - Packets of other nodes reach it although those nodes do not know it, because they send every
-//!   packet that may be for such a socket [to all nodes](Adapter::may_be_unknown). They also wait
+//!   packet that may be for such a socket [to all nodes](Adapter::may_match_uncommitted). They also wait
 //!   for acks from all nodes.
 //! - When another node lets matching sockets join, leave or disconnect, this applies only to
 //!   sockets whose `SocketUp` is committed before that change.
@@ -104,7 +104,7 @@ impl Adapter {
     /// A socket may only be early if no other node can need to find it: it is in no room, and has
     /// no session by which a filter could select it. Then it misses no packet: this node's own
     /// packets find it, and other nodes send packets that may be for it [to all
-    /// nodes](Self::may_be_unknown).
+    /// nodes](Self::may_match_uncommitted).
     pub(in crate::adapter) fn propose_connecting(
         &self,
         socket: Connecting,
@@ -164,7 +164,7 @@ impl Adapter {
     /// Proposes the sockets that were accepted early and that the cluster does not know yet, ahead
     /// of everything else. Called just before the node may propose again, so that the next changes
     /// of these sockets find them committed.
-    pub(in crate::adapter) fn propose_unknown_sockets(&self) {
+    pub(in crate::adapter) fn propose_uncommitted_sockets(&self) {
         if !self.accepts_early() {
             return;
         }
@@ -186,7 +186,7 @@ impl Adapter {
     }
 
     /// This node's sockets that match `target` and that the cluster does not know yet.
-    pub(in crate::adapter) fn unknown_sockets(&self, target: &Target) -> Vec<SocketId> {
+    pub(in crate::adapter) fn uncommitted_sockets(&self, target: &Target) -> Vec<SocketId> {
         if !self.accepts_early() || self.connecting().is_empty() {
             return Vec::new();
         }
@@ -236,7 +236,7 @@ impl Adapter {
 
     /// Whether `target` may match a provisional socket of another node. Such a socket is only in
     /// the room of its own id, and its session is empty.
-    pub(in crate::adapter) fn may_be_unknown(&self, view: &State, target: &Target) -> bool {
+    pub(in crate::adapter) fn may_match_uncommitted(&self, view: &State, target: &Target) -> bool {
         let is_unknown = |room: &ByteString| {
             room.parse::<SocketId>()
                 .is_ok_and(|id| view.socket(id).is_none() && self.local.get(&id).is_none())

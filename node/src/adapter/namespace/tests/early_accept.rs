@@ -178,7 +178,7 @@ async fn only_sockets_that_were_accepted_early_are_proposed_ahead() {
         adapter.connect(member.clone(), SessionId::random(), rooms("r")),
     ];
     proposals.fence();
-    adapter.propose_unknown_sockets();
+    adapter.propose_uncommitted_sockets();
     proposals.open();
     for receipt in refused {
         let _ = receipt.await;
@@ -235,15 +235,15 @@ async fn only_packets_that_may_be_for_an_unknown_socket_go_to_all_nodes() {
     let anyone = SessionFilter::try_from(json!({})).unwrap();
     let anyone = Target { filter: Some(anyone), ..Target::default() };
     for target in [Target::default(), anyone, own_room(&recipient())] {
-        assert!(adapter.may_be_unknown(&view, &target), "{target:?}");
-        assert!(!node.adapter.may_be_unknown(&view, &target), "replicated");
+        assert!(adapter.may_match_uncommitted(&view, &target), "{target:?}");
+        assert!(!node.adapter.may_match_uncommitted(&view, &target), "replicated");
     }
     for target in [filtered, room("r"), own_room(&socket)] {
-        assert!(!adapter.may_be_unknown(&view, &target), "{target:?}");
+        assert!(!adapter.may_match_uncommitted(&view, &target), "{target:?}");
     }
     // If a known socket is in a room with the name of an unknown id, the packet still goes to all
     // nodes.
     let id = SocketId::random();
     adapter.join(socket.id, rooms(id.as_str())).await.unwrap();
-    assert!(adapter.may_be_unknown(&adapter.view(), &room(id.as_str())));
+    assert!(adapter.may_match_uncommitted(&adapter.view(), &room(id.as_str())));
 }
