@@ -27,7 +27,7 @@ impl Recipient {
     }
 
     /// Call this before the ack is queued, because the client's next event may follow it at once.
-    pub(crate) fn note_answer(&self, ack_id: u64) {
+    pub(crate) fn note_ack(&self, ack_id: u64) {
         let OverdueEvent(event) = &self.overdue_event;
         if event.load(Ordering::SeqCst) == mark_of(ack_id) {
             event.store(0, Ordering::SeqCst);
@@ -48,9 +48,9 @@ mod tests {
         assert!(a.admit_event(0) && a.admit_event(1));
         outbox.mark_overdue();
         assert!(a.admit_event(2) && b.admit_event(0));
-        a.note_answer(0);
+        a.note_ack(0);
         assert!(!a.admit_event(3) && !b.admit_event(1));
-        a.note_answer(2);
+        a.note_ack(2);
         assert!(a.admit_event(4));
     }
 }

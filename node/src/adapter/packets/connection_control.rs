@@ -43,13 +43,13 @@ impl ConnectionControl {
 }
 
 impl Outbox {
-    /// The client waits for one more ack, until [`finish_answer`](Self::finish_answer) is called.
-    pub fn expect_answer(&self) {
+    /// The client waits for one more ack, until [`finish_ack`](Self::finish_ack) is called.
+    pub fn expect_ack(&self) {
         self.control.acks_due.fetch_add(1, Ordering::SeqCst);
     }
 
     /// The client waits for one ack less: it has been queued, or will not come.
-    pub fn finish_answer(&self) {
+    pub fn finish_ack(&self) {
         let was_last = self.control.acks_due.fetch_sub(1, Ordering::SeqCst) <= 1;
         if was_last && self.control.has_reached(DrainStage::AfterNextAck) {
             self.end_when_answered();
@@ -58,7 +58,7 @@ impl Outbox {
 
     /// Asks the connection to end after the next ack. This is the best moment for a client that
     /// sends events at intervals, because it has probably not sent the next event yet.
-    pub fn end_after_answer(&self) {
+    pub fn end_after_ack(&self) {
         self.control.advance(DrainStage::AfterNextAck);
     }
 
@@ -133,16 +133,16 @@ mod tests {
     fn last_ack_wakes_a_connection_that_is_asked_to_end() {
         let outbox = Outbox::new(OutboxLimits::default());
         let is_woken = || outbox.poll_nudge(&Context::from_waker(Waker::noop())).is_ready();
-        outbox.expect_answer();
-        outbox.finish_answer();
+        outbox.expect_ack();
+        outbox.finish_ack();
         assert!(!is_woken(), "nobody asked");
-        outbox.expect_answer();
-        outbox.expect_answer();
+        outbox.expect_ack();
+        outbox.expect_ack();
         outbox.end_when_answered();
         assert!(is_woken() && !outbox.is_all_answered());
-        outbox.finish_answer();
+        outbox.finish_ack();
         assert!(!is_woken(), "one is due");
-        outbox.finish_answer();
+        outbox.finish_ack();
         assert!(is_woken() && outbox.is_all_answered());
         assert_eq!(outbox.closing(), None, "packets are taken until it ends");
     }
@@ -150,10 +150,10 @@ mod tests {
     #[test]
     fn connection_can_be_asked_to_end_after_the_next_ack() {
         let outbox = Outbox::new(OutboxLimits::default());
-        outbox.end_after_answer();
+        outbox.end_after_ack();
         assert!(!outbox.is_asked_to_end());
-        outbox.expect_answer();
-        outbox.finish_answer();
+        outbox.expect_ack();
+        outbox.finish_ack();
         assert!(outbox.is_asked_to_end());
     }
 }

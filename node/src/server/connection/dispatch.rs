@@ -16,7 +16,7 @@ use crate::server::handlers::event_values::EventError;
 use crate::server::handlers::handler;
 use crate::server::handlers::handler_context::{Context, Occasion};
 use crate::server::handlers::listeners::{BoxEventMiddleware, Event};
-use crate::server::socket::ack::{Ack, AnswerGuard, Answered};
+use crate::server::socket::ack::{Ack, AckGuard, Answered};
 use crate::server::socket::own_listeners::Interceptors;
 use crate::server::socket::{Socket, companions};
 use crate::socketio::Payload;
@@ -110,7 +110,7 @@ async fn handle_if_allowed(
     answered: Option<Answered>,
     payload: Payload,
 ) {
-    let _guard = AnswerGuard::new(event.socket().clone(), ack_id);
+    let _guard = AckGuard::new(event.socket().clone(), ack_id);
     for run in middleware {
         if let Err(error) = run(event.clone()).await {
             return report_error(event.socket(), &error);

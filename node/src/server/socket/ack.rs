@@ -66,26 +66,26 @@ impl Drop for AnswerRecord {
 /// Keeps the connection open while its client waits for an ack. A connection that the node wants to
 /// close stays open until this value is dropped.
 #[derive(Debug)]
-pub(in crate::server) struct AnswerGuard {
+pub(in crate::server) struct AckGuard {
     socket: Socket,
     /// Whether the client has asked for an ack.
     is_waiting: bool,
 }
 
-impl AnswerGuard {
+impl AckGuard {
     pub(in crate::server) fn new(socket: Socket, id: Option<u64>) -> Self {
         let is_waiting = id.is_some();
         if is_waiting {
-            socket.recipient().outbox.expect_answer();
+            socket.recipient().outbox.expect_ack();
         }
         Self { socket, is_waiting }
     }
 }
 
-impl Drop for AnswerGuard {
+impl Drop for AckGuard {
     fn drop(&mut self) {
         if self.is_waiting {
-            self.socket.recipient().outbox.finish_answer();
+            self.socket.recipient().outbox.finish_ack();
         }
     }
 }
@@ -96,14 +96,14 @@ impl Drop for AnswerGuard {
 /// same event, only the first answer is sent.
 #[derive(Debug)]
 pub struct Ack {
-    guard: AnswerGuard,
+    guard: AckGuard,
     id: Option<u64>,
     answered: Option<Answered>,
 }
 
 impl Ack {
     pub(crate) fn new(socket: Socket, id: Option<u64>, answered: Option<Answered>) -> Self {
-        Self { guard: AnswerGuard::new(socket, id), id, answered }
+        Self { guard: AckGuard::new(socket, id), id, answered }
     }
 
     /// Whether the client asked for an ack.
@@ -159,7 +159,7 @@ impl Ack {
             let packet =
                 adapter.encoder().pieces(Kind::Ack, adapter.name(), Some(id), json, attachments);
             let recipient = socket.recipient().clone();
-            recipient.note_answer(id);
+            recipient.note_ack(id);
             adapter.push_ack(&recipient, packet, self.guard);
         }
     }
@@ -176,7 +176,7 @@ impl Socket {
         if self.is_connected() {
             let adapter = self.namespace_inner();
             let packet = adapter.encoder().packet(Kind::Ack, adapter.name(), Some(id), payload);
-            self.recipient().note_answer(id);
+            self.recipient().note_ack(id);
             self.recipient().outbox.push_own(packet);
         }
     }

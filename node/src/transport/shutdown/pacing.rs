@@ -76,7 +76,7 @@ impl Transport {
         while asked < count || (self.relayed_clients() > 0 && begun.elapsed() < window) {
             let elapsed = begun.elapsed();
             let due = due(elapsed, window, count);
-            outboxes[prepared..due].iter().for_each(|outbox| outbox.end_after_answer());
+            outboxes[prepared..due].iter().for_each(|outbox| outbox.end_after_ack());
             prepared = due;
             if let Some(elapsed) = elapsed.checked_sub(ACK_WAIT) {
                 let due = self::due(elapsed, window, count);
@@ -96,7 +96,7 @@ impl Transport {
 /// Ends a connection whose WebSocket comes through a node that stops, in the same steps as that
 /// node ends its own connections.
 pub(in crate::transport) async fn end_relayed(outbox: &Outbox) {
-    outbox.end_after_answer();
+    outbox.end_after_ack();
     tokio::time::sleep(ACK_WAIT).await;
     outbox.end_when_answered();
     tokio::time::sleep(RELAYED_OVERDUE).await;
