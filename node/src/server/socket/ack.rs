@@ -141,7 +141,7 @@ impl Ack {
 
     /// Sends an answer as soon as no handler can answer the event any more, if none has by then. If
     /// there are several such answers, the first is sent.
-    pub(in crate::server) fn send_last(mut self, payload: Payload) {
+    pub(in crate::server) fn send_if_unanswered(mut self, payload: Payload) {
         let Some(answered) = self.answered.take() else { return self.send_payload(&payload) };
         let last = Box::new(LastAnswer { ack: self, payload });
         // This fails if there is such an answer already.
@@ -205,7 +205,7 @@ impl ErrorAck {
     pub(in crate::server) fn send(self, socket: Socket, message: &str) {
         let answer = to_payload(None, &json!({"error": {"message": message}}));
         let ack = Ack::new(socket, Some(self.id), Some(self.answered));
-        ack.send_last(answer.expect("text is JSON"));
+        ack.send_if_unanswered(answer.expect("text is JSON"));
     }
 }
 

@@ -206,7 +206,7 @@ impl Drop for SharedAck {
         drop(state);
         if let (Some(ack), Some(answer)) = (ack, answer) {
             // A catch-all listener may still answer.
-            ack.send_last(answer);
+            ack.send_if_unanswered(answer);
         }
     }
 }
