@@ -64,14 +64,14 @@ impl Recipient {
 }
 
 impl Local {
-    #[deprecated(note = "use begin_call")]
+    #[deprecated(note = "use begin_room_change")]
     pub fn call(&self, id: &SocketId, rooms: &[ByteString], joins: bool) {
-        self.begin_call(id, rooms, joins);
+        self.begin_room_change(id, rooms, joins);
     }
 
-    #[deprecated(note = "use end_call")]
+    #[deprecated(note = "use end_room_change")]
     pub fn settle(&self, id: &SocketId, rooms: &[ByteString]) {
-        self.end_call(id, rooms);
+        self.end_room_change(id, rooms);
     }
 
     #[deprecated(note = "use apply_committed")]

@@ -138,14 +138,14 @@ impl Local {
 
     /// This node's application has called join (`joins`) or leave. Direct packets see the change at
     /// once.
-    pub fn begin_call(&self, id: &SocketId, rooms: &[ByteString], joins: bool) {
-        self.change_rooms(id, rooms, |membership| membership.begin_call(joins));
+    pub fn begin_room_change(&self, id: &SocketId, rooms: &[ByteString], joins: bool) {
+        self.change_rooms(id, rooms, |membership| membership.begin_room_change(joins));
     }
 
-    /// A [call](Self::begin_call) has succeeded or failed. The membership from the log counts
-    /// again, unless a later call is pending.
-    pub fn end_call(&self, id: &SocketId, rooms: &[ByteString]) {
-        self.change_rooms(id, rooms, RoomMembership::end_call);
+    /// A [call](Self::begin_room_change) has succeeded or failed. The membership from the log
+    /// counts again, unless a later call is pending.
+    pub fn end_room_change(&self, id: &SocketId, rooms: &[ByteString]) {
+        self.change_rooms(id, rooms, RoomMembership::end_room_change);
     }
 
     /// Applies a join or leave from the log.

@@ -34,13 +34,13 @@ impl RoomMembership {
     }
 
     /// The application has called join (`joins`) or leave.
-    pub(super) fn begin_call(&mut self, joins: bool) {
+    pub(super) fn begin_room_change(&mut self, joins: bool) {
         self.direct = joins;
         self.pending = self.pending.saturating_add(1);
     }
 
     /// A call has succeeded or failed.
-    pub(super) fn end_call(&mut self) {
+    pub(super) fn end_room_change(&mut self) {
         self.pending = self.pending.saturating_sub(1);
         if self.pending == 0 {
             self.direct = self.replicated;

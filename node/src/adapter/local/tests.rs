@@ -89,11 +89,11 @@ fn join_counts_for_direct_packets_at_once_and_for_replicated_ones_when_committed
     let a = recipient();
     local.insert(a.clone(), &[], None, |_| {});
     let room = to(&["r"]);
-    local.begin_call(&a.id, &room.rooms, true);
+    local.begin_room_change(&a.id, &room.rooms, true);
     assert_eq!(met(&local, &room, Plane::Direct), [a.id]);
     assert_eq!(met(&local, &room, Plane::Replicated), []);
     local.apply_committed(&a.id, &room.rooms, true);
-    local.end_call(&a.id, &room.rooms);
+    local.end_room_change(&a.id, &room.rooms);
     assert_eq!(met(&local, &room, Plane::Replicated), [a.id]);
     assert_eq!(met(&local, &room, Plane::Direct), [a.id]);
 }
@@ -143,8 +143,8 @@ fn join_that_is_committed_after_its_timeout_counts() {
     let a = recipient();
     local.insert(a.clone(), &[], None, |_| {});
     let room = to(&["r"]);
-    local.begin_call(&a.id, &room.rooms, true);
-    local.end_call(&a.id, &room.rooms);
+    local.begin_room_change(&a.id, &room.rooms, true);
+    local.end_room_change(&a.id, &room.rooms);
     assert_eq!(met(&local, &room, Plane::Direct), []);
     local.apply_committed(&a.id, &room.rooms, true);
     assert_eq!(met(&local, &room, Plane::Direct), [a.id]);
@@ -159,8 +159,8 @@ fn failed_join_is_undone() {
     let a = recipient();
     local.insert(a.clone(), &[], None, |_| {});
     let room = to(&["r"]);
-    local.begin_call(&a.id, &room.rooms, true);
-    local.end_call(&a.id, &room.rooms);
+    local.begin_room_change(&a.id, &room.rooms, true);
+    local.end_room_change(&a.id, &room.rooms);
     assert_eq!(met(&local, &room, Plane::Direct), []);
     assert!(local.shards[0].lock().unwrap().rooms.is_empty());
 }
@@ -171,14 +171,14 @@ fn commit_of_a_join_does_not_undo_a_later_leave() {
     let a = recipient();
     local.insert(a.clone(), &[], None, |_| {});
     let room = to(&["r"]);
-    local.begin_call(&a.id, &room.rooms, true);
-    local.begin_call(&a.id, &room.rooms, false);
+    local.begin_room_change(&a.id, &room.rooms, true);
+    local.begin_room_change(&a.id, &room.rooms, false);
     local.apply_committed(&a.id, &room.rooms, true);
-    local.end_call(&a.id, &room.rooms);
+    local.end_room_change(&a.id, &room.rooms);
     assert_eq!(met(&local, &room, Plane::Direct), []);
     assert_eq!(met(&local, &room, Plane::Replicated), [a.id]);
     local.apply_committed(&a.id, &room.rooms, false);
-    local.end_call(&a.id, &room.rooms);
+    local.end_room_change(&a.id, &room.rooms);
     assert_eq!(met(&local, &room, Plane::Replicated), []);
     assert!(local.shards[0].lock().unwrap().rooms.is_empty());
 }
@@ -333,7 +333,7 @@ fn take_step(local: &Local, sockets: &[Arc<Recipient>], model: &mut Model, step:
             }
         }
         Step::Call { socket, room, joins } => {
-            local.begin_call(&id(socket), &[name(room)], joins);
+            local.begin_room_change(&id(socket), &[name(room)], joins);
             if let Some(row) = model.0.get_mut(&socket) {
                 let (pending, last) = row.calls.entry(room).or_default();
                 (*pending, *last) = (*pending + 1, joins);
@@ -349,7 +349,7 @@ fn take_step(local: &Local, sockets: &[Arc<Recipient>], model: &mut Model, step:
             };
         }
         Step::Settle { socket, room } => {
-            local.end_call(&id(socket), &[name(room)]);
+            local.end_room_change(&id(socket), &[name(room)]);
             if let Some((pending, _)) =
                 model.0.get_mut(&socket).and_then(|row| row.calls.get_mut(&room))
             {

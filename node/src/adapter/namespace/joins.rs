@@ -20,10 +20,11 @@ impl Adapter {
     }
 
     fn propose_rooms(self: &Arc<Self>, socket: SocketId, rooms: Rooms, joins: bool) -> Receipt {
-        self.local.begin_call(&socket, &rooms, joins);
+        self.local.begin_room_change(&socket, &rooms, joins);
         let (waiter, receipt) = Receipt::pending();
         let (adapter, called_rooms) = (self.clone(), rooms.clone());
-        let waiter = waiter.then(move |_answer| adapter.local.end_call(&socket, &called_rooms));
+        let waiter =
+            waiter.then(move |_answer| adapter.local.end_room_change(&socket, &called_rooms));
         let change =
             if joins { Change::Join { socket, rooms } } else { Change::Leave { socket, rooms } };
         self.cluster.raft.proposals().propose_with(change, waiter);
