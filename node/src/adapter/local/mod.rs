@@ -183,7 +183,7 @@ impl Local {
                 watch.count(&own_room(socket.recipient.id), 1);
             }
             for (room, members) in &shard.rooms {
-                watch.count(room, members.values().filter(|member| member.is_seen()).count());
+                watch.count(room, members.values().filter(|member| member.is_member()).count());
             }
             shard.watchers.push(watch.clone());
         }

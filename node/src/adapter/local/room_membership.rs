@@ -56,11 +56,11 @@ impl RoomMembership {
     }
 
     /// Whether the socket is in the room for any kind of packet.
-    pub(super) fn is_seen(self) -> bool {
+    pub(super) fn is_member(self) -> bool {
         self.replicated || self.direct
     }
 
     pub(super) fn is_unused(self) -> bool {
-        !self.is_seen() && self.pending == 0
+        !self.is_member() && self.pending == 0
     }
 }

@@ -95,7 +95,7 @@ impl Shard {
         }
         let is_empty = members.is_empty();
         let (name, id) = (row.key(), socket.recipient.id);
-        match (before.is_some_and(RoomMembership::is_seen), membership.is_seen()) {
+        match (before.is_some_and(RoomMembership::is_member), membership.is_member()) {
             (false, true) => self.watchers.iter().for_each(|watch| watch.joined(name, id)),
             (true, false) => self.watchers.iter().for_each(|watch| watch.left(name, id)),
             (false, false) | (true, true) => {}
@@ -122,9 +122,9 @@ impl Shard {
     }
 
     pub(super) fn notify_left(&self, slot: u32, room: &ByteString, id: SocketId) {
-        let is_seen =
-            |members: &RoomMembers| members.get(&slot).is_some_and(|member| member.is_seen());
-        if !self.watchers.is_empty() && self.rooms.get(room).is_some_and(is_seen) {
+        let is_member =
+            |members: &RoomMembers| members.get(&slot).is_some_and(|member| member.is_member());
+        if !self.watchers.is_empty() && self.rooms.get(room).is_some_and(is_member) {
             self.watchers.iter().for_each(|watch| watch.left(room, id));
         }
     }
