@@ -51,7 +51,7 @@ struct Packets {
     /// How many acks wait.
     waiting: usize,
     /// Whether a task looks for acks that have waited for too long.
-    is_checked: bool,
+    has_timeout_task: bool,
 }
 
 struct PendingPacket {
@@ -71,7 +71,7 @@ struct WaitingAck {
 type Guard = Box<dyn Any + Send>;
 
 /// The rooms of a socket, as far as they are known.
-struct Receiver<'a> {
+struct SocketRooms<'a> {
     id: &'a SocketId,
     rooms: Vec<ByteString>,
     may_be_in_any: bool,
@@ -92,7 +92,7 @@ impl Packets {
     }
 
     /// The newest packet before number `end` that may be for the socket.
-    fn newest(&self, receiver: &Receiver<'_>, end: u64) -> Option<u64> {
+    fn newest(&self, receiver: &SocketRooms<'_>, end: u64) -> Option<u64> {
         let own = receiver.id.as_str();
         let is_excluded =
             |packet: &PendingPacket| packet.target.except.iter().any(|room| **room == *own);
@@ -112,7 +112,7 @@ impl Packets {
 
     /// Removes a packet that was delivered, or failed. Acks whose socket has another, older packet
     /// pending wait for that one. The others are sent.
-    fn end(&mut self, number: u64, receiver: impl Fn(&SocketId) -> Receiver<'_>) -> Vec<Guard> {
+    fn end(&mut self, number: u64, receiver: impl Fn(&SocketId) -> SocketRooms<'_>) -> Vec<Guard> {
         let Some(ended) = self.pending.remove(&number) else { return Vec::new() };
         if ended.target.rooms.is_empty() {
             self.to_all.retain(|other| *other != number);
@@ -169,10 +169,10 @@ impl PendingPackets {
         drop(guards);
     }
 
-    fn receiver<'a>(&self, local: &Local, id: &'a SocketId) -> Receiver<'a> {
+    fn receiver<'a>(&self, local: &Local, id: &'a SocketId) -> SocketRooms<'a> {
         let may_be_in_any = self.joins.load(Ordering::Acquire) > 0;
         let rooms = if may_be_in_any { Vec::new() } else { local.rooms_of(id) };
-        Receiver { id, rooms, may_be_in_any }
+        SocketRooms { id, rooms, may_be_in_any }
     }
 
     /// Queues an ack, behind the pending packets for the same socket. `guard` is kept until then.
@@ -193,7 +193,7 @@ impl PendingPackets {
                 let (recipient, since) = (recipient.clone(), Instant::now());
                 pending.acks.push(WaitingAck { recipient, packet, since, guard: Box::new(guard) });
                 packets.waiting += 1;
-                return !std::mem::replace(&mut packets.is_checked, true);
+                return !std::mem::replace(&mut packets.has_timeout_task, true);
             }
         }
         recipient.outbox.push_own(packet);
@@ -204,11 +204,11 @@ impl PendingPackets {
     pub(in crate::adapter) fn send_late(&self, now: Instant) -> bool {
         let mut packets = self.lock();
         let guards = packets.send_late(now);
-        packets.is_checked = packets.waiting > 0;
-        let is_checked = packets.is_checked;
+        packets.has_timeout_task = packets.waiting > 0;
+        let has_timeout_task = packets.has_timeout_task;
         drop(packets);
         drop(guards);
-        is_checked
+        has_timeout_task
     }
 
     fn lock(&self) -> MutexGuard<'_, Packets> {
