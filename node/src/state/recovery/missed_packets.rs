@@ -44,7 +44,7 @@ impl RecoveryWindow {
     ) -> bool {
         let own = SocketId::from_bits(*socket);
         let channels = [Some(&self.all), Some(&self.filtered), self.rooms.get(own.as_str())];
-        kept.lost > from
+        kept.incomplete_until > from
             || channels
                 .into_iter()
                 .flatten()

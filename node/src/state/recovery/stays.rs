@@ -25,7 +25,7 @@ pub(in crate::state) struct KeptSocket {
     pub(in crate::state) is_disconnected: bool,
     /// Packets up to this position may be missing, because the record of older rooms or session
     /// values is gone.
-    pub(in crate::state) lost: LogPosition,
+    pub(in crate::state) incomplete_until: LogPosition,
     pub(in crate::state) stays: Vec<Stay>,
     /// The session's earlier values, each with the position at which the next value replaced it.
     pub(in crate::state) versions: Vec<(LogPosition, Option<Arc<SessionValue>>)>,
@@ -123,22 +123,22 @@ impl KeptSocket {
         while self.versions.len() > MAX_PAST || bytes > MAX_PAST_BYTES {
             let version = self.versions.remove(0);
             bytes -= len(&version);
-            self.lost = self.lost.max(version.0);
+            self.incomplete_until = self.incomplete_until.max(version.0);
         }
     }
 
     /// Drops stays that ended before the oldest kept packet, and those beyond [`MAX_PAST`]. Updates
-    /// `lost` accordingly.
+    /// `incomplete_until` accordingly.
     pub(in crate::state) fn forget_past(&mut self, oldest: LogPosition) {
         let past = self.stays.iter().filter(|stay| !stay.is_open()).count();
         let mut excess = past.saturating_sub(MAX_PAST);
-        let lost = &mut self.lost;
+        let incomplete_until = &mut self.incomplete_until;
         self.stays.retain(|stay| {
             if stay.is_open() || (stay.left > oldest && excess == 0) {
                 return true;
             }
             if stay.last > stay.joined {
-                *lost = stay.last.max(*lost);
+                *incomplete_until = stay.last.max(*incomplete_until);
             }
             excess = excess.saturating_sub(1);
             false
@@ -161,7 +161,7 @@ mod tests {
         for index in 1..=MAX_PAST as u64 + 1 {
             kept.change_session(at(index), Some(small.clone()), LogPosition::default());
         }
-        assert_eq!((kept.versions.len(), kept.lost), (MAX_PAST, at(1)));
+        assert_eq!((kept.versions.len(), kept.incomplete_until), (MAX_PAST, at(1)));
 
         let text = format!(r#"{{"a":"{}"}}"#, "x".repeat(MAX_PAST_BYTES / 4));
         let large = Arc::new(SessionValue::parse(&text).unwrap());
@@ -169,9 +169,13 @@ mod tests {
         for index in 1..=3 {
             kept.change_session(at(index), Some(large.clone()), LogPosition::default());
         }
-        assert_eq!((kept.versions.len(), kept.lost), (3, LogPosition::default()));
+        assert_eq!((kept.versions.len(), kept.incomplete_until), (3, LogPosition::default()));
         kept.change_session(at(4), Some(large.clone()), LogPosition::default());
-        assert_eq!((kept.versions.len(), kept.lost), (3, at(1)), "before that it is not known");
+        assert_eq!(
+            (kept.versions.len(), kept.incomplete_until),
+            (3, at(1)),
+            "before that it is not known"
+        );
         assert_eq!(kept.session_at(at(1), None), Some(&large));
     }
 }

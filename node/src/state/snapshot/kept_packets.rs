@@ -120,7 +120,7 @@ fn encode_socket(id: &SocketBits, kept: &KeptSocket) -> proto::KeptSocket {
         detached_ms: kept.detached_ms,
         data: kept.data.as_deref().map(str::to_owned),
         node: kept.node,
-        lost: Some(encode_position(kept.lost)),
+        lost: Some(encode_position(kept.incomplete_until)),
         is_over: kept.is_disconnected,
         stays: kept.stays.iter().map(encode_stay).collect(),
         versions: kept
@@ -148,7 +148,7 @@ fn decode_socket(socket: proto::KeptSocket) -> Result<KeptSocket, DecodeError> {
         detached_ms: socket.detached_ms,
         data: socket.data.map(Arc::from),
         node: socket.node,
-        lost: decode_position(socket.lost),
+        incomplete_until: decode_position(socket.lost),
         is_disconnected: socket.is_over,
         stays: socket.stays.into_iter().map(decode_stay).collect(),
         versions: socket.versions.into_iter().map(version).collect::<Result<_, DecodeError>>()?,
