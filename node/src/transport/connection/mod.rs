@@ -143,7 +143,7 @@ impl ConnectionTask {
             if let Some(ending) = self.ending.take() {
                 return Box::pin(self.end(ending)).await;
             }
-            let wake = self.wake().await;
+            let wake = self.next_wake().await;
             self.follow_input_pause();
             if !matches!(wake, Wake::Outbox { .. }) {
                 self.outbox.unwatch();
@@ -167,7 +167,7 @@ impl ConnectionTask {
         }
     }
 
-    async fn wake(&mut self) -> Wake {
+    async fn next_wake(&mut self) -> Wake {
         let deadlines = [
             self.core.deadline(),
             self.handler_deadline,
