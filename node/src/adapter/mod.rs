@@ -23,7 +23,7 @@ mod recovery;
 
 pub use acks::Answers;
 pub use acks::ack_collectors::AnswersFuture;
-pub use acks::questions::{Asked, Reply};
+pub use acks::questions::{InboundQuestion, Reply};
 pub use cluster::Cluster;
 pub use local::Local;
 pub use local::phase::Phase;
@@ -43,6 +43,8 @@ pub use recovery::claim::Claim;
 // The names of version 0.1.0.
 #[doc(hidden)]
 pub use acks::ack_collectors::AnswersFuture as Gathering;
+#[doc(hidden)]
+pub use acks::questions::InboundQuestion as Asked;
 #[doc(hidden)]
 pub use local::recipient::SocketHandler as Above;
 #[doc(hidden)]

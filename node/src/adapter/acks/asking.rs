@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use super::ack_collectors::AnswersFuture;
-use super::questions::{Asked, Reply};
+use super::questions::{InboundQuestion, Reply};
 use crate::adapter::cluster::Cluster;
 use crate::metrics;
 use crate::peers::{Message, Question};
@@ -14,7 +14,7 @@ use crate::state::{Namespace, NodeId};
 impl Cluster {
     /// The questions of other nodes, for the server part to answer. Returns `None` after the first
     /// call.
-    pub fn questions(&self) -> Option<mpsc::Receiver<Asked>> {
+    pub fn questions(&self) -> Option<mpsc::Receiver<InboundQuestion>> {
         self.questions.receiver.lock().expect("nothing panics while it holds the receiver").take()
     }
 
@@ -26,7 +26,7 @@ impl Cluster {
         question: Question,
     ) {
         let reply = Reply { peers: self.peers.clone(), to: from, request };
-        let asked = Asked { from, namespace, question, reply };
+        let asked = InboundQuestion { from, namespace, question, reply };
         if self.questions.sender.try_send(asked).is_err() {
             metrics::DROPS_INBOUND_FULL.add(1);
         }

@@ -17,7 +17,7 @@ const INBOUND_QUESTIONS: usize = 4096;
 
 /// A question of another node.
 #[derive(Debug)]
-pub struct Asked {
+pub struct InboundQuestion {
     pub from: NodeId,
     pub namespace: Namespace,
     pub question: Question,
@@ -71,8 +71,8 @@ impl std::fmt::Debug for Reply {
 /// it.
 #[derive(Debug)]
 pub(in crate::adapter) struct Questions {
-    pub(super) sender: mpsc::Sender<Asked>,
-    pub(super) receiver: Mutex<Option<mpsc::Receiver<Asked>>>,
+    pub(super) sender: mpsc::Sender<InboundQuestion>,
+    pub(super) receiver: Mutex<Option<mpsc::Receiver<InboundQuestion>>>,
 }
 
 impl Default for Questions {

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use super::ack_emit::AckEmit;
 use super::receipts::EmitError;
 use super::socket_details;
-use crate::adapter::{Adapter, Asked, Reply};
+use crate::adapter::{Adapter, InboundQuestion, Reply};
 use crate::peers::Question;
 use crate::raft::Receipt;
 use crate::server::handlers::event_values::Args;
@@ -147,8 +147,8 @@ fn payload(event: &str, args: &(impl Serialize + ?Sized)) -> Result<Payload, Emi
 }
 
 /// Answers the questions of other nodes, one after the other, until this node stops.
-pub(crate) async fn answer_questions(io: Io, mut questions: mpsc::Receiver<Asked>) {
-    while let Some(Asked { from, namespace, question, reply }) = questions.recv().await {
+pub(crate) async fn answer_questions(io: Io, mut questions: mpsc::Receiver<InboundQuestion>) {
+    while let Some(InboundQuestion { from, namespace, question, reply }) = questions.recv().await {
         match (question, io.namespace(&namespace)) {
             // This node does not have the namespace. Dropping the reply says that there is no
             // answer.
