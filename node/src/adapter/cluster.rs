@@ -16,9 +16,9 @@ use tracing::error;
 
 use super::acks::Requester;
 use super::acks::ack_collectors::AckCollectors;
-use super::acks::questions::Questions;
 use super::delivery;
 use super::namespace::Adapter;
+use super::node_messages::questions::Questions;
 use super::packets::emit_flags::DeliveryMode;
 use super::packets::encoder::Encoder;
 use super::recovery::RecoveryConfig;

@@ -7,23 +7,24 @@
 //!
 //! - `packets`: encodes packets for clients, and queues them for each connection.
 //! - `local`: the sockets and rooms of one namespace on this node.
-//! - `acks`: acks in both directions, and questions between nodes.
+//! - `acks`: acks in both directions.
 //! - `namespace`: the operations of one namespace, such as connect, emit, join and disconnect.
 //! - `recovery`: gives a client that lost its connection its socket back.
 //! - `delivery`: the task that acts on committed changes of one namespace.
 //! - `cluster`: all adapters of this node, and what they share.
+//! - `node_messages`: questions and notices between nodes.
 
 mod acks;
 mod cluster;
 mod delivery;
 mod local;
 mod namespace;
+mod node_messages;
 mod packets;
 mod recovery;
 
 pub use acks::Answers;
 pub use acks::ack_collectors::AnswersFuture;
-pub use acks::questions::{InboundQuestion, Reply};
 pub use cluster::Cluster;
 pub use local::Local;
 pub use local::phase::Phase;
@@ -32,6 +33,7 @@ pub use local::room_events::RoomEvent;
 pub use local::room_membership::Plane;
 pub use namespace::Adapter;
 pub use namespace::new_sockets::ConnectSession;
+pub use node_messages::questions::{InboundQuestion, Reply};
 pub use packets::emit_flags::{DeliveryMode, EmitFlags};
 pub use packets::encoded::Encoded;
 pub use packets::encoder::Encoder;
@@ -44,8 +46,8 @@ pub use recovery::claim::Claim;
 #[doc(hidden)]
 pub use acks::ack_collectors::AnswersFuture as Gathering;
 #[doc(hidden)]
-pub use acks::questions::InboundQuestion as Asked;
-#[doc(hidden)]
 pub use local::recipient::SocketHandler as Above;
 #[doc(hidden)]
 pub use namespace::new_sockets::ConnectSession as Brought;
+#[doc(hidden)]
+pub use node_messages::questions::InboundQuestion as Asked;

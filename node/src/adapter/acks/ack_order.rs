@@ -35,7 +35,7 @@ pub(in crate::adapter) struct PendingPackets {
     count: AtomicUsize,
     /// How many changes are pending that let other sockets join rooms. The rooms of a socket are
     /// not known for certain until then.
-    pub(in crate::adapter) joins: AtomicUsize,
+    joins: AtomicUsize,
     packets: Mutex<Packets>,
 }
 
@@ -154,6 +154,15 @@ impl Packets {
 }
 
 impl PendingPackets {
+    /// Counts a pending change that may add any socket to rooms, until `end_join`.
+    pub(in crate::adapter) fn begin_join(&self) {
+        self.joins.fetch_add(1, Ordering::AcqRel);
+    }
+
+    pub(in crate::adapter) fn end_join(&self) {
+        self.joins.fetch_sub(1, Ordering::AcqRel);
+    }
+
     pub(in crate::adapter) fn begin(&self, target: Target) -> u64 {
         let mut packets = self.lock();
         let number = packets.begin(target);

@@ -8,18 +8,11 @@
 //!
 //! So an emit to many sockets completes as soon as no more answers can come.
 //!
-//! Other answers are in this folder too:
-//!
-//! - `ack_order`, `overdue_event`: the acks that handlers send to clients.
-//! - `questions`, `asking`: the answers of other nodes, which are collected like acks.
-//! - `notices`: the acks of workers, on their way to the client's node.
+//! `ack_order` and `overdue_event` are about the other direction: the acks that handlers send.
 
 pub(super) mod ack_collectors;
 pub(super) mod ack_order;
-pub(super) mod asking;
-pub(super) mod notices;
 pub(super) mod overdue_event;
-pub(super) mod questions;
 
 use std::collections::VecDeque;
 

@@ -26,5 +26,8 @@ impl Connecting {
     }
 }
 
-/// Connecting sockets by socket id and claim (0 for a new socket).
+/// The claim of a socket that is new, and not recovered.
+pub(in crate::adapter) const NO_CLAIM: u64 = 0;
+
+/// Connecting sockets by socket id and claim.
 pub(in crate::adapter) type ConnectingMap = HashMap<(SocketId, u64), Connecting, FixedState>;

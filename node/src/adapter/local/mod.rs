@@ -23,7 +23,7 @@ use crate::state::{SessionKeys, SessionValue, SocketId, Target};
 use recipient::Recipient;
 use room_events::RoomWatcher;
 use room_membership::{Plane, RoomMembership};
-use shard::{LocalSocket, Shard, own_room};
+use shard::{Shard, own_room};
 
 /// The local sockets of a namespace, in shards. Each shard has a lock, its sockets, and their
 /// rooms.
@@ -76,22 +76,7 @@ impl Local {
         // broken.
         self.take_out(&mut shard, &id);
         on_insert(&recipient);
-        let slot = shard.free.pop().unwrap_or(shard.sockets.len() as u32);
-        shard.reindex(slot, None, session.as_deref());
-        let socket =
-            LocalSocket { recipient, session, rooms: SmallVec::new(), visited: 0, parts: 0 };
-        match shard.sockets.get_mut(slot as usize) {
-            Some(entry) => *entry = Some(socket),
-            None => shard.sockets.push(Some(socket)),
-        }
-        shard.slots.insert(id, slot);
-        shard.notify_own_room(id, |watch, room, id| watch.joined(room, id));
-        for room in rooms {
-            shard.change(slot, room, |membership| {
-                membership.replicated = true;
-                membership.direct = true;
-            });
-        }
+        shard.insert(recipient, rooms, session);
     }
 
     /// Removes a socket, and returns it if it was here.
@@ -156,15 +141,7 @@ impl Local {
     fn take_out(&self, shard: &mut Shard, id: &SocketId) -> Option<Arc<Recipient>> {
         let slot = shard.slots.remove(id)?;
         self.clear_orphaned(shard, slot);
-        let socket = shard.sockets[slot as usize].take()?;
-        shard.reindex(slot, socket.session.as_deref(), None);
-        shard.notify_own_room(*id, |watch, room, id| watch.left(room, id));
-        for room in &socket.rooms {
-            shard.notify_left(slot, room, *id);
-            shard.forget_member(slot, room);
-        }
-        shard.free.push(slot);
-        Some(socket.recipient)
+        shard.vacate(slot, id)
     }
 
     fn clear_orphaned(&self, shard: &mut Shard, slot: u32) {

@@ -19,7 +19,7 @@ use crate::state::{IndexEntry, LogPosition, SessionKeys, SessionValue, SocketId,
 pub(super) struct Shard {
     pub(super) slots: HashMap<SocketId, u32, FixedState>,
     pub(super) sockets: Vec<Option<LocalSocket>>,
-    pub(super) free: Vec<u32>,
+    free: Vec<u32>,
     pub(super) rooms: HashMap<ByteString, RoomMembers, FixedState>,
     /// The same as `Local::keys`. `indexed` has the sockets by the values of these keys.
     pub(super) keys: SessionKeys,
@@ -34,6 +34,45 @@ pub(super) struct Shard {
 }
 
 impl Shard {
+    /// Adds a socket whose id is not in this shard.
+    pub(super) fn insert(
+        &mut self,
+        recipient: Arc<Recipient>,
+        rooms: &[ByteString],
+        session: Option<Arc<SessionValue>>,
+    ) {
+        let id = recipient.id;
+        let slot = self.free.pop().unwrap_or(self.sockets.len() as u32);
+        self.reindex(slot, None, session.as_deref());
+        let socket =
+            LocalSocket { recipient, session, rooms: SmallVec::new(), visited: 0, parts: 0 };
+        match self.sockets.get_mut(slot as usize) {
+            Some(entry) => *entry = Some(socket),
+            None => self.sockets.push(Some(socket)),
+        }
+        self.slots.insert(id, slot);
+        self.notify_own_room(id, |watch, room, id| watch.joined(room, id));
+        for room in rooms {
+            self.change(slot, room, |membership| {
+                membership.replicated = true;
+                membership.direct = true;
+            });
+        }
+    }
+
+    /// Removes the socket in `slot` from its rooms and from the index, and frees the slot.
+    pub(super) fn vacate(&mut self, slot: u32, id: &SocketId) -> Option<Arc<Recipient>> {
+        let socket = self.sockets[slot as usize].take()?;
+        self.reindex(slot, socket.session.as_deref(), None);
+        self.notify_own_room(*id, |watch, room, id| watch.left(room, id));
+        for room in &socket.rooms {
+            self.notify_left(slot, room, *id);
+            self.forget_member(slot, room);
+        }
+        self.free.push(slot);
+        Some(socket.recipient)
+    }
+
     /// Updates the index when the session of a socket changes.
     pub(super) fn reindex(
         &mut self,
@@ -110,18 +149,14 @@ impl Shard {
         }
     }
 
-    pub(super) fn notify_own_room(
-        &self,
-        id: SocketId,
-        tell: fn(&dyn RoomWatcher, &ByteString, SocketId),
-    ) {
+    fn notify_own_room(&self, id: SocketId, tell: fn(&dyn RoomWatcher, &ByteString, SocketId)) {
         if !self.watchers.is_empty() {
             let room = own_room(id);
             self.watchers.iter().for_each(|watch| tell(&**watch, &room, id));
         }
     }
 
-    pub(super) fn notify_left(&self, slot: u32, room: &ByteString, id: SocketId) {
+    fn notify_left(&self, slot: u32, room: &ByteString, id: SocketId) {
         let is_member =
             |members: &RoomMembers| members.get(&slot).is_some_and(|member| member.is_member());
         if !self.watchers.is_empty() && self.rooms.get(room).is_some_and(is_member) {
@@ -129,7 +164,7 @@ impl Shard {
         }
     }
 
-    pub(super) fn forget_member(&mut self, slot: u32, room: &ByteString) {
+    fn forget_member(&mut self, slot: u32, room: &ByteString) {
         if let Some(members) = self.rooms.get_mut(room) {
             members.swap_remove(&slot);
             if members.is_empty() {
@@ -221,7 +256,7 @@ pub(super) struct LocalSocket {
     pub(super) recipient: Arc<Recipient>,
     pub(super) session: Option<Arc<SessionValue>>,
     pub(super) rooms: SmallVec<[ByteString; 1]>,
-    pub(super) visited: u64,
+    visited: u64,
     /// Used while parts are visited: in how many of the remaining parts the socket is.
     pub(super) parts: u32,
 }

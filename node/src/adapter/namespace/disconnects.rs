@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::Adapter;
 use crate::adapter::cluster::AckReport;
+use crate::adapter::local::connecting::NO_CLAIM;
 use crate::adapter::local::phase::Phase;
 use crate::adapter::local::recipient::Recipient;
 use crate::adapter::local::room_membership::Plane;
@@ -60,7 +61,7 @@ impl Adapter {
                 return;
             }
             for id in unknown {
-                if adapter.connecting().contains_key(&(id, 0)) {
+                if adapter.connecting().contains_key(&(id, NO_CLAIM)) {
                     adapter.disconnect_local(&id, close);
                 }
             }

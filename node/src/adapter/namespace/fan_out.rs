@@ -15,7 +15,7 @@ use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::packets::projection::{Part, Projection, Projector};
 use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
-use crate::state::{Backlog, KeptPacket, LogPosition, Rooms, Target};
+use crate::state::{LogPosition, Rooms, Target};
 
 /// The outgoing events that listeners must be told of. The caller tells them after it has released
 /// all locks, because a listener may emit.
@@ -138,39 +138,6 @@ impl Adapter {
             }
         });
         events
-    }
-
-    /// The parts of a packet that a socket missed. `last_key` is the key of the last part that its
-    /// client has already. `None` if the socket gets the packet itself.
-    pub(in crate::adapter) fn missed_parts(
-        &self,
-        packet: &KeptPacket,
-        backlog: &Backlog,
-        last_key: Option<u32>,
-    ) -> Option<Vec<Payload>> {
-        let projections = self.projections.load();
-        if projections.is_empty() {
-            return None;
-        }
-        let rooms = backlog.rooms_at(packet.place);
-        let mut parts = Vec::new();
-        let mut is_projected = false;
-        for room in packet.target.rooms.iter().filter(|room| rooms.contains(&&***room)) {
-            let of_room = |projection: &&Arc<Projection>| room.starts_with(&*projection.prefix);
-            // If another of the packet's rooms has no projector, the socket gets the packet itself.
-            let projection = projections.iter().find(of_room)?;
-            is_projected = true;
-            parts.extend(projection.projector.project_for(room, &packet.payload, &rooms));
-        }
-        if !is_projected {
-            return None;
-        }
-        parts.sort_by_key(|part| part.key);
-        parts.retain(|part| last_key.is_none_or(|last_key| part.key > last_key));
-        let stamp = self.stamp(Some(packet.place));
-        let last = parts.len().saturating_sub(1);
-        let stamped = parts.iter().enumerate();
-        Some(stamped.map(|(at, part)| stamp.of_part(part, at == last).into_owned()).collect())
     }
 }
 

@@ -3,14 +3,14 @@
 //! - `new_sockets`, `joins`, `disconnects`: propose the changes of sockets.
 //! - `emits`: chooses the way of a packet. `without_log` is the shortcut of a single node.
 //! - `fan_out`: puts a packet into the outboxes of this node.
-//! - `ordered_acks`: queues the ack of a handler behind its emits.
+//! - `handler_acks`: queues the ack of a handler behind its emits.
 
 pub(super) mod disconnects;
 pub(super) mod emits;
 pub(super) mod fan_out;
+pub(super) mod handler_acks;
 pub(super) mod joins;
 pub(super) mod new_sockets;
-pub(super) mod ordered_acks;
 pub(super) mod without_log;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};

@@ -26,7 +26,7 @@ use std::time::Duration;
 use bytestring::ByteString;
 
 use super::Adapter;
-use crate::adapter::local::connecting::Connecting;
+use crate::adapter::local::connecting::{Connecting, NO_CLAIM};
 use crate::adapter::local::phase::Phase;
 use crate::adapter::local::recipient::Recipient;
 use crate::adapter::packets::emit_flags::DeliveryMode;
@@ -192,7 +192,7 @@ impl Adapter {
         }
         let mut sockets = self.local_sockets(target);
         let connecting = self.connecting();
-        sockets.retain(|id| connecting.contains_key(&(*id, 0)));
+        sockets.retain(|id| connecting.contains_key(&(*id, NO_CLAIM)));
         sockets
     }
 
@@ -215,7 +215,7 @@ impl Adapter {
         // of this.
         let mut connecting = self.connecting();
         // If the connection has ended, the socket's end is proposed already.
-        let Some(socket) = connecting.remove(&(*id, 0)) else { return };
+        let Some(socket) = connecting.remove(&(*id, NO_CLAIM)) else { return };
         if socket.recipient.phase() != Phase::Connecting {
             if let Some(session) = session {
                 self.local.set_session(id, session);

@@ -4,15 +4,17 @@ use std::sync::Arc;
 
 use super::claim::Claim;
 use super::{Recovery, RecoveryConfig};
-use crate::adapter::local::connecting::Connecting;
+use crate::adapter::local::connecting::{Connecting, NO_CLAIM};
 use crate::adapter::local::phase::Phase;
 use crate::adapter::local::recipient::Recipient;
 use crate::adapter::namespace::Adapter;
 use crate::adapter::namespace::fan_out::OutgoingEvents;
 use crate::adapter::packets::encoded::Encoded;
+use crate::adapter::packets::projection::Projection;
 use crate::engineio::{CloseReason, Revision};
 use crate::metrics;
 use crate::raft::Receipt;
+use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
 use crate::state::{
     Backlog, Change, KeptPacket, LogPosition, NodeId, Recovered, SocketClaim, SocketId,
@@ -68,7 +70,7 @@ impl Adapter {
         let was_seen = match recipient.phase() {
             Phase::Connected => true,
             // The claim may still be committed. The client had this socket before.
-            Phase::Connecting => recipient.claim != 0,
+            Phase::Connecting => recipient.claim != NO_CLAIM,
             // The application has disconnected the socket, but the connection ended before it could
             // act on that.
             _ => false,
@@ -173,5 +175,38 @@ impl Adapter {
             self.cluster.spawn(replays.clone().clear_when_idle());
         }
         frames
+    }
+
+    /// The parts of a packet that a socket missed. `last_key` is the key of the last part that its
+    /// client has already. `None` if the socket gets the packet itself.
+    pub(in crate::adapter) fn missed_parts(
+        &self,
+        packet: &KeptPacket,
+        backlog: &Backlog,
+        last_key: Option<u32>,
+    ) -> Option<Vec<Payload>> {
+        let projections = self.projections.load();
+        if projections.is_empty() {
+            return None;
+        }
+        let rooms = backlog.rooms_at(packet.place);
+        let mut parts = Vec::new();
+        let mut is_projected = false;
+        for room in packet.target.rooms.iter().filter(|room| rooms.contains(&&***room)) {
+            let of_room = |projection: &&Arc<Projection>| room.starts_with(&*projection.prefix);
+            // If another of the packet's rooms has no projector, the socket gets the packet itself.
+            let projection = projections.iter().find(of_room)?;
+            is_projected = true;
+            parts.extend(projection.projector.project_for(room, &packet.payload, &rooms));
+        }
+        if !is_projected {
+            return None;
+        }
+        parts.sort_by_key(|part| part.key);
+        parts.retain(|part| last_key.is_none_or(|last_key| part.key > last_key));
+        let stamp = self.stamp(Some(packet.place));
+        let last = parts.len().saturating_sub(1);
+        let stamped = parts.iter().enumerate();
+        Some(stamped.map(|(at, part)| stamp.of_part(part, at == last).into_owned()).collect())
     }
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
-use super::ack_collectors::AnswersFuture;
 use super::questions::{InboundQuestion, Reply};
+use crate::adapter::acks::ack_collectors::AnswersFuture;
 use crate::adapter::cluster::Cluster;
 use crate::metrics;
 use crate::peers::{Message, Question};

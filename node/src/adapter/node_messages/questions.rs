@@ -27,9 +27,9 @@ pub struct InboundQuestion {
 /// Sends the answer to a question. If it is dropped unused, the asking node is told that there is
 /// no answer, so that it does not wait for its timeout.
 pub struct Reply {
-    pub(super) peers: Peers,
-    pub(super) to: NodeId,
-    pub(super) request: Option<u64>,
+    pub(in crate::adapter) peers: Peers,
+    pub(in crate::adapter) to: NodeId,
+    pub(in crate::adapter) request: Option<u64>,
 }
 
 impl Reply {
@@ -71,8 +71,8 @@ impl std::fmt::Debug for Reply {
 /// it.
 #[derive(Debug)]
 pub(in crate::adapter) struct Questions {
-    pub(super) sender: mpsc::Sender<InboundQuestion>,
-    pub(super) receiver: Mutex<Option<mpsc::Receiver<InboundQuestion>>>,
+    pub(in crate::adapter) sender: mpsc::Sender<InboundQuestion>,
+    pub(in crate::adapter) receiver: Mutex<Option<mpsc::Receiver<InboundQuestion>>>,
 }
 
 impl Default for Questions {

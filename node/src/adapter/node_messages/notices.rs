@@ -1,4 +1,4 @@
-//! Notices: messages for the gateway of one node, which can keep their position among the packets
+//! Notices: messages for the gateway of one node, which can keep their order among the packets
 //! of a namespace. The acks of a worker travel in them.
 //!
 //! A notice is a packet whose target excludes its own room. So it reaches no socket, also on a node

@@ -4,7 +4,6 @@
 
 use std::any::Any;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -35,7 +34,7 @@ struct PendingJoinGuard(Arc<Adapter>);
 
 impl Drop for PendingJoinGuard {
     fn drop(&mut self) {
-        self.0.pending_packets.joins.fetch_sub(1, Ordering::AcqRel);
+        self.0.pending_packets.end_join();
     }
 }
 
@@ -50,7 +49,7 @@ impl Adapter {
     /// Proposes a change that may add any socket to rooms. Until it is applied, an ack waits for
     /// the pending packets to all rooms.
     pub(in crate::adapter) fn propose_join_matching(self: &Arc<Self>, joins: Change) -> Receipt {
-        self.pending_packets.joins.fetch_add(1, Ordering::AcqRel);
+        self.pending_packets.begin_join();
         self.propose_until_done(joins, PendingJoinGuard(self.clone()))
     }
 

@@ -1,0 +1,8 @@
+//! Messages between nodes that are for no client.
+//!
+//! - `questions`, `asking`: questions to other nodes. Their answers are collected like acks.
+//! - `notices`: the acks of workers, on their way to the client's node.
+
+pub(super) mod asking;
+pub(super) mod notices;
+pub(super) mod questions;
