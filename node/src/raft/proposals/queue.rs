@@ -4,20 +4,13 @@ use std::sync::{Mutex, MutexGuard, Once};
 
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
-use tracing::{error, warn};
+use tracing::{debug, error, warn};
 
 use super::queue_contents::{AcceptPolicy, QueueContents, QueueLimits, QueuedChange, Urgency};
 use crate::metrics;
 use crate::raft::base::agreed_level::AgreedLevel;
 use crate::raft::base::receipt::{ProposeError, Waiter};
 use crate::state::{Change, SocketId};
-
-/// Limits for one log entry. A change that is larger gets an entry of its own.
-const MAX_BATCH_CHANGES: usize = 4096;
-const MAX_BATCH_BYTES: usize = 900 << 10;
-
-/// `withdraw` searches only this many changes, the newest ones.
-const MAX_WITHDRAW_SCAN: usize = 512;
 
 /// The maximum size of a change without its texts, in the queue and in a log entry.
 const CHANGE_BYTES: usize = 96;
@@ -110,19 +103,7 @@ impl ChangeQueue {
     /// Removes the `SocketUp` of `socket`, if it is still deferred and among the newest changes.
     /// Its waiter is answered with `NoQuorum`, because the change will never be applied.
     pub(super) fn withdraw(&self, socket: SocketId) -> bool {
-        let mut queue = self.lock();
-        if queue.deferred_until.is_none() {
-            return false;
-        }
-        let is_for_socket = |queued: &QueuedChange| matches!(&queued.change, Change::SocketUp(up) if up.socket == socket);
-        // Without a leader, thousands of changes may be queued.
-        let first = queue.changes.len().saturating_sub(MAX_WITHDRAW_SCAN);
-        let found = queue.changes.range(first..).rposition(is_for_socket);
-        let Some(queued) = found.and_then(|at| queue.changes.remove(first + at)) else {
-            return false;
-        };
-        queue.bytes -= queued.bytes;
-        drop(queue);
+        let Some(queued) = self.lock().withdraw(socket) else { return false };
         if let Some(waiter) = queued.waiter {
             waiter.answer(Err(ProposeError::NoQuorum));
         }
@@ -130,10 +111,7 @@ impl ChangeQueue {
     }
 
     pub(super) fn open(&self) {
-        let mut queue = self.lock();
-        if queue.refusal != Some(ProposeError::Draining) {
-            queue.refusal = None;
-        }
+        self.lock().open();
     }
 
     pub(super) fn is_fenced(&self) -> bool {
@@ -142,17 +120,9 @@ impl ChangeQueue {
 
     /// Refuses all queued and new changes with `NoQuorum`.
     pub(super) fn fence(&self) {
-        let mut queue = self.lock();
-        if queue.refusal.is_some() {
-            return;
-        }
-        queue.refusal = Some(ProposeError::NoQuorum);
-        queue.bytes = 0;
-        queue.deferred_until = None;
-        let refused = std::mem::take(&mut queue.changes);
-        drop(queue);
+        let refused = self.lock().fence();
         for queued in refused {
-            refuse(queued, ProposeError::NoQuorum);
+            refuse(queued, "this node has no lease");
         }
     }
 
@@ -186,6 +156,14 @@ impl ChangeQueue {
         self.lock().changes.is_empty()
     }
 
+    /// The caller has no proposal in flight.
+    pub(super) fn mark_idle_if_empty(&self) {
+        let queue = self.lock();
+        if queue.changes.is_empty() {
+            self.idle.send_replace(true);
+        }
+    }
+
     /// Waits until `count` changes are queued.
     pub(super) async fn wait_for_changes(&self, count: usize) {
         self.lock().awaited_count = count;
@@ -202,17 +180,12 @@ impl ChangeQueue {
 
     /// Refuses the changes whose deadline has passed. Returns the deadline of the next one.
     pub(super) fn expire(&self, now: Instant) -> Option<Instant> {
-        let mut expired = Vec::new();
         let mut queue = self.lock();
-        while queue.changes.front().is_some_and(|queued| queued.deadline <= now) {
-            let queued = queue.changes.pop_front().expect("the queue is not empty");
-            queue.bytes -= queued.bytes;
-            expired.push(queued);
-        }
+        let expired = queue.take_expired(now);
         let next = queue.changes.front().map(|queued| queued.deadline);
         drop(queue);
         for queued in expired {
-            refuse(queued, ProposeError::NoQuorum);
+            refuse(queued, "it was still queued after raft.propose_timeout");
         }
         next
     }
@@ -222,18 +195,7 @@ impl ChangeQueue {
     pub(super) fn take(&self) -> Vec<QueuedChange> {
         let _group = self.group();
         let mut queue = self.lock();
-        let mut bytes = 0;
-        let mut count = 0;
-        for queued in &queue.changes {
-            bytes += queued.bytes;
-            if count == MAX_BATCH_CHANGES || (count > 0 && bytes > MAX_BATCH_BYTES) {
-                break;
-            }
-            count += 1;
-        }
-        let batch: Vec<QueuedChange> = queue.changes.drain(..count).collect();
-        queue.bytes -= batch.iter().map(|queued| queued.bytes).sum::<usize>();
-        queue.deferred_until = None;
+        let batch = queue.take_batch();
         self.idle.send_replace(batch.is_empty());
         batch
     }
@@ -247,10 +209,11 @@ impl ChangeQueue {
     }
 }
 
-fn refuse(queued: QueuedChange, error: ProposeError) {
+fn refuse(queued: QueuedChange, cause: &str) {
+    debug!(kind = Change::KINDS[queued.change.kind()], cause, "refused a queued change");
     metrics::PROPOSALS_REFUSED.add(1);
     if let Some(waiter) = queued.waiter {
-        waiter.answer(Err(error));
+        waiter.answer(Err(ProposeError::NoQuorum));
     }
 }
 

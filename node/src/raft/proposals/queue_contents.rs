@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::raft::base::receipt::{ProposeError, Waiter};
-use crate::state::Change;
+use crate::state::{Change, SocketId};
 
 /// The queue refuses larger changes. Their log entry would not fit into a message to a follower, so
 /// neither that entry nor any later one could be replicated.
@@ -15,6 +15,13 @@ pub(super) const MAX_CHANGE_BYTES: usize = 16 << 20;
 
 /// How long a deferrable change stays queued, at most, if no urgent change follows it.
 pub(super) const MAX_DEFERRAL: Duration = Duration::from_millis(5);
+
+/// Limits for one log entry. A change that is larger gets an entry of its own.
+const MAX_BATCH_CHANGES: usize = 4096;
+const MAX_BATCH_BYTES: usize = 900 << 10;
+
+/// `withdraw` searches only this many changes, the newest ones.
+const MAX_WITHDRAW_SCAN: usize = 512;
 
 /// How much may wait in the queue, and for how long.
 #[derive(Clone, Copy, Debug)]
@@ -105,6 +112,63 @@ impl QueueContents {
         }
         let ends_deferral = urgency == Urgency::Now && self.deferred_until.take().is_some();
         was_empty || ends_deferral || self.changes.len() == self.awaited_count
+    }
+
+    /// Accepts changes from now on, unless the node drains.
+    pub(super) fn open(&mut self) {
+        if self.refusal != Some(ProposeError::Draining) {
+            self.refusal = None;
+        }
+    }
+
+    /// Makes an open queue refuse changes. Returns the changes that it had.
+    pub(super) fn fence(&mut self) -> VecDeque<QueuedChange> {
+        if self.refusal.is_some() {
+            return VecDeque::new();
+        }
+        self.refusal = Some(ProposeError::NoQuorum);
+        self.bytes = 0;
+        self.deferred_until = None;
+        std::mem::take(&mut self.changes)
+    }
+
+    /// Removes the `SocketUp` of `socket`, if it is still deferred and among the newest changes.
+    pub(super) fn withdraw(&mut self, socket: SocketId) -> Option<QueuedChange> {
+        self.deferred_until?;
+        // Without a leader, thousands of changes may be queued.
+        let first = self.changes.len().saturating_sub(MAX_WITHDRAW_SCAN);
+        let found = self.changes.range(first..).rposition(
+            |queued| matches!(&queued.change, Change::SocketUp(up) if up.socket == socket),
+        )?;
+        let queued = self.changes.remove(first + found)?;
+        self.bytes -= queued.bytes;
+        Some(queued)
+    }
+
+    /// Removes the changes whose deadline has passed.
+    pub(super) fn take_expired(&mut self, now: Instant) -> Vec<QueuedChange> {
+        self.take_first(self.changes.iter().take_while(|queued| queued.deadline <= now).count())
+    }
+
+    /// Removes the changes of the next log entry.
+    pub(super) fn take_batch(&mut self) -> Vec<QueuedChange> {
+        let mut bytes = 0;
+        let mut count = 0;
+        for queued in &self.changes {
+            bytes += queued.bytes;
+            if count == MAX_BATCH_CHANGES || (count > 0 && bytes > MAX_BATCH_BYTES) {
+                break;
+            }
+            count += 1;
+        }
+        self.deferred_until = None;
+        self.take_first(count)
+    }
+
+    fn take_first(&mut self, count: usize) -> Vec<QueuedChange> {
+        let taken: Vec<QueuedChange> = self.changes.drain(..count).collect();
+        self.bytes -= taken.iter().map(|queued| queued.bytes).sum::<usize>();
+        taken
     }
 }
 

@@ -124,8 +124,8 @@ impl<P: Propose> ProposeTask<P> {
                     if !batch.is_empty() {
                         return self.number_batch(incarnation, batch);
                     }
-                } else if self.queue.is_empty() {
-                    self.queue.idle.send_replace(true);
+                } else {
+                    self.queue.mark_idle_if_empty();
                 }
             }
             tokio::select! {
