@@ -27,7 +27,7 @@ impl Raft {
     /// Tells the cluster that this node accepts no more clients. The node can still propose
     /// changes.
     pub async fn announce_drain(&self) {
-        self.shared.status.send_replace(Status::Draining);
+        self.shared.set_status(Status::Draining);
         let announced = self.shared.proposals.propose(Change::NodeDraining);
         if !matches!(self.unless_quorum_lost(DRAIN_STEP, announced).await, Some(Ok(_))) {
             warn!("could not tell the cluster that this node drains");
@@ -100,7 +100,8 @@ impl Raft {
         }
         let Some(target) = self.transfer_target().await else { return };
         let mut lead = self.shared.lead.clone();
-        if self.shared.consensus.trigger().transfer_leader(target).await.is_err() {
+        if let Err(error) = self.shared.consensus.trigger().transfer_leader(target).await {
+            warn!(%error, "could not begin to hand over leadership");
             return;
         }
         let me = Some(self.shared.me);

@@ -8,7 +8,7 @@ use openraft::Instant;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use tracing::error;
+use tracing::{error, info};
 
 use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::state_machine::Consensus;
@@ -74,6 +74,18 @@ impl fmt::Debug for RaftShared {
 }
 
 impl RaftShared {
+    /// Changes the status if [`Status::may_become`] allows it. Returns whether it changed.
+    pub(crate) fn set_status(&self, status: Status) -> bool {
+        self.status.send_if_modified(|current| {
+            let changes = current.may_become(status);
+            if changes {
+                info!(?status, "node status changed");
+                *current = status;
+            }
+            changes
+        })
+    }
+
     /// The members of the raft group, as far as this node knows. Empty until it has a cluster.
     pub(crate) fn members(&self) -> BTreeMap<NodeId, MemberInfo> {
         // Clone at once: openraft's core task blocks while a metric is borrowed.

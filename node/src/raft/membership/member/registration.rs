@@ -147,7 +147,7 @@ async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_read
                 resume_proposals(shared).await;
                 if is_ready {
                     *has_been_ready = true;
-                    set_status(shared, Status::Ready);
+                    shared.set_status(Status::Ready);
                     next = requested_at + shared.own_lease.interval();
                 }
             }
@@ -167,7 +167,7 @@ async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_read
 fn fence(shared: &RaftShared, status: Status) -> bool {
     shared.own_lease.end();
     shared.proposals.fence();
-    set_status(shared, status)
+    shared.set_status(status)
 }
 
 /// Accepts proposals again after the node was fenced. Before that, each namespace reclaims its open
@@ -212,22 +212,4 @@ pub(super) async fn request_lease(
         shared.clock.set_cluster_time(reply.clock_ms);
     }
     Ok(reply)
-}
-
-/// Changes the status, with two exceptions: a draining node stays draining, and a node that is
-/// starting or down does not become fenced. Returns whether the status changed.
-fn set_status(shared: &RaftShared, status: Status) -> bool {
-    shared.status.send_if_modified(|current| {
-        let stays = match *current {
-            Status::Draining => true,
-            Status::Starting | Status::Down => status == Status::Fenced,
-            Status::Ready | Status::Fenced => false,
-        };
-        let changes = *current != status && !stays;
-        if changes {
-            info!(?status, "node status changed");
-            *current = status;
-        }
-        changes
-    })
 }

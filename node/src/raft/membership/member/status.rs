@@ -15,3 +15,26 @@ pub enum Status {
     Down,
     Draining,
 }
+
+impl Status {
+    /// A draining node stays draining, and a node that is starting or down has no lease to lose.
+    pub(in crate::raft) fn may_become(self, next: Self) -> bool {
+        match (self, next) {
+            (Self::Draining, _) | (Self::Starting | Self::Down, Self::Fenced) => false,
+            _ => self != next,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Status::{Down, Draining, Fenced, Ready, Starting};
+
+    #[test]
+    fn draining_is_final_and_only_a_ready_node_is_fenced() {
+        for status in [Starting, Ready, Fenced, Down] {
+            assert!(status.may_become(Draining) && !Draining.may_become(status));
+            assert_eq!(status.may_become(Fenced), status == Ready);
+        }
+    }
+}
