@@ -103,10 +103,10 @@ impl Cluster {
         let (applied, unhandled) = self.raft.subscribe(name.clone());
         let adapter = Adapter::new(self.clone(), name.clone(), mode, recovery, inbound, unhandled);
         let delivery = delivery::run(adapter.clone(), applied, from_peers, self.shutdown.clone());
-        let failed = self.failed.clone();
+        let (failed, namespace) = (self.failed.clone(), name.clone());
         self.tasks.spawn(async move {
             if AssertUnwindSafe(delivery).catch_unwind().await.is_err() {
-                error!("a namespace's delivery task panicked");
+                error!(%namespace, "a namespace's delivery task panicked");
                 failed.cancel();
             }
         });

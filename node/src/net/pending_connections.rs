@@ -56,7 +56,7 @@ pub(super) struct PendingConnections {
     waiting: FuturesUnordered<BoxFuture<'static, Checked>>,
     /// Ends a pending connection. The keys are in the order of arrival.
     handles: BTreeMap<u64, AbortHandle>,
-    count: u64,
+    next_number: u64,
 }
 
 impl PendingConnections {
@@ -67,7 +67,7 @@ impl PendingConnections {
             permits: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
             waiting: FuturesUnordered::new(),
             handles: BTreeMap::new(),
-            count: 0,
+            next_number: 0,
         }
     }
 
@@ -100,8 +100,8 @@ impl PendingConnections {
         {
             oldest.abort();
         }
-        let number = self.count;
-        self.count += 1;
+        let number = self.next_number;
+        self.next_number += 1;
         let (handle, registration) = AbortHandle::new_pair();
         self.handles.insert(number, handle);
         let checked = check_preface(stream, peer, self.tls.clone(), permit);
@@ -116,11 +116,14 @@ async fn accept(
     permits: &Arc<Semaphore>,
 ) -> (TcpStream, SocketAddr, Permit) {
     let permit = permits.clone().acquire_owned().await.expect("the semaphore is never closed");
+    let mut is_failing = false;
     loop {
         match super::accept(listener).await {
             Ok((stream, peer)) => return (stream, peer, permit),
             Err(error) => {
-                warn!(%error, "could not accept a node's connection");
+                if !std::mem::replace(&mut is_failing, true) {
+                    warn!(%error, "could not accept a node's connection");
+                }
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -333,8 +336,8 @@ mod tests {
         let mut silent = Vec::new();
         for _ in 0..MAX_PENDING + 20 {
             silent.push(TcpStream::connect(address).await.unwrap());
-            let came = pending.count;
-            while pending.count == came {
+            let came = pending.next_number;
+            while pending.next_number == came {
                 tokio::select! {
                     biased;
                     _ = pending.next() => panic!("it was let in"),

@@ -71,7 +71,7 @@ impl Rule {
                 let auth = auth.unwrap_or_default();
                 let allowed = AssertUnwindSafe(async { allows(name.to_owned(), auth).await });
                 allowed.catch_unwind().await.unwrap_or_else(|_panic| {
-                    error!("a predicate of dynamic namespaces panicked");
+                    error!(namespace = name, "a predicate of dynamic namespaces panicked");
                     Ok(false)
                 })
             }

@@ -162,7 +162,7 @@ impl Io {
         if namespace.name() != "/" {
             for hook in self.0.new_namespace.load().iter() {
                 if catch_unwind(AssertUnwindSafe(|| hook(namespace.clone()))).is_err() {
-                    error!("a hook for new namespaces panicked");
+                    error!(namespace = namespace.name(), "a hook for new namespaces panicked");
                 }
             }
         }

@@ -65,7 +65,8 @@ pub(in crate::server) fn connected(socket: &Socket) {
     if makers.is_empty() {
         return;
     }
-    let companions = makers.iter().filter_map(|make| catch_panic(|| make(socket))).collect();
+    let companions =
+        makers.iter().filter_map(|make| catch_panic(socket, || make(socket))).collect();
     socket.set_extension(Companions(companions));
 }
 
@@ -96,7 +97,7 @@ pub(in crate::server) fn event(context: &Context<'_>) -> CompanionsResult {
     let ack = Arc::new(SharedAck::new(ack));
     let mut is_known = false;
     for companion in &companions.0 {
-        let knows_event = catch_panic(|| companion.clone().handle_event(context, &ack));
+        let knows_event = catch_panic(socket, || companion.clone().handle_event(context, &ack));
         is_known |= knows_event == Some(true);
     }
     CompanionsResult { is_known, ack: Some(ack) }
@@ -110,14 +111,14 @@ pub(in crate::server) fn ended(socket: &Socket, reason: &'static str) {
     // Removed from the socket to break a reference cycle: a companion owns its socket.
     let companions = socket.set_extension(Companions(Vec::new()));
     for companion in companions.iter().flat_map(|companions| &companions.0) {
-        catch_panic(|| companion.clone().handle_end(reason));
+        catch_panic(socket, || companion.clone().handle_end(reason));
     }
 }
 
 /// Returns `None` if the call panics, so that the connection and the other companions continue.
-fn catch_panic<R>(call: impl FnOnce() -> R) -> Option<R> {
+fn catch_panic<R>(socket: &Socket, call: impl FnOnce() -> R) -> Option<R> {
     let result = catch_unwind(AssertUnwindSafe(call));
-    result.inspect_err(|_panic| error!("a companion panicked")).ok()
+    result.inspect_err(|_panic| error!(socket = %socket.id(), "a companion panicked")).ok()
 }
 
 /// The ack of an event that several companions can answer. Only the first answer is sent.

@@ -3,6 +3,7 @@
 use bytestring::ByteString;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
+use tracing::debug;
 
 use super::{Item, Progress, RoutedSocket, Router, WorkerId, WorkerQuestion};
 use crate::apps::gateway::protocol::{SocketAction, WorkerCommand, WorkerReply, without_slot};
@@ -95,7 +96,10 @@ impl Router {
             Progress::Decided => return,
             Progress::Connected | Progress::Served => routed.progress = Progress::Served,
         }
-        if verdict.is_err() && !routed.has_ended {
+        if let Err(error) = verdict
+            && !routed.has_ended
+        {
+            debug!(socket = %routed.socket.id(), %error, "a worker refused a connected socket");
             routed.socket.disconnect(false);
         }
         let owner = routed.connection;
