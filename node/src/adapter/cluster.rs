@@ -36,8 +36,8 @@ pub struct Cluster {
     pub(super) questions: Questions,
     pub(super) notice_handler: OnceLock<NoticeHandler>,
     adapters: RwLock<HashMap<Namespace, Arc<Adapter>, FixedState>>,
-    /// The ends of sockets that could not be proposed. Their number is bounded by the number of
-    /// sockets, because a node without a quorum accepts no new ones.
+    /// Changes that end a socket and that the proposal queue has refused. Their number is bounded
+    /// by the number of sockets, because a node without a quorum accepts no new ones.
     postponed_ends: Mutex<Vec<Change>>,
     encoder: Encoder,
     tasks: TaskTracker,
@@ -232,7 +232,7 @@ impl Cluster {
         self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(work));
     }
 
-    /// The same for callers that may be outside of a runtime.
+    /// Like [`spawn`](Self::spawn), but also works outside of a tokio runtime.
     pub(super) fn spawn_anywhere(&self, work: impl Future<Output = ()> + Send + 'static) {
         let work = self.shutdown.clone().run_until_cancelled_owned(work);
         self.tasks.spawn_on(work, self.raft.handle());

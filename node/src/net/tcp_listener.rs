@@ -41,7 +41,7 @@ pub(crate) async fn accept(listener: &TcpListener) -> io::Result<(TcpStream, Soc
     Ok((stream, address))
 }
 
-/// The node cannot listen on an address for clients.
+/// The node cannot listen on an address for clients, workers or operators.
 #[derive(thiserror::Error)]
 #[error("cannot listen on {address}; {}", listen_advice(.source))]
 pub struct ListenError {

@@ -1,8 +1,8 @@
 //! Stops a node. Its parts stop in the reverse order of their start.
 //!
 //! Socket.IO cannot make a client wait before it is disconnected, so an event from a client may
-//! cross the close on its way. This is least likely directly after an ack. Therefore clients leave
-//! in these steps:
+//! be in flight when the server closes. This is least likely directly after an ack. Therefore
+//! clients leave in these steps:
 //!
 //! 1. `/readyz` answers 503. For `drain_delay`, the node serves clients as before, and accepts new
 //!    ones, so that no client is refused until the load balancer has noticed.

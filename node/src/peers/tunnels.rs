@@ -117,7 +117,7 @@ impl Tunnels {
         let peers = &self.0.peers.0;
         let links = peers.links.load();
         let member = links.get(&owner).ok_or(OpenError::UnknownOwner)?.to();
-        let mut channels = self.0.channels.lock().expect("nothing panics while it holds them");
+        let mut channels = self.0.channels.lock().expect("no code panics under this lock");
         if let Some((known, channel)) = channels.get(&owner)
             && known == member
         {

@@ -216,7 +216,8 @@ impl Raft {
         lease.is_held(Instant::now()) && self.shared.view.index() >= lease.log_end()
     }
 
-    /// Resolves once the effects of all entries up to `index` are in the queues of the namespaces.
+    /// Resolves once the effects of all entries up to `index` are in the queues of the namespaces,
+    /// or were skipped by a snapshot.
     pub async fn handed_over(&self, index: u64) {
         let sender = &self.shared.outputs.handed_over;
         if *sender.borrow() < index {
@@ -292,7 +293,7 @@ impl Raft {
     }
 
     fn take_threads(&self) -> Option<OwnThreads> {
-        self.own_threads.lock().expect("nothing panics while it holds them").take()
+        self.own_threads.lock().expect("no code panics under this lock").take()
     }
 }
 

@@ -185,8 +185,7 @@ impl State {
         owner: Owner,
         effects: &mut Effects,
     ) -> Outcome {
-        // The proposer of this entry is alive, so it cannot declare itself dead. The later changes
-        // of the same proposal are still valid.
+        // A proposer's own `NodeDown` is ignored, so that its later changes stay valid.
         if self.nodes.is_alive(owner) && owner != context.owner {
             self.nodes.set_status(owner, NodeStatus::Down);
             self.end_incarnation(owner, context.stamp_ms);

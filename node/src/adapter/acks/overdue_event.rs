@@ -4,7 +4,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::adapter::Recipient;
 
-/// The unanswered event that a socket has begun after its connection was overdue. 0: none.
+/// Identifies the one event that a socket may have in progress shortly before a shutdown. 0 means
+/// none.
 #[derive(Debug, Default)]
 pub(in crate::adapter) struct OverdueEvent(AtomicU32);
 

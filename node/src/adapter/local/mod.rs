@@ -121,8 +121,8 @@ impl Local {
         }
     }
 
-    /// This node's application has called join (`joins`) or leave. Direct packets see the change at
-    /// once.
+    /// Records a pending join (`joins`) or leave of this node's application. Direct packets see the
+    /// change at once.
     pub fn begin_room_change(&self, id: &SocketId, rooms: &[ByteString], joins: bool) {
         self.change_rooms(id, rooms, |membership| membership.begin_room_change(joins));
     }

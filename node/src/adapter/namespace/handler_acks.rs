@@ -29,7 +29,7 @@ impl Drop for PendingPacketGuard {
     }
 }
 
-/// The same for a change that lets sockets join rooms.
+/// Ends a pending join of matching sockets when it is dropped.
 struct PendingJoinGuard(Arc<Adapter>);
 
 impl Drop for PendingJoinGuard {

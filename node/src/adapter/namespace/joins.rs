@@ -11,6 +11,7 @@ use crate::raft::Receipt;
 use crate::state::{Change, Rooms, SocketId, Target};
 
 impl Adapter {
+    /// Proposes a join. The receipt resolves once this node has applied it.
     pub fn join(self: &Arc<Self>, socket: SocketId, rooms: Rooms) -> Receipt {
         self.propose_rooms(socket, rooms, true)
     }
@@ -53,8 +54,8 @@ impl Adapter {
         self.watch_rooms_and_drops(listener, || {});
     }
 
-    /// The same. If the listener was so slow that events were dropped, calls `on_dropped` once it
-    /// has caught up.
+    /// Like `watch_rooms`. If the listener was so slow that events were dropped, calls `on_dropped`
+    /// once it has caught up.
     pub(crate) fn watch_rooms_and_drops(
         &self,
         listener: impl Fn(RoomEvent) + Send + Sync + 'static,

@@ -46,13 +46,16 @@ use crate::state::{Change, Namespace, NodeId, SocketId, State, Target};
 /// 3. `connecting`
 /// 4. `pending_packets`
 /// 5. a shard of `local`
-/// 6. an outbox, or the pending acks of a socket
+/// 6. an outbox, the pending acks of a socket, the replay cache, or the proposal queue
+///
+/// The callback of a refused change runs at once. So if a change is proposed under `connecting`,
+/// its callback must not take locks 1 to 3.
 pub struct Adapter {
     pub(super) name: Namespace,
     pub(super) mode: DeliveryMode,
     pub(super) local: Local,
-    /// Sockets whose `SocketUp` or `SocketClaim` is not committed yet. The delivery task removes
-    /// them.
+    /// Sockets whose `SocketUp` or `SocketClaim` is not committed yet. This lock also orders the
+    /// connect, the reclaim and the end of a socket.
     connecting: Mutex<ConnectingMap>,
     pub(super) recovery: Option<Recovery>,
     next_ack_id: AtomicU64,

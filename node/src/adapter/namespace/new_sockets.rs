@@ -13,8 +13,8 @@
 //!   the socket. [`flush`](Adapter::flush) sends the `SocketUp` at once.
 //! - A provisional socket takes part in direct packets only.
 //! - Packets of other nodes reach it although those nodes do not know it, because they send every
-//!   packet that may be for such a socket [to all nodes](Adapter::may_match_uncommitted). They also wait
-//!   for acks from all nodes.
+//!   packet that may be for such a socket [to all nodes](Adapter::may_match_uncommitted). They
+//!   also wait for acks from all nodes.
 //! - When another node lets matching sockets join, leave or disconnect, this applies only to
 //!   sockets whose `SocketUp` is committed before that change.
 //! - If the node loses its quorum, the socket [continues](Adapter::accept_without_commit) without

@@ -10,7 +10,7 @@ use crate::adapter::packets::projection::Part;
 use crate::socketio::Payload;
 use crate::state::LogPosition;
 
-/// A packet with its offset. For a direct packet, it keeps [`Recovery::delivered`] locked until it
+/// A packet with its offset. For a direct packet, it keeps `Recovery::delivered` locked until it
 /// is dropped.
 pub(in crate::adapter) struct Stamped<'a> {
     payload: Cow<'a, Payload>,
@@ -25,7 +25,7 @@ impl Deref for Stamped<'_> {
     }
 }
 
-/// Adds offsets to the parts of one packet. For a direct packet, it keeps [`Recovery::delivered`]
+/// Adds offsets to the parts of one packet. For a direct packet, it keeps `Recovery::delivered`
 /// locked until it is dropped.
 pub(in crate::adapter) struct Stamp<'a> {
     adapter: &'a Adapter,

@@ -26,7 +26,7 @@ impl PeerFailures {
     /// Records a failure, and returns whether to log it. A failure `is_definite` if a shutdown of
     /// the peer cannot explain it.
     pub(super) fn add(&self, peer: &str, is_definite: bool, now: Instant) -> bool {
-        let mut peers = self.0.lock().expect("nothing panics while it holds it");
+        let mut peers = self.0.lock().expect("no code panics under this lock");
         if peers.len() >= MAX_PEERS && !peers.contains_key(peer) {
             return false;
         }
@@ -39,7 +39,7 @@ impl PeerFailures {
 
     /// Records a success. Returns whether to log it, because a failure was logged before.
     pub(super) fn clear(&self, peer: &str) -> bool {
-        let mut peers = self.0.lock().expect("nothing panics while it holds it");
+        let mut peers = self.0.lock().expect("no code panics under this lock");
         peers.remove(peer).is_some_and(|failing| failing.is_logged)
     }
 }

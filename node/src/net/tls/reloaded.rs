@@ -61,7 +61,7 @@ impl<T: Clone> Reloaded<T> {
     ///
     /// This blocks for as long as it takes to read a few small files, after each change of them.
     pub(super) fn current(&self) -> T {
-        let mut state = self.state.lock().expect("nothing panics while it holds it");
+        let mut state = self.state.lock().expect("no code panics under this lock");
         if state.checked_at.elapsed() >= CHECK_INTERVAL {
             state.checked_at = Instant::now();
             let versions = versions_of(&self.files);

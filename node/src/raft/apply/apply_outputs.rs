@@ -104,7 +104,7 @@ impl ApplyOutputs {
         self.boot.store(boot, Ordering::Release);
     }
 
-    /// Returns the outputs of a namespace from now on. A second subscription replaces the first.
+    /// Returns the deliveries of a namespace from now on. A second subscription replaces the first.
     pub(crate) fn subscribe(
         &self,
         namespace: Namespace,
@@ -154,7 +154,7 @@ impl ApplyOutputs {
         self.departures.send_if_modified(|known| mem::replace(known, end) != end);
     }
 
-    /// Only for [`PlantedBug::DeliveryBeforeCommit`].
+    /// Only for `PlantedBug::DeliveryBeforeCommit`.
     pub(crate) fn deliver_before_commit(&self, origin: Owner, changes: &[Change]) {
         for change in changes {
             let Change::Packet(packet) = change else { continue };

@@ -81,7 +81,7 @@ impl Receipt {
         Self(ReceiptState::Answered(Ok(Outcome::Applied)))
     }
 
-    /// For an operation that needed no consensus, and gave clients something to read. Awaiting it
+    /// For an operation that needed no consensus, and queued packets for clients. Awaiting it
     /// uses tokio's cooperative budget. So a task that awaits many of these yields now and then,
     /// and the tasks that write to the clients can run.
     pub fn at_once() -> Self {

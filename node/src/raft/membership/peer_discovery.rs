@@ -82,7 +82,7 @@ pub(super) fn remember_seen(shared: &RaftShared, reports: &[PeerReport]) {
     let mut seen: BTreeMap<NodeId, MemberInfo> =
         reports.iter().map(|report| (report.node, report.member.clone())).collect();
     seen.insert(shared.me, shared.member.clone());
-    *shared.seen.lock().expect("nothing panics while it holds it") = seen;
+    *shared.seen.lock().expect("no code panics under this lock") = seen;
 }
 
 /// Answers a `Meet` call: which cluster this node has, and which nodes it sees.
@@ -94,7 +94,7 @@ pub(crate) async fn meet(shared: &RaftShared, request: proto::MeetRequest) -> pr
         }
     }
     let members = shared.members();
-    let seen = shared.seen.lock().expect("nothing panics while it holds it").clone();
+    let seen = shared.seen.lock().expect("no code panics under this lock").clone();
     let to_wire = |(node, member): (&NodeId, &MemberInfo)| member_to_wire(*node, member);
     proto::MeetReply {
         from: Some(member_to_wire(shared.me, &shared.member)),

@@ -95,12 +95,12 @@ impl ClientPool {
     }
 
     pub(crate) fn learn(&self, node: NodeId, address: &str) {
-        let mut addresses = self.addresses.lock().expect("nothing panics while it holds it");
+        let mut addresses = self.addresses.lock().expect("no code panics under this lock");
         addresses.insert(node, address.to_owned());
     }
 
     fn address(&self, node: NodeId, otherwise: &str) -> String {
-        let addresses = self.addresses.lock().expect("nothing panics while it holds it");
+        let addresses = self.addresses.lock().expect("no code panics under this lock");
         addresses.get(&node).map_or_else(|| otherwise.to_owned(), Clone::clone)
     }
 
@@ -139,7 +139,7 @@ impl ClientPool {
     }
 
     fn channel(&self, address: &str, kind: ConnectionKind) -> io::Result<Channel> {
-        let mut channels = self.channels.lock().expect("nothing panics while it holds it");
+        let mut channels = self.channels.lock().expect("no code panics under this lock");
         if channels.len() >= MAX_CHANNELS {
             // Channels in use stay open until their clients are dropped.
             channels.clear();

@@ -41,7 +41,7 @@ pub(crate) struct ProposeTask<P> {
     leader: P,
     /// Returns milliseconds since the Unix epoch.
     clock: Clock,
-    /// `next_seq` numbers the changes of this incarnation.
+    /// The incarnation to which `next_seq` belongs.
     incarnation: Incarnation,
     next_seq: u64,
 }

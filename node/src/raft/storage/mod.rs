@@ -115,7 +115,7 @@ impl Storage {
         match self {
             Self::Directory { path, .. } => Identity::read(path),
             Self::Memory(disk) => {
-                Ok(disk.identity.lock().expect("nothing panics while it holds it").clone())
+                Ok(disk.identity.lock().expect("no code panics under this lock").clone())
             }
         }
     }
@@ -129,7 +129,7 @@ impl Storage {
         let (path, durability) = match self {
             Self::Directory { path, durability } => (path, *durability),
             Self::Memory(disk) => {
-                let mut identity = disk.identity.lock().expect("nothing panics while it holds it");
+                let mut identity = disk.identity.lock().expect("no code panics under this lock");
                 return Ok(identity.get_or_insert_with(|| Identity::new(None)).clone());
             }
         };
@@ -173,7 +173,7 @@ impl Storage {
         match self {
             Self::Directory { path, .. } => identity.write(path),
             Self::Memory(disk) => {
-                *disk.identity.lock().expect("nothing panics while it holds it") =
+                *disk.identity.lock().expect("no code panics under this lock") =
                     Some(identity.clone());
                 Ok(())
             }

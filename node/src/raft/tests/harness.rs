@@ -215,7 +215,7 @@ pub(super) fn packet(text: &str) -> Change {
     }))
 }
 
-/// Acts on outputs as a delivery task does, and records the texts of the packets in order.
+/// Acts on deliveries as a delivery task does, and records the texts of the packets in order.
 pub(super) struct ReceivedPackets {
     pub(super) packets: Arc<std::sync::Mutex<Vec<String>>>,
 }

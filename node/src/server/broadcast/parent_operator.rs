@@ -6,7 +6,7 @@ use super::into_rooms::IntoRooms;
 use super::operator::Operator;
 use super::receipts::Agreed;
 
-/// Selects sockets of all children of a [`ParentNamespace`].
+/// Selects sockets of all children of a [`ParentNamespace`](crate::server::ParentNamespace).
 ///
 /// As in Socket.IO, `fetch_sockets` is not available for a parent: call it on each child.
 #[derive(Clone)]

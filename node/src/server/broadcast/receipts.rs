@@ -16,6 +16,7 @@ use crate::state::Outcome;
 #[derive(Debug, thiserror::Error)]
 pub enum EmitError {
     /// There is no majority of voting nodes, or this node cannot reach it.
+    /// [`ProposeError::NoQuorum`] lists the causes.
     #[error("no quorum")]
     NoQuorum,
     /// The outcome is unknown. The change takes effect once or not at all, possibly later. If you
@@ -25,8 +26,8 @@ pub enum EmitError {
     /// This node is shutting down.
     #[error("draining")]
     Draining,
-    /// Too many changes wait on this node (`raft.max_queued_changes`), or this one is larger than
-    /// 16 MiB.
+    /// Too many changes wait on this node (`raft.max_queued_changes`, `raft.max_queued_bytes`), or
+    /// this one is larger than 16 MiB.
     #[error("overloaded")]
     Overloaded,
     /// The socket has disconnected.

@@ -18,8 +18,7 @@ use crate::server::handlers::handler_context::{Context, Occasion};
 use crate::server::socket::{Socket, companions};
 use crate::transport::ConnectionHandler as _;
 
-/// A connection with more sockets and searches for parents than this does not look at all of them
-/// for each message.
+/// Above this many sockets and parent searches, each message checks only its own socket.
 const MANY_SOCKETS: usize = 64;
 
 impl ConnectionSockets {

@@ -273,18 +273,20 @@ impl ParentNamespace {
         ParentOperator(self.children().iter().map(NamespaceHandle::operator).collect())
     }
 
-    /// Selects the sockets of all children that are in these rooms: see [`Operator::to`].
+    /// Selects the sockets of all children that are in these rooms: see
+    /// [`Operator::to`](crate::server::Operator::to).
     pub fn to(&self, rooms: impl IntoRooms) -> ParentOperator {
         self.operator().to(rooms)
     }
 
     /// Selects the sockets of all children that are in none of these rooms: see
-    /// [`Operator::except`].
+    /// [`Operator::except`](crate::server::Operator::except).
     pub fn except(&self, rooms: impl IntoRooms) -> ParentOperator {
         self.operator().except(rooms)
     }
 
-    /// Sends an event to the sockets of all children: see [`Operator::emit`].
+    /// Sends an event to the sockets of all children: see
+    /// [`Operator::emit`](crate::server::Operator::emit).
     pub fn emit(&self, event: &str, args: impl Serialize) -> Agreed {
         self.operator().emit(event, args)
     }

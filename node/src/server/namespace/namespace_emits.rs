@@ -145,8 +145,8 @@ impl NamespaceHandle {
 
     /// Like [`server_side_emit`](Self::server_side_emit), and waits for one answer from each node.
     ///
-    /// The result is [`AckError::Partial`](super::AckError::Partial) if a node has no handler, does
-    /// not answer, or answers too late. A node that dies is not waited for.
+    /// The result is [`AckError::Partial`](crate::server::AckError::Partial) if a node has no
+    /// handler, does not answer, or answers too late. A node that dies is not waited for.
     pub fn server_side_emit_with_ack(&self, event: &str, args: impl Serialize) -> AckEmit {
         server_side::emit_with_ack(&self.0.adapter, event, &args)
     }

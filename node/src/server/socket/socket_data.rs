@@ -13,9 +13,9 @@ impl Socket {
     /// Socket.IO).
     ///
     /// This node keeps the object. Other nodes can read it with
-    /// [`fetch_details`](Operator::fetch_details). A [recovered](Self::recovered) socket gets its
-    /// data back, unless its node has failed or the data is longer than 16 KiB as JSON text. For
-    /// data that all nodes share, use the [session](Self::session).
+    /// [`fetch_details`](crate::server::Operator::fetch_details). A [recovered](Self::recovered)
+    /// socket gets its data back, unless its node has failed or the data is longer than 16 KiB as
+    /// JSON text. For data that all nodes share, use the [session](Self::session).
     pub fn data(&self) -> Arc<Map<String, Value>> {
         self.own().map(|mut own| own.current_data().clone()).unwrap_or_default()
     }

@@ -29,7 +29,7 @@ impl Socket {
     }
 
     /// Sends an event that is encoded already, for example by
-    /// [`Args::into_event`](super::Args::into_event).
+    /// [`Args::into_event`](crate::server::Args::into_event).
     pub fn emit_payload(&self, payload: Payload) -> Agreed {
         if let Err(error) = check_event(&payload) {
             return Agreed::refused(error);

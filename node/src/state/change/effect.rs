@@ -54,6 +54,7 @@ pub enum Effect {
         socket: SocketId,
         value: Arc<SessionValue>,
     },
+    /// A packet, and the node that proposed it.
     Packet(Box<Packet>, Owner),
     /// Another connection has claimed the socket. `owner` must close the connection that had the
     /// socket until now.

@@ -20,7 +20,7 @@ pub struct Node {
     pub status: NodeStatus,
     /// The sequence number of the last change that the state applied of this incarnation.
     pub last_seq: u64,
-    /// The same number of the previous incarnation. A repeated registration gets it as its answer
+    /// `last_seq` of the previous incarnation. A repeated registration gets it as its answer
     /// again.
     pub previous_seq: u64,
 }

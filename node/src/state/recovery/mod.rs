@@ -234,7 +234,7 @@ impl State {
     ) {
         let node = self.kept(id).map(|kept| kept.node);
         if let Some(row) = self.remove_socket(id) {
-            // If a node still has the socket, this node tells the handlers itself.
+            // If the socket has an owner, the owner runs its disconnect handlers.
             if let (Some(node), Owner::NOBODY) = (node, row.home.owner) {
                 self.record_departed_if_hooked(id, &row, node, departure, stamp_ms);
             }

@@ -31,7 +31,7 @@ const FORMAT: u32 = 5;
 const FORMAT_OF_FIRST_LEVEL: u32 = 4;
 
 /// The oldest format that this version reads. Format 2 added recovery, 3 sessions that outlive
-/// their sockets, 4 departed sockets, and 5 the feature level.
+/// their sockets, 4 departed sockets, and 5 the feature level and ended incarnations.
 const OLDEST_FORMAT: u32 = 1;
 
 /// The bytes are not a snapshot, or this version cannot read it.

@@ -131,8 +131,8 @@ impl ConnectionTask {
     /// Runs the connection until it has ended. `read_ahead` holds the bytes that were read from the
     /// stream before this task owned it.
     ///
-    /// The task and its end are boxed. A future stores its arguments twice, and reserves memory for
-    /// its largest `await`, which each idle connection would pay for.
+    /// `self` and the future of `end` are boxed. A future stores its arguments twice, and reserves
+    /// memory for its largest `await`, which each idle connection would pay for.
     pub(crate) async fn run(mut self: Box<Self>, read_ahead: Bytes) {
         self.write();
         self.handle_bytes(&mut read_ahead.to_vec());

@@ -117,7 +117,7 @@ impl Polling {
         self.encoding
     }
 
-    /// Unless `takes_post` is true, an open POST waits with its body.
+    /// Reads the body of the open POST only if `takes_post` is true.
     pub(crate) fn poll_event(
         &mut self,
         context: &mut Context<'_>,

@@ -23,8 +23,8 @@ pub(crate) struct ShutdownPhases {
     draining: CancellationToken,
     shutdown: CancellationToken,
     forced: CancellationToken,
-    /// The drain window: the time over which the disconnects are spread. Not set: they leave at
-    /// once.
+    /// The drain window: the time over which the disconnects are spread. If it is not set, all
+    /// clients are disconnected at once.
     window: Arc<OnceLock<Duration>>,
 }
 

@@ -34,16 +34,16 @@ impl LeaderState {
 
     /// The leases that this leader has granted.
     pub(super) fn leases(&self) -> MutexGuard<'_, Leases> {
-        self.leases.lock().expect("nothing panics while it holds it")
+        self.leases.lock().expect("no code panics under this lock")
     }
 
     /// The feature levels that the nodes have reported.
     pub(super) fn known_levels(&self) -> MutexGuard<'_, KnownLevels> {
-        self.known_levels.lock().expect("nothing panics while it holds it")
+        self.known_levels.lock().expect("no code panics under this lock")
     }
 
     /// The stages and clocks that the nodes have reported.
     pub(super) fn notes(&self) -> MutexGuard<'_, LeaderNotes> {
-        self.notes.lock().expect("nothing panics while it holds it")
+        self.notes.lock().expect("no code panics under this lock")
     }
 }

@@ -66,8 +66,8 @@ async fn stay_registered(shared: &RaftShared, mut proposer: LeaderClient) {
     }
 }
 
-/// Stores once that the log of this node has entries. If they are lost later, the node then refuses
-/// to start with this id.
+/// Records in the identity file that the log of this node has entries. If they are lost later, the
+/// node then refuses to start with this id.
 async fn note_joined(shared: &RaftShared) -> io::Result<()> {
     let mut identity = shared.identity.lock().await;
     if identity.joined {
