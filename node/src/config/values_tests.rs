@@ -342,7 +342,7 @@ const UNUSABLE: &[(&str, &str, &str)] = &[
     ("engine.cookie.path", "\"a\"", "start with a slash"),
     ("engine.cookie.max_age", "\"0s\"", "at least a second"),
     ("engine.http_compression.level", "0", "from 1 to 9"),
-    ("engine.trust_proxy", "[\"10.0.0.0/99\"]", "no address and no network"),
+    ("engine.trust_proxy", "[\"10.0.0.0/99\"]", "neither an address nor a network"),
     ("socketio.connect_timeout", "\"0s\"", "more than zero"),
     ("socketio.connect_timeout", "\"9999999years\"", "a day"),
     ("socketio.client_dir", "\"\"", "not a directory"),
