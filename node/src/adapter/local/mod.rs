@@ -88,15 +88,15 @@ impl Local {
     /// The same as [`remove`](Self::remove), but does nothing if another connection has the socket
     /// now.
     pub fn remove_recipient(&self, recipient: &Recipient) {
-        if self.get(&recipient.id).is_some_and(|now| std::ptr::eq(&*now, recipient)) {
-            self.remove(&recipient.id);
+        // One lock for both steps, because the socket may be recovered between them.
+        let mut shard = self.shard(&recipient.id);
+        if shard.recipient(&recipient.id).is_some_and(|now| std::ptr::eq(&**now, recipient)) {
+            self.take_out(&mut shard, &recipient.id);
         }
     }
 
     pub fn get(&self, id: &SocketId) -> Option<Arc<Recipient>> {
-        let shard = self.shard(id);
-        let slot = *shard.slots.get(id)?;
-        shard.sockets[slot as usize].as_ref().map(|socket| socket.recipient.clone())
+        self.shard(id).recipient(id).cloned()
     }
 
     /// The number of sockets.

@@ -34,6 +34,11 @@ pub(super) struct Shard {
 }
 
 impl Shard {
+    pub(super) fn recipient(&self, id: &SocketId) -> Option<&Arc<Recipient>> {
+        let slot = *self.slots.get(id)?;
+        self.sockets[slot as usize].as_ref().map(|socket| &socket.recipient)
+    }
+
     /// Adds a socket whose id is not in this shard.
     pub(super) fn insert(
         &mut self,

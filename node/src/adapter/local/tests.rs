@@ -48,6 +48,24 @@ fn new_connection_replaces_the_old_one_of_the_same_socket() {
 }
 
 #[test]
+fn old_connection_that_ends_during_a_recovery_does_not_remove_the_new_one() {
+    let (local, old) = (Local::new(1), recipient());
+    let new = Arc::new(Recipient::claiming(old.id, old.outbox.clone(), 1));
+    std::thread::scope(|scope| {
+        let recoveries = scope.spawn(|| {
+            for _ in 0..20_000 {
+                local.insert(old.clone(), &[], None, |_| {});
+                local.insert(new.clone(), &[], None, |_| {});
+                assert!(local.get(&new.id).is_some(), "the recovered socket was removed");
+            }
+        });
+        while !recoveries.is_finished() {
+            local.remove_recipient(&old);
+        }
+    });
+}
+
+#[test]
 fn socket_in_several_of_the_rooms_is_visited_once() {
     let local = Local::new(4);
     let [a, b] = [recipient(), recipient()];
