@@ -218,7 +218,7 @@ impl Connection {
             (&ConnectionState::Paused { heartbeat_at, revision: Revision::V4 }, false) => {
                 ConnectionState::Idle { ping_at: heartbeat_at }
             }
-            (ConnectionState::Paused { .. }, false) => self.awaiting_ping(now),
+            (ConnectionState::Paused { .. }, false) => self.next_ping_state(now),
             _ => return,
         };
     }
@@ -274,7 +274,7 @@ impl Connection {
     fn handle_heartbeat(&mut self, packet: &Packet, now: Instant) {
         match (packet, &self.state) {
             (Packet::Ping(_), ConnectionState::AwaitingPing { .. }) => {
-                self.state = self.awaiting_ping(now);
+                self.state = self.next_ping_state(now);
                 self.outputs.push_back(Output::Heartbeat);
                 // The official server does not return the content of the ping either.
                 self.outputs.push_back(Output::Send(Packet::Pong("".into())));
@@ -291,7 +291,7 @@ impl Connection {
         }
     }
 
-    fn awaiting_ping(&self, now: Instant) -> ConnectionState {
+    fn next_ping_state(&self, now: Instant) -> ConnectionState {
         ConnectionState::AwaitingPing {
             ping_by: now + self.config.ping_interval + self.config.ping_timeout,
         }
@@ -381,7 +381,7 @@ impl Connection {
                     ConnectionState::AwaitingPong { pong_by, .. } => {
                         *pong_by = now + self.config.ping_timeout
                     }
-                    ConnectionState::AwaitingPing { .. } => self.state = self.awaiting_ping(now),
+                    ConnectionState::AwaitingPing { .. } => self.state = self.next_ping_state(now),
                     ConnectionState::Idle { .. }
                     | ConnectionState::Paused { .. }
                     | ConnectionState::Closed(_) => {}
