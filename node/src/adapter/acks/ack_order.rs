@@ -92,17 +92,17 @@ impl Packets {
     }
 
     /// The newest packet before number `end` that may be for the socket.
-    fn newest(&self, receiver: &SocketRooms<'_>, end: u64) -> Option<u64> {
-        let own = receiver.id.as_str();
+    fn newest(&self, socket_rooms: &SocketRooms<'_>, end: u64) -> Option<u64> {
+        let own = socket_rooms.id.as_str();
         let is_excluded =
             |packet: &PendingPacket| packet.target.except.iter().any(|room| **room == *own);
         let is_for_it = |number: &u64| {
             *number < end && self.pending.get(number).is_some_and(|packet| !is_excluded(packet))
         };
-        if receiver.may_be_in_any {
+        if socket_rooms.may_be_in_any {
             return self.pending.keys().rev().copied().find(|number| is_for_it(number));
         }
-        let rooms = receiver.rooms.iter().map(|room| &**room).chain([own]);
+        let rooms = socket_rooms.rooms.iter().map(|room| &**room).chain([own]);
         let to_rooms = rooms.filter_map(|room| self.to_rooms.get(room));
         let newest = |numbers: &VecDeque<u64>| {
             numbers.iter().rev().copied().find(|number| is_for_it(number))
@@ -112,7 +112,11 @@ impl Packets {
 
     /// Removes a packet that was delivered, or failed. Acks whose socket has another, older packet
     /// pending wait for that one. The others are sent.
-    fn end(&mut self, number: u64, receiver: impl Fn(&SocketId) -> SocketRooms<'_>) -> Vec<Guard> {
+    fn end(
+        &mut self,
+        number: u64,
+        socket_rooms: impl Fn(&SocketId) -> SocketRooms<'_>,
+    ) -> Vec<Guard> {
         let Some(ended) = self.pending.remove(&number) else { return Vec::new() };
         if ended.target.rooms.is_empty() {
             self.to_all.retain(|other| *other != number);
@@ -127,7 +131,7 @@ impl Packets {
         }
         let mut guards = Vec::new();
         for ack in ended.acks {
-            let older = self.newest(&receiver(&ack.recipient.id), number);
+            let older = self.newest(&socket_rooms(&ack.recipient.id), number);
             match older.and_then(|older| self.pending.get_mut(&older)) {
                 Some(packet) => packet.acks.push(ack),
                 None => guards.push(self.send(ack)),
@@ -172,13 +176,13 @@ impl PendingPackets {
 
     pub(in crate::adapter) fn end(&self, local: &Local, number: u64) {
         let mut packets = self.lock();
-        let guards = packets.end(number, |id| self.receiver(local, id));
+        let guards = packets.end(number, |id| self.socket_rooms(local, id));
         self.count.store(packets.pending.len(), Ordering::Release);
         drop(packets);
         drop(guards);
     }
 
-    fn receiver<'a>(&self, local: &Local, id: &'a SocketId) -> SocketRooms<'a> {
+    fn socket_rooms<'a>(&self, local: &Local, id: &'a SocketId) -> SocketRooms<'a> {
         let may_be_in_any = self.joins.load(Ordering::Acquire) > 0;
         let rooms = if may_be_in_any { Vec::new() } else { local.rooms_of(id) };
         SocketRooms { id, rooms, may_be_in_any }
@@ -195,7 +199,7 @@ impl PendingPackets {
     ) -> bool {
         if self.count.load(Ordering::Acquire) > 0 {
             let mut packets = self.lock();
-            let newest = packets.newest(&self.receiver(local, &recipient.id), u64::MAX);
+            let newest = packets.newest(&self.socket_rooms(local, &recipient.id), u64::MAX);
             if packets.waiting < MAX_WAITING
                 && let Some(pending) = newest.and_then(|newest| packets.pending.get_mut(&newest))
             {

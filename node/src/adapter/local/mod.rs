@@ -127,8 +127,8 @@ impl Local {
         self.change_rooms(id, rooms, |membership| membership.begin_room_change(joins));
     }
 
-    /// A [call](Self::begin_room_change) has succeeded or failed. The membership from the log
-    /// counts again, unless a later call is pending.
+    /// A [join or leave](Self::begin_room_change) has succeeded or failed. The membership from the
+    /// log counts again, unless a later call is pending.
     pub fn end_room_change(&self, id: &SocketId, rooms: &[ByteString]) {
         self.change_rooms(id, rooms, RoomMembership::end_room_change);
     }

@@ -52,7 +52,7 @@ impl Adapter {
         let (adapter, mine) = (self.clone(), target.clone());
         // Only sockets that exist now are disconnected, not those that connect before the change is
         // committed.
-        let unknown = self.uncommitted_sockets(&target);
+        let uncommitted = self.uncommitted_sockets(&target);
         let waiter = waiter.then(move |answer| {
             if matches!(answer, Err(error) if error.is_final()) {
                 for id in adapter.local.matching(&mine, Plane::Direct) {
@@ -60,7 +60,7 @@ impl Adapter {
                 }
                 return;
             }
-            for id in unknown {
+            for id in uncommitted {
                 if adapter.connecting().contains_key(&(id, NO_CLAIM)) {
                     adapter.disconnect_local(&id, close);
                 }
