@@ -93,7 +93,8 @@ async fn build(
         agreed_level.clone(),
         options.dialer.clone(),
     ));
-    let network = ConnectionFactory { client_pool: client_pool.clone() };
+    let batcher = Arc::new(Batcher::new(options.raft.gather_interval));
+    let network = ConnectionFactory { client_pool: client_pool.clone(), batch: batcher.clone() };
     let StartedConsensus { consensus, log_released, sync_waiter, compaction } =
         start_consensus(&options, &storage, &identity, network, &outputs, &view).await?;
     let (lead_sender, lead) = watch::channel(KnownLeader::default());
@@ -108,7 +109,7 @@ async fn build(
         consensus,
         log_released,
         sync_waiter,
-        batcher: Arc::new(Batcher::new(options.raft.gather_interval)),
+        batcher,
         outputs,
         view,
         lead,

@@ -22,6 +22,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::client_pool::{ClientPool, ConnectionKind, NodeClient};
+use super::commit_notices::{WaitingBatch, merge_notices};
 use super::wire;
 use crate::raft::base::types::{MemberInfo, Snapshot, TypeConfig, Vote};
 use crate::state::NodeId;
@@ -40,6 +41,7 @@ const SNAPSHOT_CHUNK: usize = 1 << 20;
 #[derive(Clone, Debug)]
 pub(crate) struct ConnectionFactory {
     pub(crate) client_pool: Arc<ClientPool>,
+    pub(crate) batch: Arc<dyn WaitingBatch>,
 }
 
 impl ConnectionFactory {
@@ -50,8 +52,8 @@ impl ConnectionFactory {
         kind: ConnectionKind,
     ) -> RaftConnection {
         let address = member.address.clone();
-        let client_pool = self.client_pool.clone();
-        RaftConnection { client_pool, target, address, kind, heartbeats: None }
+        let Self { client_pool, batch } = self.clone();
+        RaftConnection { client_pool, batch, target, address, kind, heartbeats: None }
     }
 }
 
@@ -79,6 +81,7 @@ impl RaftNetworkFactory<TypeConfig> for ConnectionFactory {
 #[derive(Debug)]
 pub(crate) struct RaftConnection {
     client_pool: Arc<ClientPool>,
+    batch: Arc<dyn WaitingBatch>,
     target: NodeId,
     /// The node's address in the membership.
     address: String,
@@ -218,6 +221,8 @@ impl NetStreamAppend<TypeConfig> for RaftConnection {
                 let result = result.map_err(|elapsed| unreachable(&elapsed))??;
                 return Ok(stream::iter([Ok(result)]).boxed());
             }
+            let input =
+                merge_notices(input, |request| request.entries.is_empty(), self.batch.clone());
             match open_append(self.client(self.kind), input, option.soft_ttl()).await {
                 Ok(results) => Ok(results),
                 Err(error) => {
