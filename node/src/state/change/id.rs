@@ -13,9 +13,12 @@ pub struct InvalidId;
 
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
+/// Stands in [`VALUES`] for a character that is not in the alphabet.
+const INVALID: u8 = u8::MAX;
+
 /// The value of each character of the alphabet.
 const VALUES: [u8; 256] = {
-    let mut values = [0; 256];
+    let mut values = [INVALID; 256];
     let mut value = 0;
     while value < ALPHABET.len() {
         values[ALPHABET[value] as usize] = value as u8;
@@ -101,8 +104,8 @@ macro_rules! id {
 
             fn from_str(text: &str) -> Result<Self, InvalidId> {
                 let bytes: [u8; 20] = text.as_bytes().try_into().map_err(|_| InvalidId)?;
-                let url_safe = |b: &u8| b.is_ascii_alphanumeric() || *b == b'-' || *b == b'_';
-                if bytes.iter().all(url_safe) { Ok(Self(bytes)) } else { Err(InvalidId) }
+                let is_valid = bytes.iter().all(|char| VALUES[usize::from(*char)] != INVALID);
+                if is_valid { Ok(Self(bytes)) } else { Err(InvalidId) }
             }
         }
 
