@@ -39,9 +39,13 @@ async fn start(
 }
 
 async fn start_two() -> [TestNode; 2] {
+    start_two_with(|_config| {}).await
+}
+
+async fn start_two_with(change_second: impl FnOnce(&mut AdminUiConfig)) -> [TestNode; 2] {
     let first = start("n1", Vec::new(), |_config| {}).await;
     let seeds = vec![first.node.addresses().cluster.to_string()];
-    let nodes = [first, start("n2", seeds, |_config| {}).await];
+    let nodes = [first, start("n2", seeds, change_second).await];
     for node in &nodes {
         until("the link", async || (node.node.peers_up() == 1).then_some(())).await;
     }
@@ -101,6 +105,13 @@ async fn admins_log_in_with_the_password_and_then_at_any_node() {
         let features = config[1]["supportedFeatures"].as_array().unwrap();
         assert!(features.contains(&json!("ALL_EVENTS")), "{features:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn login_is_not_valid_at_a_node_with_another_password() {
+    let nodes = start_two_with(|config| config.password = "battery staple".into()).await;
+    let (_admin, session) = log_in(&nodes[0]).await;
+    refused(&nodes[1], &json!({"sessionId": session}).to_string()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

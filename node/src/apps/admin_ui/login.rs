@@ -3,19 +3,23 @@
 //! A page that has logged in gets the id of a login session. It logs in with this id when it is
 //! loaded again. Each node remembers the sessions that it has created. If a node does not know a
 //! session, it asks the other nodes.
+//!
+//! A session keeps its expiry and its credentials when it moves to another node. Nodes send only
+//! the hash of its id, because the id is the key of the tag that stands for the credentials.
+//! Without the id of a valid session, their messages cannot be used to test a guessed password.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use hmac::{Hmac, Mac};
-use serde::Deserialize;
-use sha2::Sha256;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 use tracing::debug;
 
 use super::config::AdminUiConfig;
-use super::{HAS_SESSION, ask_others};
+use super::{FIND_SESSION, ask_others};
 use crate::random;
 use crate::server::{ConnectError, Secret, Socket};
 
@@ -28,8 +32,26 @@ const MAX_SESSIONS: usize = 1000;
 pub(super) struct Logins {
     username: String,
     password: Secret,
-    /// When each session was created or first used at this node.
-    sessions: Mutex<HashMap<String, Instant>>,
+    sessions: Mutex<HashMap<SessionHash, LoginSession>>,
+}
+
+/// The SHA-256 of the id of a session.
+pub(super) type SessionHash = [u8; 32];
+
+/// The HMAC of the username and the password, with the id of a session as its key.
+type CredentialsTag = [u8; 32];
+
+struct LoginSession {
+    expires: Instant,
+    tag: CredentialsTag,
+}
+
+/// The answer of a node that knows a session.
+#[derive(Serialize, Deserialize)]
+pub(super) struct FoundSession {
+    /// A duration, because the clocks of nodes may differ.
+    remaining: Duration,
+    tag: CredentialsTag,
 }
 
 /// The `auth` option of the page.
@@ -56,7 +78,7 @@ impl Logins {
         let credentials = socket.auth::<Option<Credentials>>().ok().flatten().unwrap_or_default();
         if self.has_password(&credentials) {
             let session = format!("{:016x}{:016x}", random::number(), random::number());
-            self.remember(session.clone());
+            self.remember(&session, MAX_AGE, Instant::now());
             socket.set_extension(NewSession(session));
             return Ok(());
         }
@@ -81,42 +103,69 @@ impl Logins {
         is_username & is_password
     }
 
-    /// Whether this node knows the session.
-    pub(super) fn knows(&self, session: &str) -> bool {
-        self.sessions().get(session).is_some_and(|since| since.elapsed() < MAX_AGE)
+    /// Returns the session if this node knows it and it has not expired.
+    pub(super) fn find(&self, hash: &SessionHash, now: Instant) -> Option<FoundSession> {
+        let sessions = self.sessions();
+        let session = sessions.get(hash).filter(|session| now < session.expires)?;
+        Some(FoundSession { remaining: session.expires - now, tag: session.tag })
     }
 
-    /// Whether any node knows the session.
     async fn any_node_knows(&self, session: &str, socket: &Socket) -> bool {
-        if self.knows(session) {
+        let (hash, asked_at) = (hash_of(session), Instant::now());
+        if self.find(&hash, asked_at).is_some() {
             return true;
         }
-        let answers: Vec<bool> = ask_others(&socket.namespace(), HAS_SESSION, session).await;
-        let is_found = answers.contains(&true);
-        if is_found {
-            self.remember(session.to_owned());
-        }
-        is_found
+        let answers: Vec<Option<FoundSession>> =
+            ask_others(&socket.namespace(), FIND_SESSION, (hash,)).await;
+        answers.iter().flatten().any(|found| self.learn(session, found, asked_at))
     }
 
-    fn remember(&self, session: String) {
+    /// Remembers the session of a peer. Returns false if the peer has other credentials.
+    ///
+    /// The remaining time counts from `asked_at`, so that a slow answer does not extend it.
+    fn learn(&self, session: &str, found: &FoundSession, asked_at: Instant) -> bool {
+        let is_valid = constant_time_eq(&found.tag, &self.tag(session));
+        if is_valid {
+            self.remember(session, found.remaining.min(MAX_AGE), asked_at);
+        }
+        is_valid
+    }
+
+    fn remember(&self, session: &str, lifetime: Duration, now: Instant) {
+        let new = LoginSession { expires: now + lifetime, tag: self.tag(session) };
         let mut sessions = self.sessions();
-        sessions.retain(|_session, since| since.elapsed() < MAX_AGE);
+        sessions.retain(|_hash, known| now < known.expires);
         if sessions.len() < MAX_SESSIONS {
-            sessions.insert(session, Instant::now());
+            sessions.insert(hash_of(session), new);
         }
     }
 
-    fn sessions(&self) -> MutexGuard<'_, HashMap<String, Instant>> {
+    fn tag(&self, session: &str) -> CredentialsTag {
+        // The hash has a fixed length, so it is clear where the password begins.
+        let username = Sha256::digest(&self.username);
+        let tag =
+            hmac(session.as_bytes()).chain_update(username).chain_update(self.password.as_bytes());
+        tag.finalize().into_bytes().into()
+    }
+
+    fn sessions(&self) -> MutexGuard<'_, HashMap<SessionHash, LoginSession>> {
         self.sessions.lock().expect("nothing panics while it holds the sessions")
     }
+}
+
+fn hash_of(session: &str) -> SessionHash {
+    Sha256::digest(session).into()
+}
+
+fn hmac(key: &[u8]) -> Hmac<Sha256> {
+    Hmac::new_from_slice(key).expect("HMAC takes keys of any length")
 }
 
 /// Compares two texts in a time that does not tell where they differ.
 fn constant_time_eq(given: &[u8], expected: &[u8]) -> bool {
     let mut key = [0; 32];
     random::fill(&mut key);
-    let hash = Hmac::<Sha256>::new_from_slice(&key).expect("HMAC takes keys of any length");
+    let hash = hmac(&key);
     let expected = hash.clone().chain_update(expected).finalize().into_bytes();
     hash.chain_update(given).verify_slice(&expected).is_ok()
 }
@@ -150,12 +199,30 @@ mod tests {
         }
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn session_ends_after_a_day() {
-        let logins = logins();
-        logins.remember("a".to_owned());
-        assert!(logins.knows("a") && !logins.knows("b"));
-        tokio::time::advance(MAX_AGE).await;
-        assert!(!logins.knows("a"));
+    #[test]
+    fn session_ends_a_day_after_the_login_also_at_a_node_that_learns_it_later() {
+        let (first, second, login) = (logins(), logins(), Instant::now());
+        first.remember("a", MAX_AGE, login);
+        let late = login + MAX_AGE - Duration::from_secs(1);
+        assert!(second.learn("a", &first.find(&hash_of("a"), late).unwrap(), late));
+        for node in [first, second] {
+            assert!(node.find(&hash_of("a"), late).is_some());
+            assert!(node.find(&hash_of("b"), late).is_none());
+            assert!(node.find(&hash_of("a"), login + MAX_AGE).is_none());
+        }
+    }
+
+    #[test]
+    fn node_with_other_credentials_does_not_learn_a_session() {
+        let (first, now) = (logins(), Instant::now());
+        first.remember("a", MAX_AGE, now);
+        let found = first.find(&hash_of("a"), now).unwrap();
+        for other in [
+            Logins { username: "root".into(), ..logins() },
+            Logins { password: "another password".into(), ..logins() },
+        ] {
+            assert!(!other.learn("a", &found, now));
+            assert!(other.find(&hash_of("a"), now).is_none());
+        }
     }
 }

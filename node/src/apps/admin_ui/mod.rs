@@ -28,6 +28,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 use tracing::debug;
 
 pub use config::{AdminUiConfig, AdminUiMode};
@@ -36,7 +37,7 @@ pub use ui_files::add_pages;
 use crate::adapter::DeliveryMode;
 use crate::server::{AckError, Io, NamespaceHandle, ServerEvent, Socket};
 use crate::socketio::from_ack;
-use login::{Logins, NewSession};
+use login::{Logins, NewSession, SessionHash};
 use recorder::{Recorder, UpdateRequest};
 use update_poller::UpdatePoller;
 
@@ -46,8 +47,8 @@ pub const NAMESPACE: &str = "/admin";
 /// The server-side event that asks a node for an update.
 const GET_UPDATE: &str = "news";
 
-/// The server-side event that asks whether a node knows a login session.
-const HAS_SESSION: &str = "has_session";
+/// The server-side event that asks a node for a login session.
+const FIND_SESSION: &str = "find_session";
 
 /// How long a node waits for the answers of the others. The admins of this node see nothing new
 /// meanwhile.
@@ -92,9 +93,9 @@ fn admit_admins(admins: &NamespaceHandle, config: &AdminUiConfig, admin_connecte
         let logins = checked.clone();
         async move { logins.admit(&socket).await }
     });
-    admins.on_server_event(HAS_SESSION, move |event: ServerEvent| {
-        let is_known = event.data::<String>().is_ok_and(|session| asked.knows(&session));
-        answer(event, is_known)
+    admins.on_server_event(FIND_SESSION, move |event: ServerEvent| {
+        let hash = event.data::<(SessionHash,)>().ok();
+        answer(event, hash.and_then(|(hash,)| asked.find(&hash, Instant::now())))
     });
     let features = features(config);
     admins.on_connect(move |socket: Socket| {
