@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::common::client::Client;
 use crate::common::roaming::{receive, send};
-use crate::common::{PATIENCE, TestNode, start_with, until};
+use crate::common::{PATIENCE, TestNode, capture_log, start_with, until};
 
 const PASSWORD: &str = r#"{"username":"admin","password":"correct horse"}"#;
 
@@ -112,6 +112,23 @@ async fn login_is_not_valid_at_a_node_with_another_password() {
     let nodes = start_two_with(|config| config.password = "battery staple".into()).await;
     let (_admin, session) = log_in(&nodes[0]).await;
     refused(&nodes[1], &json!({"sessionId": session}).to_string()).await;
+}
+
+#[tokio::test]
+async fn command_is_logged_with_the_socket_id_and_without_the_sid() {
+    // If ours were the only subscriber, the thread of another test could disable log lines.
+    capture_log();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let log = tracing_subscriber::fmt().with_ansi(false).with_writer(file.reopen().unwrap());
+    let _guard = tracing::subscriber::set_default(log.finish());
+    let node = start("n1", Vec::new(), |_config| {}).await;
+    let mut client = node.connect().await;
+    let (mut admin, _session) = log_in(&node).await;
+    admin.send(r#"2/admin,["emit","/",null,"hello",1]"#).await;
+    client.expect(r#"2["hello",1]"#).await;
+    let log = fs::read_to_string(file.path()).unwrap();
+    let line = log.lines().find(|line| line.contains("an admin changes sockets")).unwrap();
+    assert!(line.contains("socket=") && !line.contains("sid="), "{line}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -68,7 +68,7 @@ fn select(
     if !may_open(&io, namespace) {
         return Err(CommandError::UnknownNamespace);
     }
-    info!(sid = %admin.handshake().sid, command, namespace, room, "an admin changes sockets");
+    info!(socket = %admin.id(), command, namespace, room, "an admin changes sockets");
     let sockets = io.of(namespace).operator();
     Ok(match room {
         Some(room) => sockets.to(room),
