@@ -141,7 +141,7 @@ async fn run(hooks: &HookList<SocketHook>, socket: &Socket) {
     for (_, hook) in hooks.load_full().iter() {
         let called = AssertUnwindSafe(async { hook(socket.clone()).await });
         if called.catch_unwind().await.is_err() {
-            error!("a hook for clients panicked");
+            error!(socket = %socket.id(), "a hook for clients panicked");
         }
     }
 }

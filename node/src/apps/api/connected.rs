@@ -50,7 +50,7 @@ impl Api {
             })
             .on("_subscribeToEvent", subscribe)
             .on("_unsubscribeFromEvent", unsubscribe)
-            .on_fallback(async |event: FallbackEvent, ack: Ack| event.answer(ack).await);
+            .on_fallback(async |event: FallbackEvent, socket: Socket, ack: Ack| event.answer(&socket, ack).await);
     }
 
     /// Closes the connections of the clients of this node, and waits until they have ended.
@@ -219,7 +219,7 @@ impl Connected {
 
 impl FallbackEvent {
     /// Sends the ack `[null, result]` or `[{message}]`, if the client asked for one.
-    async fn answer(self, ack: Ack) {
+    async fn answer(self, socket: &Socket, ack: Ack) {
         let answer = match self {
             Self::Other => return,
             Self::Refused(error) => Err(error),
@@ -227,7 +227,7 @@ impl FallbackEvent {
         };
         let payload = answer.or_else(|error| {
             metrics::EVENTS_REFUSED.add(1);
-            debug!(%error, "call failed");
+            debug!(sid = %socket.handshake().sid, socket = %socket.id(), %error, "call failed");
             to_payload(None, &json!({"message": error.message}))
         });
         ack.send_payload(&payload.expect("a message is JSON"));

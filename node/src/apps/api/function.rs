@@ -19,6 +19,7 @@ use crate::server::{Context, FromContext};
 use crate::socketio::{
     Payload, argument_number, explain_argument, from_ack, from_element, to_payload,
 };
+use crate::state::SocketId;
 
 /// The error of an exported function. The client gets `{message}`. Every [`std::error::Error`] can
 /// be converted to this type.
@@ -151,16 +152,21 @@ impl Exported {
         context: &Context<'_>,
         payload: &Payload,
     ) -> Result<Answer, ApiError> {
+        let socket = context.socket.id();
         let called = AssertUnwindSafe(|| (self.caller)(context, payload));
-        let answer = std::panic::catch_unwind(called).unwrap_or_else(|_panic| Err(panicked()))?;
+        let answer =
+            std::panic::catch_unwind(called).unwrap_or_else(|_panic| Err(panicked(socket)))?;
         Ok(Box::pin(async move {
-            AssertUnwindSafe(answer).catch_unwind().await.unwrap_or_else(|_panic| Err(panicked()))
+            AssertUnwindSafe(answer)
+                .catch_unwind()
+                .await
+                .unwrap_or_else(|_panic| Err(panicked(socket)))
         }))
     }
 }
 
-fn panicked() -> ApiError {
-    error!("an exported function panicked");
+fn panicked(socket: SocketId) -> ApiError {
+    error!(%socket, "an exported function panicked");
     ApiError::new("internal error")
 }
 

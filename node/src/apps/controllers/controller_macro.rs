@@ -47,6 +47,7 @@ pub fn inject<T: Inject>(call: &Call<'_>) -> Result<T, Error> {
         if let ExtractError::Absent(_) = error {
             let parameter = type_name::<T>();
             error!(
+                socket = %call.context().socket.id(),
                 parameter,
                 "handler not called: its parameter has no value; SocketServer::state sets a State"
             );

@@ -170,12 +170,13 @@ impl Invocation {
     /// error.
     pub async fn proceed(self) -> Result<Output, Error> {
         let Self { socket, occurrence, shared, controller, method, call } = self;
+        let id = socket.id();
         let called = async move {
             let returned = call(&Call::new(&socket, &occurrence, &shared))?;
             returned.await
         };
         AssertUnwindSafe(called).catch_unwind().await.unwrap_or_else(|_panic| {
-            error!(controller, method, "handler panicked");
+            error!(socket = %id, controller, method, "handler panicked");
             Err(Error::internal())
         })
     }
@@ -190,7 +191,9 @@ impl Output {
     /// `null`. `None` is the value `null`.
     pub fn new<T: Serialize>(value: &T) -> Result<Self, Error> {
         let payload = to_payload(None, &(value,)).map_err(|error| {
-            error!(%error, "cannot encode the result of a handler as JSON");
+            // The socket is not known here. The type leads to the handler.
+            let result_type = std::any::type_name::<T>();
+            error!(result_type, %error, "cannot encode the result of a handler as JSON");
             Error::internal()
         })?;
         let element = payload.elements().next().unwrap_or("null");

@@ -136,7 +136,8 @@ impl Gateway {
 
     fn handle_notice(self: &Arc<Self>, from: NodeId, payload: &Payload) {
         let Some(notice) = Notice::decode(payload) else {
-            return warn!(peer = from, "cannot read a message for the gateway");
+            let peer_name = self.peer_name(from);
+            return warn!(peer = from, peer_name, "cannot read a message for the gateway");
         };
         if let NoticeContent::Ack { socket, ack } = notice.content {
             let answer = Payload { json: notice.text, attachments: notice.attachments };
@@ -166,6 +167,12 @@ impl Gateway {
         if cluster.is_connected_to(to) {
             cluster.send_notice(to, None, Notice::new(channel, received, content).encode());
         }
+    }
+
+    /// The name of another node, for log lines.
+    fn peer_name(&self, node: NodeId) -> Option<String> {
+        let members = self.io.cluster().raft().members();
+        members.into_iter().find(|member| member.node == node).map(|member| member.name)
     }
 
     fn router(&self) -> MutexGuard<'_, Router> {

@@ -7,6 +7,7 @@ use futures_util::FutureExt as _;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use serde::de::{DeserializeOwned, Error as _};
+use tracing::field::display;
 use tracing::{debug, error, warn};
 
 use super::http_call::HttpCall;
@@ -249,18 +250,22 @@ impl Request {
     /// Logs an error. Answers the request with it, unless it has already been answered.
     pub(super) fn fail(&self, failed: &RouteError) {
         let message = failed.to_string();
+        // An HTTP request has neither a socket nor a sid.
+        let (route, client) = (&self.route, self.socket().ok());
+        let socket = client.map(|socket| display(socket.id()));
+        let sid = client.map(|socket| display(&socket.handshake().sid));
         match failed {
             RouteError::Data(_) => {
                 metrics::EVENTS_REFUSED.add(1);
-                debug!(route = %self.route, error = %message, "request does not fit its route");
+                debug!(sid, socket, %route, error = %message, "request does not fit its route");
             }
-            RouteError::Panicked => error!(route = %self.route, "route panicked"),
+            RouteError::Panicked => error!(socket, %route, "route panicked"),
             // Most of these errors are messages of the application for its clients. The node cannot
             // know how severe they are.
             _ if WARNINGS.admit(&self.route) => {
-                warn!(route = %self.route, error = %message, "route failed");
+                warn!(socket, %route, error = %message, "route failed");
             }
-            _ => debug!(route = %self.route, error = %message, "route failed"),
+            _ => debug!(sid, socket, %route, error = %message, "route failed"),
         }
         match &self.inner.source {
             RequestSource::Socket { ack, .. } => {

@@ -86,7 +86,7 @@ impl<C: Controller> Instance<C> {
                 self.fail(&late.with_code(Error::TIMEOUT));
             }
             Err(_panic) => {
-                error!(controller = C::NAME, "connect handler panicked");
+                error!(socket = %self.socket.id(), controller = C::NAME, "connect handler panicked");
                 self.fail(&Error::internal());
             }
         }

@@ -93,7 +93,8 @@ impl Gateway {
             if !is_tick {
                 self.send_frames(channel, worker);
             } else if !self.check_channel(channel, worker) {
-                warn!(peer = channel.node, "lost the node of a worker");
+                let peer_name = self.peer_name(channel.node);
+                warn!(peer = channel.node, peer_name, "lost the node of a worker");
                 return self.close_channel(&mut workers, channel);
             }
         }

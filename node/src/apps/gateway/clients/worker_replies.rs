@@ -99,7 +99,8 @@ impl Router {
         if let Err(error) = verdict
             && !routed.has_ended
         {
-            debug!(socket = %routed.socket.id(), %error, "a worker refused a connected socket");
+            let (sid, socket) = (&routed.socket.handshake().sid, routed.socket.id());
+            debug!(%sid, %socket, %error, "a worker refused a connected socket");
             routed.socket.disconnect(false);
         }
         let owner = routed.connection;
