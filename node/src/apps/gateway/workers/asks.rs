@@ -112,7 +112,9 @@ impl WorkerLink {
     ) {
         // A task has up to two senders.
         if self.answers.strong_count() > 2 * MAX_OPEN_ASKS {
-            self.warn("too many questions of this worker wait for answers");
+            self.warn(&format!(
+                "more than {MAX_OPEN_ASKS} questions of this worker wait for answers"
+            ));
             return self.queue(None, failed);
         }
         let link = self.answers.clone();

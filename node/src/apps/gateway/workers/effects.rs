@@ -9,7 +9,7 @@ use crate::adapter::EmitFlags;
 use crate::apps::gateway::protocol::{OWN_SLOT, Selection, SocketAction, name_for_worker, slot_of};
 use crate::server::{Agreed, Operator};
 
-/// How many emits with an ack may wait for their socket to connect. Further ones get no answer.
+/// How many emits with an ack may wait for their socket to connect. Further ones are dropped.
 const MAX_DEFERRED: usize = 64;
 
 impl WorkerLink {
@@ -19,7 +19,13 @@ impl WorkerLink {
             Some(socket) if socket.deferred.len() < MAX_DEFERRED => {
                 return socket.deferred.push(action);
             }
-            _ => return self.skip(&action),
+            Some(_) => {
+                self.warn(&format!(
+                    "more than {MAX_DEFERRED} emits with an ack wait for their socket to connect"
+                ));
+                return self.skip(&action);
+            }
+            None => return self.skip(&action),
         };
         let (id, namespace) = (socket.id, socket.namespace.clone());
         if let SocketAction::Rooms { rooms, joins } = &mut action {

@@ -95,6 +95,7 @@ impl WorkerHandshake {
             }
             Ok((stream, _)) => {
                 LINKS_REFUSED.add(1);
+                debug!(%address, error = %LinkEnd::Hello, "worker refused");
                 stream.close(LinkEnd::Hello).await;
             }
             Err(error) => {
