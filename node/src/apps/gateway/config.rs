@@ -26,7 +26,7 @@ pub struct GatewayConfig {
     /// How long a new client waits for a worker before it is refused.
     #[serde(with = "humantime_serde")]
     pub no_worker_timeout: Duration,
-    /// How many workers may have a link to this node.
+    /// How many workers may be connected to this node.
     pub max_workers: usize,
     /// The node stops reading from a worker's clients at this number of unhandled frames.
     pub max_pending_frames: usize,

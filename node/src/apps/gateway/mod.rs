@@ -1,18 +1,22 @@
 //! The gateway: passes clients on to *workers*, the processes of an application in any language.
 //!
 //! ```text
-//! client -- router ----- channel ----- link == WebSocket == worker
+//! client -- router ----- channel ---- agent == WebSocket == worker
 //!           (the client's node)        (the worker's node, often the same one)
 //! ```
 //!
 //! - `protocol`: the frames of `docs/worker-protocol.md`, and the messages of channels. No I/O.
 //! - `clients`: the *router* gives each connection of this node to a worker. It keeps each event
 //!   until the worker has handled it, so that another worker can take over.
-//! - `workers`: a *link* serves one worker. It carries out the worker's *effects* (emits, joins,
+//! - `workers`: an *agent* serves one worker. It carries out the worker's *actions* (emits, joins,
 //!   disconnects) for clients of all nodes, so that they have one order. It passes the worker's
 //!   *replies* (acks, verdicts, `data`, `done`) to the router of the client.
 //!
-//! A link calls the router of its own node directly. It has a *channel* to each other router.
+//! An agent calls the router of its own node directly. It has a *channel* to each other router. A
+//! message on a channel is a *notice*.
+//!
+//! The worker protocol calls the WebSocket a "link", and actions "effects". The code avoids these
+//! words, because `peers/` and `state/` use them for other things.
 
 mod clients;
 mod config;
@@ -57,8 +61,8 @@ pub(crate) struct Gateway {
     router: Mutex<Router>,
     /// Locked before `router`, if both are needed.
     remote_workers: Mutex<RemoteWorkers>,
-    /// For each link, its queue of notices from other nodes.
-    links: Mutex<FastMap<u64, mpsc::Sender<(NodeId, Notice)>>>,
+    /// For each agent, its queue of notices from other nodes.
+    agents: Mutex<FastMap<u64, mpsc::Sender<(NodeId, Notice)>>>,
     /// Cancelled when the workers of this node shall dial another one.
     stopping: CancellationToken,
 }
@@ -89,7 +93,7 @@ impl Gateway {
             config,
             node,
             remote_workers: Mutex::default(),
-            links: Mutex::default(),
+            agents: Mutex::default(),
             stopping: CancellationToken::new(),
         });
         gateway.add_hooks();
@@ -125,7 +129,7 @@ impl Gateway {
     pub(crate) async fn finish(&self) {
         self.stopping.cancel();
         let finished = async {
-            while !lock(&self.links).is_empty() || self.gauges().worker_pending_frames > 0 {
+            while !lock(&self.agents).is_empty() || self.gauges().worker_pending_frames > 0 {
                 tokio::time::sleep(FINISH_POLL).await;
             }
         };
@@ -144,12 +148,12 @@ impl Gateway {
             return self.router().answer_now(socket, ack, &answer);
         }
         if notice.channel.node == from {
-            return self.handle_link_notice(notice);
+            return self.handle_agent_notice(notice);
         }
-        let link = lock(&self.links).get(&notice.channel.link).cloned();
-        match link {
+        let agent = lock(&self.agents).get(&notice.channel.agent).cloned();
+        match agent {
             // If the queue is full, the other node sends its frames again.
-            Some(link) => drop(link.try_send((from, notice))),
+            Some(agent) => drop(agent.try_send((from, notice))),
             None => self.refuse_notice(from, &notice),
         }
     }

@@ -62,7 +62,7 @@ impl Router {
         self.workers.iter().filter(|(_, worker)| !worker.is_draining).map(|(id, _)| *id)
     }
 
-    /// Wakes all links, so that they tell their workers the new number of workers.
+    /// Wakes all agents, so that they tell their workers the new number of workers.
     fn report_workers(&self) {
         self.workers.values().for_each(|worker| worker.wake.notify_one());
     }

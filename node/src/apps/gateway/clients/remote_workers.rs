@@ -30,9 +30,9 @@ pub(crate) struct RemoteWorker {
 }
 
 impl Gateway {
-    /// Handles a notice from a link. Its replies take effect before this returns, so that acks keep
-    /// their place among the packets.
-    pub(crate) fn handle_link_notice(self: &Arc<Self>, notice: Notice) {
+    /// Handles a notice from an agent. Its replies take effect before this returns, so that acks
+    /// keep their place among the packets.
+    pub(crate) fn handle_agent_notice(self: &Arc<Self>, notice: Notice) {
         let (mut workers, channel) = (lock(&self.remote_workers), notice.channel);
         let Some(worker) = workers.get_mut(&channel) else {
             let NoticeContent::Offer { incarnation, checks_requests } = notice.content else {
@@ -118,9 +118,9 @@ impl Gateway {
 
     /// Sends a heartbeat, and repeats lost frames. Returns false if the worker is lost.
     ///
-    /// A broken stream is not enough for that: the log may still bring effects of the worker, with
-    /// the `done` for their events. No effect is committed after the worker's node is declared
-    /// dead. The delivery tasks then get one more tick to deliver the last effects.
+    /// A broken stream is not enough for that: the log may still bring actions of the worker, with
+    /// the `done` for their events. No action is committed after the worker's node is declared
+    /// dead. The delivery tasks then get one more tick to deliver the last actions.
     fn check_channel(&self, channel: ChannelId, worker: &mut RemoteWorker) -> bool {
         let cluster = self.io.cluster();
         let is_reachable = cluster.is_connected_to(channel.node);

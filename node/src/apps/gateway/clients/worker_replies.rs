@@ -12,7 +12,7 @@ use crate::server::{ConnectError, Socket};
 use crate::socketio::Payload;
 
 impl Router {
-    /// Handles a command that a link has passed on.
+    /// Handles a command that an agent has passed on.
     pub(crate) fn handle_command(&mut self, worker: WorkerId, command: WorkerCommand) {
         match command {
             WorkerCommand::Reply(number, reply) => {
@@ -24,7 +24,7 @@ impl Router {
             WorkerCommand::Done(count) => self.handle_done(worker, count),
             WorkerCommand::Drain => self.drain_worker(worker),
             WorkerCommand::Release => self.release_worker(worker),
-            // The link carries these out.
+            // The agent carries these out.
             WorkerCommand::Selected(..)
             | WorkerCommand::Fetch(..)
             | WorkerCommand::ServerEmit { .. } => {}

@@ -1,4 +1,4 @@
-//! The notices of a channel between a link and the router of another node.
+//! The notices of a channel between an agent and the router of another node.
 
 use std::time::Duration;
 
@@ -18,9 +18,10 @@ pub(crate) const TICKS_UNTIL_LOST: u32 = 40;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct ChannelId {
-    /// The node of the link.
+    /// The node of the agent.
     pub(crate) node: NodeId,
-    pub(crate) link: u64,
+    #[serde(rename = "link")]
+    pub(crate) agent: u64,
     pub(crate) slot: RouterSlot,
 }
 
@@ -39,7 +40,7 @@ pub(crate) struct Notice {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum NoticeContent {
-    /// From a link: its worker takes clients. Repeated until the router answers.
+    /// From an agent: its worker takes clients. Repeated until the router answers.
     Offer {
         incarnation: Incarnation,
         checks_requests: bool,
@@ -50,14 +51,14 @@ pub(crate) enum NoticeContent {
         count: usize,
         notes: Vec<Note>,
     },
-    /// From a link: the text is a message with replies of the worker.
+    /// From an agent: the text is a message with replies of the worker.
     Replies {
         number: u64,
         is_last: bool,
         /// The router answers with a heartbeat at once.
         needs_confirmation: bool,
     },
-    /// From a link to its own router, through the log: the text has the arguments of an ack.
+    /// From an agent to its own router, through the log: the text has the arguments of an ack.
     Ack {
         socket: u64,
         ack: u64,

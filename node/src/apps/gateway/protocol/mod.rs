@@ -18,11 +18,11 @@ pub(super) use to_worker::{FrameBatch, Frames, Json, Note};
 /// The version of `docs/worker-protocol.md`.
 pub(super) const VERSION: u32 = 1;
 
-/// Tells the routers of one link apart. A worker sees the number of a socket, a connection or a
-/// question plus the slot of its router. So a link passes frames on without rewriting them.
+/// Tells the routers of one agent apart. A worker sees the number of a socket, a connection or a
+/// question plus the slot of its router. So an agent passes frames on without rewriting them.
 pub(super) type RouterSlot = u64;
 
-/// The slot of the router on the link's own node.
+/// The slot of the router on the agent's own node.
 pub(super) const OWN_SLOT: RouterSlot = 0;
 
 /// The numbers of a router are multiples of this.

@@ -68,14 +68,14 @@ impl Frames {
     }
 }
 
-/// Frames of a router, and the facts that the link needs, because it does not read the frames.
+/// Frames of a router, and the facts that the agent needs, because it does not read the frames.
 #[derive(Debug, Default)]
 pub(crate) struct FrameBatch {
     pub(crate) frames: Frames,
     pub(crate) notes: Vec<Note>,
 }
 
-/// A change that a router reports to a link, so that the link need not parse the frames.
+/// A change that a router reports to an agent, so that the agent need not parse the frames.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Note {
     Socket { socket: u64, connection: u64, id: String, namespace: String, rooms: Vec<ByteString> },

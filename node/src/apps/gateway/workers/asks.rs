@@ -10,7 +10,7 @@ use futures_util::stream::FuturesUnordered;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
-use super::WorkerLink;
+use super::WorkerAgent;
 use super::pending_changes::{Confirmation, OpenAsk};
 use crate::apps::gateway::clients::WorkerQuestion;
 use crate::apps::gateway::protocol::{Frames, Json, Selection, names_for_worker};
@@ -25,7 +25,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many questions of one worker may be open. Further ones end at once, as incomplete.
 const MAX_OPEN_ASKS: usize = 100_000;
 
-impl WorkerLink {
+impl WorkerAgent {
     pub(super) fn stream_answers(&mut self, open: OpenAsk) {
         let OpenAsk { ask, mut answers, timeout, namespace, is_single } = open;
         if is_single
@@ -39,7 +39,7 @@ impl WorkerLink {
                 frames
             }));
         }
-        let link = self.answers.clone();
+        let agent = self.answers.clone();
         self.spawn_ask(timeout, answered(ask, false), async move {
             let (mut answers, _in_use) = (answers?, namespace);
             loop {
@@ -52,7 +52,7 @@ impl WorkerLink {
                     frames.append(answered(ask, is_complete));
                     return Some(frames);
                 }
-                link.send(frames).await.ok()?;
+                agent.send(frames).await.ok()?;
             }
         });
     }
@@ -89,7 +89,7 @@ impl WorkerLink {
         if ask == 0 {
             return;
         }
-        let link = self.answers.clone();
+        let agent = self.answers.clone();
         self.spawn_ask(SERVER_ANSWER_TIMEOUT, answered(ask, false), async move {
             while let Some(answer) = answers.next().await {
                 let Ok(args) = answer else {
@@ -97,13 +97,13 @@ impl WorkerLink {
                     continue;
                 };
                 let frame = Frames::one("answer", format_args!("{ask},{args},0"));
-                link.send(frame).await.ok()?;
+                agent.send(frame).await.ok()?;
             }
             Some(answered(ask, is_complete))
         });
     }
 
-    /// Runs `work` until the link ends. The worker gets its result, or else `failed`.
+    /// Runs `work` until the agent ends. The worker gets its result, or else `failed`.
     fn spawn_ask(
         &mut self,
         timeout: Duration,
@@ -117,14 +117,14 @@ impl WorkerLink {
             ));
             return self.queue(None, failed);
         }
-        let link = self.answers.clone();
+        let agent = self.answers.clone();
         self.gateway.io.cluster().spawn(async move {
             let result = tokio::select! {
                 result = tokio::time::timeout(timeout, work) => result.ok().flatten(),
-                () = link.closed() => return,
+                () = agent.closed() => return,
             };
-            // This fails if the link has ended.
-            let _ = link.send(result.unwrap_or(failed)).await;
+            // This fails if the agent has ended.
+            let _ = agent.send(result.unwrap_or(failed)).await;
         });
     }
 }

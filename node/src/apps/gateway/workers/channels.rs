@@ -1,4 +1,4 @@
-//! The link's end of a channel: passes the worker's replies to the router of another node.
+//! The agent's end of a channel: passes the worker's replies to the router of another node.
 //!
 //! While none of the worker's changes is pending, replies go over the stream between the nodes.
 //! Otherwise they go through the log, in the same entry as the changes. This has two results:
@@ -13,7 +13,7 @@ use std::mem::take;
 use tokio::sync::oneshot;
 
 use super::pending_changes::{Confirmation, PendingChanges, PendingStep};
-use super::{LinkPhase, WorkerLink};
+use super::{AgentPhase, WorkerAgent};
 use crate::adapter::{Adapter, Cluster, EmitFlags};
 use crate::apps::gateway::protocol::{
     ChannelId, FrameBatch, Frames, InOrder, Notice, NoticeContent, RouterSlot, SLOTS,
@@ -63,7 +63,7 @@ impl RouterChannel {
         }
         let is_direct = self.has_direct_acks();
         let number = self.seal(false);
-        if !pending.has(pending.last_effect) {
+        if !pending.has(pending.last_action) {
             self.release(cluster, number, true);
         } else if is_direct {
             // In the log, the acks could overtake direct emits.
@@ -143,7 +143,7 @@ impl RouterChannel {
     }
 }
 
-impl WorkerLink {
+impl WorkerAgent {
     /// Sends the replies so far, and asks their routers to confirm them at once.
     pub(super) fn confirm_replies(&mut self) -> Vec<Confirmation> {
         let used = self.channels.values_mut().filter(|channel| !channel.connections.is_empty());
@@ -182,7 +182,7 @@ impl WorkerLink {
 
     /// Offers the worker to new nodes, sends heartbeats, and repeats lost notices.
     pub(super) fn check_channels(&mut self) {
-        if self.phase == LinkPhase::Serving {
+        if self.phase == AgentPhase::Serving {
             self.add_channels();
         }
         let cluster = self.gateway.io.cluster();
@@ -246,7 +246,7 @@ impl WorkerLink {
         let Some(channel) = self.channels.remove(&slot) else { return };
         let sockets: Vec<_> =
             self.sockets.extract_if(|number, _| slot_of(*number) == slot).collect();
-        if !matches!(self.phase, LinkPhase::Releasing(_)) {
+        if !matches!(self.phase, AgentPhase::Releasing(_)) {
             for (socket, _) in sockets {
                 self.queue_frame("disconnected", format_args!("{socket},\"transport close\""));
             }

@@ -1,11 +1,11 @@
-//! The link of one worker. One task owns it, and passes frames in both directions.
+//! The agent of one worker. One task owns it, and passes frames in both directions.
 
+mod agent_sockets;
+mod agent_task;
 mod asks;
 mod channels;
-mod effects;
-mod link_sockets;
-mod link_task;
 mod pending_changes;
+mod worker_actions;
 mod worker_commands;
 mod worker_port;
 mod worker_stream;
@@ -27,26 +27,26 @@ use super::protocol::{
     ChannelId, FrameBatch, Frames, Hello, Json, OWN_SLOT, RouterSlot, WorkerFrame,
 };
 use crate::metrics::worker_metrics::FRAMES_REFUSED;
+use agent_sockets::AgentSocket;
 use channels::RouterChannel;
-use link_sockets::LinkSocket;
 use pending_changes::PendingChanges;
 
-/// While this many bytes wait to be written to a worker, its link takes no answers and no frames of
-/// its own router, and drops warnings. Other routers are limited by `gateway.max_pending_bytes`.
+/// While this many bytes wait to be written to a worker, its agent takes no answers and no frames
+/// of its own router, and drops warnings. Other routers are limited by `gateway.max_pending_bytes`.
 const MAX_OUTGOING_BYTES: usize = 256 << 10;
 
-struct WorkerLink {
+struct WorkerAgent {
     gateway: Arc<Gateway>,
     /// Random, so that a restarted node does not use it again.
     id: u64,
     hello: Hello,
     /// The worker in the router of this node.
     worker: WorkerId,
-    phase: LinkPhase,
+    phase: AgentPhase,
     channels: BTreeMap<RouterSlot, RouterChannel>,
     last_slot: RouterSlot,
     /// The sockets of the worker, by the numbers that it knows.
-    sockets: FastMap<u64, LinkSocket>,
+    sockets: FastMap<u64, AgentSocket>,
     /// The sockets for which the worker gets a `rooms` frame as soon as there is room for it.
     stale_rooms: BTreeSet<u64>,
     /// The frames of the worker's last message that are not carried out yet.
@@ -54,7 +54,7 @@ struct WorkerLink {
     pending: PendingChanges,
     outgoing: Frames,
     /// The origins of the frames that the worker has not handled, in order: the slot of a router
-    /// (`None` for the link itself), and the number of consecutive frames from it.
+    /// (`None` for the agent itself), and the number of consecutive frames from it.
     origins: VecDeque<(Option<RouterSlot>, usize)>,
     /// Each task that waits for answers has a clone.
     answers: mpsc::Sender<Frames>,
@@ -66,13 +66,13 @@ struct WorkerLink {
 
 /// The sets have the routers that have not confirmed the phase yet.
 #[derive(PartialEq, Eq)]
-enum LinkPhase {
+enum AgentPhase {
     Serving,
     Draining(BTreeSet<RouterSlot>),
     Releasing(BTreeSet<RouterSlot>),
 }
 
-impl WorkerLink {
+impl WorkerAgent {
     fn new(
         gateway: Arc<Gateway>,
         hello: Hello,
@@ -84,7 +84,7 @@ impl WorkerLink {
             id: crate::random::number(),
             hello,
             worker,
-            phase: LinkPhase::Serving,
+            phase: AgentPhase::Serving,
             channels: BTreeMap::new(),
             last_slot: OWN_SLOT,
             sockets: FastMap::default(),
@@ -100,7 +100,7 @@ impl WorkerLink {
     }
 
     fn channel_id(&self, slot: RouterSlot) -> ChannelId {
-        ChannelId { node: self.gateway.io.cluster().raft().node_id(), link: self.id, slot }
+        ChannelId { node: self.gateway.io.cluster().raft().node_id(), agent: self.id, slot }
     }
 
     fn has_capacity(&self) -> bool {
@@ -116,7 +116,7 @@ impl WorkerLink {
         self.outgoing.append(frames);
     }
 
-    /// Queues a frame of the link itself for the worker.
+    /// Queues a frame of the agent itself for the worker.
     fn queue_frame(&mut self, kind: &str, elements: fmt::Arguments<'_>) {
         self.queue(None, Frames::one(kind, elements));
     }
@@ -150,9 +150,9 @@ impl WorkerLink {
     /// A router has confirmed the phase, or is lost. The worker is told after the last one.
     fn confirm_phase(&mut self, slot: RouterSlot) {
         let (kind, awaited) = match &mut self.phase {
-            LinkPhase::Serving => return,
-            LinkPhase::Draining(awaited) => ("drained", awaited),
-            LinkPhase::Releasing(awaited) => ("released", awaited),
+            AgentPhase::Serving => return,
+            AgentPhase::Draining(awaited) => ("drained", awaited),
+            AgentPhase::Releasing(awaited) => ("released", awaited),
         };
         if awaited.remove(&slot) && awaited.is_empty() {
             self.queue_frame(kind, format_args!(""));

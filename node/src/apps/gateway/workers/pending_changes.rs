@@ -1,4 +1,4 @@
-//! Tracks the changes that a link has proposed, and holds the steps that must come after them.
+//! Tracks the changes that an agent has proposed, and holds the steps that must come after them.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::link_sockets::UsedNamespace;
+use super::agent_sockets::UsedNamespace;
 use crate::adapter::AnswersFuture;
 use crate::apps::gateway::protocol::{RouterSlot, Selection};
 use crate::server::{Agreed, EmitError};
@@ -19,7 +19,7 @@ pub(super) type Ticket = u64;
 
 pub(super) enum PendingStep {
     /// An emit, a change of rooms or a disconnect.
-    Effect,
+    Action,
     /// An emit whose answers are passed on from now.
     Ask(Box<OpenAsk>),
     /// A notice for another router. It is sent directly now, unless the log has carried it.
@@ -55,7 +55,7 @@ pub(super) type Confirmation = oneshot::Receiver<()>;
 pub(super) struct PendingChanges {
     steps: VecDeque<(Option<Agreed>, PendingStep)>,
     finished: Ticket,
-    pub(super) last_effect: Ticket,
+    pub(super) last_action: Ticket,
     pub(super) last_room_change: Ticket,
     /// The last step that a direct emit must not overtake.
     pub(super) last_before_direct: Ticket,
@@ -106,8 +106,8 @@ mod tests {
     fn step_waits_for_all_earlier_changes_even_if_they_fail() {
         let context = &mut Context::from_waker(Waker::noop());
         let (mut pending, (waiter, receipt)) = (PendingChanges::default(), Receipt::pending());
-        let first = pending.push(Some(receipt.into()), PendingStep::Effect);
-        let second = pending.push(None, PendingStep::Effect);
+        let first = pending.push(Some(receipt.into()), PendingStep::Action);
+        let second = pending.push(None, PendingStep::Action);
         assert!(pending.poll_next(context).is_pending() && pending.has(first));
         waiter.answer(Err(ProposeError::NoQuorum));
         assert!(matches!(pending.poll_next(context), Poll::Ready((_, Err(_)))));

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::pending_changes::PendingStep;
-use super::{LinkPhase, WorkerLink};
+use super::{AgentPhase, WorkerAgent};
 use crate::apps::gateway::protocol::{
     Notice, NoticeContent, OWN_SLOT, RouterSlot, SocketAction, WorkerCommand, WorkerFrame,
     WorkerReply, slot_of,
@@ -14,7 +14,7 @@ use crate::socketio::Payload;
 /// How much of an invalid frame a warning quotes.
 const QUOTED_CHARS: usize = 80;
 
-impl WorkerLink {
+impl WorkerAgent {
     /// Carries out the incoming frames, up to one that must wait for pending changes.
     pub(super) fn run_incoming(&mut self) {
         if self.incoming.front().is_none_or(|frame| self.must_wait(frame)) {
@@ -85,9 +85,11 @@ impl WorkerLink {
                 self.server_emit(&namespace, &args, ask)
             }
             Some(WorkerCommand::Done(count)) => self.pass_done(count),
-            Some(WorkerCommand::Drain) => self.phase = LinkPhase::Draining(self.pass_to_all(frame)),
+            Some(WorkerCommand::Drain) => {
+                self.phase = AgentPhase::Draining(self.pass_to_all(frame))
+            }
             Some(WorkerCommand::Release) => {
-                self.phase = LinkPhase::Releasing(self.pass_to_all(frame))
+                self.phase = AgentPhase::Releasing(self.pass_to_all(frame))
             }
             None => {
                 let start: String = frame.text.chars().take(QUOTED_CHARS).collect();
@@ -177,9 +179,9 @@ impl WorkerLink {
     /// Runs a step after all earlier changes are committed or have failed.
     pub(super) fn finish_step(&mut self, step: PendingStep, outcome: Result<(), EmitError>) {
         match (step, outcome) {
-            (PendingStep::Effect, Ok(()) | Err(EmitError::Gone))
+            (PendingStep::Action, Ok(()) | Err(EmitError::Gone))
             | (PendingStep::Ack { .. }, Ok(())) => {}
-            (PendingStep::Effect, Err(error)) => {
+            (PendingStep::Action, Err(error)) => {
                 self.warn(&format!("an emit, join, leave or disconnect has failed: {error}"))
             }
             (PendingStep::Ack { socket, ack, answer }, Err(_)) => {

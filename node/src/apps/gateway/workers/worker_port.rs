@@ -18,8 +18,8 @@ use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_util::either::Either;
 use tracing::{debug, info, warn};
 
-use super::link_task;
-use super::worker_stream::{LinkEnd, WorkerStream};
+use super::agent_task;
+use super::worker_stream::{StreamEnd, WorkerStream};
 use crate::apps::gateway::Gateway;
 use crate::apps::gateway::protocol::{Hello, VERSION};
 use crate::metrics::worker_metrics::LINKS_REFUSED;
@@ -72,7 +72,7 @@ impl Gateway {
     }
 }
 
-/// Decides whether one stream becomes a link.
+/// Decides whether one stream gets an agent.
 struct WorkerHandshake {
     gateway: Arc<Gateway>,
     address: SocketAddr,
@@ -91,12 +91,12 @@ impl WorkerHandshake {
         };
         match opened {
             Ok((stream, Some(hello))) if hello.version == VERSION => {
-                link_task::run(self.gateway, hello, stream).await
+                agent_task::run(self.gateway, hello, stream).await
             }
             Ok((stream, _)) => {
                 LINKS_REFUSED.add(1);
-                debug!(%address, error = %LinkEnd::Hello, "worker refused");
-                stream.close(LinkEnd::Hello).await;
+                debug!(%address, error = %StreamEnd::Hello, "worker refused");
+                stream.close(StreamEnd::Hello).await;
             }
             Err(error) => {
                 LINKS_REFUSED.add(1);

@@ -22,9 +22,9 @@ pub(super) type WorkerSocket = WebSocketStream<Either<TcpStream, Box<TlsStream<T
 const VIOLATION_CODE: u16 = 4400;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Why a link ends.
+/// Why the stream of a worker ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum LinkEnd {
+pub(super) enum StreamEnd {
     #[error("the worker has closed its link")]
     Closed,
     #[error("the worker has sent nothing for gateway.worker_timeout")]
@@ -37,7 +37,7 @@ pub(super) enum LinkEnd {
     TooLarge,
 }
 
-impl From<Error> for LinkEnd {
+impl From<Error> for StreamEnd {
     fn from(error: Error) -> Self {
         if matches!(error, Error::Capacity(_)) { Self::TooLarge } else { Self::Closed }
     }
@@ -75,10 +75,10 @@ impl WorkerStream {
     pub(super) fn poll_message(
         &mut self,
         context: &mut Context<'_>,
-    ) -> Poll<Result<WorkerMessage, LinkEnd>> {
+    ) -> Poll<Result<WorkerMessage, StreamEnd>> {
         loop {
             let received =
-                ready!(self.socket.poll_next_unpin(context)).ok_or(LinkEnd::Closed)??;
+                ready!(self.socket.poll_next_unpin(context)).ok_or(StreamEnd::Closed)??;
             self.unanswered_pings = 0;
             self.add(received)?;
             if let Some(message) =
@@ -89,14 +89,14 @@ impl WorkerStream {
         }
     }
 
-    fn add(&mut self, received: Message) -> Result<(), LinkEnd> {
+    fn add(&mut self, received: Message) -> Result<(), StreamEnd> {
         match (received, &mut self.partial) {
             (Message::Text(text), None) => {
                 let text =
-                    ByteString::try_from(Bytes::from(text)).map_err(|_| LinkEnd::Malformed)?;
+                    ByteString::try_from(Bytes::from(text)).map_err(|_| StreamEnd::Malformed)?;
                 // Each attachment has a placeholder in the text.
                 let expected = attachment_count(&text).filter(|count| *count < text.len());
-                let expected = expected.ok_or(LinkEnd::Malformed)?;
+                let expected = expected.ok_or(StreamEnd::Malformed)?;
                 self.partial = Some(WorkerMessage {
                     bytes: text.len(),
                     text,
@@ -107,12 +107,12 @@ impl WorkerStream {
             (Message::Binary(attachment), Some(message)) => {
                 message.bytes += attachment.len();
                 if message.bytes > self.max_message_bytes {
-                    return Err(LinkEnd::TooLarge);
+                    return Err(StreamEnd::TooLarge);
                 }
                 message.attachments.push(attachment);
             }
-            (Message::Text(_) | Message::Binary(_), _) => return Err(LinkEnd::Malformed),
-            (Message::Close(_), _) => return Err(LinkEnd::Closed),
+            (Message::Text(_) | Message::Binary(_), _) => return Err(StreamEnd::Malformed),
+            (Message::Close(_), _) => return Err(StreamEnd::Closed),
             (Message::Ping(_) | Message::Pong(_) | Message::Frame(_), _) => {}
         }
         Ok(())
@@ -145,22 +145,22 @@ impl WorkerStream {
         }
     }
 
-    /// Queues a ping. Silence does not count against the worker while the link does not read.
-    pub(super) fn ping(&mut self, is_reading: bool) -> Result<(), LinkEnd> {
+    /// Queues a ping. Silence does not count against the worker while the agent does not read.
+    pub(super) fn ping(&mut self, is_reading: bool) -> Result<(), StreamEnd> {
         self.unanswered_pings += u32::from(is_reading);
         if self.unwritten.is_empty() {
             self.unwritten.push_back(Message::Ping(Bytes::new()));
         }
-        if self.unanswered_pings > PINGS_UNTIL_LOST { Err(LinkEnd::Silent) } else { Ok(()) }
+        if self.unanswered_pings > PINGS_UNTIL_LOST { Err(StreamEnd::Silent) } else { Ok(()) }
     }
 
-    /// Tells the worker why its link ends, if it still listens.
-    pub(super) async fn close(mut self, end: LinkEnd) {
+    /// Tells the worker why its stream ends, if it still listens.
+    pub(super) async fn close(mut self, end: StreamEnd) {
         let closing = async {
             match end {
-                LinkEnd::Silent => Ok(()),
-                LinkEnd::Closed => self.socket.flush().await,
-                LinkEnd::Hello | LinkEnd::Malformed | LinkEnd::TooLarge => {
+                StreamEnd::Silent => Ok(()),
+                StreamEnd::Closed => self.socket.flush().await,
+                StreamEnd::Hello | StreamEnd::Malformed | StreamEnd::TooLarge => {
                     let frame =
                         CloseFrame { code: VIOLATION_CODE.into(), reason: end.to_string().into() };
                     self.socket.close(Some(frame)).await?;

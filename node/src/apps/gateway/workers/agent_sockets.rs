@@ -1,4 +1,4 @@
-//! The sockets of a worker as its link knows them, from the notes of the routers.
+//! The sockets of a worker as its agent knows them, from the notes of the routers.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytestring::ByteString;
 
 use super::pending_changes::Ticket;
-use super::{LinkPhase, WorkerLink};
+use super::{AgentPhase, WorkerAgent};
 use crate::adapter::Adapter;
 use crate::apps::gateway::Gateway;
 use crate::apps::gateway::protocol::{
@@ -15,7 +15,7 @@ use crate::apps::gateway::protocol::{
 use crate::server::NamespaceGuard;
 use crate::state::{MAX_ROOMS, SocketId};
 
-pub(super) struct LinkSocket {
+pub(super) struct AgentSocket {
     pub(super) id: SocketId,
     pub(super) namespace: Arc<UsedNamespace>,
     pub(super) is_connected: bool,
@@ -41,7 +41,7 @@ impl Gateway {
     }
 }
 
-impl WorkerLink {
+impl WorkerAgent {
     /// Returns whether this has queued a frame.
     pub(super) fn queue_stale_rooms(&mut self) -> bool {
         let before = self.outgoing.count;
@@ -64,7 +64,7 @@ impl WorkerLink {
                     KnownRooms { rooms: rooms.into_iter().collect(), own_changes: VecDeque::new() };
                 self.sockets.insert(
                     socket,
-                    LinkSocket {
+                    AgentSocket {
                         id,
                         namespace,
                         is_connected: false,
@@ -110,7 +110,7 @@ impl WorkerLink {
                 known.rooms.replace(rooms);
                 self.stale_rooms.insert(socket);
             }
-            Note::Drained if matches!(self.phase, LinkPhase::Releasing(_)) => {}
+            Note::Drained if matches!(self.phase, AgentPhase::Releasing(_)) => {}
             Note::Drained | Note::Released => self.confirm_phase(slot),
         }
     }

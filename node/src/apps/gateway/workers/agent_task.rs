@@ -1,4 +1,4 @@
-//! The task of a link: waits for the worker, the routers, the cluster and the clock.
+//! The task of an agent: waits for the worker, the routers, the cluster and the clock.
 
 use std::collections::BTreeSet;
 use std::future::poll_fn;
@@ -12,8 +12,8 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::Interval;
 use tracing::{info, warn};
 
-use super::worker_stream::{LinkEnd, WorkerMessage, WorkerStream};
-use super::{LinkPhase, WorkerLink};
+use super::worker_stream::{StreamEnd, WorkerMessage, WorkerStream};
+use super::{AgentPhase, WorkerAgent};
 use crate::apps::gateway::protocol::{
     Frames, Hello, Notice, OWN_SLOT, TICK, VERSION, parse_message,
 };
@@ -21,48 +21,48 @@ use crate::apps::gateway::{Gateway, lock, ticks};
 use crate::fairness::yield_to_ready;
 use crate::state::NodeId;
 
-/// How many notices may wait for a link. Further ones are dropped, and their routers repeat them.
+/// How many notices may wait for an agent. Further ones are dropped, and their routers repeat them.
 const QUEUED_NOTICES: usize = 4096;
 
-/// How many answers may wait for a link. The tasks with further ones wait.
+/// How many answers may wait for an agent. The tasks with further ones wait.
 const QUEUED_ANSWERS: usize = 64;
 
-/// The link stops reading from a worker that has this many pending changes. Otherwise a fast worker
-/// would fill the proposal queue and lose emits.
+/// The agent stops reading from a worker that has this many pending changes. Otherwise a fast
+/// worker would fill the proposal queue and lose emits.
 const MAX_PENDING_CHANGES: usize = 4096;
 /// While the proposal queue has this size, a single pending change stops the reading.
 const MAX_PROPOSED_BYTES: usize = 4 << 20;
 
-/// The sources of work for a link, other than its worker.
-struct LinkInputs {
+/// The sources of work for an agent, other than its worker.
+struct AgentInputs {
     router: Arc<Notify>,
     notices: mpsc::Receiver<(NodeId, Notice)>,
     answers: mpsc::Receiver<Frames>,
     ticks: Interval,
 }
 
-/// Serves a worker until its link has ended and other workers can take over.
+/// Serves a worker until its stream has ended and other workers can take over.
 pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerStream) {
     let (notice_sender, notices) = mpsc::channel(QUEUED_NOTICES);
     let (answer_sender, answers) = mpsc::channel(QUEUED_ANSWERS);
     let (worker, router) = gateway.router().add_worker(OWN_SLOT, hello.allow_request);
-    let mut inputs = LinkInputs { router, notices, answers, ticks: ticks(TICK) };
-    let mut link = WorkerLink::new(gateway.clone(), hello, worker, answer_sender);
-    lock(&gateway.links).insert(link.id, notice_sender);
-    info!(worker = link.hello.name, "worker has connected");
-    link.welcome();
-    link.check_channels();
-    let Err(end) = link.serve(&mut stream, &mut inputs).await;
-    if matches!(link.phase, LinkPhase::Releasing(_)) {
-        info!(worker = link.hello.name, "worker has left");
+    let mut inputs = AgentInputs { router, notices, answers, ticks: ticks(TICK) };
+    let mut agent = WorkerAgent::new(gateway.clone(), hello, worker, answer_sender);
+    lock(&gateway.agents).insert(agent.id, notice_sender);
+    info!(worker = agent.hello.name, "worker has connected");
+    agent.welcome();
+    agent.check_channels();
+    let Err(end) = agent.serve(&mut stream, &mut inputs).await;
+    if matches!(agent.phase, AgentPhase::Releasing(_)) {
+        info!(worker = agent.hello.name, "worker has left");
     } else {
-        warn!(worker = link.hello.name, reason = %end, "worker is lost");
+        warn!(worker = agent.hello.name, reason = %end, "worker is lost");
     }
-    tokio::join!(stream.close(end), link.finish(inputs));
-    lock(&gateway.links).remove(&link.id);
+    tokio::join!(stream.close(end), agent.finish(inputs));
+    lock(&gateway.agents).remove(&agent.id);
 }
 
-impl WorkerLink {
+impl WorkerAgent {
     fn welcome(&mut self) {
         let Gateway { config, node, .. } = &*self.gateway;
         let welcome = json!({
@@ -82,8 +82,8 @@ impl WorkerLink {
     async fn serve(
         &mut self,
         stream: &mut WorkerStream,
-        inputs: &mut LinkInputs,
-    ) -> Result<std::convert::Infallible, LinkEnd> {
+        inputs: &mut AgentInputs,
+    ) -> Result<std::convert::Infallible, StreamEnd> {
         let mut pings = ticks(self.gateway.config.heartbeat());
         let mut stopping = pin!(self.gateway.stopping.clone().cancelled_owned().fuse());
         loop {
@@ -113,7 +113,7 @@ impl WorkerLink {
         context: &mut Context<'_>,
         stream: &mut WorkerStream,
         has_capacity: bool,
-    ) -> Poll<Result<(), LinkEnd>> {
+    ) -> Poll<Result<(), StreamEnd>> {
         self.finish_steps(context);
         // After a failed write, the last messages of the worker are still read. Then the read
         // fails.
@@ -122,7 +122,7 @@ impl WorkerLink {
             && let Poll::Ready(message) = stream.poll_message(context)
         {
             let WorkerMessage { text, attachments, .. } = message?;
-            self.incoming.extend(parse_message(&text, attachments).ok_or(LinkEnd::Malformed)?);
+            self.incoming.extend(parse_message(&text, attachments).ok_or(StreamEnd::Malformed)?);
             self.run_incoming();
             return Poll::Ready(Ok(()));
         }
@@ -149,9 +149,9 @@ impl WorkerLink {
             && (self.pending.is_empty() || proposed_bytes() < MAX_PROPOSED_BYTES)
     }
 
-    /// Completes the worker's effects, so that those of the next worker follow them. Then tells all
+    /// Completes the worker's actions, so that those of the next worker follow them. Then tells all
     /// routers that the worker is gone, until they confirm it or are lost.
-    async fn finish(&mut self, mut inputs: LinkInputs) {
+    async fn finish(&mut self, mut inputs: AgentInputs) {
         inputs.answers.close();
         self.gateway.router().drain_worker(self.worker);
         poll_fn(|context| {
@@ -160,7 +160,7 @@ impl WorkerLink {
         })
         .await;
         self.gateway.router().remove_worker(self.worker);
-        self.phase = LinkPhase::Releasing(BTreeSet::new());
+        self.phase = AgentPhase::Releasing(BTreeSet::new());
         self.channels.values_mut().for_each(|channel| channel.finish(self.gateway.io.cluster()));
         self.channels.retain(|_, channel| channel.is_open);
         while !self.channels.is_empty() {

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::WorkerLink;
-use super::link_sockets::UsedNamespace;
+use super::WorkerAgent;
+use super::agent_sockets::UsedNamespace;
 use super::pending_changes::{OpenAsk, PendingStep, Ticket};
 use crate::adapter::EmitFlags;
 use crate::apps::gateway::protocol::{OWN_SLOT, Selection, SocketAction, name_for_worker, slot_of};
@@ -12,7 +12,7 @@ use crate::server::{Agreed, Operator};
 /// How many emits with an ack may wait for their socket to connect. Further ones are dropped.
 const MAX_DEFERRED: usize = 64;
 
-impl WorkerLink {
+impl WorkerAgent {
     pub(super) fn act_on_socket(&mut self, number: u64, mut action: SocketAction) {
         let socket = match self.sockets.get_mut(&number) {
             Some(socket) if socket.is_connected => socket,
@@ -44,7 +44,7 @@ impl WorkerLink {
                 } else {
                     adapter.leave(id, rooms.into())
                 };
-                self.pending.last_room_change = self.track_effect(receipt.into(), None);
+                self.pending.last_room_change = self.track_action(receipt.into(), None);
             }
             action => self.act(Operator::new(adapter.clone()).to(id), namespace, action, true),
         }
@@ -82,10 +82,10 @@ impl WorkerLink {
                 self.send_earlier_replies(namespace.adapter.is_direct(flags));
                 let operator = with_flags(operator, flags);
                 if ask == 0 {
-                    self.track_effect(operator.emit_payload(event), None);
+                    self.track_action(operator.emit_payload(event), None);
                 } else {
                     let (emit, answers) = operator.emit_payload_with_ack(event).into_parts();
-                    self.track_effect(
+                    self.track_action(
                         emit,
                         Some(Box::new(OpenAsk { ask, answers, timeout, namespace, is_single })),
                     );
@@ -97,13 +97,13 @@ impl WorkerLink {
                 } else {
                     operator.sockets_leave(rooms)
                 };
-                let ticket = self.track_effect(change, None);
+                let ticket = self.track_action(change, None);
                 (self.pending.last_room_change, self.pending.last_before_direct) = (ticket, ticket);
             }
             SocketAction::Disconnect { close } => {
                 self.send_earlier_replies(false);
                 self.pending.last_before_direct =
-                    self.track_effect(operator.disconnect_sockets(close), None);
+                    self.track_action(operator.disconnect_sockets(close), None);
             }
         }
     }
@@ -121,12 +121,12 @@ impl WorkerLink {
         }
     }
 
-    fn track_effect(&mut self, effect: Agreed, ask: Option<Box<OpenAsk>>) -> Ticket {
-        let is_pending = effect.is_pending();
+    fn track_action(&mut self, action: Agreed, ask: Option<Box<OpenAsk>>) -> Ticket {
+        let is_pending = action.is_pending();
         let ticket =
-            self.pending.push(Some(effect), ask.map_or(PendingStep::Effect, PendingStep::Ask));
+            self.pending.push(Some(action), ask.map_or(PendingStep::Action, PendingStep::Ask));
         if is_pending {
-            self.pending.last_effect = ticket;
+            self.pending.last_action = ticket;
         }
         ticket
     }
