@@ -5,7 +5,9 @@ use std::collections::VecDeque;
 use bytestring::ByteString;
 use tokio::time::Instant;
 
-use super::{Item, Progress, RoutedConnection, RoutedSocket, Router, Unanswered, claim_key};
+use super::routing::{ConnectionQueue, Item, Progress, SocketProgress};
+use super::{RoutedConnection, RoutedSocket, Router, Unanswered, VerdictSender, claim_key};
+use crate::apps::gateway::protocol::{ConnectionNumber, SocketNumber};
 use crate::server::{Ack, Reason, Socket};
 use crate::socketio::Payload;
 use crate::state::SocketId;
@@ -14,26 +16,59 @@ use crate::state::SocketId;
 const MAX_ACK_ID: u64 = (1 << 53) - 2;
 
 impl Router {
-    /// Returns the number of the socket, and whether its connection is new. A connection has the
-    /// number of its first socket.
-    pub(super) fn add_socket(&mut self, socket: &Socket, progress: Progress) -> (u64, bool) {
-        let number = self.next_number();
-        let only_asks_to_recover = socket.recovered() && matches!(progress, Progress::Asking(_));
-        let connection = *self.by_sid.entry(socket.handshake().sid.clone()).or_insert(number);
+    /// Adds a socket for which `middleware` awaits a verdict, or else one that is connected.
+    /// Returns its number, and that of its connection if the connection is new.
+    pub(super) fn add_socket(
+        &mut self,
+        socket: &Socket,
+        middleware: Option<VerdictSender>,
+    ) -> (SocketNumber, Option<ConnectionNumber>) {
+        let progress = match middleware {
+            Some(_) => Progress::Asking,
+            None if socket.recovered() => Progress::Served,
+            None => Progress::Connected,
+        };
+        let number = SocketNumber(self.next_number());
+        let connection = self.add_to_connection(socket, number);
+        let routed = RoutedSocket {
+            socket: socket.clone(),
+            connection,
+            progress: SocketProgress::new(progress),
+            middleware,
+            has_stale_rooms: false,
+            unanswered: Unanswered::default(),
+        };
+        self.sockets.insert(number, routed);
+        self.by_claim.insert(claim_key(socket), number);
+        let is_first = connection == ConnectionNumber(number.0);
+        if is_first {
+            self.waiting.insert(connection);
+            self.assign_waiting();
+        }
+        self.push(connection, Item::Announce(number));
+        // Such a socket is added a second time when it is connected, and takes over the id then.
+        let only_asks_to_recover = socket.recovered() && progress == Progress::Asking;
+        if !only_asks_to_recover && let Some(previous) = self.by_id.insert(socket.id(), number) {
+            self.inherit_events(previous, number);
+        }
+        (number, is_first.then_some(connection))
+    }
+
+    /// Lists a socket in its connection. The first socket creates the connection.
+    fn add_to_connection(&mut self, socket: &Socket, number: SocketNumber) -> ConnectionNumber {
+        let sid = socket.handshake().sid.clone();
+        let connection = *self.by_sid.entry(sid).or_insert(ConnectionNumber(number.0));
         let routed = self.connections.entry(connection).or_insert_with(|| RoutedConnection {
             conn: socket.conn(),
             sockets: Vec::new(),
-            worker: None,
-            adopting: None,
-            adopting_checks: 0,
-            held: VecDeque::new(),
-            held_bytes: 0,
-            is_paused: false,
+            queue: ConnectionQueue::default(),
         });
-        // No handler runs if a client leaves a namespace before it is connected.
-        let is_replaced = |other: &u64| {
+        // The server runs no disconnect handler for a socket that leaves before it is connected. So
+        // the router may still have an earlier socket in this namespace, and must end it here.
+        let is_replaced = |other: &SocketNumber| {
             self.sockets.get(other).is_some_and(|other| {
-                !other.has_ended && other.socket.namespace_name() == socket.namespace_name()
+                !other.progress.has_ended()
+                    && other.socket.namespace_name() == socket.namespace_name()
             })
         };
         let replaced = routed.sockets.iter().copied().find(is_replaced);
@@ -41,34 +76,14 @@ impl Router {
         if let Some(replaced) = replaced {
             self.handle_disconnected(replaced, Reason::CLIENT);
         }
-        let routed = RoutedSocket {
-            socket: socket.clone(),
-            connection,
-            progress,
-            announced: None,
-            has_ended: false,
-            lost_workers: 0,
-            has_stale_rooms: false,
-            unanswered: Unanswered::default(),
-        };
-        self.sockets.insert(number, routed);
-        self.by_claim.insert(claim_key(socket), number);
-        if connection == number {
-            self.waiting.insert(connection);
-            self.assign_waiting();
-        }
-        self.push(connection, Item::Announce(number));
-        if !only_asks_to_recover && let Some(previous) = self.by_id.insert(socket.id(), number) {
-            self.inherit_events(previous, number);
-        }
-        (number, connection == number)
+        connection
     }
 
     /// Moves the held events of an ended socket to the socket that recovers it, if no worker knows
     /// the old socket. Otherwise the next worker would get two sockets with one id.
-    fn inherit_events(&mut self, previous: u64, number: u64) {
+    fn inherit_events(&mut self, previous: SocketNumber, number: SocketNumber) {
         let Some(old) = self.sockets.get(&previous) else { return };
-        if !old.has_ended || old.announced.is_some() {
+        if !old.progress.has_ended() || old.progress.is_announced() {
             return;
         }
         for item in self.withdraw_socket(previous) {
@@ -79,51 +94,45 @@ impl Router {
     }
 
     /// Removes a socket that its worker does not know, and returns its held items.
-    fn withdraw_socket(&mut self, number: u64) -> VecDeque<Item> {
+    fn withdraw_socket(&mut self, number: SocketNumber) -> VecDeque<Item> {
         let Some(owner) = self.sockets.get(&number).map(|socket| socket.connection) else {
             return VecDeque::new();
         };
         self.remove_socket(number);
         let Some(connection) = self.connections.get_mut(&owner) else { return VecDeque::new() };
-        let (own, others) = connection.held.drain(..).partition(|item| match *item {
-            Item::Announce(socket) | Item::Event { socket, .. } | Item::Disconnected(socket, _) => {
-                socket == number
-            }
-            _ => false,
-        });
-        connection.held = others;
-        connection.held_bytes = connection.held.iter().map(Item::bytes).sum();
+        let own = connection.queue.withdraw(number);
         self.forward(owner);
         self.remove_if_unknown(owner);
         own
     }
 
-    /// Removes a closed connection about which no worker has to learn anything.
-    fn remove_if_unknown(&mut self, number: u64) {
+    /// Removes a closed connection that has neither a worker nor sockets. No worker knows this
+    /// connection, so none needs its `closed` frame.
+    fn remove_if_unknown(&mut self, number: ConnectionNumber) {
         let Some(connection) = self.connections.get(&number) else { return };
-        let is_closed = matches!(connection.held.back(), Some(Item::Closed(_)));
-        if is_closed && connection.worker.is_none() && connection.sockets.is_empty() {
+        if connection.queue.is_closed_without_worker() && connection.sockets.is_empty() {
             self.remove_connection(number);
         }
     }
 
-    pub(super) fn number_of(&self, socket: &Socket) -> Option<u64> {
+    pub(super) fn number_of(&self, socket: &Socket) -> Option<SocketNumber> {
         self.by_claim.get(&claim_key(socket)).copied()
     }
 
-    pub(super) fn lacks_worker(&self, socket: u64) -> bool {
+    pub(super) fn lacks_worker(&self, socket: SocketNumber) -> bool {
         self.sockets.get(&socket).is_none_or(|socket| self.waiting.contains(&socket.connection))
     }
 
-    pub(super) fn push_for(&mut self, socket: u64, item: Item) {
+    pub(super) fn push_for(&mut self, socket: SocketNumber, item: Item) {
         if let Some(socket) = self.sockets.get(&socket) {
             self.push(socket.connection, item);
         }
     }
 
-    pub(super) fn handle_connected(&mut self, number: u64) {
+    pub(super) fn handle_connected(&mut self, number: SocketNumber) {
         if let Some(socket) = self.sockets.get_mut(&number) {
-            socket.progress = Progress::Connected;
+            socket.progress.handle_connected();
+            socket.middleware = None;
         }
         self.push_for(number, Item::Announce(number));
     }
@@ -151,12 +160,16 @@ impl Router {
         let Some(&number) = self.by_id.get(&id) else { return };
         let Some(socket) = self.sockets.get_mut(&number) else { return };
         // The `connect` frame of a socket has its rooms.
-        if socket.announced.is_none() || socket.has_stale_rooms || !socket.socket.is_connected() {
+        if !socket.progress.is_announced()
+            || socket.has_stale_rooms
+            || !socket.socket.is_connected()
+        {
             return;
         }
         // Pausing a client does not stop others from changing its rooms. So one `Item::Rooms`
         // replaces all changes during the pause.
-        let is_paused = self.connections.get(&socket.connection).is_some_and(|own| own.is_paused);
+        let is_paused =
+            self.connections.get(&socket.connection).is_some_and(|own| own.queue.is_paused());
         let item = match change {
             Some((room, is_member)) if !is_paused => Item::Room(number, room, is_member),
             _ => {
@@ -167,23 +180,23 @@ impl Router {
         self.push_for(number, item);
     }
 
-    pub(super) fn handle_disconnected(&mut self, number: u64, reason: &'static str) {
-        let Some(socket) = self.sockets.get_mut(&number).filter(|socket| !socket.has_ended) else {
+    pub(super) fn handle_disconnected(&mut self, number: SocketNumber, reason: &'static str) {
+        let Some(socket) =
+            self.sockets.get_mut(&number).filter(|socket| !socket.progress.has_ended())
+        else {
             return;
         };
-        socket.has_ended = true;
+        socket.progress.handle_end();
+        socket.middleware = None;
         socket.unanswered = Unanswered::default();
         self.by_claim.remove(&claim_key(&socket.socket));
-        if matches!(socket.progress, Progress::Asking(_) | Progress::Decided) {
-            socket.progress = Progress::Decided;
-            if socket.announced.is_none() {
-                self.withdraw_socket(number);
-            }
+        if socket.progress.has_ended_unnoticed() {
+            self.withdraw_socket(number);
         }
         self.push_for(number, Item::Disconnected(number, reason));
     }
 
-    pub(super) fn handle_closed(&mut self, number: u64, reason: &'static str) {
+    pub(super) fn handle_closed(&mut self, number: ConnectionNumber, reason: &'static str) {
         let Some(connection) = self.connections.get(&number) else { return };
         if self.by_sid.remove(connection.conn.id()).is_none() {
             return;

@@ -3,17 +3,19 @@
 //! Everything that happens to a connection is an [`Item`]. A connection holds its items until it
 //! has a worker. Then each item stays in the worker's queue until the worker has handled it. If the
 //! worker leaves, its items return to their connections.
+//!
+//! `routing/` makes the decisions. The [`Router`] applies them to sockets, and wakes the agents.
 
 mod client_events;
 mod handover;
 mod next_batch;
 mod remote_workers;
+mod routing;
 mod server_hooks;
 mod unanswered;
-mod worker_queue;
 mod worker_replies;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytestring::ByteString;
@@ -21,20 +23,19 @@ use tokio::sync::{Notify, oneshot};
 
 use super::GatewayConfig;
 use super::fast_map::FastMap;
-use super::protocol::SLOTS;
+use super::protocol::{ConnectionNumber, SLOTS, SocketNumber};
 use crate::metrics::Gauges;
 use crate::server::{Conn, ConnectError, Socket};
 use crate::state::SocketId;
+use routing::{Announcement, ConnectionQueue, Item, SocketProgress, WorkerQueue};
 use unanswered::Unanswered;
-use worker_queue::{Item, Stage, Worker};
 
 pub(super) use remote_workers::RemoteWorkers;
+pub(super) use routing::{WorkerId, WorkerQuestion};
 pub(super) use server_hooks::add_parent;
-pub(super) use worker_queue::{WorkerId, WorkerQuestion};
 
-/// A new client is refused after this many workers were lost before their verdict. The client may
-/// be the cause, and must not crash all workers in turn.
-const MAX_LOST_WORKERS: u32 = 2;
+/// Passes the verdict of a worker to the node's middleware. Dropping it refuses the client.
+type VerdictSender = oneshot::Sender<Result<(), ConnectError>>;
 
 /// The connections and sockets of this node by their numbers, and the workers of the cluster.
 pub(super) struct Router {
@@ -44,54 +45,52 @@ pub(super) struct Router {
     /// Notified when a worker may have become able to take clients.
     worker_available: Arc<Notify>,
     /// An entry stays until a worker has handled its end. So does an entry of `sockets`.
-    connections: FastMap<u64, RoutedConnection>,
-    sockets: FastMap<u64, RoutedSocket>,
-    /// The connections without a worker.
-    waiting: BTreeSet<u64>,
-    by_sid: FastMap<ByteString, u64>,
+    connections: FastMap<ConnectionNumber, RoutedConnection>,
+    sockets: FastMap<SocketNumber, RoutedSocket>,
+    /// An index of the connections without a worker, the oldest first.
+    waiting: BTreeSet<ConnectionNumber>,
+    by_sid: FastMap<ByteString, ConnectionNumber>,
     /// The newest socket with each id.
-    by_id: FastMap<SocketId, u64>,
+    by_id: FastMap<SocketId, SocketNumber>,
     /// During a recovery, two sockets have the same id. Their claims differ.
-    by_claim: FastMap<(SocketId, u64), u64>,
+    by_claim: FastMap<(SocketId, u64), SocketNumber>,
 }
 
 struct RoutedConnection {
     conn: Conn,
-    sockets: Vec<u64>,
-    worker: Option<WorkerId>,
-    /// A connected socket that the worker has not accepted yet. Items are held meanwhile.
-    adopting: Option<u64>,
-    /// How many periodic checks have found `adopting` still set.
-    adopting_checks: u32,
-    /// The items that are not yet in the queue of a worker.
-    held: VecDeque<Item>,
-    held_bytes: usize,
-    is_paused: bool,
+    sockets: Vec<SocketNumber>,
+    queue: ConnectionQueue,
 }
 
 struct RoutedSocket {
     socket: Socket,
-    connection: u64,
-    progress: Progress,
-    /// The stage with which the present worker got the socket.
-    announced: Option<Stage>,
-    has_ended: bool,
-    /// How many workers were lost while they had to give their verdict.
-    lost_workers: u32,
+    connection: ConnectionNumber,
+    progress: SocketProgress,
+    /// Set while the node's middleware waits for a verdict.
+    middleware: Option<VerdictSender>,
     /// Whether an [`Item::Rooms`] waits.
     has_stale_rooms: bool,
     unanswered: Unanswered,
 }
 
-/// How far a socket has come, with any worker.
-enum Progress {
-    /// The node's middleware waits for the verdict of a worker.
-    Asking(oneshot::Sender<Result<(), ConnectError>>),
-    /// The verdict is given, and the socket is not connected.
-    Decided,
-    Connected,
-    /// A worker has run its `connection` handlers.
-    Served,
+#[derive(Default)]
+struct Worker {
+    queue: WorkerQueue,
+    /// Whether the worker wants to check each handshake: `allow_request` in its hello.
+    checks_requests: bool,
+    /// Where the answer to each open question goes, by the number of the question.
+    questions: FastMap<u64, oneshot::Sender<ByteString>>,
+    /// Wakes the task that sends the items.
+    wake: Arc<Notify>,
+}
+
+impl Worker {
+    fn push(&mut self, connection: Option<ConnectionNumber>, item: Item) {
+        if !self.queue.has_unsent() {
+            self.wake.notify_one();
+        }
+        self.queue.push(connection, item);
+    }
 }
 
 impl Router {
@@ -111,13 +110,14 @@ impl Router {
     }
 
     pub(super) fn gauges(&self) -> Gauges {
-        let own = self.workers.values().filter(|worker| !worker.is_remote()).count();
-        let paused = self.connections.values().filter(|connection| connection.is_paused);
+        let own = self.workers.values().filter(|worker| !worker.queue.is_remote()).count();
+        let paused = self.connections.values().filter(|connection| connection.queue.is_paused());
+        let pending = self.workers.values().map(|worker| worker.queue.pending());
         Gauges {
             workers: own as u64,
             remote_workers: (self.workers.len() - own) as u64,
             worker_sockets: self.sockets.len() as u64,
-            worker_pending_frames: self.workers.values().map(Worker::pending).sum::<usize>() as u64,
+            worker_pending_frames: pending.sum::<usize>() as u64,
             worker_waiting_connections: self.waiting.len() as u64,
             worker_paused_connections: paused.count() as u64,
             ..Gauges::default()
@@ -130,43 +130,34 @@ impl Router {
     }
 
     /// Passes an item to the worker of a connection, or holds it.
-    fn push(&mut self, number: u64, item: Item) {
+    fn push(&mut self, number: ConnectionNumber, item: Item) {
         let Some(connection) = self.connections.get_mut(&number) else { return };
-        connection.held_bytes += item.bytes();
-        connection.held.push_back(item);
+        connection.queue.push(item);
         self.forward(number);
     }
 
     /// Passes on the held items that the worker may get now. Then pauses or resumes the client.
-    fn forward(&mut self, number: u64) {
+    fn forward(&mut self, number: ConnectionNumber) {
         let Some(connection) = self.connections.get_mut(&number) else { return };
-        let worker = connection.worker.and_then(|worker| self.workers.get_mut(&worker));
-        let mut is_full = false;
-        if let Some(worker) = worker.filter(|worker| !worker.is_draining) {
-            while connection.adopting.is_none()
-                && let Some(item) = connection.held.pop_front()
+        let worker = connection.queue.worker().and_then(|worker| self.workers.get_mut(&worker));
+        let mut is_worker_full = false;
+        if let Some(worker) = worker.filter(|worker| !worker.queue.is_draining()) {
+            while let Some(item) =
+                connection.queue.pop(|socket| announce(socket, self.sockets.get_mut(&socket)?))
             {
-                connection.held_bytes -= item.bytes();
-                let Some(item) = announce(item, &mut self.sockets) else { continue };
-                if let Item::Connect(socket, Stage::Connected | Stage::Recovered, _) = item {
-                    connection.adopting = Some(socket);
-                    connection.adopting_checks = 0;
-                }
                 worker.push(Some(number), item);
             }
-            is_full = worker.is_full(&self.config);
-            if is_full {
-                worker.paused.insert(number);
+            is_worker_full = worker.queue.is_full(&self.config);
+            if is_worker_full {
+                worker.queue.paused.insert(number);
             }
         }
-        is_full |= connection.held.len() >= self.config.max_waiting_events
-            || connection.held_bytes >= self.config.max_waiting_bytes;
-        if std::mem::replace(&mut connection.is_paused, is_full) != is_full {
-            connection.conn.pause(is_full);
+        if connection.queue.update_pause(is_worker_full, &self.config) {
+            connection.conn.pause(connection.queue.is_paused());
         }
     }
 
-    fn remove_socket(&mut self, number: u64) {
+    fn remove_socket(&mut self, number: SocketNumber) {
         let Some(RoutedSocket { socket, connection, .. }) = self.sockets.remove(&number) else {
             return;
         };
@@ -178,28 +169,25 @@ impl Router {
         }
     }
 
-    fn remove_connection(&mut self, number: u64) {
+    fn remove_connection(&mut self, number: ConnectionNumber) {
         let Some(connection) = self.connections.remove(&number) else { return };
         self.waiting.remove(&number);
-        if let Some(worker) = connection.worker.and_then(|worker| self.workers.get_mut(&worker)) {
-            worker.connections.remove(&number);
+        if let Some(worker) =
+            connection.queue.worker().and_then(|worker| self.workers.get_mut(&worker))
+        {
+            worker.queue.connections.remove(&number);
         }
     }
 }
 
 /// Turns an [`Item::Announce`] into the item that the present worker needs, if it needs one.
-fn announce(item: Item, sockets: &mut FastMap<u64, RoutedSocket>) -> Option<Item> {
-    let Item::Announce(number) = item else { return Some(item) };
-    let socket = sockets.get_mut(&number)?;
-    let stage = match (socket.announced, &socket.progress) {
-        (None, Progress::Asking(_)) => Stage::Asking,
-        (None, Progress::Connected) => Stage::Connected,
-        (None, Progress::Served) => Stage::Recovered,
-        (Some(Stage::Asking), Progress::Connected) => return Some(Item::Connected(number)),
-        (None, Progress::Decided) | (Some(_), _) => return None,
-    };
-    socket.announced = Some(stage);
-    Some(Item::Connect(number, stage, handshake_bytes(&socket.socket)))
+fn announce(number: SocketNumber, routed: &mut RoutedSocket) -> Option<Item> {
+    Some(match routed.progress.announce()? {
+        Announcement::Connect(stage) => {
+            Item::Connect(number, stage, handshake_bytes(&routed.socket))
+        }
+        Announcement::Connected => Item::Connected(number),
+    })
 }
 
 fn handshake_bytes(socket: &Socket) -> usize {

@@ -3,10 +3,12 @@
 use bytestring::ByteString;
 use serde_json::json;
 
-use super::{Item, RoutedSocket, Router, Stage, WorkerId, WorkerQuestion};
+use super::routing::{Item, Stage};
+use super::{RoutedSocket, Router, WorkerId, WorkerQuestion};
 use crate::apps::gateway::fast_map::FastMap;
 use crate::apps::gateway::protocol::{
-    FrameBatch, Frames, Json, Note, OWN_SLOT, RouterSlot, names_for_worker,
+    ConnectionNumber, FrameBatch, Frames, Json, Note, OWN_SLOT, RouterSlot, SocketNumber,
+    names_for_worker,
 };
 use crate::server::Socket;
 
@@ -19,20 +21,18 @@ impl Router {
     pub(crate) fn next_batch(&mut self, id: WorkerId) -> FrameBatch {
         let mut batch = FrameBatch::default();
         let Some(worker) = self.workers.get_mut(&id) else { return batch };
-        while worker.may_send(&self.config)
-            && let Some((connection, item)) = worker.unsent.pop_front()
-        {
+        let slot = worker.queue.slot;
+        while let Some((connection, item)) = worker.queue.pop_unsent(&self.config) {
             if let Item::Note(note) = item {
                 batch.notes.push(*note);
                 continue;
             }
             let before = batch.frames.count;
-            let mut writer =
-                ItemWriter { batch: &mut batch, slot: worker.slot, sockets: &mut self.sockets };
-            writer.write(connection.unwrap_or_default() + worker.slot, &item);
+            let mut writer = ItemWriter { batch: &mut batch, slot, sockets: &mut self.sockets };
+            // A question has no connection, and its frame does not use this number.
+            writer.write(connection.unwrap_or(ConnectionNumber(0)).with_slot(slot), &item);
             if batch.frames.count > before {
-                worker.sent_bytes += item.bytes();
-                worker.sent.push_back((connection, item));
+                worker.queue.push_sent(connection, item);
             }
             if batch.frames.bytes() >= BATCH_BYTES || batch.notes.len() >= BATCH_NOTES {
                 worker.wake.notify_one();
@@ -48,40 +48,48 @@ impl Router {
 struct ItemWriter<'a> {
     batch: &'a mut FrameBatch,
     slot: RouterSlot,
-    sockets: &'a mut FastMap<u64, RoutedSocket>,
+    sockets: &'a mut FastMap<SocketNumber, RoutedSocket>,
 }
 
 impl ItemWriter<'_> {
-    fn write(&mut self, connection: u64, item: &Item) {
+    fn write(&mut self, connection: ConnectionNumber, item: &Item) {
         let (FrameBatch { frames, notes }, slot) = (&mut *self.batch, self.slot);
         match item {
             Item::Event { socket, payload, ack, .. } => {
                 let (socket, args, count) =
-                    (socket + slot, &payload.json, payload.attachments.len());
+                    (socket.with_slot(slot), &payload.json, payload.attachments.len());
                 frames.push("event", format_args!("{socket},{args},{count},{ack}"));
                 frames.attach(&payload.attachments);
             }
             Item::Connect(socket, stage, _) => self.connect(*socket, connection, *stage),
             Item::Connected(socket) => {
-                frames.push("connected", format_args!("{}", socket + slot));
-                notes.push(Note::Connected(socket + slot));
+                frames.push("connected", format_args!("{}", socket.with_slot(slot)));
+                notes.push(Note::Connected(socket.with_slot(slot)));
             }
             Item::Error(socket, message) => {
-                frames.push("error", format_args!("{},{}", socket + slot, Json(message)))
+                frames.push("error", format_args!("{},{}", socket.with_slot(slot), Json(message)))
             }
-            &Item::Room(socket, ref room, is_member) => {
-                notes.push(Note::Room { socket: socket + slot, room: room.clone(), is_member })
-            }
+            &Item::Room(socket, ref room, is_member) => notes.push(Note::Room {
+                socket: socket.with_slot(slot),
+                room: room.clone(),
+                is_member,
+            }),
             Item::Rooms(socket) => {
                 let Some(routed) = self.sockets.get_mut(socket) else { return };
                 routed.has_stale_rooms = false;
                 if routed.socket.is_connected() {
-                    notes.push(Note::Rooms { socket: socket + slot, rooms: rooms(&routed.socket) });
+                    notes.push(Note::Rooms {
+                        socket: socket.with_slot(slot),
+                        rooms: rooms(&routed.socket),
+                    });
                 }
             }
             Item::Disconnected(socket, reason) => {
-                frames.push("disconnected", format_args!("{},{}", socket + slot, Json(reason)));
-                notes.push(Note::Disconnected(socket + slot));
+                frames.push(
+                    "disconnected",
+                    format_args!("{},{}", socket.with_slot(slot), Json(reason)),
+                );
+                notes.push(Note::Disconnected(socket.with_slot(slot)));
             }
             Item::Upgraded => frames.push("upgraded", format_args!("{connection},\"websocket\"")),
             Item::Closed(reason) => {
@@ -95,7 +103,7 @@ impl ItemWriter<'_> {
         }
     }
 
-    fn connect(&mut self, number: u64, connection: u64, stage: Stage) {
+    fn connect(&mut self, number: SocketNumber, connection: ConnectionNumber, stage: Stage) {
         let Some(RoutedSocket { socket, .. }) = self.sockets.get(&number) else { return };
         let (handshake, conn) = (socket.handshake_details(), socket.conn());
         let details = json!({
@@ -110,7 +118,7 @@ impl ItemWriter<'_> {
             "query": handshake.query,
             "remote": self.slot != OWN_SLOT,
         });
-        let number = number + self.slot;
+        let number = number.with_slot(self.slot);
         let (id, namespace) = (socket.id().to_string(), socket.namespace_name().to_owned());
         let rooms = if stage == Stage::Asking { Vec::new() } else { rooms(socket) };
         self.batch.frames.push(

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use tokio::sync::Notify;
+use tokio::time::Instant;
 use tracing::warn;
 
 use super::WorkerId;
@@ -56,7 +57,7 @@ impl Gateway {
             has_ended |= matches!(content, NoticeContent::Replies { is_last: true, .. });
             let frames = parse_message(&text, attachments).into_iter().flatten();
             for command in frames.filter_map(|frame| frame.command) {
-                self.router().handle_command(worker.id, command);
+                self.router().handle_command(worker.id, command, Instant::now);
             }
             if matches!(content, NoticeContent::Replies { needs_confirmation: true, .. }) {
                 self.notify(
@@ -74,7 +75,7 @@ impl Gateway {
 
     fn close_channel(&self, workers: &mut RemoteWorkers, channel: ChannelId) {
         if let Some(worker) = workers.remove(&channel) {
-            self.router().remove_worker(worker.id);
+            self.router().remove_worker(worker.id, Instant::now());
             self.notify(channel.node, channel, 0, NoticeContent::Closed);
         }
     }

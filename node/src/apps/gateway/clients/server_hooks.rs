@@ -8,9 +8,10 @@ use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-use super::{Item, MAX_LOST_WORKERS, Progress, WorkerId, WorkerQuestion};
+use super::routing::{Item, MAX_LOST_WORKERS};
+use super::{VerdictSender, WorkerId, WorkerQuestion};
 use crate::apps::gateway::Gateway;
-use crate::apps::gateway::protocol::Json;
+use crate::apps::gateway::protocol::{ConnectionNumber, Json, SocketNumber};
 use crate::server::{
     ConnectError, EventError, Forbidden, Handshake, HandshakeDetails, Io, NamespaceHandle,
     ParentNamespace, Reason, RoomEvent, Socket,
@@ -182,10 +183,12 @@ impl Gateway {
             return Ok(());
         }
         let (sender, mut answer) = oneshot::channel();
-        let (number, is_first) = self.add_socket(&socket, Progress::Asking(sender));
+        let (number, new_connection) = self.add_socket(&socket, Some(sender));
         // This may run outside of the connection's task, and so after its close handlers.
-        if is_first && !socket.conn().is_open() {
-            self.router().handle_closed(number, "transport close");
+        if let Some(connection) = new_connection
+            && !socket.conn().is_open()
+        {
+            self.router().handle_closed(connection, "transport close");
         }
         let verdict = loop {
             match timeout(self.config.no_worker_timeout, &mut answer).await {
@@ -208,29 +211,30 @@ impl Gateway {
         let number = self.router().number_of(socket);
         match number {
             Some(number) => self.router().handle_connected(number),
-            None if socket.recovered() => {
-                self.add_socket(socket, Progress::Served);
-            }
             None => {
-                self.add_socket(socket, Progress::Connected);
+                self.add_socket(socket, None);
             }
         }
     }
 
-    fn add_socket(self: &Arc<Self>, socket: &Socket, progress: Progress) -> (u64, bool) {
-        let (number, is_first) = self.router().add_socket(socket, progress);
-        if is_first {
+    fn add_socket(
+        self: &Arc<Self>,
+        socket: &Socket,
+        middleware: Option<VerdictSender>,
+    ) -> (SocketNumber, Option<ConnectionNumber>) {
+        let (number, new_connection) = self.router().add_socket(socket, middleware);
+        if let Some(connection) = new_connection {
             let gateway = self.clone();
             socket.conn().on_upgrade(move || {
-                gateway.router().push(number, Item::Upgraded);
+                gateway.router().push(connection, Item::Upgraded);
                 ready(())
             });
             let gateway = self.clone();
             socket.conn().on_close(move |Reason(reason): Reason| {
-                gateway.router().handle_closed(number, reason);
+                gateway.router().handle_closed(connection, reason);
                 ready(())
             });
         }
-        (number, is_first)
+        (number, new_connection)
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use super::worker_queue::payload_bytes;
+use super::routing::payload_bytes;
 use crate::server::Ack;
 use crate::socketio::Payload;
 

@@ -5,23 +5,32 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::debug;
 
-use super::{Item, Progress, RoutedSocket, Router, WorkerId, WorkerQuestion};
-use crate::apps::gateway::protocol::{SocketAction, WorkerCommand, WorkerReply, without_slot};
+use super::routing::{Item, Progress};
+use super::{RoutedSocket, Router, WorkerId, WorkerQuestion};
+use crate::apps::gateway::protocol::{
+    ConnectionNumber, SocketAction, SocketNumber, WorkerCommand, WorkerReply, without_slot,
+};
 use crate::metrics::worker_metrics::DELAY;
 use crate::server::{ConnectError, Socket};
 use crate::socketio::Payload;
 
 impl Router {
-    /// Handles a command that an agent has passed on.
-    pub(crate) fn handle_command(&mut self, worker: WorkerId, command: WorkerCommand) {
+    /// Handles a command that an agent has passed on. Only `done` calls `now`, so that an ack costs
+    /// no clock read.
+    pub(crate) fn handle_command(
+        &mut self,
+        worker: WorkerId,
+        command: WorkerCommand,
+        now: impl FnOnce() -> Instant,
+    ) {
         match command {
             WorkerCommand::Reply(number, reply) => {
                 self.handle_reply(worker, without_slot(number), reply)
             }
             WorkerCommand::Socket(number, action) => {
-                self.act_before_connect(worker, without_slot(number), action)
+                self.act_before_connect(worker, number.without_slot(), action)
             }
-            WorkerCommand::Done(count) => self.handle_done(worker, count),
+            WorkerCommand::Done(count) => self.handle_done(worker, count, now()),
             WorkerCommand::Drain => self.drain_worker(worker),
             WorkerCommand::Release => self.release_worker(worker),
             // The agent carries these out.
@@ -31,13 +40,16 @@ impl Router {
         }
     }
 
+    /// The kind of reply tells whether `number` is that of a socket, a question or a connection.
     fn handle_reply(&mut self, worker: WorkerId, number: u64, reply: WorkerReply) {
         match reply {
-            WorkerReply::Ack(answer, ack) => self.answer_now(number, ack, &answer),
-            WorkerReply::Accept => self.handle_verdict(worker, number, Ok(())),
-            WorkerReply::Refuse(error) => self.handle_verdict(worker, number, Err(*error)),
+            WorkerReply::Ack(answer, ack) => self.answer_now(SocketNumber(number), ack, &answer),
+            WorkerReply::Accept => self.handle_verdict(worker, SocketNumber(number), Ok(())),
+            WorkerReply::Refuse(error) => {
+                self.handle_verdict(worker, SocketNumber(number), Err(*error))
+            }
             WorkerReply::Data(text) => {
-                if let Some(routed) = self.socket_of(worker, number) {
+                if let Some(routed) = self.socket_of(worker, SocketNumber(number)) {
                     routed.socket.set_data_text(&text);
                 }
             }
@@ -50,7 +62,7 @@ impl Router {
                 }
             }
             WorkerReply::Close => {
-                if let Some(connection) = self.connections.get(&number) {
+                if let Some(connection) = self.connections.get(&ConnectionNumber(number)) {
                     connection.conn.close();
                 }
             }
@@ -58,16 +70,16 @@ impl Router {
     }
 
     /// Sends an ack at once. The caller has ensured that it follows the earlier emits.
-    pub(crate) fn answer_now(&mut self, socket: u64, ack: u64, answer: &Payload) {
+    pub(crate) fn answer_now(&mut self, socket: SocketNumber, ack: u64, answer: &Payload) {
         self.answer_with(socket, ack, |socket, id| socket.answer_now(id, answer));
     }
 
     /// Sends an ack behind the emits that this node has proposed.
-    pub(crate) fn answer(&mut self, socket: u64, ack: u64, answer: &Payload) {
+    pub(crate) fn answer(&mut self, socket: SocketNumber, ack: u64, answer: &Payload) {
         self.answer_with(socket, ack, |socket, id| socket.answer(id, answer));
     }
 
-    fn answer_with(&mut self, socket: u64, ack: u64, send: impl FnOnce(&Socket, u64)) {
+    fn answer_with(&mut self, socket: SocketNumber, ack: u64, send: impl FnOnce(&Socket, u64)) {
         if let Some(routed) = self.sockets.get_mut(&socket)
             && let Some(id) = ack.checked_sub(1)
         {
@@ -77,27 +89,35 @@ impl Router {
     }
 
     /// The socket, unless the worker has released it.
-    fn socket_of(&mut self, worker: WorkerId, number: u64) -> Option<&mut RoutedSocket> {
+    fn socket_of(&mut self, worker: WorkerId, number: SocketNumber) -> Option<&mut RoutedSocket> {
         let socket = self.sockets.get_mut(&number)?;
-        (self.connections.get(&socket.connection)?.worker == Some(worker)).then_some(socket)
+        (self.connections.get(&socket.connection)?.queue.worker() == Some(worker)).then_some(socket)
     }
 
-    fn handle_verdict(&mut self, worker: WorkerId, number: u64, verdict: Result<(), ConnectError>) {
+    fn handle_verdict(
+        &mut self,
+        worker: WorkerId,
+        number: SocketNumber,
+        verdict: Result<(), ConnectError>,
+    ) {
         let Some(routed) = self.socket_of(worker, number) else { return };
-        match std::mem::replace(&mut routed.progress, Progress::Decided) {
-            Progress::Asking(middleware) => {
+        match routed.progress.handle_verdict() {
+            Progress::Asking => {
                 // At once, because the worker's next frame may close the connection.
                 if let Err(error) = &verdict {
                     routed.socket.refuse(error);
                 }
-                // This fails if the client has left.
-                return drop(middleware.send(verdict));
+                if let Some(middleware) = routed.middleware.take() {
+                    // This fails if the client has left.
+                    let _ = middleware.send(verdict);
+                }
+                return;
             }
             Progress::Decided => return,
-            Progress::Connected | Progress::Served => routed.progress = Progress::Served,
+            Progress::Connected | Progress::Served => {}
         }
         if let Err(error) = verdict
-            && !routed.has_ended
+            && !routed.progress.has_ended()
         {
             let (sid, socket) = (&routed.socket.handshake().sid, routed.socket.id());
             debug!(%sid, %socket, %error, "a worker refused a connected socket");
@@ -105,14 +125,14 @@ impl Router {
         }
         let owner = routed.connection;
         if let Some(connection) = self.connections.get_mut(&owner) {
-            connection.adopting.take_if(|socket| *socket == number);
+            connection.queue.handle_verdict(number);
         }
         self.forward(owner);
     }
 
     /// Carries out an action of middleware. Only this node can, because the cluster does not know
     /// the socket yet.
-    fn act_before_connect(&mut self, worker: WorkerId, number: u64, action: SocketAction) {
+    fn act_before_connect(&mut self, worker: WorkerId, number: SocketNumber, action: SocketAction) {
         let Some(RoutedSocket { socket, .. }) = self.socket_of(worker, number) else { return };
         match action {
             SocketAction::Emit { event, .. } => socket.emit_payload(event),
@@ -122,18 +142,19 @@ impl Router {
         };
     }
 
-    fn handle_done(&mut self, id: WorkerId, count: usize) {
+    /// The worker has handled the oldest `count` frames of this router.
+    pub(crate) fn handle_done(&mut self, id: WorkerId, count: usize, now: Instant) {
         let Some(worker) = self.workers.get_mut(&id) else { return };
-        let now = Instant::now();
-        DELAY.record_all(worker.sent.iter().take(count).filter_map(|(_, item)| match item {
+        let sent = worker.queue.sent();
+        DELAY.record_all(sent.iter().take(count).filter_map(|(_, item)| match item {
             Item::Event { read_at, .. } => Some(now - *read_at),
             _ => None,
         }));
-        for _ in 0..count.min(worker.sent.len()) {
+        for _ in 0..count.min(sent.len()) {
             self.finish_oldest(id);
         }
         let Some(worker) = self.workers.get_mut(&id) else { return };
-        if !worker.unsent.is_empty() {
+        if worker.queue.has_unsent() {
             worker.wake.notify_one();
         }
         self.resume_clients(id);
@@ -142,24 +163,24 @@ impl Router {
     /// Reads the clients of a worker again, and gives it new ones, if its queue has room.
     pub(super) fn resume_clients(&mut self, id: WorkerId) {
         if let Some(worker) = self.workers.get_mut(&id)
-            && !worker.is_full(&self.config)
+            && !worker.queue.is_full(&self.config)
         {
-            std::mem::take(&mut worker.paused).into_iter().for_each(|number| self.forward(number));
+            std::mem::take(&mut worker.queue.paused)
+                .into_iter()
+                .for_each(|number| self.forward(number));
             self.assign_waiting();
         }
     }
 
     fn finish_oldest(&mut self, worker: WorkerId) -> Option<()> {
         let worker = self.workers.get_mut(&worker)?;
-        let (connection, item) = worker.sent.pop_front()?;
-        worker.bytes -= item.bytes();
-        worker.sent_bytes -= item.bytes();
+        let (connection, item) = worker.queue.pop_done()?;
         match item {
             Item::Event { socket, payload, ack, .. } if self.config.redeliver && ack != 0 => {
                 let unanswered = &mut self.sockets.get_mut(&socket)?.unanswered;
                 unanswered.keep(ack, payload, self.config.max_waiting_bytes);
             }
-            Item::Connected(socket) => self.sockets.get_mut(&socket)?.progress = Progress::Served,
+            Item::Connected(socket) => self.sockets.get_mut(&socket)?.progress.handle_served(),
             Item::Disconnected(socket, _) => self.remove_socket(socket),
             Item::Closed(_) => self.remove_connection(connection?),
             _ => {}
@@ -177,11 +198,7 @@ impl Router {
     ) -> bool {
         let number = answer.is_some().then(|| self.next_number());
         let Some(worker) = self.workers.get_mut(&worker) else { return false };
-        // Clients fill the queue of a busy worker up to the limits. So questions may fill it to
-        // four times the limits.
-        if worker.pending() / 4 >= self.config.max_pending_frames
-            || worker.bytes / 4 >= self.config.max_pending_bytes
-        {
+        if !worker.queue.takes_questions(&self.config) {
             return false;
         }
         if worker.questions.len() == worker.questions.capacity() {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use bytestring::ByteString;
 use serde::{Deserialize, Serialize};
 
-use super::{Note, RouterSlot};
+use super::{Note, RouterSlot, SocketNumber};
 use crate::socketio::Payload;
 use crate::state::{Incarnation, NodeId};
 
@@ -60,7 +60,7 @@ pub(crate) enum NoticeContent {
     },
     /// From an agent to its own router, through the log: the text has the arguments of an ack.
     Ack {
-        socket: u64,
+        socket: SocketNumber,
         ack: u64,
     },
     Heartbeat,

@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
+use super::SocketNumber;
 use super::room_names::{to_join, to_select};
 use crate::adapter::EmitFlags;
 use crate::server::ConnectError;
@@ -35,7 +36,7 @@ pub(crate) struct WorkerFrame {
 pub(crate) enum WorkerCommand {
     /// For the router that has the socket, connection or question with this number.
     Reply(u64, WorkerReply),
-    Socket(u64, SocketAction),
+    Socket(SocketNumber, SocketAction),
     Selected(Selection, SocketAction),
     Fetch(Selection, u64),
     ServerEmit {
@@ -120,7 +121,7 @@ impl CommandParser<'_> {
             // The attachments are taken even if the target is invalid. The next frame must not get
             // them.
             "send" => {
-                let (socket, emit) = (self.number(), self.emit());
+                let (socket, emit) = (self.socket(), self.emit());
                 WorkerCommand::Socket(socket?, emit?)
             }
             "emit" => {
@@ -135,9 +136,9 @@ impl CommandParser<'_> {
                 WorkerCommand::Reply(self.number()?, WorkerReply::Answer(self.text("[")?))
             }
             "close" => WorkerCommand::Reply(self.number()?, WorkerReply::Close),
-            "join" => WorkerCommand::Socket(self.number()?, self.change(true)?),
-            "leave" => WorkerCommand::Socket(self.number()?, self.change(false)?),
-            "disconnect" => WorkerCommand::Socket(self.number()?, self.disconnect()?),
+            "join" => WorkerCommand::Socket(self.socket()?, self.change(true)?),
+            "leave" => WorkerCommand::Socket(self.socket()?, self.change(false)?),
+            "disconnect" => WorkerCommand::Socket(self.socket()?, self.disconnect()?),
             "sockets_join" => WorkerCommand::Selected(self.selection()?, self.change(true)?),
             "sockets_leave" => WorkerCommand::Selected(self.selection()?, self.change(false)?),
             "sockets_disconnect" => WorkerCommand::Selected(self.selection()?, self.disconnect()?),
@@ -155,6 +156,10 @@ impl CommandParser<'_> {
 
     fn number(&mut self) -> Option<u64> {
         self.elements.next()?.parse().ok()
+    }
+
+    fn socket(&mut self) -> Option<SocketNumber> {
+        self.number().map(SocketNumber)
     }
 
     fn value<T: DeserializeOwned>(&mut self) -> Option<T> {

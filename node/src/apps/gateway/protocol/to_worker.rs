@@ -6,6 +6,8 @@ use bytes::Bytes;
 use bytestring::ByteString;
 use serde::{Deserialize, Serialize};
 
+use super::{ConnectionNumber, SocketNumber};
+
 /// Frames that will travel in one message.
 #[derive(Debug, Default)]
 pub(crate) struct Frames {
@@ -78,12 +80,25 @@ pub(crate) struct FrameBatch {
 /// A change that a router reports to an agent, so that the agent need not parse the frames.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Note {
-    Socket { socket: u64, connection: u64, id: String, namespace: String, rooms: Vec<ByteString> },
-    Connected(u64),
-    Disconnected(u64),
-    Closed(u64),
-    Room { socket: u64, room: ByteString, is_member: bool },
-    Rooms { socket: u64, rooms: Vec<ByteString> },
+    Socket {
+        socket: SocketNumber,
+        connection: ConnectionNumber,
+        id: String,
+        namespace: String,
+        rooms: Vec<ByteString>,
+    },
+    Connected(SocketNumber),
+    Disconnected(SocketNumber),
+    Closed(ConnectionNumber),
+    Room {
+        socket: SocketNumber,
+        room: ByteString,
+        is_member: bool,
+    },
+    Rooms {
+        socket: SocketNumber,
+        rooms: Vec<ByteString>,
+    },
     Drained,
     Released,
 }

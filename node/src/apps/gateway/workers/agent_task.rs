@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use futures_util::{FutureExt as _, StreamExt as _};
 use serde_json::json;
 use tokio::sync::{Notify, mpsc};
-use tokio::time::Interval;
+use tokio::time::{Instant, Interval};
 use tracing::{info, warn};
 
 use super::worker_stream::{StreamEnd, WorkerMessage, WorkerStream};
@@ -159,7 +159,7 @@ impl WorkerAgent {
             if self.pending.is_empty() { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;
-        self.gateway.router().remove_worker(self.worker);
+        self.gateway.router().remove_worker(self.worker, Instant::now());
         self.phase = AgentPhase::Releasing(BTreeSet::new());
         self.channels.values_mut().for_each(|channel| channel.finish(self.gateway.io.cluster()));
         self.channels.retain(|_, channel| channel.is_open);

@@ -16,8 +16,8 @@ use super::pending_changes::{Confirmation, PendingChanges, PendingStep};
 use super::{AgentPhase, WorkerAgent};
 use crate::adapter::{Adapter, Cluster, EmitFlags};
 use crate::apps::gateway::protocol::{
-    ChannelId, FrameBatch, Frames, InOrder, Notice, NoticeContent, RouterSlot, SLOTS,
-    TICKS_UNTIL_LOST, Unconfirmed, slot_of,
+    ChannelId, ConnectionNumber, FrameBatch, Frames, InOrder, Notice, NoticeContent, RouterSlot,
+    SLOTS, TICKS_UNTIL_LOST, Unconfirmed,
 };
 use crate::socketio::Payload;
 use crate::state::{Incarnation, Namespace, NodeId};
@@ -30,7 +30,7 @@ pub(super) struct RouterChannel {
     /// Whether the router has answered the offer.
     pub(super) is_open: bool,
     silent_ticks: u32,
-    pub(super) connections: BTreeSet<u64>,
+    pub(super) connections: BTreeSet<ConnectionNumber>,
     frames: InOrder<Notice>,
     /// The replies for the next notice.
     pub(super) replies: Frames,
@@ -244,8 +244,7 @@ impl WorkerAgent {
     /// Removes the channel to a lost router, and tells the worker that its clients there are gone.
     fn close_channel(&mut self, slot: RouterSlot) {
         let Some(channel) = self.channels.remove(&slot) else { return };
-        let sockets: Vec<_> =
-            self.sockets.extract_if(|number, _| slot_of(*number) == slot).collect();
+        let sockets: Vec<_> = self.sockets.extract_if(|number, _| number.slot() == slot).collect();
         if !matches!(self.phase, AgentPhase::Releasing(_)) {
             for (socket, _) in sockets {
                 self.queue_frame("disconnected", format_args!("{socket},\"transport close\""));

@@ -24,7 +24,7 @@ use super::Gateway;
 use super::clients::WorkerId;
 use super::fast_map::FastMap;
 use super::protocol::{
-    ChannelId, FrameBatch, Frames, Hello, Json, OWN_SLOT, RouterSlot, WorkerFrame,
+    ChannelId, FrameBatch, Frames, Hello, Json, OWN_SLOT, RouterSlot, SocketNumber, WorkerFrame,
 };
 use crate::metrics::worker_metrics::FRAMES_REFUSED;
 use agent_sockets::AgentSocket;
@@ -46,9 +46,9 @@ struct WorkerAgent {
     channels: BTreeMap<RouterSlot, RouterChannel>,
     last_slot: RouterSlot,
     /// The sockets of the worker, by the numbers that it knows.
-    sockets: FastMap<u64, AgentSocket>,
+    sockets: FastMap<SocketNumber, AgentSocket>,
     /// The sockets for which the worker gets a `rooms` frame as soon as there is room for it.
-    stale_rooms: BTreeSet<u64>,
+    stale_rooms: BTreeSet<SocketNumber>,
     /// The frames of the worker's last message that are not carried out yet.
     incoming: VecDeque<WorkerFrame>,
     pending: PendingChanges,

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use super::agent_sockets::UsedNamespace;
 use crate::adapter::AnswersFuture;
-use crate::apps::gateway::protocol::{RouterSlot, Selection};
+use crate::apps::gateway::protocol::{RouterSlot, Selection, SocketNumber};
 use crate::server::{Agreed, EmitError};
 use crate::socketio::Payload;
 
@@ -30,7 +30,7 @@ pub(super) enum PendingStep {
     },
     /// An ack for this node in the log. It is sent directly now if the log has refused it.
     Ack {
-        socket: u64,
+        socket: SocketNumber,
         ack: u64,
         answer: Payload,
     },

@@ -6,14 +6,16 @@ use super::WorkerAgent;
 use super::agent_sockets::UsedNamespace;
 use super::pending_changes::{OpenAsk, PendingStep, Ticket};
 use crate::adapter::EmitFlags;
-use crate::apps::gateway::protocol::{OWN_SLOT, Selection, SocketAction, name_for_worker, slot_of};
+use crate::apps::gateway::protocol::{
+    OWN_SLOT, Selection, SocketAction, SocketNumber, name_for_worker,
+};
 use crate::server::{Agreed, Operator};
 
 /// How many emits with an ack may wait for their socket to connect. Further ones are dropped.
 const MAX_DEFERRED: usize = 64;
 
 impl WorkerAgent {
-    pub(super) fn act_on_socket(&mut self, number: u64, mut action: SocketAction) {
+    pub(super) fn act_on_socket(&mut self, number: SocketNumber, mut action: SocketAction) {
         let socket = match self.sockets.get_mut(&number) {
             Some(socket) if socket.is_connected => socket,
             Some(socket) if socket.deferred.len() < MAX_DEFERRED => {
@@ -38,7 +40,7 @@ impl WorkerAgent {
         let adapter = &namespace.adapter;
         match action {
             // The direct emits of this node see such a change at once, so they need not wait.
-            SocketAction::Rooms { rooms, joins } if slot_of(number) == OWN_SLOT => {
+            SocketAction::Rooms { rooms, joins } if number.slot() == OWN_SLOT => {
                 let receipt = if joins {
                     adapter.join(id, rooms.into())
                 } else {

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use tokio::time::Instant;
+
 use super::pending_changes::PendingStep;
 use super::{AgentPhase, WorkerAgent};
 use crate::apps::gateway::protocol::{
-    Notice, NoticeContent, OWN_SLOT, RouterSlot, SocketAction, WorkerCommand, WorkerFrame,
-    WorkerReply, slot_of,
+    Notice, NoticeContent, OWN_SLOT, RouterSlot, SocketAction, SocketNumber, WorkerCommand,
+    WorkerFrame, WorkerReply, slot_of,
 };
 use crate::server::EmitError;
 use crate::socketio::Payload;
@@ -60,7 +62,7 @@ impl WorkerAgent {
             Some(WorkerCommand::Reply(socket, WorkerReply::Ack(answer, ack)))
                 if slot_of(socket) == OWN_SLOT =>
             {
-                self.ack_local_client(socket, ack, answer)
+                self.ack_local_client(SocketNumber(socket), ack, answer)
             }
             Some(WorkerCommand::Reply(_, WorkerReply::Data(text)))
                 if text.len() > max_data_bytes =>
@@ -71,7 +73,7 @@ impl WorkerAgent {
             Some(WorkerCommand::Socket(number, ref action))
                 if self.note_if_early(number, action) =>
             {
-                self.pass_on(number, frame)
+                self.pass_on(number.0, frame)
             }
             Some(WorkerCommand::Socket(number, action)) => self.act_on_socket(number, action),
             Some(WorkerCommand::Selected(selection, action)) => {
@@ -100,7 +102,7 @@ impl WorkerAgent {
 
     /// Whether the router must carry out an action, because the socket is not connected yet. If
     /// so, notes its change of rooms.
-    fn note_if_early(&mut self, number: u64, action: &SocketAction) -> bool {
+    fn note_if_early(&mut self, number: SocketNumber, action: &SocketAction) -> bool {
         let Some(socket) = self.sockets.get_mut(&number).filter(|socket| !socket.is_connected)
         else {
             return false;
@@ -119,7 +121,7 @@ impl WorkerAgent {
             // A connection has the number of its first socket.
             if let Some(WorkerCommand::Reply(_, WorkerReply::Ack(..) | WorkerReply::Close)) =
                 frame.command
-                && let Some(socket) = self.sockets.get(&number)
+                && let Some(socket) = self.sockets.get(&SocketNumber(number))
             {
                 channel.set_namespace(&socket.namespace.adapter, &mut self.pending);
             }
@@ -128,7 +130,7 @@ impl WorkerAgent {
         } else if slot_of(number) == OWN_SLOT
             && let Some(command) = frame.command
         {
-            self.gateway.router().handle_command(self.worker, command);
+            self.gateway.router().handle_command(self.worker, command, Instant::now);
         }
     }
 
@@ -151,7 +153,7 @@ impl WorkerAgent {
                 self.origins.push_front((origin, count - done));
             }
             if origin == Some(OWN_SLOT) {
-                self.gateway.router().handle_command(self.worker, WorkerCommand::Done(done));
+                self.gateway.router().handle_done(self.worker, done, Instant::now());
             } else if let Some(channel) = origin.and_then(|slot| self.channels.get_mut(&slot)) {
                 channel.replies.push("done", format_args!("{done}"));
             }
@@ -160,7 +162,7 @@ impl WorkerAgent {
 
     /// Answers a client of this node. The adapter keeps an ack behind emits, but not behind changes
     /// of rooms. While one is pending, the ack follows it through the log.
-    fn ack_local_client(&mut self, socket: u64, ack: u64, answer: Payload) {
+    fn ack_local_client(&mut self, socket: SocketNumber, ack: u64, answer: Payload) {
         let channel = self.channel_id(OWN_SLOT);
         let Some(known) = self.sockets.get_mut(&socket) else { return };
         if !self.pending.has(self.pending.last_room_change.max(known.last_ack)) {

@@ -1,0 +1,161 @@
+//! How far a socket has come, and how much of this its present worker knows.
+
+use super::Stage;
+
+/// A new client is refused after this many workers were lost before their verdict. The client may
+/// be the cause, and must not crash all workers in turn.
+pub(crate) const MAX_LOST_WORKERS: u32 = 2;
+
+/// How far a socket has come, with any worker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Progress {
+    /// The node's middleware waits for the verdict of a worker.
+    Asking,
+    /// The middleware waits no longer, and the socket is not connected.
+    Decided,
+    Connected,
+    /// A worker has run its `connection` handlers.
+    Served,
+}
+
+/// Which `connect` frame the present worker has got. Each change of workers resets this.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Announced {
+    NotYet,
+    AsAsking,
+    AsConnected,
+}
+
+/// The frame that brings a worker up to date about a socket.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Announcement {
+    Connect(Stage),
+    Connected,
+}
+
+pub(crate) struct SocketProgress {
+    progress: Progress,
+    announced: Announced,
+    /// Not a step of `progress`: an ended socket is still announced and served, so that a worker
+    /// can handle its last events.
+    has_ended: bool,
+    /// How many workers were lost while they had to give their verdict.
+    lost_workers: u32,
+}
+
+impl SocketProgress {
+    pub(crate) fn new(progress: Progress) -> Self {
+        Self { progress, announced: Announced::NotYet, has_ended: false, lost_workers: 0 }
+    }
+
+    pub(crate) fn is_announced(&self) -> bool {
+        self.announced != Announced::NotYet
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
+    /// Whether the socket has ended before it was connected, and its worker does not know it.
+    pub(crate) fn has_ended_unnoticed(&self) -> bool {
+        self.has_ended && self.progress == Progress::Decided && !self.is_announced()
+    }
+
+    /// Returns the frame that the present worker needs, if it needs one.
+    pub(crate) fn announce(&mut self) -> Option<Announcement> {
+        let (announced, stage) = match (self.announced, self.progress) {
+            (Announced::NotYet, Progress::Asking) => (Announced::AsAsking, Stage::Asking),
+            (Announced::NotYet, Progress::Connected) => (Announced::AsConnected, Stage::Connected),
+            (Announced::NotYet, Progress::Served) => (Announced::AsConnected, Stage::ServedBefore),
+            (Announced::AsAsking, Progress::Connected) => return Some(Announcement::Connected),
+            _ => return None,
+        };
+        self.announced = announced;
+        Some(Announcement::Connect(stage))
+    }
+
+    /// The worker has sent `accept` or `refuse`. Returns the progress before that.
+    pub(crate) fn handle_verdict(&mut self) -> Progress {
+        let next = match self.progress {
+            Progress::Asking | Progress::Decided => Progress::Decided,
+            Progress::Connected | Progress::Served => Progress::Served,
+        };
+        std::mem::replace(&mut self.progress, next)
+    }
+
+    pub(crate) fn handle_connected(&mut self) {
+        self.progress = Progress::Connected;
+    }
+
+    /// The worker has handled the frame `connected`.
+    pub(crate) fn handle_served(&mut self) {
+        self.progress = Progress::Served;
+    }
+
+    pub(crate) fn handle_end(&mut self) {
+        self.has_ended = true;
+        if self.progress == Progress::Asking {
+            self.progress = Progress::Decided;
+        }
+    }
+
+    pub(crate) fn handle_worker_released(&mut self) {
+        self.announced = Announced::NotYet;
+    }
+
+    /// Returns whether the client must now be refused: see [`MAX_LOST_WORKERS`].
+    pub(crate) fn handle_worker_lost(&mut self) -> bool {
+        let was_deciding = self.is_announced() && self.progress == Progress::Asking;
+        self.announced = Announced::NotYet;
+        self.lost_workers += u32::from(was_deciding);
+        let must_refuse = was_deciding && self.lost_workers == MAX_LOST_WORKERS;
+        if must_refuse {
+            self.progress = Progress::Decided;
+        }
+        must_refuse
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Announcement::{Connect, Connected};
+    use super::*;
+
+    #[test]
+    fn next_worker_gets_the_stage_that_the_socket_has_reached() {
+        let mut socket = SocketProgress::new(Progress::Asking);
+        assert_eq!(socket.announce(), Some(Connect(Stage::Asking)));
+        assert_eq!(socket.handle_verdict(), Progress::Asking);
+        socket.handle_connected();
+        assert_eq!(socket.announce(), Some(Connected));
+        assert!(!socket.handle_worker_lost());
+        assert_eq!(socket.announce(), Some(Connect(Stage::Connected)));
+        assert_eq!(socket.announce(), None);
+        socket.handle_verdict();
+        assert!(!socket.handle_worker_lost());
+        assert_eq!(socket.announce(), Some(Connect(Stage::ServedBefore)));
+    }
+
+    #[test]
+    fn client_is_refused_after_two_workers_were_lost_while_they_decided() {
+        let mut socket = SocketProgress::new(Progress::Asking);
+        socket.announce();
+        socket.handle_worker_released();
+        assert!(!socket.handle_worker_lost(), "this worker never got the socket");
+        for must_refuse in [false, true] {
+            assert_eq!(socket.announce(), Some(Connect(Stage::Asking)));
+            assert_eq!(socket.handle_worker_lost(), must_refuse);
+        }
+        assert_eq!(socket.announce(), None);
+    }
+
+    #[test]
+    fn ended_socket_is_announced_only_if_it_was_connected() {
+        for (progress, was_connected) in [(Progress::Asking, false), (Progress::Connected, true)] {
+            let mut socket = SocketProgress::new(progress);
+            socket.handle_end();
+            assert_eq!(socket.has_ended_unnoticed(), !was_connected);
+            assert_eq!(socket.announce().is_some(), was_connected);
+        }
+    }
+}
