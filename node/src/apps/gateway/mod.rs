@@ -10,7 +10,8 @@
 //!   until the worker has handled it, so that another worker can take over.
 //! - `workers`: an *agent* serves one worker. It carries out the worker's *actions* (emits, joins,
 //!   disconnects) for clients of all nodes, so that they have one order. It passes the worker's
-//!   *replies* (acks, verdicts, `data`, `done`) to the router of the client.
+//!   *replies* (acks, *verdicts* that accept or refuse a client, `data`, `done`) to the router of
+//!   the client.
 //!
 //! An agent calls the router of its own node directly. It has a *channel* to each other router. A
 //! message on a channel is a *notice*.
@@ -147,6 +148,7 @@ impl Gateway {
             let answer = Payload { json: notice.text, attachments: notice.attachments };
             return self.router().answer_now(socket, ack, &answer);
         }
+        // A channel is named after the node of its agent. Any other sender is a router.
         if notice.channel.node == from {
             return self.handle_agent_notice(notice);
         }

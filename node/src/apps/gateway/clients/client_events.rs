@@ -12,7 +12,8 @@ use crate::server::{Ack, Reason, Socket};
 use crate::socketio::Payload;
 use crate::state::SocketId;
 
-/// The number of an ack is its id plus one, and must be exact in JavaScript.
+/// A worker gets the id of an ack plus one, because 0 means "no ack". This number must be exact in
+/// JavaScript.
 const MAX_ACK_ID: u64 = (1 << 53) - 2;
 
 impl Router {

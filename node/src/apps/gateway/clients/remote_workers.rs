@@ -119,9 +119,10 @@ impl Gateway {
 
     /// Sends a heartbeat, and repeats lost frames. Returns false if the worker is lost.
     ///
-    /// A broken stream is not enough for that: the log may still bring actions of the worker, with
-    /// the `done` for their events. No action is committed after the worker's node is declared
-    /// dead. The delivery tasks then get one more tick to deliver the last actions.
+    /// A broken stream between the nodes does not make the worker lost: the log may still bring
+    /// actions of the worker, with the `done` for their events. No action is committed after the
+    /// worker's node is declared dead. The delivery tasks then get one more tick to deliver the
+    /// last actions.
     fn check_channel(&self, channel: ChannelId, worker: &mut RemoteWorker) -> bool {
         let cluster = self.io.cluster();
         let is_reachable = cluster.is_connected_to(channel.node);

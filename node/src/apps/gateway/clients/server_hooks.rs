@@ -24,7 +24,8 @@ struct Unchecked;
 /// `None` allows, and a message refuses.
 type RefusalMessage = Option<String>;
 
-/// The time varies, so that the refused clients do not return together.
+/// The error for a client that no worker can serve. The retry time is random, so that the refused
+/// clients do not return together.
 fn no_backend() -> ConnectError {
     let retry_after_ms = 1000 + crate::random::number() % 1000;
     ConnectError::with_data(
@@ -144,7 +145,7 @@ impl Gateway {
         self.router().workers.get(&worker).is_none_or(|worker| worker.checks_requests)
     }
 
-    /// Asks any worker, and the next one if that is lost.
+    /// Asks any worker to allow a handshake or a namespace. Asks another if the worker is lost.
     async fn verdict(&self, question: WorkerQuestion) -> Result<RefusalMessage, ConnectError> {
         let available = self.router().worker_available.clone();
         let asking = async {
@@ -162,6 +163,7 @@ impl Gateway {
                 let (sender, answer) = oneshot::channel();
                 self.router().ask(worker, question.clone(), Some(sender));
                 if let Ok(text) = answer.await {
+                    // A malformed verdict refuses.
                     return Ok(serde_json::from_str(&text).unwrap_or_else(|_| Some(String::new())));
                 }
                 lost_workers += 1;
@@ -184,7 +186,8 @@ impl Gateway {
         }
         let (sender, mut answer) = oneshot::channel();
         let (number, new_connection) = self.add_socket(&socket, Some(sender));
-        // This may run outside of the connection's task, and so after its close handlers.
+        // Middleware may run outside of the connection's task. If the connection has closed
+        // meanwhile, the close handler that was just added never runs.
         if let Some(connection) = new_connection
             && !socket.conn().is_open()
         {

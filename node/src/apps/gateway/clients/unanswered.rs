@@ -1,7 +1,7 @@
 //! Remembers the events of a socket whose ack is missing.
 //!
-//! A node that stops waits for these acks, and `gateway.redeliver` repeats these events. The ack
-//! itself needs no entry, so the oldest entries are dropped at the limits.
+//! A node that stops waits for these acks, and `gateway.redeliver` repeats these events. At the
+//! limits, the oldest entries are dropped. Their acks still reach the client.
 
 use std::collections::VecDeque;
 

@@ -103,7 +103,8 @@ impl Router {
         let Some(routed) = self.socket_of(worker, number) else { return };
         match routed.progress.handle_verdict() {
             Progress::Asking => {
-                // At once, because the worker's next frame may close the connection.
+                // Refuse here and not in the middleware, because the worker's next frame may close
+                // the connection.
                 if let Err(error) = &verdict {
                     routed.socket.refuse(error);
                 }
@@ -201,6 +202,7 @@ impl Router {
         if !worker.queue.takes_questions(&self.config) {
             return false;
         }
+        // Before the map grows, drop the questions that have timed out.
         if worker.questions.len() == worker.questions.capacity() {
             worker.questions.retain(|_, requester| !requester.is_closed());
         }

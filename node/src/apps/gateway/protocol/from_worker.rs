@@ -38,6 +38,7 @@ pub(crate) enum WorkerCommand {
     Reply(u64, WorkerReply),
     Socket(SocketNumber, SocketAction),
     Selected(Selection, SocketAction),
+    /// With the `ask` of the worker.
     Fetch(Selection, u64),
     ServerEmit {
         namespace: String,
@@ -51,6 +52,7 @@ pub(crate) enum WorkerCommand {
 
 #[derive(Debug)]
 pub(crate) enum WorkerReply {
+    /// The arguments, and the `ack` of the event.
     Ack(Payload, u64),
     Accept,
     Refuse(Box<ConnectError>),
@@ -166,6 +168,7 @@ impl CommandParser<'_> {
         serde_json::from_str(&to_well_formed(self.elements.next()?)).ok()
     }
 
+    /// Takes the next element as JSON text, if it begins with `start`.
     fn text(&mut self, start: &str) -> Option<ByteString> {
         let element = self.elements.next().filter(|element| element.starts_with(start))?;
         Some(self.message.slice_ref(element))

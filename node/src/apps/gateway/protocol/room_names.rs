@@ -17,12 +17,13 @@ fn prefixed(room: &str) -> Option<ByteString> {
     is_id(room).then(|| [PREFIX, room].concat().into())
 }
 
-/// The rooms to join or leave for these names of a worker.
+/// Translates the room names in a worker's join or leave.
 pub(super) fn to_join(rooms: Vec<ByteString>) -> Vec<ByteString> {
     rooms.into_iter().map(|room| prefixed(&room).unwrap_or(room)).collect()
 }
 
-/// The rooms that have all members of these rooms of a worker.
+/// Translates the room names in a worker's selection. A socket id selects both the socket and the
+/// members of the prefixed room.
 pub(super) fn to_select(mut rooms: Vec<ByteString>) -> Vec<ByteString> {
     let more: Vec<_> = rooms.iter().filter_map(|room| prefixed(room)).collect();
     rooms.extend(more);

@@ -70,7 +70,7 @@ impl Frames {
     }
 }
 
-/// Frames of a router, and the facts that the agent needs, because it does not read the frames.
+/// The frames of a router for a worker, and its notes for the agent.
 #[derive(Debug, Default)]
 pub(crate) struct FrameBatch {
     pub(crate) frames: Frames,

@@ -42,7 +42,7 @@ impl Gateway {
 }
 
 impl WorkerAgent {
-    /// Returns whether this has queued a frame.
+    /// Queues `rooms` frames while there is capacity. Returns whether it has queued any.
     pub(super) fn queue_stale_rooms(&mut self) -> bool {
         let before = self.outgoing.count;
         while self.has_capacity()
@@ -110,6 +110,7 @@ impl WorkerAgent {
                 known.rooms.replace(rooms);
                 self.stale_rooms.insert(socket);
             }
+            // A late confirmation of `drain` must not count as one of `release`.
             Note::Drained if matches!(self.phase, AgentPhase::Releasing(_)) => {}
             Note::Drained | Note::Released => self.confirm_phase(slot),
         }
@@ -141,13 +142,13 @@ impl KnownRooms {
         if self.set(room, is_member) {
             self.own_changes.push_back((room.clone(), is_member));
         }
-        // A change that failed is never reported.
+        // A change that failed is never reported, so its entry would stay for ever.
         if self.own_changes.len() > 2 * MAX_ROOMS {
             self.own_changes.pop_front();
         }
     }
 
-    /// Returns whether the worker must be told.
+    /// Handles a change that the router reports. Returns whether the worker must be told.
     fn handle_report(&mut self, room: &ByteString, is_member: bool) -> bool {
         let Some(position) = self.own_changes.iter().position(|(own, _)| own == room) else {
             return self.set(room, is_member);

@@ -30,7 +30,8 @@ const QUEUED_ANSWERS: usize = 64;
 /// The agent stops reading from a worker that has this many pending changes. Otherwise a fast
 /// worker would fill the proposal queue and lose emits.
 const MAX_PENDING_CHANGES: usize = 4096;
-/// While the proposal queue has this size, a single pending change stops the reading.
+/// While the node's proposal queue has this size, the agent reads only if none of its own changes
+/// is pending.
 const MAX_PROPOSED_BYTES: usize = 4 << 20;
 
 /// The sources of work for an agent, other than its worker.
@@ -130,6 +131,8 @@ impl WorkerAgent {
         if is_idle { Poll::Pending } else { Poll::Ready(Ok(())) }
     }
 
+    /// Runs the pending steps that are ready, and the frames that waited for them. Then queues the
+    /// answers to `send` that have arrived.
     pub(super) fn finish_steps(&mut self, context: &mut Context<'_>) {
         while let Poll::Ready((step, outcome)) = self.pending.poll_next(context) {
             self.finish_step(step, outcome);

@@ -1,4 +1,6 @@
 //! Answers the questions of a worker: acks of clients, `fetch`, and `server_emit`.
+//!
+//! An *ask* is the number that the worker has given to its question, or 0 if it wants no answer.
 
 use std::future::poll_fn;
 use std::ops::ControlFlow;
@@ -11,7 +13,7 @@ use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
 use super::WorkerAgent;
-use super::pending_changes::{Confirmation, OpenAsk};
+use super::pending_changes::{ActionTarget, Confirmation, OpenAsk};
 use crate::apps::gateway::clients::WorkerQuestion;
 use crate::apps::gateway::protocol::{Frames, Json, Selection, names_for_worker};
 use crate::server::{RemoteSocket, SocketDetails};
@@ -20,15 +22,18 @@ use crate::socketio::Payload;
 /// How long a `server_emit` waits for answers, as with the official adapters.
 const SERVER_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long a `fetch` waits for other nodes to confirm the worker's earlier `data` frames.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How many questions of one worker may be open. Further ones end at once, as incomplete.
 const MAX_OPEN_ASKS: usize = 100_000;
 
 impl WorkerAgent {
+    /// Passes the acks of clients to the worker: an `answer` frame for each, and then `answered`.
     pub(super) fn stream_answers(&mut self, open: OpenAsk) {
-        let OpenAsk { ask, mut answers, timeout, namespace, is_single } = open;
-        if is_single
+        let OpenAsk { ask, mut answers, timeout, namespace, target } = open;
+        // The agent polls the answer to a `send` itself: see `WorkerAgent::sends`.
+        if target == ActionTarget::Socket
             && self.sends.len() < MAX_OPEN_ASKS
             && let Some(answers) = answers.take()
         {
@@ -71,6 +76,7 @@ impl WorkerAgent {
         });
     }
 
+    /// Sends an event to all other workers, and passes their answers on.
     pub(super) fn server_emit(&mut self, namespace: &str, args: &str, ask: u64) {
         let question = WorkerQuestion::ServerEvent(format!("{},{args}", Json(namespace)).into());
         let (mut answers, mut is_complete) = (FuturesUnordered::new(), true);
@@ -103,14 +109,16 @@ impl WorkerAgent {
         });
     }
 
-    /// Runs `work` until the agent ends. The worker gets its result, or else `failed`.
+    /// Runs `work` in a task that ends with the agent. The worker gets the resulting frames, or
+    /// `failed` if `work` times out or returns `None`.
     fn spawn_ask(
         &mut self,
         timeout: Duration,
         failed: Frames,
         work: impl Future<Output = Option<Frames>> + Send + 'static,
     ) {
-        // A task has up to two senders.
+        // The senders of the queue count the open tasks: a task has one here, and may have one in
+        // `work`.
         if self.answers.strong_count() > 2 * MAX_OPEN_ASKS {
             self.warn(&format!(
                 "more than {MAX_OPEN_ASKS} questions of this worker wait for answers"

@@ -5,7 +5,7 @@
 //!
 //! - An ack reaches its client exactly between the emits before and after it.
 //! - If this node dies, the other node has the `done` of an event if and only if the cluster has
-//!   its changes. So the next worker gets exactly the events that had no effect.
+//!   its changes. So the next worker gets exactly the events whose changes were not committed.
 
 use std::collections::BTreeSet;
 use std::mem::take;
@@ -30,23 +30,26 @@ pub(super) struct RouterChannel {
     /// Whether the router has answered the offer.
     pub(super) is_open: bool,
     silent_ticks: u32,
+    /// The router's connections that the worker serves.
     pub(super) connections: BTreeSet<ConnectionNumber>,
     frames: InOrder<Notice>,
     /// The replies for the next notice.
     pub(super) replies: Frames,
-    /// The namespace of the acks among them, and whether its delivery is direct.
+    /// The namespace of the acks in `replies`, and whether its delivery is direct.
     namespace: Option<(Namespace, bool)>,
+    /// The notices with replies, kept until the router confirms them.
     notices: Unconfirmed<(Namespace, Payload)>,
     /// The notices before this number are in the log, or are confirmed.
     logged: u64,
-    /// The notices before this number wait for no change.
-    released: u64,
+    /// The notices before this number may be sent directly: no earlier change is pending.
+    sendable: u64,
     /// Each sender is dropped when the notice with this number is confirmed.
     confirmations: Vec<(u64, oneshot::Sender<()>)>,
 }
 
 impl RouterChannel {
-    /// Makes the next reply follow the packets of a namespace. A notice can follow only one.
+    /// Orders the next reply behind the packets of a namespace. A notice has only one namespace, so
+    /// the replies for another namespace are sent first.
     pub(super) fn set_namespace(&mut self, adapter: &Adapter, pending: &mut PendingChanges) {
         if self.namespace.as_ref().is_some_and(|(name, _)| name != adapter.name()) {
             self.flush(adapter.cluster(), pending);
@@ -64,7 +67,7 @@ impl RouterChannel {
         let is_direct = self.has_direct_acks();
         let number = self.seal(false);
         if !pending.has(pending.last_action) {
-            self.release(cluster, number, true);
+            self.send_now(cluster, number);
         } else if is_direct {
             // In the log, the acks could overtake direct emits.
             let step = PendingStep::Replies { slot: self.id.slot, number, is_logged: false };
@@ -85,9 +88,10 @@ impl RouterChannel {
     /// Tells the router that the worker is gone. No change may be pending.
     pub(super) fn finish(&mut self, cluster: &Cluster) {
         let number = self.seal(true);
-        self.release(cluster, number, true);
+        self.send_now(cluster, number);
     }
 
+    /// Whether a `fetch` waits for the confirmation of the next notice.
     fn needs_confirmation(&self) -> bool {
         self.confirmations.last().is_some_and(|(number, _)| *number == self.notices.next_number())
     }
@@ -115,6 +119,7 @@ impl RouterChannel {
         number
     }
 
+    /// Proposes the unconfirmed notices that are not in the log yet.
     fn log(&mut self, cluster: &Cluster, pending: &mut PendingChanges) {
         for (number, (namespace, payload)) in self.notices.since(self.logged) {
             let receipt = cluster.propose_notice(self.node, namespace.clone(), payload.clone());
@@ -126,12 +131,16 @@ impl RouterChannel {
         self.logged = self.notices.next_number();
     }
 
-    /// Marks a notice as free to send, because all earlier changes are committed or have failed.
-    pub(super) fn release(&mut self, cluster: &Cluster, number: u64, must_send: bool) {
-        self.released = self.released.max(number + 1);
-        if must_send {
-            self.send(cluster, number, number + 1);
-        }
+    /// Allows a notice to be repeated directly. All earlier changes must be committed or have
+    /// failed.
+    pub(super) fn mark_sendable(&mut self, number: u64) {
+        self.sendable = self.sendable.max(number + 1);
+    }
+
+    /// Marks a notice as sendable, and sends it directly.
+    pub(super) fn send_now(&mut self, cluster: &Cluster, number: u64) {
+        self.mark_sendable(number);
+        self.send(cluster, number, number + 1);
     }
 
     fn send(&self, cluster: &Cluster, start: u64, end: u64) {
@@ -203,7 +212,7 @@ impl WorkerAgent {
             };
             self.gateway.notify(channel.node, channel.id, channel.frames.received(), content);
             if channel.notices.handle_tick() && cluster.is_connected_to(channel.node) {
-                channel.send(cluster, 0, channel.released);
+                channel.send(cluster, 0, channel.sendable);
             }
         }
         lost.into_iter().for_each(|slot| self.close_channel(slot));
@@ -234,7 +243,7 @@ impl WorkerAgent {
                 namespace: None,
                 notices: Unconfirmed::new(),
                 logged: 0,
-                released: 0,
+                sendable: 0,
                 confirmations: Vec::new(),
             };
             self.channels.insert(slot, channel);

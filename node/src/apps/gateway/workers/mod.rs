@@ -1,4 +1,5 @@
-//! The agent of one worker. One task owns it, and passes frames in both directions.
+//! The agent of one worker. It passes frames between the worker and the routers, and carries out
+//! the actions of the worker. One task owns it: start at `agent_task.rs`.
 
 mod agent_sockets;
 mod agent_task;
@@ -47,7 +48,7 @@ struct WorkerAgent {
     last_slot: RouterSlot,
     /// The sockets of the worker, by the numbers that it knows.
     sockets: FastMap<SocketNumber, AgentSocket>,
-    /// The sockets for which the worker gets a `rooms` frame as soon as there is room for it.
+    /// The sockets for which the worker gets a `rooms` frame as soon as `outgoing` has capacity.
     stale_rooms: BTreeSet<SocketNumber>,
     /// The frames of the worker's last message that are not carried out yet.
     incoming: VecDeque<WorkerFrame>,
@@ -56,15 +57,17 @@ struct WorkerAgent {
     /// The origins of the frames that the worker has not handled, in order: the slot of a router
     /// (`None` for the agent itself), and the number of consecutive frames from it.
     origins: VecDeque<(Option<RouterSlot>, usize)>,
-    /// Each task that waits for answers has a clone.
+    /// The tasks in `asks.rs` send their frames for the worker through clones of this.
     answers: mpsc::Sender<Frames>,
-    /// The answers to `send`. No task waits for them, so that later events cannot overtake them.
+    /// The awaited answers to `send` frames. The agent polls them before it queues a batch, so that
+    /// a client's later events cannot overtake its answer.
     sends: FuturesUnordered<BoxFuture<'static, Frames>>,
     /// The number of workers that the worker was last told.
     worker_count: usize,
 }
 
-/// The sets have the routers that have not confirmed the phase yet.
+/// How far the worker is in an orderly stop. Each set has the routers that have not confirmed the
+/// phase yet.
 #[derive(PartialEq, Eq)]
 enum AgentPhase {
     Serving,
@@ -141,7 +144,8 @@ impl WorkerAgent {
     }
 
     fn handle_batch(&mut self, slot: RouterSlot, FrameBatch { frames, notes }: FrameBatch) {
-        // Answers that came before these frames go first. The task polls again before it sleeps.
+        // Answers that came before these frames go first. No waker is needed, because the task
+        // polls again before it sleeps.
         self.finish_steps(&mut Context::from_waker(Waker::noop()));
         self.queue(Some(slot), frames);
         notes.into_iter().for_each(|note| self.handle_note(slot, note));

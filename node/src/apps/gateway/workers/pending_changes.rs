@@ -17,23 +17,21 @@ use crate::socketio::Payload;
 /// The sequence number of a step, counted from 1.
 pub(super) type Ticket = u64;
 
+/// Work that the agent does once the change of the step, and all earlier changes, are committed or
+/// have failed.
 pub(super) enum PendingStep {
-    /// An emit, a change of rooms or a disconnect.
+    /// An emit, a change of rooms or a disconnect. The worker gets a warning if it has failed.
     Action,
-    /// An emit whose answers are passed on from now.
+    /// An emit with an ack. If it has succeeded, the agent starts to pass its answers to the
+    /// worker.
     Ask(Box<OpenAsk>),
-    /// A notice for another router. It is sent directly now, unless the log has carried it.
-    Replies {
-        slot: RouterSlot,
-        number: u64,
-        is_logged: bool,
-    },
-    /// An ack for this node in the log. It is sent directly now if the log has refused it.
-    Ack {
-        socket: SocketNumber,
-        ack: u64,
-        answer: Payload,
-    },
+    /// A notice with replies for the router of another node. The agent sends it directly if it was
+    /// not proposed to the log (`is_logged`), or if the proposal has failed.
+    Replies { slot: RouterSlot, number: u64, is_logged: bool },
+    /// An ack for a client of this node that was proposed to the log. If the proposal has failed,
+    /// the agent sends the ack directly.
+    Ack { socket: SocketNumber, ack: u64, answer: Payload },
+    /// A `fetch` with its ask. It waits so that it sees the earlier joins.
     Fetch(Selection, u64, Vec<Confirmation>),
 }
 
@@ -44,18 +42,28 @@ pub(super) struct OpenAsk {
     pub(super) answers: Option<AnswersFuture>,
     pub(super) timeout: Duration,
     pub(super) namespace: Arc<UsedNamespace>,
-    /// Whether the emit is a `send`.
-    pub(super) is_single: bool,
+    pub(super) target: ActionTarget,
 }
 
-/// Resolves when a router has handled certain replies, or is lost.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ActionTarget {
+    /// One socket, as in the frame `send`.
+    Socket,
+    /// The sockets of a namespace or of rooms, as in the frame `emit`.
+    Selection,
+}
+
+/// Resolves when a router has handled the replies that came before a `fetch`, or is lost.
 pub(super) type Confirmation = oneshot::Receiver<()>;
 
 #[derive(Default)]
 pub(super) struct PendingChanges {
     steps: VecDeque<(Option<Agreed>, PendingStep)>,
+    /// The last step that has left the queue.
     finished: Ticket,
+    /// The last action that had to wait for its commit. Replies for other nodes must follow it.
     pub(super) last_action: Ticket,
+    /// The last join or leave. Acks for clients of this node must follow it.
     pub(super) last_room_change: Ticket,
     /// The last step that a direct emit must not overtake.
     pub(super) last_before_direct: Ticket,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::WorkerAgent;
 use super::agent_sockets::UsedNamespace;
-use super::pending_changes::{OpenAsk, PendingStep, Ticket};
+use super::pending_changes::{ActionTarget, OpenAsk, PendingStep, Ticket};
 use crate::adapter::EmitFlags;
 use crate::apps::gateway::protocol::{
     OWN_SLOT, Selection, SocketAction, SocketNumber, name_for_worker,
@@ -31,6 +31,7 @@ impl WorkerAgent {
         };
         let (id, namespace) = (socket.id, socket.namespace.clone());
         if let SocketAction::Rooms { rooms, joins } = &mut action {
+            // A socket always stays in the room of its own id.
             rooms.retain(|room| name_for_worker(room) != id.as_str());
             if rooms.is_empty() {
                 return;
@@ -48,11 +49,16 @@ impl WorkerAgent {
                 };
                 self.pending.last_room_change = self.track_action(receipt.into(), None);
             }
-            action => self.act(Operator::new(adapter.clone()).to(id), namespace, action, true),
+            action => self.act(
+                Operator::new(adapter.clone()).to(id),
+                namespace,
+                action,
+                ActionTarget::Socket,
+            ),
         }
     }
 
-    /// Drops an action whose socket is gone.
+    /// Drops an action. If the worker waits for answers, tells it that none will come.
     pub(super) fn skip(&mut self, action: &SocketAction) {
         if let SocketAction::Emit { ask: ask @ 1.., .. } = action {
             self.queue_frame("answered", format_args!("{ask},false"));
@@ -61,7 +67,7 @@ impl WorkerAgent {
 
     pub(super) fn act_on_selection(&mut self, selection: Selection, action: SocketAction) {
         let (operator, namespace) = self.select(selection);
-        self.act(operator, namespace, action, false);
+        self.act(operator, namespace, action, ActionTarget::Selection);
     }
 
     pub(super) fn select(
@@ -77,11 +83,15 @@ impl WorkerAgent {
         operator: Operator,
         namespace: Arc<UsedNamespace>,
         action: SocketAction,
-        is_single: bool,
+        target: ActionTarget,
     ) {
         match action {
             SocketAction::Emit { event, flags, ask, timeout } => {
-                self.send_earlier_replies(namespace.adapter.is_direct(flags));
+                if namespace.adapter.is_direct(flags) {
+                    self.flush_replies();
+                } else {
+                    self.flush_replies_to_log();
+                }
                 let operator = with_flags(operator, flags);
                 if ask == 0 {
                     self.track_action(operator.emit_payload(event), None);
@@ -89,7 +99,7 @@ impl WorkerAgent {
                     let (emit, answers) = operator.emit_payload_with_ack(event).into_parts();
                     self.track_action(
                         emit,
-                        Some(Box::new(OpenAsk { ask, answers, timeout, namespace, is_single })),
+                        Some(Box::new(OpenAsk { ask, answers, timeout, namespace, target })),
                     );
                 }
             }
@@ -103,23 +113,24 @@ impl WorkerAgent {
                 (self.pending.last_room_change, self.pending.last_before_direct) = (ticket, ticket);
             }
             SocketAction::Disconnect { close } => {
-                self.send_earlier_replies(false);
+                self.flush_replies_to_log();
                 self.pending.last_before_direct =
                     self.track_action(operator.disconnect_sockets(close), None);
             }
         }
     }
 
-    /// Sends the acks for other nodes by the same path as the next packet: directly or through the
-    /// log.
-    fn send_earlier_replies(&mut self, is_direct: bool) {
-        let cluster = self.gateway.io.cluster();
+    /// Sends the replies for other nodes, so that the next direct packet cannot overtake them.
+    pub(super) fn flush_replies(&mut self) {
         for channel in self.channels.values_mut() {
-            if is_direct {
-                channel.flush(cluster, &mut self.pending);
-            } else {
-                channel.flush_to_log(cluster, &mut self.pending);
-            }
+            channel.flush(self.gateway.io.cluster(), &mut self.pending);
+        }
+    }
+
+    /// Proposes the replies for other nodes, so that the next change cannot overtake them.
+    fn flush_replies_to_log(&mut self) {
+        for channel in self.channels.values_mut() {
+            channel.flush_to_log(self.gateway.io.cluster(), &mut self.pending);
         }
     }
 

@@ -31,10 +31,9 @@ impl WorkerAgent {
             {
                 self.run_frame(frame);
             }
-            for channel in self.channels.values_mut() {
-                channel.flush(&cluster, &mut self.pending);
-            }
+            self.flush_replies();
         };
+        // The changes and the `done` of a message must share one log entry: see `channels.rs`.
         if has_remote_clients { cluster.raft().proposals().together(run) } else { run() }
     }
 
@@ -118,7 +117,8 @@ impl WorkerAgent {
     /// Passes a frame to the router that `number` belongs to.
     fn pass_on(&mut self, number: u64, frame: WorkerFrame) {
         if let Some(channel) = self.channels.get_mut(&slot_of(number)) {
-            // A connection has the number of its first socket.
+            // An ack or a `close` must follow the earlier packets of its socket. For `close`, the
+            // lookup finds the connection's first socket, which has the same number.
             if let Some(WorkerCommand::Reply(_, WorkerReply::Ack(..) | WorkerReply::Close)) =
                 frame.command
                 && let Some(socket) = self.sockets.get(&SocketNumber(number))
@@ -134,7 +134,7 @@ impl WorkerAgent {
         }
     }
 
-    /// Returns the slots of the routers.
+    /// Passes a frame to all routers that know the worker, and returns their slots.
     fn pass_to_all(&mut self, frame: WorkerFrame) -> BTreeSet<RouterSlot> {
         self.channels.retain(|_, channel| channel.is_open);
         self.channels.values_mut().for_each(|channel| channel.replies.push_text(&frame.text));
@@ -142,7 +142,7 @@ impl WorkerAgent {
         self.channels.keys().copied().chain([OWN_SLOT]).collect()
     }
 
-    /// Tells each router how many of its frames are among the next `left` ones.
+    /// Splits a `done` for `left` frames among the routers that have sent these frames.
     fn pass_done(&mut self, mut left: usize) {
         while left > 0
             && let Some((origin, count)) = self.origins.pop_front()
@@ -161,7 +161,7 @@ impl WorkerAgent {
     }
 
     /// Answers a client of this node. The adapter keeps an ack behind emits, but not behind changes
-    /// of rooms. While one is pending, the ack follows it through the log.
+    /// of rooms. While such a change is pending, the ack follows it through the log.
     fn ack_local_client(&mut self, socket: SocketNumber, ack: u64, answer: Payload) {
         let channel = self.channel_id(OWN_SLOT);
         let Some(known) = self.sockets.get_mut(&socket) else { return };
@@ -191,11 +191,11 @@ impl WorkerAgent {
             }
             (PendingStep::Replies { slot, number, is_logged }, outcome) => {
                 if let Some(channel) = self.channels.get_mut(&slot) {
-                    channel.release(
-                        self.gateway.io.cluster(),
-                        number,
-                        !is_logged || outcome.is_err(),
-                    );
+                    if is_logged && outcome.is_ok() {
+                        channel.mark_sendable(number);
+                    } else {
+                        channel.send_now(self.gateway.io.cluster(), number);
+                    }
                 }
             }
             (PendingStep::Ask(open), Ok(())) => self.stream_answers(*open),

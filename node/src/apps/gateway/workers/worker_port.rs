@@ -45,6 +45,7 @@ impl Gateway {
     pub(crate) async fn accept_workers(self: Arc<Self>, listener: TcpListener) {
         info!(address = %self.node.address, "gateway accepts workers");
         let permits = Arc::new(Semaphore::new(self.config.max_workers.min(Semaphore::MAX_PERMITS)));
+        // One sender for each stream without a hello. Dropping the sender closes its stream.
         let mut opening = VecDeque::<oneshot::Sender<()>>::new();
         loop {
             let (stream, address) = match net::accept(&listener).await {
