@@ -12,12 +12,13 @@ use hashbrown::HashMap;
 use tokio::sync::oneshot;
 
 use super::{AckCollector, Answers};
+use crate::random;
 use crate::socketio::Payload;
 use crate::state::NodeId;
 
 /// The open collectors by key. A collector is removed when it is complete, or when its
 /// [`AnswersFuture`] is dropped.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(in crate::adapter) struct AckCollectors {
     next_key: AtomicU64,
     open: Mutex<HashMap<u64, OpenCollector, FixedState>>,
@@ -29,6 +30,14 @@ struct OpenCollector {
     done: oneshot::Sender<Answers>,
     /// The task that reads the answers as they come, if there is one.
     reader: Option<Waker>,
+}
+
+impl Default for AckCollectors {
+    /// The first key is random. A node keeps its id when it restarts, so it can still get answers
+    /// with the keys of its previous process.
+    fn default() -> Self {
+        Self { next_key: AtomicU64::new(random::number()), open: Mutex::default() }
+    }
 }
 
 impl AckCollectors {
@@ -115,5 +124,19 @@ impl AnswersFuture {
 impl Drop for AnswersFuture {
     fn drop(&mut self) {
         self.ack_collectors.lock().remove(&self.key);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn ack_for_an_emit_before_a_restart_answers_no_new_emit() {
+        let (old_key, _) = Arc::new(AckCollectors::default()).open();
+        let restarted = Arc::new(AckCollectors::default());
+        let (_, future) = restarted.open();
+        restarted.feed(old_key, |collector| collector.handle_answer(2, Some(Payload::default())));
+        assert_eq!(future.answers(Duration::ZERO).await.answers, []);
     }
 }
