@@ -111,12 +111,14 @@ impl AnswersFuture {
     /// Waits until all recipients have answered, but not longer than `timeout`. Returns the answers
     /// that have come.
     pub async fn answers(mut self, timeout: Duration) -> Answers {
-        match tokio::time::timeout(timeout, &mut self.answers).await {
-            Ok(Ok(answers)) => answers,
-            Ok(Err(_)) | Err(_) => {
-                let open = self.ack_collectors.lock().remove(&self.key);
-                open.map(|mut open| open.collector.take()).unwrap_or_default()
-            }
+        if let Ok(answers) = tokio::time::timeout(timeout, &mut self.answers).await {
+            return answers.unwrap_or_default();
+        }
+        let open = self.ack_collectors.lock().remove(&self.key);
+        match open {
+            Some(mut open) => open.collector.take(),
+            // `feed` has just removed the collector, and its next step is to send the answers.
+            None => (&mut self.answers).await.unwrap_or_default(),
         }
     }
 }
@@ -138,5 +140,19 @@ mod tests {
         let (_, future) = restarted.open();
         restarted.feed(old_key, |collector| collector.handle_answer(2, Some(Payload::default())));
         assert_eq!(future.answers(Duration::ZERO).await.answers, []);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn answers_that_are_complete_at_the_timeout_are_not_lost() {
+        let collectors = Arc::new(AckCollectors::default());
+        let (key, future) = collectors.open();
+        // The timeout comes between the two steps with which `feed` completes a collector.
+        let open = collectors.lock().remove(&key).unwrap();
+        let complete = async {
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            open.done.send(Answers { answers: Vec::new(), is_complete: true })
+        };
+        let (answers, _) = tokio::join!(future.answers(Duration::from_secs(1)), complete);
+        assert!(answers.is_complete);
     }
 }
