@@ -8,7 +8,7 @@ use crate::adapter::local::connecting::NO_CLAIM;
 use crate::adapter::local::phase::Phase;
 use crate::adapter::local::recipient::Recipient;
 use crate::adapter::local::room_membership::Plane;
-use crate::raft::Receipt;
+use crate::raft::{Receipt, Waiter};
 use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
 use crate::state::{Change, SocketId, Target};
@@ -46,16 +46,33 @@ impl Adapter {
     }
 
     /// Disconnects all sockets that match `target`, in order with the packets. If the change is
-    /// refused, this node still disconnects its own sockets.
+    /// refused or times out, this node still disconnects its own sockets.
     pub fn disconnect_matching(self: &Arc<Self>, target: Target, close: bool) -> Receipt {
+        let (waiter, receipt) = self.disconnect_waiter(&target, close);
+        let change = Change::DisconnectMatching {
+            namespace: self.name.clone(),
+            target: target.into(),
+            close,
+        };
+        self.cluster.raft.proposals().propose_with(change, waiter);
+        receipt
+    }
+
+    /// A waiter that disconnects the sockets which the log does not reach.
+    pub(super) fn disconnect_waiter(
+        self: &Arc<Self>,
+        target: &Target,
+        close: bool,
+    ) -> (Waiter, Receipt) {
         let (waiter, receipt) = Receipt::pending();
-        let (adapter, mine) = (self.clone(), target.clone());
+        let (adapter, own_target) = (self.clone(), target.clone());
         // Only sockets that exist now are disconnected, not those that connect before the change is
         // committed.
-        let uncommitted = self.uncommitted_sockets(&target);
+        let uncommitted = self.uncommitted_sockets(target);
         let waiter = waiter.then(move |answer| {
-            if matches!(answer, Err(error) if error.is_final()) {
-                for id in adapter.local.matching(&mine, Plane::Direct) {
+            // After a timeout the change may still be committed, but only once there is a quorum.
+            if answer.is_err() {
+                for id in adapter.local.matching(&own_target, Plane::Direct) {
                     adapter.disconnect_local(&id, close);
                 }
                 return;
@@ -66,13 +83,7 @@ impl Adapter {
                 }
             }
         });
-        let change = Change::DisconnectMatching {
-            namespace: self.name.clone(),
-            target: target.into(),
-            close,
-        };
-        self.cluster.raft.proposals().propose_with(change, waiter);
-        receipt
+        (waiter, receipt)
     }
 
     /// Disconnects a socket of this node. Its connection's task does the rest when it wakes up.

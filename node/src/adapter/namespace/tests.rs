@@ -270,3 +270,15 @@ async fn node_fails_when_a_delivery_task_panics() {
     let _ = node.adapter.propose(packet).await;
     tokio::time::timeout(PATIENCE, node.adapter.cluster.failed()).await.unwrap();
 }
+
+#[tokio::test]
+async fn disconnect_that_times_out_still_disconnects_the_sockets_of_this_node() {
+    let node = Node::start(1).await;
+    let [socket, other] = [node.connect().await, node.connect().await];
+    let (waiter, _receipt) = node.adapter.disconnect_waiter(&room(socket.id.as_str()), false);
+    waiter.answer(Err(ProposeError::Timeout));
+    assert_eq!([socket.phase(), other.phase()], [Phase::Disconnected, Phase::Connected]);
+    // The change may still be committed.
+    node.adapter.disconnect_matching(room(socket.id.as_str()), false).await.unwrap();
+    assert_eq!(take(&socket), ["41"]);
+}
