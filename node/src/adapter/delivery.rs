@@ -6,11 +6,16 @@
 //!
 //! If this node proposed the change, the task answers its receipt after that. So an ack that a
 //! handler sends after `emit(…).await` follows the packet.
+//!
+//! The task also delivers the direct packets of other nodes. Each one waits until this node has
+//! applied as much of the log as its sender had: see [`CatchUp`].
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use tracing::warn;
 
 use super::acks::Requester;
 use super::local::room_membership::Plane;
@@ -18,8 +23,12 @@ use super::namespace::Adapter;
 use super::namespace::fan_out::{Outgoing, OutgoingEvents};
 use super::packets::emit_flags::EmitFlags;
 use crate::peers::Broadcast;
-use crate::raft::{Delivery, DeliveryBatch, DeliveryEvent};
+use crate::raft::{Delivery, DeliveryBatch, DeliveryEvent, Status};
 use crate::state::{Effect, LogPosition, NodeId};
+
+/// How long a direct packet waits for the log at most. This is longer than an election and than the
+/// default lease, so it ends only the wait of a node that is far behind or is draining.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs until the node stops. Nothing here waits for a client, because the apply task waits for
 /// this one when its queue is full.
@@ -29,6 +38,7 @@ pub(super) async fn run(
     mut inbound: mpsc::Receiver<(NodeId, Broadcast)>,
     shutdown: CancellationToken,
 ) {
+    let mut catch_up = CatchUp::default();
     loop {
         tokio::select! {
             biased;
@@ -37,7 +47,7 @@ pub(super) async fn run(
                 None => return,
             },
             Some((from, broadcast)) = inbound.recv() => {
-                let caught_up = catch_up(&adapter, &mut applied, broadcast.applied);
+                let caught_up = catch_up.wait_for(&adapter, &mut applied, broadcast.applied);
                 if shutdown.run_until_cancelled(caught_up).await.is_none() {
                     return;
                 }
@@ -48,26 +58,60 @@ pub(super) async fn run(
     }
 }
 
-/// Handles committed changes until this node has applied at least as much as the sender of a direct
-/// packet had.
+/// Lets a direct packet wait for the joins and other changes that its sender had applied.
 ///
-/// Meanwhile the direct packets of this namespace wait. Ack messages of other nodes do not wait,
-/// because they do not pass through this task.
-async fn catch_up(adapter: &Arc<Adapter>, applied: &mut mpsc::Receiver<DeliveryBatch>, index: u64) {
-    let handed_over = adapter.cluster.raft.handed_over(index);
-    tokio::pin!(handed_over);
-    loop {
-        tokio::select! {
-            biased;
-            () = &mut handed_over => break,
-            batch = applied.recv() => match batch {
-                Some(batch) => handle_batch(adapter, batch),
-                None => return,
-            },
+/// Meanwhile all direct packets of other nodes to this namespace wait. Ack messages do not, because
+/// they do not pass through this task.
+#[derive(Default)]
+struct CatchUp {
+    /// The log index for which the last timeout happened. No packet waits until this node has
+    /// applied it, so a log that stands still costs one timeout, and not one for each packet.
+    missed_index: u64,
+}
+
+impl CatchUp {
+    /// Handles committed changes up to `index`, or until it is time to give up.
+    async fn wait_for(
+        &mut self,
+        adapter: &Arc<Adapter>,
+        applied: &mut mpsc::Receiver<DeliveryBatch>,
+        index: u64,
+    ) {
+        let handed_over = adapter.cluster.raft.handed_over(index);
+        let given_up = self.give_up(adapter, index);
+        tokio::pin!(handed_over, given_up);
+        loop {
+            tokio::select! {
+                // Usually the first branch is ready, so no timer is started.
+                biased;
+                () = &mut handed_over => break,
+                () = &mut given_up => break,
+                batch = applied.recv() => match batch {
+                    Some(batch) => handle_batch(adapter, batch),
+                    None => return,
+                },
+            }
+        }
+        while let Ok(batch) = applied.try_recv() {
+            handle_batch(adapter, batch);
         }
     }
-    while let Ok(batch) = applied.try_recv() {
-        handle_batch(adapter, batch);
+
+    /// Resolves when this node has no lease, or at the timeout. Direct packets must work without a
+    /// quorum, and then no leader tells this node that `index` is committed.
+    async fn give_up(&mut self, adapter: &Adapter, index: u64) {
+        let raft = &adapter.cluster.raft;
+        if raft.applied_index() < self.missed_index {
+            return;
+        }
+        let mut status = raft.status();
+        let no_lease = status
+            .wait_for(|status| matches!(status, Status::Starting | Status::Fenced | Status::Down));
+        if tokio::time::timeout(CATCH_UP_TIMEOUT, no_lease).await.is_err() {
+            self.missed_index = index;
+            let (namespace, applied) = (&adapter.name, raft.applied_index());
+            warn!(%namespace, index, applied, "direct packets stop waiting for the log");
+        }
     }
 }
 

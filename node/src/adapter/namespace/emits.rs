@@ -3,7 +3,7 @@
 //! A direct emit goes to the local outboxes at once. It also goes to the nodes on which the
 //! replicated state has a matching socket, or to all live nodes while this node cannot prove that
 //! its view is fresh. The message carries the sender's applied index, and the receiver delivers it
-//! only after it has applied everything up to there.
+//! after it has applied everything up to there. `delivery.rs` limits this wait.
 
 use std::sync::Arc;
 

@@ -2,6 +2,7 @@
 //! read the outboxes.
 
 mod early_accept;
+mod peer_broadcasts;
 mod reclaim;
 mod single_node;
 
@@ -165,30 +166,6 @@ async fn end_of_a_socket_that_was_never_proposed_is_not_proposed() {
     node.adapter.leave_namespace(&recipient());
     node.connect().await;
     assert_eq!(node.adapter.view().index(), before + 1, "one change: the socket that came");
-}
-
-#[tokio::test]
-async fn broadcast_of_a_peer_waits_until_this_node_has_applied_as_much_as_the_sender() {
-    let node = Node::start(1).await;
-    let [member, other] = [node.connect().await, node.connect().await];
-    let broadcast = Broadcast {
-        namespace: "/".into(),
-        applied: node.adapter.view().index() + 1,
-        target: room("r"),
-        payload: event("early"),
-        volatile: false,
-        ack: None,
-        uncompressed: false,
-    };
-    node.adapter.cluster.handle_broadcast(7, broadcast);
-    for _ in 0..10 {
-        tokio::task::yield_now().await;
-    }
-    assert_eq!(take(&member), Vec::<String>::new());
-    let own = room(member.id.as_str());
-    node.adapter.join_matching(own, rooms("r")).await.unwrap();
-    until("the broadcast", || !take(&member).is_empty()).await;
-    assert_eq!(take(&other), Vec::<String>::new());
 }
 
 #[tokio::test]

@@ -1,0 +1,67 @@
+//! Tests of direct packets from a peer that has applied more of the log than this node.
+
+use tokio::time::Instant;
+
+use super::*;
+
+impl Node {
+    fn receive_from_peer_ahead(&self, entries: u64, target: Target) {
+        let broadcast = Broadcast {
+            namespace: "/".into(),
+            applied: self.adapter.view().index() + entries,
+            target,
+            payload: event("direct"),
+            volatile: false,
+            ack: None,
+            uncompressed: false,
+        };
+        self.adapter.cluster.handle_broadcast(7, broadcast);
+    }
+
+    /// How long `socket` waits for `count` packets, each from a peer that is further ahead.
+    async fn delay_of_broadcasts(&self, socket: &Recipient, count: usize) -> Duration {
+        tokio::time::pause();
+        let start = Instant::now();
+        for entries in 1..=count as u64 {
+            self.receive_from_peer_ahead(entries, Target::default());
+        }
+        let mut received = 0;
+        until("the broadcasts", || {
+            received += take(socket).len();
+            received == count
+        })
+        .await;
+        let delay = start.elapsed();
+        tokio::time::resume();
+        delay
+    }
+
+    async fn assert_broadcast_waits_for_a_join(&self) {
+        let [member, other] = [self.connect().await, self.connect().await];
+        self.receive_from_peer_ahead(1, room("r"));
+        let inbound = &self.adapter.inbound;
+        until("the delivery task", || inbound.capacity() == inbound.max_capacity()).await;
+        self.adapter.join_matching(room(member.id.as_str()), rooms("r")).await.unwrap();
+        until("the broadcast", || !take(&member).is_empty()).await;
+        assert_eq!(take(&other), Vec::<String>::new());
+    }
+}
+
+#[tokio::test]
+async fn broadcast_waits_until_this_node_has_applied_as_much_as_the_sender() {
+    Node::start(1).await.assert_broadcast_waits_for_a_join().await;
+}
+
+#[tokio::test]
+async fn broadcast_does_not_wait_on_a_node_without_a_lease() {
+    let node = Node::start(3).await;
+    assert_eq!(node.delay_of_broadcasts(&node.admit(), 10).await.as_secs(), 0);
+}
+
+#[tokio::test]
+async fn broadcasts_share_one_timeout_and_wait_again_once_the_log_continues() {
+    let node = Node::start(1).await;
+    let socket = node.connect().await;
+    assert_eq!(node.delay_of_broadcasts(&socket, 10).await.as_secs(), 5);
+    node.assert_broadcast_waits_for_a_join().await;
+}
