@@ -96,16 +96,21 @@ impl Packets {
         let own = socket_rooms.id.as_str();
         let is_excluded =
             |packet: &PendingPacket| packet.target.except.iter().any(|room| **room == *own);
-        let is_for_it = |number: &u64| {
-            *number < end && self.pending.get(number).is_some_and(|packet| !is_excluded(packet))
-        };
+        let is_for_it =
+            |number: &u64| self.pending.get(number).is_some_and(|packet| !is_excluded(packet));
         if socket_rooms.may_be_in_any {
-            return self.pending.keys().rev().copied().find(|number| is_for_it(number));
+            return self
+                .pending
+                .range(..end)
+                .rev()
+                .map(|(number, _)| *number)
+                .find(|number| is_for_it(number));
         }
         let rooms = socket_rooms.rooms.iter().map(|room| &**room).chain([own]);
         let to_rooms = rooms.filter_map(|room| self.to_rooms.get(room));
         let newest = |numbers: &VecDeque<u64>| {
-            numbers.iter().rev().copied().find(|number| is_for_it(number))
+            let older = numbers.partition_point(|number| *number < end);
+            numbers.range(..older).rev().copied().find(|number| is_for_it(number))
         };
         to_rooms.chain([&self.to_all]).filter_map(newest).max()
     }
@@ -119,11 +124,11 @@ impl Packets {
     ) -> Vec<Guard> {
         let Some(ended) = self.pending.remove(&number) else { return Vec::new() };
         if ended.target.rooms.is_empty() {
-            self.to_all.retain(|other| *other != number);
+            remove_sorted(&mut self.to_all, number);
         }
         for room in &ended.target.rooms {
             if let Some(numbers) = self.to_rooms.get_mut(room) {
-                numbers.retain(|other| *other != number);
+                remove_sorted(numbers, number);
                 if numbers.is_empty() {
                     self.to_rooms.remove(room);
                 }
@@ -154,6 +159,13 @@ impl Packets {
         self.waiting -= 1;
         ack.recipient.outbox.push_own(ack.packet);
         ack.guard
+    }
+}
+
+/// Packets usually end in their order, so this removes the first number and moves no others.
+fn remove_sorted(numbers: &mut VecDeque<u64>, number: u64) {
+    if let Ok(index) = numbers.binary_search(&number) {
+        numbers.remove(index);
     }
 }
 
@@ -276,7 +288,7 @@ mod tests {
     fn ack_waits_for_all_packets_to_its_socket() {
         let node = Node::new();
         let socket = node.connect(&["news"]);
-        for rooms in [&[][..], &["news", "other"], &[socket.id.as_str()]] {
+        for rooms in [&[][..], &["news", "other"], &["news", "news"], &[socket.id.as_str()]] {
             for is_in_order in [true, false] {
                 let mut packets = [node.begin(rooms), node.begin(rooms)];
                 node.ack(&socket);
