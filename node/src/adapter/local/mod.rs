@@ -88,11 +88,15 @@ impl Local {
     /// The same as [`remove`](Self::remove), but does nothing if another connection has the socket
     /// now.
     pub fn remove_recipient(&self, recipient: &Recipient) {
+        self.take_recipient(recipient);
+    }
+
+    /// The same as [`remove_recipient`](Self::remove_recipient). Returns the socket if it was here.
+    pub(super) fn take_recipient(&self, recipient: &Recipient) -> Option<Arc<Recipient>> {
         // One lock for both steps, because the socket may be recovered between them.
         let mut shard = self.shard(&recipient.id);
-        if shard.recipient(&recipient.id).is_some_and(|now| std::ptr::eq(&**now, recipient)) {
-            self.take_out(&mut shard, &recipient.id);
-        }
+        let is_same = std::ptr::eq(&**shard.recipient(&recipient.id)?, recipient);
+        if is_same { self.take_out(&mut shard, &recipient.id) } else { None }
     }
 
     pub fn get(&self, id: &SocketId) -> Option<Arc<Recipient>> {

@@ -86,11 +86,27 @@ impl Adapter {
         (waiter, receipt)
     }
 
-    /// Disconnects a socket of this node. Its connection's task does the rest when it wakes up.
+    /// Disconnects a socket of this node, whichever connection has it.
     pub fn disconnect_local(&self, id: &SocketId, close: bool) {
-        let Some(recipient) = self.local.remove(id) else { return };
+        if let Some(recipient) = self.local.remove(id) {
+            self.send_disconnect(
+                &recipient,
+                if close { Phase::Closed } else { Phase::Disconnected },
+            );
+        }
+    }
+
+    /// Disconnects a socket of one connection. Does nothing if another connection has recovered it.
+    pub fn disconnect_recipient(&self, recipient: &Recipient) {
+        if let Some(recipient) = self.local.take_recipient(recipient) {
+            self.send_disconnect(&recipient, Phase::Disconnected);
+        }
+    }
+
+    /// Queues the DISCONNECT. The connection's task does the rest when it wakes up.
+    fn send_disconnect(&self, recipient: &Recipient, phase: Phase) {
         // The phase first: the client may connect again as soon as it gets the packet.
-        if recipient.advance(if close { Phase::Closed } else { Phase::Disconnected }) {
+        if recipient.advance(phase) {
             let packet = self.encode(Kind::Disconnect, None, &Payload::default());
             recipient.outbox.push_and_nudge(packet);
         }

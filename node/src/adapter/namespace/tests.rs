@@ -4,6 +4,7 @@
 mod early_accept;
 mod peer_broadcasts;
 mod reclaim;
+mod replaced_connection;
 mod single_node;
 
 use std::collections::VecDeque;
