@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::acks::Requester;
-use super::local::room_membership::Plane;
+use super::local::room_membership::{Plane, RoomAction};
 use super::namespace::Adapter;
 use super::namespace::fan_out::{Outgoing, OutgoingEvents};
 use super::packets::emit_flags::EmitFlags;
@@ -146,9 +146,11 @@ fn handle_effect(adapter: &Arc<Adapter>, position: LogPosition, effect: Effect) 
             adapter.complete_connect(&socket, &rooms, value);
         }
         Effect::Joined { socket, rooms, .. } => {
-            adapter.local.apply_committed(&socket, &rooms, true)
+            adapter.local.commit_rooms(&socket, &rooms, RoomAction::Join)
         }
-        Effect::Left { socket, rooms, .. } => adapter.local.apply_committed(&socket, &rooms, false),
+        Effect::Left { socket, rooms, .. } => {
+            adapter.local.commit_rooms(&socket, &rooms, RoomAction::Leave)
+        }
         Effect::Disconnect { socket, close, .. } => adapter.disconnect_local(&socket, close),
         Effect::SessionChanged { socket, value, .. } => adapter.local.set_session(&socket, value),
         Effect::Packet(packet, origin) => {

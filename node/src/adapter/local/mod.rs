@@ -22,7 +22,7 @@ use smallvec::SmallVec;
 use crate::state::{SessionKeys, SessionValue, SocketId, Target};
 use recipient::Recipient;
 use room_events::RoomWatcher;
-use room_membership::{Plane, RoomMembership};
+use room_membership::{Plane, RoomAction, RoomMembership};
 use shard::{Shard, own_room};
 
 /// The local sockets of a namespace, in shards. Each shard has a lock, its sockets, and their
@@ -125,21 +125,33 @@ impl Local {
         }
     }
 
-    /// Records a pending join (`joins`) or leave of this node's application. Direct packets see the
-    /// change at once.
-    pub fn begin_room_change(&self, id: &SocketId, rooms: &[ByteString], joins: bool) {
-        self.change_rooms(id, rooms, |membership| membership.begin_room_change(joins));
+    /// Records a pending join or leave of this node's application. Direct packets see it at once.
+    /// Returns the [claim](Recipient::claim) of the socket's connection, if the socket is here.
+    pub(crate) fn begin_room_call(
+        &self,
+        id: &SocketId,
+        rooms: &[ByteString],
+        action: RoomAction,
+    ) -> Option<u64> {
+        let mut shard = self.shard(id);
+        let claim = shard.recipient(id)?.claim;
+        shard.change_rooms(id, rooms, |membership| membership.begin_call(action));
+        Some(claim)
     }
 
-    /// A [join or leave](Self::begin_room_change) has succeeded or failed. The membership from the
-    /// log counts again, unless a later call is pending.
-    pub fn end_room_change(&self, id: &SocketId, rooms: &[ByteString]) {
-        self.change_rooms(id, rooms, RoomMembership::end_room_change);
+    /// A [join or leave](Self::begin_room_call) has succeeded or failed. The membership from the
+    /// log counts again, unless a later call is pending. Does nothing if another connection has
+    /// recovered the socket, because that one counts only its own calls.
+    pub(crate) fn end_room_call(&self, id: &SocketId, claim: u64, rooms: &[ByteString]) {
+        let mut shard = self.shard(id);
+        if shard.recipient(id).is_some_and(|now| now.claim == claim) {
+            shard.change_rooms(id, rooms, RoomMembership::end_call);
+        }
     }
 
     /// Applies a join or leave from the log.
-    pub fn apply_committed(&self, id: &SocketId, rooms: &[ByteString], joins: bool) {
-        self.change_rooms(id, rooms, |membership| membership.apply_committed(joins));
+    pub(crate) fn commit_rooms(&self, id: &SocketId, rooms: &[ByteString], action: RoomAction) {
+        self.shard(id).change_rooms(id, rooms, |membership| membership.apply_committed(action));
     }
 
     fn take_out(&self, shard: &mut Shard, id: &SocketId) -> Option<Arc<Recipient>> {
@@ -213,22 +225,27 @@ impl Local {
         matching
     }
 
-    fn change_rooms(
-        &self,
-        id: &SocketId,
-        rooms: &[ByteString],
-        change: impl Fn(&mut RoomMembership),
-    ) {
-        let mut shard = self.shard(id);
-        let Some(slot) = shard.slots.get(id).copied() else { return };
-        for room in rooms {
-            shard.change(slot, room, &change);
-        }
-    }
-
     fn shard(&self, id: &SocketId) -> MutexGuard<'_, Shard> {
         let hash = self.hasher.hash_one(id) as usize;
         lock(&self.shards[hash & (self.shards.len() - 1)])
+    }
+}
+
+// The signatures that `old_names.rs` needs.
+#[doc(hidden)]
+impl Local {
+    pub fn begin_room_change(&self, id: &SocketId, rooms: &[ByteString], joins: bool) {
+        self.begin_room_call(id, rooms, RoomAction::join_if(joins));
+    }
+
+    pub fn end_room_change(&self, id: &SocketId, rooms: &[ByteString]) {
+        if let Some(recipient) = self.get(id) {
+            self.end_room_call(id, recipient.claim, rooms);
+        }
+    }
+
+    pub fn apply_committed(&self, id: &SocketId, rooms: &[ByteString], joins: bool) {
+        self.commit_rooms(id, rooms, RoomAction::join_if(joins));
     }
 }
 

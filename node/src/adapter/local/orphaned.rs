@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use bytestring::ByteString;
 
 use super::recipient::Recipient;
+use super::room_membership::RoomAction;
 use super::{Local, lock};
 use crate::state::{LogPosition, SessionValue, SocketId};
 
@@ -73,10 +74,10 @@ impl Local {
         let replaced = std::mem::replace(&mut socket.session, session.clone());
         shard.reindex(slot, replaced.as_deref(), session.as_deref());
         for room in before.iter().filter(|room| !rooms.contains(room)) {
-            shard.change(slot, room, |membership| membership.apply_committed(false));
+            shard.change(slot, room, |membership| membership.apply_committed(RoomAction::Leave));
         }
         for room in rooms {
-            shard.change(slot, room, |membership| membership.apply_committed(true));
+            shard.change(slot, room, |membership| membership.apply_committed(RoomAction::Join));
         }
     }
 }

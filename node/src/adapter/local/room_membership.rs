@@ -16,6 +16,18 @@ pub enum Plane {
     Direct,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RoomAction {
+    Join,
+    Leave,
+}
+
+impl RoomAction {
+    pub(crate) fn join_if(joins: bool) -> Self {
+        if joins { Self::Join } else { Self::Leave }
+    }
+}
+
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RoomMembership {
     pub(super) replicated: bool,
@@ -33,14 +45,14 @@ impl RoomMembership {
         }
     }
 
-    /// The application has called join (`joins`) or leave.
-    pub(super) fn begin_room_change(&mut self, joins: bool) {
-        self.direct = joins;
+    /// The application has called join or leave.
+    pub(super) fn begin_call(&mut self, action: RoomAction) {
+        self.direct = action == RoomAction::Join;
         self.pending = self.pending.saturating_add(1);
     }
 
     /// A call has succeeded or failed.
-    pub(super) fn end_room_change(&mut self) {
+    pub(super) fn end_call(&mut self) {
         self.pending = self.pending.saturating_sub(1);
         if self.pending == 0 {
             self.direct = self.replicated;
@@ -48,10 +60,10 @@ impl RoomMembership {
     }
 
     /// Applies a join or leave from the log. Direct packets see it only if no call is pending.
-    pub(super) fn apply_committed(&mut self, joins: bool) {
-        self.replicated = joins;
+    pub(super) fn apply_committed(&mut self, action: RoomAction) {
+        self.replicated = action == RoomAction::Join;
         if self.pending == 0 {
-            self.direct = joins;
+            self.direct = self.replicated;
         }
     }
 

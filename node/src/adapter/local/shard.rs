@@ -101,6 +101,18 @@ impl Shard {
         }
     }
 
+    pub(super) fn change_rooms(
+        &mut self,
+        id: &SocketId,
+        rooms: &[ByteString],
+        change: impl Fn(&mut RoomMembership),
+    ) {
+        let Some(slot) = self.slots.get(id).copied() else { return };
+        for room in rooms {
+            self.change(slot, room, &change);
+        }
+    }
+
     /// Changes a socket's membership in one room. Creates or removes the membership and the room as
     /// necessary.
     pub(super) fn change(

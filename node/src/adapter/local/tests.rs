@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 use serde_json::json;
 
+use super::connecting::NO_CLAIM;
 use super::*;
 use crate::adapter::packets::outbox::{Outbox, OutboxLimits};
 use crate::state::LogPosition;
@@ -84,7 +85,7 @@ fn own_id_is_a_room_that_others_may_join() {
     local.insert(b.clone(), &[], None, |_| {});
     let own = to(&[a.id.as_str()]);
     assert_eq!(met(&local, &own, Plane::Replicated), [a.id]);
-    local.apply_committed(&b.id, &own.rooms, true);
+    local.commit_rooms(&b.id, &own.rooms, RoomAction::Join);
     assert_eq!(met(&local, &own, Plane::Replicated).len(), 2);
 }
 
@@ -107,11 +108,11 @@ fn join_counts_for_direct_packets_at_once_and_for_replicated_ones_when_committed
     let a = recipient();
     local.insert(a.clone(), &[], None, |_| {});
     let room = to(&["r"]);
-    local.begin_room_change(&a.id, &room.rooms, true);
+    local.begin_room_call(&a.id, &room.rooms, RoomAction::Join);
     assert_eq!(met(&local, &room, Plane::Direct), [a.id]);
     assert_eq!(met(&local, &room, Plane::Replicated), []);
-    local.apply_committed(&a.id, &room.rooms, true);
-    local.end_room_change(&a.id, &room.rooms);
+    local.commit_rooms(&a.id, &room.rooms, RoomAction::Join);
+    local.end_room_call(&a.id, NO_CLAIM, &room.rooms);
     assert_eq!(met(&local, &room, Plane::Replicated), [a.id]);
     assert_eq!(met(&local, &room, Plane::Direct), [a.id]);
 }
@@ -161,12 +162,12 @@ fn join_that_is_committed_after_its_timeout_counts() {
     let a = recipient();
     local.insert(a.clone(), &[], None, |_| {});
     let room = to(&["r"]);
-    local.begin_room_change(&a.id, &room.rooms, true);
-    local.end_room_change(&a.id, &room.rooms);
+    local.begin_room_call(&a.id, &room.rooms, RoomAction::Join);
+    local.end_room_call(&a.id, NO_CLAIM, &room.rooms);
     assert_eq!(met(&local, &room, Plane::Direct), []);
-    local.apply_committed(&a.id, &room.rooms, true);
+    local.commit_rooms(&a.id, &room.rooms, RoomAction::Join);
     assert_eq!(met(&local, &room, Plane::Direct), [a.id]);
-    local.apply_committed(&a.id, &room.rooms, false);
+    local.commit_rooms(&a.id, &room.rooms, RoomAction::Leave);
     assert_eq!(met(&local, &room, Plane::Direct), []);
     assert!(local.shards[0].lock().unwrap().rooms.is_empty());
 }
@@ -177,8 +178,8 @@ fn failed_join_is_undone() {
     let a = recipient();
     local.insert(a.clone(), &[], None, |_| {});
     let room = to(&["r"]);
-    local.begin_room_change(&a.id, &room.rooms, true);
-    local.end_room_change(&a.id, &room.rooms);
+    local.begin_room_call(&a.id, &room.rooms, RoomAction::Join);
+    local.end_room_call(&a.id, NO_CLAIM, &room.rooms);
     assert_eq!(met(&local, &room, Plane::Direct), []);
     assert!(local.shards[0].lock().unwrap().rooms.is_empty());
 }
@@ -189,14 +190,14 @@ fn commit_of_a_join_does_not_undo_a_later_leave() {
     let a = recipient();
     local.insert(a.clone(), &[], None, |_| {});
     let room = to(&["r"]);
-    local.begin_room_change(&a.id, &room.rooms, true);
-    local.begin_room_change(&a.id, &room.rooms, false);
-    local.apply_committed(&a.id, &room.rooms, true);
-    local.end_room_change(&a.id, &room.rooms);
+    local.begin_room_call(&a.id, &room.rooms, RoomAction::Join);
+    local.begin_room_call(&a.id, &room.rooms, RoomAction::Leave);
+    local.commit_rooms(&a.id, &room.rooms, RoomAction::Join);
+    local.end_room_call(&a.id, NO_CLAIM, &room.rooms);
     assert_eq!(met(&local, &room, Plane::Direct), []);
     assert_eq!(met(&local, &room, Plane::Replicated), [a.id]);
-    local.apply_committed(&a.id, &room.rooms, false);
-    local.end_room_change(&a.id, &room.rooms);
+    local.commit_rooms(&a.id, &room.rooms, RoomAction::Leave);
+    local.end_room_call(&a.id, NO_CLAIM, &room.rooms);
     assert_eq!(met(&local, &room, Plane::Replicated), []);
     assert!(local.shards[0].lock().unwrap().rooms.is_empty());
 }
@@ -250,19 +251,19 @@ enum Step {
         socket: usize,
         value: i64,
     },
-    /// `Call` is a call of the application, `Agree` the change in the log, if there is one, and
-    /// `Settle` the answer to the call.
+    /// `Call` is a call of the application, `Commit` the change in the log, if there is one, and
+    /// `EndCall` the answer to the call.
     Call {
         socket: usize,
         room: usize,
         joins: bool,
     },
-    Agree {
+    Commit {
         socket: usize,
         room: usize,
         joins: bool,
     },
-    Settle {
+    EndCall {
         socket: usize,
         room: usize,
     },
@@ -289,8 +290,8 @@ fn step() -> impl Strategy<Value = Step> {
         4 => (membership(), any::<bool>())
             .prop_map(|((socket, room), joins)| Step::Call { socket, room, joins }),
         4 => (membership(), any::<bool>())
-            .prop_map(|((socket, room), joins)| Step::Agree { socket, room, joins }),
-        4 => membership().prop_map(|(socket, room)| Step::Settle { socket, room }),
+            .prop_map(|((socket, room), joins)| Step::Commit { socket, room, joins }),
+        4 => membership().prop_map(|(socket, room)| Step::EndCall { socket, room }),
         6 => (rooms(), rooms(), proptest::option::of(0..3_i64), any::<bool>())
             .prop_map(|(rooms, except, filter, direct)| Step::Visit { rooms, except, filter, direct }),
     ]
@@ -351,14 +352,14 @@ fn take_step(local: &Local, sockets: &[Arc<Recipient>], model: &mut Model, step:
             }
         }
         Step::Call { socket, room, joins } => {
-            local.begin_room_change(&id(socket), &[name(room)], joins);
+            local.begin_room_call(&id(socket), &[name(room)], RoomAction::join_if(joins));
             if let Some(row) = model.0.get_mut(&socket) {
                 let (pending, last) = row.calls.entry(room).or_default();
                 (*pending, *last) = (*pending + 1, joins);
             }
         }
-        Step::Agree { socket, room, joins } => {
-            local.apply_committed(&id(socket), &[name(room)], joins);
+        Step::Commit { socket, room, joins } => {
+            local.commit_rooms(&id(socket), &[name(room)], RoomAction::join_if(joins));
             let Some(row) = model.0.get_mut(&socket) else { return };
             if joins {
                 row.replicated.insert(room)
@@ -366,8 +367,8 @@ fn take_step(local: &Local, sockets: &[Arc<Recipient>], model: &mut Model, step:
                 row.replicated.remove(&room)
             };
         }
-        Step::Settle { socket, room } => {
-            local.end_room_change(&id(socket), &[name(room)]);
+        Step::EndCall { socket, room } => {
+            local.end_room_call(&id(socket), NO_CLAIM, &[name(room)]);
             if let Some((pending, _)) =
                 model.0.get_mut(&socket).and_then(|row| row.calls.get_mut(&room))
             {

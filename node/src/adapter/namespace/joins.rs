@@ -7,27 +7,38 @@ use std::sync::Arc;
 
 use super::Adapter;
 use crate::adapter::local::room_events::{RoomEvent, RoomEventWatcher};
+use crate::adapter::local::room_membership::RoomAction;
 use crate::raft::Receipt;
 use crate::state::{Change, Rooms, SocketId, Target};
 
 impl Adapter {
     /// Proposes a join. The receipt resolves once this node has applied it.
     pub fn join(self: &Arc<Self>, socket: SocketId, rooms: Rooms) -> Receipt {
-        self.propose_rooms(socket, rooms, true)
+        self.propose_rooms(socket, rooms, RoomAction::Join)
     }
 
     pub fn leave(self: &Arc<Self>, socket: SocketId, rooms: Rooms) -> Receipt {
-        self.propose_rooms(socket, rooms, false)
+        self.propose_rooms(socket, rooms, RoomAction::Leave)
     }
 
-    fn propose_rooms(self: &Arc<Self>, socket: SocketId, rooms: Rooms, joins: bool) -> Receipt {
-        self.local.begin_room_change(&socket, &rooms, joins);
+    fn propose_rooms(
+        self: &Arc<Self>,
+        socket: SocketId,
+        rooms: Rooms,
+        action: RoomAction,
+    ) -> Receipt {
+        let claim = self.local.begin_room_call(&socket, &rooms, action);
         let (waiter, receipt) = Receipt::pending();
         let (adapter, called_rooms) = (self.clone(), rooms.clone());
-        let waiter =
-            waiter.then(move |_answer| adapter.local.end_room_change(&socket, &called_rooms));
-        let change =
-            if joins { Change::Join { socket, rooms } } else { Change::Leave { socket, rooms } };
+        let waiter = waiter.then(move |_answer| {
+            if let Some(claim) = claim {
+                adapter.local.end_room_call(&socket, claim, &called_rooms);
+            }
+        });
+        let change = match action {
+            RoomAction::Join => Change::Join { socket, rooms },
+            RoomAction::Leave => Change::Leave { socket, rooms },
+        };
         self.cluster.raft.proposals().propose_with(change, waiter);
         receipt
     }
