@@ -30,8 +30,11 @@ impl Recipient {
     /// Call this before the ack is queued, because the client's next event may follow it at once.
     pub(crate) fn note_ack(&self, ack_id: u64) {
         let OverdueEvent(event) = &self.overdue_event;
-        if event.load(Ordering::SeqCst) == mark_of(ack_id) {
-            event.store(0, Ordering::SeqCst);
+        let (mark, order) = (mark_of(ack_id), Ordering::SeqCst);
+        // The load saves an atomic write for each ack while the node is not stopping.
+        if event.load(order) == mark {
+            // If this fails, another ack has cleared the mark, and a newer mark must stay.
+            let _ = event.compare_exchange(mark, 0, order, order);
         }
     }
 }
