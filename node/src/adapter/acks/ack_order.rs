@@ -6,11 +6,10 @@
 //! that may be for its own socket. If none are pending, it is sent at once.
 //!
 //! Acks also work without a quorum, so none waits for longer than [`MAX_WAIT`].
+//!
+//! This file only decides. `pending_packets.rs` has the lock, and queues the released acks.
 
-use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytestring::ByteString;
@@ -18,67 +17,67 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use tokio::time::Instant;
 
-use crate::adapter::local::Local;
-use crate::adapter::local::recipient::Recipient;
-use crate::adapter::packets::encoded::Encoded;
 use crate::state::{SocketId, Target};
 
 /// How long an ack waits at most. A commit usually takes a few milliseconds.
-const MAX_WAIT: Duration = Duration::from_secs(1);
+pub(super) const MAX_WAIT: Duration = Duration::from_secs(1);
 /// How many acks of a namespace wait at most. Further ones are sent at once.
 const MAX_WAITING: usize = 10_000;
 
-/// The packets of one namespace that this node has proposed, and that are not delivered here yet.
-#[derive(Default)]
-pub(in crate::adapter) struct PendingPackets {
-    /// The number of pending packets, to be read without the lock.
-    count: AtomicUsize,
-    /// How many changes are pending that let other sockets join rooms. The rooms of a socket are
-    /// not known for certain until then.
-    joins: AtomicUsize,
-    packets: Mutex<Packets>,
-}
-
-#[derive(Default)]
-struct Packets {
+/// The pending packets of a namespace, and the acks (`A`) that wait for them.
+pub(super) struct AckOrder<A> {
     /// The number of the next packet.
     next: u64,
-    pending: BTreeMap<u64, PendingPacket>,
+    pending: BTreeMap<u64, PendingPacket<A>>,
     /// The numbers of the packets to the whole namespace, in order.
     to_all: VecDeque<u64>,
     /// The numbers of the packets to each room, in order.
     to_rooms: HashMap<ByteString, VecDeque<u64>, FixedState>,
     /// How many acks wait.
     waiting: usize,
-    /// Whether a task looks for acks that have waited for too long.
-    has_timeout_task: bool,
 }
 
-struct PendingPacket {
+struct PendingPacket<A> {
     target: Target,
-    acks: Vec<WaitingAck>,
+    acks: Vec<WaitingAck<A>>,
 }
 
-struct WaitingAck {
-    recipient: Arc<Recipient>,
-    packet: Arc<Encoded>,
+struct WaitingAck<A> {
+    socket: SocketId,
     since: Instant,
-    guard: Guard,
+    ack: A,
 }
 
-/// Dropped after the ack is queued, and never under the lock: it may be the last reference to a
-/// socket with values of the application.
-type Guard = Box<dyn Any + Send>;
-
-/// The rooms of a socket, as far as they are known.
-struct SocketRooms<'a> {
-    id: &'a SocketId,
-    rooms: Vec<ByteString>,
-    may_be_in_any: bool,
+/// The rooms of a socket, without the room of its id.
+pub(super) enum SocketRooms {
+    Known(Vec<ByteString>),
+    /// A pending change may add the socket to any room.
+    Any,
 }
 
-impl Packets {
-    fn begin(&mut self, target: Target) -> u64 {
+impl<A> Default for AckOrder<A> {
+    fn default() -> Self {
+        Self {
+            next: 0,
+            pending: BTreeMap::new(),
+            to_all: VecDeque::new(),
+            to_rooms: HashMap::default(),
+            waiting: 0,
+        }
+    }
+}
+
+impl<A> AckOrder<A> {
+    pub(super) fn packet_count(&self) -> usize {
+        self.pending.len()
+    }
+
+    pub(super) fn has_waiting_acks(&self) -> bool {
+        self.waiting > 0
+    }
+
+    /// Adds a proposed packet, and returns its number.
+    pub(super) fn begin(&mut self, target: Target) -> u64 {
         let number = self.next;
         self.next += 1;
         if target.rooms.is_empty() {
@@ -91,37 +90,49 @@ impl Packets {
         number
     }
 
+    /// The packet for which a new ack must wait. `None` if the ack is to be sent at once.
+    pub(super) fn packet_to_await(&self, socket: &SocketId, rooms: &SocketRooms) -> Option<u64> {
+        if self.waiting < MAX_WAITING { self.newest(socket, rooms, u64::MAX) } else { None }
+    }
+
+    /// Lets an ack wait for the packet that `packet_to_await` has just returned.
+    pub(super) fn hold(&mut self, number: u64, socket: SocketId, ack: A, now: Instant) {
+        let packet = self.pending.get_mut(&number).expect("the caller has just found the packet");
+        packet.acks.push(WaitingAck { socket, since: now, ack });
+        self.waiting += 1;
+    }
+
     /// The newest packet before number `end` that may be for the socket.
-    fn newest(&self, socket_rooms: &SocketRooms<'_>, end: u64) -> Option<u64> {
-        let own = socket_rooms.id.as_str();
+    fn newest(&self, socket: &SocketId, rooms: &SocketRooms, end: u64) -> Option<u64> {
+        let own = socket.as_str();
         let is_excluded =
-            |packet: &PendingPacket| packet.target.except.iter().any(|room| **room == *own);
-        let is_for_it =
+            |packet: &PendingPacket<A>| packet.target.except.iter().any(|room| **room == *own);
+        let is_for_socket =
             |number: &u64| self.pending.get(number).is_some_and(|packet| !is_excluded(packet));
-        if socket_rooms.may_be_in_any {
+        let SocketRooms::Known(rooms) = rooms else {
             return self
                 .pending
                 .range(..end)
                 .rev()
                 .map(|(number, _)| *number)
-                .find(|number| is_for_it(number));
-        }
-        let rooms = socket_rooms.rooms.iter().map(|room| &**room).chain([own]);
+                .find(|number| is_for_socket(number));
+        };
+        let rooms = rooms.iter().map(|room| &**room).chain([own]);
         let to_rooms = rooms.filter_map(|room| self.to_rooms.get(room));
         let newest = |numbers: &VecDeque<u64>| {
             let older = numbers.partition_point(|number| *number < end);
-            numbers.range(..older).rev().copied().find(|number| is_for_it(number))
+            numbers.range(..older).rev().copied().find(|number| is_for_socket(number))
         };
         to_rooms.chain([&self.to_all]).filter_map(newest).max()
     }
 
     /// Removes a packet that was delivered, or failed. Acks whose socket has another, older packet
-    /// pending wait for that one. The others are sent.
-    fn end(
+    /// pending wait for that one. Returns the others, in the order in which to send them.
+    pub(super) fn end(
         &mut self,
         number: u64,
-        socket_rooms: impl Fn(&SocketId) -> SocketRooms<'_>,
-    ) -> Vec<Guard> {
+        rooms_of: impl Fn(&SocketId) -> SocketRooms,
+    ) -> Vec<A> {
         let Some(ended) = self.pending.remove(&number) else { return Vec::new() };
         if ended.target.rooms.is_empty() {
             remove_sorted(&mut self.to_all, number);
@@ -134,31 +145,27 @@ impl Packets {
                 }
             }
         }
-        let mut guards = Vec::new();
-        for ack in ended.acks {
-            let older = self.newest(&socket_rooms(&ack.recipient.id), number);
+        let mut released = Vec::new();
+        for waiting in ended.acks {
+            let older = self.newest(&waiting.socket, &rooms_of(&waiting.socket), number);
             match older.and_then(|older| self.pending.get_mut(&older)) {
-                Some(packet) => packet.acks.push(ack),
-                None => guards.push(self.send(ack)),
+                Some(packet) => packet.acks.push(waiting),
+                None => released.push(waiting.ack),
             }
         }
-        guards
+        self.waiting -= released.len();
+        released
     }
 
-    /// Sends the acks that have waited for too long.
-    fn send_late(&mut self, now: Instant) -> Vec<Guard> {
+    /// Takes the acks that have waited for too long.
+    pub(super) fn take_late(&mut self, now: Instant) -> Vec<A> {
         let mut late = Vec::new();
         for packet in self.pending.values_mut() {
-            let is_late = |ack: &mut WaitingAck| now - ack.since >= MAX_WAIT;
-            late.extend(packet.acks.extract_if(.., is_late));
+            let is_late = |ack: &mut WaitingAck<A>| now - ack.since >= MAX_WAIT;
+            late.extend(packet.acks.extract_if(.., is_late).map(|waiting| waiting.ack));
         }
-        late.into_iter().map(|ack| self.send(ack)).collect()
-    }
-
-    fn send(&mut self, ack: WaitingAck) -> Guard {
-        self.waiting -= 1;
-        ack.recipient.outbox.push_own(ack.packet);
-        ack.guard
+        self.waiting -= late.len();
+        late
     }
 }
 
@@ -169,209 +176,33 @@ fn remove_sorted(numbers: &mut VecDeque<u64>, number: u64) {
     }
 }
 
-impl PendingPackets {
-    /// Counts a pending change that may add any socket to rooms, until `end_join`.
-    pub(in crate::adapter) fn begin_join(&self) {
-        self.joins.fetch_add(1, Ordering::AcqRel);
-    }
-
-    pub(in crate::adapter) fn end_join(&self) {
-        self.joins.fetch_sub(1, Ordering::AcqRel);
-    }
-
-    pub(in crate::adapter) fn begin(&self, target: Target) -> u64 {
-        let mut packets = self.lock();
-        let number = packets.begin(target);
-        self.count.store(packets.pending.len(), Ordering::Release);
-        number
-    }
-
-    pub(in crate::adapter) fn end(&self, local: &Local, number: u64) {
-        let mut packets = self.lock();
-        let guards = packets.end(number, |id| self.socket_rooms(local, id));
-        self.count.store(packets.pending.len(), Ordering::Release);
-        drop(packets);
-        drop(guards);
-    }
-
-    fn socket_rooms<'a>(&self, local: &Local, id: &'a SocketId) -> SocketRooms<'a> {
-        let may_be_in_any = self.joins.load(Ordering::Acquire) > 0;
-        let rooms = if may_be_in_any { Vec::new() } else { local.rooms_of(id) };
-        SocketRooms { id, rooms, may_be_in_any }
-    }
-
-    /// Queues an ack, behind the pending packets for the same socket. `guard` is kept until then.
-    /// Returns true if the caller must start `Adapter::send_late_acks`.
-    pub(in crate::adapter) fn push_ack(
-        &self,
-        local: &Local,
-        recipient: &Arc<Recipient>,
-        packet: Arc<Encoded>,
-        guard: impl Any + Send,
-    ) -> bool {
-        if self.count.load(Ordering::Acquire) > 0 {
-            let mut packets = self.lock();
-            let newest = packets.newest(&self.socket_rooms(local, &recipient.id), u64::MAX);
-            if packets.waiting < MAX_WAITING
-                && let Some(pending) = newest.and_then(|newest| packets.pending.get_mut(&newest))
-            {
-                let (recipient, since) = (recipient.clone(), Instant::now());
-                pending.acks.push(WaitingAck { recipient, packet, since, guard: Box::new(guard) });
-                packets.waiting += 1;
-                return !std::mem::replace(&mut packets.has_timeout_task, true);
-            }
-        }
-        recipient.outbox.push_own(packet);
-        false
-    }
-
-    /// Sends the acks that have waited for too long. Returns false if no ack waits any more.
-    pub(in crate::adapter) fn send_late(&self, now: Instant) -> bool {
-        let mut packets = self.lock();
-        let guards = packets.send_late(now);
-        packets.has_timeout_task = packets.waiting > 0;
-        let has_timeout_task = packets.has_timeout_task;
-        drop(packets);
-        drop(guards);
-        has_timeout_task
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Packets> {
-        self.packets.lock().expect("nothing panics while it holds the pending packets")
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::adapter::{Outbox, OutboxLimits};
 
-    struct Node {
-        pending: PendingPackets,
-        local: Local,
-    }
-
-    impl Node {
-        fn new() -> Self {
-            Self { pending: PendingPackets::default(), local: Local::new(1) }
-        }
-
-        fn connect(&self, rooms: &[&'static str]) -> Arc<Recipient> {
-            let outbox = Arc::new(Outbox::new(OutboxLimits::default()));
-            let recipient = Arc::new(Recipient::new(SocketId::random(), outbox));
-            let rooms: Vec<_> = rooms.iter().map(|room| ByteString::from(*room)).collect();
-            self.local.insert(recipient.clone(), &rooms, None, |_recipient| {});
-            recipient
-        }
-
-        fn begin(&self, rooms: &[&str]) -> u64 {
-            let rooms = rooms.iter().map(|room| ByteString::from(*room)).collect();
-            self.pending.begin(Target { rooms, ..Target::default() })
-        }
-
-        fn end(&self, number: u64) {
-            self.pending.end(&self.local, number);
-        }
-
-        fn ack(&self, recipient: &Arc<Recipient>) -> bool {
-            self.pending.push_ack(&self.local, recipient, Encoded::engine_text("43"), ())
-        }
-    }
-
-    fn received(recipient: &Recipient) -> usize {
-        let mut packets = VecDeque::new();
-        recipient.outbox.take_pending(&mut packets);
-        packets.len()
+    fn hold(order: &mut AckOrder<usize>, socket: SocketId, ack: usize) {
+        let number = order.packet_to_await(&socket, &SocketRooms::Any).unwrap();
+        order.hold(number, socket, ack, Instant::now());
     }
 
     #[test]
-    fn ack_waits_for_all_packets_to_its_socket() {
-        let node = Node::new();
-        let socket = node.connect(&["news"]);
-        for rooms in [&[][..], &["news", "other"], &["news", "news"], &[socket.id.as_str()]] {
-            for is_in_order in [true, false] {
-                let mut packets = [node.begin(rooms), node.begin(rooms)];
-                node.ack(&socket);
-                if !is_in_order {
-                    packets.reverse();
-                }
-                node.end(packets[0]);
-                assert_eq!(received(&socket), 0, "{rooms:?}");
-                node.end(packets[1]);
-                assert_eq!(received(&socket), 1, "{rooms:?}");
-            }
-        }
+    fn acks_are_released_in_order_when_a_newer_packet_ends_first() {
+        let (mut order, socket) = (AckOrder::default(), SocketId::random());
+        let [older, newer] = [1, 2].map(|ack| {
+            let number = order.begin(Target::default());
+            hold(&mut order, socket, ack);
+            number
+        });
+        assert!(order.end(newer, |_| SocketRooms::Any).is_empty());
+        assert_eq!(order.end(older, |_| SocketRooms::Any), [1, 2]);
+        assert!(!order.has_waiting_acks() && order.to_all.is_empty());
     }
 
     #[test]
-    fn ack_does_not_wait_for_packets_to_others() {
-        let node = Node::new();
-        let (socket, other) = (node.connect(&["news"]), node.connect(&["other"]));
-        node.begin(&["other"]);
-        node.begin(&[other.id.as_str()]);
-        let except = [ByteString::from(socket.id.as_str())].into_iter().collect();
-        node.pending.begin(Target { except, ..Target::default() });
-        node.ack(&socket);
-        assert_eq!(received(&socket), 1);
-        node.ack(&other);
-        assert_eq!(received(&other), 0);
-    }
-
-    #[test]
-    fn ack_waits_for_packets_to_any_room_while_others_may_let_its_socket_join() {
-        let node = Node::new();
-        let socket = node.connect(&[]);
-        node.pending.joins.store(1, Ordering::Release);
-        let packet = node.begin(&["room"]);
-        node.ack(&socket);
-        assert_eq!(received(&socket), 0);
-        node.end(packet);
-        assert_eq!(received(&socket), 1);
-    }
-
-    #[test]
-    fn acks_keep_their_order_and_none_waits_for_later_packets() {
-        let node = Node::new();
-        let socket = node.connect(&[]);
-        let packet = node.begin(&[]);
-        assert!(node.ack(&socket), "somebody must look after it");
-        assert!(!node.ack(&socket));
-        node.begin(&[]);
-        node.end(packet);
-        assert_eq!(received(&socket), 2);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn ack_does_not_wait_for_long() {
-        let node = Node::new();
-        let socket = node.connect(&[]);
-        node.begin(&[]);
-        node.ack(&socket);
-        tokio::time::advance(MAX_WAIT / 2).await;
-        assert!(node.pending.send_late(Instant::now()));
-        assert_eq!(received(&socket), 0);
-        tokio::time::advance(MAX_WAIT / 2).await;
-        assert!(!node.pending.send_late(Instant::now()));
-        assert_eq!(received(&socket), 1);
-    }
-
-    /// A value of the application that emits when its socket ends.
-    struct EmitOnDrop(Arc<Node>);
-
-    impl Drop for EmitOnDrop {
-        fn drop(&mut self) {
-            self.0.begin(&[]);
-        }
-    }
-
-    #[test]
-    fn guard_may_emit_when_it_is_dropped() {
-        let node = Arc::new(Node::new());
-        let socket = node.connect(&[]);
-        let packet = node.begin(&[]);
-        let guard = EmitOnDrop(node.clone());
-        node.pending.push_ack(&node.local, &socket, Encoded::engine_text("43"), guard);
-        node.end(packet);
-        assert_eq!(node.pending.count.load(Ordering::Acquire), 1);
+    fn ack_does_not_wait_if_too_many_others_do() {
+        let (mut order, socket) = (AckOrder::default(), SocketId::random());
+        order.begin(Target::default());
+        (0..MAX_WAITING).for_each(|ack| hold(&mut order, socket, ack));
+        assert_eq!(order.packet_to_await(&socket, &SocketRooms::Any), None);
     }
 }

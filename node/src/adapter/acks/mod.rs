@@ -8,11 +8,13 @@
 //!
 //! So an emit to many sockets completes as soon as no more answers can come.
 //!
-//! `ack_order` and `overdue_event` are about the other direction: the acks that handlers send.
+//! `ack_order`, `pending_packets` and `overdue_event` are about the other direction: the acks that
+//! handlers send.
 
 pub(super) mod ack_collectors;
-pub(super) mod ack_order;
+mod ack_order;
 pub(super) mod overdue_event;
+pub(super) mod pending_packets;
 
 use std::collections::VecDeque;
 

@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use arc_swap::ArcSwap;
 use tokio::sync::mpsc;
 
-use super::acks::ack_order::PendingPackets;
+use super::acks::pending_packets::PendingPackets;
 use super::cluster::Cluster;
 use super::local::Local;
 use super::local::connecting::ConnectingMap;
