@@ -197,8 +197,8 @@ impl Cluster {
     }
 
     /// Proposes `end`, the change that ends a socket. If the queue refuses it, the node proposes it
-    /// again later. A deferrable change may wait a few milliseconds for others.
-    pub(super) fn propose_socket_end(self: &Arc<Self>, end: Change, is_deferrable: bool) {
+    /// again later.
+    pub(super) fn propose_socket_end(self: &Arc<Self>, end: Change, urgency: EndUrgency) {
         let (waiter, _receipt) = Receipt::pending();
         let (cluster, again) = (self.clone(), end.clone());
         let waiter = waiter.then(move |answer| match answer {
@@ -206,10 +206,9 @@ impl Cluster {
             Ok(_) | Err(_) => {}
         });
         let proposals = self.raft.proposals();
-        if is_deferrable {
-            proposals.propose_deferrable(end, waiter);
-        } else {
-            proposals.propose_with(end, waiter);
+        match urgency {
+            EndUrgency::Urgent => proposals.propose_with(end, waiter),
+            EndUrgency::Deferrable => proposals.propose_deferrable(end, waiter),
         }
     }
 
@@ -242,7 +241,7 @@ impl Cluster {
     pub fn propose_postponed_ends(self: &Arc<Self>) {
         let ended = std::mem::take(&mut *self.postponed_ends());
         for end in ended {
-            self.propose_socket_end(end, false);
+            self.propose_socket_end(end, EndUrgency::Urgent);
         }
     }
 
@@ -268,6 +267,14 @@ impl Cluster {
         // has.
         let _ = self.peers.send(requester.node, message);
     }
+}
+
+/// How soon the end of a socket is proposed.
+#[derive(Clone, Copy)]
+pub(super) enum EndUrgency {
+    Urgent,
+    /// The change may wait a few milliseconds for others.
+    Deferrable,
 }
 
 /// What a node reports about one emit that expects acks.

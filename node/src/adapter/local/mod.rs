@@ -1,7 +1,8 @@
 //! Stores the sockets and rooms of one namespace on this node, and finds the sockets that match a
 //! target.
 //!
-//! This file takes the locks. The rules are in `room_membership.rs` and `shard.rs`.
+//! This file takes the locks. The rules are in `room_membership.rs` and `shard.rs`. The life of one
+//! socket is in `phase.rs` and `socket_rules.rs`.
 
 pub(super) mod connecting;
 pub(super) mod orphaned;
@@ -10,6 +11,7 @@ pub(super) mod recipient;
 pub(super) mod room_events;
 pub(super) mod room_membership;
 mod shard;
+pub(super) mod socket_rules;
 
 use std::hash::BuildHasher as _;
 use std::sync::atomic::{AtomicUsize, Ordering};

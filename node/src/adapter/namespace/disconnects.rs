@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use super::Adapter;
-use crate::adapter::cluster::AckReport;
+use crate::adapter::cluster::{AckReport, EndUrgency};
 use crate::adapter::local::connecting::NO_CLAIM;
 use crate::adapter::local::phase::Phase;
 use crate::adapter::local::recipient::Recipient;
 use crate::adapter::local::room_membership::Plane;
+use crate::adapter::local::socket_rules::{EndStep, end_step};
 use crate::raft::{Receipt, Waiter};
 use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
@@ -23,19 +24,19 @@ impl Adapter {
     /// Removes a socket from this node, and proposes `end`, the change that ends or detaches it.
     pub(in crate::adapter) fn end(&self, recipient: &Recipient, end: Change) {
         let mut connecting = self.connecting();
-        let was_connecting = connecting.remove(&(recipient.id, recipient.claim)).is_some();
-        let was_connected = recipient.phase().has_connected();
+        let is_proposed = connecting.remove(&(recipient.id, recipient.claim)).is_some();
+        let step = end_step(recipient.phase(), is_proposed);
         recipient.advance(Phase::Gone);
-        // The end is urgent only if clients can recover sockets: then the cluster must know at once
-        // that this socket has ended or is free.
-        let is_deferrable = self.recovery.is_none();
-        if was_connecting {
-            // If its `SocketUp` is still deferred, the cluster never learns of the socket.
-            if !(self.accepts_early() && self.cluster.raft.proposals().withdraw(recipient.id)) {
-                self.cluster.propose_socket_end(end, is_deferrable);
-            }
-        } else if was_connected {
-            self.cluster.propose_socket_end(end, is_deferrable);
+        let must_propose = match step {
+            EndStep::Nothing => false,
+            EndStep::Propose => true,
+            EndStep::WithdrawOrPropose => !self.withdraw_socket(recipient.id),
+        };
+        if must_propose {
+            // With recovery, the cluster must know at once that the socket has ended or is free.
+            let urgency =
+                if self.recovery.is_some() { EndUrgency::Urgent } else { EndUrgency::Deferrable };
+            self.cluster.propose_socket_end(end, urgency);
         }
         drop(connecting);
         self.local.remove_recipient(recipient);
@@ -43,6 +44,11 @@ impl Adapter {
         for requester in recipient.take_pending_acks() {
             self.cluster.report_ack(requester, AckReport::Answer(None));
         }
+    }
+
+    /// Removes a deferred `SocketUp` from the proposal queue. Returns false if there is none.
+    fn withdraw_socket(&self, id: SocketId) -> bool {
+        self.accepts_early() && self.cluster.raft.proposals().withdraw(id)
     }
 
     /// Disconnects all sockets that match `target`, in order with the packets. If the change is

@@ -29,6 +29,7 @@ use super::Adapter;
 use crate::adapter::local::connecting::{Connecting, NO_CLAIM};
 use crate::adapter::local::phase::Phase;
 use crate::adapter::local::recipient::Recipient;
+use crate::adapter::local::socket_rules::{AcceptTime, ConnectStep, connect_step};
 use crate::adapter::packets::emit_flags::DeliveryMode;
 use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::recovery::Recovery;
@@ -38,6 +39,10 @@ use crate::raft::{ProposeError, Receipt};
 use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
 use crate::state::{Change, Rooms, SessionId, SessionValue, SocketId, SocketUp, State, Target};
+
+/// The answer to the connect of a socket that has ended. The proposal queue answers a withdrawn
+/// `SocketUp` in the same way. The caller sees the cause in the phase, and tells no client.
+const SOCKET_ENDED: ProposeError = ProposeError::NoQuorum;
 
 /// The session of a new socket.
 #[derive(Clone, Copy, Debug)]
@@ -77,7 +82,8 @@ impl Adapter {
             && self.cluster.raft.read_state(|state| state.session(session.id).is_none());
         let connecting = Connecting::new(recipient, session.id);
         let up = self.socket_up(&connecting, session.id, session.keep, rooms);
-        self.propose_connecting(connecting, up, is_early)
+        let accept = if is_early { AcceptTime::Early } else { AcceptTime::AfterCommit };
+        self.propose_connecting(connecting, up, accept)
     }
 
     fn socket_up(
@@ -98,8 +104,7 @@ impl Adapter {
         }))
     }
 
-    /// Proposes the change that makes the delivery task connect a socket. If `is_early`, the socket
-    /// takes part in direct packets before that.
+    /// Proposes the change that makes the delivery task connect a socket.
     ///
     /// A socket may only be early if no other node can need to find it: it is in no room, and has
     /// no session by which a filter could select it. Then it misses no packet: this node's own
@@ -109,22 +114,19 @@ impl Adapter {
         &self,
         socket: Connecting,
         change: Change,
-        is_early: bool,
+        accept: AcceptTime,
     ) -> Receipt {
         // The lock is held during the proposal, so that the end of the connection is handled either
         // before or after all of this.
         let mut connecting = self.connecting();
-        if socket.recipient.phase().is_ending() {
-            // The client has left, so it never sees this error. Any final error would do.
-            return Receipt::refused(ProposeError::NoQuorum);
-        }
-        let is_new = socket.recipient.phase() == Phase::Connecting;
         let key = (socket.recipient.id, socket.recipient.claim);
-        if !is_new && !connecting.contains_key(&key) {
-            // The cluster has committed an earlier proposal of this socket.
-            return Receipt::done();
-        }
-        let early_connect = (is_early && is_new).then(|| self.connect_packet(&socket));
+        let is_proposed = connecting.contains_key(&key);
+        let early_connect = match connect_step(socket.recipient.phase(), is_proposed, accept) {
+            ConnectStep::Ended => return Receipt::refused(SOCKET_ENDED),
+            ConnectStep::Committed => return Receipt::done(),
+            ConnectStep::Propose => None,
+            ConnectStep::ProposeAndAccept => Some(self.connect_packet(&socket)),
+        };
         let recipient = socket.recipient.clone();
         connecting.insert(key, socket);
         let Some(connect) = early_connect else { return self.propose(change) };

@@ -4,14 +4,15 @@ use std::sync::Arc;
 
 use super::claim::Claim;
 use super::{Recovery, RecoveryConfig};
-use crate::adapter::local::connecting::{Connecting, NO_CLAIM};
+use crate::adapter::local::connecting::Connecting;
 use crate::adapter::local::phase::Phase;
 use crate::adapter::local::recipient::Recipient;
+use crate::adapter::local::socket_rules::{AcceptTime, may_recover};
 use crate::adapter::namespace::Adapter;
 use crate::adapter::namespace::fan_out::OutgoingEvents;
 use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::packets::projection::Projection;
-use crate::engineio::{CloseReason, Revision};
+use crate::engineio::CloseReason;
 use crate::metrics;
 use crate::raft::Receipt;
 use crate::socketio::Payload;
@@ -54,7 +55,11 @@ impl Adapter {
         };
         let Claim { pid, partial_packet, .. } = *claim;
         let connecting = Connecting { recipient, pid, partial_packet, session: None };
-        self.propose_connecting(connecting, Change::SocketClaim(Box::new(change)), false)
+        self.propose_connecting(
+            connecting,
+            Change::SocketClaim(Box::new(change)),
+            AcceptTime::AfterCommit,
+        )
     }
 
     /// The cluster has refused the recovery. Returns false if the client has left.
@@ -67,20 +72,12 @@ impl Adapter {
     /// Handles the loss of a socket's connection. With recovery, the socket is detached together
     /// with its `socket.data`, and its client can come back. Otherwise the socket ends.
     pub fn lose_connection(&self, recipient: &Recipient) {
-        let was_seen = match recipient.phase() {
-            Phase::Connected => true,
-            // The claim may still be committed. The client had this socket before.
-            Phase::Connecting => recipient.claim != NO_CLAIM,
-            // The application has disconnected the socket, but the connection ended before it could
-            // act on that.
-            _ => false,
-        };
-        // Clients of Engine.IO 3 get no `pid`.
-        let may_return = was_seen && recipient.outbox.revision() == Revision::V4;
-        if self.recovery.is_none() || !may_return {
+        let (socket, claim) = (recipient.id, recipient.claim);
+        if self.recovery.is_none()
+            || !may_recover(recipient.phase(), claim, recipient.outbox.revision())
+        {
             return self.leave_namespace(recipient);
         }
-        let (socket, claim) = (recipient.id, recipient.claim);
         let data = recipient.handler().and_then(|handler| handler.data()).map(Into::into);
         self.end(recipient, Change::SocketDetached { socket, claim, data });
     }

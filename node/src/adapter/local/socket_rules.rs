@@ -1,0 +1,122 @@
+//! Decides what a node proposes when a socket connects, ends or loses its connection.
+//!
+//! A socket *is proposed* while its `SocketUp` or `SocketClaim` is not committed: see
+//! `connecting.rs`.
+
+use super::connecting::NO_CLAIM;
+use super::phase::Phase;
+use crate::engineio::Revision;
+
+/// When a client gets the answer to its CONNECT.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::adapter) enum AcceptTime {
+    /// At once. The socket is provisional until its commit.
+    Early,
+    AfterCommit,
+}
+
+/// What one attempt to connect a socket does. A failed attempt may be repeated.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::adapter) enum ConnectStep {
+    /// Nothing, because the client has left or was disconnected.
+    Ended,
+    /// Nothing, because an earlier attempt is committed.
+    Committed,
+    Propose,
+    ProposeAndAccept,
+}
+
+pub(in crate::adapter) fn connect_step(
+    phase: Phase,
+    is_proposed: bool,
+    accept: AcceptTime,
+) -> ConnectStep {
+    match phase {
+        Phase::Connecting if accept == AcceptTime::Early => ConnectStep::ProposeAndAccept,
+        Phase::Connecting => ConnectStep::Propose,
+        _ if phase.is_ending() => ConnectStep::Ended,
+        _ if is_proposed => ConnectStep::Propose,
+        _ => ConnectStep::Committed,
+    }
+}
+
+/// How the cluster learns that a socket has ended.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::adapter) enum EndStep {
+    /// The socket was never proposed, or its end is proposed already.
+    Nothing,
+    Propose,
+    /// Withdraw the `SocketUp` if it is still deferred, so the cluster never learns of the socket.
+    WithdrawOrPropose,
+}
+
+/// `phase` is the last one before the end.
+pub(in crate::adapter) fn end_step(phase: Phase, is_proposed: bool) -> EndStep {
+    if is_proposed {
+        EndStep::WithdrawOrPropose
+    } else if phase.has_connected() {
+        EndStep::Propose
+    } else {
+        EndStep::Nothing
+    }
+}
+
+/// Whether a client that has lost its connection may claim the socket, if the namespace has
+/// recovery.
+pub(in crate::adapter) fn may_recover(phase: Phase, claim: u64, revision: Revision) -> bool {
+    let client_has_socket = match phase {
+        Phase::Connected => true,
+        // The claim may still be committed. The client had this socket before.
+        Phase::Connecting => claim != NO_CLAIM,
+        // The socket was refused or disconnected before its connection was lost.
+        _ => false,
+    };
+    // Clients of Engine.IO 3 get no `pid`.
+    client_has_socket && revision == Revision::V4
+}
+
+#[cfg(test)]
+mod tests {
+    use super::AcceptTime::*;
+    use super::Phase::*;
+    use super::*;
+
+    const ENDING: [Phase; 5] = [Disconnected, Closed, Rejected, NotRecovered, Gone];
+
+    #[test]
+    fn socket_is_accepted_once_and_proposed_until_it_is_committed_or_ends() {
+        for is_proposed in [false, true] {
+            assert_eq!(connect_step(Connecting, is_proposed, Early), ConnectStep::ProposeAndAccept);
+            assert_eq!(connect_step(Connecting, is_proposed, AfterCommit), ConnectStep::Propose);
+            for phase in ENDING {
+                assert_eq!(connect_step(phase, is_proposed, Early), ConnectStep::Ended);
+            }
+        }
+        for phase in [Provisional, Connected] {
+            assert_eq!(connect_step(phase, true, Early), ConnectStep::Propose);
+        }
+        assert_eq!(connect_step(Connected, false, Early), ConnectStep::Committed);
+    }
+
+    #[test]
+    fn end_is_proposed_once_and_only_if_the_cluster_may_know_the_socket() {
+        for phase in [Connecting, Provisional, Connected, Disconnected] {
+            assert_eq!(end_step(phase, true), EndStep::WithdrawOrPropose);
+        }
+        for phase in [Connected, Disconnected, Closed] {
+            assert_eq!(end_step(phase, false), EndStep::Propose);
+        }
+        for phase in [Connecting, Rejected, NotRecovered, Gone] {
+            assert_eq!(end_step(phase, false), EndStep::Nothing);
+        }
+    }
+
+    #[test]
+    fn client_may_recover_only_with_a_pid_of_a_socket_that_has_not_ended() {
+        assert!(may_recover(Connected, NO_CLAIM, Revision::V4));
+        assert!(may_recover(Connecting, 7, Revision::V4));
+        assert!(!may_recover(Connecting, NO_CLAIM, Revision::V4));
+        assert!(!may_recover(Connected, NO_CLAIM, Revision::V3));
+        assert!(ENDING.iter().all(|phase| !may_recover(*phase, 7, Revision::V4)));
+    }
+}
