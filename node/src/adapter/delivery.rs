@@ -123,7 +123,8 @@ fn handle_batch(
         match news {
             DeliveryEvent::Applied(position, effect) => {
                 let delivery_lock = adapter.delivery_lock();
-                let delivered = adapter.advance_delivered(position);
+                let delivered =
+                    adapter.recovery.as_ref().map(|recovery| recovery.advance_delivered(position));
                 let events = handle_effect(adapter, position, effect);
                 drop((delivered, delivery_lock));
                 events.notify();

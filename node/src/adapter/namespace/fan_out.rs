@@ -68,11 +68,11 @@ impl Adapter {
         let Outgoing { position, target, payload, plane, flags, requester } = outgoing;
         let projected = if requester.is_none() { self.parts(target, payload) } else { None };
         let Some((parts, rest)) = projected else {
-            let payload = match position {
-                Some(position) => self.stamped_at(position, payload, requester.is_some()),
-                None => self.stamped_now(payload, requester.is_some()),
-            };
-            let listening = self.push_to_sockets(target, &payload, plane, flags, requester);
+            // A packet that expects an ack gets no offset: the client takes its last argument for
+            // the callback.
+            let stamped = requester.is_none().then(|| self.stamper().stamp(position, payload));
+            let payload = stamped.as_deref().unwrap_or(payload);
+            let listening = self.push_to_sockets(target, payload, plane, flags, requester);
             return OutgoingEvents(
                 listening.into_iter().map(|recipient| (recipient, payload.clone())).collect(),
             );
@@ -115,7 +115,7 @@ impl Adapter {
     /// the whole packet.
     fn deliver_parts(&self, parts: Vec<Part>, outgoing: Outgoing<'_>) -> OutgoingEvents {
         let Outgoing { position, target, plane, flags, .. } = outgoing;
-        let stamp = self.stamp(position);
+        let stamp = self.stamper().for_parts(position);
         let mut encoded: Vec<[Option<Arc<Encoded>>; 2]> = vec![[None, None]; parts.len()];
         let marks_last_part = self.recovery.is_some();
         let any_outgoing_listeners = self.any_outgoing_listeners();

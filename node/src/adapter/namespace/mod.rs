@@ -30,6 +30,7 @@ use super::packets::emit_flags::DeliveryMode;
 use super::packets::encoded::Encoded;
 use super::packets::encoder::Encoder;
 use super::packets::projection::Projection;
+use super::recovery::offsets::Stamper;
 use super::recovery::{Recovery, RecoveryConfig};
 use crate::peers::Broadcast;
 use crate::raft::{Receipt, UnhandledBatches};
@@ -167,6 +168,10 @@ impl Adapter {
     /// To be held while acting on a committed change or packet.
     pub(super) fn delivery_lock(&self) -> MutexGuard<'_, ()> {
         self.delivery_lock.lock().expect("nothing panics during a delivery")
+    }
+
+    pub(super) fn stamper(&self) -> Stamper<'_> {
+        Stamper::new(self.recovery.as_ref(), &self.local, &self.cluster.raft)
     }
 
     pub(super) fn propose(&self, change: Change) -> Receipt {

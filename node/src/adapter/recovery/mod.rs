@@ -83,6 +83,14 @@ impl Recovery {
         }
     }
 
+    /// Called before the delivery task handles the change at `position`. The task keeps the
+    /// returned guard until it has finished.
+    pub(super) fn advance_delivered(&self, position: LogPosition) -> MutexGuard<'_, LogPosition> {
+        let mut delivered = self.delivered();
+        *delivered = position;
+        delivered
+    }
+
     pub(super) fn delivered(&self) -> MutexGuard<'_, LogPosition> {
         self.delivered.lock().expect("nothing panics while it queues packets")
     }

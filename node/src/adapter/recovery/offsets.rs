@@ -4,11 +4,23 @@ use std::borrow::Cow;
 use std::ops::Deref;
 use std::sync::MutexGuard;
 
-use super::claim::{offset_text, part_offset_text};
-use crate::adapter::namespace::Adapter;
+use super::Recovery;
+use super::claim::{Claim, offset_text, part_offset_text};
+use crate::adapter::local::Local;
 use crate::adapter::packets::projection::Part;
+use crate::raft::Raft;
 use crate::socketio::Payload;
 use crate::state::LogPosition;
+
+/// Adds the offsets of one namespace. Without recovery, it leaves all packets as they are.
+#[derive(Clone, Copy)]
+pub(in crate::adapter) struct Stamper<'a> {
+    recovery: Option<&'a Recovery>,
+    /// Says whether there are orphaned sockets.
+    local: &'a Local,
+    /// Has the cluster's id.
+    raft: &'a Raft,
+}
 
 /// A packet with its offset. For a direct packet, it keeps `Recovery::delivered` locked until it
 /// is dropped.
@@ -28,7 +40,7 @@ impl Deref for Stamped<'_> {
 /// Adds offsets to the parts of one packet. For a direct packet, it keeps `Recovery::delivered`
 /// locked until it is dropped.
 pub(in crate::adapter) struct Stamp<'a> {
-    adapter: &'a Adapter,
+    stamper: Stamper<'a>,
     offset: Offset<'a>,
 }
 
@@ -39,18 +51,18 @@ impl Stamp<'_> {
         part: &'p Part,
         is_last: bool,
     ) -> Cow<'p, Payload> {
-        let adapter = self.adapter;
+        let stamper = self.stamper;
         let payload = &part.payload;
         match &self.offset {
             Offset::Replicated(position) if is_last => {
-                Cow::Owned(adapter.with_offset(payload, *position))
+                Cow::Owned(stamper.with_offset(payload, *position))
             }
             Offset::Replicated(position) => {
-                let offset = part_offset_text(adapter.cluster_id(), *position, part.key);
+                let offset = part_offset_text(stamper.cluster_id(), *position, part.key);
                 Cow::Owned(with_text_argument(payload, &offset))
             }
             Offset::Direct(position) if ends_in_text(payload) => {
-                Cow::Owned(adapter.with_delivered_offset(payload, **position))
+                Cow::Owned(stamper.with_delivered_offset(payload, **position))
             }
             Offset::Direct(_) | Offset::Omitted => Cow::Borrowed(payload),
         }
@@ -65,68 +77,52 @@ enum Offset<'a> {
     Direct(MutexGuard<'a, LogPosition>),
 }
 
-impl Adapter {
+impl<'a> Stamper<'a> {
+    pub(in crate::adapter) fn new(
+        recovery: Option<&'a Recovery>,
+        local: &'a Local,
+        raft: &'a Raft,
+    ) -> Self {
+        Self { recovery, local, raft }
+    }
+
     /// For the parts of a packet at this position in the log, or (`None`) of a direct packet.
-    pub(in crate::adapter) fn stamp(&self, position: Option<LogPosition>) -> Stamp<'_> {
-        let offset = match (&self.recovery, position) {
+    pub(in crate::adapter) fn for_parts(self, position: Option<LogPosition>) -> Stamp<'a> {
+        let offset = match (self.recovery, position) {
             (None, _) => Offset::Omitted,
             (Some(_), Some(position)) => Offset::Replicated(position),
             (Some(recovery), None) => Offset::Direct(recovery.delivered()),
         };
-        Stamp { adapter: self, offset }
+        Stamp { stamper: self, offset }
     }
 
-    /// Called before the delivery task handles the change at `position`. The task keeps the
-    /// returned guard until it has finished.
-    pub(in crate::adapter) fn advance_delivered(
-        &self,
-        position: LogPosition,
-    ) -> Option<MutexGuard<'_, LogPosition>> {
-        let mut delivered = self.recovery.as_ref()?.delivered();
-        *delivered = position;
-        Some(delivered)
-    }
-
-    /// Adds the offset to a replicated packet. A packet that expects an ack gets none, because the
-    /// client takes its last argument for the callback.
-    pub(in crate::adapter) fn stamped_at<'a>(
-        &self,
-        position: LogPosition,
+    /// Stamps the packet at this position in the log, or (`None`) a direct packet. A direct packet
+    /// needs an offset only if it ends with a text, which the client would take for one.
+    pub(in crate::adapter) fn stamp(
+        self,
+        position: Option<LogPosition>,
         payload: &'a Payload,
-        wants_ack: bool,
     ) -> Stamped<'a> {
-        let payload = if self.recovery.is_some() && !wants_ack {
-            Cow::Owned(self.with_offset(payload, position))
-        } else {
-            Cow::Borrowed(payload)
-        };
-        Stamped { payload, _delivered: None }
-    }
-
-    /// Adds the current offset to a direct packet that ends with a text. Otherwise the client would
-    /// take this text for an offset.
-    pub(in crate::adapter) fn stamped_now<'a>(
-        &'a self,
-        payload: &'a Payload,
-        wants_ack: bool,
-    ) -> Stamped<'a> {
-        match &self.recovery {
-            Some(recovery) if !wants_ack && ends_in_text(payload) => {
+        match (self.recovery, position) {
+            (Some(_), Some(position)) => {
+                let payload = Cow::Owned(self.with_offset(payload, position));
+                Stamped { payload, _delivered: None }
+            }
+            (Some(recovery), None) if ends_in_text(payload) => {
                 let delivered = recovery.delivered();
                 let payload = Cow::Owned(self.with_delivered_offset(payload, *delivered));
                 Stamped { payload, _delivered: Some(delivered) }
             }
-            Some(_) | None => Stamped { payload: Cow::Borrowed(payload), _delivered: None },
+            _ => Stamped { payload: Cow::Borrowed(payload), _delivered: None },
         }
     }
 
-    /// Adds an offset to an event that middleware sends before the CONNECT. The client gets the
-    /// offset that it has sent, so that its position does not change.
-    pub fn stamped_early(&self, payload: Payload, auth: Option<&str>) -> Payload {
+    /// Repeats the offset in the client's `auth`, so that its position does not change.
+    pub(super) fn stamp_early(&self, payload: Payload, auth: Option<&str>) -> Payload {
         if self.recovery.is_none() || !ends_in_text(&payload) {
             return payload;
         }
-        let claim = auth.and_then(|auth| self.claim_of(auth));
+        let claim = auth.and_then(|auth| Claim::parse(auth, self.cluster_id()));
         self.with_offset(&payload, claim.map(|claim| claim.offset).unwrap_or_default())
     }
 
@@ -148,7 +144,7 @@ impl Adapter {
     /// The node knows the cluster's id before it applies the first change, so the default is never
     /// used.
     pub(super) fn cluster_id(&self) -> u64 {
-        self.cluster.raft().cluster_id().unwrap_or_default()
+        self.raft.cluster_id().unwrap_or_default()
     }
 }
 

@@ -30,7 +30,12 @@ impl Adapter {
     /// Reads which socket a client wants to recover from the payload of its CONNECT.
     pub fn claim_of(&self, auth: &str) -> Option<Claim> {
         self.recovery.as_ref()?;
-        Claim::parse(auth, self.cluster_id())
+        Claim::parse(auth, self.stamper().cluster_id())
+    }
+
+    /// Adds an offset to an event that middleware sends before the CONNECT.
+    pub fn stamped_early(&self, payload: Payload, auth: Option<&str>) -> Payload {
+        self.stamper().stamp_early(payload, auth)
     }
 
     /// The node that has the claimed socket, according to this node's view. `None` if the socket is
@@ -146,7 +151,8 @@ impl Adapter {
             let Some(parts) = self.missed_parts(&packet, backlog, last_key) else {
                 recipient.outbox.push(self.replay_frames(&packet));
                 if has_listeners {
-                    events.add(recipient, self.with_offset(&packet.payload, packet.place));
+                    events
+                        .add(recipient, self.stamper().with_offset(&packet.payload, packet.place));
                 }
                 continue;
             };
@@ -163,7 +169,7 @@ impl Adapter {
     /// The frames of a missed packet with its offset, encoded once for all clients that missed it.
     fn replay_frames(&self, packet: &KeptPacket) -> Arc<Encoded> {
         let encode = || {
-            let payload = self.with_offset(&packet.payload, packet.place);
+            let payload = self.stamper().with_offset(&packet.payload, packet.place);
             self.encode(Kind::Event, None, &payload).into_replay()
         };
         let Some(Recovery { replays, .. }) = &self.recovery else { return encode() };
@@ -201,7 +207,7 @@ impl Adapter {
         }
         parts.sort_by_key(|part| part.key);
         parts.retain(|part| last_key.is_none_or(|last_key| part.key > last_key));
-        let stamp = self.stamp(Some(packet.place));
+        let stamp = self.stamper().for_parts(Some(packet.place));
         let last = parts.len().saturating_sub(1);
         let stamped = parts.iter().enumerate();
         Some(stamped.map(|(at, part)| stamp.of_part(part, at == last).into_owned()).collect())
