@@ -37,6 +37,14 @@ impl Claim {
         // 0 stands for the socket's first connection.
         Some(Self { socket, pid, offset, partial_packet, key: random::number().max(1) })
     }
+
+    /// The offset that the client has sent.
+    pub(super) fn sent_offset(&self, cluster: u64) -> String {
+        match self.partial_packet {
+            Some((position, key)) => part_offset_text(cluster, position, key),
+            None => offset_text(cluster, self.offset),
+        }
+    }
 }
 
 /// The recovery fields in the payload of a CONNECT.

@@ -123,7 +123,10 @@ impl<'a> Stamper<'a> {
             return payload;
         }
         let claim = auth.and_then(|auth| Claim::parse(auth, self.cluster_id()));
-        self.with_offset(&payload, claim.map(|claim| claim.offset).unwrap_or_default())
+        match claim {
+            Some(claim) => with_text_argument(&payload, &claim.sent_offset(self.cluster_id())),
+            None => self.with_offset(&payload, LogPosition::default()),
+        }
     }
 
     pub(super) fn with_offset(&self, payload: &Payload, position: LogPosition) -> Payload {

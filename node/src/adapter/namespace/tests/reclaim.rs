@@ -255,3 +255,16 @@ async fn node_that_registers_again_and_again_keeps_its_clients() {
     let rooms = adapter.local.matching(&room("room 0"), Plane::Replicated);
     assert_eq!(rooms, [socket.id], "it is still in the rooms that it joined");
 }
+
+#[tokio::test]
+async fn event_of_middleware_repeats_the_offset_of_a_packet_or_a_part() {
+    let node = Node::start(1).await;
+    let adapter = node.recoverable();
+    let (_socket, pid) = connect(&adapter).await;
+    let cluster = adapter.cluster.raft.cluster_id().unwrap();
+    for offset in [format!("{cluster:x}-7-2"), format!("{cluster:x}-7-2-f00d")] {
+        let auth = format!(r#"{{"pid":"{pid}","offset":"{offset}"}}"#);
+        let stamped = adapter.stamped_early(event("hi"), Some(&auth));
+        assert_eq!(stamped.json, format!(r#"["hi","{offset}"]"#));
+    }
+}
