@@ -4,27 +4,43 @@
 //! The protocol is that of the official server: the CONNECT contains a `pid`, and each event an
 //! offset as its last argument. A client that connects again sends both back.
 //!
-//! The replicated state keeps the packets of the namespace with their targets, and remembers which
-//! rooms each socket was in and when. A client that comes back causes a `SocketClaim`. At the
-//! claim's position in the log, the state determines which packets the socket has missed. So the
-//! client can come back to any node.
+//! 1. The replicated state keeps the recent packets of the namespace with their targets: the
+//!    *window*. It also records when each socket was in which room: its *stays*.
+//! 2. A connection is lost, or its node dies. The socket is *detached*: it has no owner, but stays
+//!    in its rooms.
+//! 3. The client connects to any node, which proposes its *claim*.
+//! 4. At the claim's position in the log, the state gives the socket to that node. It finds the
+//!    *backlog*: the packets after the client's offset that were for the socket. If some of them
+//!    have left the window, it refuses the claim, and the client gets a new socket.
+//! 5. The delivery task *replays* the backlog, and then answers the CONNECT.
 //!
-//! | Term | Meaning | File |
+//! A node can be declared dead while its clients are still connected. Its sockets are then
+//! *orphaned*, and the node *reclaims* them: it proposes the claims itself.
+//!
+//! This folder has the half that acts on connections. The replicated half, which does no I/O, is in
+//! `state/recovery/`.
+//!
+//! | Term | Here | In `state/recovery/` |
 //! | --- | --- | --- |
-//! | offset | the log position up to which a client has its packets | `offsets.rs` |
-//! | claim | a client's request for its socket, with `pid` and offset | `claim.rs` |
-//! | detach | keep a socket whose connection is lost | `recover_socket.rs` |
-//! | recover | give a claimed socket to the new connection | `recover_socket.rs` |
-//! | replay | queue the packets that a socket missed | `recover_socket.rs`, `replay_cache.rs` |
-//! | orphaned | still connected to a node that was declared dead | `reclaim.rs` |
-//! | reclaim | give an orphaned socket back to its node | `reclaim.rs` |
+//! | offset: the log position up to which a client has its packets | `offsets.rs` | |
+//! | window, stays | | `packets.rs`, `stays.rs` |
+//! | detach | `recover_socket.rs` | `mod.rs` |
+//! | claim | `claim.rs`, `recover_socket.rs` | `socket_claims.rs` |
+//! | backlog, replay | `replay.rs`, `replay_cache.rs` | `claim_backlog.rs`, `missed_packets.rs` |
+//! | orphaned, reclaim | `reclaim.rs` | `socket_claims.rs` |
+//! | departed: ended while it had no owner | | `departures.rs` |
 //!
-//! The replicated half, which does no I/O, is in `state/recovery/`.
+//! Each claim has a random key, which then identifies the connection that has the socket
+//! (`Recipient::claim`). So a late change of an old connection cannot end a recovered socket.
+//!
+//! `namespace/` is built on `claim.rs` and `offsets.rs`. `replay.rs`, `recover_socket.rs` and
+//! `reclaim.rs` are built on `namespace/`.
 
 pub(super) mod claim;
 pub(super) mod offsets;
 pub(super) mod reclaim;
 pub(super) mod recover_socket;
+mod replay;
 pub(super) mod replay_cache;
 
 use std::sync::atomic::AtomicBool;

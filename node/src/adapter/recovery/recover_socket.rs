@@ -2,24 +2,19 @@
 
 use std::sync::Arc;
 
+use super::RecoveryConfig;
 use super::claim::Claim;
-use super::{Recovery, RecoveryConfig};
 use crate::adapter::local::connecting::Connecting;
 use crate::adapter::local::phase::Phase;
 use crate::adapter::local::recipient::Recipient;
 use crate::adapter::local::socket_rules::{AcceptTime, may_recover};
 use crate::adapter::namespace::Adapter;
 use crate::adapter::namespace::fan_out::OutgoingEvents;
-use crate::adapter::packets::encoded::Encoded;
-use crate::adapter::packets::projection::Projection;
 use crate::engineio::CloseReason;
 use crate::metrics;
 use crate::raft::Receipt;
 use crate::socketio::Payload;
-use crate::socketio::codec::Kind;
-use crate::state::{
-    Backlog, Change, KeptPacket, LogPosition, NodeId, Recovered, SocketClaim, SocketId,
-};
+use crate::state::{Change, NodeId, Recovered, SocketClaim, SocketId};
 
 impl Adapter {
     /// The settings of the namespace's recovery, if it has one.
@@ -130,86 +125,5 @@ impl Adapter {
             recipient.outbox.push_and_nudge(connect);
         });
         events
-    }
-
-    /// Queues the packets that a socket missed, and returns them if it has outgoing listeners.
-    /// `partial_packet` is the packet of which the client has only some parts, and the key of the
-    /// last part that it has.
-    pub(in crate::adapter) fn replay(
-        &self,
-        recipient: &Arc<Recipient>,
-        backlog: &Backlog,
-        partial_packet: Option<(LogPosition, u32)>,
-    ) -> OutgoingEvents {
-        let missed = backlog.packets();
-        metrics::RECOVERIES.replayed.add(missed.len() as u64);
-        let has_listeners = recipient.has_outgoing_listeners();
-        let mut events = OutgoingEvents::default();
-        for packet in missed {
-            let partial = partial_packet.filter(|(position, _)| *position == packet.place);
-            let last_key = partial.map(|(_, key)| key);
-            let Some(parts) = self.missed_parts(&packet, backlog, last_key) else {
-                recipient.outbox.push(self.replay_frames(&packet));
-                if has_listeners {
-                    events
-                        .add(recipient, self.stamper().with_offset(&packet.payload, packet.place));
-                }
-                continue;
-            };
-            for part in parts {
-                recipient.outbox.push(self.encode(Kind::Event, None, &part));
-                if has_listeners {
-                    events.add(recipient, part);
-                }
-            }
-        }
-        events
-    }
-
-    /// The frames of a missed packet with its offset, encoded once for all clients that missed it.
-    fn replay_frames(&self, packet: &KeptPacket) -> Arc<Encoded> {
-        let encode = || {
-            let payload = self.stamper().with_offset(&packet.payload, packet.place);
-            self.encode(Kind::Event, None, &payload).into_replay()
-        };
-        let Some(Recovery { replays, .. }) = &self.recovery else { return encode() };
-        let frames = replays.frames(packet.place, encode);
-        if replays.needs_expiry_task() {
-            self.cluster.spawn(replays.clone().clear_when_idle());
-        }
-        frames
-    }
-
-    /// The parts of a packet that a socket missed. `last_key` is the key of the last part that its
-    /// client has already. `None` if the socket gets the packet itself.
-    pub(in crate::adapter) fn missed_parts(
-        &self,
-        packet: &KeptPacket,
-        backlog: &Backlog,
-        last_key: Option<u32>,
-    ) -> Option<Vec<Payload>> {
-        let projections = self.projections.load();
-        if projections.is_empty() {
-            return None;
-        }
-        let rooms = backlog.rooms_at(packet.place);
-        let mut parts = Vec::new();
-        let mut is_projected = false;
-        for room in packet.target.rooms.iter().filter(|room| rooms.contains(&&***room)) {
-            let of_room = |projection: &&Arc<Projection>| room.starts_with(&*projection.prefix);
-            // If another of the packet's rooms has no projector, the socket gets the packet itself.
-            let projection = projections.iter().find(of_room)?;
-            is_projected = true;
-            parts.extend(projection.projector.project_for(room, &packet.payload, &rooms));
-        }
-        if !is_projected {
-            return None;
-        }
-        parts.sort_by_key(|part| part.key);
-        parts.retain(|part| last_key.is_none_or(|last_key| part.key > last_key));
-        let stamp = self.stamper().for_parts(Some(packet.place));
-        let last = parts.len().saturating_sub(1);
-        let stamped = parts.iter().enumerate();
-        Some(stamped.map(|(at, part)| stamp.of_part(part, at == last).into_owned()).collect())
     }
 }
