@@ -9,9 +9,10 @@ use bytestring::ByteString;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TrySendError;
 use tracing::{error, warn};
 
-use crate::state::SocketId;
+use crate::state::{Namespace, SocketId};
 
 /// An event of the official in-memory adapter. It covers only sockets of this node, and includes
 /// the room of each socket's own id.
@@ -62,6 +63,7 @@ pub(in crate::adapter) struct RoomEventWatcher(Mutex<MemberCounts>);
 
 #[derive(Debug)]
 struct MemberCounts {
+    namespace: Namespace,
     members: HashMap<ByteString, usize, FixedState>,
     queue: mpsc::Sender<RoomEvent>,
     is_behind: bool,
@@ -73,12 +75,14 @@ impl RoomEventWatcher {
     /// The watcher, and the future that calls the listener. After events were dropped, the future
     /// calls `on_dropped` once the listener has caught up.
     pub(in crate::adapter) fn new(
+        namespace: Namespace,
         listener: Listener,
         on_dropped: impl Fn() + Send,
     ) -> (Arc<Self>, impl Future<Output = ()> + Send) {
         let (queue, events) = mpsc::channel(WAITING_EVENTS);
         let has_dropped = Arc::new(AtomicBool::new(false));
         let counts = MemberCounts {
+            namespace: namespace.clone(),
             members: HashMap::default(),
             queue,
             is_behind: false,
@@ -89,7 +93,7 @@ impl RoomEventWatcher {
                 on_dropped();
             }
         };
-        (Arc::new(Self(Mutex::new(counts))), run_listener(events, listener, caught_up))
+        (Arc::new(Self(Mutex::new(counts))), run_listener(namespace, events, listener, caught_up))
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, MemberCounts> {
@@ -128,10 +132,12 @@ impl RoomWatcher for RoomEventWatcher {
 
 impl MemberCounts {
     fn send(&mut self, event: RoomEvent) {
-        let is_full = self.queue.try_send(event).is_err();
+        // The queue is closed only when the node stops.
+        let is_full = matches!(self.queue.try_send(event), Err(TrySendError::Full(_)));
         if is_full && !self.is_behind {
             self.has_dropped.store(true, Ordering::Release);
-            warn!("a listener to rooms is too slow; events are dropped");
+            let (namespace, limit) = (&self.namespace, WAITING_EVENTS);
+            warn!(%namespace, limit, "a listener to rooms is too slow; events are dropped");
         }
         self.is_behind = is_full;
     }
@@ -139,13 +145,15 @@ impl MemberCounts {
 
 /// Calls the listener for each event until the namespace ends. No lock is held during the call.
 async fn run_listener(
+    namespace: Namespace,
     mut events: mpsc::Receiver<RoomEvent>,
     listener: Listener,
     caught_up: impl Fn(),
 ) {
     while let Some(event) = events.recv().await {
+        let name = event.name();
         if catch_unwind(AssertUnwindSafe(|| listener(event))).is_err() {
-            error!("a listener to rooms panicked");
+            error!(%namespace, event = name, "a listener to rooms panicked");
         }
         if events.is_empty() {
             caught_up();
@@ -163,7 +171,7 @@ mod tests {
     async fn listener_is_told_once_that_events_were_dropped() {
         for (joins, expected) in [(10, 0), (WAITING_EVENTS + 10, 1)] {
             let told = AtomicUsize::new(0);
-            let (watcher, listening) = RoomEventWatcher::new(Box::new(drop), || {
+            let (watcher, listening) = RoomEventWatcher::new("/".into(), Box::new(drop), || {
                 told.fetch_add(1, Ordering::Relaxed);
             });
             let (room, socket) = ("deck".into(), SocketId::random());

@@ -72,7 +72,8 @@ impl Adapter {
         listener: impl Fn(RoomEvent) + Send + Sync + 'static,
         on_dropped: impl Fn() + Send + 'static,
     ) {
-        let (watcher, run_listener) = RoomEventWatcher::new(Box::new(listener), on_dropped);
+        let (watcher, run_listener) =
+            RoomEventWatcher::new(self.name.clone(), Box::new(listener), on_dropped);
         self.local.watch(watcher);
         self.cluster.spawn(run_listener);
     }
