@@ -182,6 +182,7 @@ impl Cluster {
         let Some(adapter) = adapter else {
             self.handle_notice(from, &broadcast.target, &broadcast.payload);
             if let Some(request) = broadcast.ack {
+                // If this fails, the sender stops waiting at its timeout.
                 let _ = self.peers.send(from, Message::AckCount { request, sockets: 0 });
             }
             return;

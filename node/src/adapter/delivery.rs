@@ -117,10 +117,10 @@ impl CatchUp {
 
 fn handle_batch(
     adapter: &Arc<Adapter>,
-    DeliveryBatch { batch, handled: _until_here }: DeliveryBatch,
+    DeliveryBatch { batch, handled: _batch_guard }: DeliveryBatch,
 ) {
-    for Delivery { news, waiter } in batch {
-        match news {
+    for Delivery { news: event, waiter } in batch {
+        match event {
             DeliveryEvent::Applied(position, effect) => {
                 let delivery_lock = adapter.delivery_lock();
                 let delivered =

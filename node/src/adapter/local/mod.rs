@@ -168,19 +168,19 @@ impl Local {
         }
     }
 
-    /// Calls `watch` for every change in the rooms from now on.
-    pub(super) fn watch(&self, watch: Arc<dyn RoomWatcher>) {
-        // All shards are locked together, so that `watch` counts the existing members and misses no
-        // change.
+    /// Calls `watcher` for every change in the rooms from now on.
+    pub(super) fn watch(&self, watcher: Arc<dyn RoomWatcher>) {
+        // All shards are locked together, so that `watcher` counts the existing members and misses
+        // no change.
         let mut shards: Vec<_> = self.shards.iter().map(lock).collect();
         for shard in &mut shards {
             for socket in shard.sockets.iter().flatten() {
-                watch.count(&own_room(socket.recipient.id), 1);
+                watcher.count(&own_room(socket.recipient.id), 1);
             }
             for (room, members) in &shard.rooms {
-                watch.count(room, members.values().filter(|member| member.is_member()).count());
+                watcher.count(room, members.values().filter(|member| member.is_member()).count());
             }
-            shard.watchers.push(watch.clone());
+            shard.watchers.push(watcher.clone());
         }
     }
 

@@ -56,7 +56,7 @@ impl Shard {
             None => self.sockets.push(Some(socket)),
         }
         self.slots.insert(id, slot);
-        self.notify_own_room(id, |watch, room, id| watch.joined(room, id));
+        self.notify_own_room(id, |watcher, room, id| watcher.joined(room, id));
         for room in rooms {
             self.change(slot, room, |membership| {
                 membership.replicated = true;
@@ -69,7 +69,7 @@ impl Shard {
     pub(super) fn vacate(&mut self, slot: u32, id: &SocketId) -> Option<Arc<Recipient>> {
         let socket = self.sockets[slot as usize].take()?;
         self.reindex(slot, socket.session.as_deref(), None);
-        self.notify_own_room(*id, |watch, room, id| watch.left(room, id));
+        self.notify_own_room(*id, |watcher, room, id| watcher.left(room, id));
         for room in &socket.rooms {
             self.notify_left(slot, room, *id);
             self.forget_member(slot, room);
@@ -152,8 +152,8 @@ impl Shard {
         let is_empty = members.is_empty();
         let (name, id) = (row.key(), socket.recipient.id);
         match (before.is_some_and(RoomMembership::is_member), membership.is_member()) {
-            (false, true) => self.watchers.iter().for_each(|watch| watch.joined(name, id)),
-            (true, false) => self.watchers.iter().for_each(|watch| watch.left(name, id)),
+            (false, true) => self.watchers.iter().for_each(|watcher| watcher.joined(name, id)),
+            (true, false) => self.watchers.iter().for_each(|watcher| watcher.left(name, id)),
             (false, false) | (true, true) => {}
         }
         match (before.is_some(), !is_unused) {
@@ -166,10 +166,10 @@ impl Shard {
         }
     }
 
-    fn notify_own_room(&self, id: SocketId, tell: fn(&dyn RoomWatcher, &ByteString, SocketId)) {
+    fn notify_own_room(&self, id: SocketId, notify: fn(&dyn RoomWatcher, &ByteString, SocketId)) {
         if !self.watchers.is_empty() {
             let room = own_room(id);
-            self.watchers.iter().for_each(|watch| tell(&**watch, &room, id));
+            self.watchers.iter().for_each(|watcher| notify(&**watcher, &room, id));
         }
     }
 
@@ -177,7 +177,7 @@ impl Shard {
         let is_member =
             |members: &RoomMembers| members.get(&slot).is_some_and(|member| member.is_member());
         if !self.watchers.is_empty() && self.rooms.get(room).is_some_and(is_member) {
-            self.watchers.iter().for_each(|watch| watch.left(room, id));
+            self.watchers.iter().for_each(|watcher| watcher.left(room, id));
         }
     }
 

@@ -37,12 +37,12 @@ impl Adapter {
         payload: Payload,
         flags: EmitFlags,
     ) -> (Receipt, AnswersFuture) {
-        let (key, collector) = self.cluster.ack_collectors.open();
+        let (key, answers) = self.cluster.ack_collectors.open();
         if self.is_direct(flags) {
             self.emit_direct(target, payload, flags, Some(key));
-            return (Receipt::at_once(), collector);
+            return (Receipt::at_once(), answers);
         }
-        (self.send_packet(self.packet(target, payload, flags, Some(key))), collector)
+        (self.send_packet(self.packet(target, payload, flags, Some(key))), answers)
     }
 
     /// Passes a client's ack to the node that waits for it.

@@ -139,12 +139,10 @@ impl Adapter {
         });
         events
     }
-}
 
-impl Adapter {
     /// Pushes a packet to this node's sockets that match `target`. It is encoded once for all of
     /// them. Returns the recipients that have outgoing listeners.
-    pub(in crate::adapter) fn push_to_sockets(
+    fn push_to_sockets(
         &self,
         target: &Target,
         payload: &Payload,
@@ -183,7 +181,7 @@ impl Adapter {
         listening
     }
 
-    pub(in crate::adapter) fn encode_event(
+    fn encode_event(
         &self,
         ack_id: Option<u64>,
         payload: &Payload,

@@ -17,7 +17,8 @@ use crate::state::Change;
 /// How often the node looks for acks that have waited too long.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Ends a pending packet when it is dropped: with its answer, or with the node.
+/// Releases the acks that wait for a packet. The packet's waiter drops this guard when the packet
+/// is delivered or has failed, or when the node stops.
 struct PendingPacketGuard {
     adapter: Arc<Adapter>,
     number: u64,

@@ -247,9 +247,7 @@ impl Adapter {
             && target.filter.as_ref().is_none_or(|filter| filter.pairs().is_empty());
         self.accepts_early() && (is_for_all || target.rooms.iter().any(is_unknown))
     }
-}
 
-impl Adapter {
     pub(in crate::adapter) fn connect_packet(&self, socket: &Connecting) -> Arc<Encoded> {
         let id = socket.recipient.id;
         let json = match (socket.recipient.outbox.revision(), &self.recovery) {

@@ -59,7 +59,7 @@ impl Cluster {
         namespace: &Namespace,
         asked: Vec<(NodeId, Question)>,
     ) -> AnswersFuture {
-        let (key, collector) = self.ack_collectors.open();
+        let (key, answers) = self.ack_collectors.open();
         self.ack_collectors.feed(key, |collector| {
             for (node, _) in &asked {
                 collector.handle_question(*node);
@@ -73,6 +73,6 @@ impl Cluster {
             }
         }
         self.ack_collectors.feed(key, |collector| collector.handle_all_asked());
-        collector
+        answers
     }
 }

@@ -77,8 +77,8 @@ impl Adapter {
             renews: true,
         };
         let (waiter, _receipt) = Receipt::pending();
-        let (adapter, asked) = (self.clone(), recipient.clone());
-        let waiter = waiter.then(move |answer| adapter.handle_reclaimed(&asked, answer));
+        let (adapter, orphaned) = (self.clone(), recipient.clone());
+        let waiter = waiter.then(move |answer| adapter.handle_reclaim_answer(&orphaned, answer));
         // The lock is held. So either the phase shows that the connection has ended, or its end is
         // proposed after the claim.
         let _connecting = self.connecting();
@@ -90,7 +90,7 @@ impl Adapter {
 
     /// Handles refusals only. The delivery task acts on a committed claim, in order with the
     /// packets.
-    fn handle_reclaimed(self: &Arc<Self>, recipient: &Recipient, answer: &Answer) {
+    fn handle_reclaim_answer(self: &Arc<Self>, recipient: &Recipient, answer: &Answer) {
         match answer {
             Ok(Outcome::UnknownSocket | Outcome::Lost) => self.close_lost(recipient),
             Err(ProposeError::NoQuorum | ProposeError::Overloaded) => self.schedule_reclaim_retry(),
