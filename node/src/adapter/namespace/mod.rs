@@ -123,7 +123,7 @@ impl Adapter {
     /// This adapter, or the one that replaced it after it was [retired](Cluster::retire).
     pub fn current(self: &Arc<Self>) -> Arc<Self> {
         if self.is_retired.load(Ordering::Acquire) {
-            self.cluster.adapter(&self.name, self.mode)
+            self.cluster.recoverable_adapter(&self.name, self.mode, self.recovery().copied())
         } else {
             self.clone()
         }

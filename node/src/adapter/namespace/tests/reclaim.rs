@@ -268,3 +268,11 @@ async fn event_of_middleware_repeats_the_offset_of_a_packet_or_a_part() {
         assert_eq!(stamped.json, format!(r#"["hi","{offset}"]"#));
     }
 }
+
+#[tokio::test]
+async fn adapter_that_replaces_a_retired_one_has_its_recovery() {
+    let node = Node::start(1).await;
+    let retired = node.recoverable();
+    retired.cluster.retire(&retired);
+    assert_eq!(retired.current().recovery(), retired.recovery());
+}
