@@ -297,6 +297,8 @@ fn session_id(bytes: &[u8]) -> Result<SessionId, WireError> {
 
 #[cfg(test)]
 pub(super) mod tests {
+    use std::collections::{BTreeSet, HashSet};
+
     use serde_json::json;
     use smallvec::smallvec;
 
@@ -378,6 +380,14 @@ pub(super) mod tests {
             Change::RaiseFeatureLevel { level: FeatureLevel::LATEST },
             Change::DropEndedSockets { max_dropped: 1 },
         ]
+    }
+
+    #[test]
+    fn every_change_has_an_example_of_each_kind() {
+        let kinds: BTreeSet<usize> = every_change().iter().map(Change::kind).collect();
+        assert_eq!(kinds, (0..Change::KINDS.len()).collect());
+        let variants: HashSet<_> = every_change().iter().map(std::mem::discriminant).collect();
+        assert_eq!(variants.len(), kinds.len(), "two variants share a number");
     }
 
     #[test]
