@@ -18,6 +18,7 @@ impl FeatureLevel {
     /// Adds [`Change::RaiseFeatureLevel`](crate::state::Change::RaiseFeatureLevel) and snapshots of
     /// format 5. The end of an incarnation only marks it, and
     /// [`Change::DropEndedSockets`](crate::state::Change::DropEndedSockets) removes its sockets.
+    /// A claim fails if a packet after its offset excludes a room whose record the socket has lost.
     pub const SECOND: Self = Self(2);
 
     /// The highest level that this version supports.

@@ -14,6 +14,7 @@
 pub(super) mod claim_backlog;
 pub(super) mod departure_changes;
 pub(super) mod departures;
+pub(super) mod exclusions;
 pub(super) mod missed_packets;
 pub(super) mod packets;
 pub(super) mod socket_claims;
@@ -114,7 +115,6 @@ impl State {
         }
         let Some(row) = self.sockets.get(id) else { return };
         let Some(window) = window_of(&mut self.windows, row, id) else { return };
-        let oldest = window.oldest();
         for room in rooms {
             let joined = row.rooms.iter().find(|joined| ***joined == **room);
             let last = window.last_packet_in(room, id);
@@ -123,7 +123,7 @@ impl State {
                 Some(room) => kept.join(room.clone(), position),
                 None => kept.leave(room, position, last),
             }
-            kept.forget_past(oldest);
+            window.forget_left_rooms(id, self.feature_level);
             let sockets = &self.sockets;
             window.forget_room(room, |room| sockets.room(&row.home.namespace, room).is_some());
         }

@@ -12,12 +12,14 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet, Vector};
 
+use super::exclusions::ExclusionIndex;
 use super::stays::KeptSocket;
 use super::window_packet::KeptPacket;
 use crate::state::change::id::{SocketBits, SocketId};
 use crate::state::change::log_position::LogPosition;
 use crate::state::change::target::Target;
 use crate::state::change::{NodeId, Packet, RecoveryTerms};
+use crate::state::nodes::feature_level::FeatureLevel;
 
 /// The recovery window of one namespace. It exists while the namespace has recoverable sockets.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -33,6 +35,7 @@ pub(in crate::state) struct RecoveryWindow {
     pub(super) filtered: PacketChannel,
     /// Packets to rooms. The channel of a room exists while the room has members or kept packets.
     pub(super) rooms: OrdMap<Arc<str>, PacketChannel>,
+    exclusions: ExclusionIndex,
     sockets: OrdMap<SocketBits, Arc<KeptSocket>>,
     /// The detached sockets, each with the time at which it lost its connection.
     detached: OrdSet<(u64, SocketBits)>,
@@ -130,6 +133,16 @@ impl RecoveryWindow {
             return None;
         }
         self.sockets.get_mut(socket).map(Arc::make_mut)
+    }
+
+    /// Bounds the record of the rooms that a socket has left.
+    pub(super) fn forget_left_rooms(&mut self, socket: &SocketBits, level: FeatureLevel) {
+        let oldest = self.oldest();
+        // Version 0.1.0 ignores exclusions here, and all nodes must compute the same state.
+        let exclusions = (level >= FeatureLevel::SECOND).then_some(&self.exclusions);
+        if let Some(kept) = self.sockets.get_mut(socket) {
+            Arc::make_mut(kept).forget_past(oldest, exclusions);
+        }
     }
 
     /// Adds a recoverable socket.
@@ -230,13 +243,21 @@ impl RecoveryWindow {
         has_members: impl Fn(&str) -> bool,
     ) {
         let stamp_ms = self.now(stamp_ms);
-        self.add(KeptPacket::new(position, stamp_ms, &packet.target, &packet.payload));
+        self.add(
+            KeptPacket::new(position, stamp_ms, &packet.target, &packet.payload),
+            &has_members,
+        );
         while self.bytes > self.terms.max_bytes {
             self.evict(&has_members);
         }
     }
 
-    pub(in crate::state) fn add(&mut self, packet: KeptPacket) {
+    /// Adds a packet from a snapshot, which does not say whether its rooms had members.
+    pub(in crate::state) fn restore_packet(&mut self, packet: KeptPacket) {
+        self.add(packet, |_room| true);
+    }
+
+    fn add(&mut self, packet: KeptPacket, has_members: impl Fn(&str) -> bool) {
         let number = self.first + self.packets.len() as u64;
         self.latest_ms = self.latest_ms.max(packet.stamp_ms);
         self.bytes += packet.bytes();
@@ -246,6 +267,9 @@ impl RecoveryWindow {
                 channel.kept.push_back(number);
             }
         });
+        for room in packet.target.except.iter().filter(|room| has_members(room)) {
+            self.exclusions.insert(room, packet.place);
+        }
         self.packets.push_back(Arc::new(packet));
     }
 
@@ -296,6 +320,9 @@ impl RecoveryWindow {
                 channel.evicted.note(packet.place, excluded);
             }
         });
+        for room in &packet.target.except {
+            self.exclusions.remove(room, packet.place);
+        }
         for room in &packet.target.rooms {
             self.forget_room(room, &has_members);
         }

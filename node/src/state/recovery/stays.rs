@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use super::exclusions::ExclusionIndex;
 use crate::state::change::NodeId;
 use crate::state::change::log_position::LogPosition;
 use crate::state::change::session_value::SessionValue;
@@ -23,8 +24,8 @@ pub(in crate::state) struct KeptSocket {
     pub(in crate::state) node: NodeId,
     /// The application disconnected the socket, so its client cannot recover it.
     pub(in crate::state) is_disconnected: bool,
-    /// Packets up to this position may be missing, because the record of older rooms or session
-    /// values is gone.
+    /// The socket cannot be recovered from an earlier position, because the record of older rooms
+    /// or session values is gone.
     pub(in crate::state) incomplete_until: LogPosition,
     pub(in crate::state) stays: Vec<Stay>,
     /// The session's earlier values, each with the position at which the next value replaced it.
@@ -50,7 +51,7 @@ impl Stay {
 }
 
 /// The maximum number of past stays, and of earlier session values, for one socket. The socket
-/// cannot be recovered from a position before a dropped record.
+/// cannot be recovered from a position before a packet that may depend on a dropped record.
 const MAX_PAST: usize = 64;
 
 /// The maximum total length of the earlier session values, in bytes.
@@ -127,9 +128,10 @@ impl KeptSocket {
         }
     }
 
-    /// Drops stays that ended before the oldest kept packet, and those beyond [`MAX_PAST`]. Updates
-    /// `incomplete_until` accordingly.
-    pub(in crate::state) fn forget_past(&mut self, oldest: LogPosition) {
+    /// Drops stays that ended before the oldest kept packet, and those beyond [`MAX_PAST`].
+    /// Moves `incomplete_until` to the last packet that cannot be matched without them: one to the
+    /// room, or one that excludes the room.
+    pub(super) fn forget_past(&mut self, oldest: LogPosition, exclusions: Option<&ExclusionIndex>) {
         let past = self.stays.iter().filter(|stay| !stay.is_open()).count();
         let mut excess = past.saturating_sub(MAX_PAST);
         let incomplete_until = &mut self.incomplete_until;
@@ -139,6 +141,11 @@ impl KeptSocket {
             }
             if stay.last > stay.joined {
                 *incomplete_until = stay.last.max(*incomplete_until);
+            }
+            if let Some(exclusions) = exclusions
+                && let Some(last) = exclusions.last_in(&stay.room, stay.joined..stay.left)
+            {
+                *incomplete_until = last.max(*incomplete_until);
             }
             excess = excess.saturating_sub(1);
             false

@@ -49,7 +49,7 @@ impl State {
         let terms = RecoveryTerms { max_age_ms: window.max_age_ms, max_bytes: window.max_bytes };
         let mut restored = RecoveryWindow::restored(terms, window.latest_ms, window.first);
         for packet in window.packets {
-            restored.add(decode_packet(packet)?);
+            restored.restore_packet(decode_packet(packet)?);
         }
         for socket in window.sockets {
             let id = bits(&socket.id)?;
