@@ -1,7 +1,7 @@
 //! Defines the messages between nodes, and estimates their size.
 
 use crate::socketio::Payload;
-use crate::state::{Namespace, NodeId, SocketId, Target};
+use crate::state::{FIELD_HEADER_BYTES, Namespace, NodeId, SocketId, Target};
 
 /// A message between two nodes.
 #[derive(Clone, Debug, PartialEq)]
@@ -53,17 +53,17 @@ pub struct Inbound {
     pub message: Message,
 }
 
-/// Estimated size of a message without its texts and attachments.
+/// The maximum size of a message without its texts and attachments.
 const OVERHEAD_BYTES: usize = 64;
 
 impl Message {
-    /// Estimated size of the message in a queue and on the wire.
+    /// An upper bound of the size on the wire. The queue for a peer counts it too.
     pub(super) fn bytes(&self) -> usize {
         OVERHEAD_BYTES
             + match self {
                 Self::Broadcast(broadcast) => {
                     broadcast.namespace.len()
-                        + broadcast.target.bytes()
+                        + broadcast.target.max_wire_bytes()
                         + payload_bytes(&broadcast.payload)
                 }
                 Self::AckCount { .. } => 0,
@@ -87,5 +87,6 @@ impl Message {
 }
 
 fn payload_bytes(payload: &Payload) -> usize {
-    payload.json.len() + payload.attachments.iter().map(bytes::Bytes::len).sum::<usize>()
+    let attachments = payload.attachments.iter().map(|bytes| bytes.len() + FIELD_HEADER_BYTES);
+    payload.json.len() + attachments.sum::<usize>()
 }

@@ -161,6 +161,18 @@ mod tests {
     }
 
     #[test]
+    fn estimate_bounds_the_encoded_size() {
+        let (mut escaped, mut attached) = (broadcast(), broadcast());
+        escaped.target.filter = Some(json!({"a": "\u{1}".repeat(100)}).try_into().unwrap());
+        attached.payload.attachments = vec![Bytes::new(); 100];
+        for message in [escaped, attached].map(Message::Broadcast) {
+            let estimate = message.bytes();
+            let frame = proto::Frame { hello: None, messages: vec![message_to_wire(message)] };
+            assert!(frame.encoded_len() <= estimate, "{} > {estimate}", frame.encoded_len());
+        }
+    }
+
+    #[test]
     fn message_kind_of_a_later_version_is_ignored() {
         assert_eq!(message_from_wire(proto::Message { kind: None }), Ok(None));
     }

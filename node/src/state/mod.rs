@@ -28,6 +28,7 @@ pub use change::id::{InvalidId, Pid, SessionId, SocketId};
 pub use change::log_position::LogPosition;
 pub use change::outcome::Outcome;
 pub use change::session_value::SessionValue;
+pub(crate) use change::target::FIELD_HEADER_BYTES;
 pub use change::target::{FilterError, SessionFilter, Target};
 pub use change::{
     Change, Incarnation, Namespace, NodeId, NodeUp, Owner, Packet, Proposal, RecoveryTerms, Rooms,

@@ -10,10 +10,8 @@ use super::queue_contents::{AcceptPolicy, QueueContents, QueueLimits, QueuedChan
 use crate::metrics;
 use crate::raft::base::agreed_level::AgreedLevel;
 use crate::raft::base::receipt::{ProposeError, Waiter};
+use crate::raft::network::wire::max_change_wire_bytes;
 use crate::state::{Change, SocketId};
-
-/// The maximum size of a change without its texts, in the queue and in a log entry.
-const CHANGE_BYTES: usize = 96;
 
 /// Changes in the order of their arrival. Callers that propose share it with the `ProposeTask`.
 #[derive(Debug)]
@@ -60,7 +58,7 @@ impl ChangeQueue {
             error!(kind, %needed, %level, "refused a change that needs a higher feature level");
             return Err((ProposeError::NoQuorum, waiter));
         }
-        let bytes = CHANGE_BYTES + variable_bytes(&change);
+        let bytes = max_change_wire_bytes(&change);
         let now = Instant::now();
         let deadline = now + self.limits.timeout;
         let mut queue = self.lock();
@@ -143,7 +141,7 @@ impl ChangeQueue {
         queue.refusal.is_none()
             && queue.changes.is_empty()
             && *self.idle.borrow()
-            && CHANGE_BYTES + variable_bytes(change) <= self.limits.max_change_bytes()
+            && max_change_wire_bytes(change) <= self.limits.max_change_bytes()
     }
 
     /// The number of queued changes, and their size in bytes.
@@ -214,39 +212,5 @@ fn refuse(queued: QueuedChange, cause: &str) {
     metrics::PROPOSALS_REFUSED.add(1);
     if let Some(waiter) = queued.waiter {
         waiter.answer(Err(ProposeError::NoQuorum));
-    }
-}
-
-/// The size of the texts and attachments that a change carries.
-fn variable_bytes(change: &Change) -> usize {
-    let texts = |texts: &[bytestring::ByteString]| texts.iter().map(|t| t.len() + 4).sum::<usize>();
-    match change {
-        Change::NodeUp(_)
-        | Change::NodeDraining
-        | Change::NodeDown { .. }
-        | Change::SocketGone { .. }
-        | Change::SessionExpired { .. }
-        | Change::SessionTouch { .. }
-        | Change::SessionDestroy { .. }
-        | Change::HearDeparted
-        | Change::DepartedTold { .. }
-        | Change::RaiseFeatureLevel { .. }
-        | Change::DropEndedSockets { .. } => 0,
-        Change::SocketDetached { data, .. } => data.as_ref().map_or(0, |data| data.len()),
-        Change::SocketUp(up) => up.namespace.len() + texts(&up.rooms),
-        Change::SocketClaim(claim) => claim.namespace.len(),
-        Change::WindowExpired { namespace } => namespace.len(),
-        Change::Join { rooms, .. } | Change::Leave { rooms, .. } => texts(rooms),
-        Change::JoinMatching { target, rooms, .. }
-        | Change::LeaveMatching { target, rooms, .. } => texts(rooms) + target.bytes(),
-        Change::DisconnectMatching { target, .. } => target.bytes(),
-        Change::SessionPut { value, .. } => value.len(),
-        Change::Packet(packet) => {
-            let attachments = packet.payload.attachments.iter();
-            packet.namespace.len()
-                + packet.payload.json.len()
-                + attachments.map(|bytes| bytes.len() + 6).sum::<usize>()
-                + packet.target.bytes()
-        }
     }
 }

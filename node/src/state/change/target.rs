@@ -17,14 +17,28 @@ pub struct Target {
 }
 
 impl Target {
-    /// The approximate size on the wire: the texts, and a few bytes for each.
+    /// An upper bound of the size on the wire.
+    pub(crate) fn max_wire_bytes(&self) -> usize {
+        let rooms = self.rooms.iter().chain(&self.except).map(|room| room.len());
+        let filter = self.filter.as_ref().map(SessionFilter::max_json_bytes);
+        rooms.chain(filter).map(|bytes| bytes + FIELD_HEADER_BYTES).sum()
+    }
+
+    /// The size that the target counts in a recovery window: the texts, and a few bytes for each.
+    /// It decides which packets are evicted, so a new formula needs a new feature level.
     pub fn bytes(&self) -> usize {
         let rooms = self.rooms.iter().chain(&self.except).map(|room| room.len() + TEXT_BYTES);
         rooms.sum::<usize>() + self.filter.as_ref().map_or(0, SessionFilter::bytes)
     }
 }
 
-/// The overhead of a text on the wire, in bytes.
+/// The most that protobuf adds to a text or an attachment: a tag of one byte, and the length.
+pub(crate) const FIELD_HEADER_BYTES: usize = 6;
+
+/// The length of the longest JSON scalar that is not a string: `-1.7976931348623157e+308`.
+const MAX_SCALAR_BYTES: usize = 24;
+
+/// The overhead of a text in a recovery window, in bytes.
 const TEXT_BYTES: usize = 4;
 
 /// A JSON object of scalars. A session matches if it has every key with a strictly equal value,
@@ -53,6 +67,14 @@ impl SessionFilter {
         &self.0
     }
 
+    /// An upper bound of the filter's length as JSON, in which form it is sent.
+    fn max_json_bytes(&self) -> usize {
+        let scalar = |value: &Value| value.as_str().map_or(MAX_SCALAR_BYTES, max_quoted_bytes);
+        let pairs =
+            self.0.iter().map(|(key, value)| max_quoted_bytes(key) + scalar(value) + ":,".len());
+        pairs.sum::<usize>() + "{}".len()
+    }
+
     fn bytes(&self) -> usize {
         let text = |value: &Value| value.as_str().map_or(size_of::<f64>(), str::len);
         self.0.iter().map(|(key, value)| key.len() + text(value) + TEXT_BYTES).sum()
@@ -71,6 +93,16 @@ impl TryFrom<Value> for SessionFilter {
         }
         Ok(Self(object.into_iter().collect()))
     }
+}
+
+/// An upper bound of the length of `text` as a JSON string.
+fn max_quoted_bytes(text: &str) -> usize {
+    let escaped = |byte| match byte {
+        0..0x20 => r"\u0000".len(),
+        b'"' | b'\\' => 2,
+        _ => 1,
+    };
+    text.bytes().map(escaped).sum::<usize>() + 2
 }
 
 fn strictly_equal(a: &Value, b: &Value) -> bool {

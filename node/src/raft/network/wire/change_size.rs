@@ -1,0 +1,135 @@
+//! Bounds the size of a change in a log entry, without encoding it.
+
+use bytestring::ByteString;
+
+use crate::state::{Change, FIELD_HEADER_BYTES};
+
+/// The maximum size of a change without its [`variable_bytes`].
+const CHANGE_BYTES: usize = 96;
+
+/// The maximum size of the recovery terms of a new socket.
+const TERMS_BYTES: usize = 24;
+
+/// An upper bound of the bytes that a change adds to a proposal. It must never be too low: an entry
+/// that does not fit into a message stops replication.
+pub(crate) fn max_change_wire_bytes(change: &Change) -> usize {
+    CHANGE_BYTES + variable_bytes(change)
+}
+
+/// The size of the texts, attachments and recovery terms that a change carries.
+fn variable_bytes(change: &Change) -> usize {
+    let text = |text: &ByteString| text.len() + FIELD_HEADER_BYTES;
+    let texts = |texts: &[ByteString]| texts.iter().map(text).sum::<usize>();
+    match change {
+        Change::NodeDraining
+        | Change::NodeDown { .. }
+        | Change::SocketGone { .. }
+        | Change::SessionExpired { .. }
+        | Change::SessionTouch { .. }
+        | Change::SessionDestroy { .. }
+        | Change::HearDeparted
+        | Change::DepartedTold { .. }
+        | Change::RaiseFeatureLevel { .. }
+        | Change::DropEndedSockets { .. } => 0,
+        Change::NodeUp(up) => text(&up.name) + text(&up.address) + text(&up.version),
+        Change::SocketDetached { data, .. } => data.as_ref().map_or(0, text),
+        Change::SocketUp(up) => {
+            text(&up.namespace) + texts(&up.rooms) + up.recovery.map_or(0, |_| TERMS_BYTES)
+        }
+        Change::SocketClaim(claim) => text(&claim.namespace),
+        Change::WindowExpired { namespace } => text(namespace),
+        Change::Join { rooms, .. } | Change::Leave { rooms, .. } => texts(rooms),
+        Change::JoinMatching { namespace, target, rooms }
+        | Change::LeaveMatching { namespace, target, rooms } => {
+            text(namespace) + target.max_wire_bytes() + texts(rooms)
+        }
+        Change::DisconnectMatching { namespace, target, .. } => {
+            text(namespace) + target.max_wire_bytes()
+        }
+        Change::SessionPut { value, .. } => text(value),
+        Change::Packet(packet) => {
+            let attachments = packet.payload.attachments.iter();
+            text(&packet.namespace)
+                + text(&packet.payload.json)
+                + attachments.map(|bytes| bytes.len() + FIELD_HEADER_BYTES).sum::<usize>()
+                + packet.target.max_wire_bytes()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::raft::network::wire::change::tests::every_change;
+    use crate::raft::network::wire::encode_proposal;
+    use crate::state::{LogPosition, Proposal, RecoveryTerms, SessionFilter, Target};
+
+    fn a_text() -> impl Strategy<Value = ByteString> {
+        (r#"[\x00-\x1f"\\aü]{0,4}"#, 0..100_usize).prop_map(|(text, n)| text.repeat(n).into())
+    }
+
+    fn a_target() -> impl Strategy<Value = Target> {
+        let scalar = prop_oneof![a_text().prop_map(|text| json!(*text)), Just(json!(f64::MIN))];
+        let pairs = prop::collection::vec((a_text(), scalar), 0..30);
+        (prop::collection::vec(a_text(), 0..4), pairs).prop_map(|(rooms, pairs)| {
+            let object: Value =
+                pairs.into_iter().map(|(key, value)| (key.to_string(), value)).collect();
+            let filter = Some(SessionFilter::try_from(object).unwrap());
+            Target { rooms: rooms.clone().into(), except: rooms.into(), filter }
+        })
+    }
+
+    /// Puts `text`, `to` and the largest numbers into a change.
+    fn fill(change: &mut Change, text: ByteString, to: Target) {
+        match change {
+            Change::NodeUp(up) => {
+                (up.name, up.address, up.version) = (text.clone(), text.clone(), text)
+            }
+            Change::SocketUp(up) => {
+                (up.namespace, up.rooms, up.keep_session_ms) = (text, to.rooms, u64::MAX);
+                up.recovery = Some(RecoveryTerms { max_age_ms: u64::MAX, max_bytes: u64::MAX });
+            }
+            Change::Join { rooms, .. } | Change::Leave { rooms, .. } => *rooms = to.rooms,
+            Change::JoinMatching { namespace, target, .. }
+            | Change::LeaveMatching { namespace, target, .. }
+            | Change::DisconnectMatching { namespace, target, .. } => {
+                (*namespace, **target) = (text, to)
+            }
+            Change::SessionPut { value, .. } => *value = text,
+            Change::Packet(packet) => {
+                packet.payload.attachments = vec![text.as_bytes().clone(); 100];
+                (packet.namespace, packet.payload.json, packet.target) = (text.clone(), text, to);
+            }
+            Change::SocketDetached { data, .. } => *data = Some(text),
+            Change::SocketClaim(claim) => {
+                (claim.namespace, claim.offset, claim.key) = (text, LogPosition::END, u64::MAX)
+            }
+            Change::WindowExpired { namespace } => *namespace = text,
+            _ => {}
+        }
+    }
+
+    fn encoded_bytes(change: Change) -> usize {
+        let changes = vec![change];
+        encode_proposal(&Proposal { node: 0, incarnation: 0, first_seq: 0, stamp_ms: 0, changes })
+            .len()
+    }
+
+    proptest! {
+        #[test]
+        fn estimate_bounds_the_encoded_size(text in a_text(), target in a_target()) {
+            let mut too_low = Vec::new();
+            for mut change in every_change() {
+                fill(&mut change, text.clone(), target.clone());
+                let kind = Change::KINDS[change.kind()];
+                if max_change_wire_bytes(&change) < encoded_bytes(change) {
+                    too_low.push(kind);
+                }
+            }
+            prop_assert!(too_low.is_empty(), "{too_low:?}");
+        }
+    }
+}
