@@ -1,10 +1,10 @@
 //! Read access to the replicated state.
 
 use super::State;
+use super::change::feature_level::FeatureLevel;
 use super::change::id::{Pid, SessionId, SocketBits, SocketId};
 use super::change::{Change, Incarnation, Namespace, NodeId, Owner};
 use super::nodes::Node;
-use super::nodes::feature_level::FeatureLevel;
 use super::sessions::Session;
 use super::sessions::key_index::SessionKeys;
 use super::sockets::SocketRow;

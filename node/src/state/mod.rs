@@ -3,12 +3,14 @@
 //! It is a plain value without I/O, locks or clocks. Every node applies the same log entries to its
 //! copy, and gets the same state and the same effects.
 //!
-//! - `change`: the changes that nodes propose, and their effects
-//! - `apply`: applies a proposal, and passes each change to the module of its table
-//! - `nodes`, `sockets`, `sessions`: the tables, each with its rules
-//! - `recovery`: detached sockets, and the packets that they miss
-//! - `lookup`: read access
-//! - `snapshot`: the state as bytes and as JSON
+//! Read the modules in this order. Each imports only [`State`] and earlier ones:
+//!
+//! 1. `change`: the changes that nodes propose, their outcomes, and the feature levels
+//! 2. `nodes`, `sockets`, `sessions`: the tables
+//! 3. `recovery`: detached sockets, and the packets that they miss
+//! 4. `apply`: applies a proposal to the tables, and returns its effects
+//! 5. `lookup`: read access
+//! 6. `snapshot`: the state as bytes and as JSON
 
 mod apply;
 mod change;
@@ -21,9 +23,10 @@ mod sockets;
 #[cfg(test)]
 mod tests;
 
+pub use apply::effect::Effects;
+pub use apply::effect::{Effect, Recovered};
 pub use apply::{Applied, Verdict};
-pub use change::effect::Effects;
-pub use change::effect::{Effect, Recovered};
+pub use change::feature_level::FeatureLevel;
 pub use change::id::{InvalidId, Pid, SessionId, SocketId};
 pub use change::log_position::LogPosition;
 pub use change::outcome::Outcome;
@@ -35,7 +38,6 @@ pub use change::{
     SocketClaim, SocketUp,
 };
 pub use lookup::SocketView;
-pub use nodes::feature_level::FeatureLevel;
 pub use nodes::{Node, NodeStatus};
 pub use recovery::WindowNumbers;
 pub use recovery::claim_backlog::Backlog;

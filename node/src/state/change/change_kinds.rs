@@ -1,7 +1,7 @@
 //! The properties of each kind of change: its name, number, feature level and cost.
 
 use super::Change;
-use crate::state::nodes::feature_level::FeatureLevel;
+use super::feature_level::FeatureLevel;
 
 impl Change {
     /// The names of the kinds of changes, for the dump and its counters.

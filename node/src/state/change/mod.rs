@@ -1,7 +1,7 @@
-//! The changes that nodes propose, and the effects that follow when the state applies them.
+//! The changes that nodes propose.
 
 pub(super) mod change_kinds;
-pub(super) mod effect;
+pub(super) mod feature_level;
 pub(super) mod id;
 pub(super) mod log_position;
 pub(super) mod outcome;
@@ -11,8 +11,8 @@ pub(super) mod target;
 use bytestring::ByteString;
 use smallvec::SmallVec;
 
-use super::nodes::feature_level::FeatureLevel;
 use crate::socketio::Payload;
+use feature_level::FeatureLevel;
 use id::{Pid, SessionId, SocketId};
 use log_position::LogPosition;
 use target::Target;

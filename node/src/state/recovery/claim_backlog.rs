@@ -13,11 +13,11 @@ use crate::state::change::session_value::SessionValue;
 /// [`packets`](Self::packets) is called.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Backlog {
-    pub(super) window: Arc<RecoveryWindow>,
-    pub(super) kept: Arc<KeptSocket>,
-    pub(super) socket: SocketBits,
-    pub(super) from: LogPosition,
-    pub(super) session: Option<Arc<SessionValue>>,
+    pub(in crate::state) window: Arc<RecoveryWindow>,
+    pub(in crate::state) kept: Arc<KeptSocket>,
+    pub(in crate::state) socket: SocketBits,
+    pub(in crate::state) from: LogPosition,
+    pub(in crate::state) session: Option<Arc<SessionValue>>,
 }
 
 impl Backlog {

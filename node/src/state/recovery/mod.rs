@@ -17,15 +17,13 @@ pub(super) mod departures;
 pub(super) mod exclusions;
 pub(super) mod missed_packets;
 pub(super) mod packets;
-pub(super) mod socket_claims;
 pub(super) mod stays;
 pub(super) mod window_packet;
 
 use std::sync::Arc;
 
 use super::State;
-use super::change::effect::Effects;
-use super::change::id::{SessionBits, SocketBits, SocketId};
+use super::change::id::{SessionBits, SocketBits};
 use super::change::log_position::LogPosition;
 use super::change::outcome::Outcome;
 use super::change::session_value::SessionValue;
@@ -169,7 +167,7 @@ impl State {
         }
     }
 
-    fn kept(&self, id: &SocketBits) -> Option<&Arc<KeptSocket>> {
+    pub(super) fn kept(&self, id: &SocketBits) -> Option<&Arc<KeptSocket>> {
         if self.windows.is_empty() {
             return None;
         }
@@ -201,28 +199,6 @@ impl State {
         if let Some(window) = window_of(&mut self.windows, row, id) {
             window.detach(id, stamp_ms, node, data);
         }
-    }
-
-    /// A socket lost its connection. If the application disconnected the socket in the meantime,
-    /// the socket ends.
-    pub(super) fn socket_detached(
-        &mut self,
-        context: ChangeContext,
-        socket: SocketId,
-        claim: u64,
-        data: Option<&str>,
-        effects: &mut Effects,
-    ) -> Outcome {
-        let id = socket.to_bits();
-        let Some(kept) = self.kept(&id) else { return Outcome::UnknownSocket };
-        if kept.is_disconnected {
-            return self.socket_gone(context, socket, claim, effects);
-        }
-        if !self.owns(context, &id) || kept.claim != claim {
-            return Outcome::UnknownSocket;
-        }
-        self.detach(&id, context.stamp_ms, data);
-        Outcome::Applied
     }
 
     /// Ends a socket that its client can no longer recover.

@@ -15,11 +15,11 @@ use imbl::{OrdMap, OrdSet, Vector};
 use super::exclusions::ExclusionIndex;
 use super::stays::KeptSocket;
 use super::window_packet::KeptPacket;
+use crate::state::change::feature_level::FeatureLevel;
 use crate::state::change::id::{SocketBits, SocketId};
 use crate::state::change::log_position::LogPosition;
 use crate::state::change::target::Target;
 use crate::state::change::{NodeId, Packet, RecoveryTerms};
-use crate::state::nodes::feature_level::FeatureLevel;
 
 /// The recovery window of one namespace. It exists while the namespace has recoverable sockets.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -11,7 +11,6 @@
 //! revision.
 
 pub(super) mod key_index;
-pub(super) mod session_changes;
 
 use std::sync::Arc;
 

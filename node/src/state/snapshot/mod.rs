@@ -15,10 +15,10 @@ use flotilla_proto::state as proto;
 use prost::Message;
 
 use super::State;
+use super::change::feature_level::FeatureLevel;
 use super::change::id::{SessionBits, SocketBits};
 use super::change::session_value::SessionValue;
 use super::change::{Change, NodeUp, Owner};
-use super::nodes::feature_level::FeatureLevel;
 use super::nodes::{EndedIncarnation, Node, NodeStatus};
 use super::sessions::Session;
 use super::sockets::Home;

@@ -4,7 +4,6 @@ mod joined_rooms;
 mod owner_index;
 pub(super) mod rooms;
 pub(super) mod select;
-pub(super) mod socket_changes;
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Removes the sockets of ended incarnations from the state, a few with each log entry.
 //!
 //! A node that dies or restarts may have had any number of sockets. The log entry that ends its
-//! incarnation only marks them as ended (`state/nodes/ended.rs`), so that it takes no longer to
+//! incarnation only marks them as ended (`state/apply/ended.rs`), so that it takes no longer to
 //! apply than any other. The leader then proposes further entries, which remove the rows.
 
 use std::time::Duration;

@@ -10,12 +10,12 @@
 //!
 //! The leader proposes [`Change::DropEndedSockets`] until no such row is left.
 
-use super::EndedIncarnation;
-use super::feature_level::FeatureLevel;
 use crate::state::State;
+use crate::state::change::feature_level::FeatureLevel;
 use crate::state::change::id::{SessionBits, SocketBits};
 use crate::state::change::outcome::Outcome;
 use crate::state::change::{Change, Owner};
+use crate::state::nodes::EndedIncarnation;
 use crate::state::recovery::departures::Departure;
 use crate::state::sockets::SocketRow;
 

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use super::effect::{Effect, Effects};
 use crate::state::State;
 use crate::state::change::ChangeContext;
-use crate::state::change::effect::{Effect, Effects};
 use crate::state::change::id::{SessionBits, SessionId, SocketBits, SocketId};
 use crate::state::change::outcome::Outcome;
 use crate::state::change::session_value::SessionValue;

@@ -1,9 +1,6 @@
 //! The table of nodes: registrations, incarnations, and the last change that the state applied of
 //! each node.
 
-pub(super) mod ended;
-pub(super) mod feature_level;
-
 use std::sync::Arc;
 
 use imbl::OrdMap;

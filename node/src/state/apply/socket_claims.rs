@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use super::claim_backlog::Backlog;
-use super::departures::Departure;
+use super::effect::{Effect, Effects, Recovered};
 use crate::state::State;
-use crate::state::change::effect::{Effect, Effects, Recovered};
 use crate::state::change::id::SessionId;
 use crate::state::change::log_position::LogPosition;
 use crate::state::change::outcome::Outcome;
 use crate::state::change::{ChangeContext, Owner, SocketClaim};
+use crate::state::recovery::claim_backlog::Backlog;
+use crate::state::recovery::departures::Departure;
 
 impl State {
     /// A client claims its socket. The socket moves to the proposer, even if another node still has

@@ -1,13 +1,13 @@
 //! Applies the changes of sockets: connect, join, leave, disconnect and end.
 
-use super::{RoomChangeError, is_own_room};
+use super::effect::{Effect, Effects};
 use crate::state::State;
-use crate::state::change::effect::{Effect, Effects};
 use crate::state::change::id::{SocketBits, SocketId};
 use crate::state::change::outcome::Outcome;
 use crate::state::change::target::Target;
 use crate::state::change::{ChangeContext, Namespace, Owner, Rooms, SocketUp};
 use crate::state::recovery::departures::Departure;
+use crate::state::sockets::{RoomChangeError, is_own_room};
 
 /// Whether a socket joins or leaves rooms.
 #[derive(Clone, Copy)]
@@ -68,6 +68,28 @@ impl State {
         Outcome::Applied
     }
 
+    /// A socket lost its connection. If the application disconnected the socket in the meantime,
+    /// the socket ends.
+    pub(in crate::state) fn socket_detached(
+        &mut self,
+        context: ChangeContext,
+        socket: SocketId,
+        claim: u64,
+        data: Option<&str>,
+        effects: &mut Effects,
+    ) -> Outcome {
+        let id = socket.to_bits();
+        let Some(kept) = self.kept(&id) else { return Outcome::UnknownSocket };
+        if kept.is_disconnected {
+            return self.socket_gone(context, socket, claim, effects);
+        }
+        if !self.owns(context, &id) || kept.claim != claim {
+            return Outcome::UnknownSocket;
+        }
+        self.detach(&id, context.stamp_ms, data);
+        Outcome::Applied
+    }
+
     /// Lets one socket join or leave rooms, on request of its owner.
     pub(in crate::state) fn change_rooms(
         &mut self,
@@ -82,7 +104,7 @@ impl State {
     }
 
     /// Lets all matching sockets join or leave rooms. A socket joins none of the rooms if it would
-    /// exceed [`MAX_ROOMS`](super::MAX_ROOMS).
+    /// exceed [`MAX_ROOMS`](crate::state::MAX_ROOMS).
     pub(in crate::state) fn change_rooms_matching(
         &mut self,
         context: ChangeContext,

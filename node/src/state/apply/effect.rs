@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use super::id::{SessionId, SocketId};
-use super::session_value::SessionValue;
-use super::{Namespace, Owner, Packet, Rooms};
+use crate::state::change::id::{SessionId, SocketId};
+use crate::state::change::session_value::SessionValue;
+use crate::state::change::{Namespace, Owner, Packet, Rooms};
 use crate::state::recovery::claim_backlog::Backlog;
 
 /// An effect of an applied change. The nodes act on effects in log order.
@@ -82,7 +82,7 @@ pub enum Effect {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Recovered {
     pub socket: SocketId,
-    /// The [key](super::SocketClaim::key) of its claim.
+    /// The [key](crate::state::SocketClaim::key) of its claim.
     pub claim: u64,
     pub rooms: Rooms,
     pub session: SessionId,

@@ -4,13 +4,19 @@
 //! change has a sequence number within its node's incarnation. The state therefore applies each
 //! change once and in order.
 
+pub(super) mod effect;
+pub(super) mod ended;
+pub(super) mod session_changes;
+pub(super) mod socket_changes;
+pub(super) mod socket_claims;
+
 use super::State;
-use super::change::effect::{Effect, Effects};
 use super::change::log_position::LogPosition;
 use super::change::outcome::Outcome;
 use super::change::{Change, ChangeContext, Incarnation, NodeId, NodeUp, Owner, Proposal};
 use super::nodes::NodeStatus;
-use super::sockets::socket_changes::RoomAction;
+use effect::{Effect, Effects};
+use socket_changes::RoomAction;
 
 /// One change that was applied.
 #[derive(Clone, Debug, PartialEq)]
