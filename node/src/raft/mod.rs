@@ -15,10 +15,7 @@
 //! 4. `apply`: the state machine.
 //! 5. `proposals`: the queue and its task.
 //! 6. `membership`: which nodes belong to the cluster, which vote, and which are alive.
-//! 7. `lifecycle`: starts and stops everything.
-//!
-//! There are two exceptions. The server side of `network` (`service`, `heartbeats`) passes calls on
-//! to later modules. And `membership` works on `RaftShared`, which `lifecycle` defines.
+//! 7. `lifecycle`: starts everything, serves the calls of other nodes, and drains.
 //!
 //! Only this module uses openraft's types.
 
@@ -44,9 +41,9 @@ use tonic::service::Routes;
 use tracing::{error, warn};
 
 use crate::state::{Change, Incarnation, Namespace, NodeId, NodeStatus, State};
-use lifecycle::raft_shared::RaftShared;
-use lifecycle::threads::OwnThreads;
-use network::service::RaftService;
+use lifecycle::service::RaftService;
+use lifecycle::start::threads::OwnThreads;
+use membership::raft_shared::RaftShared;
 
 /// [`crate::state`], for applications that use it by this path.
 pub use crate::state;
@@ -59,7 +56,7 @@ pub use base::planted::PlantedBug;
 pub use base::receipt::{Answer, ProposeError, Receipt, Waiter};
 pub use lifecycle::inspect::{inspect, last_entry};
 pub use lifecycle::recover::{Recovered, recover};
-pub use lifecycle::start_options::{Options, StartError, Threads};
+pub use lifecycle::start::start_options::{Options, StartError, Threads};
 pub use lifecycle::stats::RaftStats;
 pub use membership::leader_watch::LeaderWatch;
 pub use membership::member::role::Role;

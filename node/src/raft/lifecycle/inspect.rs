@@ -3,8 +3,8 @@
 use std::io;
 use std::path::Path;
 
-use super::start_openraft::check_log_covers_snapshot;
-use super::start_options::StartError;
+use super::start::start_openraft::check_log_covers_snapshot;
+use super::start::start_options::StartError;
 use crate::raft::apply::state_machine::replay;
 use crate::raft::base::types::LogId;
 use crate::raft::config::Durability;

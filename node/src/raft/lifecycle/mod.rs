@@ -1,13 +1,12 @@
-//! Starts consensus on this node, drains it, and holds the state that its tasks share.
+//! Runs consensus on this node: `start` builds it, `service` and `heartbeats` answer other nodes,
+//! and `leave` drains it.
 //!
 //! `stats` reports on a running node. `inspect` and `recover` work on the data of a stopped one.
 
+pub(super) mod heartbeats;
 pub(super) mod inspect;
 pub(super) mod leave;
-pub(super) mod raft_shared;
 pub(super) mod recover;
+pub(super) mod service;
 pub(super) mod start;
-pub(super) mod start_openraft;
-pub(super) mod start_options;
 pub(super) mod stats;
-pub(super) mod threads;

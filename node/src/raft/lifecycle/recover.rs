@@ -8,7 +8,7 @@ use std::{fs, io};
 use bytes::Bytes;
 
 use super::inspect::{Entries, NodeData, read};
-use super::start_options::StartError;
+use super::start::start_options::StartError;
 use crate::raft::base::types::{
     MemberInfo, Membership, Snapshot, SnapshotMeta, StoredMembership, Vote,
 };

@@ -13,9 +13,9 @@ use tracing::{debug, info, warn};
 
 use super::forming::{FormingStep, OwnReport, next_step};
 use super::peer_discovery::{ANSWER_TIMEOUT, query_peers, remember_seen};
+use super::raft_shared::RaftShared;
 use crate::raft::base::planted::PlantedBug;
 use crate::raft::base::types::MemberInfo;
-use crate::raft::lifecycle::raft_shared::RaftShared;
 use crate::raft::network::client_pool::ConnectionKind;
 use crate::raft::network::wire::member_to_wire;
 use crate::raft::storage::identity::Identity;

@@ -1,5 +1,6 @@
 //! Manages who belongs to the cluster, who votes, and who is alive.
 //!
+//! - `raft_shared` is the state that all these tasks work on.
 //! - `bootstrap` finds or forms the cluster; `peer_discovery` asks the other nodes, and `forming`
 //!   makes the decisions.
 //! - `member` is what every node does: it registers, renews its lease, and leaves.
@@ -8,7 +9,6 @@
 //! - `operator_commands` lists the members, and removes one that is gone for good.
 
 mod bootstrap;
-pub(super) mod election_timeout;
 mod forming;
 pub(super) mod leader;
 pub(super) mod leader_watch;
@@ -16,6 +16,7 @@ pub(super) mod member;
 pub(super) mod operator_commands;
 mod peer_discovery;
 pub(super) mod quorum_watch;
+pub(super) mod raft_shared;
 
 pub(crate) use bootstrap::pledge;
 pub(crate) use leader::leader_state::LeaderState;

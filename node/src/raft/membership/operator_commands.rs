@@ -7,8 +7,8 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{Instant, timeout_at};
 use tonic::Code;
 
+use super::raft_shared::RaftShared;
 use crate::raft::Raft;
-use crate::raft::lifecycle::raft_shared::RaftShared;
 use crate::raft::network::client_pool::ConnectionKind;
 use crate::state::NodeId;
 

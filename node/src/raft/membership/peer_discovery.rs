@@ -8,8 +8,8 @@ use futures_util::future::join_all;
 use tracing::debug;
 
 use super::forming::{PeerReport, has_seed_answered};
+use super::raft_shared::RaftShared;
 use crate::raft::base::types::MemberInfo;
-use crate::raft::lifecycle::raft_shared::RaftShared;
 use crate::raft::network::wire::{member_from_wire, member_to_wire};
 use crate::state::NodeId;
 

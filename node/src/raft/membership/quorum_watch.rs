@@ -15,8 +15,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use super::member::status::Status;
+use super::raft_shared::{QuorumWatch, RaftShared};
 use crate::raft::base::types::MemberInfo;
-use crate::raft::lifecycle::raft_shared::{QuorumWatch, RaftShared};
 use crate::state::{NodeId, NodeStatus};
 
 /// Time between two rounds of calls to the other voters.

@@ -1,8 +1,6 @@
-//! The gRPC calls of consensus between nodes, and their messages.
+//! The messages of consensus, and the gRPC clients that send them. `lifecycle/service.rs` answers.
 
 pub(super) mod client_pool;
 pub(super) mod commit_notices;
-pub(super) mod heartbeats;
 pub(super) mod raft_connection;
-pub(super) mod service;
 pub(crate) mod wire;

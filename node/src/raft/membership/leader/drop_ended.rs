@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use crate::raft::base::runtime::every;
-use crate::raft::lifecycle::raft_shared::RaftShared;
+use crate::raft::membership::raft_shared::RaftShared;
 use crate::state::{Change, State};
 
 /// How often the leader checks whether there are such sockets.

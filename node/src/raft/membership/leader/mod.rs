@@ -21,8 +21,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::member::status::Status;
+use super::raft_shared::RaftShared;
 use crate::raft::base::runtime::every;
-use crate::raft::lifecycle::raft_shared::RaftShared;
 use crate::raft::network::wire::{WireError, member_from_wire, member_to_wire};
 use crate::state::{Change, FeatureLevel, NodeStatus, Owner, State};
 use drop_ended::drop_ended_sockets;

@@ -10,7 +10,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tracing::info;
 
 use crate::raft::base::runtime::every;
-use crate::raft::lifecycle::raft_shared::RaftShared;
+use crate::raft::membership::raft_shared::RaftShared;
 use crate::state::{Change, FeatureLevel, NodeId, Owner, State};
 
 /// How often the leader checks whether all members know a higher level.

@@ -14,7 +14,7 @@ use super::leader_notes::LeaderNotes;
 use super::voters::{MemberHealth, MembershipChange, VoterPlanner};
 use crate::raft::base::runtime::every;
 use crate::raft::base::types::{MemberInfo, TypeConfig};
-use crate::raft::lifecycle::raft_shared::RaftShared;
+use crate::raft::membership::raft_shared::RaftShared;
 use crate::state::{Change, NodeId, Owner, State};
 
 const INTERVAL: Duration = Duration::from_secs(1);

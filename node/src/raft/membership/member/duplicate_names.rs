@@ -10,7 +10,7 @@ use std::time::Duration;
 use tracing::warn;
 
 use crate::raft::base::runtime::every;
-use crate::raft::lifecycle::raft_shared::RaftShared;
+use crate::raft::membership::raft_shared::RaftShared;
 use crate::state::{NodeId, State};
 
 /// How long after the end of its lease a replaced node may still count as alive.

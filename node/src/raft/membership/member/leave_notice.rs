@@ -7,7 +7,7 @@ use flotilla_proto::raft as proto;
 use tokio::time::Instant;
 
 use super::registration::request_lease;
-use crate::raft::lifecycle::raft_shared::RaftShared;
+use crate::raft::membership::raft_shared::RaftShared;
 
 /// Pause before the leader is told again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);

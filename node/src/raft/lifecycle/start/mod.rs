@@ -1,5 +1,10 @@
 //! Opens the data of the node, builds the parts of consensus, and starts their tasks.
 
+pub(super) mod election_timeout;
+pub(super) mod start_openraft;
+pub(in crate::raft) mod start_options;
+pub(in crate::raft) mod threads;
+
 use std::future::Future;
 use std::sync::{Arc, Mutex, Once};
 
@@ -9,10 +14,6 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::info;
 
-use super::raft_shared::{QuorumWatch, RaftShared};
-use super::start_openraft::{StartedConsensus, start_consensus};
-use super::start_options::{Options, StartError, Threads};
-use super::threads::OwnThreads;
 use crate::raft::Raft;
 use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::compaction::Compaction;
@@ -23,6 +24,7 @@ use crate::raft::config::{Durability, RaftConfig};
 use crate::raft::membership::leader_watch::follow_lead;
 use crate::raft::membership::member::status::Status;
 use crate::raft::membership::quorum_watch::watch_quorum;
+use crate::raft::membership::raft_shared::{QuorumWatch, RaftShared};
 use crate::raft::membership::{LeaderState, OwnLease, run_leader_tasks, run_member_tasks};
 use crate::raft::network::client_pool::ClientPool;
 use crate::raft::network::raft_connection::ConnectionFactory;
@@ -31,6 +33,9 @@ use crate::raft::proposals::leader_client::{KnownLeader, LeaderClient};
 use crate::raft::proposals::{ProposalQueue, ProposeTask, QueueLimits};
 use crate::raft::storage::{MemoryDisk, Storage};
 use crate::state::State;
+use start_openraft::{StartedConsensus, start_consensus};
+use start_options::{Options, StartError, Threads};
+use threads::OwnThreads;
 
 /// Builds the parts of consensus and starts their tasks, on separate threads if the settings say
 /// so.

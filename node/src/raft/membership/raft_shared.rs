@@ -10,14 +10,14 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 
+use super::member::status::Status;
+use super::{LeaderState, OwnLease};
 use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::state_machine::Consensus;
 use crate::raft::apply::view::View;
 use crate::raft::base::cluster_clock::ClusterClock;
 use crate::raft::base::types::MemberInfo;
 use crate::raft::config::{ClusterConfig, RaftConfig};
-use crate::raft::membership::member::status::Status;
-use crate::raft::membership::{LeaderState, OwnLease};
 use crate::raft::network::client_pool::ClientPool;
 use crate::raft::proposals::ProposalQueue;
 use crate::raft::proposals::batcher::Batcher;

@@ -13,13 +13,16 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::debug;
 
-use super::client_pool::{CLUSTER_KEY, FEATURE_LEVEL_KEY, MAX_MESSAGE_BYTES, TO_KEY};
-use super::wire::WireError;
-use super::{heartbeats, wire};
+use super::heartbeats;
 use crate::raft::apply::state_machine::Consensus;
 use crate::raft::base::types::{LogId, Snapshot, TypeConfig};
-use crate::raft::lifecycle::raft_shared::RaftShared;
 use crate::raft::membership;
+use crate::raft::membership::raft_shared::RaftShared;
+use crate::raft::network::client_pool::{
+    CLUSTER_KEY, FEATURE_LEVEL_KEY, MAX_MESSAGE_BYTES, TO_KEY,
+};
+use crate::raft::network::wire;
+use crate::raft::network::wire::WireError;
 use crate::raft::proposals::batch_timing::Proposer;
 use crate::raft::proposals::leader_client::{AttemptError, propose_here};
 use crate::state::FeatureLevel;

@@ -1,8 +1,8 @@
 //! Runs consensus on separate threads, beside those that serve clients.
 
-use std::io;
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::Duration;
+use std::{io, thread};
 
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;

@@ -7,13 +7,13 @@ use std::time::Duration;
 use openraft::SnapshotPolicy;
 use tokio_util::sync::CancellationToken;
 
+use super::election_timeout::ElectionTimeouts;
 use super::start_options::{Options, StartError};
 use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::compaction::Compaction;
 use crate::raft::apply::state_machine::{Consensus, StateMachine};
 use crate::raft::apply::view::View;
 use crate::raft::config::RaftConfig;
-use crate::raft::membership::election_timeout::ElectionTimeouts;
 use crate::raft::network::raft_connection::ConnectionFactory;
 use crate::raft::storage::Storage;
 use crate::raft::storage::identity::Identity;
@@ -21,16 +21,16 @@ use crate::raft::storage::log::{LogStore, SyncWaiter};
 use crate::raft::storage::snapshot_files::Snapshots;
 
 /// openraft, and what belongs to its log.
-pub(super) struct StartedConsensus {
-    pub(super) consensus: Consensus,
+pub(in crate::raft) struct StartedConsensus {
+    pub(in crate::raft) consensus: Consensus,
     /// Cancelled once openraft has closed the log.
-    pub(super) log_released: CancellationToken,
+    pub(in crate::raft) log_released: CancellationToken,
     /// None if the log is in memory.
-    pub(super) sync_waiter: Option<SyncWaiter>,
-    pub(super) compaction: Compaction,
+    pub(in crate::raft) sync_waiter: Option<SyncWaiter>,
+    pub(in crate::raft) compaction: Compaction,
 }
 
-pub(super) async fn start_consensus(
+pub(in crate::raft) async fn start_consensus(
     options: &Options,
     storage: &Storage,
     identity: &Identity,
