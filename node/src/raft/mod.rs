@@ -40,7 +40,7 @@ use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
 use tracing::{error, warn};
 
-use crate::state::{Change, Incarnation, Namespace, NodeId, NodeStatus, State};
+use crate::state::{Change, Incarnation, Namespace, NodeId, State};
 use lifecycle::service::RaftService;
 use lifecycle::start::threads::OwnThreads;
 use membership::raft_shared::RaftShared;
@@ -152,13 +152,13 @@ impl Raft {
 
     /// All nodes that have ever registered, including dead ones.
     pub fn peers(&self) -> watch::Receiver<Arc<[Peer]>> {
-        self.shared.outputs.peers.subscribe()
+        self.shared.outputs.watch_peers()
     }
 
     /// Changes when there are more [departed sockets](State::departed) that an application must be
     /// told of.
     pub fn departures(&self) -> watch::Receiver<u64> {
-        self.shared.outputs.departures.subscribe()
+        self.shared.outputs.watch_departures()
     }
 
     pub fn node_id(&self) -> NodeId {
@@ -191,13 +191,13 @@ impl Raft {
 
     /// The number of this registration. None while the node is not registered.
     pub fn incarnation(&self) -> Option<Incarnation> {
-        self.shared.outputs.registration.borrow().live
+        self.shared.outputs.registration.get().live
     }
 
     /// The [`status`](Self::status), but `Fenced` as soon as the lease has run out. After a pause
     /// of the process, requests can come before the task that renews the lease has noticed that.
     pub(crate) fn current_status(&self) -> Status {
-        match *self.shared.status.borrow() {
+        match self.shared.status.get() {
             Status::Ready if !self.shared.own_lease.is_held(Instant::now()) => Status::Fenced,
             status => status,
         }
@@ -216,11 +216,7 @@ impl Raft {
     /// Resolves once the effects of all entries up to `index` are in the queues of the namespaces,
     /// or were skipped by a snapshot.
     pub async fn handed_over(&self, index: u64) {
-        let sender = &self.shared.outputs.handed_over;
-        if *sender.borrow() < index {
-            // `self` holds the sender, so the channel stays open.
-            let _ = sender.subscribe().wait_for(|reached| *reached >= index).await;
-        }
+        self.shared.outputs.wait_handed_over(index).await;
     }
 
     pub fn voters(&self) -> Vec<NodeId> {
@@ -304,11 +300,7 @@ impl Raft {
     /// Whether no other node is a member of the cluster, and only this process can admit one. The
     /// check is cheap if the answer is no.
     pub fn is_single_node(&self) -> bool {
-        let shared = &self.shared;
-        let is_elsewhere =
-            |peer: &Peer| peer.owner.node != shared.me && peer.status != NodeStatus::Down;
-        shared.single_node.is_only_member()
-            && !shared.outputs.peers.borrow().iter().any(is_elsewhere)
+        self.shared.single_node.is_only_member() && !self.shared.outputs.has_live_peer()
     }
 
     /// Whether this node may deliver `change`, a packet, without the log. All of these must hold:

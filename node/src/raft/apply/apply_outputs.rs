@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::awaited::InFlightWaiters;
 use super::delivery_batch::{Delivery, DeliveryBatch, DeliveryEvent, UnhandledBatches};
-use super::own_registration::OwnRegistration;
+use super::own_registration::RegistrationCell;
 use crate::raft::base::planted::Planted;
 use crate::raft::base::receipt::{ProposeError, Receipt};
 use crate::state::{
@@ -59,19 +59,18 @@ pub(crate) struct ApplyOutputs {
     /// number belong to earlier processes.
     boot: AtomicU64,
     pub(crate) awaited: InFlightWaiters,
-    /// Written by the apply task and by the `ProposeTask`: see `own_registration.rs`.
-    pub(crate) registration: watch::Sender<OwnRegistration>,
-    pub(crate) peers: watch::Sender<Arc<[Peer]>>,
+    pub(crate) registration: RegistrationCell,
+    peers: watch::Sender<Arc<[Peer]>>,
     /// All effects up to this log index are in the queues of the namespaces.
-    pub(crate) handed_over: watch::Sender<u64>,
+    handed_over: watch::Sender<u64>,
     /// The hasher has a fixed seed, because a simulation must repeat the order in which the
     /// namespaces are told.
     queues: Mutex<HashMap<Namespace, NamespaceQueue, FixedState>>,
     /// How many departed sockets the state has ever listed.
-    pub(crate) departures: watch::Sender<u64>,
+    departures: watch::Sender<u64>,
     /// Why an entry could not be applied. This ends consensus, and openraft may only report a
     /// consequence of it.
-    pub(crate) failure: OnceLock<String>,
+    pub(super) failure: OnceLock<String>,
     pub(crate) planted: Planted,
 }
 
@@ -81,7 +80,7 @@ impl ApplyOutputs {
             me,
             boot: AtomicU64::new(0),
             awaited: InFlightWaiters::default(),
-            registration: watch::Sender::new(OwnRegistration::default()),
+            registration: RegistrationCell::default(),
             peers: watch::Sender::new(Arc::new([])),
             handed_over: watch::Sender::new(0),
             queues: Mutex::default(),
@@ -140,6 +139,31 @@ impl ApplyOutputs {
         (node.up.boot == self.boot.load(Ordering::Acquire)).then(|| state.alive(self.me))?
     }
 
+    pub(crate) fn watch_peers(&self) -> watch::Receiver<Arc<[Peer]>> {
+        self.peers.subscribe()
+    }
+
+    pub(crate) fn watch_departures(&self) -> watch::Receiver<u64> {
+        self.departures.subscribe()
+    }
+
+    /// Whether another node is registered and not declared dead.
+    pub(crate) fn has_live_peer(&self) -> bool {
+        let is_live = |peer: &Peer| peer.owner.node != self.me && peer.status != NodeStatus::Down;
+        self.peers.borrow().iter().any(is_live)
+    }
+
+    pub(crate) async fn wait_handed_over(&self, index: u64) {
+        if *self.handed_over.borrow() < index {
+            // `self` holds the sender, so the channel stays open.
+            let _ = self.handed_over.subscribe().wait_for(|reached| *reached >= index).await;
+        }
+    }
+
+    pub(super) fn publish_handed_over(&self, index: u64) {
+        self.handed_over.send_replace(index);
+    }
+
     pub(super) fn publish_peers(&self, state: &State) {
         let peers = state.nodes().map(|(node, row)| Peer {
             owner: Owner { node, incarnation: row.incarnation },
@@ -170,7 +194,7 @@ impl ApplyOutputs {
     /// Clears the registration, so that this process registers again. Called when it cannot tell
     /// whether its incarnation is still alive.
     pub(crate) fn register_again(&self) {
-        self.registration.send_replace(OwnRegistration::default());
+        self.registration.clear();
         self.awaited.fail_all(ProposeError::Timeout);
     }
 
@@ -198,13 +222,12 @@ impl ApplyOutputs {
     pub(crate) async fn snapshot_installed(&self, state: &State) {
         self.publish_peers(state);
         self.publish_departures(state.departures_end());
-        self.handed_over.send_replace(state.index());
+        self.publish_handed_over(state.index());
         let live = self.own_incarnation(state);
-        let before = self.registration.send_replace(OwnRegistration::default());
-        if before.live.is_some() {
+        if self.registration.clear().is_some() {
             // This process has missed packets, so it must register again, under a new incarnation.
             self.awaited.fail_all(ProposeError::Timeout);
-        } else if live.is_some() {
+        } else if let Some(incarnation) = live {
             // The snapshot has this process's registration. Nothing was delivered to the process
             // before, so it has missed nothing.
             for (_, queue) in self.queues() {
@@ -213,7 +236,7 @@ impl ApplyOutputs {
                     .send(vec![Delivery { news: DeliveryEvent::Registered, waiter: None }])
                     .await;
             }
-            self.registration.send_replace(OwnRegistration { live, last_seq: 0 });
+            self.registration.begin(incarnation);
         }
     }
 }

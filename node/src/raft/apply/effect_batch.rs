@@ -1,7 +1,5 @@
 //! Collects the effects of entries that are applied together, and sorts them by namespace.
 
-use std::mem;
-
 use super::apply_outputs::ApplyOutputs;
 use super::delivery_batch::{Delivery, DeliveryEvent};
 use super::own_registration::OwnRegistration;
@@ -25,7 +23,7 @@ pub(crate) struct EffectBatch {
 
 impl EffectBatch {
     pub(crate) fn begin(outputs: &ApplyOutputs) -> Self {
-        let registration = *outputs.registration.borrow();
+        let registration = outputs.registration.get();
         Self { registration, began_live: registration.live, ..Self::default() }
     }
 
@@ -163,19 +161,12 @@ impl EffectBatch {
                 waiter.answer(Ok(outcome));
             }
         }
-        outputs.handed_over.send_replace(view.index());
+        outputs.publish_handed_over(view.index());
         for (waiter, outcome) in self.answers {
             waiter.answer(Ok(outcome));
         }
         if self.registration_changed {
-            outputs.registration.send_if_modified(|registration| {
-                // `register_again` may have cleared the value since the batch began. Then only a
-                // new incarnation may replace it.
-                if registration.live.is_none() && self.registration.live == self.began_live {
-                    return false;
-                }
-                mem::replace(registration, self.registration) != self.registration
-            });
+            outputs.registration.finish_batch(self.began_live, self.registration);
         }
     }
 }

@@ -27,7 +27,7 @@ impl Raft {
     /// Tells the cluster that this node accepts no more clients. The node can still propose
     /// changes.
     pub async fn announce_drain(&self) {
-        self.shared.set_status(Status::Draining);
+        self.shared.status.change_to(Status::Draining);
         let announced = self.shared.proposals.propose(Change::NodeDraining);
         if !matches!(self.unless_quorum_lost(DRAIN_STEP, announced).await, Some(Ok(_))) {
             warn!("could not tell the cluster that this node drains");
@@ -45,7 +45,7 @@ impl Raft {
     /// It stops waiting when too few voters are left to commit anything. Changes that are still
     /// open then were acknowledged to nobody.
     pub async fn drain(&self) {
-        if *self.shared.status.borrow() != Status::Draining {
+        if self.shared.status.get() != Status::Draining {
             self.announce_drain().await;
         }
         self.transfer_leadership().await;
@@ -65,19 +65,18 @@ impl Raft {
         limit: Duration,
         work: impl Future<Output = T>,
     ) -> Option<T> {
-        let mut quorum_watch = self.shared.quorum_watch.subscribe();
+        let mut quorum_watch = self.shared.quorum_watch.clone();
         tokio::select! {
             biased;
             done = tokio::time::timeout(limit, work) => done.ok(),
-            // `self` holds the sender, so the channel stays open.
-            _ = quorum_watch.wait_for(|quorum_watch| quorum_watch.is_lost) => None,
+            Ok(_) = quorum_watch.wait_for(|quorum_watch| quorum_watch.is_lost) => None,
         }
     }
 
     /// The voter to transfer leadership to: of those that answer and do not drain, the one with
     /// most of the log.
     async fn transfer_target(&self) -> Option<NodeId> {
-        let mut quorum_watch = self.shared.quorum_watch.subscribe();
+        let mut quorum_watch = self.shared.quorum_watch.clone();
         let asked = quorum_watch.wait_for(|quorum_watch| quorum_watch.answering.is_some());
         let answering =
             self.unless_quorum_lost(DRAIN_STEP, asked).await?.ok()?.answering.clone()?;

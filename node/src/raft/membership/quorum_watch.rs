@@ -10,6 +10,7 @@ use std::time::Duration;
 use flotilla_proto::raft as proto;
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
@@ -30,19 +31,23 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 const SILENCE_LIMIT: Duration = Duration::from_secs(1);
 
 /// Watches the other voters from the moment when this node drains until it stops.
-pub(in crate::raft) async fn watch_quorum(shared: &RaftShared, stop: CancellationToken) {
+pub(in crate::raft) async fn watch_quorum(
+    shared: &RaftShared,
+    quorum: watch::Sender<QuorumWatch>,
+    stop: CancellationToken,
+) {
     tokio::select! {
-        () = watch_voters(shared) => {}
+        () = watch_voters(shared, quorum) => {}
         () = stop.cancelled() => {}
     }
 }
 
-async fn watch_voters(shared: &RaftShared) {
+async fn watch_voters(shared: &RaftShared, quorum: watch::Sender<QuorumWatch>) {
     let mut status = shared.status.subscribe();
     // `shared` holds the sender, so the channel stays open.
     let _ = status.wait_for(|status| *status == Status::Draining).await;
     let mut tracker = VoterTracker::default();
-    while !shared.quorum_watch.borrow().is_lost {
+    while !quorum.borrow().is_lost {
         let (failed, voters, members) = voter_sets(shared);
         let others = members.into_iter().filter(|(node, _)| *node != shared.me);
         let answering: BTreeSet<NodeId> =
@@ -59,7 +64,7 @@ async fn watch_voters(shared: &RaftShared) {
         if is_lost {
             info!(failed, answering = answering.len(), "lost the quorum while draining");
         }
-        shared.quorum_watch.send_replace(QuorumWatch { answering: Some(answering), is_lost });
+        quorum.send_replace(QuorumWatch { answering: Some(answering), is_lost });
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }

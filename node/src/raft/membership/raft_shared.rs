@@ -8,9 +8,9 @@ use openraft::Instant;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use tracing::{error, info};
+use tracing::error;
 
-use super::member::status::Status;
+use super::member::status::StatusCell;
 use super::{LeaderState, OwnLease};
 use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::state_machine::Consensus;
@@ -53,11 +53,11 @@ pub(crate) struct RaftShared {
     pub(crate) lead: watch::Receiver<KnownLeader>,
     pub(crate) single_node: Arc<SingleNode>,
     pub(crate) proposals: ProposalQueue,
-    pub(crate) status: watch::Sender<Status>,
+    pub(crate) status: StatusCell,
     /// Cancelled once this node has left the cluster.
     pub(crate) has_left: CancellationToken,
     /// Updated only while this node drains.
-    pub(crate) quorum_watch: watch::Sender<QuorumWatch>,
+    pub(crate) quorum_watch: watch::Receiver<QuorumWatch>,
     pub(crate) leader_state: LeaderState,
     /// The lease that this node holds.
     pub(crate) own_lease: OwnLease,
@@ -74,18 +74,6 @@ impl fmt::Debug for RaftShared {
 }
 
 impl RaftShared {
-    /// Changes the status if [`Status::may_become`] allows it. Returns whether it changed.
-    pub(crate) fn set_status(&self, status: Status) -> bool {
-        self.status.send_if_modified(|current| {
-            let changes = current.may_become(status);
-            if changes {
-                info!(?status, "node status changed");
-                *current = status;
-            }
-            changes
-        })
-    }
-
     /// The members of the raft group, as far as this node knows. Empty until it has a cluster.
     pub(crate) fn members(&self) -> BTreeMap<NodeId, MemberInfo> {
         // Clone at once: openraft's core task blocks while a metric is borrowed.

@@ -76,9 +76,9 @@ impl FakeLeader {
                 if let Some(waiter) = self.outputs.awaited.take(incarnation, change.seq) {
                     waiter.answer(Ok(change.outcome));
                 }
-                self.outputs
-                    .registration
-                    .send_modify(|registration| registration.last_seq = change.seq);
+                let live = self.outputs.registration.get().live;
+                let after = OwnRegistration { live, last_seq: change.seq };
+                self.outputs.registration.finish_batch(live, after);
             }
         }
     }
@@ -180,7 +180,7 @@ fn bench_with(plan: &[Leader], otherwise: Leader, limits: QueueLimits) -> Fixtur
     };
     let fake = FakeLeader { world: Arc::new(Mutex::new(world)), outputs: outputs.clone() };
     let proposals = ProposalQueue::new(limits, AgreedLevel::default());
-    outputs.registration.send_replace(OwnRegistration { live: Some(INCARNATION), last_seq: 0 });
+    outputs.registration.begin(INCARNATION);
     proposals.open();
     let stop = CancellationToken::new();
     let batcher = Arc::new(Batcher::new(Duration::from_millis(1)));
@@ -432,9 +432,9 @@ async fn changes_fail_when_their_incarnation_ends() {
     // The apply task finds that the cluster has declared this node dead.
     let outputs = &bench.fake.outputs;
     outputs.awaited.fail_all(ProposeError::NoQuorum);
-    outputs.registration.send_replace(OwnRegistration::default());
+    outputs.registration.clear();
     assert_eq!(receipt.await, Err(ProposeError::NoQuorum));
-    outputs.registration.send_replace(OwnRegistration { live: Some(50), last_seq: 0 });
+    outputs.registration.begin(50);
     let _again = bench.proposals.propose(change(1));
     tokio::time::sleep(Duration::from_millis(1)).await;
     let world = bench.world();

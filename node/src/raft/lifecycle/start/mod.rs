@@ -22,7 +22,7 @@ use crate::raft::base::cluster_clock::ClusterClock;
 use crate::raft::base::types::MemberInfo;
 use crate::raft::config::{Durability, RaftConfig};
 use crate::raft::membership::leader_watch::follow_lead;
-use crate::raft::membership::member::status::Status;
+use crate::raft::membership::member::status::StatusCell;
 use crate::raft::membership::quorum_watch::watch_quorum;
 use crate::raft::membership::raft_shared::{QuorumWatch, RaftShared};
 use crate::raft::membership::{LeaderState, OwnLease, run_leader_tasks, run_member_tasks};
@@ -102,6 +102,7 @@ async fn build(
     let network = ConnectionFactory { client_pool: client_pool.clone(), batch: batcher.clone() };
     let StartedConsensus { consensus, log_released, sync_waiter, compaction } =
         start_consensus(&options, &storage, &identity, network, &outputs, &view).await?;
+    let (quorum_sender, quorum_watch) = watch::channel(QuorumWatch::default());
     let (lead_sender, lead) = watch::channel(KnownLeader::default());
     let shared = Arc::new(RaftShared {
         me: identity.node,
@@ -120,8 +121,8 @@ async fn build(
         lead,
         single_node: Arc::default(),
         proposals: ProposalQueue::new(queue_limits(&options.raft), agreed_level),
-        status: watch::Sender::new(Status::Starting),
-        quorum_watch: watch::Sender::new(QuorumWatch::default()),
+        status: StatusCell::starting(),
+        quorum_watch,
         leader_state: LeaderState::new(options.cluster.lease),
         has_left: CancellationToken::new(),
         own_lease: OwnLease::new(options.cluster.lease),
@@ -130,7 +131,7 @@ async fn build(
         cluster: options.cluster,
         settings: options.raft,
     });
-    spawn_tasks(&shared, lead_sender, compaction, &tasks, stop);
+    spawn_tasks(&shared, lead_sender, quorum_sender, compaction, &tasks, stop);
     Ok(shared)
 }
 
@@ -146,6 +147,7 @@ fn queue_limits(settings: &RaftConfig) -> QueueLimits {
 fn spawn_tasks(
     shared: &Arc<RaftShared>,
     lead: watch::Sender<KnownLeader>,
+    quorum: watch::Sender<QuorumWatch>,
     compaction: Compaction,
     tasks: &TaskTracker,
     stop: CancellationToken,
@@ -165,7 +167,7 @@ fn spawn_tasks(
     });
     tasks.spawn({
         let (shared, stop) = (shared.clone(), stop.clone());
-        async move { watch_quorum(&shared, stop).await }
+        async move { watch_quorum(&shared, quorum, stop).await }
     });
     let shared = shared.clone();
     tasks.spawn(async move { run_leader_tasks(&shared, stop).await });

@@ -15,7 +15,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Tells the leader that this node will not come back with its id, and returns whether it still
 /// votes. Returns false if this node is the only member, or not registered.
 pub(crate) async fn still_votes(shared: &RaftShared) -> bool {
-    let incarnation = shared.outputs.registration.borrow().live;
+    let incarnation = shared.outputs.registration.get().live;
     let Some(incarnation) = incarnation else { return false };
     if shared.members().keys().eq([&shared.me]) {
         return false;
@@ -29,7 +29,7 @@ pub(crate) async fn still_votes(shared: &RaftShared) -> bool {
 pub(crate) async fn report_exit(shared: &RaftShared) {
     // From here on, no task renews the lease or registers this node again.
     shared.has_left.cancel();
-    let Some(incarnation) = shared.outputs.registration.borrow().live else { return };
+    let Some(incarnation) = shared.outputs.registration.get().live else { return };
     // A new leader may not be able to answer yet, so ask until one has.
     while !shared.leads() {
         let reply = request_lease(shared, incarnation, Instant::now(), proto::Stage::Left).await;

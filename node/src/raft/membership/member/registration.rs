@@ -147,7 +147,7 @@ async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_read
                 resume_proposals(shared).await;
                 if is_ready {
                     *has_been_ready = true;
-                    shared.set_status(Status::Ready);
+                    shared.status.change_to(Status::Ready);
                     next = requested_at + shared.own_lease.interval();
                 }
             }
@@ -167,7 +167,7 @@ async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_read
 fn fence(shared: &RaftShared, status: Status) -> bool {
     shared.own_lease.end();
     shared.proposals.fence();
-    shared.set_status(status)
+    shared.status.change_to(status)
 }
 
 /// Accepts proposals again after the node was fenced. Before that, each namespace reclaims its open

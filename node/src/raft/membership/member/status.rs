@@ -1,5 +1,8 @@
 //! Whether this node may serve clients.
 
+use tokio::sync::watch;
+use tracing::info;
+
 /// The status of this node in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
@@ -18,11 +21,41 @@ pub enum Status {
 
 impl Status {
     /// A draining node stays draining, and a node that is starting or down has no lease to lose.
-    pub(in crate::raft) fn may_become(self, next: Self) -> bool {
+    fn may_become(self, next: Self) -> bool {
         match (self, next) {
             (Self::Draining, _) | (Self::Starting | Self::Down, Self::Fenced) => false,
             _ => self != next,
         }
+    }
+}
+
+/// Publishes the status, and allows only the transitions of [`Status::may_become`].
+#[derive(Debug)]
+pub(crate) struct StatusCell(watch::Sender<Status>);
+
+impl StatusCell {
+    pub(crate) fn starting() -> Self {
+        Self(watch::Sender::new(Status::Starting))
+    }
+
+    pub(crate) fn get(&self) -> Status {
+        *self.0.borrow()
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Status> {
+        self.0.subscribe()
+    }
+
+    /// Returns whether the status changed.
+    pub(crate) fn change_to(&self, status: Status) -> bool {
+        self.0.send_if_modified(|current| {
+            let changes = current.may_become(status);
+            if changes {
+                info!(?status, "node status changed");
+                *current = status;
+            }
+            changes
+        })
     }
 }
 
