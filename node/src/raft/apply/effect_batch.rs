@@ -5,7 +5,8 @@ use super::delivery_batch::{Delivery, DeliveryEvent};
 use super::own_registration::OwnRegistration;
 use super::view::View;
 use crate::raft::base::planted::PlantedBug;
-use crate::raft::base::receipt::{ProposeError, Waiter};
+use crate::raft::base::receipt::Waiter;
+use crate::raft::base::refusal_cause::RefusalCause;
 use crate::state::{Applied, Effect, Incarnation, LogPosition, Namespace, Outcome, Owner, State};
 
 /// The effects of entries that are applied together.
@@ -127,7 +128,7 @@ impl EffectBatch {
         self.peers_changed = true;
         if owner.node == outputs.me && self.registration.live == Some(owner.incarnation) {
             // From here on, nothing that this incarnation proposed will be applied.
-            outputs.awaited.fail_all(ProposeError::NoQuorum);
+            outputs.awaited.fail_all(RefusalCause::DeclaredDead.report(None));
             self.registration = OwnRegistration::default();
             self.registration_changed = true;
         }

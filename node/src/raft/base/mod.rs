@@ -4,5 +4,6 @@ pub(super) mod agreed_level;
 pub(super) mod cluster_clock;
 pub(super) mod planted;
 pub(super) mod receipt;
+pub(super) mod refusal_cause;
 pub(super) mod runtime;
 pub(super) mod types;

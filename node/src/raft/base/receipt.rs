@@ -15,7 +15,8 @@ use tracing::error;
 
 use crate::state::Outcome;
 
-/// Why a change was not applied, or may not have been.
+/// Why a change was not applied, or may not have been. For the final errors, the log has the
+/// exact cause at level `debug`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// The change will never be applied. The causes:
@@ -26,8 +27,8 @@ pub enum ProposeError {
     /// - It needs a higher feature level than the cluster has. The node logs this as an error.
     #[error("no quorum")]
     NoQuorum,
-    /// The outcome is unknown. The node still proposes the change, with the same sequence number,
-    /// so it is applied once or never.
+    /// The outcome is unknown: the change is applied once or never. The node still proposes it,
+    /// with the same sequence number, unless the node stops or registers again.
     #[error("timeout")]
     Timeout,
     /// The change will never be applied: the node is stopping.

@@ -112,7 +112,7 @@ impl ProposalQueue {
         self.queue.open();
     }
 
-    /// Whether the queue refuses changes because there is no quorum.
+    /// Whether the queue refuses changes because this node has no lease.
     pub(crate) fn is_fenced(&self) -> bool {
         self.queue.is_fenced()
     }
@@ -131,9 +131,7 @@ impl ProposalQueue {
     /// Refuses new changes, and waits until the outcome of all accepted ones is known.
     pub(crate) async fn drain(&self) {
         self.close();
-        let mut idle = self.queue.idle.subscribe();
-        // This cannot fail: `self.queue` has the sender.
-        let _ = idle.wait_for(|idle| *idle).await;
+        self.queue.wait_until_idle().await;
     }
 
     /// Whether all accepted changes are applied, and the queue would accept `change`.

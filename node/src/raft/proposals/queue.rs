@@ -1,15 +1,17 @@
 //! The queue of changes that wait to be proposed.
 
-use std::sync::{Mutex, MutexGuard, Once};
+use std::sync::{Mutex, MutexGuard};
 
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
-use tracing::{debug, error, warn};
 
-use super::queue_contents::{AcceptPolicy, QueueContents, QueueLimits, QueuedChange, Urgency};
+use super::queue_contents::{
+    AcceptPolicy, Admission, QueueContents, QueueLimits, QueuedChange, Urgency,
+};
 use crate::metrics;
 use crate::raft::base::agreed_level::AgreedLevel;
 use crate::raft::base::receipt::{ProposeError, Waiter};
+use crate::raft::base::refusal_cause::RefusalCause;
 use crate::raft::network::wire::max_change_wire_bytes;
 use crate::state::{Change, SocketId};
 
@@ -22,10 +24,9 @@ pub(super) struct ChangeQueue {
     pub(super) filled: Notify,
     /// False while a proposal is in flight, and while a closed queue still has changes. It turns
     /// true only after the effects of the applied changes are in the queues of the namespaces.
-    pub(super) idle: watch::Sender<bool>,
+    idle: watch::Sender<bool>,
     limits: QueueLimits,
     agreed_level: AgreedLevel,
-    too_large_logged: Once,
 }
 
 impl ChangeQueue {
@@ -39,7 +40,6 @@ impl ChangeQueue {
             idle,
             limits,
             agreed_level,
-            too_large_logged: Once::new(),
         }
     }
 
@@ -51,21 +51,22 @@ impl ChangeQueue {
         accept: AcceptPolicy,
         urgency: Urgency,
     ) -> Result<(), (ProposeError, Option<Waiter>)> {
-        if change.since() > self.agreed_level.get() {
-            // This is a bug in the caller. Nodes of older versions would stop at this change.
-            let kind = Change::KINDS[change.kind()];
-            let (needed, level) = (change.since(), self.agreed_level.get());
-            error!(kind, %needed, %level, "refused a change that needs a higher feature level");
-            return Err((ProposeError::NoQuorum, waiter));
+        let (needed, level) = (change.since(), self.agreed_level.get());
+        if needed > level {
+            return Err((
+                RefusalCause::LevelTooLow { needed, level }.report(Some(&change)),
+                waiter,
+            ));
         }
         let bytes = max_change_wire_bytes(&change);
         let now = Instant::now();
         let deadline = now + self.limits.timeout;
         let mut queue = self.lock();
-        if let Err(error) = queue.admit(bytes, accept, &self.limits) {
+        if let Err(cause) = queue.admit(bytes, accept, &self.limits) {
             drop(queue);
+            let error = cause.report(Some(&change));
             if error == ProposeError::Overloaded {
-                self.report_overload(&change, bytes);
+                metrics::PROPOSALS_REFUSED.add(1);
             }
             return Err((error, waiter));
         }
@@ -77,22 +78,9 @@ impl ChangeQueue {
         Ok(())
     }
 
-    /// Counts a refused change. Also logs the first change that even an empty queue would refuse,
-    /// because `Overloaded` does not show this cause.
-    fn report_overload(&self, change: &Change, bytes: usize) {
-        metrics::PROPOSALS_REFUSED.add(1);
-        let max_bytes = self.limits.max_change_bytes();
-        if bytes > max_bytes {
-            self.too_large_logged.call_once(|| {
-                let kind = Change::KINDS[change.kind()];
-                warn!(kind, bytes, max_bytes, "refused a change that is too large to replicate");
-            });
-        }
-    }
-
     /// Proposes the deferrable changes now.
     pub(super) fn flush(&self) {
-        let was_deferred = self.lock().deferred_until.take().is_some();
+        let was_deferred = self.lock().end_deferral();
         if was_deferred {
             self.filled.notify_one();
         }
@@ -102,8 +90,9 @@ impl ChangeQueue {
     /// Its waiter is answered with `NoQuorum`, because the change will never be applied.
     pub(super) fn withdraw(&self, socket: SocketId) -> bool {
         let Some(queued) = self.lock().withdraw(socket) else { return false };
+        let error = RefusalCause::Withdrawn.report(Some(&queued.change));
         if let Some(waiter) = queued.waiter {
-            waiter.answer(Err(ProposeError::NoQuorum));
+            waiter.answer(Err(error));
         }
         true
     }
@@ -113,22 +102,22 @@ impl ChangeQueue {
     }
 
     pub(super) fn is_fenced(&self) -> bool {
-        self.lock().refusal == Some(ProposeError::NoQuorum)
+        self.lock().admission() == Admission::Fenced
     }
 
     /// Refuses all queued and new changes with `NoQuorum`.
     pub(super) fn fence(&self) {
         let refused = self.lock().fence();
         for queued in refused {
-            refuse(queued, "this node has no lease");
+            refuse(queued, RefusalCause::Fenced);
         }
     }
 
     /// Refuses new changes. Queued changes are still proposed.
     pub(super) fn close(&self) {
         let mut queue = self.lock();
-        queue.refusal = Some(ProposeError::Draining);
-        if !queue.changes.is_empty() {
+        queue.close();
+        if !queue.is_empty() {
             self.idle.send_replace(false);
         }
         drop(queue);
@@ -138,33 +127,38 @@ impl ChangeQueue {
     /// Whether nothing is queued or in flight, and the queue would accept `change`.
     pub(super) fn is_idle_and_accepts(&self, change: &Change) -> bool {
         let queue = self.lock();
-        queue.refusal.is_none()
-            && queue.changes.is_empty()
+        queue.admission() == Admission::Open
+            && queue.is_empty()
             && *self.idle.borrow()
             && max_change_wire_bytes(change) <= self.limits.max_change_bytes()
     }
 
     /// The number of queued changes, and their size in bytes.
     pub(super) fn size(&self) -> (usize, usize) {
-        let queue = self.lock();
-        (queue.changes.len(), queue.bytes)
+        self.lock().size()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.lock().changes.is_empty()
+        self.lock().is_empty()
+    }
+
+    /// Waits until the outcome of all changes of a closed queue is known.
+    pub(super) async fn wait_until_idle(&self) {
+        // `self` holds the sender, so the channel stays open.
+        let _ = self.idle.subscribe().wait_for(|idle| *idle).await;
     }
 
     /// The caller has no proposal in flight.
     pub(super) fn mark_idle_if_empty(&self) {
         let queue = self.lock();
-        if queue.changes.is_empty() {
+        if queue.is_empty() {
             self.idle.send_replace(true);
         }
     }
 
     /// Waits until `count` changes are queued.
     pub(super) async fn wait_for_changes(&self, count: usize) {
-        self.lock().awaited_count = count;
+        self.lock().wake_at(count);
         while self.size().0 < count {
             self.filled.notified().await;
         }
@@ -172,18 +166,17 @@ impl ChangeQueue {
 
     /// Until when the queued changes may wait, if all of them are deferrable.
     pub(super) fn deferred_until(&self, now: Instant) -> Option<Instant> {
-        let queue = self.lock();
-        queue.deferred_until.filter(|until| *until > now && !queue.changes.is_empty())
+        self.lock().deferred_until(now)
     }
 
     /// Refuses the changes whose deadline has passed. Returns the deadline of the next one.
     pub(super) fn expire(&self, now: Instant) -> Option<Instant> {
         let mut queue = self.lock();
         let expired = queue.take_expired(now);
-        let next = queue.changes.front().map(|queued| queued.deadline);
+        let next = queue.next_deadline();
         drop(queue);
         for queued in expired {
-            refuse(queued, "it was still queued after raft.propose_timeout");
+            refuse(queued, RefusalCause::ExpiredInQueue);
         }
         next
     }
@@ -207,10 +200,10 @@ impl ChangeQueue {
     }
 }
 
-fn refuse(queued: QueuedChange, cause: &str) {
-    debug!(kind = Change::KINDS[queued.change.kind()], cause, "refused a queued change");
+fn refuse(queued: QueuedChange, cause: RefusalCause) {
+    let error = cause.report(Some(&queued.change));
     metrics::PROPOSALS_REFUSED.add(1);
     if let Some(waiter) = queued.waiter {
-        waiter.answer(Err(ProposeError::NoQuorum));
+        waiter.answer(Err(error));
     }
 }

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::raft::base::receipt::{ProposeError, Waiter};
+use crate::raft::base::receipt::Waiter;
+use crate::raft::base::refusal_cause::RefusalCause;
 use crate::state::{Change, SocketId};
 
 /// The queue refuses larger changes. Their log entry would not fit into a message to a follower, so
@@ -63,28 +64,68 @@ pub(super) enum AcceptPolicy {
     EvenIfFenced,
 }
 
+/// Whether the queue accepts changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Admission {
+    /// The node has no lease. The queue opens when it gets one.
+    Fenced,
+    Open,
+    /// The node drains. The queue never opens again.
+    Closed,
+}
+
 #[derive(Debug)]
 pub(super) struct QueueContents {
-    pub(super) changes: VecDeque<QueuedChange>,
-    pub(super) bytes: usize,
+    changes: VecDeque<QueuedChange>,
+    bytes: usize,
     /// The `Batcher` is woken when this many changes are queued.
-    pub(super) awaited_count: usize,
+    awaited_count: usize,
     /// If set, all queued changes are deferrable, and may wait until then.
-    pub(super) deferred_until: Option<Instant>,
-    /// Why the queue refuses changes. `None` while it is open.
-    pub(super) refusal: Option<ProposeError>,
+    deferred_until: Option<Instant>,
+    admission: Admission,
 }
 
 impl QueueContents {
-    /// An empty queue that refuses changes with `NoQuorum`.
     pub(super) fn fenced() -> Self {
         Self {
             changes: VecDeque::new(),
             bytes: 0,
             awaited_count: 0,
             deferred_until: None,
-            refusal: Some(ProposeError::NoQuorum),
+            admission: Admission::Fenced,
         }
+    }
+
+    pub(super) fn admission(&self) -> Admission {
+        self.admission
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.changes.is_empty()
+    }
+
+    /// The number of changes, and their size in bytes.
+    pub(super) fn size(&self) -> (usize, usize) {
+        (self.changes.len(), self.bytes)
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.changes.front().map(|queued| queued.deadline)
+    }
+
+    /// Until when the changes may wait, if all of them are deferrable.
+    pub(super) fn deferred_until(&self, now: Instant) -> Option<Instant> {
+        self.deferred_until.filter(|until| *until > now && !self.is_empty())
+    }
+
+    /// Returns whether changes were deferred.
+    pub(super) fn end_deferral(&mut self) -> bool {
+        self.deferred_until.take().is_some()
+    }
+
+    /// Lets [`add`](Self::add) ask for a wake-up when `count` changes are queued.
+    pub(super) fn wake_at(&mut self, count: usize) {
+        self.awaited_count = count;
     }
 
     /// Checks whether a change of this size may be added.
@@ -93,13 +134,18 @@ impl QueueContents {
         bytes: usize,
         accept: AcceptPolicy,
         limits: &QueueLimits,
-    ) -> Result<(), ProposeError> {
-        match (self.refusal, accept) {
-            (None, _) | (Some(ProposeError::NoQuorum), AcceptPolicy::EvenIfFenced) => {}
-            (Some(error), _) => return Err(error),
+    ) -> Result<(), RefusalCause> {
+        match (self.admission, accept) {
+            (Admission::Open, _) | (Admission::Fenced, AcceptPolicy::EvenIfFenced) => {}
+            (Admission::Fenced, AcceptPolicy::IfOpen) => return Err(RefusalCause::Fenced),
+            (Admission::Closed, _) => return Err(RefusalCause::Draining),
+        }
+        let max_bytes = limits.max_change_bytes();
+        if bytes > max_bytes {
+            return Err(RefusalCause::TooLarge { bytes, max_bytes });
         }
         let is_full = self.changes.len() >= limits.changes || self.bytes + bytes > limits.bytes;
-        if is_full || bytes > MAX_CHANGE_BYTES { Err(ProposeError::Overloaded) } else { Ok(()) }
+        if is_full { Err(RefusalCause::QueueFull) } else { Ok(()) }
     }
 
     /// Adds an admitted change. Returns whether the `ProposeTask` must be woken.
@@ -110,23 +156,28 @@ impl QueueContents {
         if urgency == Urgency::Deferrable && was_empty {
             self.deferred_until = Some(now + MAX_DEFERRAL);
         }
-        let ends_deferral = urgency == Urgency::Now && self.deferred_until.take().is_some();
+        let ends_deferral = urgency == Urgency::Now && self.end_deferral();
         was_empty || ends_deferral || self.changes.len() == self.awaited_count
     }
 
     /// Accepts changes from now on, unless the node drains.
     pub(super) fn open(&mut self) {
-        if self.refusal != Some(ProposeError::Draining) {
-            self.refusal = None;
+        if self.admission == Admission::Fenced {
+            self.admission = Admission::Open;
         }
+    }
+
+    /// Refuses new changes for good, and keeps the queued ones.
+    pub(super) fn close(&mut self) {
+        self.admission = Admission::Closed;
     }
 
     /// Makes an open queue refuse changes. Returns the changes that it had.
     pub(super) fn fence(&mut self) -> VecDeque<QueuedChange> {
-        if self.refusal.is_some() {
+        if self.admission != Admission::Open {
             return VecDeque::new();
         }
-        self.refusal = Some(ProposeError::NoQuorum);
+        self.admission = Admission::Fenced;
         self.bytes = 0;
         self.deferred_until = None;
         std::mem::take(&mut self.changes)
@@ -189,23 +240,28 @@ mod tests {
     #[test]
     fn change_may_pass_a_fence_but_not_a_drain() {
         let mut queue = QueueContents::fenced();
-        assert_eq!(queue.admit(1, IfOpen, &LIMITS), Err(ProposeError::NoQuorum));
+        assert_eq!(queue.admit(1, IfOpen, &LIMITS), Err(RefusalCause::Fenced));
         assert_eq!(queue.admit(1, EvenIfFenced, &LIMITS), Ok(()));
-        queue.refusal = Some(ProposeError::Draining);
-        assert_eq!(queue.admit(1, EvenIfFenced, &LIMITS), Err(ProposeError::Draining));
+        queue.close();
+        queue.open();
+        assert_eq!(queue.admit(1, EvenIfFenced, &LIMITS), Err(RefusalCause::Draining));
     }
 
     #[test]
-    fn each_limit_refuses_with_overloaded() {
-        let overloaded = Err(ProposeError::Overloaded);
-        let mut queue = QueueContents { refusal: None, ..QueueContents::fenced() };
+    fn each_limit_refuses_with_its_cause() {
+        let full = Err(RefusalCause::QueueFull);
+        let mut queue = QueueContents { admission: Admission::Open, ..QueueContents::fenced() };
         let unlimited = QueueLimits { bytes: usize::MAX, ..LIMITS };
-        assert_eq!(queue.admit(MAX_CHANGE_BYTES + 1, IfOpen, &unlimited), overloaded);
+        let (bytes, max_bytes) = (MAX_CHANGE_BYTES + 1, MAX_CHANGE_BYTES);
+        assert_eq!(
+            queue.admit(bytes, IfOpen, &unlimited),
+            Err(RefusalCause::TooLarge { bytes, max_bytes })
+        );
         add(&mut queue, Urgency::Now);
         assert_eq!(queue.admit(90, IfOpen, &LIMITS), Ok(()));
-        assert_eq!(queue.admit(91, IfOpen, &LIMITS), overloaded);
+        assert_eq!(queue.admit(91, IfOpen, &LIMITS), full);
         add(&mut queue, Urgency::Now);
-        assert_eq!(queue.admit(1, IfOpen, &LIMITS), overloaded);
+        assert_eq!(queue.admit(1, IfOpen, &LIMITS), full);
     }
 
     #[test]

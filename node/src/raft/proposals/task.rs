@@ -23,6 +23,7 @@ use crate::raft::apply::own_registration::OwnRegistration;
 use crate::raft::base::cluster_clock::Clock;
 use crate::raft::base::planted::PlantedBug;
 use crate::raft::base::receipt::ProposeError;
+use crate::raft::base::refusal_cause::RefusalCause;
 use crate::raft::base::types::ProposalResult;
 use crate::raft::network::wire::encode_proposal;
 use crate::state::{Incarnation, NodeId, Owner, Proposal};
@@ -178,8 +179,8 @@ impl<P: Propose> ProposeTask<P> {
                 metrics::PROPOSAL_DURATION.record_all([batch.started.elapsed()].into_iter());
             }
             ProposalEnd::NotSent => {
-                debug!(first_seq = batch.first_seq, "no leader accepted the proposal in time");
-                self.outputs.awaited.fail_from(batch.first_seq, ProposeError::NoQuorum);
+                let error = RefusalCause::NoLeader.report(None);
+                self.outputs.awaited.fail_from(batch.first_seq, error);
             }
             ProposalEnd::IncarnationEnded => {
                 debug!(incarnation = batch.incarnation, "the proposal's incarnation has ended");

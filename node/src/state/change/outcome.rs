@@ -20,11 +20,18 @@ pub enum Outcome {
     },
     /// [`Change::SessionPut`](super::Change::SessionPut) found another revision than it expected.
     /// These are the current revision and value.
+    ///
+    /// A value that is not a JSON object gets this answer too. The server never proposes one.
     Conflict {
         revision: u64,
         value: ByteString,
     },
-    /// The socket does not exist, or the proposer does not own it.
+    /// The change has not affected the socket. The causes:
+    ///
+    /// - The socket does not exist, or belongs to another node or connection.
+    /// - `SocketUp`: a socket with this id exists already.
+    /// - `SocketDetached`, `SocketClaim`: the socket is not recoverable.
+    /// - `SocketClaim`: the `pid`, the namespace or the offset is wrong.
     UnknownSocket,
     /// [`Change::Join`](super::Change::Join): the socket would be in more than
     /// [`MAX_ROOMS`](crate::state::MAX_ROOMS) rooms. It has joined none of them.
@@ -33,6 +40,6 @@ pub enum Outcome {
     /// [`Change::SessionDestroy`](super::Change::SessionDestroy): the session does not exist.
     UnknownSession,
     /// [`Change::SocketClaim`](super::Change::SocketClaim) came too late: packets that the socket
-    /// missed are no longer kept. The socket has ended.
+    /// missed are no longer kept, or can no longer be matched. The socket has ended.
     Lost,
 }
