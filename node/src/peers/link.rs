@@ -34,17 +34,28 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct PeerLink {
     to: Member,
+    /// For log messages.
+    peer_name: Option<String>,
     queue: PeerQueue,
     stop: CancellationToken,
 }
 
 impl PeerLink {
-    pub(super) fn new(to: Member, config: &PeersConfig, stop: CancellationToken) -> Self {
-        Self { to, queue: PeerQueue::new(config), stop }
+    pub(super) fn new(
+        to: Member,
+        peer_name: Option<&str>,
+        config: &PeersConfig,
+        stop: CancellationToken,
+    ) -> Self {
+        Self { to, peer_name: peer_name.map(str::to_owned), queue: PeerQueue::new(config), stop }
     }
 
     pub(super) fn to(&self) -> &Member {
         &self.to
+    }
+
+    pub(super) fn peer_name(&self) -> Option<&str> {
+        self.peer_name.as_deref()
     }
 
     pub(super) fn send(&self, message: Message) -> Result<(), SendError> {

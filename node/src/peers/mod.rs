@@ -198,7 +198,8 @@ impl Peers {
 
     fn start_link(&self, member: &Member, peer_name: Option<&str>) -> Arc<PeerLink> {
         let inner = &self.0;
-        let link = PeerLink::new(member.clone(), &inner.config, inner.shutdown.child_token());
+        let link =
+            PeerLink::new(member.clone(), peer_name, &inner.config, inner.shutdown.child_token());
         let link = Arc::new(link);
         let running = link.clone().run(inner.me.clone(), inner.dialer.clone());
         let span = info_span!("peer", peer = member.node, peer_name, address = %member.address);
@@ -240,13 +241,7 @@ impl Peers {
 
     /// The gRPC service that the links of other nodes call.
     pub fn service(&self) -> PeersServer<Service> {
-        let inner = &self.0;
-        let service = Service::new(
-            inner.me.clone(),
-            inner.inbound.clone(),
-            inner.tasks.clone(),
-            inner.shutdown.clone(),
-        );
+        let service = Service::new(self.0.clone());
         PeersServer::new(service).max_decoding_message_size(MAX_DECODED_BYTES)
     }
 }

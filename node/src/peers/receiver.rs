@@ -11,13 +11,12 @@ use tokio::sync::{Mutex as AsyncMutex, mpsc};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{Instrument, debug, debug_span};
 
 use super::peer_message::Inbound;
 use super::wire::message_from_wire;
-use super::{LocalNode, VERSION};
+use super::{LocalNode, PeersShared, VERSION};
 use crate::metrics;
 use crate::state::{Incarnation, NodeId};
 
@@ -26,21 +25,13 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The gRPC service that the links of other nodes call.
 pub struct Service {
-    me: Arc<LocalNode>,
-    inbound: mpsc::Sender<Vec<Inbound>>,
+    peers: Arc<PeersShared>,
     streams: Arc<IncomingStreams>,
-    tasks: TaskTracker,
-    shutdown: CancellationToken,
 }
 
 impl Service {
-    pub(super) fn new(
-        me: Arc<LocalNode>,
-        inbound: mpsc::Sender<Vec<Inbound>>,
-        tasks: TaskTracker,
-        shutdown: CancellationToken,
-    ) -> Self {
-        Self { me, inbound, streams: Arc::default(), tasks, shutdown }
+    pub(super) fn new(peers: Arc<PeersShared>) -> Self {
+        Self { peers, streams: Arc::default() }
     }
 }
 
@@ -89,20 +80,23 @@ impl PeersRpc for Service {
         let hello = first
             .and_then(|frame| frame.hello)
             .ok_or_else(|| Status::invalid_argument("the first frame has no hello"))?;
-        self.me.check(&hello)?;
-        let stream = self.streams.open(hello.from, hello.from_incarnation, &self.shutdown)?;
+        self.peers.me.check(&hello)?;
+        let stream = self.streams.open(hello.from, hello.from_incarnation, &self.peers.shutdown)?;
 
         // The reply stream carries only the reason for its end, which tells the caller that the
         // link is down. So a capacity of 1 is enough.
         let (ending, replies) = mpsc::channel(1);
-        let reader = FrameReader { from: hello.from, frames, inbound: self.inbound.clone() };
+        let reader = FrameReader { from: hello.from, frames, inbound: self.peers.inbound.clone() };
         let streams = self.streams.clone();
-        let span = debug_span!("peer", peer = hello.from);
-        self.tasks.spawn(
+        let link = self.peers.links.load().get(&hello.from).cloned();
+        let peer_name = link.as_ref().and_then(|link| link.peer_name());
+        let span = debug_span!("peer", peer = hello.from, peer_name);
+        self.peers.tasks.spawn(
             async move {
                 let ended = stream.read_after_older(reader).await;
                 streams.close(hello.from, &stream);
                 debug!(reason = ended.message(), "the peer's stream has ended");
+                // This fails only if the caller is gone.
                 let _ = ending.try_send(Err(ended));
             }
             .instrument(span),

@@ -307,7 +307,8 @@ async fn link_to_another_cluster_sends_no_messages() {
     let other = Node::start_with(&network, 2, 11, CLUSTER + 1, PeersConfig::default()).await;
     let me =
         LocalNode { node: 1, cluster: AtomicU64::new(CLUSTER), incarnation: AtomicU64::new(10) };
-    let link = PeerLink::new(member(2, 11), &PeersConfig::default(), CancellationToken::new());
+    let link =
+        PeerLink::new(member(2, 11), None, &PeersConfig::default(), CancellationToken::new());
     let link = Arc::new(link);
     link.send(numbered(0)).unwrap();
     let queued = link.queue_bytes();

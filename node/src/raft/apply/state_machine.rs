@@ -123,7 +123,10 @@ impl StateMachine {
             Verdict::Applied { .. } => {}
             Verdict::Refused { .. } => result.refused = true,
             Verdict::Gap { expected } => {
-                error!(node = proposer.node, expected, "a node's proposals have a gap");
+                let node = proposer.node;
+                let name =
+                    self.view.read_state(|state| Some(state.node(node)?.up.name.to_string()));
+                error!(node, name, first_seq, expected, "a node's proposals have a gap");
                 result.refused = true;
             }
         }

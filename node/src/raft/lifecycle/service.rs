@@ -25,7 +25,7 @@ use crate::raft::network::wire;
 use crate::raft::network::wire::WireError;
 use crate::raft::proposals::batch_timing::Proposer;
 use crate::raft::proposals::leader_client::{AttemptError, propose_here};
-use crate::state::FeatureLevel;
+use crate::state::{FeatureLevel, NodeId};
 
 /// The largest snapshot that a node accepts. It is held in memory.
 const MAX_SNAPSHOT_BYTES: u64 = 4 << 30;
@@ -75,31 +75,40 @@ impl RaftService {
     fn consensus(&self) -> &Consensus {
         &self.shared.consensus
     }
+
+    /// The decoded messages of a stream, up to the first that is malformed. A call does not say
+    /// which node makes it, so `sender_of` finds that in the first message, for the log.
+    fn valid_messages<T, U>(
+        &self,
+        requests: Streaming<T>,
+        sender_of: fn(&T) -> Option<NodeId>,
+        from_wire: fn(T) -> Result<U, WireError>,
+    ) -> impl Stream<Item = U> + use<T, U> {
+        let shared = Arc::downgrade(&self.shared);
+        let mut node = None;
+        tokio_stream::StreamExt::map_while(requests, move |request| {
+            let decoded = request.and_then(|request| {
+                node = node.or_else(|| sender_of(&request));
+                Ok(from_wire(request)?)
+            });
+            if let Err(status) = &decoded {
+                let name = node.and_then(|node| shared.upgrade()?.name_of(node));
+                debug!(node, name, %status, "a node's stream broke, or had a malformed message");
+            }
+            decoded.ok()
+        })
+        .fuse()
+    }
 }
 
 type Replies<T> = BoxStream<'static, Result<T, Status>>;
 
-/// The decoded messages of a stream, up to the first that is malformed.
-fn valid_messages<T, U>(
-    requests: Streaming<T>,
-    from_wire: impl Fn(T) -> Result<U, WireError> + Send + 'static,
-) -> impl Stream<Item = U> + Send + 'static
-where
-    T: Send + 'static,
-    U: Send + 'static,
-{
-    requests
-        .map(move |request| match request {
-            Ok(request) => from_wire(request).map_err(|error| {
-                debug!(%error, "a node sent a malformed message");
-            }),
-            Err(status) => {
-                debug!(%status, "a node's stream broke");
-                Err(())
-            }
-        })
-        .take_while(|request| std::future::ready(request.is_ok()))
-        .filter_map(|request| std::future::ready(request.ok()))
+fn leader_of(request: &proto::AppendRequest) -> Option<NodeId> {
+    request.ballot.as_ref().map(|ballot| ballot.node)
+}
+
+fn proposer_of(request: &proto::ProposeRequest) -> Option<NodeId> {
+    wire::decode_proposal(&request.proposal).ok().map(|proposal| proposal.node)
 }
 
 /// The reply to a result. `None` if it repeats the last reply of the stream, `last_sent`.
@@ -131,7 +140,7 @@ impl Raft for RaftService {
         request: Request<Streaming<proto::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
         self.admit(&request)?;
-        let requests = valid_messages(request.into_inner(), wire::append_from_wire);
+        let requests = self.valid_messages(request.into_inner(), leader_of, wire::append_from_wire);
         let requests = requests.take_until(self.stop.clone().cancelled_owned());
         let results = self.consensus().stream_append(requests);
         let mut last_sent = None;
@@ -149,7 +158,7 @@ impl Raft for RaftService {
         request: Request<Streaming<proto::AppendRequest>>,
     ) -> Result<Response<Self::HeartbeatStream>, Status> {
         self.admit(&request)?;
-        let requests = valid_messages(request.into_inner(), wire::append_from_wire);
+        let requests = self.valid_messages(request.into_inner(), leader_of, wire::append_from_wire);
         let requests = requests.take_until(self.stop.clone().cancelled_owned());
         let consensus = self.consensus().clone();
         let replies = requests.then(move |request| {
@@ -215,7 +224,7 @@ impl Raft for RaftService {
         self.admit(&request)?;
         let shared = self.shared.clone();
         let proposer = shared.batcher.new_proposer();
-        let proposals = valid_messages(request.into_inner(), Ok);
+        let proposals = self.valid_messages(request.into_inner(), proposer_of, Ok);
         let replies = proposals.enumerate().filter_map(move |(before, request)| {
             let shared = shared.clone();
             async move {

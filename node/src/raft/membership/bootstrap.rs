@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
 use super::forming::{FormingStep, OwnReport, next_step};
-use super::peer_discovery::{ANSWER_TIMEOUT, query_peers, remember_seen};
+use super::peer_discovery::{answer_of, query_peers, remember_seen};
 use super::raft_shared::RaftShared;
 use crate::raft::base::planted::PlantedBug;
 use crate::raft::base::types::MemberInfo;
@@ -248,11 +248,10 @@ async fn ask_pledge(
     members: &BTreeMap<NodeId, MemberInfo>,
     member: &MemberInfo,
 ) -> Option<bool> {
-    let mut client = shared.client_pool.client_at(&member.address).ok()?;
     let members = members.iter().map(|(node, member)| member_to_wire(*node, member)).collect();
-    let call = client.pledge(proto::PledgeRequest { cluster, founder: shared.me, members });
-    let reply = tokio::time::timeout(ANSWER_TIMEOUT, call).await.ok()?.ok()?;
-    Some(reply.into_inner().accepted)
+    let request = proto::PledgeRequest { cluster, founder: shared.me, members };
+    let call = async { shared.client_pool.client_at(&member.address)?.pledge(request).await };
+    Some(answer_of(&member.address, call).await?.accepted)
 }
 
 /// Joins a cluster that exists already.
@@ -312,6 +311,9 @@ async fn send_join_request(
             debug!(node, address, %status, "could not ask to join");
             None
         }
-        Err(_elapsed) => None,
+        Err(_elapsed) => {
+            debug!(node, address, "a request to join was not answered in time");
+            None
+        }
     }
 }

@@ -14,7 +14,7 @@ use crate::raft::network::wire::{member_from_wire, member_to_wire};
 use crate::state::NodeId;
 
 /// How long a seed or member may take to answer. The next round asks it again.
-pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Calls `Meet` at every address that the seeds resolve to, and at every known member. Returns the
 /// answers, and whether all seeds and members have answered.
@@ -59,15 +59,30 @@ async fn resolve(shared: &RaftShared, seed: &str) -> Vec<String> {
             debug!(seed, %error, "a seed's name has no address");
             Vec::new()
         }
-        Err(_elapsed) => Vec::new(),
+        Err(_elapsed) => {
+            debug!(seed, "a seed's name was not resolved in time");
+            Vec::new()
+        }
     }
 }
 
+/// Waits for the answer of the node at `address`, and logs why there is none.
+pub(super) async fn answer_of<T>(
+    address: &str,
+    call: impl Future<Output = tonic::Result<tonic::Response<T>>>,
+) -> Option<T> {
+    match tokio::time::timeout(ANSWER_TIMEOUT, call).await {
+        Ok(Ok(reply)) => return Some(reply.into_inner()),
+        Ok(Err(status)) => debug!(address, %status, "a call to a node failed"),
+        Err(_elapsed) => debug!(address, "a node did not answer in time"),
+    }
+    None
+}
+
 async fn query_peer(shared: &RaftShared, address: &str) -> Option<PeerReport> {
-    let mut client = shared.client_pool.client_at(address).ok()?;
-    let from = Some(member_to_wire(shared.me, &shared.member));
-    let call = client.meet(proto::MeetRequest { from });
-    let reply = tokio::time::timeout(ANSWER_TIMEOUT, call).await.ok()?.ok()?.into_inner();
+    let request = proto::MeetRequest { from: Some(member_to_wire(shared.me, &shared.member)) };
+    let call = async { shared.client_pool.client_at(address)?.meet(request).await };
+    let reply = answer_of(address, call).await?;
     let (node, member) = member_from_wire(reply.from?);
     Some(PeerReport {
         node,

@@ -13,6 +13,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
+use tracing::debug;
 
 use super::batch_timing::Destination;
 use crate::metrics;
@@ -112,7 +113,7 @@ impl LeaderClient {
         }
         self.note_sent(is_repeat);
         let stream = self.stream.as_mut().expect("the stream was opened above");
-        let result = stream.propose(request).await;
+        let result = stream.propose(request, &member.name).await;
         if result == Err(AttemptError::Unknown) {
             self.stream = None;
         }
@@ -135,15 +136,19 @@ impl LeaderClient {
         let (requests, receiver) = mpsc::channel(16);
         let opened = async {
             let mut client =
-                self.client_pool.client(leader, &member.address, ConnectionKind::Requests).ok()?;
-            let replies = client.propose(ReceiverStream::new(receiver)).await.ok()?.into_inner();
-            Some(ProposalStream { leader, requests, replies, sent: 0 })
+                self.client_pool.client(leader, &member.address, ConnectionKind::Requests)?;
+            client.propose(ReceiverStream::new(receiver)).await
         };
-        let Some(stream) = opened.await else {
-            tokio::time::sleep(NO_LEADER_PAUSE).await;
-            return Err(AttemptError::NotSent);
-        };
-        Ok(stream)
+        match opened.await {
+            Ok(replies) => {
+                Ok(ProposalStream { leader, requests, replies: replies.into_inner(), sent: 0 })
+            }
+            Err(status) => {
+                debug!(leader, name = member.name, %status, "could not open a stream of proposals");
+                tokio::time::sleep(NO_LEADER_PAUSE).await;
+                Err(AttemptError::NotSent)
+            }
+        }
     }
 }
 
@@ -151,15 +156,22 @@ impl ProposalStream {
     async fn propose(
         &mut self,
         request: proto::ProposeRequest,
+        name: &str,
     ) -> Result<ProposalResult, AttemptError> {
-        if self.requests.try_send(request).is_err() {
+        let leader = self.leader;
+        if let Err(error) = self.requests.try_send(request) {
+            debug!(leader, name, %error, "could not send a proposal");
             return Err(AttemptError::Unknown);
         }
         self.sent += 1;
         loop {
-            let Ok(Some(reply)) = self.replies.message().await else {
-                tokio::time::sleep(REFUSED_PAUSE).await;
-                return Err(AttemptError::Unknown);
+            let reply = match self.replies.message().await {
+                Ok(Some(reply)) => reply,
+                ended => {
+                    debug!(leader, name, error = ?ended.err(), "the stream of proposals has ended");
+                    tokio::time::sleep(REFUSED_PAUSE).await;
+                    return Err(AttemptError::Unknown);
+                }
             };
             if reply.number != self.sent {
                 // The reply belongs to an attempt that was dropped.
@@ -235,12 +247,14 @@ pub(crate) async fn propose_here(
     let written = match consensus.client_write_ff(EncodedProposal(proposal), Some(responder)).await
     {
         Ok(()) => answer.await.ok(),
+        // `Raft::failed` reports the error.
         Err(_fatal) => None,
     };
     match written {
         Some(Ok(written)) => Ok(written.data),
         Some(Err(ClientWriteError::LogEntryDiscarded(_))) => Err(AttemptError::Unknown),
-        Some(Err(_refused)) => {
+        Some(Err(error)) => {
+            debug!(%error, "this node's log refused a proposal");
             // Usually the leader has not heard from a quorum yet. That takes a moment.
             tokio::time::sleep(REFUSED_PAUSE).await;
             Err(AttemptError::NotSent)
