@@ -12,6 +12,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tracing::{info, warn};
 
 use crate::raft::Raft;
+use crate::raft::base::types::LogId;
 use crate::raft::config::Durability;
 use crate::raft::membership::member::status::Status;
 use crate::raft::membership::{report_exit, still_votes};
@@ -73,8 +74,7 @@ impl Raft {
         }
     }
 
-    /// The voter to transfer leadership to: of those that answer and do not drain, the one with
-    /// most of the log.
+    /// Waits until the voters were asked, and chooses the one to transfer leadership to.
     async fn transfer_target(&self) -> Option<NodeId> {
         let mut quorum_watch = self.shared.quorum_watch.clone();
         let asked = quorum_watch.wait_for(|quorum_watch| quorum_watch.answering.is_some());
@@ -82,14 +82,13 @@ impl Raft {
             self.unless_quorum_lost(DRAIN_STEP, asked).await?.ok()?.answering.clone()?;
         let metrics = self.shared.consensus.metrics().borrow_watched().clone();
         let view = self.view();
-        let stays = |node: &NodeId| {
-            view.node(*node).is_some_and(|row| row.status == NodeStatus::Alive)
-                && answering.contains(node)
-        };
-        let voters = metrics.membership_config.voter_ids();
-        let targets = voters.filter(|node| *node != self.shared.me && stays(node));
-        let matching = |node: &NodeId| metrics.replication.as_ref()?.get(node).copied().flatten();
-        targets.max_by_key(matching)
+        let others = metrics.membership_config.voter_ids().filter(|node| *node != self.shared.me);
+        choose_transfer_target(others.map(|node| TransferCandidate {
+            node,
+            status: view.node(node).map(|row| row.status),
+            answers: answering.contains(&node),
+            last_stored: metrics.replication.as_ref().and_then(|all| *all.get(&node)?),
+        }))
     }
 
     /// Transfers leadership, if this node leads and there is a voter to transfer it to.
@@ -124,5 +123,43 @@ impl Raft {
             self.transfer_leadership().await;
             tokio::time::sleep(VOTE_PAUSE).await;
         }
+    }
+}
+
+/// What a draining leader knows about another voter.
+#[derive(Clone, Copy)]
+struct TransferCandidate {
+    node: NodeId,
+    /// None if the node has never registered.
+    status: Option<NodeStatus>,
+    answers: bool,
+    last_stored: Option<LogId>,
+}
+
+/// Of the voters that answer and do not drain, the one with most of the log.
+fn choose_transfer_target(voters: impl IntoIterator<Item = TransferCandidate>) -> Option<NodeId> {
+    voters
+        .into_iter()
+        .filter(|voter| voter.answers && voter.status == Some(NodeStatus::Alive))
+        .max_by_key(|voter| voter.last_stored)
+        .map(|voter| voter.node)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leadership_goes_to_the_longest_log_of_a_voter_that_stays() {
+        let voter = |node, index| TransferCandidate {
+            node,
+            status: Some(NodeStatus::Alive),
+            answers: true,
+            last_stored: Some(LogId::new_term_index(1, index)),
+        };
+        let silent = TransferCandidate { answers: false, ..voter(3, 9) };
+        let draining = TransferCandidate { status: Some(NodeStatus::Draining), ..voter(4, 9) };
+        assert_eq!(choose_transfer_target([voter(1, 8), voter(2, 7), silent, draining]), Some(1));
+        assert_eq!(choose_transfer_target([silent, draining]), None);
     }
 }
