@@ -59,6 +59,17 @@ struct InFlight {
     started: Instant,
 }
 
+/// How far the attempts for one proposal have come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SendProgress {
+    /// No log has the proposal.
+    Unsent,
+    /// A log may have the proposal, so it must be repeated until its outcome is known.
+    MaybeSent,
+    /// As `MaybeSent`, but the deadline has passed, and the waiters have got `Timeout`.
+    Overdue,
+}
+
 /// How a proposal in flight ended.
 #[derive(Debug, PartialEq, Eq)]
 enum ProposalEnd {
@@ -193,24 +204,25 @@ impl<P: Propose> ProposeTask<P> {
 
     /// Proposes the same bytes until the outcome is known.
     async fn propose_until_known(&mut self, batch: &InFlight) -> ProposalEnd {
-        let mut sent = false;
-        let mut overdue = false;
+        let mut progress = SendProgress::Unsent;
         loop {
-            let result = match self.attempt(batch, sent, overdue).await {
+            let result = match self.attempt(batch, progress).await {
                 ControlFlow::Break(end) => return end,
                 ControlFlow::Continue(result) => result,
             };
             match result {
                 Ok(result) if !result.refused => return ProposalEnd::Applied,
                 Ok(_) => return self.wait_after_refusal(batch).await,
-                Err(AttemptError::NotSent) => {}
-                Err(AttemptError::Unknown) => sent = true,
+                Err(AttemptError::Unknown) if progress == SendProgress::Unsent => {
+                    progress = SendProgress::MaybeSent;
+                }
+                Err(AttemptError::Unknown | AttemptError::NotSent) => {}
             }
-            if !overdue && Instant::now() >= batch.deadline {
-                overdue = true;
-                if !sent {
+            if progress != SendProgress::Overdue && Instant::now() >= batch.deadline {
+                if progress == SendProgress::Unsent {
                     return ProposalEnd::NotSent;
                 }
+                progress = SendProgress::Overdue;
                 self.outputs.awaited.give_up_from(batch.first_seq);
             }
         }
@@ -220,12 +232,13 @@ impl<P: Propose> ProposeTask<P> {
     async fn attempt(
         &mut self,
         batch: &InFlight,
-        again: bool,
-        is_overdue: bool,
+        progress: SendProgress,
     ) -> ControlFlow<ProposalEnd, Result<ProposalResult, AttemptError>> {
         let latest = Instant::now() + ATTEMPT_TIMEOUT;
-        let until = if is_overdue { latest } else { latest.min(batch.deadline) };
-        let attempt = self.leader.propose(batch.bytes.clone(), batch.changes, again, until);
+        let until =
+            if progress == SendProgress::Overdue { latest } else { latest.min(batch.deadline) };
+        let is_repeat = progress != SendProgress::Unsent;
+        let attempt = self.leader.propose(batch.bytes.clone(), batch.changes, is_repeat, until);
         tokio::pin!(attempt);
         loop {
             let now = Instant::now();

@@ -74,7 +74,7 @@ impl Storage {
         match self {
             Self::Directory { path, durability } => {
                 let log = path.join(LOG_DIRECTORY);
-                LogStore::open(&log, *durability == Durability::Fsync).map_err(with_path(&log))
+                LogStore::open(&log, *durability).map_err(with_path(&log))
             }
             Self::Memory(disk) => Ok(LogStore::Memory(disk.log.clone())),
         }
@@ -90,9 +90,9 @@ impl Storage {
         if identity.cluster == 0 {
             return self.open_log();
         }
-        let sync = *durability == Durability::Fsync;
         let directory = path.join(LOG_DIRECTORY);
-        let log = LogStore::open_existing(&directory, sync).map_err(with_path(&directory))?;
+        let log =
+            LogStore::open_existing(&directory, *durability).map_err(with_path(&directory))?;
         if identity.joined && log.last_index().is_none() {
             let error = "the log has lost its entries";
             return Err(io::Error::new(io::ErrorKind::InvalidData, error));

@@ -11,6 +11,7 @@ use tonic::Code;
 
 use super::harness::{Machines, eventually, packet, start_raft};
 use crate::raft::base::types::{EncodedProposal, Entry, LogId, TypeConfig};
+use crate::raft::config::Durability;
 use crate::raft::network::client_pool::FEATURE_LEVEL_KEY;
 use crate::raft::storage::log::LogStore;
 use crate::state::{FeatureLevel, Outcome};
@@ -90,7 +91,7 @@ async fn log_with_an_unknown_change_ends_the_node_and_names_the_reason() {
     let mut machines = Machines::new(1, 1).await;
     machines.start_all().await.remove(0).kill().await;
     let options = machines.options(0, crate::net::Dialer::tcp());
-    let mut log = LogStore::open(&options.data_dir.join("log"), false).unwrap();
+    let mut log = LogStore::open(&options.data_dir.join("log"), Durability::Os).unwrap();
     // An encoded `Proposal` whose field `changes` has one empty change of kind 99.
     let unknown = Bytes::from_static(&[0x2a, 0x03, 0x9a, 0x06, 0x00]);
     let log_id = LogId::new_term_index(1, log.last_index().unwrap() + 1);

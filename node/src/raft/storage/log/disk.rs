@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::files::WriteWaiter;
 use super::record::damaged;
 use crate::raft::base::types::{Entry, LogId, TypeConfig, Vote};
+use crate::raft::config::Durability;
 use log_directory::{file_numbers, is_headless};
 use open_log::{LIMITS, LogLimits, OpenLog};
 
@@ -45,13 +46,13 @@ impl fmt::Debug for DiskLog {
 }
 
 impl DiskLog {
-    /// With `sync`, a write counts as stored once it is synced to disk.
-    pub(super) fn open(directory: &Path, sync: bool) -> io::Result<Self> {
-        Self::open_with(directory, sync, LIMITS)
+    /// With `Fsync`, a write counts as stored once it is synced to disk.
+    pub(super) fn open(directory: &Path, durability: Durability) -> io::Result<Self> {
+        Self::open_with(directory, durability, LIMITS)
     }
 
     /// Opens a log that was opened before. Without a file it is damaged.
-    pub(super) fn open_existing(directory: &Path, sync: bool) -> io::Result<Self> {
+    pub(super) fn open_existing(directory: &Path, durability: Durability) -> io::Result<Self> {
         let mut numbers = file_numbers(directory).or_else(|error| match error.kind() {
             io::ErrorKind::NotFound => Ok(VecDeque::new()),
             _ => Err(error),
@@ -68,12 +69,12 @@ impl DiskLog {
         if numbers.is_empty() {
             return Err(damaged("the files of the log are missing"));
         }
-        Self::open(directory, sync)
+        Self::open(directory, durability)
     }
 
-    fn open_with(directory: &Path, sync: bool, limits: LogLimits) -> io::Result<Self> {
+    fn open_with(directory: &Path, durability: Durability, limits: LogLimits) -> io::Result<Self> {
         let released = CancellationToken::new();
-        let log = OpenLog::open(directory, sync, limits, released.clone().drop_guard())?;
+        let log = OpenLog::open(directory, durability, limits, released.clone().drop_guard())?;
         Ok(Self { log: Arc::new(Mutex::new(log)), released })
     }
 

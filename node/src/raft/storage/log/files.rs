@@ -13,6 +13,7 @@ use openraft::storage::IOFlushed;
 use tokio::sync::oneshot;
 
 use crate::raft::base::types::TypeConfig;
+use crate::raft::config::Durability;
 
 /// Each file begins with these bytes. The last one is the number of the file's format.
 pub(super) const MAGIC: &[u8; 8] = b"flotlog1";
@@ -68,7 +69,7 @@ pub(super) enum WriteStep {
 
 impl LogWriter {
     pub(super) fn new(files: LogFiles) -> io::Result<Self> {
-        if !files.sync {
+        if files.durability != Durability::Fsync {
             return Ok(Self::Inline(files));
         }
         // If the queue is full, consensus waits for the disk.
@@ -155,7 +156,7 @@ fn sync_all(mut files: LogFiles, steps: &Receiver<WriteStep>) {
 pub(super) struct LogFiles {
     directory: PathBuf,
     file: File,
-    sync: bool,
+    durability: Durability,
     /// The number of the open file. Entries in older files can be read back from disk.
     open: Arc<AtomicU64>,
     /// The first failure. `LogFiles` does nothing after it: a disk that has failed once cannot be
@@ -165,10 +166,10 @@ pub(super) struct LogFiles {
 
 impl LogFiles {
     /// Opens file `number` to append to it, and creates it if there is none.
-    pub(super) fn open(directory: &Path, number: u64, sync: bool) -> io::Result<Self> {
-        let file = append_to(directory, number, sync)?;
+    pub(super) fn open(directory: &Path, number: u64, durability: Durability) -> io::Result<Self> {
+        let file = append_to(directory, number, durability)?;
         let open = Arc::new(AtomicU64::new(number));
-        Ok(Self { directory: directory.to_owned(), file, sync, open, failure: None })
+        Ok(Self { directory: directory.to_owned(), file, durability, open, failure: None })
     }
 
     pub(super) fn open_number(&self) -> Arc<AtomicU64> {
@@ -201,10 +202,10 @@ impl LogFiles {
 
     fn begin(&mut self, number: u64) -> io::Result<()> {
         self.attempt(|files| {
-            if files.sync {
+            if files.durability == Durability::Fsync {
                 files.file.sync_data()?;
             }
-            files.file = append_to(&files.directory, number, files.sync)?;
+            files.file = append_to(&files.directory, number, files.durability)?;
             files.open.store(number, Ordering::Release);
             Ok(())
         })
@@ -228,9 +229,9 @@ impl LogFiles {
 }
 
 /// Opens a file to append to it. If the file is new, the caller writes its head.
-fn append_to(directory: &Path, number: u64, sync: bool) -> io::Result<File> {
+fn append_to(directory: &Path, number: u64, durability: Durability) -> io::Result<File> {
     let file = OpenOptions::new().create(true).append(true).open(path_of(directory, number))?;
-    if sync {
+    if durability == Durability::Fsync {
         // Makes the name of a new file durable.
         File::open(directory)?.sync_all()?;
     }
@@ -244,7 +245,7 @@ mod tests {
     #[test]
     fn nothing_is_done_after_a_failure() {
         let directory = tempfile::tempdir().unwrap();
-        let mut files = LogFiles::open(directory.path(), 1, false).unwrap();
+        let mut files = LogFiles::open(directory.path(), 1, Durability::Os).unwrap();
         let full = |result: io::Result<()>| {
             assert_eq!(result.unwrap_err().kind(), io::ErrorKind::StorageFull);
         };
@@ -252,7 +253,7 @@ mod tests {
         let mut files = files.fill();
         full(files.write(b"torn"));
         // The disk has room again.
-        files.file = append_to(directory.path(), 1, false).unwrap();
+        files.file = append_to(directory.path(), 1, Durability::Os).unwrap();
         full(files.write(b"after"));
         full(files.sync());
         full(files.begin(2));

@@ -17,6 +17,7 @@ use openraft::{OptionalSend, RaftLogReader};
 use tokio_util::sync::CancellationToken;
 
 use crate::raft::base::types::{Entry, LogId, TypeConfig, Vote};
+use crate::raft::config::Durability;
 use disk::DiskLog;
 
 pub(crate) use disk::SyncWaiter;
@@ -32,20 +33,20 @@ pub(crate) enum LogStore {
 }
 
 impl LogStore {
-    /// Opens the log in `directory`, and creates it if there is none. With `sync`, an entry counts
+    /// Opens the log in `directory`, and creates it if there is none. With `Fsync`, an entry counts
     /// as stored once it is synced to disk, otherwise once the operating system has it.
     ///
     /// A record that was cut off at the end is dropped, because nobody was told that it is stored.
     /// Any other damage is an error of kind `InvalidData`. If another process has the log open, the
     /// error is of kind `WouldBlock`.
-    pub(crate) fn open(directory: &Path, sync: bool) -> io::Result<Self> {
-        DiskLog::open(directory, sync).map(Self::Disk)
+    pub(crate) fn open(directory: &Path, durability: Durability) -> io::Result<Self> {
+        DiskLog::open(directory, durability).map(Self::Disk)
     }
 
     /// Like [`open`](Self::open), for a log that was opened before. It is damaged if it has no
     /// file, or only one whose head is incomplete.
-    pub(crate) fn open_existing(directory: &Path, sync: bool) -> io::Result<Self> {
-        DiskLog::open_existing(directory, sync).map(Self::Disk)
+    pub(crate) fn open_existing(directory: &Path, durability: Durability) -> io::Result<Self> {
+        DiskLog::open_existing(directory, durability).map(Self::Disk)
     }
 
     /// The index of the last entry, even if that was purged.

@@ -13,6 +13,7 @@ use tokio_util::sync::DropGuard;
 
 use super::log_directory::{create_first_file, file_numbers, lock, put_head, remove_headless_file};
 use crate::raft::base::types::{Entry, LogId, TypeConfig, Vote};
+use crate::raft::config::Durability;
 use crate::raft::storage::log::files::{LogFiles, LogWriter, WriteWaiter, path_of};
 use crate::raft::storage::log::read_limit::{entry_len, take_bytes};
 use crate::raft::storage::log::record;
@@ -66,7 +67,7 @@ pub(super) struct OpenLog {
 impl OpenLog {
     pub(super) fn open(
         directory: &Path,
-        sync: bool,
+        durability: Durability,
         limits: LogLimits,
         released: DropGuard,
     ) -> io::Result<Self> {
@@ -78,7 +79,7 @@ impl OpenLog {
             numbers.push_back(0);
         }
         let open = *numbers.back().expect("a log has at least one file");
-        let files = LogFiles::open(directory, open, sync)?;
+        let files = LogFiles::open(directory, open, durability)?;
         let mut log = Self {
             directory: directory.to_owned(),
             limits,

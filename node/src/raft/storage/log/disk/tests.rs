@@ -35,9 +35,9 @@ async fn append(log: &DiskLog, entries: impl IntoIterator<Item = Entry>) {
 }
 
 /// Simulates a disk that is full from now on.
-fn fill(log: &DiskLog, sync: bool) {
+fn fill(log: &DiskLog, durability: Durability) {
     let mut log = log.lock();
-    let files = LogFiles::open(&log.directory, log.open_number(), sync).unwrap();
+    let files = LogFiles::open(&log.directory, log.open_number(), durability).unwrap();
     log.writer = LogWriter::new(files.fill()).unwrap();
 }
 
@@ -56,14 +56,14 @@ fn cut(path: &Path, bytes: u64) {
 
 #[tokio::test]
 async fn log_and_vote_are_there_after_a_restart() {
-    for sync in [true, false] {
+    for durability in [Durability::Fsync, Durability::Os] {
         let directory = tempfile::tempdir().unwrap();
         let vote = Vote { leader_id: RaftLeaderId::new(1, 1 << 47), committed: true };
-        let log = DiskLog::open(directory.path(), sync).unwrap();
+        let log = DiskLog::open(directory.path(), durability).unwrap();
         log.save_vote(vote).await.unwrap();
         append(&log, entries(0..10)).await;
         drop(log);
-        let log = DiskLog::open(directory.path(), sync).unwrap();
+        let log = DiskLog::open(directory.path(), durability).unwrap();
         assert_eq!(log.vote(), Some(vote));
         assert_eq!(log.read(0, 100, usize::MAX).unwrap(), entries(0..10));
     }
@@ -71,12 +71,12 @@ async fn log_and_vote_are_there_after_a_restart() {
 
 #[tokio::test]
 async fn entries_are_stored_once_the_disk_has_them() {
-    for sync in [true, false] {
+    for durability in [Durability::Fsync, Durability::Os] {
         let directory = tempfile::tempdir().unwrap();
-        let log = DiskLog::open(directory.path(), sync).unwrap();
+        let log = DiskLog::open(directory.path(), durability).unwrap();
         append(&log, entries(0..3)).await;
 
-        fill(&log, sync);
+        fill(&log, durability);
         let (sender, written) = TypeConfig::oneshot();
         let appended = log.append(entries(3..5), IOFlushed::signal(sender));
         // If another thread writes, the callback has the error.
@@ -87,33 +87,35 @@ async fn entries_are_stored_once_the_disk_has_them() {
 #[tokio::test]
 async fn log_keeps_what_was_written_before_a_failure() {
     let directory = tempfile::tempdir().unwrap();
-    let log = DiskLog::open(directory.path(), false).unwrap();
+    let log = DiskLog::open(directory.path(), Durability::Os).unwrap();
     append(&log, entries(0..3)).await;
-    fill(&log, false);
+    fill(&log, Durability::Os);
     for next in 3..6 {
         let (sender, _written) = TypeConfig::oneshot();
         log.append([entry(next, 100)], IOFlushed::signal(sender)).unwrap_err();
     }
     drop(log);
-    let log = DiskLog::open(directory.path(), false).unwrap();
+    let log = DiskLog::open(directory.path(), Durability::Os).unwrap();
     assert_eq!(log.read(0, 100, usize::MAX).unwrap(), entries(0..3));
 }
 
 #[tokio::test]
 async fn log_can_be_opened_with_either_sync_setting() {
     let directory = tempfile::tempdir().unwrap();
-    for (round, sync) in [true, false, true].into_iter().enumerate() {
-        let log = DiskLog::open(directory.path(), sync).unwrap();
+    for (round, durability) in
+        [Durability::Fsync, Durability::Os, Durability::Fsync].into_iter().enumerate()
+    {
+        let log = DiskLog::open(directory.path(), durability).unwrap();
         append(&log, entries(round as u64 * 5..round as u64 * 5 + 5)).await;
     }
-    let log = DiskLog::open(directory.path(), false).unwrap();
+    let log = DiskLog::open(directory.path(), Durability::Os).unwrap();
     assert_eq!(log.read(0, 100, usize::MAX).unwrap(), entries(0..15));
 }
 
 #[tokio::test]
 async fn reading_stops_at_the_bytes_that_are_asked_for() {
     let directory = tempfile::tempdir().unwrap();
-    let log = DiskLog::open(directory.path(), false).unwrap();
+    let log = DiskLog::open(directory.path(), Durability::Os).unwrap();
     append(&log, entries(0..10)).await;
     assert_eq!(log.read(0, 10, 250).unwrap().len(), 3);
     assert_eq!(log.read(0, 10, 1).unwrap().len(), 1, "never none");
@@ -122,7 +124,7 @@ async fn reading_stops_at_the_bytes_that_are_asked_for() {
 #[tokio::test]
 async fn leader_of_the_same_term_replaces_a_vote_for_another() {
     let directory = tempfile::tempdir().unwrap();
-    let log = DiskLog::open(directory.path(), false).unwrap();
+    let log = DiskLog::open(directory.path(), Durability::Os).unwrap();
     let vote = |node, committed| Vote { leader_id: RaftLeaderId::new(1, node), committed };
     log.save_vote(vote(9, false)).await.unwrap();
     log.save_vote(vote(2, true)).await.unwrap();
@@ -131,9 +133,9 @@ async fn leader_of_the_same_term_replaces_a_vote_for_another() {
 
 #[tokio::test]
 async fn entries_of_closed_files_are_read_back_from_disk() {
-    for sync in [true, false] {
+    for durability in [Durability::Fsync, Durability::Os] {
         let directory = tempfile::tempdir().unwrap();
-        let log = DiskLog::open_with(directory.path(), sync, SMALL).unwrap();
+        let log = DiskLog::open_with(directory.path(), durability, SMALL).unwrap();
         for index in 0..20 {
             append(&log, [entry(index, 100)]).await;
         }
@@ -141,7 +143,7 @@ async fn entries_of_closed_files_are_read_back_from_disk() {
         assert!(log.lock().cached < 10, "most entries have left the memory");
         assert_eq!(log.read(0, 100, usize::MAX).unwrap(), entries(0..20));
         drop(log);
-        let log = DiskLog::open_with(directory.path(), sync, SMALL).unwrap();
+        let log = DiskLog::open_with(directory.path(), durability, SMALL).unwrap();
         assert!(log.lock().cached < 10, "and were not all kept when they were read at start");
         assert_eq!(log.read(3, 17, usize::MAX).unwrap(), entries(3..17));
     }
@@ -149,10 +151,10 @@ async fn entries_of_closed_files_are_read_back_from_disk() {
 
 #[tokio::test]
 async fn purge_deletes_the_files_of_its_entries() {
-    for sync in [true, false] {
+    for durability in [Durability::Fsync, Durability::Os] {
         let directory = tempfile::tempdir().unwrap();
         let vote = Vote { leader_id: RaftLeaderId::new(1, 7), committed: true };
-        let log = DiskLog::open_with(directory.path(), sync, SMALL).unwrap();
+        let log = DiskLog::open_with(directory.path(), durability, SMALL).unwrap();
         log.save_vote(vote).await.unwrap();
         append(&log, entries(0..20)).await;
         let before = files(directory.path()).len();
@@ -162,7 +164,7 @@ async fn purge_deletes_the_files_of_its_entries() {
         assert_eq!(log.read(0, 100, usize::MAX).unwrap(), entries(15..21));
         drop(log);
         assert!(files(directory.path()).len() < before);
-        let log = DiskLog::open_with(directory.path(), sync, SMALL).unwrap();
+        let log = DiskLog::open_with(directory.path(), durability, SMALL).unwrap();
         assert_eq!(log.purged_and_last(), (Some(id(14)), Some(id(20))));
         assert_eq!((log.vote(), log.committed()), (Some(vote), Some(id(18))));
         assert_eq!(log.read(0, 100, usize::MAX).unwrap(), entries(15..21));
@@ -172,12 +174,12 @@ async fn purge_deletes_the_files_of_its_entries() {
 #[tokio::test]
 async fn log_goes_on_after_a_purge_beyond_its_end() {
     let directory = tempfile::tempdir().unwrap();
-    let log = DiskLog::open_with(directory.path(), false, SMALL).unwrap();
+    let log = DiskLog::open_with(directory.path(), Durability::Os, SMALL).unwrap();
     append(&log, entries(0..3)).await;
     log.purge(id(50)).unwrap();
     append(&log, entries(51..53)).await;
     drop(log);
-    let log = DiskLog::open_with(directory.path(), false, SMALL).unwrap();
+    let log = DiskLog::open_with(directory.path(), Durability::Os, SMALL).unwrap();
     assert_eq!(log.purged_and_last(), (Some(id(50)), Some(id(52))));
     assert_eq!(log.read(0, 100, usize::MAX).unwrap(), entries(51..53));
 }
@@ -185,7 +187,7 @@ async fn log_goes_on_after_a_purge_beyond_its_end() {
 #[tokio::test]
 async fn truncated_entries_are_gone_for_good() {
     let directory = tempfile::tempdir().unwrap();
-    let log = DiskLog::open_with(directory.path(), false, SMALL).unwrap();
+    let log = DiskLog::open_with(directory.path(), Durability::Os, SMALL).unwrap();
     append(&log, entries(0..10)).await;
     log.truncate_after(Some(id(4))).unwrap();
     let other = |index| Entry {
@@ -194,7 +196,7 @@ async fn truncated_entries_are_gone_for_good() {
     };
     append(&log, (5..8).map(other)).await;
     drop(log);
-    let log = DiskLog::open_with(directory.path(), false, SMALL).unwrap();
+    let log = DiskLog::open_with(directory.path(), Durability::Os, SMALL).unwrap();
     let expected: Vec<_> = entries(0..5).into_iter().chain((5..8).map(other)).collect();
     assert_eq!(log.read(0, 100, usize::MAX).unwrap(), expected);
     log.truncate_after(None).unwrap();
@@ -204,15 +206,15 @@ async fn truncated_entries_are_gone_for_good() {
 #[tokio::test]
 async fn second_process_is_refused() {
     let directory = tempfile::tempdir().unwrap();
-    let _log = DiskLog::open(directory.path(), true).unwrap();
-    let error = DiskLog::open(directory.path(), true).unwrap_err();
+    let _log = DiskLog::open(directory.path(), Durability::Fsync).unwrap();
+    let error = DiskLog::open(directory.path(), Durability::Fsync).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
 }
 
 #[tokio::test]
 async fn flipped_bit_is_found() {
     let directory = tempfile::tempdir().unwrap();
-    let log = DiskLog::open(directory.path(), true).unwrap();
+    let log = DiskLog::open(directory.path(), Durability::Fsync).unwrap();
     append(&log, entries(0..10)).await;
     drop(log);
     let path = files(directory.path()).remove(0);
@@ -221,7 +223,7 @@ async fn flipped_bit_is_found() {
         let mut flipped = bytes.clone();
         flipped[at] ^= 1;
         fs::write(&path, flipped).unwrap();
-        let error = DiskLog::open(directory.path(), true).unwrap_err();
+        let error = DiskLog::open(directory.path(), Durability::Fsync).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::InvalidData, "byte {at}: {error}");
     }
 }
@@ -229,14 +231,14 @@ async fn flipped_bit_is_found() {
 #[tokio::test]
 async fn file_of_a_later_version_is_reported_as_unsupported() {
     let directory = tempfile::tempdir().unwrap();
-    let log = DiskLog::open(directory.path(), false).unwrap();
+    let log = DiskLog::open(directory.path(), Durability::Os).unwrap();
     append(&log, entries(0..2)).await;
     drop(log);
     let path = files(directory.path()).remove(0);
     let mut bytes = fs::read(&path).unwrap();
     bytes[7] = b'2';
     fs::write(&path, &bytes).unwrap();
-    let error = DiskLog::open(directory.path(), false).unwrap_err();
+    let error = DiskLog::open(directory.path(), Durability::Os).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::Unsupported);
     assert!(error.to_string().contains("flotlog2"), "{error}");
     assert_eq!(fs::read(&path).unwrap(), bytes, "it is left as it was");
@@ -246,11 +248,11 @@ async fn file_of_a_later_version_is_reported_as_unsupported() {
 async fn missing_file_is_found() {
     for missing in [0, 1] {
         let directory = tempfile::tempdir().unwrap();
-        let log = DiskLog::open_with(directory.path(), false, SMALL).unwrap();
+        let log = DiskLog::open_with(directory.path(), Durability::Os, SMALL).unwrap();
         append(&log, entries(0..10)).await;
         drop(log);
         fs::remove_file(&files(directory.path())[missing]).unwrap();
-        let error = DiskLog::open_with(directory.path(), false, SMALL).unwrap_err();
+        let error = DiskLog::open_with(directory.path(), Durability::Os, SMALL).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::InvalidData, "file {missing}: {error}");
     }
 }
@@ -258,33 +260,33 @@ async fn missing_file_is_found() {
 #[tokio::test]
 async fn record_cut_off_at_the_end_is_dropped() {
     let directory = tempfile::tempdir().unwrap();
-    let log = DiskLog::open(directory.path(), true).unwrap();
+    let log = DiskLog::open(directory.path(), Durability::Fsync).unwrap();
     append(&log, entries(0..10)).await;
     drop(log);
     cut(&files(directory.path())[0], 37);
-    let log = DiskLog::open(directory.path(), true).unwrap();
+    let log = DiskLog::open(directory.path(), Durability::Fsync).unwrap();
     assert_eq!(log.read(0, 100, usize::MAX).unwrap(), entries(0..9));
     append(&log, entries(9..12)).await;
     drop(log);
-    let log = DiskLog::open(directory.path(), true).unwrap();
+    let log = DiskLog::open(directory.path(), Durability::Fsync).unwrap();
     assert_eq!(log.read(0, 100, usize::MAX).unwrap(), entries(0..12), "what follows is whole");
 }
 
 #[tokio::test]
 async fn record_cut_off_in_the_middle_is_found() {
     let directory = tempfile::tempdir().unwrap();
-    let log = DiskLog::open_with(directory.path(), false, SMALL).unwrap();
+    let log = DiskLog::open_with(directory.path(), Durability::Os, SMALL).unwrap();
     append(&log, entries(0..10)).await;
     drop(log);
     cut(&files(directory.path())[0], 37);
-    let error = DiskLog::open_with(directory.path(), false, SMALL).unwrap_err();
+    let error = DiskLog::open_with(directory.path(), Durability::Os, SMALL).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{error}");
 }
 
 #[tokio::test]
 async fn last_file_with_an_incomplete_head_is_replaced() {
     let directory = tempfile::tempdir().unwrap();
-    let log = DiskLog::open_with(directory.path(), false, SMALL).unwrap();
+    let log = DiskLog::open_with(directory.path(), Durability::Os, SMALL).unwrap();
     append(&log, entries(0..10)).await;
     drop(log);
     let next = files(directory.path()).len() as u64;
@@ -293,7 +295,7 @@ async fn last_file_with_an_incomplete_head_is_replaced() {
         let mut head = MAGIC.to_vec();
         record::put(&Record::State(LogState::default()), &mut head);
         fs::write(&path, &head[..left as usize]).unwrap();
-        let log = DiskLog::open_with(directory.path(), false, SMALL).unwrap();
+        let log = DiskLog::open_with(directory.path(), Durability::Os, SMALL).unwrap();
         assert_eq!(log.read(0, 100, usize::MAX).unwrap(), entries(0..10), "{left} bytes");
     }
 }
@@ -303,11 +305,11 @@ async fn lost_log_is_an_error_and_stays_as_it_was_found() {
     let directory = tempfile::tempdir().unwrap();
     let path = path_of(directory.path(), 0);
     let found = |what: &str| {
-        let error = DiskLog::open_existing(directory.path(), true).unwrap_err();
+        let error = DiskLog::open_existing(directory.path(), Durability::Fsync).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{what}: {error}");
     };
     found("an empty directory");
-    drop(DiskLog::open(directory.path(), true).unwrap());
+    drop(DiskLog::open(directory.path(), Durability::Fsync).unwrap());
     let head = fs::read(&path).unwrap();
     for left in 0..head.len() {
         fs::write(&path, &head[..left]).unwrap();
@@ -315,16 +317,19 @@ async fn lost_log_is_an_error_and_stays_as_it_was_found() {
         assert_eq!(fs::read(&path).unwrap().len(), left);
     }
     fs::write(&path, &head).unwrap();
-    assert_eq!(DiskLog::open_existing(directory.path(), true).unwrap().purged_and_last().1, None);
+    assert_eq!(
+        DiskLog::open_existing(directory.path(), Durability::Fsync).unwrap().purged_and_last().1,
+        None
+    );
     fs::remove_dir_all(directory.path()).unwrap();
     found("no directory");
 }
 
 #[tokio::test]
 async fn wait_synced_returns_when_all_writes_are_stored() {
-    for sync in [true, false] {
+    for durability in [Durability::Fsync, Durability::Os] {
         let directory = tempfile::tempdir().unwrap();
-        let log = DiskLog::open(directory.path(), sync).unwrap();
+        let log = DiskLog::open(directory.path(), durability).unwrap();
         let sync_waiter = log.sync_waiter();
         let (sender, written) = TypeConfig::oneshot();
         log.append(entries(0..10), IOFlushed::signal(sender)).unwrap();
