@@ -122,17 +122,21 @@ impl Default for RaftConfig {
 /// A setting with a value that cannot work.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{key}: {problem}")]
-pub struct InvalidSetting {
+pub struct InvalidRaftSetting {
     pub key: &'static str,
     pub problem: String,
 }
+
+/// The name of version 0.1.0.
+#[doc(hidden)]
+pub use InvalidRaftSetting as InvalidSetting;
 
 fn require(
     holds: bool,
     key: &'static str,
     problem: impl Into<String>,
-) -> Result<(), InvalidSetting> {
-    if holds { Ok(()) } else { Err(InvalidSetting { key, problem: problem.into() }) }
+) -> Result<(), InvalidRaftSetting> {
+    if holds { Ok(()) } else { Err(InvalidRaftSetting { key, problem: problem.into() }) }
 }
 
 const HOUR: Duration = Duration::from_secs(60 * 60);
@@ -161,7 +165,7 @@ impl ClusterConfig {
         highest.min(FeatureLevel::LATEST)
     }
 
-    pub fn check(&self) -> Result<(), InvalidSetting> {
+    pub fn check(&self) -> Result<(), InvalidRaftSetting> {
         let host_port = "must be host:port, such as 10.0.0.1:5001";
         require(is_host_port(&self.address), "cluster.address", host_port)?;
         if let Some(advertise) = &self.advertise {
@@ -191,7 +195,7 @@ impl ClusterConfig {
         self.check_encryption()
     }
 
-    fn check_encryption(&self) -> Result<(), InvalidSetting> {
+    fn check_encryption(&self) -> Result<(), InvalidRaftSetting> {
         let is_long = |secret: &ClusterSecret| secret.text().len() >= ClusterSecret::MIN_LEN;
         let problem = "must have at least 32 characters; `flotilla secret` prints a new one";
         require(self.secret.iter().all(is_long), "cluster.secret", problem)?;
@@ -223,7 +227,7 @@ impl RaftConfig {
         self.threads.unwrap_or_else(|| usize::from(!cluster.is_single_node(address)))
     }
 
-    pub fn check(&self) -> Result<(), InvalidSetting> {
+    pub fn check(&self) -> Result<(), InvalidRaftSetting> {
         require(
             self.heartbeat_interval * 2 <= self.election_timeout_min,
             "raft.heartbeat_interval",

@@ -55,8 +55,10 @@ pub use base::cluster_clock::Clock;
 pub use base::planted::PlantedBug;
 pub use base::receipt::{Answer, ProposeError, Receipt, Waiter};
 pub use lifecycle::inspect::{inspect, last_entry};
-pub use lifecycle::recover::{Recovered, recover};
-pub use lifecycle::start::start_options::{Options, StartError, Threads};
+#[doc(hidden)]
+pub use lifecycle::recover::RecoveredCluster as Recovered;
+pub use lifecycle::recover::{RecoveredCluster, recover};
+pub use lifecycle::start::start_options::{Options, RaftStartError, Threads};
 pub use lifecycle::stats::RaftStats;
 pub use membership::leader_watch::LeaderWatch;
 pub use membership::member::role::Role;
@@ -70,6 +72,8 @@ pub use storage::MemoryDisk;
 pub use apply::delivery_batch::{BatchGuard as BeingHandled, UnhandledBatches as Unhandled};
 #[doc(hidden)]
 pub use apply::delivery_batch::{DeliveryBatch as Handed, DeliveryEvent as News};
+#[doc(hidden)]
+pub use lifecycle::start::start_options::RaftStartError as StartError;
 #[doc(hidden)]
 pub use lifecycle::stats::RaftStats as Numbers;
 #[doc(hidden)]

@@ -39,7 +39,7 @@ pub use change::{
 };
 pub use lookup::SocketView;
 pub use nodes::{Node, NodeStatus};
-pub use recovery::WindowNumbers;
+pub use recovery::WindowStats;
 pub use recovery::claim_backlog::Backlog;
 pub use recovery::departures::{Departed, Departure};
 pub use recovery::window_packet::{KEPT_PACKET_BYTES, KeptPacket};
@@ -52,6 +52,8 @@ pub use sockets::select::NodeIds;
 // The names of version 0.1.0.
 #[doc(hidden)]
 pub use change::log_position::LogPosition as Place;
+#[doc(hidden)]
+pub use recovery::WindowStats as WindowNumbers;
 #[doc(hidden)]
 pub use sessions::SOCKETLESS_SESSION_TTL_MS as UNENTERED_TTL_MS;
 

@@ -152,7 +152,7 @@ async fn owner_is_told_that_the_other_end_is_stopping() {
     let has_left = Arc::new(AtomicBool::new(false));
     let noted = Arc::clone(&has_left);
     far.on_stopping(move || noted.store(true, Ordering::Release));
-    near.stop_notifier().leave().await;
+    near.stop_notifier().announce_stop().await;
     near.write_all(b"and more").await.unwrap();
     assert_eq!(read(&mut far, 8).await, b"and more");
     assert!(has_left.load(Ordering::Acquire));

@@ -10,8 +10,8 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use tokio::sync::{mpsc, watch};
 
-use super::awaited::InFlightWaiters;
 use super::delivery_batch::{Delivery, DeliveryBatch, DeliveryEvent, UnhandledBatches};
+use super::in_flight_waiters::InFlightWaiters;
 use super::own_registration::RegistrationCell;
 use crate::raft::base::planted::Planted;
 use crate::raft::base::receipt::{ProposeError, Receipt};
@@ -58,7 +58,7 @@ pub(crate) struct ApplyOutputs {
     /// The boot number of this process's last registration. Registrations of this node with another
     /// number belong to earlier processes.
     boot: AtomicU64,
-    pub(crate) awaited: InFlightWaiters,
+    pub(crate) waiters: InFlightWaiters,
     pub(crate) registration: RegistrationCell,
     peers: watch::Sender<Arc<[Peer]>>,
     /// All effects up to this log index are in the queues of the namespaces.
@@ -79,7 +79,7 @@ impl ApplyOutputs {
         Self {
             me,
             boot: AtomicU64::new(0),
-            awaited: InFlightWaiters::default(),
+            waiters: InFlightWaiters::default(),
             registration: RegistrationCell::default(),
             peers: watch::Sender::new(Arc::new([])),
             handed_over: watch::Sender::new(0),
@@ -185,9 +185,8 @@ impl ApplyOutputs {
             let Some(queue) = self.queue(&packet.namespace) else { continue };
             let effect = Effect::Packet(packet.clone(), origin);
             // A full queue drops the packet, which is acceptable for a planted bug.
-            let news = DeliveryEvent::Applied(LogPosition::default(), effect);
-            let _ =
-                queue.sender.try_send(queue.counted_batch(vec![Delivery { news, waiter: None }]));
+            let event = DeliveryEvent::Applied(LogPosition::default(), effect);
+            let _ = queue.sender.try_send(queue.counted_batch(vec![Delivery::of(event)]));
         }
     }
 
@@ -195,7 +194,7 @@ impl ApplyOutputs {
     /// whether its incarnation is still alive.
     pub(crate) fn register_again(&self) {
         self.registration.clear();
-        self.awaited.fail_all(ProposeError::Timeout);
+        self.waiters.fail_all(ProposeError::Timeout);
     }
 
     /// Sends [`DeliveryEvent::Opening`] to all namespaces, and waits until all have acted on it.
@@ -226,15 +225,13 @@ impl ApplyOutputs {
         let live = self.own_incarnation(state);
         if self.registration.clear().is_some() {
             // This process has missed packets, so it must register again, under a new incarnation.
-            self.awaited.fail_all(ProposeError::Timeout);
+            self.waiters.fail_all(ProposeError::Timeout);
         } else if let Some(incarnation) = live {
             // The snapshot has this process's registration. Nothing was delivered to the process
             // before, so it has missed nothing.
             for (_, queue) in self.queues() {
                 // A task that has ended has no sockets.
-                let _ = queue
-                    .send(vec![Delivery { news: DeliveryEvent::Registered, waiter: None }])
-                    .await;
+                let _ = queue.send(vec![Delivery::of(DeliveryEvent::Registered)]).await;
             }
             self.registration.begin(incarnation);
         }

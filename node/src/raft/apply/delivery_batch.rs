@@ -17,10 +17,18 @@ pub struct DeliveryBatch {
 /// One message to the delivery task of a namespace. Messages arrive in the order of the log.
 #[derive(Debug)]
 pub struct Delivery {
+    /// The event that the task must act on.
     pub news: DeliveryEvent,
     /// The task answers this after it has acted on `news`. Changes of other nodes have no waiter
     /// here.
     pub waiter: Option<(Waiter, Outcome)>,
+}
+
+impl Delivery {
+    /// A delivery that nobody waits for.
+    pub(super) fn of(event: DeliveryEvent) -> Self {
+        Self { news: event, waiter: None }
+    }
 }
 
 #[derive(Debug)]

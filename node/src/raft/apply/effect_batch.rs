@@ -49,13 +49,13 @@ impl EffectBatch {
         if own {
             self.registration.last_seq = applied.seq;
             self.registration_changed = true;
-            waiter = outputs.awaited.take(proposer.incarnation, applied.seq);
+            waiter = outputs.waiters.take(proposer.incarnation, applied.seq);
         }
         let mut queued = None;
         for effect in applied.effects {
             if let Some(namespace) = self.receiving_namespace(outputs, view, &effect) {
-                let news = DeliveryEvent::Applied(position, effect);
-                queued = Some(self.push(&namespace, Delivery { news, waiter: None }));
+                let event = DeliveryEvent::Applied(position, effect);
+                queued = Some(self.push(&namespace, Delivery::of(event)));
             }
         }
         let Some(waiter) = waiter else { return };
@@ -119,7 +119,7 @@ impl EffectBatch {
             // This message keeps its order among the packets: earlier ones were for another
             // incarnation.
             for (namespace, _) in outputs.queues() {
-                self.push(&namespace, Delivery { news: DeliveryEvent::Registered, waiter: None });
+                self.push(&namespace, Delivery::of(DeliveryEvent::Registered));
             }
         }
     }
@@ -128,7 +128,7 @@ impl EffectBatch {
         self.peers_changed = true;
         if owner.node == outputs.me && self.registration.live == Some(owner.incarnation) {
             // From here on, nothing that this incarnation proposed will be applied.
-            outputs.awaited.fail_all(RefusalCause::DeclaredDead.report(None));
+            outputs.waiters.fail_all(RefusalCause::DeclaredDead.report(None));
             self.registration = OwnRegistration::default();
             self.registration_changed = true;
         }

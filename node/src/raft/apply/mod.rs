@@ -1,10 +1,10 @@
 //! Applies committed entries to the replicated state, and hands their effects to this process.
 
 pub(super) mod apply_outputs;
-pub(super) mod awaited;
 pub(super) mod compaction;
 pub(super) mod delivery_batch;
 pub(super) mod effect_batch;
+pub(super) mod in_flight_waiters;
 pub(super) mod own_registration;
 pub(super) mod state_machine;
 pub(super) mod view;

@@ -68,7 +68,7 @@ pub struct Receipt(ReceiptState);
 enum ReceiptState {
     Answered(Answer),
     /// The operation was complete when this was created.
-    AtOnce,
+    DoneYielding,
     Pending(Arc<AnswerSlot>),
 }
 
@@ -85,8 +85,8 @@ impl Receipt {
     /// For an operation that needed no consensus, and queued packets for clients. Awaiting it
     /// uses tokio's cooperative budget. So a task that awaits many of these yields now and then,
     /// and the tasks that write to the clients can run.
-    pub fn at_once() -> Self {
-        Self(ReceiptState::AtOnce)
+    pub fn done_yielding() -> Self {
+        Self(ReceiptState::DoneYielding)
     }
 
     /// A receipt, and the waiter that answers it.
@@ -103,25 +103,36 @@ impl Receipt {
         matches!(&self.0, ReceiptState::Pending(slot) if !matches!(*slot.lock(), SlotState::Answered(_)))
     }
 
-    /// Calls `act` with the answer, instead of awaiting it. If the answer is already there, this
-    /// calls `act` at once. Otherwise the task that gives the answer calls `act`, which must not
-    /// block that task.
-    pub fn act(self, act: impl FnOnce(Answer) + Send + 'static) {
+    /// Calls `callback` with the answer, instead of awaiting it: at once if the answer is there,
+    /// otherwise on the task that gives the answer. The callback must not block that task.
+    pub fn on_answer(self, callback: impl FnOnce(Answer) + Send + 'static) {
         let answer = match self.0 {
             ReceiptState::Answered(answer) => answer,
-            ReceiptState::AtOnce => Ok(Outcome::Applied),
+            ReceiptState::DoneYielding => Ok(Outcome::Applied),
             ReceiptState::Pending(slot) => {
                 let mut content = slot.lock();
                 match &*content {
                     SlotState::Answered(answer) => answer.clone(),
                     SlotState::Awaited(_) | SlotState::Open | SlotState::Callback(_) => {
-                        *content = SlotState::Callback(Box::new(act));
+                        *content = SlotState::Callback(Box::new(callback));
                         return;
                     }
                 }
             }
         };
-        act(answer);
+        callback(answer);
+    }
+
+    /// The name of version 0.1.0.
+    #[doc(hidden)]
+    pub fn act(self, callback: impl FnOnce(Answer) + Send + 'static) {
+        self.on_answer(callback);
+    }
+
+    /// The name of version 0.1.0.
+    #[doc(hidden)]
+    pub fn at_once() -> Self {
+        Self::done_yielding()
     }
 }
 
@@ -146,8 +157,8 @@ impl AnswerSlot {
         match before {
             SlotState::Awaited(waker) => waker.wake(),
             // The callback belongs to one caller. Its panic must not stop the task that answers.
-            SlotState::Callback(act) => {
-                if catch_unwind(AssertUnwindSafe(|| act(answer))).is_err() {
+            SlotState::Callback(callback) => {
+                if catch_unwind(AssertUnwindSafe(|| callback(answer))).is_err() {
                     error!("the callback of a receipt panicked");
                 }
             }
@@ -193,7 +204,7 @@ impl Future for Receipt {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         match &mut self.0 {
             ReceiptState::Answered(answer) => Poll::Ready(answer.clone()),
-            ReceiptState::AtOnce => coop::poll_proceed(context).map(|budget| {
+            ReceiptState::DoneYielding => coop::poll_proceed(context).map(|budget| {
                 budget.made_progress();
                 Ok(Outcome::Applied)
             }),
@@ -268,24 +279,24 @@ mod tests {
     }
 
     #[test]
-    fn act_is_called_whether_the_answer_comes_before_or_after_it() {
+    fn callback_is_called_whether_the_answer_comes_before_or_after_it() {
         let done = Arc::new(Mutex::new(Vec::new()));
         let note = |name: &'static str| {
             let done = done.clone();
             move |answer: Answer| done.lock().unwrap().push((name, answer))
         };
         let (waiter, receipt) = Receipt::pending();
-        receipt.act(note("before"));
+        receipt.on_answer(note("before"));
         assert!(done.lock().unwrap().is_empty());
         let settled = note("settled");
         waiter.then(move |answer| settled(answer.clone())).answer(Ok(Outcome::Applied));
         let (waiter, receipt) = Receipt::pending();
         waiter.answer(Ok(Outcome::UnknownSocket));
-        receipt.act(note("after"));
-        Receipt::refused(ProposeError::Overloaded).act(note("refused"));
-        Receipt::at_once().act(note("at once"));
+        receipt.on_answer(note("after"));
+        Receipt::refused(ProposeError::Overloaded).on_answer(note("refused"));
+        Receipt::done_yielding().on_answer(note("at once"));
         let (dropped, receipt) = Receipt::pending();
-        receipt.act(note("dropped"));
+        receipt.on_answer(note("dropped"));
         drop(dropped);
         let expected = [
             ("settled", Ok(Outcome::Applied)),
@@ -299,20 +310,20 @@ mod tests {
     }
 
     #[test]
-    fn panic_in_act_does_not_reach_the_waiter() {
+    fn panic_in_callback_does_not_reach_the_waiter() {
         let (waiter, receipt) = Receipt::pending();
-        receipt.act(|_answer| panic!("the application's"));
+        receipt.on_answer(|_answer| panic!("the application's"));
         waiter.answer(Ok(Outcome::Applied));
     }
 
     #[tokio::test]
     async fn receipts_without_consensus_use_the_cooperative_budget() {
         let ready = poll_fn(|context| {
-            let mut poll = || Pin::new(&mut Receipt::at_once()).poll(context).is_ready();
+            let mut poll = || Pin::new(&mut Receipt::done_yielding()).poll(context).is_ready();
             Poll::Ready((0..1_000).take_while(|_| poll()).count())
         });
         let ready = ready.await;
         assert!((1..1_000).contains(&ready), "{ready} in one go");
-        assert_eq!(Receipt::at_once().await, Ok(Outcome::Applied));
+        assert_eq!(Receipt::done_yielding().await, Ok(Outcome::Applied));
     }
 }

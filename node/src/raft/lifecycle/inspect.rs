@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use super::start::start_openraft::check_log_covers_snapshot;
-use super::start::start_options::StartError;
+use super::start::start_options::RaftStartError;
 use crate::raft::apply::state_machine::replay;
 use crate::raft::base::types::LogId;
 use crate::raft::config::Durability;
@@ -16,14 +16,14 @@ use crate::state::State;
 
 /// The replicated state in `data_dir`: the newest snapshot, and the later entries that the log
 /// knows to be committed. A running node may know more, and keeps its data locked.
-pub async fn inspect(data_dir: &Path) -> Result<State, StartError> {
+pub async fn inspect(data_dir: &Path) -> Result<State, RaftStartError> {
     Ok(read(data_dir, Entries::Committed).await?.state)
 }
 
 /// Term and index of the last entry in `data_dir`, whether this node knew it to be committed or
 /// not. Of several nodes, the one with the highest term has the newest data, and among these the
 /// one with the highest index.
-pub async fn last_entry(data_dir: &Path) -> Result<Option<(u64, u64)>, StartError> {
+pub async fn last_entry(data_dir: &Path) -> Result<Option<(u64, u64)>, RaftStartError> {
     let last = read(data_dir, Entries::All).await?.last;
     Ok(last.map(|id| (id.leader_id.term, id.index)))
 }
@@ -45,9 +45,12 @@ pub(in crate::raft) struct NodeData {
     pub(in crate::raft) log: LogStore,
 }
 
-pub(in crate::raft) async fn read(data_dir: &Path, which: Entries) -> Result<NodeData, StartError> {
+pub(in crate::raft) async fn read(
+    data_dir: &Path,
+    which: Entries,
+) -> Result<NodeData, RaftStartError> {
     let storage = Storage::Directory { path: data_dir.to_owned(), durability: Durability::Fsync };
-    let storage_error = |error| StartError::storage(data_dir.to_owned(), error);
+    let storage_error = |error| RaftStartError::storage(data_dir.to_owned(), error);
     // Read the identity first: to open a log that does not exist would create it.
     let identity = storage.stored_identity().map_err(storage_error)?;
     let identity = identity.ok_or_else(|| storage_error(io::ErrorKind::NotFound.into()))?;

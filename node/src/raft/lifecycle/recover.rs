@@ -8,7 +8,7 @@ use std::{fs, io};
 use bytes::Bytes;
 
 use super::inspect::{Entries, NodeData, read};
-use super::start::start_options::StartError;
+use super::start::start_options::RaftStartError;
 use crate::raft::base::types::{
     MemberInfo, Membership, Snapshot, SnapshotMeta, StoredMembership, Vote,
 };
@@ -22,7 +22,7 @@ const BEFORE: &str = "before-recovery";
 
 /// What a recovered node has.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Recovered {
+pub struct RecoveredCluster {
     pub sessions: usize,
     pub sockets: usize,
     /// The directory with the data that the node had before the recovery.
@@ -35,9 +35,9 @@ pub struct Recovered {
 ///
 /// Changes that a majority agreed on without this node are lost. Nodes of the old cluster must
 /// never run again with their data: both clusters would serve clients.
-pub async fn recover(data_dir: &Path) -> Result<Recovered, StartError> {
+pub async fn recover(data_dir: &Path) -> Result<RecoveredCluster, RaftStartError> {
     let data = read(data_dir, Entries::All).await?;
-    let failed = |source| StartError::storage(data_dir.to_owned(), source);
+    let failed = |source| RaftStartError::storage(data_dir.to_owned(), source);
     let before = data_dir.join(BEFORE);
     if before.exists() {
         let error = format!("{} is there already: move it away first", before.display());
@@ -47,7 +47,7 @@ pub async fn recover(data_dir: &Path) -> Result<Recovered, StartError> {
     write_new_cluster(&new, &data).await.map_err(failed)?;
     replace(data_dir, &new, &before).map_err(failed)?;
     let state = &data.state;
-    Ok(Recovered { sessions: state.sessions_len(), sockets: state.sockets_len(), before })
+    Ok(RecoveredCluster { sessions: state.sessions_len(), sockets: state.sockets_len(), before })
 }
 
 /// Writes the data of the new cluster to `directory`.

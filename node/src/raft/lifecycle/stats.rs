@@ -27,14 +27,20 @@ pub struct RaftStats {
     pub known_feature_level: u32,
     /// How far this machine's clock is ahead of the cluster's time.
     pub clock_difference_ms: i64,
-    /// Other live nodes with the same name.
+    /// Duplicate node names: how many other live nodes have this node's name.
     pub namesakes: usize,
     pub queued_changes: usize,
     pub queued_bytes: usize,
 }
 
 impl Raft {
+    /// The name of version 0.1.0.
+    #[doc(hidden)]
     pub fn numbers(&self) -> RaftStats {
+        self.stats()
+    }
+
+    pub fn stats(&self) -> RaftStats {
         let metrics = self.shared.consensus.metrics().borrow_watched().clone();
         let membership = metrics.membership_config.membership();
         let (queued_changes, queued_bytes) = self.shared.proposals.queued();

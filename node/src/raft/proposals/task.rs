@@ -18,7 +18,7 @@ use super::queue::ChangeQueue;
 use super::queue_contents::QueuedChange;
 use crate::metrics;
 use crate::raft::apply::apply_outputs::ApplyOutputs;
-use crate::raft::apply::awaited::PendingWaiter;
+use crate::raft::apply::in_flight_waiters::PendingWaiter;
 use crate::raft::apply::own_registration::OwnRegistration;
 use crate::raft::base::cluster_clock::Clock;
 use crate::raft::base::planted::PlantedBug;
@@ -117,7 +117,7 @@ impl<P: Propose> ProposeTask<P> {
                 () = &mut stopped => break,
             }
         }
-        self.outputs.awaited.fail_all(ProposeError::Timeout);
+        self.outputs.waiters.fail_all(ProposeError::Timeout);
     }
 
     /// Waits until this node is registered and changes are queued. Returns these as a numbered
@@ -152,7 +152,7 @@ impl<P: Propose> ProposeTask<P> {
     /// number below `seq`. Returns the next deadline.
     fn expire(&self, seq: u64) -> Option<Instant> {
         let now = Instant::now();
-        earlier(self.queue.expire(now), self.outputs.awaited.expire(now, seq))
+        earlier(self.queue.expire(now), self.outputs.waiters.expire(now, seq))
     }
 
     /// Gives the changes their sequence numbers, registers their waiters, and encodes the proposal.
@@ -164,13 +164,13 @@ impl<P: Propose> ProposeTask<P> {
         let first_seq = self.next_seq;
         let last_seq = first_seq + batch.len() as u64 - 1;
         let deadline = batch.last().expect("a batch has changes").deadline;
-        let mut awaited = VecDeque::with_capacity(batch.len());
+        let mut waiters = VecDeque::with_capacity(batch.len());
         let mut changes = Vec::with_capacity(batch.len());
         for QueuedChange { change, waiter, deadline, .. } in batch {
-            awaited.push_back(waiter.map(|waiter| PendingWaiter { waiter, deadline }));
+            waiters.push_back(waiter.map(|waiter| PendingWaiter { waiter, deadline }));
             changes.push(change);
         }
-        self.outputs.awaited.add(incarnation, first_seq, awaited);
+        self.outputs.waiters.add(incarnation, first_seq, waiters);
         if self.outputs.planted.has(PlantedBug::DeliveryBeforeCommit) {
             self.outputs.deliver_before_commit(Owner { node: self.me, incarnation }, &changes);
         }
@@ -191,13 +191,13 @@ impl<P: Propose> ProposeTask<P> {
             }
             ProposalEnd::NotSent => {
                 let error = RefusalCause::NoLeader.report(None);
-                self.outputs.awaited.fail_from(batch.first_seq, error);
+                self.outputs.waiters.fail_from(batch.first_seq, error);
             }
             ProposalEnd::IncarnationEnded => {
                 debug!(incarnation = batch.incarnation, "the proposal's incarnation has ended");
                 // The waiters were answered when the incarnation ended, but not those of a batch
                 // that was numbered at that moment.
-                self.outputs.awaited.fail_all(ProposeError::Timeout);
+                self.outputs.waiters.fail_all(ProposeError::Timeout);
             }
         }
     }
@@ -223,7 +223,7 @@ impl<P: Propose> ProposeTask<P> {
                     return ProposalEnd::NotSent;
                 }
                 progress = SendProgress::Overdue;
-                self.outputs.awaited.give_up_from(batch.first_seq);
+                self.outputs.waiters.give_up_from(batch.first_seq);
             }
         }
     }
@@ -242,7 +242,7 @@ impl<P: Propose> ProposeTask<P> {
         tokio::pin!(attempt);
         loop {
             let now = Instant::now();
-            let sent = self.outputs.awaited.expire(now, batch.first_seq);
+            let sent = self.outputs.waiters.expire(now, batch.first_seq);
             let next_expiry = earlier(self.queue.expire(now), sent);
             tokio::select! {
                 biased;

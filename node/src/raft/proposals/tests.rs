@@ -73,7 +73,7 @@ impl FakeLeader {
             world.state.apply(index, proposal, &mut applied);
             for change in applied {
                 world.applied.push(changes[(change.seq - first) as usize].clone());
-                if let Some(waiter) = self.outputs.awaited.take(incarnation, change.seq) {
+                if let Some(waiter) = self.outputs.waiters.take(incarnation, change.seq) {
                     waiter.answer(Ok(change.outcome));
                 }
                 let live = self.outputs.registration.get().live;
@@ -431,7 +431,7 @@ async fn changes_fail_when_their_incarnation_ends() {
     tokio::time::sleep(Duration::from_millis(1)).await;
     // The apply task finds that the cluster has declared this node dead.
     let outputs = &bench.fake.outputs;
-    outputs.awaited.fail_all(ProposeError::NoQuorum);
+    outputs.waiters.fail_all(ProposeError::NoQuorum);
     outputs.registration.clear();
     assert_eq!(receipt.await, Err(ProposeError::NoQuorum));
     outputs.registration.begin(50);

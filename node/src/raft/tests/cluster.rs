@@ -59,12 +59,12 @@ async fn three_nodes_form_one_cluster_in_any_order() {
         }
         assert_eq!(clusters(&nodes).len(), 1);
         for node in &nodes {
-            let numbers = node.raft.numbers();
-            assert_eq!((numbers.voters, numbers.learners), (3, 0));
-            assert_eq!(numbers.namesakes, 0);
+            let stats = node.raft.stats();
+            assert_eq!((stats.voters, stats.learners), (3, 0));
+            assert_eq!(stats.namesakes, 0);
         }
         let has_roles = || {
-            let roles = nodes.iter().map(|node| node.raft.numbers().role);
+            let roles = nodes.iter().map(|node| node.raft.stats().role);
             let leaders = roles.clone().filter(|role| *role == Some(Role::Leader)).count();
             let followers = roles.filter(|role| *role == Some(Role::Follower)).count();
             (leaders, followers) == (1, 2)

@@ -177,7 +177,7 @@ async fn draining_leader_transfers_leadership_and_loses_no_change() {
         assert_eq!(receipt.await, Ok(Outcome::Applied));
     }
     assert_eq!(leaving.raft.proposals().propose(packet("late")).await, Err(ProposeError::Draining));
-    assert!(!leaving.raft.numbers().is_leader, "it has handed over");
+    assert!(!leaving.raft.stats().is_leader, "it has handed over");
     leader(&nodes).await;
     let id = leaving.raft.node_id();
     nodes[0]

@@ -24,8 +24,8 @@ async fn level_is_raised_once_every_member_agrees() {
     };
     let mut nodes = machines.start_all().await;
     let levels = |node: &super::harness::TestNode| {
-        let numbers = node.raft.numbers();
-        (numbers.feature_level, numbers.known_feature_level)
+        let stats = node.raft.stats();
+        (stats.feature_level, stats.known_feature_level)
     };
     assert_eq!(levels(&nodes[2]), (1, 1));
     assert_eq!(levels(&nodes[0]), (1, FeatureLevel::LATEST.number()));
@@ -70,7 +70,7 @@ async fn call_with_an_unknown_feature_level_is_refused() {
 async fn node_that_does_not_know_the_feature_level_cannot_join() {
     let mut machines = Machines::new(1, 1).await;
     let nodes = machines.start_all().await;
-    eventually("the level is raised", || nodes[0].raft.numbers().feature_level > 1).await;
+    eventually("the level is raised", || nodes[0].raft.stats().feature_level > 1).await;
     let address = format!("http://{}", machines.seeds[0]);
     let mut client = RaftClient::connect(address).await.unwrap();
     let (node, name, address) = (7, "old".to_owned(), "127.0.0.1:1".to_owned());
@@ -82,7 +82,7 @@ async fn node_that_does_not_know_the_feature_level_cannot_join() {
     let reply = client.join(request).await.unwrap().into_inner();
     assert!(!reply.accepted);
     assert_eq!(reply.needs_feature_level, FeatureLevel::LATEST.number());
-    assert_eq!(nodes[0].raft.numbers().learners, 0);
+    assert_eq!(nodes[0].raft.stats().learners, 0);
 }
 
 /// This happens if an older version starts with the data of a newer one.

@@ -14,7 +14,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::net::{self, Dialer};
 use crate::raft::config::{ClusterConfig, Durability, RaftConfig};
-use crate::raft::{Delivery, DeliveryEvent, Options, Raft, StartError, Status, Threads};
+use crate::raft::{Delivery, DeliveryEvent, Options, Raft, RaftStartError, Status, Threads};
 use crate::socketio::Payload;
 use crate::state::{
     Change, Effect, Packet, Pid, SessionId, SessionKeys, SocketId, SocketUp, State, Target,
@@ -127,11 +127,11 @@ async fn rebind(address: SocketAddr) -> TcpListener {
 }
 
 /// Starts consensus, once the process before has released its data.
-pub(super) async fn start_raft(options: Options) -> Result<Raft, StartError> {
+pub(super) async fn start_raft(options: Options) -> Result<Raft, RaftStartError> {
     let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
     loop {
         match Raft::start(options.clone()).await {
-            Err(StartError::InUse { .. }) if tokio::time::Instant::now() < deadline => {
+            Err(RaftStartError::InUse { .. }) if tokio::time::Instant::now() < deadline => {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
             result => return result,
@@ -167,7 +167,7 @@ impl TestNode {
             waited.is_ok(),
             "not {wanted:?}: {:?} {:?}",
             *self.raft.status().borrow(),
-            self.raft.numbers()
+            self.raft.stats()
         );
     }
 
@@ -252,7 +252,7 @@ impl ReceivedPackets {
 pub(super) async fn leader(nodes: &[TestNode]) -> usize {
     let index = Cell::new(None);
     eventually("one of the nodes leads", || {
-        index.set(nodes.iter().position(|node| node.raft.numbers().is_leader));
+        index.set(nodes.iter().position(|node| node.raft.stats().is_leader));
         index.get().is_some()
     })
     .await;

@@ -77,7 +77,7 @@ async fn member_that_was_removed_while_it_was_away_joins_again() {
     fourth.ready().await;
     let id = fourth.raft.node_id();
     fourth.kill().await;
-    eventually("it is no member", || nodes[0].raft.numbers().learners == 0).await;
+    eventually("it is no member", || nodes[0].raft.stats().learners == 0).await;
     let fourth = machines.start(3).await;
     fourth.ready().await;
     assert_eq!(fourth.raft.node_id(), id);
@@ -174,7 +174,7 @@ async fn one_wrong_clock_does_not_change_the_cluster_time() {
     machines.tune = set_ahead;
     let nodes = machines.start_all().await;
     eventually("all go by the clock of most", || {
-        let differences = nodes.iter().map(|node| node.raft.numbers().clock_difference_ms);
+        let differences = nodes.iter().map(|node| node.raft.stats().clock_difference_ms);
         let is_ahead = |ms: i64| (ms - HOUR_MS as i64).abs() < HOUR_MS as i64 / 2;
         differences.map(is_ahead).eq([false, true, false])
     })

@@ -18,7 +18,7 @@ async fn two_nodes_with_one_name_join_and_both_report_it() {
     duplicate.ready().await;
     nodes.push(duplicate);
     eventually("both know of one another", || {
-        nodes.iter().map(|node| node.raft.numbers().namesakes).eq([1, 0, 0, 1])
+        nodes.iter().map(|node| node.raft.stats().namesakes).eq([1, 0, 0, 1])
     })
     .await;
 }
@@ -35,5 +35,5 @@ async fn node_that_lost_its_disk_comes_back_under_its_name_and_address() {
     let back = machines.start(2).await;
     back.ready().await;
     assert_ne!(back.raft.node_id(), before);
-    eventually("its old incarnation is dead", || back.raft.numbers().namesakes == 0).await;
+    eventually("its old incarnation is dead", || back.raft.stats().namesakes == 0).await;
 }

@@ -12,7 +12,7 @@ use super::harness::{
 use crate::net;
 use crate::raft::config::Durability;
 use crate::raft::inspect;
-use crate::raft::{MemoryDisk, Options, Role, StartError, Threads};
+use crate::raft::{MemoryDisk, Options, RaftStartError, Role, Threads};
 use crate::state::{Change, FeatureLevel, Outcome, SessionId, SocketId};
 
 fn session_put(session: SessionId, value: &str) -> Change {
@@ -93,9 +93,9 @@ async fn fourth_node_is_a_learner_until_it_replaces_a_dead_voter() {
     let mut nodes = machines.start_all().await;
     let fourth = machines.start(3).await;
     fourth.ready().await;
-    let numbers = fourth.raft.numbers();
-    assert_eq!((numbers.voters, numbers.learners), (3, 1));
-    assert_eq!(numbers.role, Some(Role::Learner));
+    let stats = fourth.raft.stats();
+    assert_eq!((stats.voters, stats.learners), (3, 1));
+    assert_eq!(stats.role, Some(Role::Learner));
     assert_eq!(fourth.raft.cluster_id(), nodes[0].raft.cluster_id());
     assert_eq!(fourth.raft.proposals().propose(packet("new")).await, Ok(Outcome::Applied));
     let victim = (leader(&nodes).await + 1) % 3;
@@ -122,7 +122,7 @@ async fn snapshots_are_taken_and_bring_a_new_node_up_to_date() {
     }
     assert_eq!(outputs.texts().len(), 1000);
     for node in &nodes {
-        eventually("a late snapshot is there", || node.raft.numbers().snapshot_index > 800).await;
+        eventually("a late snapshot is there", || node.raft.stats().snapshot_index > 800).await;
     }
     let fourth = machines.start(3).await;
     fourth.ready().await;
@@ -162,7 +162,7 @@ async fn error_for_damaged_or_locked_data_names_the_directory() {
     let nodes = machines.start_all().await;
     let data_dir = machines.data_dir(0);
     let busy = inspect(&data_dir).await.unwrap_err();
-    assert!(matches!(busy, StartError::InUse { .. }), "{busy:?}");
+    assert!(matches!(busy, RaftStartError::InUse { .. }), "{busy:?}");
     for round in 0..50 {
         nodes[0].raft.proposals().propose(packet(&round.to_string())).await.unwrap();
     }
@@ -182,7 +182,7 @@ async fn error_for_damaged_or_locked_data_names_the_directory() {
     fs::write(&chunk, bytes).unwrap();
     let options = machines.options(0, net::Dialer::tcp());
     let Err(error) = start_raft(options).await else { panic!("it started on a damaged log") };
-    assert!(matches!(error, StartError::Damaged { .. }), "{error:?}");
+    assert!(matches!(error, RaftStartError::Damaged { .. }), "{error:?}");
     assert!(error.to_string().contains(data_dir.to_str().unwrap()), "{error}");
 }
 
@@ -200,10 +200,10 @@ async fn assert_damaged(machines: &Machines, what: &str) {
     // An attempt to start must not repair the data, so try it twice.
     for _ in 0..2 {
         let Err(error) = start_raft(options.clone()).await else { panic!("it started: {what}") };
-        assert!(matches!(error, StartError::Damaged { .. }), "{what}: {error:?}");
+        assert!(matches!(error, RaftStartError::Damaged { .. }), "{what}: {error:?}");
     }
     let error = inspect(&machines.data_dir(0)).await.unwrap_err();
-    assert!(matches!(error, StartError::Damaged { .. }), "{what}: {error:?}");
+    assert!(matches!(error, RaftStartError::Damaged { .. }), "{what}: {error:?}");
 }
 
 /// Such a node has lost its votes, and entries that it stored for others. If it took part in a
@@ -250,7 +250,7 @@ async fn node_whose_log_ends_before_its_snapshot_does_not_start() {
     for round in 0..150 {
         node.raft.proposals().propose(packet(&round.to_string())).await.unwrap();
     }
-    eventually("there is a snapshot", || node.raft.numbers().snapshot_index > 50).await;
+    eventually("there is a snapshot", || node.raft.stats().snapshot_index > 50).await;
     node.kill().await;
     // Cut the file at the end of a record, as if nothing had been written after it.
     fs::OpenOptions::new().write(true).open(&file).unwrap().set_len(early).unwrap();
@@ -285,10 +285,10 @@ async fn state_in_a_memory_disk_survives_a_restart() {
 async fn restarted_leader_begins_a_new_term() {
     let mut machines = Machines::new(1, 1).await;
     let node = machines.start_all().await.remove(0);
-    let term = node.raft.numbers().term;
+    let term = node.raft.stats().term;
     node.kill().await;
     let node = machines.start_all().await.remove(0);
-    assert!(node.raft.numbers().term > term);
+    assert!(node.raft.stats().term > term);
 }
 
 #[tokio::test(flavor = "multi_thread")]

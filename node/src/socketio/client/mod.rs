@@ -211,8 +211,8 @@ impl Client {
         Ok(())
     }
 
-    /// The namespace does not exist, or its middleware refused the client. If the client has
-    /// already sent events to it, the connection closes, as it does for events after the refusal.
+    /// The namespace does not exist, or its middleware rejected the client. If the client has
+    /// already sent events to it, the connection closes, as it does for later events.
     pub fn handle_rejected(&mut self, namespace: &str) {
         self.forget(namespace);
         if !self.take_early(namespace).is_empty() {

@@ -79,11 +79,11 @@ impl State {
         effects: &mut Effects,
     ) -> Outcome {
         let id = socket.to_bits();
-        let Some(kept) = self.kept(&id) else { return Outcome::UnknownSocket };
-        if kept.is_disconnected {
+        let Some(history) = self.history(&id) else { return Outcome::UnknownSocket };
+        if history.is_disconnected {
             return self.socket_gone(context, socket, claim, effects);
         }
-        if !self.owns(context, &id) || kept.claim != claim {
+        if !self.owns(context, &id) || history.claim != claim {
             return Outcome::UnknownSocket;
         }
         self.detach(&id, context.stamp_ms, data);

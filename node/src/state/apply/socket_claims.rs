@@ -16,7 +16,7 @@ impl State {
     /// it.
     ///
     /// If packets that the socket missed are no longer kept, the socket ends: the client would not
-    /// notice the gap. A claim that [renews](SocketClaim::renews) never takes a socket from another
+    /// notice the gap. A [reclaim](SocketClaim::renews) never takes a socket from another
     /// connection.
     pub(in crate::state) fn socket_claim(
         &mut self,
@@ -29,29 +29,30 @@ impl State {
         let Some(window) = self.windows.get(&claim.namespace) else {
             return Outcome::UnknownSocket;
         };
-        let Some(kept) = window.kept(&id) else { return Outcome::UnknownSocket };
+        let Some(history) = window.history(&id) else { return Outcome::UnknownSocket };
         let is_forged = row.pid != claim.pid.to_bits() || claim.offset > context.position;
-        if is_forged || kept.is_disconnected || row.home.namespace != claim.namespace {
+        if is_forged || history.is_disconnected || row.home.namespace != claim.namespace {
             return Outcome::UnknownSocket;
         }
-        if claim.renews && kept.claim == claim.key && row.home.owner == context.owner {
+        let is_reclaim = claim.renews;
+        if is_reclaim && history.claim == claim.key && row.home.owner == context.owner {
             // The node has asked twice.
             return Outcome::Applied;
         }
-        let is_detached = row.home.owner == Owner::NOBODY && kept.claim == claim.key;
-        if claim.renews && !is_detached {
+        let is_detached = row.home.owner == Owner::NOBODY && history.claim == claim.key;
+        if is_reclaim && !is_detached {
             return Outcome::UnknownSocket;
         }
-        let from = claim.offset.max(kept.start);
+        let from = claim.offset.max(history.start);
         if self.nodes.is_alive(row.home.owner) {
             effects.push(Effect::SocketTaken {
                 namespace: row.home.namespace.clone(),
                 owner: row.home.owner,
                 socket: claim.socket,
-                claim: kept.claim,
+                claim: history.claim,
             });
         }
-        if window.has_gap(&id, kept, from) {
+        if window.has_gap(&id, history, from) {
             self.end_unrecoverable(&id, context.stamp_ms, Departure::WindowEnded);
             return Outcome::Lost;
         }
@@ -86,7 +87,7 @@ impl State {
                 data,
                 backlog: Backlog {
                     window: window.clone(),
-                    kept: window.kept(&id).expect("the window has the socket").clone(),
+                    history: window.history(&id).expect("the window has the socket").clone(),
                     socket: id,
                     from,
                     session,

@@ -144,11 +144,11 @@ pub enum Change {
     WindowExpired {
         namespace: Namespace,
     },
-    /// The proposer's application has a hook for [departed sockets](super::Departed). Their own
-    /// handlers cannot run, because they end without their owner.
+    /// Adds the proposer as a departure listener: its application has a hook for
+    /// [departed sockets](super::Departed), whose own handlers cannot run.
     HearDeparted,
-    /// Removes the departed sockets with numbers below `end` from the list. Either the hook has run
-    /// for them, or the leader has found them expired.
+    /// Confirms departures: removes the departed sockets with numbers below `end` from the list.
+    /// Either the hook has run for them, or the leader has found them expired.
     DepartedTold {
         end: u64,
     },

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::packets::RecoveryWindow;
-use super::stays::KeptSocket;
+use super::socket_history::SocketHistory;
 use super::window_packet::KeptPacket;
 use crate::state::change::id::SocketBits;
 use crate::state::change::log_position::LogPosition;
@@ -14,7 +14,7 @@ use crate::state::change::session_value::SessionValue;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Backlog {
     pub(in crate::state) window: Arc<RecoveryWindow>,
-    pub(in crate::state) kept: Arc<KeptSocket>,
+    pub(in crate::state) history: Arc<SocketHistory>,
     pub(in crate::state) socket: SocketBits,
     pub(in crate::state) from: LogPosition,
     pub(in crate::state) session: Option<Arc<SessionValue>>,
@@ -23,7 +23,7 @@ pub struct Backlog {
 impl Backlog {
     /// The missed packets, in order.
     pub fn packets(&self) -> Vec<Arc<KeptPacket>> {
-        self.window.missed(&self.socket, &self.kept, self.from, self.session.as_ref())
+        self.window.missed(&self.socket, &self.history, self.from, self.session.as_ref())
     }
 
     /// For a planted bug of the simulation: leaves out the first packet.
@@ -39,6 +39,6 @@ impl Backlog {
     /// The rooms that the socket was in at a position after the start of the backlog, without the
     /// room named after its own id.
     pub fn rooms_at(&self, position: LogPosition) -> Vec<&str> {
-        self.kept.rooms_at(position).collect()
+        self.history.rooms_at(position).collect()
     }
 }

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use super::packets::RecoveryWindow;
-use super::stays::{KeptSocket, Stay};
+use super::socket_history::{RoomInterval, SocketHistory};
 use super::window_packet::KeptPacket;
 use crate::state::change::id::{SocketBits, SocketId};
 use crate::state::change::log_position::LogPosition;
@@ -39,27 +39,28 @@ impl RecoveryWindow {
     pub(in crate::state) fn has_gap(
         &self,
         socket: &SocketBits,
-        kept: &KeptSocket,
+        history: &SocketHistory,
         from: LogPosition,
     ) -> bool {
         let own = SocketId::from_bits(*socket);
         let channels = [Some(&self.all), Some(&self.filtered), self.rooms.get(own.as_str())];
-        kept.incomplete_until > from
+        history.incomplete_until > from
             || channels
                 .into_iter()
                 .flatten()
                 .any(|channel| channel.evicted.missed_by(socket) > from)
-            || kept.stays_after(from).any(|stay| self.has_gap_in(stay, socket, from))
+            || history.intervals_after(from).any(|interval| self.has_gap_in(interval, socket, from))
     }
 
-    fn has_gap_in(&self, stay: &Stay, socket: &SocketBits, from: LogPosition) -> bool {
-        let after = from.max(stay.joined);
-        match self.rooms.get(&*stay.room) {
-            Some(channel) if channel.since < stay.left => {
-                channel.evicted.missed_by(socket) > after && (stay.is_open() || stay.last > after)
+    fn has_gap_in(&self, interval: &RoomInterval, socket: &SocketBits, from: LogPosition) -> bool {
+        let after = from.max(interval.joined);
+        match self.rooms.get(&*interval.room) {
+            Some(channel) if channel.since < interval.left => {
+                channel.evicted.missed_by(socket) > after
+                    && (interval.is_open() || interval.last > after)
             }
-            // The channel from the time of this stay is gone, and so are all its packets.
-            Some(_) | None => stay.last > after,
+            // The channel from the time of this interval is gone, and so are all its packets.
+            Some(_) | None => interval.last > after,
         }
     }
 
@@ -68,15 +69,16 @@ impl RecoveryWindow {
     pub(in crate::state) fn missed(
         &self,
         socket: &SocketBits,
-        kept: &KeptSocket,
+        history: &SocketHistory,
         from: LogPosition,
         session: Option<&Arc<SessionValue>>,
     ) -> Vec<Arc<KeptPacket>> {
         let own = SocketId::from_bits(*socket);
-        let stays = kept.stays_after(from).filter_map(|stay| self.rooms.get(&*stay.room));
+        let intervals =
+            history.intervals_after(from).filter_map(|interval| self.rooms.get(&*interval.room));
         let channels = [Some(&self.all), Some(&self.filtered), self.rooms.get(own.as_str())];
         let mut numbers: Vec<u64> = Vec::new();
-        for channel in channels.into_iter().flatten().chain(stays) {
+        for channel in channels.into_iter().flatten().chain(intervals) {
             // From the end, because most clients come back soon.
             let kept = channel.kept.iter().rev().copied();
             numbers.extend(kept.take_while(|number| self.packet(*number).place > from));
@@ -84,7 +86,7 @@ impl RecoveryWindow {
         numbers.sort_unstable_by_key(|number| Reverse(*number));
         numbers.dedup();
         let packets = numbers.into_iter().rev().map(|number| self.packet(number).clone());
-        packets.filter(|packet| is_match(packet, socket, kept, session)).collect()
+        packets.filter(|packet| is_match(packet, socket, history, session)).collect()
     }
 }
 
@@ -93,16 +95,17 @@ impl RecoveryWindow {
 fn is_match(
     packet: &KeptPacket,
     socket: &SocketBits,
-    kept: &KeptSocket,
+    history: &SocketHistory,
     session: Option<&Arc<SessionValue>>,
 ) -> bool {
     let KeptPacket { place: position, target, .. } = packet;
-    let was_in =
-        |room: &bytestring::ByteString| is_own_room(socket, room) || kept.was_in(room, *position);
+    let was_in = |room: &bytestring::ByteString| {
+        is_own_room(socket, room) || history.was_in(room, *position)
+    };
     (target.rooms.is_empty() || target.rooms.iter().any(was_in))
         && !target.except.iter().any(was_in)
         && target.filter.as_ref().is_none_or(|filter| {
-            match kept.session_at(*position, session) {
+            match history.session_at(*position, session) {
                 Some(session) => filter.matches(&session.object),
                 // A session that nobody has written is an empty object.
                 None => filter.pairs().is_empty(),

@@ -1,7 +1,7 @@
 //! Connection state recovery: sockets that lose their connection, and clients that come back.
 //!
-//! 1. The state records the rooms and the session of each recoverable socket ([`stays`]), and keeps
-//!    the packets of its namespace with their targets ([`packets`]).
+//! 1. The state records the rooms and the session of each recoverable socket ([`socket_history`]),
+//!    and keeps the packets of its namespace with their targets ([`packets`]).
 //! 2. When the connection is lost, the socket becomes *detached*: it has no owner, but stays in its
 //!    rooms.
 //! 3. The client comes back to any node, which proposes a claim. At the claim's position in the
@@ -17,7 +17,7 @@ pub(super) mod departures;
 pub(super) mod exclusions;
 pub(super) mod missed_packets;
 pub(super) mod packets;
-pub(super) mod stays;
+pub(super) mod socket_history;
 pub(super) mod window_packet;
 
 use std::sync::Arc;
@@ -31,11 +31,11 @@ use super::change::{Change, ChangeContext, Namespace, Owner, Packet, Rooms, Sock
 use super::sockets::SocketRow;
 use departures::Departure;
 use packets::RecoveryWindow;
-use stays::KeptSocket;
+use socket_history::SocketHistory;
 
 /// The size of the recovery windows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct WindowNumbers {
+pub struct WindowStats {
     pub packets: usize,
     pub bytes: u64,
     pub detached: usize,
@@ -49,15 +49,21 @@ const MAX_EXPIRED: usize = 10_000;
 
 impl State {
     /// The total size of all windows.
-    pub fn window_numbers(&self) -> WindowNumbers {
-        let mut numbers = WindowNumbers::default();
+    pub fn window_stats(&self) -> WindowStats {
+        let mut stats = WindowStats::default();
         for window in self.windows.values() {
-            numbers.packets += window.packets_len();
-            numbers.bytes += window.bytes();
-            numbers.detached += window.detached_len();
-            numbers.data_bytes += window.data_bytes();
+            stats.packets += window.packets_len();
+            stats.bytes += window.bytes();
+            stats.detached += window.detached_len();
+            stats.data_bytes += window.data_bytes();
         }
-        numbers
+        stats
+    }
+
+    /// The name of version 0.1.0.
+    #[doc(hidden)]
+    pub fn window_numbers(&self) -> WindowStats {
+        self.window_stats()
     }
 
     /// Proposals for the leader: they remove packets and detached sockets that are older than their
@@ -73,9 +79,9 @@ impl State {
     pub(super) fn keep_socket(&mut self, context: ChangeContext, up: &SocketUp) {
         let Some(terms) = up.recovery else { return };
         let id = up.socket.to_bits();
-        let mut kept = KeptSocket { start: context.position, ..KeptSocket::default() };
+        let mut history = SocketHistory { start: context.position, ..SocketHistory::default() };
         for room in self.sockets.get(&id).into_iter().flat_map(|row| row.rooms.iter()) {
-            kept.join(room.clone(), context.position);
+            history.join(room.clone(), context.position);
         }
         let namespace = self.sockets.get(&id).map(|row| row.home.namespace.clone());
         let namespace = namespace.unwrap_or_else(|| up.namespace.clone());
@@ -85,7 +91,7 @@ impl State {
         let window = self.windows.get_mut(&namespace).expect("a missing key was inserted above");
         let window = Arc::make_mut(window);
         window.terms = terms;
-        window.enter(id, kept);
+        window.enter(id, history);
     }
 
     /// Whether the state keeps the packets of a namespace for recovery.
@@ -116,10 +122,10 @@ impl State {
         for room in rooms {
             let joined = row.rooms.iter().find(|joined| ***joined == **room);
             let last = window.last_packet_in(room, id);
-            let Some(kept) = window.kept_mut(id) else { return };
+            let Some(history) = window.history_mut(id) else { return };
             match joined {
-                Some(room) => kept.join(room.clone(), position),
-                None => kept.leave(room, position, last),
+                Some(room) => history.join(room.clone(), position),
+                None => history.leave(room, position, last),
             }
             window.forget_left_rooms(id, self.feature_level);
             let sockets = &self.sockets;
@@ -141,38 +147,39 @@ impl State {
             let Some(row) = self.sockets.get(id) else { continue };
             let Some(window) = window_of(&mut self.windows, row, id) else { continue };
             let oldest = window.oldest();
-            if let Some(kept) = window.kept_mut(id) {
-                kept.change_session(position, before.cloned(), oldest);
+            if let Some(history) = window.history_mut(id) {
+                history.change_session(position, before.cloned(), oldest);
             }
         }
     }
 
-    /// The key of the connection that has the socket: see [`KeptSocket::claim`].
+    /// The key of the connection that has the socket: see [`SocketHistory::claim`].
     pub(super) fn claim_of(&self, id: &SocketBits) -> u64 {
-        self.kept(id).map_or(0, |kept| kept.claim)
+        self.history(id).map_or(0, |history| history.claim)
     }
 
     /// Whether the client can recover the socket.
     pub(super) fn is_recoverable(&self, id: &SocketBits) -> bool {
-        self.kept(id).is_some_and(|kept| !kept.is_disconnected)
+        self.history(id).is_some_and(|history| !history.is_disconnected)
     }
 
     /// Records that the application disconnected the socket. The owner has not reported its end
     /// yet, but the client can no longer recover it.
     pub(super) fn mark_disconnected(&mut self, id: &SocketBits) {
         let Some(row) = self.sockets.get(id) else { return };
-        let kept = window_of(&mut self.windows, row, id).and_then(|window| window.kept_mut(id));
-        if let Some(kept) = kept {
-            kept.is_disconnected = true;
+        let history =
+            window_of(&mut self.windows, row, id).and_then(|window| window.history_mut(id));
+        if let Some(history) = history {
+            history.is_disconnected = true;
         }
     }
 
-    pub(super) fn kept(&self, id: &SocketBits) -> Option<&Arc<KeptSocket>> {
+    pub(super) fn history(&self, id: &SocketBits) -> Option<&Arc<SocketHistory>> {
         if self.windows.is_empty() {
             return None;
         }
         let row = self.sockets.get(id)?;
-        self.windows.get(&row.home.namespace)?.kept(id)
+        self.windows.get(&row.home.namespace)?.history(id)
     }
 
     /// Removes a socket from all tables except its session.
@@ -208,7 +215,7 @@ impl State {
         stamp_ms: u64,
         departure: Departure,
     ) {
-        let node = self.kept(id).map(|kept| kept.node);
+        let node = self.history(id).map(|history| history.node);
         if let Some(row) = self.remove_socket(id) {
             // If the socket has an owner, the owner runs its disconnect handlers.
             if let (Some(node), Owner::NOBODY) = (node, row.home.owner) {
@@ -246,7 +253,7 @@ fn window_of<'a>(
 ) -> Option<&'a mut RecoveryWindow> {
     // `get_mut` copies the row if the state has clones, so it is called only if there is something
     // to change.
-    if windows.get(&row.home.namespace).is_none_or(|window| window.kept(id).is_none()) {
+    if windows.get(&row.home.namespace).is_none_or(|window| window.history(id).is_none()) {
         return None;
     }
     windows.get_mut(&row.home.namespace).map(Arc::make_mut)

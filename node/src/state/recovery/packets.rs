@@ -1,8 +1,8 @@
 //! The packets that a recoverable namespace keeps for clients that come back.
 //!
 //! Each packet is stored once with its target, and each socket stores when it was in which rooms
-//! ([`KeptSocket`]). The recipients are computed only when a client comes back, from the socket's
-//! rooms and session at the packet's log position. A packet therefore costs the same for any number
+//! ([`SocketHistory`]). The recipients are computed only when a client comes back, from its rooms
+//! and session at the packet's log position. A packet therefore costs the same for any number
 //! of recipients.
 //!
 //! Packets are found by room (see [`PacketChannel`]). Each room remembers its last evicted packets.
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet, Vector};
 
 use super::exclusions::ExclusionIndex;
-use super::stays::KeptSocket;
+use super::socket_history::SocketHistory;
 use super::window_packet::KeptPacket;
 use crate::state::change::feature_level::FeatureLevel;
 use crate::state::change::id::{SocketBits, SocketId};
@@ -36,7 +36,7 @@ pub(in crate::state) struct RecoveryWindow {
     /// Packets to rooms. The channel of a room exists while the room has members or kept packets.
     pub(super) rooms: OrdMap<Arc<str>, PacketChannel>,
     exclusions: ExclusionIndex,
-    sockets: OrdMap<SocketBits, Arc<KeptSocket>>,
+    sockets: OrdMap<SocketBits, Arc<SocketHistory>>,
     /// The detached sockets, each with the time at which it lost its connection.
     detached: OrdSet<(u64, SocketBits)>,
     /// The total size of `socket.data` of the detached sockets.
@@ -114,7 +114,7 @@ impl RecoveryWindow {
 
     pub(in crate::state) fn sockets(
         &self,
-    ) -> impl Iterator<Item = (&SocketBits, &Arc<KeptSocket>)> {
+    ) -> impl Iterator<Item = (&SocketBits, &Arc<SocketHistory>)> {
         self.sockets.iter()
     }
 
@@ -122,11 +122,14 @@ impl RecoveryWindow {
         self.sockets.is_empty()
     }
 
-    pub(in crate::state) fn kept(&self, socket: &SocketBits) -> Option<&Arc<KeptSocket>> {
+    pub(in crate::state) fn history(&self, socket: &SocketBits) -> Option<&Arc<SocketHistory>> {
         self.sockets.get(socket)
     }
 
-    pub(in crate::state) fn kept_mut(&mut self, socket: &SocketBits) -> Option<&mut KeptSocket> {
+    pub(in crate::state) fn history_mut(
+        &mut self,
+        socket: &SocketBits,
+    ) -> Option<&mut SocketHistory> {
         // `get_mut` copies the row if the state has clones, so it is called only if there is
         // something to change.
         if !self.sockets.contains_key(socket) {
@@ -140,24 +143,24 @@ impl RecoveryWindow {
         let oldest = self.oldest();
         // Version 0.1.0 ignores exclusions here, and all nodes must compute the same state.
         let exclusions = (level >= FeatureLevel::SECOND).then_some(&self.exclusions);
-        if let Some(kept) = self.sockets.get_mut(socket) {
-            Arc::make_mut(kept).forget_past(oldest, exclusions);
+        if let Some(history) = self.sockets.get_mut(socket) {
+            Arc::make_mut(history).forget_past(oldest, exclusions);
         }
     }
 
     /// Adds a recoverable socket.
-    pub(in crate::state) fn enter(&mut self, socket: SocketBits, kept: KeptSocket) {
-        self.detached.extend(kept.detached_ms.map(|since| (since, socket)));
-        self.data_bytes += data_len(&kept);
-        self.sockets.insert(socket, Arc::new(kept));
+    pub(in crate::state) fn enter(&mut self, socket: SocketBits, history: SocketHistory) {
+        self.detached.extend(history.detached_ms.map(|since| (since, socket)));
+        self.data_bytes += data_len(&history);
+        self.sockets.insert(socket, Arc::new(history));
     }
 
     pub(in crate::state) fn remove(&mut self, socket: &SocketBits) {
-        if let Some(kept) = self.sockets.remove(socket)
-            && let Some(since) = kept.detached_ms
+        if let Some(history) = self.sockets.remove(socket)
+            && let Some(since) = history.detached_ms
         {
             self.detached.remove(&(since, *socket));
-            self.data_bytes -= data_len(&kept);
+            self.data_bytes -= data_len(&history);
         }
         let own = SocketId::from_bits(*socket);
         self.forget_room(own.as_str(), |_room| false);
@@ -174,13 +177,13 @@ impl RecoveryWindow {
     ) {
         let now = self.now(stamp_ms);
         let free_bytes = self.terms.max_bytes.saturating_sub(self.data_bytes);
-        let Some(kept) = self.kept_mut(socket) else { return };
+        let Some(history) = self.history_mut(socket) else { return };
         // Copied, because a slice would keep the whole log entry in memory.
         let data = data.filter(|data| data.len() as u64 <= free_bytes).map(Arc::from);
-        let data_before = data_len(kept);
-        kept.data = data;
-        kept.node = node;
-        let (data_now, since_before) = (data_len(kept), kept.detached_ms.replace(now));
+        let data_before = data_len(history);
+        history.data = data;
+        history.node = node;
+        let (data_now, since_before) = (data_len(history), history.detached_ms.replace(now));
         self.data_bytes = self.data_bytes - data_before + data_now;
         if let Some(since) = since_before {
             self.detached.remove(&(since, *socket));
@@ -191,10 +194,10 @@ impl RecoveryWindow {
     /// Marks a socket as connected again, by the connection `claim`. Returns the data that was kept
     /// while the socket was detached.
     pub(in crate::state) fn attach(&mut self, socket: &SocketBits, claim: u64) -> Option<Arc<str>> {
-        let kept = self.kept_mut(socket)?;
-        kept.claim = claim;
-        let (data_bytes, since) = (data_len(kept), kept.detached_ms.take());
-        let data = kept.data.take();
+        let history = self.history_mut(socket)?;
+        history.claim = claim;
+        let (data_bytes, since) = (data_len(history), history.detached_ms.take());
+        let data = history.data.take();
         self.data_bytes -= data_bytes;
         if let Some(since) = since {
             self.detached.remove(&(since, *socket));
@@ -378,6 +381,6 @@ impl RecoveryWindow {
 }
 
 /// The size of the `socket.data` that is kept for a detached socket.
-fn data_len(kept: &KeptSocket) -> u64 {
-    kept.data.as_ref().map_or(0, |data| data.len() as u64)
+fn data_len(history: &SocketHistory) -> u64 {
+    history.data.as_ref().map_or(0, |data| data.len() as u64)
 }

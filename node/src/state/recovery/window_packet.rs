@@ -12,6 +12,7 @@ pub const KEPT_PACKET_BYTES: u64 = 320;
 /// A kept packet. It is a copy, so that it does not keep its log entry in memory.
 #[derive(Clone, Debug, PartialEq)]
 pub struct KeptPacket {
+    /// The packet's position in the log.
     pub place: LogPosition,
     pub target: Target,
     pub payload: Payload,

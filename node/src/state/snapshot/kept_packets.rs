@@ -16,7 +16,7 @@ use crate::state::change::log_position::LogPosition;
 use crate::state::change::session_value::SessionValue;
 use crate::state::change::target::{SessionFilter, Target};
 use crate::state::recovery::packets::{Evicted, PacketChannel, RecoveryWindow};
-use crate::state::recovery::stays::{KeptSocket, Stay};
+use crate::state::recovery::socket_history::{RoomInterval, SocketHistory};
 use crate::state::recovery::window_packet::KeptPacket;
 
 impl State {
@@ -33,7 +33,10 @@ impl State {
                     latest_ms: window.latest_ms(),
                     first: window.first(),
                     packets: window.packets().map(|packet| encode_packet(packet)).collect(),
-                    sockets: window.sockets().map(|(id, kept)| encode_socket(id, kept)).collect(),
+                    sockets: window
+                        .sockets()
+                        .map(|(id, history)| encode_socket(id, history))
+                        .collect(),
                     all: Some(encode_evicted(&all)),
                     filtered: Some(encode_evicted(&filtered)),
                     channels: window.channels().map(channel).collect(),
@@ -108,22 +111,22 @@ fn decode_packet(packet: proto::KeptPacket) -> Result<KeptPacket, DecodeError> {
         filter: packet.filter.map(filter).transpose()?,
     };
     let payload = Payload { json: packet.json.into(), attachments: packet.attachments };
-    // `KeptPacket::new` copies the texts. Otherwise the whole snapshot would stay in memory.
+    // `KeptPacket::new` copies the texts. Otherwise the whole snapshot would interval in memory.
     Ok(KeptPacket::new(decode_position(packet.place), packet.stamp_ms, &target, &payload))
 }
 
-fn encode_socket(id: &SocketBits, kept: &KeptSocket) -> proto::KeptSocket {
+fn encode_socket(id: &SocketBits, history: &SocketHistory) -> proto::KeptSocket {
     proto::KeptSocket {
         id: Bytes::copy_from_slice(id),
-        claim: kept.claim,
-        start: Some(encode_position(kept.start)),
-        detached_ms: kept.detached_ms,
-        data: kept.data.as_deref().map(str::to_owned),
-        node: kept.node,
-        lost: Some(encode_position(kept.incomplete_until)),
-        is_over: kept.is_disconnected,
-        stays: kept.stays.iter().map(encode_stay).collect(),
-        versions: kept
+        claim: history.claim,
+        start: Some(encode_position(history.start)),
+        detached_ms: history.detached_ms,
+        data: history.data.as_deref().map(str::to_owned),
+        node: history.node,
+        lost: Some(encode_position(history.incomplete_until)),
+        is_over: history.is_disconnected,
+        stays: history.intervals.iter().map(encode_interval).collect(),
+        versions: history
             .versions
             .iter()
             .map(|(until, value)| proto::Version {
@@ -134,7 +137,7 @@ fn encode_socket(id: &SocketBits, kept: &KeptSocket) -> proto::KeptSocket {
     }
 }
 
-fn decode_socket(socket: proto::KeptSocket) -> Result<KeptSocket, DecodeError> {
+fn decode_socket(socket: proto::KeptSocket) -> Result<SocketHistory, DecodeError> {
     let version = |version: proto::Version| {
         let parse = |text: String| {
             let value = SessionValue::parse(&text);
@@ -142,7 +145,7 @@ fn decode_socket(socket: proto::KeptSocket) -> Result<KeptSocket, DecodeError> {
         };
         Ok((decode_position(version.until), version.value.map(parse).transpose()?))
     };
-    Ok(KeptSocket {
+    Ok(SocketHistory {
         claim: socket.claim,
         start: decode_position(socket.start),
         detached_ms: socket.detached_ms,
@@ -150,26 +153,26 @@ fn decode_socket(socket: proto::KeptSocket) -> Result<KeptSocket, DecodeError> {
         node: socket.node,
         incomplete_until: decode_position(socket.lost),
         is_disconnected: socket.is_over,
-        stays: socket.stays.into_iter().map(decode_stay).collect(),
+        intervals: socket.stays.into_iter().map(decode_interval).collect(),
         versions: socket.versions.into_iter().map(version).collect::<Result<_, DecodeError>>()?,
     })
 }
 
-fn encode_stay(stay: &Stay) -> proto::Stay {
+fn encode_interval(interval: &RoomInterval) -> proto::Stay {
     proto::Stay {
-        room: stay.room.to_string(),
-        joined: Some(encode_position(stay.joined)),
-        left: (!stay.is_open()).then(|| encode_position(stay.left)),
-        last: Some(encode_position(stay.last)),
+        room: interval.room.to_string(),
+        joined: Some(encode_position(interval.joined)),
+        left: (!interval.is_open()).then(|| encode_position(interval.left)),
+        last: Some(encode_position(interval.last)),
     }
 }
 
-fn decode_stay(stay: proto::Stay) -> Stay {
-    Stay {
-        room: stay.room.into(),
-        joined: decode_position(stay.joined),
-        left: stay.left.map_or(LogPosition::END, |left| decode_position(Some(left))),
-        last: decode_position(stay.last),
+fn decode_interval(interval: proto::Stay) -> RoomInterval {
+    RoomInterval {
+        room: interval.room.into(),
+        joined: decode_position(interval.joined),
+        left: interval.left.map_or(LogPosition::END, |left| decode_position(Some(left))),
+        last: decode_position(interval.last),
     }
 }
 

@@ -3,7 +3,7 @@
 //! Membership is also stored elsewhere, and all copies must change together:
 //!
 //! - `SocketRow::rooms` lists the rooms of each socket. `SocketTable` updates it with this table.
-//! - `recovery/stays.rs` records when a recoverable socket was in each room.
+//! - `recovery/socket_history.rs` records when a recoverable socket was in each room.
 //! - `adapter/local/` has the rooms of this node's sockets, for delivery. Effects update it.
 //!
 //! For a join or a leave, `State::apply_room_action` updates the state and creates the effect.

@@ -102,7 +102,7 @@ fn detached_socket_stays_in_its_rooms_but_is_not_counted() {
     assert!(log.state.nodes_of_target("/", &to(&["a"])).is_empty());
     assert!(log.state.nodes_of_target("/", &Target::default()).is_empty());
     assert!(log.state.matching("/", &to(&["a"])).is_empty());
-    assert_eq!(log.state.window_numbers().detached, 1);
+    assert_eq!(log.state.window_stats().detached, 1);
 }
 
 #[test]
@@ -135,17 +135,17 @@ fn socket_data_is_kept_while_the_socket_is_detached() {
     let mut log = Log::new();
     log.propose(1, up(1, LARGE_WINDOW, &[]));
     log.propose(1, detached_with(1, 0, r#"{"a":1}"#));
-    assert_eq!(log.state.window_numbers().data_bytes, 7);
+    assert_eq!(log.state.window_stats().data_bytes, 7);
     log.state = State::decode(log.state.encode()).unwrap();
     assert_eq!(data(&log.propose(2, claim(1, LogPosition::default(), 7))), Some(r#"{"a":1}"#));
-    assert_eq!(log.state.window_numbers().data_bytes, 0);
+    assert_eq!(log.state.window_stats().data_bytes, 0);
     // If the socket was still connected, or its node died, the state has no data for it.
     assert_eq!(data(&log.propose(3, claim(1, LogPosition::default(), 8))), None);
     log.declare_down(1, 3, 0);
     assert_eq!(data(&log.propose(1, claim(1, LogPosition::default(), 9))), None);
     // The late end of an old connection is ignored, with its data.
     log.propose(1, detached_with(1, 8, r#"{"a":2}"#));
-    assert_eq!(log.state.window_numbers().data_bytes, 0);
+    assert_eq!(log.state.window_stats().data_bytes, 0);
 }
 
 #[test]
@@ -156,12 +156,12 @@ fn data_of_detached_sockets_is_bounded_and_removed_with_them() {
         log.propose(1, up(n, terms, &[]));
         log.propose(1, detached_with(n, 0, r#"{"a":1}"#));
     }
-    assert_eq!(log.state.window_numbers().data_bytes, 14);
+    assert_eq!(log.state.window_stats().data_bytes, 14);
     assert_eq!(data(&log.propose(2, claim(3, LogPosition::default(), 7))), None);
     log.propose(2, disconnect(1));
-    assert_eq!(log.state.window_numbers().data_bytes, 7);
+    assert_eq!(log.state.window_stats().data_bytes, 7);
     log.propose_at(2, 1_000, Change::WindowExpired { namespace: "/".into() });
-    assert_eq!(log.state.window_numbers().data_bytes, 0);
+    assert_eq!(log.state.window_stats().data_bytes, 0);
 }
 
 #[test]
@@ -257,7 +257,7 @@ fn only_the_holder_of_the_pid_gets_the_socket() {
         let applied = log.propose(2, change);
         assert_eq!((applied.outcome, applied.effects.len()), (Outcome::UnknownSocket, 0));
         assert_eq!(log.state.socket(socket(1)).unwrap().owner(), log.owner(1));
-        assert_eq!(log.state.window_numbers(), before.window_numbers());
+        assert_eq!(log.state.window_stats(), before.window_stats());
     }
 }
 
@@ -305,7 +305,7 @@ fn disconnected_socket_cannot_be_recovered_before_its_owner_acts() {
             log.propose(1, gone(1));
         }
         assert!(log.state.socket(socket(1)).is_none());
-        assert_eq!(log.state.window_numbers(), WindowNumbers::default());
+        assert_eq!(log.state.window_stats(), WindowStats::default());
     }
 }
 
@@ -320,7 +320,7 @@ fn socket_that_missed_an_evicted_packet_ends_and_its_owner_is_told() {
     for _ in 0..3 {
         log.propose(1, packet(to(&["b"])));
     }
-    assert!(log.state.window_numbers().bytes <= 1_000);
+    assert!(log.state.window_stats().bytes <= 1_000);
     let applied = log.propose(2, claim(1, seen, 7));
     assert_eq!(applied.outcome, Outcome::Lost);
     assert!(matches!(applied.effects[..], [Effect::SocketTaken { claim: 0, .. }]));
@@ -354,7 +354,7 @@ fn own_packets_to_a_room_that_was_left_are_not_missed() {
     let kept = log.position(1, packet(to(&[mine.as_str()])));
     log.propose(1, packet(to(&["a"])));
     log.propose(1, packet(to(&["a"])));
-    assert_eq!(log.state.window_numbers().packets, 3);
+    assert_eq!(log.state.window_stats().packets, 3);
     assert_eq!(missed(&log.propose(2, claim(1, LogPosition::default(), 7))), Some(vec![kept]));
 }
 
@@ -392,12 +392,12 @@ fn packets_and_detached_sockets_older_than_the_window_are_removed() {
     assert_eq!(log.state.expired_windows(5_999).count(), 0);
     let due: Vec<_> = log.state.expired_windows(6_000).collect();
     log.propose_at(2, 6_000, due[0].clone());
-    assert_eq!(log.state.window_numbers().packets, 1);
+    assert_eq!(log.state.window_stats().packets, 1);
     // The window had already seen the time 5,500 when the socket was detached.
     assert!(log.is_detached(1));
     log.propose_at(2, 6_500, due[0].clone());
     assert!(log.state.socket(socket(1)).is_none() && log.state.socket(socket(2)).is_some());
-    assert_eq!(log.state.window_numbers(), WindowNumbers::default());
+    assert_eq!(log.state.window_stats(), WindowStats::default());
     log.propose(1, gone(2));
     assert!(log.state.windows.is_empty());
 }
@@ -413,8 +413,8 @@ fn record_of_left_rooms_is_bounded_and_older_positions_are_lost() {
         left.push(log.position(1, packet(to(&[&room]))));
         log.propose(1, leave(1, &[&room]));
     }
-    let kept = log.state.windows["/"].kept(&socket(1).to_bits()).unwrap();
-    assert!(kept.stays.len() < 100);
+    let history = log.state.windows["/"].history(&socket(1).to_bits()).unwrap();
+    assert!(history.intervals.len() < 100);
     let mut other = Log { index: log.index, state: log.state.clone() };
     assert_eq!(missed(&log.propose(2, claim(1, left[180], 7))).unwrap(), left[181..]);
     assert_eq!(other.propose(2, claim(1, left[10], 7)).outcome, Outcome::Lost);

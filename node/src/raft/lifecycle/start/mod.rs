@@ -34,12 +34,12 @@ use crate::raft::proposals::{ProposalQueue, ProposeTask, QueueLimits};
 use crate::raft::storage::{MemoryDisk, Storage};
 use crate::state::State;
 use start_openraft::{StartedConsensus, start_consensus};
-use start_options::{Options, StartError, Threads};
+use start_options::{Options, RaftStartError, Threads};
 use threads::OwnThreads;
 
 /// Builds the parts of consensus and starts their tasks, on separate threads if the settings say
 /// so.
-async fn start(options: Options) -> Result<Raft, StartError> {
+async fn start(options: Options) -> Result<Raft, RaftStartError> {
     options.raft.check()?;
     options.cluster.check()?;
     let threads = match options.threads {
@@ -50,7 +50,7 @@ async fn start(options: Options) -> Result<Raft, StartError> {
         0 => None,
         threads => {
             let started = OwnThreads::start(threads);
-            Some(started.map_err(|error| StartError::Consensus { reason: error.to_string() })?)
+            Some(started.map_err(|error| RaftStartError::Consensus { reason: error.to_string() })?)
         }
     };
     let handle = own_threads.as_ref().map_or_else(Handle::current, |own| own.handle().clone());
@@ -66,7 +66,7 @@ async fn start(options: Options) -> Result<Raft, StartError> {
         }
         Err(error) => {
             end_threads(own_threads);
-            return Err(StartError::Consensus { reason: error.to_string() });
+            return Err(RaftStartError::Consensus { reason: error.to_string() });
         }
     };
     Ok(Raft { shared, tasks, stop, handle, own_threads: Mutex::new(own_threads) })
@@ -82,9 +82,9 @@ async fn build(
     options: Options,
     tasks: TaskTracker,
     stop: CancellationToken,
-) -> Result<Arc<RaftShared>, StartError> {
+) -> Result<Arc<RaftShared>, RaftStartError> {
     let storage = storage(&options);
-    let storage_error = |error| StartError::storage(options.data_dir.clone(), error);
+    let storage_error = |error| RaftStartError::storage(options.data_dir.clone(), error);
     let identity = storage.load_or_reset_identity().map_err(storage_error)?;
     info!(node = identity.node, cluster = identity.cluster, "starting consensus");
     let planted = options.disk.as_ref().map(MemoryDisk::planted_bug).unwrap_or_default();
@@ -204,7 +204,7 @@ impl Raft {
     /// Opens the data of the node, and starts to look for its cluster. [`status`](Self::status)
     /// tells when the node has joined one. For this, the caller must serve
     /// [`routes`](Self::routes).
-    pub async fn start(options: Options) -> Result<Self, StartError> {
+    pub async fn start(options: Options) -> Result<Self, RaftStartError> {
         start(options).await
     }
 }

@@ -8,7 +8,7 @@ use openraft::SnapshotPolicy;
 use tokio_util::sync::CancellationToken;
 
 use super::election_timeout::ElectionTimeouts;
-use super::start_options::{Options, StartError};
+use super::start_options::{Options, RaftStartError};
 use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::compaction::Compaction;
 use crate::raft::apply::state_machine::{Consensus, StateMachine};
@@ -37,8 +37,8 @@ pub(in crate::raft) async fn start_consensus(
     network: ConnectionFactory,
     outputs: &Arc<ApplyOutputs>,
     view: &Arc<View>,
-) -> Result<StartedConsensus, StartError> {
-    let storage_error = |error| StartError::storage(options.data_dir.clone(), error);
+) -> Result<StartedConsensus, RaftStartError> {
+    let storage_error = |error| RaftStartError::storage(options.data_dir.clone(), error);
     let mut log = storage.open_log_of(identity).map_err(storage_error)?;
     let timeouts = ElectionTimeouts::for_disk(&options.raft, identity.node, &mut log)
         .await
@@ -55,7 +55,7 @@ pub(in crate::raft) async fn start_consensus(
     let (gauge, snapshot_size) = (log.gauge(), machine.snapshot_size());
     let consensus = Consensus::new(identity.node, Arc::new(config), network, log, machine)
         .await
-        .map_err(|error| StartError::Consensus { reason: outputs.failure(&error) })?;
+        .map_err(|error| RaftStartError::Consensus { reason: outputs.failure(&error) })?;
     let interval = options.raft.snapshot_interval;
     let compaction =
         Compaction { consensus: consensus.clone(), log: gauge, snapshot_size, interval };
@@ -83,7 +83,7 @@ pub(in crate::raft) fn check_log_covers_snapshot(
 fn openraft_config(
     settings: &RaftConfig,
     elections: ElectionTimeouts,
-) -> Result<openraft::Config, StartError> {
+) -> Result<openraft::Config, RaftStartError> {
     let millis = |duration: Duration| duration.as_millis() as u64;
     let election_max = millis(elections.max);
     let config = openraft::Config {
@@ -111,5 +111,5 @@ fn openraft_config(
         quorum_loss_probe_interval: Some(election_max * 2),
         ..openraft::Config::default()
     };
-    config.validate().map_err(|error| StartError::Consensus { reason: error.to_string() })
+    config.validate().map_err(|error| RaftStartError::Consensus { reason: error.to_string() })
 }

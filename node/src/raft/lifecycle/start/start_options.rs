@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use crate::net::Dialer;
 use crate::raft::base::cluster_clock::Clock;
-use crate::raft::config::{ClusterConfig, InvalidSetting, RaftConfig};
+use crate::raft::config::{ClusterConfig, InvalidRaftSetting, RaftConfig};
 use crate::raft::storage::MemoryDisk;
 use crate::state::SessionKeys;
 
@@ -42,9 +42,9 @@ pub struct Options {
 
 /// Why consensus did not start.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
+pub enum RaftStartError {
     #[error(transparent)]
-    InvalidSetting(#[from] InvalidSetting),
+    InvalidSetting(#[from] InvalidRaftSetting),
     #[error(
         "{} is in use by another process; stop that process, or set another data_dir",
         directory.display()
@@ -70,7 +70,7 @@ pub enum StartError {
     Consensus { reason: String },
 }
 
-impl StartError {
+impl RaftStartError {
     pub(in crate::raft) fn storage(directory: PathBuf, source: io::Error) -> Self {
         match source.kind() {
             io::ErrorKind::WouldBlock => Self::InUse { directory },

@@ -14,12 +14,12 @@ async fn leader_stays_while_all_disks_are_slow() {
     machines.tune = |options| options.disk = Some(MemoryDisk::slow(Duration::from_millis(400)));
     let nodes = machines.start_all().await;
     let at = leader(&nodes).await;
-    let term = nodes[at].raft.numbers().term;
+    let term = nodes[at].raft.stats().term;
     for round in 0..5 {
         let text = round.to_string();
         let sent = nodes.iter().map(|node| node.raft.proposals().propose(packet(&text)));
         assert_eq!(join_all(sent).await, [const { Ok(Outcome::Applied) }; 3]);
     }
-    assert!(nodes[at].raft.numbers().is_leader);
-    assert_eq!(nodes[at].raft.numbers().term, term);
+    assert!(nodes[at].raft.stats().is_leader);
+    assert_eq!(nodes[at].raft.stats().term, term);
 }

@@ -38,7 +38,7 @@ fn next_incarnation_reclaims_the_socket_and_its_missed_packets() {
     assert_eq!((*owner, recovered.claim), (log.owner(1), 0));
     assert_eq!(recovered.rooms, rooms(&["a", "b"]));
     assert_eq!(log.state.socket(socket(1)).unwrap().owner(), log.owner(1));
-    assert_eq!(log.state.window_numbers().detached, 0);
+    assert_eq!(log.state.window_stats().detached, 0);
     // The socket now belongs to the node like any other.
     assert_eq!(log.propose(1, detached(1, 0)).outcome, Outcome::Applied);
     assert!(log.is_detached(1));

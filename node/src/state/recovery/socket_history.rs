@@ -11,7 +11,7 @@ use crate::state::change::session_value::SessionValue;
 
 /// What a recovery window knows about one socket.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(in crate::state) struct KeptSocket {
+pub(in crate::state) struct SocketHistory {
     /// The connection that has the socket: 0 for the first one, then the key of the last claim.
     pub(in crate::state) claim: u64,
     /// The position from which packets are kept for the socket.
@@ -27,14 +27,14 @@ pub(in crate::state) struct KeptSocket {
     /// The socket cannot be recovered from an earlier position, because the record of older rooms
     /// or session values is gone.
     pub(in crate::state) incomplete_until: LogPosition,
-    pub(in crate::state) stays: Vec<Stay>,
+    pub(in crate::state) intervals: Vec<RoomInterval>,
     /// The session's earlier values, each with the position at which the next value replaced it.
     pub(in crate::state) versions: Vec<(LogPosition, Option<Arc<SessionValue>>)>,
 }
 
 /// The time that a socket spent in one room, as log positions.
 #[derive(Clone, Debug, PartialEq)]
-pub(in crate::state) struct Stay {
+pub(in crate::state) struct RoomInterval {
     pub(in crate::state) room: Arc<str>,
     pub(in crate::state) joined: LogPosition,
     /// [`LogPosition::END`] while the socket is in the room.
@@ -44,35 +44,40 @@ pub(in crate::state) struct Stay {
     pub(in crate::state) last: LogPosition,
 }
 
-impl Stay {
+impl RoomInterval {
     pub(in crate::state) fn is_open(&self) -> bool {
         self.left == LogPosition::END
     }
 }
 
-/// The maximum number of past stays, and of earlier session values, for one socket. The socket
+/// The maximum number of past intervals, and of earlier session values, for one socket. The socket
 /// cannot be recovered from a position before a packet that may depend on a dropped record.
 const MAX_PAST: usize = 64;
 
 /// The maximum total length of the earlier session values, in bytes.
 const MAX_PAST_BYTES: usize = 256 * 1024;
 
-impl KeptSocket {
-    /// The stays that end after `from`.
-    pub(in crate::state) fn stays_after(&self, from: LogPosition) -> impl Iterator<Item = &Stay> {
-        self.stays.iter().filter(move |stay| stay.left > from)
+impl SocketHistory {
+    /// The intervals that end after `from`.
+    pub(in crate::state) fn intervals_after(
+        &self,
+        from: LogPosition,
+    ) -> impl Iterator<Item = &RoomInterval> {
+        self.intervals.iter().filter(move |interval| interval.left > from)
     }
 
     pub(in crate::state) fn was_in(&self, room: &str, position: LogPosition) -> bool {
-        self.stays
-            .iter()
-            .any(|stay| stay.joined < position && position < stay.left && *stay.room == *room)
+        self.intervals.iter().any(|interval| {
+            interval.joined < position && position < interval.left && *interval.room == *room
+        })
     }
 
     pub(in crate::state) fn rooms_at(&self, position: LogPosition) -> impl Iterator<Item = &str> {
-        let stays =
-            self.stays.iter().filter(move |stay| stay.joined < position && position < stay.left);
-        stays.map(|stay| &*stay.room)
+        let intervals = self
+            .intervals
+            .iter()
+            .filter(move |interval| interval.joined < position && position < interval.left);
+        intervals.map(|interval| &*interval.room)
     }
 
     pub(in crate::state) fn session_at<'a>(
@@ -88,8 +93,8 @@ impl KeptSocket {
 
     /// Records that the socket joined a room. Does nothing if it is already there.
     pub(in crate::state) fn join(&mut self, room: Arc<str>, position: LogPosition) {
-        if !self.stays.iter().any(|stay| stay.is_open() && stay.room == room) {
-            self.stays.push(Stay {
+        if !self.intervals.iter().any(|interval| interval.is_open() && interval.room == room) {
+            self.intervals.push(RoomInterval {
                 room,
                 joined: position,
                 left: LogPosition::END,
@@ -101,10 +106,13 @@ impl KeptSocket {
     /// Records that the socket left a room. Does nothing if it is not there. `last` is the position
     /// of the room's last packet.
     pub(in crate::state) fn leave(&mut self, room: &str, position: LogPosition, last: LogPosition) {
-        let stay = self.stays.iter_mut().find(|stay| stay.is_open() && *stay.room == *room);
-        if let Some(stay) = stay {
-            stay.left = position;
-            stay.last = last;
+        let interval = self
+            .intervals
+            .iter_mut()
+            .find(|interval| interval.is_open() && *interval.room == *room);
+        if let Some(interval) = interval {
+            interval.left = position;
+            interval.last = last;
         }
     }
 
@@ -128,22 +136,23 @@ impl KeptSocket {
         }
     }
 
-    /// Drops stays that ended before the oldest kept packet, and those beyond [`MAX_PAST`].
+    /// Drops intervals that ended before the oldest kept packet, and those beyond [`MAX_PAST`].
     /// Moves `incomplete_until` to the last packet that cannot be matched without them: one to the
     /// room, or one that excludes the room.
     pub(super) fn forget_past(&mut self, oldest: LogPosition, exclusions: Option<&ExclusionIndex>) {
-        let past = self.stays.iter().filter(|stay| !stay.is_open()).count();
+        let past = self.intervals.iter().filter(|interval| !interval.is_open()).count();
         let mut excess = past.saturating_sub(MAX_PAST);
         let incomplete_until = &mut self.incomplete_until;
-        self.stays.retain(|stay| {
-            if stay.is_open() || (stay.left > oldest && excess == 0) {
+        self.intervals.retain(|interval| {
+            if interval.is_open() || (interval.left > oldest && excess == 0) {
                 return true;
             }
-            if stay.last > stay.joined {
-                *incomplete_until = stay.last.max(*incomplete_until);
+            if interval.last > interval.joined {
+                *incomplete_until = interval.last.max(*incomplete_until);
             }
             if let Some(exclusions) = exclusions
-                && let Some(last) = exclusions.last_in(&stay.room, stay.joined..stay.left)
+                && let Some(last) =
+                    exclusions.last_in(&interval.room, interval.joined..interval.left)
             {
                 *incomplete_until = last.max(*incomplete_until);
             }
@@ -164,25 +173,25 @@ mod tests {
     #[test]
     fn older_sessions_are_bounded_by_their_number_and_their_bytes() {
         let small = SessionValue::empty();
-        let mut kept = KeptSocket::default();
+        let mut history = SocketHistory::default();
         for index in 1..=MAX_PAST as u64 + 1 {
-            kept.change_session(at(index), Some(small.clone()), LogPosition::default());
+            history.change_session(at(index), Some(small.clone()), LogPosition::default());
         }
-        assert_eq!((kept.versions.len(), kept.incomplete_until), (MAX_PAST, at(1)));
+        assert_eq!((history.versions.len(), history.incomplete_until), (MAX_PAST, at(1)));
 
         let text = format!(r#"{{"a":"{}"}}"#, "x".repeat(MAX_PAST_BYTES / 4));
         let large = Arc::new(SessionValue::parse(&text).unwrap());
-        let mut kept = KeptSocket::default();
+        let mut history = SocketHistory::default();
         for index in 1..=3 {
-            kept.change_session(at(index), Some(large.clone()), LogPosition::default());
+            history.change_session(at(index), Some(large.clone()), LogPosition::default());
         }
-        assert_eq!((kept.versions.len(), kept.incomplete_until), (3, LogPosition::default()));
-        kept.change_session(at(4), Some(large.clone()), LogPosition::default());
+        assert_eq!((history.versions.len(), history.incomplete_until), (3, LogPosition::default()));
+        history.change_session(at(4), Some(large.clone()), LogPosition::default());
         assert_eq!(
-            (kept.versions.len(), kept.incomplete_until),
+            (history.versions.len(), history.incomplete_until),
             (3, at(1)),
             "before that it is not known"
         );
-        assert_eq!(kept.session_at(at(1), None), Some(&large));
+        assert_eq!(history.session_at(at(1), None), Some(&large));
     }
 }

@@ -58,12 +58,12 @@ impl InFlightWaiters {
             return None;
         }
         let at = usize::try_from(seq.checked_sub(inner.front)?).ok()?;
-        let awaiting = inner.changes.get_mut(at)?.take();
+        let pending = inner.changes.get_mut(at)?.take();
         if at == 0 {
             inner.changes.pop_front();
             inner.front += 1;
         }
-        awaiting.map(|awaiting| awaiting.waiter)
+        pending.map(|pending| pending.waiter)
     }
 
     /// Answers the changes before `seq` whose deadline has passed with `Timeout`. Returns the next
@@ -74,9 +74,9 @@ impl InFlightWaiters {
         let mut inner = self.lock();
         let count = usize::try_from(seq.saturating_sub(inner.front)).unwrap_or(usize::MAX);
         for change in inner.changes.iter_mut().take(count) {
-            let Some(awaiting) = change else { continue };
-            if awaiting.deadline > now {
-                next = Some(awaiting.deadline);
+            let Some(pending) = change else { continue };
+            if pending.deadline > now {
+                next = Some(pending.deadline);
                 break;
             }
             expired.push_back(change.take());
@@ -118,8 +118,8 @@ impl InFlightWaiters {
 
 /// Must be called without the lock: a waiter may run code of its caller at once.
 fn answer(changes: VecDeque<Option<PendingWaiter>>, error: ProposeError) {
-    for awaiting in changes.into_iter().flatten() {
-        awaiting.waiter.answer(Err(error));
+    for pending in changes.into_iter().flatten() {
+        pending.waiter.answer(Err(error));
     }
 }
 
