@@ -38,7 +38,8 @@ use crate::state::{Incarnation, NodeId};
 
 /// The version of the messages in a stream. A node accepts its own version and all earlier ones.
 /// Version 0.1.0 accepts only version 1. A new kind of message needs no new version, because
-/// nodes ignore the kinds that they do not know.
+/// nodes ignore the kinds that they do not know. But an unknown [`Question`] ends the stream, and
+/// the messages on their way are lost. So send a new one only from its feature level on.
 const VERSION: u32 = 1;
 
 /// How many frames of all peers together may wait for this node. Beyond that the node stops reading

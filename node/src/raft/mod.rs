@@ -207,11 +207,11 @@ impl Raft {
         }
     }
 
-    /// Whether this node may choose the receivers of a message by its [`view`](Self::view).
-    /// Otherwise it must send the message to every node.
+    /// Whether this node may choose the receivers of a direct packet by its [`view`](Self::view).
+    /// Otherwise it must send the packet to every live node.
     ///
     /// This is so while the node holds its lease, and has applied everything that the leader's log
-    /// had when the lease was renewed.
+    /// had when the lease was renewed. The view may still lack changes that were committed since.
     pub fn is_fresh(&self) -> bool {
         let lease = &self.shared.own_lease;
         lease.is_held(Instant::now()) && self.shared.view.index() >= lease.log_end()

@@ -83,7 +83,8 @@ impl Payload {
 
 /// The event name in a checked array.
 pub(super) fn event_name(array: &str) -> Option<Cow<'_, str>> {
-    // The fast path for the usual form: no whitespace, and no escapes in the name.
+    // The fast path for the usual form: no whitespace, and no escapes in the name. It reads the
+    // name once instead of twice, and each incoming event comes here three times.
     if let Some(inner) = array.strip_prefix("[\"")
         && let Some(end) = inner.bytes().position(|byte| matches!(byte, b'"' | b'\\'))
         && inner.as_bytes()[end] == b'"'

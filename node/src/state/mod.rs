@@ -69,9 +69,9 @@ use sockets::SocketTable;
 
 /// The replicated state after the log entry [`index`](Self::index).
 ///
-/// A clone is cheap, because it shares all rows with the original. Readers therefore work on a
-/// clone. A row that changes while a clone exists is copied first, together with the tree nodes
-/// above it.
+/// A clone is cheap to make, because it shares all rows with the original, so readers work on a
+/// clone. The writer pays for it: a row that changes while a clone exists is copied first, with the
+/// tree nodes above it. `Raft::view` also takes a lock, and waits while an entry is applied.
 ///
 /// Only [`apply`](Self::apply) and [`advance_to`](Self::advance_to) change the state. The result
 /// must be the same on every node, so the code iterates in the order of keys, never in the order of

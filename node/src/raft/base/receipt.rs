@@ -2,6 +2,10 @@
 //!
 //! A receipt is answered after the delivery task has acted on the change. So an ack that a handler
 //! sends after awaiting the receipt of a packet arrives after that packet.
+//!
+//! The exception is a change without an effect in this process, and a change that fails. Its
+//! receipt does not pass a delivery task, so it can be answered before those of earlier changes. If
+//! a change has effects in several namespaces, its receipt waits only for the last of them.
 
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -239,7 +243,8 @@ pub struct Waiter {
 }
 
 impl Waiter {
-    /// Calls `on_outcome` with the answer, before the receipt is answered.
+    /// Calls `on_outcome` with the answer, before the receipt is answered. A waiter has only one
+    /// such callback: a second call replaces the first, which then never runs.
     pub fn then(self, on_outcome: impl FnOnce(&Answer) + Send + 'static) -> Self {
         Self { on_outcome: Some(Box::new(on_outcome)), ..self }
     }

@@ -6,6 +6,8 @@
 //! - `recovery/socket_history.rs` records when a recoverable socket was in each room.
 //! - `adapter/local/` has the rooms of this node's sockets, for delivery. Effects update it.
 //!
+//! A snapshot stores only the rooms of each socket. Decoding rebuilds this table from them.
+//!
 //! For a join or a leave, `State::apply_room_action` updates the state and creates the effect.
 
 use std::sync::Arc;
