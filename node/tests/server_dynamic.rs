@@ -403,3 +403,27 @@ async fn children_span_nodes_and_are_removed_on_each_node_separately() {
         assert_eq!(asked.answer::<u8>().await.unwrap(), 7);
     }
 }
+
+#[tokio::test]
+async fn kept_operator_and_socket_reach_the_namespace_that_was_created_again() {
+    let node = start_tidy(|io: &Io| drop(io.of_pattern("^/d$").unwrap())).await;
+    let first = in_namespace(&node, "/d").await;
+    let operator = node.io().of("/d").direct();
+    let socket = until("the socket", async || node.io().of("/d").sockets().pop()).await;
+    drop(first);
+    until("the end", async || (!node.io().has_namespace("/d")).then_some(())).await;
+
+    let mut second = in_namespace(&node, "/d").await;
+    until("the new socket", async || node.io().of("/d").sockets().pop()).await;
+    operator.clone().emit("operator", ()).await.unwrap();
+    socket.local().emit("socket", ()).await.unwrap();
+    operator.clone().local().sockets_join("room").await.unwrap();
+    let asked = operator.to("room").emit_with_ack("ask", ());
+    node.io().of("/d").emit("last", ()).await.unwrap();
+    second.expect(r#"2/d,["operator"]"#).await;
+    second.expect(r#"2/d,["socket"]"#).await;
+    let question = second.text().await;
+    let id = question.strip_prefix("2/d,").unwrap().strip_suffix(r#"["ask"]"#).unwrap();
+    second.send(&format!("3/d,{id}[7]")).await;
+    assert_eq!(asked.answer::<u8>().await.unwrap(), 7);
+}

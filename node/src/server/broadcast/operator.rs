@@ -39,6 +39,8 @@ pub(crate) const DEFAULT_ACK_TIMEOUT: Duration = Duration::from_secs(5);
 /// several of the selected rooms gets an event once.
 #[derive(Clone)]
 pub struct Operator {
+    /// May be retired, if its dynamic namespace has been removed. A retired adapter can read the
+    /// state and propose changes. Calls that need this node's sockets use [`Adapter::current`].
     pub(super) adapter: Arc<Adapter>,
     target: Target,
     flags: EmitFlags,
@@ -147,10 +149,12 @@ impl Operator {
         if let Err(error) = check_event(&payload) {
             return Agreed::refused(error);
         }
-        match self.invalid {
-            Some(error) => Agreed::refused(EmitError::Filter(error)),
-            None => self.adapter.emit(self.target, payload, self.flags).into(),
+        if let Some(error) = self.invalid {
+            return Agreed::refused(EmitError::Filter(error));
         }
+        let is_direct = self.adapter.is_direct(self.flags);
+        let adapter = if is_direct { self.adapter.current() } else { self.adapter };
+        adapter.emit(self.target, payload, self.flags).into()
     }
 
     /// Sends the event `message`.
@@ -163,7 +167,7 @@ impl Operator {
         let timeout = self.timeout;
         let sent = self
             .payload(event, &args)
-            .map(|payload| self.adapter.emit_with_ack(self.target, payload, self.flags));
+            .map(|payload| self.adapter.current().emit_with_ack(self.target, payload, self.flags));
         AckEmit::new(sent, timeout)
     }
 
@@ -173,7 +177,8 @@ impl Operator {
             Some(error) => Err(EmitError::Filter(error)),
             None => check_event(&payload),
         };
-        let sent = checked.map(|()| self.adapter.emit_with_ack(self.target, payload, self.flags));
+        let sent = checked
+            .map(|()| self.adapter.current().emit_with_ack(self.target, payload, self.flags));
         AckEmit::new(sent, self.timeout)
     }
 
@@ -251,6 +256,7 @@ impl Operator {
         // A target cannot name a node. So it names each socket of this node by the room of its id.
         let rooms: Rooms = self
             .adapter
+            .current()
             .local_sockets(&self.target)
             .iter()
             .map(|id| ByteString::from(id.as_str()))
