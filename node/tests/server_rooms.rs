@@ -3,6 +3,7 @@
 
 use flotilla::adapter::DeliveryMode;
 use flotilla::server::{Ack, Data, EmitError, Io, NamespaceHandle, Socket};
+use flotilla::state::MAX_ROOMS;
 use serde_json::json;
 
 use crate::common::client::Client;
@@ -198,4 +199,37 @@ async fn join_after_the_socket_has_left_is_an_error() {
     let joined = socket.join("r").await;
     assert!(matches!(joined, Err(EmitError::Gone)), "{joined:?}");
     assert!(!socket.is_connected());
+}
+
+/// One room less than a socket can be in.
+fn all_rooms_but_one() -> Vec<String> {
+    (1..MAX_ROOMS).map(|number| number.to_string()).collect()
+}
+
+#[tokio::test]
+async fn repeated_join_in_middleware_counts_once_towards_the_limit() {
+    let node = start(|io: &Io| {
+        io.of("/").with(async |socket: Socket| {
+            socket.join(all_rooms_but_one()).await.unwrap();
+            socket.join("a").await.unwrap();
+            socket.join("a").await.unwrap();
+            assert!(matches!(socket.join("b").await, Err(EmitError::TooManyRooms)));
+            Ok(())
+        });
+    })
+    .await;
+    let _client = node.connect().await;
+    until("the member", async || node.io().to("a").all_sockets().pop()).await;
+}
+
+#[tokio::test]
+async fn room_that_a_join_names_twice_counts_once_towards_the_limit() {
+    let node = start(|io: &Io| drop(io.of("/"))).await;
+    let _client = node.connect().await;
+    let socket = until("the socket", async || node.io().of("/").sockets().pop()).await;
+    socket.join(all_rooms_but_one()).await.unwrap();
+    socket.join(["a", "a"]).await.unwrap();
+    socket.leave("a").await.unwrap();
+    node.io().sockets_join(["b", "b"]).await.unwrap();
+    assert_eq!(node.io().to("b").all_sockets(), [socket.id()]);
 }

@@ -1,6 +1,7 @@
 //! [`IntoRooms`]: the types that name rooms.
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use bytestring::ByteString;
@@ -102,6 +103,20 @@ where
     }
 }
 
+/// Up to this many rooms are compared with each other, which needs no allocation.
+const FEW_ROOMS: usize = 32;
+
+/// Keeps the first room of each name. The state counts each entry of a join towards the limit of
+/// rooms, and all versions must count alike. So the proposer removes the duplicates.
+pub(in crate::server) fn without_duplicates(mut rooms: Rooms) -> Rooms {
+    let is_repeated = |index: usize| rooms[..index].contains(&rooms[index]);
+    if rooms.len() > FEW_ROOMS || (1..rooms.len()).any(is_repeated) {
+        let mut seen = HashSet::with_capacity(rooms.len());
+        rooms.retain(|room| seen.insert(room.clone()));
+    }
+    rooms
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -132,5 +147,12 @@ mod tests {
         assert_eq!(names(&list[1..]), ["b"]);
         assert_eq!(names(list), ["a", "b"]);
         assert_eq!([names(id), names(&id)], [[id.to_string()], [id.to_string()]]);
+    }
+
+    #[test]
+    fn duplicates_are_removed_and_the_order_stays() {
+        assert_eq!(names(without_duplicates(["b", "a", "b"].into_rooms())), ["b", "a"]);
+        assert_eq!(names(without_duplicates(vec!["a"; 2 * FEW_ROOMS].into_rooms())), ["a"]);
+        assert!(without_duplicates(Rooms::new()).is_empty());
     }
 }

@@ -8,7 +8,7 @@ use bytestring::ByteString;
 use serde::Serialize;
 
 use super::ack_emit::AckEmit;
-use super::into_rooms::IntoRooms;
+use super::into_rooms::{IntoRooms, without_duplicates};
 use super::receipts::{Agreed, EmitError};
 use super::remote_sockets::RemoteSocket;
 use crate::adapter::{Adapter, EmitFlags};
@@ -226,7 +226,7 @@ impl Operator {
 
     /// Makes the selected sockets join the rooms.
     pub fn sockets_join(&self, rooms: impl IntoRooms) -> Agreed {
-        let rooms = rooms.into_rooms();
+        let rooms = without_duplicates(rooms.into_rooms());
         self.propose(|target| self.adapter.join_matching(target, rooms))
     }
 

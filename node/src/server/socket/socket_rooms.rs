@@ -7,57 +7,48 @@ use bytestring::ByteString;
 use super::{MiddlewareRooms, Socket};
 use crate::adapter::Phase;
 use crate::raft::Receipt;
-use crate::server::broadcast::into_rooms::IntoRooms;
+use crate::server::broadcast::into_rooms::{IntoRooms, without_duplicates};
 use crate::server::broadcast::receipts::{Agreed, EmitError};
 use crate::state::{MAX_ROOMS, Rooms};
 
 impl Socket {
     /// Joins one or several rooms.
     ///
-    /// When the result is `Ok`, emits to the room from any node reach the socket. Direct emits of
-    /// this node reach it as soon as this method has been called. In middleware, the join takes
-    /// effect when the client connects.
+    /// When the result is `Ok`, replicated emits to the room from any node reach the socket. Direct
+    /// emits of this node reach it as soon as this method has been called, and those of another
+    /// node once that node has applied the join. In middleware, the join takes effect when the
+    /// client connects.
     ///
     /// A socket can be in 4,096 rooms. Further joins fail with [`EmitError::TooManyRooms`].
     pub fn join(&self, rooms: impl IntoRooms) -> Agreed {
-        let rooms = self.without_own_room(rooms);
-        let mut fits = true;
-        let add = |collected: &mut Rooms| {
-            fits = collected.len() + rooms.len() <= MAX_ROOMS;
-            if fits {
-                collected.extend(rooms.iter().cloned());
-            }
-        };
-        if self.change_middleware_rooms(add) {
-            let done = || Receipt::done().into();
-            return if fits { done() } else { Agreed::refused(EmitError::TooManyRooms) };
+        let rooms = without_duplicates(self.without_own_room(rooms));
+        match self.change_middleware_rooms(|collected| add_rooms(collected, &rooms)) {
+            Some(Ok(())) => Receipt::done().into(),
+            Some(Err(error)) => Agreed::refused(error),
+            None => self.0.namespace.adapter.join(self.id(), rooms).into(),
         }
-        self.0.namespace.adapter.join(self.id(), rooms).into()
     }
 
     /// Leaves one or several rooms. When the result is `Ok`, emits to the room do not reach the
     /// socket any more.
     pub fn leave(&self, rooms: impl IntoRooms) -> Agreed {
         let rooms = self.without_own_room(rooms);
-        if self.change_middleware_rooms(|collected| collected.retain(|room| !rooms.contains(room)))
-        {
-            return Receipt::done().into();
+        let remove = |collected: &mut Rooms| collected.retain(|room| !rooms.contains(room));
+        match self.change_middleware_rooms(remove) {
+            Some(()) => Receipt::done().into(),
+            None => self.0.namespace.adapter.leave(self.id(), rooms).into(),
         }
-        self.0.namespace.adapter.leave(self.id(), rooms).into()
     }
 
-    /// Changes the rooms that are collected while middleware runs. Returns false if the socket has
+    /// Changes the rooms that are collected while middleware runs. Returns `None` if the socket has
     /// been proposed already.
-    fn change_middleware_rooms(&self, change: impl FnOnce(&mut Rooms)) -> bool {
+    fn change_middleware_rooms<R>(&self, change: impl FnOnce(&mut Rooms) -> R) -> Option<R> {
         if self.0.recipient.phase() != Phase::Connecting {
-            return false;
+            return None;
         }
         match &mut *self.middleware_rooms() {
-            MiddlewareRooms::Collected(rooms) => {
-                change(rooms.get_or_insert_default());
-                true
-            }
-            MiddlewareRooms::Proposed => false,
+            MiddlewareRooms::Collected(rooms) => Some(change(rooms.get_or_insert_default())),
+            MiddlewareRooms::Proposed => None,
         }
     }
 
@@ -93,4 +84,18 @@ impl Socket {
             .lock()
             .expect("nothing panics while it holds a socket's collected rooms")
     }
+}
+
+/// Adds all `rooms`, or none if there would be more than [`MAX_ROOMS`] different ones.
+fn add_rooms(collected: &mut Rooms, rooms: &Rooms) -> Result<(), EmitError> {
+    if collected.len() + rooms.len() <= MAX_ROOMS {
+        collected.extend(rooms.iter().cloned());
+        return Ok(());
+    }
+    let all = without_duplicates(collected.iter().chain(rooms).cloned().collect());
+    if all.len() > MAX_ROOMS {
+        return Err(EmitError::TooManyRooms);
+    }
+    *collected = all;
+    Ok(())
 }
