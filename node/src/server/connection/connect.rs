@@ -108,7 +108,7 @@ async fn run_middleware(socket: &Socket, middleware: Vec<BoxMiddleware>) -> bool
     for run in middleware {
         let result = AssertUnwindSafe(async { run(socket.clone()).await }).catch_unwind().await;
         let result = result.unwrap_or_else(|_panic| {
-            error!(sid = %socket.handshake().sid, socket = %socket.id(), "middleware panicked");
+            error!(socket = %socket.id(), "middleware panicked");
             Err(ConnectError::new("internal server error"))
         });
         if let Err(error) = result {

@@ -107,7 +107,7 @@ impl ErrorReport {
         // Most of these errors are messages of the application for its clients. The node cannot
         // know how severe they are.
         if WARNINGS.admit(event) {
-            warn!(event = %event, %namespace, %sid, %socket, %error, "handler failed");
+            warn!(event = %event, %namespace, %socket, %error, "handler failed");
         } else {
             debug!(event = %event, %namespace, %sid, %socket, %error, "handler failed");
         }

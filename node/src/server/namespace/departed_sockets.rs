@@ -179,11 +179,12 @@ async fn run_hooks(io: &Io, departed: &[Arc<Departed>]) {
     info!(sockets = departed.len(), "running the hook for departed sockets");
     stream::iter(departed)
         .for_each_concurrent(MAX_CONCURRENT_HOOKS, |departed| async move {
+            let socket = departed.socket;
             let run = AssertUnwindSafe(async { hook(GoneSocket::from(&**departed)).await });
             match tokio::time::timeout(HOOK_TIMEOUT, run.catch_unwind()).await {
                 Ok(Ok(())) => {}
-                Ok(Err(_panic)) => error!("the hook for departed sockets panicked"),
-                Err(_elapsed) => warn!("the hook for departed sockets took too long"),
+                Ok(Err(_panic)) => error!(%socket, "the hook for departed sockets panicked"),
+                Err(_elapsed) => warn!(%socket, "the hook for departed sockets took too long"),
             }
         })
         .await;
