@@ -7,6 +7,8 @@ use std::sync::{Arc, Mutex};
 
 use flotilla::apps::routes::{Request, Routes};
 use flotilla::server::{Ack, Data, EmitError, Io, Session, SessionError, Socket};
+use flotilla::state::SessionId;
+use futures_util::FutureExt as _;
 use serde_json::{Value, json};
 
 use crate::common::start;
@@ -72,6 +74,21 @@ async fn error_of_a_handler_is_the_ack_unless_there_is_another() {
 #[derive(Clone, Default)]
 struct Written(Arc<Mutex<Vec<u8>>>);
 
+impl Written {
+    fn text(&self) -> String {
+        String::from_utf8(self.0.lock().unwrap().clone()).unwrap()
+    }
+}
+
+fn capture_warnings() -> (Written, tracing::subscriber::DefaultGuard) {
+    let written = Written::default();
+    let writer = written.clone();
+    let log = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_ansi(false);
+    let log = log.with_writer(move || writer.clone()).finish();
+    // The handlers run in the thread of the test.
+    (written, tracing::subscriber::set_default(log))
+}
+
 impl io::Write for Written {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.lock().unwrap().extend_from_slice(bytes);
@@ -85,12 +102,7 @@ impl io::Write for Written {
 
 #[tokio::test]
 async fn clients_cannot_flood_the_log_with_errors_of_handlers() {
-    let written = Written::default();
-    let writer = written.clone();
-    let log = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_ansi(false);
-    let log = log.with_writer(move || writer.clone()).finish();
-    // The handlers run in the thread of the test.
-    let _guard = tracing::subscriber::set_default(log);
+    let (written, _guard) = capture_warnings();
     let node = start(|io: &Io| {
         io.of("/").on("handler fails often", async || Err::<(), _>("no"));
         let routes = Routes::new(io);
@@ -104,7 +116,8 @@ async fn clients_cannot_flood_the_log_with_errors_of_handlers() {
             assert_eq!(client.call(&json!([event])).await, error);
         }
     }
-    let log = String::from_utf8(written.0.lock().unwrap().clone()).unwrap();
+    let log = written.text();
+    assert!(!log.lines().any(|line| line.contains("handler failed") && line.contains("sid=")));
     for message in ["handler failed", "route failed"] {
         assert_eq!(log.matches(message).count(), 1, "{message} in\n{log}");
     }
@@ -182,4 +195,43 @@ async fn keys_of_a_session_are_read_set_and_removed() {
     let mut client = node.connect().await;
     client.send(r#"21["rename",{"first":"ann"}]"#).await;
     client.expect(r#"31[[null,{"first":"ann"},1],{"Err":["TooDeep",false]}]"#).await;
+}
+
+/// Writes to a session so that the first try is refused. The second try calls `on_retry`.
+async fn write_with_retry(
+    io: &Io,
+    mut on_retry: impl FnMut(&Session) + Send + 'static,
+) -> Result<(), SessionError> {
+    let session = io.session(SessionId::random());
+    session.set("old", true);
+    session.destroy();
+    let same = session.clone();
+    let update = session.update(move |object| {
+        if object.is_empty() {
+            on_retry(&same);
+        }
+    });
+    update.await
+}
+
+#[tokio::test]
+async fn panic_of_a_repeated_session_write_is_logged() {
+    let (written, _guard) = capture_warnings();
+    let node = start(|_: &Io| {}).await;
+    write_with_retry(node.io(), |_| panic!("on purpose")).await.unwrap_err();
+    assert!(written.text().contains("the change of a session panicked"));
+}
+
+#[tokio::test]
+async fn queue_behind_a_repeated_session_write_is_bounded() {
+    let node = start(|_: &Io| {}).await;
+    let (refused, results) = std::sync::mpsc::channel();
+    let fill = move |session: &Session| {
+        let reading = session.read();
+        let first = (0..=200_000).find_map(|_| session.save(reading.clone()).now_or_never());
+        refused.send(first).unwrap();
+    };
+    write_with_retry(node.io(), fill).await.unwrap();
+    let first = results.try_recv().unwrap().expect("a write is refused at once");
+    assert_eq!(first.unwrap_err().as_str(), "Overloaded");
 }

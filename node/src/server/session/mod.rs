@@ -97,7 +97,8 @@ impl Session {
     /// `change` runs at once, and the write keeps its order with the emits and joins of this node.
     /// If a write of another node is committed first, `change` runs again on the new object, so
     /// that no write is lost. So `change` should do nothing but change the object. It may read
-    /// sessions.
+    /// sessions. If it panics when it runs again, the node logs an error, and the write fails with
+    /// [`ProposeError::Timeout`].
     ///
     /// Resolves when the cluster has committed the write, and session filters on this node see it.
     pub fn update(
@@ -286,7 +287,7 @@ impl Future for SessionUpdate {
     type Output = Result<(), SessionError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        // The sender is dropped without a result only if the node stops, or if `change` panics.
+        // The sender is dropped without a result only if the node stops.
         Pin::new(&mut self.0).poll(context).map(|done| match done {
             Ok(result) => result,
             Err(_) => Err(SessionError::Propose(ProposeError::Timeout)),

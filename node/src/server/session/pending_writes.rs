@@ -18,11 +18,12 @@ use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 use serde_json::{Map, Value};
 use tokio::sync::oneshot;
+use tracing::error;
 
 use super::SessionRef;
 use super::session_results::{Reading, SessionError};
 use crate::adapter::Cluster;
-use crate::raft::{Answer, Receipt};
+use crate::raft::{Answer, ProposeError, Receipt};
 use crate::random;
 use crate::state::{Change, Outcome, SessionId, next_revision};
 
@@ -79,6 +80,10 @@ struct Write {
 /// How often a write is tried before it fails with [`SessionError::Contended`].
 const MAX_TRIES: usize = 1000;
 
+/// How many writes can wait while refused writes are repeated. The proposal queue does not count
+/// them yet, so they have a limit of their own: the default of `raft.max_queued_changes`.
+const MAX_WAITING_WRITES: usize = 200_000;
+
 impl PendingWrites {
     pub(in crate::server) fn new(max_bytes: usize) -> Self {
         Self { sessions: Mutex::default(), max_bytes }
@@ -112,7 +117,7 @@ impl PendingWrites {
         loop {
             let (revision, object) = match self.lock().get_mut(&id) {
                 Some(PendingSession { retries: Some(retries), .. }) => {
-                    retries.push_back(write);
+                    queue_behind(retries, write);
                     return false;
                 }
                 Some(pending) => (pending.revision, pending.object.clone()),
@@ -180,9 +185,12 @@ impl PendingWrites {
     fn retry_writes(&self, cluster: &Cluster, id: SessionId) {
         while let Some((mut write, revision, object)) = self.next_retry(id) {
             let apply = || write.apply(&object, revision, self.max_bytes);
-            // If the change panics, the write is dropped. Its result is then
-            // `ProposeError::Timeout`.
-            let Ok(value) = catch_unwind(AssertUnwindSafe(apply)) else { continue };
+            let value = catch_unwind(AssertUnwindSafe(apply)).unwrap_or_else(|_panic| {
+                // The line does not name the session, because its id can be a token.
+                error!("the change of a session panicked");
+                // `SessionError` has no variant for a panic, and cannot get one.
+                Err(ProposeError::Timeout.into())
+            });
             match value {
                 Ok(value) => {
                     if let Some(pending) = self.lock().get_mut(&id) {
@@ -336,10 +344,18 @@ fn committed(cluster: &Cluster, id: SessionId) -> (u64, Object) {
     row.map(|row| (row.revision, Arc::new(row.value.object.clone()))).unwrap_or_default()
 }
 
+/// Lets a new write wait behind the `retries`. It fails with `Overloaded` if too many wait.
+fn queue_behind(retries: &mut VecDeque<Write>, write: Write) {
+    if retries.len() < MAX_WAITING_WRITES {
+        retries.push_back(write);
+    } else {
+        write.finish(Err(ProposeError::Overloaded.into()));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::ProposeError;
 
     type Updated = oneshot::Receiver<Result<(), SessionError>>;
 
