@@ -3,6 +3,7 @@
 mod config;
 pub(super) mod credentials;
 mod http_layer;
+pub(super) mod pending_session;
 pub(super) mod pending_writes;
 mod session_keys;
 pub(super) mod session_lookup;
@@ -24,7 +25,7 @@ use tokio::sync::oneshot;
 use super::io::Io;
 use crate::raft::{ProposeError, Receipt};
 use crate::state::{Change, Outcome, SessionId};
-use pending_writes::Edit;
+use pending_session::Edit;
 use session_results::{Reading, SessionError};
 
 pub use config::{Secret, SessionConfig, SessionCookieConfig, SessionSource};
