@@ -19,8 +19,8 @@ pub struct HandshakeDetails {
     pub address: String,
     /// Whether the request has an `Origin` header that is not empty.
     pub xdomain: bool,
-    /// Whether the client uses TLS. The node itself does not terminate TLS, so this is what a
-    /// trusted proxy or the embedding application reports.
+    /// Whether the client uses TLS: to this node, or as a trusted proxy or the embedding
+    /// application reports.
     pub secure: bool,
     /// The time of the handshake, in milliseconds since the Unix epoch.
     pub issued: u64,

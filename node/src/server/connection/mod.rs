@@ -82,8 +82,7 @@ impl SocketEntry {
         self.socket.recipient().phase() > self.handled
     }
 
-    /// Whether the connect handlers have been called.
-    fn is_accepted(&self) -> bool {
+    fn has_run_connect_handlers(&self) -> bool {
         self.handled == Phase::Connected
     }
 }
@@ -131,6 +130,8 @@ impl ConnectionSockets {
             match output {
                 Output::Connect { namespace, auth } => self.handle_connect(namespace, auth),
                 Output::Event { namespace, id, payload } => {
+                    // The core releases an event of a provisional socket only if a DISCONNECT
+                    // follows. For all other events, this call does nothing.
                     self.accept_provisional(&namespace);
                     self.handle_event(&namespace, id, &payload)
                 }
@@ -178,7 +179,7 @@ impl ConnectionSockets {
     }
 
     fn report_error(&self, error: &EventError) {
-        for entry in self.sockets.iter().filter(|entry| entry.is_accepted()) {
+        for entry in self.sockets.iter().filter(|entry| entry.has_run_connect_handlers()) {
             dispatch::report_error(&entry.socket, error);
         }
     }
@@ -245,7 +246,7 @@ impl ConnectionHandler for ConnectionSockets {
     }
 
     fn handle_close(&mut self, reason: CloseReason) {
-        for name in self.names(|entry| !entry.is_accepted()) {
+        for name in self.names(|entry| !entry.has_run_connect_handlers()) {
             if self.core.has_queued_events() {
                 self.accept_provisional(&name);
             } else {

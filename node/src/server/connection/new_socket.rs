@@ -35,7 +35,7 @@ impl ConnectionSockets {
             return self.connect_to(namespace, guard, auth);
         }
         if self.io.parents().is_empty() {
-            return self.handle_unclaimed(&name, auth);
+            return self.handle_without_parent(&name, auth);
         }
         let search = ParentSearch::start(&self.io, name, auth, self.outbox.clone());
         match search.result() {
@@ -64,7 +64,7 @@ impl ConnectionSockets {
                 let (namespace, guard) = self.io.enter_child_namespace(&search.name, &parent);
                 self.connect_to(namespace, guard, search.auth);
             }
-            Ok(None) => self.handle_unclaimed(&search.name, search.auth),
+            Ok(None) => self.handle_without_parent(&search.name, search.auth),
             Err(error) => {
                 metrics::CONNECTS_REFUSED.unavailable.add(1);
                 self.reject(&search.name, &error);
@@ -73,8 +73,8 @@ impl ConnectionSockets {
     }
 
     /// Handles a CONNECT to a namespace that no parent allows. `/` exists in any case.
-    fn handle_unclaimed(&mut self, name: &str, auth: Option<ByteString>) {
-        match self.io.enter_unclaimed_namespace(name) {
+    fn handle_without_parent(&mut self, name: &str, auth: Option<ByteString>) {
+        match self.io.enter_namespace_without_parent(name) {
             Some((namespace, guard)) => self.connect_to(namespace, guard, auth),
             None => self.reject_invalid(name),
         }

@@ -75,7 +75,7 @@ impl ConnectionSockets {
                 self.start_connect(namespace, guard, socket.auth_text(), None);
             }
             Phase::Disconnected | Phase::Closed | Phase::Gone => {
-                if !entry.is_accepted() {
+                if !entry.has_run_connect_handlers() {
                     entry.handled = Phase::Connected;
                     self.accept(&socket);
                 }
@@ -149,18 +149,18 @@ impl ConnectionSockets {
         leave: fn(&Adapter, &Recipient),
     ) {
         let Some(entry) = self.remove_socket(namespace) else { return };
-        let is_accepted = entry.is_accepted();
+        let has_run_connect_handlers = entry.has_run_connect_handlers();
         // The guard is dropped last, because this may remove the dynamic namespace.
         let SocketEntry { socket, guard: _guard, .. } = entry;
         debug!(sid = %self.shared.handshake.sid, socket = %socket.id(), reason, "socket ended");
         let context = Context { socket: &socket, occasion: Occasion::Disconnect { reason } };
-        if is_accepted {
+        if has_run_connect_handlers {
             for handler in &socket.disconnecting_handlers() {
                 handler::run(handler, &context, self.io.cluster());
             }
         }
         leave(socket.namespace_inner(), socket.recipient());
-        if is_accepted {
+        if has_run_connect_handlers {
             for handler in &socket.disconnect_handlers() {
                 handler::run(handler, &context, self.io.cluster());
             }
@@ -175,10 +175,11 @@ impl ConnectionSockets {
         Some(entry)
     }
 
-    /// Accepts a provisional socket before its commit, because its client is leaving.
+    /// Accepts a provisional socket before its commit, because its client is leaving. Does nothing
+    /// if the connect handlers of the socket have run.
     pub(super) fn accept_provisional(&mut self, namespace: &str) {
         let Some(entry) = self.sockets.get_mut(namespace) else { return };
-        if entry.is_accepted() {
+        if entry.has_run_connect_handlers() {
             return;
         }
         let socket = entry.socket.clone();

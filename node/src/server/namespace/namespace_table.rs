@@ -116,6 +116,8 @@ impl Io {
 
     /// Registers a hook that runs for each new namespace except `/`, before the first client can
     /// connect to it (the event `new_namespace` in Socket.IO).
+    ///
+    /// The hook must not block: each thread that connects a client to the namespace waits for it.
     pub fn on_new_namespace(&self, hook: impl Fn(NamespaceHandle) + Send + Sync + 'static) {
         let hook: NewNamespace = Arc::new(hook);
         self.0.new_namespace.rcu(|hooks| {
@@ -184,7 +186,10 @@ impl Io {
     }
 
     /// Returns the namespace for a client that connects to it, or `None` if it does not exist.
-    /// Blocks the thread while the hooks for a new namespace run.
+    ///
+    /// Blocks the thread while another thread runs the hooks for a new namespace. The hooks are
+    /// synchronous and have begun, so the wait depends on no task. It ends when they return or
+    /// panic. It has no timeout, because a client must not pass middleware that a hook adds.
     pub(crate) fn enter_namespace(
         &self,
         name: &str,
@@ -200,7 +205,7 @@ impl Io {
 
     /// Like [`enter_namespace`](Self::enter_namespace), for a name that no parent allows. Creates
     /// `/`, which exists for clients in any case.
-    pub(crate) fn enter_unclaimed_namespace(
+    pub(crate) fn enter_namespace_without_parent(
         &self,
         name: &str,
     ) -> Option<(Arc<NamespaceInner>, Option<NamespaceGuard>)> {

@@ -1,5 +1,4 @@
-//! Restores `socket.data` after a recovery, if the previous owner of the socket can still be asked
-//! for it.
+//! Restores `socket.data` after a recovery.
 //!
 //! There are two sources. If the cluster knows that the old connection is lost, the replicated
 //! state has a copy of the data (`SocketDetached`). If the client reconnects before anyone has
