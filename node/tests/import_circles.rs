@@ -10,8 +10,18 @@ use crate::architecture::{code, is_test, sources};
 
 const MAX_CIRCLE: usize = 4;
 
-/// The objects of Socket.IO's API refer to each other: see `server/mod.rs`.
-const MAX_CIRCLE_OF_SERVER: usize = 19;
+/// The reading order that `server/mod.rs` gives.
+const SERVER_ORDER: [&str; 9] = [
+    "base",
+    "objects",
+    "broadcast",
+    "session",
+    "handlers",
+    "socket",
+    "namespace",
+    "io",
+    "connection",
+];
 
 /// The path of a module or an item, without `crate`.
 type ItemPath = Vec<String>;
@@ -26,6 +36,15 @@ struct Import {
 struct Modules(BTreeMap<ItemPath, BTreeMap<String, Import>>);
 
 impl Modules {
+    fn of_node() -> Self {
+        let root = concat!(env!("CARGO_MANIFEST_DIR"), "/src");
+        let sources = sources("");
+        let files = sources.iter().filter(|(path, _)| !is_test(path));
+        let files =
+            files.map(|(path, text)| (path.strip_prefix(root).unwrap().to_str().unwrap(), &**text));
+        Self::parse(files)
+    }
+
     fn parse<'a>(files: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
         let module = |(file, text): (&str, &str)| {
             let file = file.trim_end_matches(".rs").trim_end_matches("/mod");
@@ -129,16 +148,22 @@ fn circle_is_found_through_a_re_export() {
 
 #[test]
 fn only_a_few_files_import_each_other_in_a_circle() {
-    let root = concat!(env!("CARGO_MANIFEST_DIR"), "/src");
-    let sources = sources("");
-    let files = sources.iter().filter(|(path, _)| !is_test(path));
-    let files =
-        files.map(|(path, text)| (path.strip_prefix(root).unwrap().to_str().unwrap(), &**text));
-    let mut circles = Modules::parse(files).circles();
+    let mut circles = Modules::of_node().circles();
     assert!(!circles.is_empty(), "the imports were not read");
-    circles.retain(|circle| {
-        let is_server = circle.iter().any(|module| module == "server/io");
-        circle.len() > if is_server { MAX_CIRCLE_OF_SERVER } else { MAX_CIRCLE }
-    });
+    circles.retain(|circle| circle.len() > MAX_CIRCLE);
     assert!(circles.is_empty(), "move what these files share into a file below them: {circles:#?}");
+}
+
+#[test]
+fn folders_of_the_server_import_only_earlier_ones() {
+    let step = |module: &ItemPath| {
+        let folder = module.get(1).filter(|_| module[0] == "server")?;
+        Some(SERVER_ORDER.iter().position(|known| known == folder).expect("a known folder"))
+    };
+    let modules = Modules::of_node();
+    for (module, imports) in modules.0.iter().filter(|(module, _)| step(module).is_some()) {
+        for used in imports.values().filter_map(|import| modules.defining(&import.path)) {
+            assert!(step(used) <= step(module), "{module:?} imports {used:?}");
+        }
+    }
 }

@@ -6,11 +6,17 @@
 //! `emit`, `join`, `leave` and similar calls act when you call them, and in this order. They return
 //! a future. Await it to learn the outcome, or drop it.
 //!
-//! To read the code, start with `broadcast/operator.rs`, which needs only the adapter. Then read
-//! `io.rs`, `namespace/`, `socket/` and `handlers/`. These four refer to each other, as Socket.IO's
-//! objects do: the server has namespaces, a namespace has handlers, a handler gets a socket, and a
-//! socket knows its server. `session/` adds sessions to them. Last, `connection/` turns the packets
-//! of a client into calls of its handlers.
+//! Read the code in this order. Each step uses only the earlier ones.
+//!
+//! 1. `base/`: errors, settings, lists of listeners, and what a node keeps for sessions
+//! 2. `objects/`: the data of the server, a namespace, a socket and the call of a handler
+//! 3. `broadcast/`: selects sockets on all nodes, and emits to them
+//! 4. `session/`: reads and writes the session of a client
+//! 5. `handlers/`: turns a function into a handler, runs it, and sends its ack
+//! 6. `socket/`: the calls of a socket
+//! 7. `namespace/`: creates namespaces, and has their calls
+//! 8. `io.rs`: starts the server
+//! 9. `connection/`: turns the packets of a client into calls of its handlers
 
 /// Compiles the examples on these pages as documentation tests.
 #[cfg(doctest)]
@@ -29,46 +35,45 @@ mod guide {
     mod hooks {}
 }
 
+mod base;
 mod broadcast;
 mod connection;
 mod handlers;
 mod io;
 mod namespace;
+mod objects;
 mod session;
 mod socket;
 
+pub use base::connect_error::ConnectError;
+pub use base::event_values::{Args, EventError, ExtractError, Reason};
+pub use base::gone_socket::GoneSocket;
+pub use base::handshake_details::HandshakeDetails;
+pub use base::listeners::ListenerId;
+pub use base::server_settings::Settings;
+pub use base::session_store::config::{Secret, SessionConfig, SessionCookieConfig, SessionSource};
+pub use base::session_store::session_results::{Reading, SessionError};
 pub use broadcast::ack_emit::{AckEmit, AckError};
 pub use broadcast::into_rooms::IntoRooms;
 pub use broadcast::operator::Operator;
 pub use broadcast::parent_operator::ParentOperator;
 pub use broadcast::receipts::{Agreed, EmitError};
 pub use broadcast::remote_sockets::RemoteSocket;
-pub use broadcast::server_side::ServerEvent;
 pub use broadcast::socket_details::{FetchedSockets, SocketDetails};
-pub use connection::conn::Conn;
-pub use connection::handshake_details::HandshakeDetails;
-pub use handlers::event_values::EventError;
-pub use handlers::event_values::{Args, Reason};
-pub use handlers::extract::{Auth, Data, EventName, Transport};
+pub use handlers::ack::Ack;
+pub use handlers::extract::{Auth, Data, EventName, FromContext, Transport};
 pub use handlers::handler::{Handler, HandlerArgs, HandlerFn};
-pub use handlers::handler_context::{Context, ExtractError, FromContext, Occasion};
 pub use handlers::handler_result::HandlerResult;
-pub use handlers::listeners::{Event, ListenerId};
 pub(crate) use handlers::warning_limit::WarningLimit;
-pub use io::{Io, Settings};
-pub use namespace::NamespaceHandle;
-pub use namespace::connect_error::ConnectError;
-pub use namespace::departed_sockets::GoneSocket;
 pub use namespace::dynamic::{InvalidPattern, ParentNamespace};
 pub(crate) use namespace::namespace_table::NamespaceGuard;
-pub use session::session_results::{Reading, SessionError};
-pub use session::{
-    Secret, Session, SessionConfig, SessionCookieConfig, SessionLayer, SessionService,
-    SessionSource, SessionUpdate,
-};
-pub use socket::Socket;
-pub use socket::ack::{Ack, Answered};
+pub use objects::handler_call::{Answered, Context, Event, Occasion, ServerEvent};
+pub use objects::namespace_object::NamespaceHandle;
+pub use objects::server_object::Io;
+pub use objects::socket_object::Socket;
+pub use session::{Session, SessionLayer, SessionService, SessionUpdate};
 pub(crate) use socket::companions::{Companion, SharedAck};
+pub use socket::conn::Conn;
 
 pub use crate::adapter::{Part, Projector, RoomEvent};
 pub use crate::transport::{

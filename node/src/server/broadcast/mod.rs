@@ -6,5 +6,4 @@ pub(super) mod operator;
 pub(super) mod parent_operator;
 pub(super) mod receipts;
 pub(super) mod remote_sockets;
-pub(super) mod server_side;
 pub(super) mod socket_details;

@@ -11,7 +11,7 @@ use super::into_rooms::IntoRooms;
 use super::operator::Operator;
 use super::receipts::Agreed;
 use crate::adapter::Adapter;
-use crate::server::connection::socketio2_clients;
+use crate::server::base::socketio2_clients;
 use crate::state::{NodeId, SessionId, SocketId};
 
 /// A socket on any node (`RemoteSocket` in Socket.IO), as it was when it was fetched.

@@ -11,8 +11,8 @@ use super::operator::Operator;
 use super::remote_sockets::RemoteSocket;
 use crate::adapter::Adapter;
 use crate::peers::Question;
-use crate::server::connection::handshake_details::HandshakeDetails;
-use crate::server::socket::Socket;
+use crate::server::base::handshake_details::HandshakeDetails;
+use crate::server::objects::socket_object::Socket;
 use crate::socketio::from_ack;
 use crate::state::{NodeId, SocketId};
 

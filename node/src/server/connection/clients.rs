@@ -13,7 +13,7 @@ use super::ConnectionSockets;
 use crate::adapter::Outbox;
 use crate::engineio::{CloseReason, EngineConfig};
 use crate::raft::Status;
-use crate::server::io::Io;
+use crate::server::objects::server_object::Io;
 use crate::transport::{
     Accept, Admitted, ConnectionHandler, Denied, Engine, Handshake, Refusal, Transport,
 };
@@ -75,7 +75,7 @@ impl Accept for Io {
         if self.0.is_closed.load(Ordering::Relaxed) {
             return Err(Refusal::Draining);
         }
-        match self.0.cluster.raft().current_status() {
+        match self.cluster().raft().current_status() {
             Status::Ready => Ok(()),
             Status::Draining => Err(Refusal::Draining),
             Status::Starting | Status::Fenced | Status::Down => Err(Refusal::NoQuorum),

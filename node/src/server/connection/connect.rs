@@ -14,16 +14,16 @@ use futures_util::FutureExt as _;
 use tokio::time::Instant;
 use tracing::{debug, error};
 
-use super::socketio2_clients;
 use crate::adapter::{Claim, ConnectSession, Encoded, Phase};
 use crate::engineio::{CloseReason, Revision};
 use crate::metrics;
 use crate::raft::{ProposeError, Receipt};
-use crate::server::io::Io;
-use crate::server::namespace::connect_error::ConnectError;
-use crate::server::namespace::middleware::BoxMiddleware;
-use crate::server::session::NoSession;
-use crate::server::socket::Socket;
+use crate::server::base::connect_error::ConnectError;
+use crate::server::base::session_store::sessions::NoSession;
+use crate::server::base::socketio2_clients;
+use crate::server::objects::handler_call::BoxMiddleware;
+use crate::server::objects::server_object::Io;
+use crate::server::objects::socket_object::Socket;
 use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
 use crate::state::{Outcome, Rooms};
@@ -126,7 +126,7 @@ async fn run_middleware(socket: &Socket, middleware: Vec<BoxMiddleware>) -> bool
 /// Proposes the socket, or the claim for its recovery, until the cluster decides. Closes the
 /// connection if the cluster cannot decide in time.
 async fn register_socket(socket: Socket, claim: Option<Claim>) {
-    let adapter = &socket.namespace_inner().adapter;
+    let adapter = socket.adapter();
     if let Some(claim) = &claim {
         socket.find_previous_socket(claim).await;
     }
@@ -166,7 +166,7 @@ async fn register_socket(socket: Socket, claim: Option<Claim>) {
 }
 
 fn propose_socket(socket: &Socket, claim: Option<&Claim>, rooms: &Rooms) -> Receipt {
-    let adapter = &socket.namespace_inner().adapter;
+    let adapter = socket.adapter();
     let recipient = socket.recipient().clone();
     let receipt = match claim {
         Some(claim) => adapter.claim(recipient, claim),

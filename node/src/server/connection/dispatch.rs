@@ -12,13 +12,15 @@
 use serde_json::json;
 
 use crate::metrics;
-use crate::server::handlers::event_values::EventError;
+use crate::server::base::event_values::EventError;
+use crate::server::handlers::ack::{Ack, AckGuard};
 use crate::server::handlers::handler;
-use crate::server::handlers::handler_context::{Context, Occasion};
-use crate::server::handlers::listeners::{BoxEventMiddleware, Event};
-use crate::server::socket::ack::{Ack, AckGuard, Answered};
-use crate::server::socket::own_listeners::Interceptors;
-use crate::server::socket::{Socket, companions};
+use crate::server::objects::handler_call::{
+    Answered, BoxEventMiddleware, Context, Event, Occasion,
+};
+use crate::server::objects::socket_object::Socket;
+use crate::server::socket::companions;
+use crate::server::socket::interceptors::Interceptors;
 use crate::socketio::Payload;
 
 /// Handles one event. As with the official server, the catch-all listeners also get the events that

@@ -7,13 +7,10 @@
 //! - `dispatch`: runs the handlers of an event
 
 pub(super) mod clients;
-pub(super) mod conn;
 pub(super) mod connect;
 pub(super) mod dispatch;
-pub(super) mod handshake_details;
 mod new_socket;
 mod socket_phases;
-pub(super) mod socketio2_clients;
 
 use std::sync::Arc;
 
@@ -22,12 +19,12 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 use tracing::debug;
 
-use super::handlers::event_values::{EventError, Reason};
-use super::io::Io;
+use super::base::event_values::{EventError, Reason};
+use super::base::session_store::sessions::FoundSession;
 use super::namespace::dynamic::ParentSearch;
 use super::namespace::namespace_table::NamespaceGuard;
-use super::session::FoundSession;
-use super::socket::Socket;
+use super::objects::server_object::Io;
+use super::objects::socket_object::{SharedConnection, Socket};
 use crate::adapter::{Adapter, Outbox, Phase};
 use crate::engineio::{CloseReason, Message, TransportKind};
 use crate::limits::RateUsage;
@@ -35,7 +32,6 @@ use crate::socketio::{InNamespace, NamespaceMap, Output, Payload};
 use crate::state::SessionId;
 use crate::transport::{ConnectionHandler, Handshake};
 use crate::{metrics, socketio};
-use conn::SharedConnection;
 
 /// One connection and its sockets. The connection's task owns this value.
 pub(crate) struct ConnectionSockets {
@@ -137,8 +133,7 @@ impl ConnectionSockets {
                 }
                 Output::Ack { namespace, id, payload } => {
                     if let Some(entry) = self.sockets.get(&namespace) {
-                        let namespace = entry.socket.namespace_inner();
-                        namespace.handle_ack(entry.socket.recipient(), id, payload);
+                        entry.socket.adapter().handle_ack(entry.socket.recipient(), id, payload);
                     }
                 }
                 Output::Disconnect { namespace } => {
@@ -242,7 +237,7 @@ impl ConnectionHandler for ConnectionSockets {
     }
 
     fn may_come_back(&self) -> bool {
-        self.sockets.iter().any(|entry| entry.socket.namespace_inner().recovery().is_some())
+        self.sockets.iter().any(|entry| entry.socket.adapter().recovery().is_some())
     }
 
     fn handle_close(&mut self, reason: CloseReason) {

@@ -6,17 +6,18 @@ use bytestring::ByteString;
 use tracing::debug;
 
 use super::connect::connect_error;
-use super::{ConnectionSockets, SocketEntry, connect, socketio2_clients};
+use super::{ConnectionSockets, SocketEntry, connect};
 use crate::adapter::{Claim, Phase, Recipient};
 use crate::engineio::Revision;
 use crate::limits::RateUsage;
+use crate::server::base::connect_error::ConnectError;
+use crate::server::base::session_store::sessions::NoSession;
+use crate::server::base::socketio2_clients;
 use crate::server::handlers::handler;
-use crate::server::namespace::NamespaceInner;
-use crate::server::namespace::connect_error::ConnectError;
 use crate::server::namespace::dynamic::{FoundParent, ParentSearch};
 use crate::server::namespace::namespace_table::NamespaceGuard;
-use crate::server::session::NoSession;
-use crate::server::socket::Socket;
+use crate::server::objects::namespace_object::NamespaceInner;
+use crate::server::objects::socket_object::Socket;
 use crate::socketio::ProtocolError;
 use crate::state::SocketId;
 use crate::{metrics, socketio};
@@ -111,7 +112,7 @@ impl ConnectionSockets {
     ) {
         // Clients of Engine.IO 3 cannot recover a socket: their CONNECT packet carries no `pid`.
         let recoverable = auth.as_deref().filter(|_| self.outbox.revision() == Revision::V4);
-        let claim = recoverable.and_then(|auth| namespace.claim_of(auth));
+        let claim = recoverable.and_then(|auth| namespace.adapter.claim_of(auth));
         self.start_connect(namespace, guard, auth, claim);
     }
 
@@ -144,7 +145,7 @@ impl ConnectionSockets {
             (_, _) => Ok(None),
         };
         let is_skipped =
-            claim.is_some() && namespace.recovery().is_some_and(|r| r.skip_middlewares);
+            claim.is_some() && namespace.adapter.recovery().is_some_and(|r| r.skip_middlewares);
         let mut middleware = if is_skipped { Vec::new() } else { self.io.middleware() };
         if !is_skipped {
             middleware.extend_from_slice(&namespace.handlers().middleware);
@@ -160,6 +161,7 @@ impl ConnectionSockets {
                 self.found_session.as_ref().map(|found_session| found_session.session_ref.clone()),
             ),
         );
+        socket.attach_to_recipient();
         if let Some(client_id) = client_id {
             // Proposes nothing by itself: the rooms of a connecting socket are part of its
             // `SocketUp`.

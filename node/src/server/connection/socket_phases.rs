@@ -12,10 +12,11 @@ use tracing::debug;
 use super::{ConnectionSockets, SocketEntry};
 use crate::adapter::{Adapter, Phase, Recipient};
 use crate::engineio::CloseReason;
-use crate::server::handlers::event_values::Reason;
+use crate::server::base::event_values::Reason;
 use crate::server::handlers::handler;
-use crate::server::handlers::handler_context::{Context, Occasion};
-use crate::server::socket::{Socket, companions};
+use crate::server::objects::handler_call::{Context, Occasion};
+use crate::server::objects::socket_object::Socket;
+use crate::server::socket::companions;
 use crate::transport::ConnectionHandler as _;
 
 /// Above this many sockets and parent searches, each message checks only its own socket.
@@ -112,7 +113,7 @@ impl ConnectionSockets {
         for name in self.names(|_entry| true) {
             let Some(entry) = self.sockets.get(&name) else { continue };
             let socket = entry.socket.clone();
-            socket.namespace_inner().disconnect_local(&socket.id(), false);
+            socket.adapter().disconnect_local(&socket.id(), false);
             self.core.handle_server_disconnect(socket.namespace_name());
             self.end_socket(socket.namespace_name(), Reason::SERVER);
         }
@@ -159,7 +160,7 @@ impl ConnectionSockets {
                 handler::run(handler, &context, self.io.cluster());
             }
         }
-        leave(socket.namespace_inner(), socket.recipient());
+        leave(socket.adapter(), socket.recipient());
         if has_run_connect_handlers {
             for handler in &socket.disconnect_handlers() {
                 handler::run(handler, &context, self.io.cluster());
@@ -183,7 +184,7 @@ impl ConnectionSockets {
             return;
         }
         let socket = entry.socket.clone();
-        if socket.namespace_inner().adapter.accept_without_commit(socket.recipient()) {
+        if socket.adapter().accept_without_commit(socket.recipient()) {
             entry.handled = Phase::Connected;
             self.accept(&socket);
         }

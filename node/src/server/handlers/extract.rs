@@ -2,15 +2,29 @@
 
 use serde::de::DeserializeOwned;
 
-use super::event_values::{Args, EventError, Reason};
-use super::handler_context::{Context, ExtractError, FromContext, Occasion};
+use super::ack::Ack;
 use crate::engineio::TransportKind;
-use crate::server::io::Io;
-use crate::server::namespace::NamespaceHandle;
+use crate::server::base::event_values::{Args, EventError, ExtractError, Reason};
+use crate::server::objects::handler_call::{Context, Occasion};
+use crate::server::objects::namespace_object::NamespaceHandle;
+use crate::server::objects::server_object::Io;
+use crate::server::objects::socket_object::Socket;
 use crate::server::session::Session;
-use crate::server::socket::Socket;
-use crate::server::socket::ack::Ack;
 use crate::socketio::{Payload, from_event};
+
+/// A type that a handler can take as an argument.
+///
+/// Implement this trait to use types of your own. Handlers can also take `Result<T, ExtractError>`,
+/// to handle invalid arguments themselves.
+#[diagnostic::on_unimplemented(
+    message = "a handler cannot take `{Self}`",
+    label = "this handler has an argument of the type `{Self}`",
+    note = "take what the client sent as `Data`: `Data(name): Data<String>`, not `name: String`",
+    note = "`Data` holds owned values: `Data<String>`, not `Data<&str>`"
+)]
+pub trait FromContext: Sized {
+    fn from_context(context: &Context<'_>) -> Result<Self, ExtractError>;
+}
 
 impl FromContext for Socket {
     fn from_context(context: &Context<'_>) -> Result<Self, ExtractError> {

@@ -2,25 +2,20 @@
 
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
 
 use futures_util::FutureExt as _;
 use tracing::error;
 
-use super::handler_context::{Context, ExtractError, FromContext};
+use super::extract::FromContext;
 use super::handler_result::HandlerResult;
 use super::unfit_events;
 use crate::adapter::Cluster;
 use crate::metrics;
+use crate::server::base::event_values::ExtractError;
+use crate::server::objects::handler_call::{BoxHandler, Context, HandlerFuture};
 use crate::state::SocketId;
-
-pub(crate) type HandlerFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
-
-/// A type-erased handler.
-pub(crate) type BoxHandler =
-    Arc<dyn Fn(&Context<'_>) -> Result<HandlerFuture, ExtractError> + Send + Sync>;
 
 /// A handler: an async function with up to six arguments that implement [`FromContext`]. It returns
 /// a [`HandlerResult`].

@@ -6,13 +6,13 @@ use bytestring::ByteString;
 use futures_util::FutureExt as _;
 use tracing::{debug, warn};
 
-use super::handler::HandlerFuture;
-use super::handler_context::{Context, ExtractError};
+use super::ack::ErrorAck;
 use super::warning_limit::{WarningLimit, shorten};
+use crate::server::base::event_values::ExtractError;
 use crate::server::broadcast::receipts::Agreed;
+use crate::server::objects::handler_call::{Context, HandlerFuture};
+use crate::server::objects::socket_object::Socket;
 use crate::server::session::SessionUpdate;
-use crate::server::socket::Socket;
-use crate::server::socket::ack::ErrorAck;
 
 /// The return type of a [`Handler`](crate::server::Handler).
 ///

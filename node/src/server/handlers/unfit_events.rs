@@ -3,9 +3,10 @@
 
 use tracing::{debug, warn};
 
-use super::handler_context::{Context, ExtractError};
+use super::ack::ErrorAck;
 use super::warning_limit::{WarningLimit, shorten};
-use crate::server::socket::ack::ErrorAck;
+use crate::server::base::event_values::ExtractError;
+use crate::server::objects::handler_call::Context;
 use crate::socketio::{argument_number, explain_arguments};
 
 static WARNINGS: WarningLimit = WarningLimit::new();

@@ -7,65 +7,18 @@
 
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytestring::ByteString;
 use futures_util::stream::StreamExt as _;
 use futures_util::{FutureExt as _, stream};
 use tracing::{debug, error, info, warn};
 
 use crate::adapter::Cluster;
 use crate::raft::Status;
-use crate::server::handlers::event_values::Reason;
-use crate::server::io::Io;
-use crate::state::{Change, Departed, Departure, Namespace, NodeId, Owner, SessionId, SocketId};
-
-/// A socket that ended while no node could run its disconnect handlers: see [`Io::on_socket_gone`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GoneSocket {
-    pub id: SocketId,
-    pub namespace: Namespace,
-    /// The last node that the client was connected to.
-    pub node: NodeId,
-    /// The session of the client. It can outlive the socket.
-    pub session: SessionId,
-    /// The rooms that the socket was in, without the room that is named after its id.
-    pub rooms: Vec<ByteString>,
-    /// One of [`NODE_DOWN`](Self::NODE_DOWN), [`WINDOW_ENDED`](Self::WINDOW_ENDED) and
-    /// [`DISCONNECTED`](Self::DISCONNECTED).
-    pub reason: &'static str,
-}
-
-impl GoneSocket {
-    /// The node of the socket died, or its process was restarted.
-    pub const NODE_DOWN: &'static str = "node down";
-    /// The client did not come back in time, or the packets that it had missed were no longer kept.
-    pub const WINDOW_ENDED: &'static str = "recovery window ended";
-    /// An application disconnected the socket while the client was away.
-    pub const DISCONNECTED: &'static str = Reason::SERVER;
-}
-
-impl From<&Departed> for GoneSocket {
-    fn from(departed: &Departed) -> Self {
-        Self {
-            id: departed.socket,
-            namespace: departed.namespace.clone(),
-            node: departed.node,
-            session: departed.session,
-            rooms: departed.rooms().map(ByteString::from).collect(),
-            reason: match departed.departure {
-                Departure::NodeDown => Self::NODE_DOWN,
-                Departure::WindowEnded => Self::WINDOW_ENDED,
-                Departure::Disconnected => Self::DISCONNECTED,
-            },
-        }
-    }
-}
-
-pub(in crate::server) type Hook =
-    dyn Fn(GoneSocket) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync;
+use crate::server::base::gone_socket::{DepartedHook, GoneSocket};
+use crate::server::objects::server_object::Io;
+use crate::state::{Change, Departed, Owner};
 
 /// How many hooks run at the same time.
 const MAX_CONCURRENT_HOOKS: usize = 64;
@@ -96,14 +49,14 @@ impl Io {
         F: Fn(GoneSocket) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = ()> + Send + 'static,
     {
-        let hook: Arc<Hook> = Arc::new(move |socket| Box::pin(hook(socket)));
+        let hook: Arc<DepartedHook> = Arc::new(move |socket| Box::pin(hook(socket)));
         let mut slot = self.0.socket_gone.lock().expect("nothing panics while it holds the hook");
         if slot.replace(hook).is_none() {
             self.cluster().spawn(run_hook_task(self.clone()));
         }
     }
 
-    fn socket_gone_hook(&self) -> Option<Arc<Hook>> {
+    fn socket_gone_hook(&self) -> Option<Arc<DepartedHook>> {
         self.0.socket_gone.lock().expect("nothing panics while it holds the hook").clone()
     }
 }

@@ -7,33 +7,27 @@
 //! and the child is created again, the handle uses the new adapter
 //! ([`Adapter::current`](crate::adapter::Adapter::current)).
 
-use std::collections::HashMap;
 use std::fmt;
 use std::future::Future;
-use std::panic::AssertUnwindSafe;
-use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytestring::ByteString;
-use futures_util::FutureExt as _;
-use regex::Regex;
 use serde::Serialize;
-use serde_json::Value;
-use tracing::error;
 
-use super::connect_error::ConnectError;
-use super::handler_registry::{HandlerRegistry, Handlers};
-use super::{NamespaceHandle, NamespaceInner};
 use crate::adapter::{DeliveryMode, Outbox};
 use crate::errors::write_with_causes;
-use crate::server::Handler;
+use crate::server::base::connect_error::ConnectError;
+use crate::server::base::parent_rule::Rule;
 use crate::server::broadcast::into_rooms::IntoRooms;
 use crate::server::broadcast::parent_operator::ParentOperator;
 use crate::server::broadcast::receipts::Agreed;
-use crate::server::broadcast::server_side::ServerEvent;
 use crate::server::handlers::handler;
-use crate::server::io::Io;
-use crate::server::socket::Socket;
+use crate::server::handlers::handler::Handler;
+use crate::server::objects::handler_call::ServerEvent;
+use crate::server::objects::namespace_object::{NamespaceHandle, ParentInner};
+use crate::server::objects::server_object::Io;
+use crate::server::objects::socket_object::Socket;
+use crate::server::socket::companions::MakeCompanion;
 
 /// The pattern of [`Io::of_pattern`] is not a valid regular expression.
 #[derive(thiserror::Error)]
@@ -43,89 +37,6 @@ pub struct InvalidPattern(#[from] regex::Error);
 impl fmt::Debug for InvalidPattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write_with_causes(self, f)
-    }
-}
-
-type Allowed = Pin<Box<dyn Future<Output = Result<bool, ConnectError>> + Send>>;
-
-/// Decides which names a parent allows.
-pub(crate) enum Rule {
-    Pattern(Regex),
-    When(Box<dyn Fn(String, Value) -> Allowed + Send + Sync>),
-}
-
-impl Rule {
-    pub(crate) fn when<F, Fut>(allows: F) -> Self
-    where
-        F: Fn(String, Value) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = bool> + Send + 'static,
-    {
-        Self::When(Box::new(move |name, auth| Box::pin(allows(name, auth).map(Ok))))
-    }
-
-    async fn allows(&self, name: &str, auth: Option<&ByteString>) -> Result<bool, ConnectError> {
-        match self {
-            Self::Pattern(pattern) => Ok(pattern.is_match(name)),
-            Self::When(allows) => {
-                let auth = auth.and_then(|auth| serde_json::from_str(auth).ok());
-                let auth = auth.unwrap_or_default();
-                let allowed = AssertUnwindSafe(async { allows(name.to_owned(), auth).await });
-                allowed.catch_unwind().await.unwrap_or_else(|_panic| {
-                    error!(namespace = name, "a predicate of dynamic namespaces panicked");
-                    Ok(false)
-                })
-            }
-        }
-    }
-}
-
-pub(crate) struct ParentInner {
-    pub(crate) rule: Rule,
-    registry: HandlerRegistry,
-    mode: Mutex<DeliveryMode>,
-    /// The existing children of this node, by name.
-    children: Mutex<HashMap<ByteString, Weak<NamespaceInner>>>,
-}
-
-impl ParentInner {
-    pub(crate) fn new(rule: Rule) -> Self {
-        Self {
-            rule,
-            registry: HandlerRegistry::default(),
-            mode: Mutex::default(),
-            children: Mutex::default(),
-        }
-    }
-
-    /// Whether a namespace that the application creates by this name is a child of this parent.
-    /// Only patterns match: a function also needs the `auth` of a client.
-    pub(crate) fn matches(&self, name: &str) -> bool {
-        matches!(&self.rule, Rule::Pattern(pattern) if pattern.is_match(name))
-    }
-
-    /// Returns the handlers and the middleware for a new child.
-    pub(crate) fn handlers(&self) -> Handlers {
-        Handlers::clone(&self.registry.handlers())
-    }
-
-    pub(in crate::server) fn registry(&self) -> &HandlerRegistry {
-        &self.registry
-    }
-
-    pub(crate) fn mode(&self) -> DeliveryMode {
-        *self.mode.lock().expect("nothing panics while it holds the mode")
-    }
-
-    pub(crate) fn add_child(&self, child: &Arc<NamespaceInner>) {
-        self.children().insert(child.name().clone(), Arc::downgrade(child));
-    }
-
-    pub(crate) fn remove_child(&self, name: &str) {
-        self.children().remove(name);
-    }
-
-    fn children(&self) -> MutexGuard<'_, HashMap<ByteString, Weak<NamespaceInner>>> {
-        self.children.lock().expect("nothing panics while it holds the children")
     }
 }
 
@@ -200,42 +111,42 @@ impl ParentNamespace {
     /// Sets the delivery mode of children that are created from now on. The settings of the node
     /// take precedence.
     pub fn delivery(&self, mode: DeliveryMode) -> &Self {
-        *self.0.mode.lock().expect("nothing panics while it holds the mode") = mode;
+        self.0.set_mode(mode);
         self
     }
 
     /// Adds a connect handler to all children that are created from now on: see
     /// [`NamespaceHandle::on_connect`].
     pub fn on_connect<Args>(&self, handler: impl Handler<Args>) -> &Self {
-        self.0.registry.on_connect(handler);
+        self.0.registry().on_connect(handler);
         self
     }
 
     /// Adds an event handler to all children that are created from now on: see
     /// [`NamespaceHandle::on`].
     pub fn on<Args>(&self, event: &str, handler: impl Handler<Args>) -> &Self {
-        self.0.registry.on(event, handler);
+        self.0.registry().on(event, handler);
         self
     }
 
     /// Adds a handler to all children that are created from now on: see
     /// [`NamespaceHandle::on_disconnecting`].
     pub fn on_disconnecting<Args>(&self, handler: impl Handler<Args>) -> &Self {
-        self.0.registry.on_disconnecting(handler);
+        self.0.registry().on_disconnecting(handler);
         self
     }
 
     /// Adds a handler to all children that are created from now on: see
     /// [`NamespaceHandle::on_disconnect`].
     pub fn on_disconnect<Args>(&self, handler: impl Handler<Args>) -> &Self {
-        self.0.registry.on_disconnect(handler);
+        self.0.registry().on_disconnect(handler);
         self
     }
 
     /// Adds a handler to all children that are created from now on: see
     /// [`NamespaceHandle::on_error`].
     pub fn on_error<Args>(&self, handler: impl Handler<Args>) -> &Self {
-        self.0.registry.on_error(handler);
+        self.0.registry().on_error(handler);
         self
     }
 
@@ -246,7 +157,7 @@ impl ParentNamespace {
         F: Fn(ServerEvent) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = ()> + Send + 'static,
     {
-        self.0.registry.on_server_event(event, handler);
+        self.0.registry().on_server_event(event, handler);
         self
     }
 
@@ -256,7 +167,7 @@ impl ParentNamespace {
         F: Fn(Socket) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<(), ConnectError>> + Send + 'static,
     {
-        self.0.registry.with(middleware);
+        self.0.registry().with(middleware);
         self
     }
 
@@ -289,5 +200,10 @@ impl ParentNamespace {
     /// [`Operator::emit`](crate::server::Operator::emit).
     pub fn emit(&self, event: &str, args: impl Serialize) -> Agreed {
         self.operator().emit(event, args)
+    }
+
+    /// Does the same in all children that are created from now on.
+    pub(crate) fn add_companion(&self, make: MakeCompanion) {
+        self.0.registry().add_companion(make);
     }
 }

@@ -1,69 +1,18 @@
-//! Stores the handlers and the middleware of a namespace.
+//! Adds and removes the handlers and the middleware of a namespace or of a parent.
 
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
 
-use arc_swap::{ArcSwap, Guard};
-
-use super::connect_error::ConnectError;
-use super::middleware;
-use super::middleware::BoxMiddleware;
-use crate::server::broadcast::server_side;
-use crate::server::broadcast::server_side::{ServerEvent, ServerHandlers};
+use super::{middleware, server_side};
+use crate::server::base::connect_error::ConnectError;
+use crate::server::base::listeners::{Listener, ListenerId};
 use crate::server::handlers::handler::{Handler, boxed};
-use crate::server::handlers::listeners::{EventListeners, Listener, ListenerId, Listeners};
-use crate::server::socket::Socket;
+use crate::server::objects::handler_call::{BoxHandler, ServerEvent};
+use crate::server::objects::namespace_object::HandlerRegistry;
+use crate::server::objects::socket_object::Socket;
+use crate::server::socket::companions;
 use crate::server::socket::companions::MakeCompanion;
-use crate::socketio::Payload;
-
-/// The handlers and the middleware of a namespace. All its sockets share them, so they need no
-/// memory for each socket.
-#[derive(Clone, Default)]
-pub(crate) struct Handlers {
-    pub(crate) connect: Listeners,
-    pub(crate) disconnecting: Listeners,
-    pub(crate) disconnect: Listeners,
-    pub(crate) error: Listeners,
-    pub(crate) events: EventListeners,
-    /// Run for events that have no other handler.
-    pub(crate) fallbacks: Listeners,
-    pub(crate) server_events: ServerHandlers,
-    pub(crate) middleware: Vec<BoxMiddleware>,
-    pub(crate) companions: Vec<MakeCompanion>,
-    /// Gets the events that have no handler, in place of companions and fallbacks.
-    pub(crate) sink: Option<EventSink>,
-}
-
-/// Takes an event as it came, with its ack id. Unlike a handler, it needs no allocation.
-pub(crate) type EventSink = Arc<dyn Fn(&Socket, Option<u64>, &Payload) + Send + Sync>;
-
-/// Holds the [`Handlers`], which can change while events are handled.
-#[derive(Default)]
-pub(crate) struct HandlerRegistry {
-    /// Read for every event, and rarely changed. So a change replaces the whole value.
-    handlers: ArcSwap<Handlers>,
-    /// Held during a change, so that no other change is lost.
-    changing: Mutex<()>,
-}
 
 impl HandlerRegistry {
-    pub(crate) fn new(handlers: Handlers) -> Self {
-        Self { handlers: ArcSwap::from_pointee(handlers), changing: Mutex::default() }
-    }
-
-    /// Returns the current handlers. Later changes do not affect the returned value.
-    pub(crate) fn handlers(&self) -> Guard<Arc<Handlers>> {
-        self.handlers.load()
-    }
-
-    pub(super) fn change<R>(&self, change: impl FnOnce(&mut Handlers) -> R) -> R {
-        let _guard = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut handlers = Handlers::clone(&self.handlers.load());
-        let result = change(&mut handlers);
-        self.handlers.store(Arc::new(handlers));
-        result
-    }
-
     pub(crate) fn on_connect<Args>(&self, handler: impl Handler<Args>) {
         self.change(|handlers| handlers.connect.append(boxed(handler)));
     }
@@ -86,7 +35,7 @@ impl HandlerRegistry {
 
     /// Whether the caller may run the listener. A listener that runs only once is removed here. If
     /// several sockets call this at the same time, only one of them gets true.
-    pub(crate) fn take_for_run(&self, listener: &Listener) -> bool {
+    pub(crate) fn take_for_run(&self, listener: &Listener<BoxHandler>) -> bool {
         !listener.is_once
             || self.change(|handlers| {
                 handlers.connect.remove(Some(listener.id)) || handlers.events.remove(listener.id)
@@ -145,6 +94,6 @@ impl HandlerRegistry {
     }
 
     pub(in crate::server) fn add_companion(&self, make: MakeCompanion) {
-        self.change(|handlers| handlers.companions.push(make));
+        self.change(|handlers| handlers.companions.push(companions::attacher(make)));
     }
 }

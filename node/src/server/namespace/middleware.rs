@@ -1,16 +1,11 @@
 //! Middleware of a namespace, which decides whether a client may connect.
 
 use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 
-use super::connect_error::ConnectError;
-use crate::server::socket::Socket;
-
-pub(crate) type MiddlewareFuture = Pin<Box<dyn Future<Output = Result<(), ConnectError>> + Send>>;
-
-/// Type-erased middleware.
-pub(crate) type BoxMiddleware = Arc<dyn Fn(Socket) -> MiddlewareFuture + Send + Sync>;
+use crate::server::base::connect_error::ConnectError;
+use crate::server::objects::handler_call::BoxMiddleware;
+use crate::server::objects::socket_object::Socket;
 
 pub(crate) fn boxed<F, Fut>(middleware: F) -> BoxMiddleware
 where

@@ -1,6 +1,5 @@
-//! A namespace, and the calls that register its handlers and its middleware.
+//! The calls of a namespace. This file has those that register its handlers and its middleware.
 
-pub(super) mod connect_error;
 pub(super) mod departed_sockets;
 pub(super) mod dynamic;
 pub(super) mod handler_registry;
@@ -8,101 +7,45 @@ pub(super) mod middleware;
 pub(super) mod namespace_emits;
 pub(super) mod namespace_table;
 pub(super) mod root;
+pub(super) mod server_side;
 
 use std::future::Future;
-use std::ops::Deref;
-use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
-use arc_swap::Guard;
-
-use super::broadcast::server_side::ServerEvent;
+use super::base::connect_error::ConnectError;
+use super::base::listeners::ListenerId;
 use super::handlers::handler::Handler;
-use super::handlers::listeners::ListenerId;
-use super::socket::Socket;
-use crate::adapter::{Adapter, Projector, RoomEvent};
-use connect_error::ConnectError;
-use dynamic::ParentInner;
-use handler_registry::{EventSink, HandlerRegistry, Handlers};
-
-pub(crate) struct NamespaceInner {
-    pub(crate) adapter: Arc<Adapter>,
-    registry: HandlerRegistry,
-    /// Set for dynamic namespaces.
-    pub(super) parent: Option<Arc<ParentInner>>,
-    /// The number of sockets of this node that are in a dynamic namespace or are connecting to it.
-    /// Only incremented under the lock of the namespaces, so that no socket can enter while the
-    /// namespace is being removed.
-    pub(super) guarded_sockets: AtomicUsize,
-    /// Set when the hooks for new namespaces have run. Clients wait for this, because a hook may
-    /// add middleware.
-    pub(super) announced: OnceLock<()>,
-}
-
-impl NamespaceInner {
-    pub(crate) fn new(adapter: Arc<Adapter>, parent: Option<Arc<ParentInner>>) -> Self {
-        let handlers = parent.as_ref().map(|parent| parent.handlers()).unwrap_or_default();
-        Self {
-            adapter,
-            registry: HandlerRegistry::new(handlers),
-            parent,
-            guarded_sockets: AtomicUsize::new(0),
-            announced: OnceLock::new(),
-        }
-    }
-
-    pub(crate) fn handlers(&self) -> Guard<Arc<Handlers>> {
-        self.registry.handlers()
-    }
-
-    /// Whether any handler runs when a socket connects or disconnects.
-    pub(crate) fn has_lifecycle_handlers(&self) -> bool {
-        let handlers = self.handlers();
-        let lists = [&handlers.connect, &handlers.disconnecting, &handlers.disconnect];
-        !handlers.companions.is_empty() || lists.iter().any(|list| !list.is_empty())
-    }
-
-    pub(super) fn registry(&self) -> &HandlerRegistry {
-        &self.registry
-    }
-}
-
-/// A namespace: `io.of("/…")` in Socket.IO. It registers handlers, and acts on the sockets of the
-/// namespace on all nodes.
-///
-/// A clone is cheap, and is the same namespace.
-#[derive(Clone)]
-pub struct NamespaceHandle(pub(crate) Arc<NamespaceInner>);
+use super::objects::handler_call::ServerEvent;
+use super::objects::namespace_object::{EventSink, NamespaceHandle, NamespaceInner};
+use super::objects::socket_object::Socket;
+use super::socket::companions::MakeCompanion;
+use crate::adapter::{Projector, RoomEvent};
 
 impl NamespaceHandle {
     pub(crate) fn set_sink(&self, sink: EventSink) {
-        self.0.registry.change(|handlers| handlers.sink = Some(sink));
+        self.0.registry().change(|handlers| handlers.sink = Some(sink));
     }
 
     pub(crate) fn is_child_of(&self, parent: &dynamic::ParentNamespace) -> bool {
         self.0.parent.as_ref().is_some_and(|own| Arc::ptr_eq(own, &parent.0))
     }
 
-    pub fn name(&self) -> &str {
-        self.0.adapter.name()
-    }
-
     /// Adds a handler that runs for each client that has connected to the namespace (the event
     /// `connection` in Socket.IO). It starts before the handlers for the first event of the client.
     pub fn on_connect<Args>(&self, handler: impl Handler<Args>) -> &Self {
-        self.0.registry.on_connect(handler);
+        self.0.registry().on_connect(handler);
         self
     }
 
     /// Adds a connect handler that runs only for the next client that connects to this node.
     pub fn on_connect_once<Args>(&self, handler: impl Handler<Args>) -> &Self {
-        self.0.registry.on_connect_once(handler);
+        self.0.registry().on_connect_once(handler);
         self
     }
 
     /// Adds a connect handler that runs before the existing ones.
     pub(crate) fn on_connect_first<Args>(&self, handler: impl Handler<Args>) {
-        self.0.registry.on_connect_first(handler);
+        self.0.registry().on_connect_first(handler);
     }
 
     /// Adds a handler for an event of all clients.
@@ -111,35 +54,35 @@ impl NamespaceHandle {
     /// then those of the [socket](Socket::on). If several handlers answer the event, only the first
     /// answer is sent. The handlers for one client start in the order in which its events arrived.
     pub fn on<Args>(&self, event: &str, handler: impl Handler<Args>) -> &Self {
-        self.0.registry.on(event, handler);
+        self.0.registry().on(event, handler);
         self
     }
 
     /// Adds a handler that runs only for the next event of this name, from any client of this node.
     pub fn once<Args>(&self, event: &str, handler: impl Handler<Args>) -> ListenerId {
-        self.0.registry.once(event, handler)
+        self.0.registry().once(event, handler)
     }
 
     /// Like [`on`](Self::on), but returns an id for [`remove_listener`](Self::remove_listener).
     pub fn add_listener<Args>(&self, event: &str, handler: impl Handler<Args>) -> ListenerId {
-        self.0.registry.on(event, handler)
+        self.0.registry().on(event, handler)
     }
 
     /// Removes a handler that [`add_listener`](Self::add_listener) or [`once`](Self::once) has
     /// added.
     pub fn remove_listener(&self, listener: ListenerId) {
-        self.0.registry.remove_listener(listener);
+        self.0.registry().remove_listener(listener);
     }
 
     /// Removes all handlers of the namespace for an event. The handlers of single sockets stay.
     pub fn off(&self, event: &str) {
-        self.0.registry.off(event);
+        self.0.registry().off(event);
     }
 
     /// Adds a handler that runs for each event without another handler, neither of the namespace
     /// nor of the socket.
     pub fn on_fallback<Args>(&self, handler: impl Handler<Args>) -> &Self {
-        self.0.registry.on_fallback(handler);
+        self.0.registry().on_fallback(handler);
         self
     }
 
@@ -157,7 +100,7 @@ impl NamespaceHandle {
     /// Adds a handler that runs when a socket is about to disconnect, before it leaves its rooms.
     /// The handler can take a [`Reason`](super::Reason).
     pub fn on_disconnecting<Args>(&self, handler: impl Handler<Args>) -> &Self {
-        self.0.registry.on_disconnecting(handler);
+        self.0.registry().on_disconnecting(handler);
         self
     }
 
@@ -167,14 +110,14 @@ impl NamespaceHandle {
     /// The handler runs on the node of the socket. If that node dies, see
     /// [`Io::on_socket_gone`](super::Io::on_socket_gone).
     pub fn on_disconnect<Args>(&self, handler: impl Handler<Args>) -> &Self {
-        self.0.registry.on_disconnect(handler);
+        self.0.registry().on_disconnect(handler);
         self
     }
 
     /// Adds a handler that runs when middleware refuses an event of a socket, or when a client
     /// sends an invalid packet. The handler can take an [`EventError`](super::EventError).
     pub fn on_error<Args>(&self, handler: impl Handler<Args>) -> &Self {
-        self.0.registry.on_error(handler);
+        self.0.registry().on_error(handler);
         self
     }
 
@@ -188,13 +131,13 @@ impl NamespaceHandle {
         F: Fn(ServerEvent) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = ()> + Send + 'static,
     {
-        self.0.registry.on_server_event(event, handler);
+        self.0.registry().on_server_event(event, handler);
         self
     }
 
     /// Removes all handlers for a server-side event.
     pub fn off_server_event(&self, event: &str) {
-        self.0.registry.off_server_event(event);
+        self.0.registry().off_server_event(event);
     }
 
     /// Adds a listener for room events of this node: `create-room`, `join-room`, `leave-room` and
@@ -226,21 +169,24 @@ impl NamespaceHandle {
         F: Fn(Socket) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<(), ConnectError>> + Send + 'static,
     {
-        self.0.registry.with(middleware);
+        self.0.registry().with(middleware);
         self
     }
-}
 
-impl std::fmt::Debug for NamespaceHandle {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("NamespaceHandle").field(&self.name()).finish()
+    /// Creates a companion for each socket that connects from now on, after the connect handlers
+    /// and before the first event.
+    pub(crate) fn add_companion(&self, make: MakeCompanion) {
+        self.0.registry().add_companion(make);
     }
 }
 
-impl Deref for NamespaceInner {
-    type Target = Adapter;
-
-    fn deref(&self) -> &Adapter {
-        &self.adapter
+impl NamespaceInner {
+    /// Like [`NamespaceHandle::on_room_event`]. Calls `on_dropped` after events were dropped.
+    pub(crate) fn watch_rooms_and_drops(
+        &self,
+        listener: impl Fn(RoomEvent) + Send + Sync + 'static,
+        on_dropped: impl Fn() + Send + 'static,
+    ) {
+        self.adapter.watch_rooms_and_drops(listener, on_dropped);
     }
 }

@@ -5,16 +5,16 @@ use std::time::Duration;
 use bytestring::ByteString;
 use serde::Serialize;
 
-use super::NamespaceHandle;
+use super::server_side;
 use crate::adapter::Phase;
 use crate::server::broadcast::ack_emit::AckEmit;
 use crate::server::broadcast::into_rooms::IntoRooms;
 use crate::server::broadcast::operator::Operator;
 use crate::server::broadcast::receipts::{Agreed, EmitError};
 use crate::server::broadcast::remote_sockets::RemoteSocket;
-use crate::server::broadcast::server_side;
 use crate::server::broadcast::socket_details::FetchedSockets;
-use crate::server::socket::Socket;
+use crate::server::objects::namespace_object::NamespaceHandle;
+use crate::server::objects::socket_object::Socket;
 use crate::state::{SocketId, Target};
 
 impl NamespaceHandle {

@@ -9,11 +9,12 @@ use regex::Regex;
 use serde_json::Value;
 use tracing::error;
 
-use super::connect_error::ConnectError;
-use super::dynamic::{InvalidPattern, ParentInner, ParentNamespace, Rule};
-use super::{NamespaceHandle, NamespaceInner};
+use super::dynamic::{InvalidPattern, ParentNamespace};
 use crate::adapter::{DeliveryMode, RecoveryConfig};
-use crate::server::io::{Io, NewNamespace};
+use crate::server::base::connect_error::ConnectError;
+use crate::server::base::parent_rule::Rule;
+use crate::server::objects::namespace_object::{NamespaceHandle, NamespaceInner, ParentInner};
+use crate::server::objects::server_object::{Io, NewNamespace};
 
 /// Keeps a dynamic namespace alive for one socket, from before its middleware runs until the socket
 /// has left. The last guard removes the namespace when it is dropped.
@@ -145,7 +146,7 @@ impl Io {
             return take(inner);
         }
         let name = ByteString::from(name.to_owned());
-        let adapter = self.0.cluster.recoverable_adapter(&name, mode, recovery);
+        let adapter = self.cluster().recoverable_adapter(&name, mode, recovery);
         let inner = Arc::new(NamespaceInner::new(adapter, parent));
         if let Some(parent) = &inner.parent {
             parent.add_child(&inner);
@@ -170,19 +171,6 @@ impl Io {
         }
         // Only this call sets it.
         let _ = inner.announced.set(());
-    }
-
-    pub(crate) fn namespace(&self, name: &str) -> Option<Arc<NamespaceInner>> {
-        self.0
-            .namespaces
-            .read()
-            .expect("nothing panics while it holds the namespaces")
-            .get(name)
-            .cloned()
-    }
-
-    pub(crate) fn parents(&self) -> Arc<Vec<Arc<ParentInner>>> {
-        self.0.parents.load_full()
     }
 
     /// Returns the namespace for a client that connects to it, or `None` if it does not exist.
@@ -248,7 +236,7 @@ impl Io {
         let is_known = namespaces.get(name).is_some_and(|known| Arc::ptr_eq(known, namespace));
         if is_known && namespace.guarded_sockets.load(Ordering::Acquire) == 0 {
             namespaces.remove(name);
-            self.0.cluster.retire(&namespace.adapter);
+            self.cluster().retire(&namespace.adapter);
             if let Some(parent) = &namespace.parent {
                 parent.remove_child(name);
             }

@@ -10,7 +10,7 @@ use crate::server::broadcast::operator::Operator;
 use crate::server::broadcast::receipts::{Agreed, EmitError};
 use crate::server::broadcast::remote_sockets::RemoteSocket;
 use crate::server::broadcast::socket_details::FetchedSockets;
-use crate::server::io::Io;
+use crate::server::objects::server_object::Io;
 use crate::state::SocketId;
 
 /// These methods call the method of [`NamespaceHandle`](crate::server::NamespaceHandle) with the

@@ -11,14 +11,14 @@ use http_body_util::{Either, Full};
 use tower::{Layer, Service};
 
 use super::Session;
-use super::sessions::{NoSession, Sessions};
-use crate::server::io::Io;
+use crate::server::base::session_store::sessions::{NoSession, Sessions};
+use crate::server::objects::server_object::Io;
 use crate::transport::EitherBody;
 
 /// A [tower](https://docs.rs/tower) layer that adds the [`Session`] of the client to the extensions
 /// of each request. The sockets of the client have the same session.
 ///
-/// The layer needs `cookie` among the [sources](super::SessionConfig::sources). Without it,
+/// The layer needs `cookie` among the [sources](crate::server::SessionConfig::sources). Without it,
 /// requests pass unchanged.
 ///
 /// | Request | Response |

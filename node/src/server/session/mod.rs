@@ -1,15 +1,8 @@
 //! The session of a client: a replicated JSON object.
 
-mod config;
-pub(super) mod credentials;
 mod http_layer;
-pub(super) mod pending_session;
-pub(super) mod pending_writes;
 mod session_keys;
 pub(super) mod session_lookup;
-pub(super) mod session_results;
-mod sessions;
-mod token;
 
 use std::future::Future;
 use std::pin::Pin;
@@ -22,15 +15,14 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use tokio::sync::oneshot;
 
-use super::io::Io;
+use super::base::session_store::pending_session::Edit;
+use super::base::session_store::session_results::{Reading, SessionError};
+use super::base::session_store::sessions::{SessionRef, Sessions};
+use super::objects::server_object::Io;
 use crate::raft::{ProposeError, Receipt};
 use crate::state::{Change, Outcome, SessionId};
-use pending_session::Edit;
-use session_results::{Reading, SessionError};
 
-pub use config::{Secret, SessionConfig, SessionCookieConfig, SessionSource};
 pub use http_layer::{SessionLayer, SessionService};
-pub(crate) use sessions::{FoundSession, NoSession, SessionRef, Sessions};
 
 /// The session of a client: a JSON object that all nodes share.
 ///

@@ -4,8 +4,8 @@ use serde::Serialize;
 use serde_json::Value;
 use tracing::debug;
 
-use super::session_results::SessionError;
 use super::{Session, SessionUpdate};
+use crate::server::base::session_store::session_results::SessionError;
 
 impl Session {
     /// Returns the value of one key, as this node knows it. It is `null` if the session does not

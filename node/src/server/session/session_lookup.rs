@@ -1,15 +1,17 @@
-//! Finds or creates the session that a request or a token names.
+//! Finds or creates the session of a request, of a token or of a socket.
 
 use std::sync::Arc;
 
 use http::HeaderMap;
 use http::request::Parts;
 
-use super::config::SessionSource;
-use super::sessions::{FoundSession, NoSession, SessionRef, Sessions};
-use super::{Session, credentials};
+use super::Session;
 use crate::raft::ProposeError;
-use crate::server::io::Io;
+use crate::server::base::session_store::config::SessionSource;
+use crate::server::base::session_store::credentials;
+use crate::server::base::session_store::sessions::{FoundSession, NoSession, SessionRef, Sessions};
+use crate::server::objects::server_object::Io;
+use crate::server::objects::socket_object::Socket;
 use crate::state::{Change, Outcome, SessionId};
 use crate::transport::{Admitted, Denied, Forbidden, Refusal};
 
@@ -132,6 +134,16 @@ impl Io {
         match self.sessions() {
             Some(sessions) => Session::from_ref(sessions.existing_session(id), self.clone()),
             None => Session::new(id, self.clone()),
+        }
+    }
+}
+
+impl Socket {
+    /// Returns the session of the client: a JSON object that all nodes share.
+    pub fn session(&self) -> Session {
+        match self.session_ref() {
+            Some(session_ref) => Session::from_ref(session_ref.clone(), self.io()),
+            None => Session::new(self.session_id(), self.io()),
         }
     }
 }

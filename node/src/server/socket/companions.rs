@@ -9,13 +9,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tracing::error;
 
-use super::Socket;
-use super::ack::Ack;
+use crate::server::handlers::ack::Ack;
+use crate::server::handlers::extract::FromContext as _;
 use crate::server::handlers::handler;
-use crate::server::handlers::handler::HandlerFuture;
-use crate::server::handlers::handler_context::{Context, FromContext as _};
-use crate::server::namespace::NamespaceHandle;
-use crate::server::namespace::dynamic::ParentNamespace;
+use crate::server::objects::handler_call::{Context, HandlerFuture};
+use crate::server::objects::namespace_object::AttachCompanion;
+use crate::server::objects::socket_object::Socket;
 use crate::socketio::Payload;
 
 /// Receives the events of one socket, from its connect to its disconnect.
@@ -36,21 +35,6 @@ pub(crate) type MakeCompanion = Arc<dyn Fn(&Socket) -> Arc<dyn Companion> + Send
 /// The companions of a socket. They are stored as an extension of the socket.
 struct Companions(Vec<Arc<dyn Companion>>);
 
-impl NamespaceHandle {
-    /// Creates a companion for each socket that connects from now on, after the connect handlers
-    /// and before the first event.
-    pub(crate) fn add_companion(&self, make: MakeCompanion) {
-        self.0.registry().add_companion(make);
-    }
-}
-
-impl ParentNamespace {
-    /// Does the same in all children that are created from now on.
-    pub(crate) fn add_companion(&self, make: MakeCompanion) {
-        self.0.registry().add_companion(make);
-    }
-}
-
 impl Socket {
     /// Polls `future` once in the task of the caller. If it has not finished then, it continues in
     /// a task of its own.
@@ -59,15 +43,21 @@ impl Socket {
     }
 }
 
+/// Returns a function that calls `make`, and stores the new companion in its socket.
+pub(in crate::server) fn attacher(make: MakeCompanion) -> AttachCompanion {
+    Arc::new(move |socket| {
+        let Some(companion) = catch_panic(socket, || make(socket)) else { return };
+        let earlier = socket.extension::<Companions>();
+        let earlier = earlier.iter().flat_map(|companions| &companions.0).cloned();
+        socket.set_extension(Companions(earlier.chain([companion]).collect()));
+    })
+}
+
 /// Creates the companions of a socket.
 pub(in crate::server) fn connected(socket: &Socket) {
-    let makers = socket.namespace_inner().handlers().companions.clone();
-    if makers.is_empty() {
-        return;
+    for attach in &socket.namespace_inner().handlers().companions {
+        attach(socket);
     }
-    let companions =
-        makers.iter().filter_map(|make| catch_panic(socket, || make(socket))).collect();
-    socket.set_extension(Companions(companions));
 }
 
 /// The result of passing an event to the companions.

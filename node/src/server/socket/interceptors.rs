@@ -1,12 +1,15 @@
 //! Middleware and catch-all listeners, which see all events of a socket.
 
-use super::Socket;
-use super::own_listeners::Interceptors;
-use crate::server::handlers::event_values::EventError;
+use std::sync::Arc;
+
+use crate::server::base::event_values::EventError;
+use crate::server::base::listeners::{HandlerList, ListenerId};
+use crate::server::handlers::handler;
 use crate::server::handlers::handler::{Handler, boxed};
-use crate::server::handlers::handler_context::{Context, Occasion};
-use crate::server::handlers::listeners::{Event, ListenerId};
-use crate::server::handlers::{handler, listeners};
+use crate::server::objects::handler_call::{
+    BoxEventMiddleware, BoxHandler, Context, Event, Occasion,
+};
+use crate::server::objects::socket_object::{OwnState, Socket};
 use crate::socketio::Payload;
 
 impl Socket {
@@ -20,7 +23,7 @@ impl Socket {
         F: Fn(Event) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<(), EventError>> + Send + 'static,
     {
-        let middleware = listeners::boxed(middleware);
+        let middleware: BoxEventMiddleware = Arc::new(move |event| Box::pin(middleware(event)));
         self.change_own(|own| own.middleware.push(middleware));
     }
 
@@ -88,7 +91,7 @@ impl Socket {
     /// Tells the adapter whether this socket has listeners for outgoing events.
     fn update_outgoing_flag(&self) {
         let has_listeners = self.own().is_some_and(|own| !own.outgoing.is_empty());
-        self.0.namespace.adapter.set_outgoing_listeners(&self.0.recipient, has_listeners);
+        self.adapter().set_outgoing_listeners(self.recipient(), has_listeners);
     }
 
     /// Returns the catch-all listeners and the middleware for incoming events, or `None` if there
@@ -107,5 +110,22 @@ impl Socket {
         for listener in &listeners {
             handler::run(listener, &context, self.cluster());
         }
+    }
+}
+
+/// The catch-all listeners and the middleware that run before the handlers of an event.
+pub(crate) struct Interceptors {
+    pub(crate) incoming: HandlerList<BoxHandler>,
+    pub(crate) middleware: Vec<BoxEventMiddleware>,
+}
+
+impl OwnState {
+    /// Returns `None` if events go straight to their handlers.
+    pub(crate) fn interceptors(&self) -> Option<Interceptors> {
+        let is_empty = self.incoming.is_empty() && self.middleware.is_empty();
+        (!is_empty).then(|| Interceptors {
+            incoming: self.incoming.handlers(),
+            middleware: self.middleware.clone(),
+        })
     }
 }

@@ -10,12 +10,11 @@ use std::time::Duration;
 
 use tracing::debug;
 
-use super::Socket;
-use super::own_listeners::PreviousSocket;
 use crate::adapter::Claim;
 use crate::metrics;
 use crate::server::broadcast::remote_sockets::RemoteSocket;
 use crate::server::broadcast::socket_details;
+use crate::server::objects::socket_object::{PreviousSocket, Socket};
 
 /// The longest data, as JSON text, that is kept while a client is away. Each node keeps a copy, and
 /// so does the log.
@@ -46,7 +45,7 @@ impl Socket {
     /// Gets the data of the claimed socket from its old owner, if a connection still has the
     /// socket.
     pub(in crate::server) async fn find_previous_socket(&self, claim: &Claim) {
-        let adapter = &self.namespace_inner().adapter;
+        let adapter = self.adapter();
         let Some(owner) = adapter.owner_of(claim) else { return };
         let previous = if owner == adapter.node_id() {
             let recipient = adapter.local_recipient(&claim.socket);

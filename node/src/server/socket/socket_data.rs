@@ -6,20 +6,9 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use super::Socket;
+use crate::server::objects::socket_object::Socket;
 
 impl Socket {
-    /// Returns the data of the socket: a JSON object for the application (`socket.data` in
-    /// Socket.IO).
-    ///
-    /// This node keeps the object. Other nodes can read it with
-    /// [`fetch_details`](crate::server::Operator::fetch_details). A [recovered](Self::recovered)
-    /// socket gets its data back, unless its node has failed or the data is longer than 16 KiB as
-    /// JSON text. For data that all nodes share, use the [session](Self::session).
-    pub fn data(&self) -> Arc<Map<String, Value>> {
-        self.own().map(|mut own| own.current_data().clone()).unwrap_or_default()
-    }
-
     /// Decodes the [data](Self::data) of the socket.
     pub fn data_as<T: DeserializeOwned>(&self) -> Result<T, serde_json::Error> {
         serde_json::from_value(Value::Object(Map::clone(&self.data())))

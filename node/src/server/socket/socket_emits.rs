@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::Socket;
 use crate::adapter::Phase;
 use crate::raft::Receipt;
 use crate::server::broadcast::ack_emit::AckEmit;
 use crate::server::broadcast::into_rooms::IntoRooms;
 use crate::server::broadcast::operator::{Operator, check_event};
 use crate::server::broadcast::receipts::{Agreed, EmitError};
+use crate::server::objects::socket_object::Socket;
 use crate::socketio::codec::Kind;
 use crate::socketio::{Payload, to_payload};
 use crate::state::Target;
@@ -34,16 +34,16 @@ impl Socket {
         if let Err(error) = check_event(&payload) {
             return Agreed::refused(error);
         }
-        if self.0.recipient.phase() == Phase::Connecting {
-            let adapter = &self.0.namespace.adapter;
-            let payload = adapter.stamped_early(payload, self.0.auth.as_deref());
+        if self.recipient().phase() == Phase::Connecting {
+            let adapter = self.adapter();
+            let payload = adapter.stamped_early(payload, self.raw_auth());
             let packet = adapter.encoder().packet(Kind::Event, adapter.name(), None, &payload);
-            self.0.recipient.outbox.push_own(packet);
+            self.recipient().outbox.push_own(packet);
             self.call_outgoing(&payload);
             return Receipt::done().into();
         }
         let target = Target { rooms: self.id().into_rooms(), ..Target::default() };
-        self.0.namespace.adapter.emit(target, payload, Default::default()).into()
+        self.adapter().emit(target, payload, Default::default()).into()
     }
 
     /// Sends the event `message`.
@@ -58,7 +58,7 @@ impl Socket {
 
     /// Returns an operator for this socket alone, for example `socket.itself().direct()`.
     pub fn itself(&self) -> Operator {
-        Operator::new(self.0.namespace.adapter.clone()).to(self.id())
+        Operator::new(self.adapter().clone()).to(self.id())
     }
 
     /// Returns an operator for this socket whose events may be lost: see [`Operator::volatile`].
@@ -84,7 +84,7 @@ impl Socket {
 
     /// Selects all sockets of the namespace, except this one.
     pub fn broadcast(&self) -> Operator {
-        Operator::new(self.0.namespace.adapter.clone()).except(self.id())
+        Operator::new(self.adapter().clone()).except(self.id())
     }
 
     /// Selects the sockets in these rooms, except this one: see [`Operator::to`].

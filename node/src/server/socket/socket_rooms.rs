@@ -1,14 +1,12 @@
 //! The calls with which a socket joins and leaves rooms.
 
-use std::sync::MutexGuard;
-
 use bytestring::ByteString;
 
-use super::{MiddlewareRooms, Socket};
 use crate::adapter::Phase;
 use crate::raft::Receipt;
 use crate::server::broadcast::into_rooms::{IntoRooms, without_duplicates};
 use crate::server::broadcast::receipts::{Agreed, EmitError};
+use crate::server::objects::socket_object::{MiddlewareRooms, Socket};
 use crate::state::{MAX_ROOMS, Rooms};
 
 impl Socket {
@@ -25,7 +23,7 @@ impl Socket {
         match self.change_middleware_rooms(|collected| add_rooms(collected, &rooms)) {
             Some(Ok(())) => Receipt::done().into(),
             Some(Err(error)) => Agreed::refused(error),
-            None => self.0.namespace.adapter.join(self.id(), rooms).into(),
+            None => self.adapter().join(self.id(), rooms).into(),
         }
     }
 
@@ -36,14 +34,14 @@ impl Socket {
         let remove = |collected: &mut Rooms| collected.retain(|room| !rooms.contains(room));
         match self.change_middleware_rooms(remove) {
             Some(()) => Receipt::done().into(),
-            None => self.0.namespace.adapter.leave(self.id(), rooms).into(),
+            None => self.adapter().leave(self.id(), rooms).into(),
         }
     }
 
     /// Changes the rooms that are collected while middleware runs. Returns `None` if the socket has
     /// been proposed already.
     fn change_middleware_rooms<R>(&self, change: impl FnOnce(&mut Rooms) -> R) -> Option<R> {
-        if self.0.recipient.phase() != Phase::Connecting {
+        if self.recipient().phase() != Phase::Connecting {
             return None;
         }
         match &mut *self.middleware_rooms() {
@@ -64,7 +62,7 @@ impl Socket {
     /// room is in the list once the cluster has committed the join.
     pub fn rooms(&self) -> Vec<ByteString> {
         let mut rooms = vec![ByteString::from(self.id().as_str())];
-        if let Some(row) = self.0.namespace.view().socket(self.id()) {
+        if let Some(row) = self.adapter().view().socket(self.id()) {
             rooms.extend(row.rooms().map(ByteString::from));
         }
         rooms
@@ -76,13 +74,6 @@ impl Socket {
             MiddlewareRooms::Collected(rooms) => rooms.map(|rooms| *rooms).unwrap_or_default(),
             MiddlewareRooms::Proposed => Rooms::new(),
         }
-    }
-
-    fn middleware_rooms(&self) -> MutexGuard<'_, MiddlewareRooms> {
-        self.0
-            .middleware_rooms
-            .lock()
-            .expect("nothing panics while it holds a socket's collected rooms")
     }
 }
 

@@ -1,22 +1,12 @@
-//! Ordered lists of event listeners, and the types for the middleware of a socket's events.
+//! Ordered lists of event listeners. `H` is the type of their handlers.
 //!
 //! Each list stores its first handler inline, because most lists have exactly one.
 
 use std::collections::HashMap;
-use std::future::Future;
-use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use foldhash::fast::RandomState;
-use serde::de::DeserializeOwned;
 use smallvec::SmallVec;
-
-use super::event_values::{Args, EventError};
-use super::handler::BoxHandler;
-use super::handler_context::ExtractError;
-use crate::server::socket::Socket;
-use crate::socketio::{Payload, from_event};
 
 /// Identifies a listener, so that you can remove it. Unique within the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,35 +20,41 @@ impl ListenerId {
 }
 
 #[derive(Clone)]
-pub(crate) struct Listener {
+pub(crate) struct Listener<H> {
     pub(in crate::server) id: ListenerId,
-    pub(crate) handler: BoxHandler,
+    pub(crate) handler: H,
     /// Whether the listener is removed before its first run.
     pub(in crate::server) is_once: bool,
 }
 
 /// A copy of the handlers that are about to run. There are rarely more than two, one of the
 /// namespace and one of the socket. So the list rarely allocates memory.
-pub(crate) type HandlerList = SmallVec<[BoxHandler; 2]>;
+pub(crate) type HandlerList<H> = SmallVec<[H; 2]>;
 
 /// The listeners to one event, in the order in which they are called.
-#[derive(Clone, Default)]
-pub(crate) struct Listeners(SmallVec<[Listener; 1]>);
+#[derive(Clone)]
+pub(crate) struct Listeners<H>(SmallVec<[Listener<H>; 1]>);
 
-impl Listeners {
-    pub(crate) fn append(&mut self, handler: BoxHandler) -> ListenerId {
+impl<H> Default for Listeners<H> {
+    fn default() -> Self {
+        Self(SmallVec::new())
+    }
+}
+
+impl<H: Clone> Listeners<H> {
+    pub(crate) fn append(&mut self, handler: H) -> ListenerId {
         self.insert(self.0.len(), handler, false)
     }
 
-    pub(crate) fn append_once(&mut self, handler: BoxHandler) -> ListenerId {
+    pub(crate) fn append_once(&mut self, handler: H) -> ListenerId {
         self.insert(self.0.len(), handler, true)
     }
 
-    pub(crate) fn prepend(&mut self, handler: BoxHandler) -> ListenerId {
+    pub(crate) fn prepend(&mut self, handler: H) -> ListenerId {
         self.insert(0, handler, false)
     }
 
-    fn insert(&mut self, index: usize, handler: BoxHandler, is_once: bool) -> ListenerId {
+    fn insert(&mut self, index: usize, handler: H, is_once: bool) -> ListenerId {
         let id = ListenerId::new();
         self.0.insert(index, Listener { id, handler, is_once });
         id
@@ -71,7 +67,7 @@ impl Listeners {
         self.0.len() < before
     }
 
-    pub(crate) fn all(&self) -> &[Listener] {
+    pub(crate) fn all(&self) -> &[Listener<H>] {
         &self.0
     }
 
@@ -79,11 +75,11 @@ impl Listeners {
         self.0.iter().map(|listener| listener.id).collect()
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &BoxHandler> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &H> {
         self.0.iter().map(|listener| &listener.handler)
     }
 
-    pub(crate) fn handlers(&self) -> HandlerList {
+    pub(crate) fn handlers(&self) -> HandlerList<H> {
         self.iter().cloned().collect()
     }
 
@@ -93,27 +89,33 @@ impl Listeners {
 }
 
 /// The listeners to the events of clients, by the name of the event.
-#[derive(Clone, Default)]
-pub(crate) struct EventListeners(HashMap<Box<str>, Listeners, RandomState>);
+#[derive(Clone)]
+pub(crate) struct EventListeners<H>(HashMap<Box<str>, Listeners<H>, RandomState>);
 
-impl EventListeners {
-    pub(crate) fn of(&self, event: &str) -> &[Listener] {
+impl<H> Default for EventListeners<H> {
+    fn default() -> Self {
+        Self(HashMap::default())
+    }
+}
+
+impl<H: Clone> EventListeners<H> {
+    pub(crate) fn of(&self, event: &str) -> &[Listener<H>] {
         self.0.get(event).map_or(&[], |listeners| &listeners.0)
     }
 
-    pub(crate) fn append(&mut self, event: &str, handler: BoxHandler) -> ListenerId {
+    pub(crate) fn append(&mut self, event: &str, handler: H) -> ListenerId {
         self.0.entry(event.into()).or_default().append(handler)
     }
 
-    pub(crate) fn append_once(&mut self, event: &str, handler: BoxHandler) -> ListenerId {
+    pub(crate) fn append_once(&mut self, event: &str, handler: H) -> ListenerId {
         self.0.entry(event.into()).or_default().append_once(handler)
     }
 
-    pub(crate) fn prepend(&mut self, event: &str, handler: BoxHandler) -> ListenerId {
+    pub(crate) fn prepend(&mut self, event: &str, handler: H) -> ListenerId {
         self.0.entry(event.into()).or_default().prepend(handler)
     }
 
-    pub(crate) fn prepend_once(&mut self, event: &str, handler: BoxHandler) -> ListenerId {
+    pub(crate) fn prepend_once(&mut self, event: &str, handler: H) -> ListenerId {
         self.0.entry(event.into()).or_default().insert(0, handler, true)
     }
 
@@ -147,7 +149,7 @@ impl EventListeners {
     }
 
     /// Returns the handlers to call for an event, and removes those that run only once.
-    pub(crate) fn take(&mut self, event: &str) -> HandlerList {
+    pub(crate) fn take(&mut self, event: &str) -> HandlerList<H> {
         let Some(listeners) = self.0.get_mut(event) else { return HandlerList::new() };
         let called = listeners.handlers();
         listeners.0.retain(|listener| !listener.is_once);
@@ -156,56 +158,4 @@ impl EventListeners {
         }
         called
     }
-}
-
-/// An event of a client, as the middleware of [`Socket::with`] gets it.
-#[derive(Clone, Debug)]
-pub struct Event {
-    socket: Socket,
-    name: String,
-    payload: Payload,
-    wants_ack: bool,
-}
-
-impl Event {
-    pub(crate) fn new(socket: Socket, name: &str, payload: &Payload, wants_ack: bool) -> Self {
-        Self { socket, name: name.to_owned(), payload: payload.clone(), wants_ack }
-    }
-
-    pub fn socket(&self) -> &Socket {
-        &self.socket
-    }
-
-    pub fn name(&self) -> &str {
-        &self.name
-    }
-
-    /// Decodes the arguments of the event. A tuple takes several arguments, any other type takes
-    /// the first.
-    pub fn data<T: DeserializeOwned>(&self) -> Result<T, ExtractError> {
-        from_event(&self.payload).map_err(ExtractError::Shape)
-    }
-
-    /// Returns the arguments without decoding them.
-    pub fn args(&self) -> Args {
-        Args { event: self.payload.clone() }
-    }
-
-    /// Whether the client asked for an ack.
-    pub fn wants_ack(&self) -> bool {
-        self.wants_ack
-    }
-}
-
-pub(crate) type EventFuture = Pin<Box<dyn Future<Output = Result<(), EventError>> + Send>>;
-
-/// Type-erased middleware for the events of a socket.
-pub(crate) type BoxEventMiddleware = Arc<dyn Fn(Event) -> EventFuture + Send + Sync>;
-
-pub(crate) fn boxed<F, Fut>(middleware: F) -> BoxEventMiddleware
-where
-    F: Fn(Event) -> Fut + Send + Sync + 'static,
-    Fut: Future<Output = Result<(), EventError>> + Send + 'static,
-{
-    Arc::new(move |event| Box::pin(middleware(event)))
 }

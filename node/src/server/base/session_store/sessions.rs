@@ -4,7 +4,7 @@
 //! checked before the connection is accepted, or in its `auth`, which is checked before the
 //! middleware of the namespace runs. A [`SessionRef`] then stands for the session: the sockets of
 //! the connection share it, and so does an HTTP request with its handler
-//! ([`SessionLayer`](super::SessionLayer)).
+//! ([`SessionLayer`](crate::server::SessionLayer)).
 //!
 //! A new session is only an id at first. The cluster creates it with the first change that needs
 //! it: the `SocketUp` of the first socket, or a `SessionTouch` before the first write or before the
@@ -27,8 +27,8 @@ use crate::transport::write_cookie;
 
 /// The sessions that clients can return to (`session.sources` is set).
 pub(crate) struct Sessions {
-    pub(super) config: SessionConfig,
-    pub(super) signer: Signer,
+    pub(in crate::server) config: SessionConfig,
+    pub(in crate::server) signer: Signer,
     cookie: CookieConfig,
 }
 
@@ -38,10 +38,10 @@ pub(crate) struct SessionRef {
     pub(crate) id: SessionId,
     max_age: Duration,
     /// Whether this node has generated the id, so that the client does not know it yet.
-    pub(super) is_new: bool,
+    pub(in crate::server) is_new: bool,
     /// Whether this node has extended the life of the session, so that the cookie must be renewed
     /// too.
-    pub(super) was_refreshed: bool,
+    pub(in crate::server) was_refreshed: bool,
     /// Whether the cluster has created the session. If it does not exist then, it has ended, and a
     /// write must not create it again.
     is_created: AtomicBool,
@@ -63,9 +63,9 @@ const FIRST_USE_MS: u64 = 60 * 1000;
 pub(crate) struct FoundSession {
     pub(crate) session_ref: Arc<SessionRef>,
     /// The index of its source in `session.sources`. `usize::MAX` if the session is new.
-    pub(super) rank: usize,
+    pub(in crate::server) rank: usize,
     /// Whether the client presented any token, valid or not.
-    pub(super) had_credentials: bool,
+    pub(in crate::server) had_credentials: bool,
 }
 
 /// Why a client is refused because of its session.
@@ -80,7 +80,7 @@ pub(crate) enum NoSession {
 }
 
 impl SessionRef {
-    pub(super) fn new(id: SessionId, max_age: Duration, is_new: bool) -> Self {
+    pub(in crate::server) fn new(id: SessionId, max_age: Duration, is_new: bool) -> Self {
         Self {
             id,
             max_age,
@@ -110,14 +110,14 @@ impl SessionRef {
         self.is_written.store(true, Ordering::Release);
     }
 
-    pub(super) fn set_destroyed(&self) {
+    pub(in crate::server) fn set_destroyed(&self) {
         self.set_created();
         self.is_destroyed.store(true, Ordering::Release);
     }
 
     /// Replaces the client's current session by `successor`, and returns the replaced one. This is
     /// `self`, or the latest session that has replaced it.
-    pub(super) fn set_successor(self: &Arc<Self>, successor: &Arc<Self>) -> &Arc<Self> {
+    pub(in crate::server) fn set_successor(self: &Arc<Self>, successor: &Arc<Self>) -> &Arc<Self> {
         loop {
             let latest = self.latest();
             // If two calls regenerate the same session, the later one replaces the successor that
@@ -146,7 +146,7 @@ impl Sessions {
 
     /// Returns a new session with a random id. It costs nothing until a socket uses it, or until it
     /// is written.
-    pub(super) fn new_session(&self) -> Arc<SessionRef> {
+    pub(in crate::server) fn new_session(&self) -> Arc<SessionRef> {
         Arc::new(SessionRef::new(SessionId::random(), self.config.max_age, true))
     }
 
@@ -156,29 +156,29 @@ impl Sessions {
     }
 
     /// Returns the token with which a client returns to the session.
-    pub(super) fn token(&self, id: SessionId) -> String {
+    pub(in crate::server) fn token(&self, id: SessionId) -> String {
         self.signer.write(id)
     }
 
-    pub(super) fn max_age(&self) -> Duration {
+    pub(in crate::server) fn max_age(&self) -> Duration {
         self.config.max_age
     }
 
-    pub(super) fn uses_cookies(&self) -> bool {
+    pub(in crate::server) fn uses_cookies(&self) -> bool {
         self.config.has(SessionSource::Cookie)
     }
 
-    pub(super) fn max_age_ms(&self) -> u64 {
+    pub(in crate::server) fn max_age_ms(&self) -> u64 {
         self.config.max_age.as_millis() as u64
     }
 
-    pub(super) fn first_use_ms(&self) -> u64 {
+    pub(in crate::server) fn first_use_ms(&self) -> u64 {
         FIRST_USE_MS.min(self.max_age_ms())
     }
 
     /// Whether the life of a session must be extended: if it was unused for more than a tenth of
     /// its `max_age`. Each extension is a log entry, so not every request causes one.
-    pub(super) fn is_touch_due(&self, row: &state::Session, now_ms: u64) -> bool {
+    pub(in crate::server) fn is_touch_due(&self, row: &state::Session, now_ms: u64) -> bool {
         let unused_ms = now_ms.saturating_add(row.keep_ms).saturating_sub(row.expires_ms);
         unused_ms > row.keep_ms / 10
     }
@@ -188,7 +188,7 @@ impl Sessions {
         self.config.required && !found_session.had_credentials
     }
 
-    pub(super) fn cookie_of(&self, headers: &HeaderMap) -> Option<String> {
+    pub(in crate::server) fn cookie_of(&self, headers: &HeaderMap) -> Option<String> {
         credentials::in_cookies(headers, &self.config.cookie.name)
     }
 
@@ -205,7 +205,7 @@ impl Sessions {
 
     /// Returns the `Set-Cookie` value for a response, if the client's cookie must change.
     /// `will_be_created`: the session will exist, although it has not been written yet.
-    pub(super) fn cookie_change(
+    pub(in crate::server) fn cookie_change(
         &self,
         session_ref: &Arc<SessionRef>,
         will_be_created: bool,
@@ -226,7 +226,7 @@ impl Sessions {
     /// Like [`cookie_change`](Self::cookie_change), for a client whose cookie names a session that
     /// does not exist. If the client gets no other session, its cookie is deleted. Otherwise each
     /// further request would cost a log entry to look for the session.
-    pub(super) fn cookie_change_for_unknown(
+    pub(in crate::server) fn cookie_change_for_unknown(
         &self,
         session_ref: &Arc<SessionRef>,
     ) -> Option<HeaderValue> {
@@ -235,18 +235,18 @@ impl Sessions {
         if is_cookie_sent { change } else { change.or_else(|| self.deleting_cookie()) }
     }
 
-    pub(super) fn cookie_for(&self, id: SessionId) -> HeaderValue {
+    pub(in crate::server) fn cookie_for(&self, id: SessionId) -> HeaderValue {
         write_cookie(&self.cookie, &credentials::cookie_value(&self.token(id)))
     }
 
     /// Returns a `Set-Cookie` value that deletes the client's cookie.
-    pub(super) fn deleting_cookie(&self) -> Option<HeaderValue> {
+    pub(in crate::server) fn deleting_cookie(&self) -> Option<HeaderValue> {
         let expired = CookieConfig { max_age: Some(Duration::ZERO), ..self.cookie.clone() };
         Some(write_cookie(&expired, ""))
     }
 
     /// Returns the `Set-Cookie` header for `value`, if cookies are among the sources.
-    pub(super) fn set_cookie(
+    pub(in crate::server) fn set_cookie(
         &self,
         value: Option<HeaderValue>,
     ) -> impl Iterator<Item = (header::HeaderName, HeaderValue)> + use<> {

@@ -62,3 +62,16 @@ impl Reason {
         reason.as_str()
     }
 }
+
+/// Why an argument of a handler is missing. The handler does not run then, unless it takes a
+/// `Result<_, ExtractError>`.
+#[derive(Debug, thiserror::Error)]
+pub enum ExtractError {
+    /// The data from the client does not fit the type.
+    #[error("arguments have another shape")]
+    Shape(#[source] serde_json::Error),
+    /// The handler takes a type that does not exist for this call, for example `Data` in a
+    /// connect handler.
+    #[error("{0} is not part of this occasion")]
+    Absent(&'static str),
+}

@@ -3,11 +3,13 @@
 //! The methods follow `EventEmitter` of Node.js. For each event, the handlers of the namespace run
 //! first, then those of the socket, each group in the order of registration.
 
-use super::handler::{Handler, boxed};
-use super::listeners::{HandlerList, ListenerId, Listeners};
-use crate::server::namespace::handler_registry::Handlers;
-use crate::server::socket::Socket;
-use crate::server::socket::own_listeners::OwnState;
+use std::mem::take;
+
+use crate::server::base::listeners::{HandlerList, ListenerId, Listeners};
+use crate::server::handlers::handler::{Handler, boxed};
+use crate::server::objects::handler_call::BoxHandler;
+use crate::server::objects::namespace_object::Handlers;
+use crate::server::objects::socket_object::{OwnState, Socket};
 
 impl Socket {
     /// Adds a handler for an event of this client.
@@ -105,19 +107,19 @@ impl Socket {
 
     /// Returns the handlers of this socket to call for an event, and removes those that run only
     /// once.
-    pub(in crate::server) fn take_own_handlers(&self, event: &str) -> HandlerList {
+    pub(in crate::server) fn take_own_handlers(&self, event: &str) -> HandlerList<BoxHandler> {
         self.own().map(|mut own| own.events.take(event)).unwrap_or_default()
     }
 
-    pub(in crate::server) fn error_handlers(&self) -> HandlerList {
+    pub(in crate::server) fn error_handlers(&self) -> HandlerList<BoxHandler> {
         self.handlers(|handlers| &handlers.error, |own| &own.error)
     }
 
-    pub(in crate::server) fn disconnecting_handlers(&self) -> HandlerList {
+    pub(in crate::server) fn disconnecting_handlers(&self) -> HandlerList<BoxHandler> {
         self.handlers(|handlers| &handlers.disconnecting, |own| &own.disconnecting)
     }
 
-    pub(in crate::server) fn disconnect_handlers(&self) -> HandlerList {
+    pub(in crate::server) fn disconnect_handlers(&self) -> HandlerList<BoxHandler> {
         self.handlers(|handlers| &handlers.disconnect, |own| &own.disconnect)
     }
 
@@ -135,13 +137,26 @@ impl Socket {
     /// Returns handlers of the namespace, then those of this socket.
     fn handlers(
         &self,
-        of_namespace: fn(&Handlers) -> &Listeners,
-        of_socket: fn(&OwnState) -> &Listeners,
-    ) -> HandlerList {
+        of_namespace: fn(&Handlers) -> &Listeners<BoxHandler>,
+        of_socket: fn(&OwnState) -> &Listeners<BoxHandler>,
+    ) -> HandlerList<BoxHandler> {
         let mut handlers = of_namespace(&self.namespace_inner().handlers()).handlers();
         if let Some(own) = self.own() {
             handlers.extend(of_socket(&own).iter().cloned());
         }
         handlers
+    }
+}
+
+impl OwnState {
+    /// Removes and returns all handlers. The data and the extensions of the socket stay.
+    pub(crate) fn take_handlers(&mut self) -> Self {
+        let values = Self {
+            extensions: take(&mut self.extensions),
+            data: take(&mut self.data),
+            data_text: self.data_text.take(),
+            ..Self::default()
+        };
+        std::mem::replace(self, values)
     }
 }

@@ -9,11 +9,11 @@ use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 use tracing::error;
 
-use super::SessionRef;
 use super::pending_session::{
     Done, Edit, MAX_TRIES, NewValue, Object, PendingSession, Write, queue_behind,
 };
 use super::session_results::SessionError;
+use super::sessions::SessionRef;
 use crate::adapter::Cluster;
 use crate::raft::{ProposeError, Receipt};
 use crate::random;

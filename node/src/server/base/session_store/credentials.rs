@@ -20,13 +20,13 @@ const PLAIN: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b')');
 
 /// Encodes the value of a cookie for a header.
-pub(super) fn cookie_value(text: &str) -> String {
+pub(in crate::server) fn cookie_value(text: &str) -> String {
     utf8_percent_encode(text, PLAIN).to_string()
 }
 
 /// Returns the value of the cookie `name`. If it occurs several times, the first one counts, as
 /// with npm's `cookie`.
-pub(super) fn in_cookies(headers: &HeaderMap, name: &str) -> Option<String> {
+pub(in crate::server) fn in_cookies(headers: &HeaderMap, name: &str) -> Option<String> {
     let mut headers = headers.get_all(header::COOKIE).into_iter();
     headers.find_map(|value| in_cookie(value.as_bytes(), name))
 }
@@ -37,14 +37,14 @@ fn in_cookie(header: &[u8], name: &str) -> Option<String> {
 }
 
 /// Returns the token in a query parameter. Its value is the token, or a whole cookie header.
-pub(super) fn in_query(query: &str, parameter: &str, cookie: &str) -> Option<String> {
+pub(in crate::server) fn in_query(query: &str, parameter: &str, cookie: &str) -> Option<String> {
     let value = query_parameter(query, parameter)?;
     let whole_value = || Some(value.to_string()).filter(|value| !value.is_empty());
     in_cookie(value.as_bytes(), cookie).or_else(whole_value)
 }
 
 /// Returns the token in a field of the client's `auth`.
-pub(super) fn in_auth(auth: &str, field: &str) -> Option<String> {
+pub(in crate::server) fn in_auth(auth: &str, field: &str) -> Option<String> {
     // Most clients send no token. This check saves parsing their `auth`.
     if !auth.contains(field) {
         return None;

@@ -99,7 +99,7 @@ impl Default for SessionCookieConfig {
 
 impl SessionCookieConfig {
     /// Converts the settings for the function that writes cookies.
-    pub(super) fn attributes(&self) -> CookieConfig {
+    pub(in crate::server) fn attributes(&self) -> CookieConfig {
         CookieConfig {
             name: self.name.clone(),
             path: self.path.clone(),
@@ -152,7 +152,7 @@ impl SessionConfig {
         !self.sources.is_empty()
     }
 
-    pub(super) fn has(&self, source: SessionSource) -> bool {
+    pub(in crate::server) fn has(&self, source: SessionSource) -> bool {
         self.sources.contains(&source)
     }
 

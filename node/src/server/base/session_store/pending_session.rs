@@ -15,8 +15,8 @@ use std::sync::Arc;
 use serde_json::{Map, Value};
 use tokio::sync::oneshot;
 
-use super::SessionRef;
 use super::session_results::{Reading, SessionError};
+use super::sessions::SessionRef;
 use crate::raft::{Answer, ProposeError, Receipt};
 use crate::state::{Change, NodeId, Outcome, SessionId, next_revision};
 
@@ -27,11 +27,11 @@ pub(super) const MAX_TRIES: usize = 1000;
 /// them yet, so they have a limit of their own: the default of `raft.max_queued_changes`.
 const MAX_WAITING_WRITES: usize = 200_000;
 
-pub(super) type Object = Arc<Map<String, Value>>;
+pub(in crate::server) type Object = Arc<Map<String, Value>>;
 
 type BoxChange = Box<dyn FnMut(&mut Map<String, Value>) + Send>;
 
-pub(super) type Done = oneshot::Sender<Result<(), SessionError>>;
+pub(in crate::server) type Done = oneshot::Sender<Result<(), SessionError>>;
 
 /// What a write does with the object of a session.
 pub(in crate::server) enum Edit {

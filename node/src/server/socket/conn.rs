@@ -5,14 +5,18 @@
 //! connection ends.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard};
+
+use bytestring::ByteString;
 
 use crate::adapter::OutboxSize;
-use crate::engineio::{CloseReason, TransportKind};
+use crate::engineio::{CloseReason, Revision, TransportKind};
+use crate::server::base::socketio2_clients;
 use crate::server::handlers::handler;
-use crate::server::handlers::handler::{BoxHandler, Handler, boxed};
-use crate::server::handlers::handler_context::{Context, Occasion};
-use crate::server::socket::Socket;
+use crate::server::handlers::handler::{Handler, boxed};
+use crate::server::objects::handler_call::{Context, Occasion};
+use crate::server::objects::socket_object::{
+    ConnHandlers, ConnListeners, SharedConnection, Socket, SocketHandlers,
+};
 use crate::transport::Handshake;
 
 /// The Engine.IO connection of a client. All sockets of the client share it, one for each
@@ -115,36 +119,7 @@ impl Conn {
     }
 }
 
-/// The data that all sockets of one connection share.
-pub(crate) struct SharedConnection {
-    pub(in crate::server) handshake: Arc<Handshake>,
-    listeners: Mutex<ConnListeners>,
-}
-
-enum ConnListeners {
-    /// The usual case, which allocates nothing.
-    Empty,
-    Added(Box<ConnHandlers>),
-    /// The connection has ended, and the handlers are dropped. Kept handlers would be a memory
-    /// leak: they own their socket, which owns the [`SharedConnection`].
-    Closed,
-}
-
-#[derive(Default)]
-struct ConnHandlers {
-    upgrade: SocketHandlers,
-    heartbeat: SocketHandlers,
-    close: SocketHandlers,
-}
-
-/// Handlers, each with the socket that added it.
-type SocketHandlers = Vec<(Socket, BoxHandler)>;
-
 impl SharedConnection {
-    pub(in crate::server) fn new(handshake: Arc<Handshake>) -> Self {
-        Self { handshake, listeners: Mutex::new(ConnListeners::Empty) }
-    }
-
     pub(in crate::server) fn notify_upgrade(&self, transport: TransportKind) {
         let handlers = self.handlers(|handlers| &handlers.upgrade);
         run(&handlers, Occasion::Upgrade(transport));
@@ -170,14 +145,30 @@ impl SharedConnection {
             ConnListeners::Empty | ConnListeners::Closed => Vec::new(),
         }
     }
-
-    fn listeners(&self) -> MutexGuard<'_, ConnListeners> {
-        self.listeners.lock().expect("nothing panics while it holds a connection's listeners")
-    }
 }
 
 fn run(handlers: &SocketHandlers, occasion: Occasion<'_>) {
     for (socket, handler) in handlers {
         handler::run(handler, &Context { socket, occasion }, socket.cluster());
+    }
+}
+
+impl Socket {
+    /// Returns the id by which the client knows the socket. This is [`id`](Self::id), except for
+    /// clients of Socket.IO 2: outside of `/`, they use `/<namespace>#<sid>`. Emits to either id
+    /// reach the socket.
+    pub fn client_id(&self) -> ByteString {
+        match self.recipient().outbox.revision() {
+            Revision::V4 => self.id().as_str().into(),
+            Revision::V3 => {
+                socketio2_clients::client_id(self.namespace_name(), &self.handshake().sid)
+            }
+        }
+    }
+
+    /// Returns the Engine.IO connection, which all sockets of the client share (`socket.conn` in
+    /// Socket.IO).
+    pub fn conn(&self) -> Conn {
+        Conn::new(self.clone())
     }
 }

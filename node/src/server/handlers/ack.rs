@@ -1,67 +1,15 @@
 //! The ack with which a handler answers an event of a client.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
-
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::json;
 
-use super::Socket;
+use crate::server::base::event_values::Args;
 use crate::server::broadcast::receipts::EmitError;
-use crate::server::handlers::event_values::Args;
-use crate::server::handlers::handler_context::Occasion;
+use crate::server::objects::handler_call::{Answered, Occasion};
+use crate::server::objects::socket_object::Socket;
 use crate::socketio::codec::Kind;
 use crate::socketio::{Payload, to_payload};
-
-/// Records whether an event has been answered, if several handlers can answer it. Clones share the
-/// same record.
-#[derive(Clone, Debug, Default)]
-pub struct Answered {
-    record: Arc<AnswerRecord>,
-    /// Whether this clone is for catch-all listeners.
-    is_observer: bool,
-}
-
-#[derive(Debug, Default)]
-struct AnswerRecord {
-    is_answered: AtomicBool,
-    /// An error or a default answer. It is sent if the record is dropped without another answer,
-    /// because no handler can answer any more then.
-    last_answer: OnceLock<Box<LastAnswer>>,
-}
-
-#[derive(Debug)]
-struct LastAnswer {
-    /// Does not refer to the record.
-    ack: Ack,
-    payload: Payload,
-}
-
-impl Answered {
-    /// Returns the same record for catch-all listeners. They may answer, but their errors are only
-    /// logged.
-    pub(in crate::server) fn for_observers(&self) -> Self {
-        Self { record: self.record.clone(), is_observer: true }
-    }
-
-    /// Returns true for the first call, and false for all later ones.
-    fn mark_answered(&self) -> bool {
-        !self.record.is_answered.swap(true, Ordering::Relaxed)
-    }
-}
-
-impl Drop for AnswerRecord {
-    fn drop(&mut self) {
-        let is_answered = *self.is_answered.get_mut();
-        if let Some(last) = self.last_answer.take()
-            && !is_answered
-        {
-            let LastAnswer { ack, payload } = *last;
-            ack.send_payload(&payload);
-        }
-    }
-}
 
 /// Keeps the connection open while its client waits for an ack. A connection that the node wants to
 /// close stays open until this value is dropped.
@@ -143,9 +91,7 @@ impl Ack {
     /// there are several such answers, the first is sent.
     pub(in crate::server) fn send_if_unanswered(mut self, payload: Payload) {
         let Some(answered) = self.answered.take() else { return self.send_payload(&payload) };
-        let last = Box::new(LastAnswer { ack: self, payload });
-        // This fails if there is such an answer already.
-        drop(answered.record.last_answer.set(last));
+        answered.set_last_answer(move || self.send_payload(&payload));
     }
 
     fn send_pieces(self, json: &[&str], attachments: &[Bytes]) {
@@ -155,7 +101,7 @@ impl Ack {
             && socket.is_connected()
             && self.answered.is_none_or(|answered| answered.mark_answered())
         {
-            let adapter = socket.namespace_inner().adapter.clone();
+            let adapter = socket.adapter().clone();
             let packet =
                 adapter.encoder().pieces(Kind::Ack, adapter.name(), Some(id), json, attachments);
             let recipient = socket.recipient().clone();
@@ -174,7 +120,7 @@ impl Socket {
     /// Answers at once. The caller has waited for the events that come before the answer.
     pub(crate) fn answer_now(&self, id: u64, payload: &Payload) {
         if self.is_connected() {
-            let adapter = self.namespace_inner();
+            let adapter = self.adapter();
             let packet = adapter.encoder().packet(Kind::Ack, adapter.name(), Some(id), payload);
             self.recipient().note_ack(id);
             self.recipient().outbox.push_own(packet);
@@ -194,7 +140,7 @@ impl ErrorAck {
     pub(in crate::server) fn of(occasion: &Occasion<'_>) -> Option<Self> {
         let Occasion::Event { ack_id: Some(id), answered, .. } = *occasion else { return None };
         let answered = answered.cloned().unwrap_or_default();
-        (!answered.is_observer).then_some(Self { id, answered })
+        (!answered.is_observer()).then_some(Self { id, answered })
     }
 
     /// The handler that can fail has to share this record, because it may answer before.

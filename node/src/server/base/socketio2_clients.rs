@@ -4,8 +4,8 @@
 use bytestring::ByteString;
 use serde_json::Value;
 
+use super::connect_error::ConnectError;
 use crate::engineio::Sid;
-use crate::server::namespace::connect_error::ConnectError;
 
 /// Returns the socket id as the client knows it. The protocol does not transmit it: the client and
 /// the server both build it from the Engine.IO `sid`.

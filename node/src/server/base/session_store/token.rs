@@ -29,7 +29,7 @@ pub(crate) enum BadToken {
 }
 
 impl Signer {
-    pub(super) fn new(secrets: &[Secret], require_signed: bool) -> Self {
+    pub(in crate::server) fn new(secrets: &[Secret], require_signed: bool) -> Self {
         let key = |secret: &Secret| {
             Hmac::new_from_slice(secret.as_bytes()).expect("HMAC takes keys of any length")
         };
@@ -37,7 +37,7 @@ impl Signer {
     }
 
     /// Returns the token `s:<id>.<signature>`. Without a secret, returns the id alone.
-    pub(super) fn write(&self, id: SessionId) -> String {
+    pub(in crate::server) fn write(&self, id: SessionId) -> String {
         let Some(key) = self.keys.first() else { return id.to_string() };
         let signature = key.clone().chain_update(id.as_bytes()).finalize().into_bytes();
         format!("s:{id}.{}", STANDARD_NO_PAD.encode(signature))
@@ -45,7 +45,7 @@ impl Signer {
 
     /// Returns the session id in a token. `None` if the text is not a session id, even if its
     /// signature is valid.
-    pub(super) fn read(&self, token: &str) -> Result<Option<SessionId>, BadToken> {
+    pub(in crate::server) fn read(&self, token: &str) -> Result<Option<SessionId>, BadToken> {
         let Some(signed) = token.strip_prefix("s:").filter(|_| !self.keys.is_empty()) else {
             if self.require_signed {
                 return Err(BadToken::Unsigned);

@@ -4,101 +4,30 @@
 //! The same task also answers the questions of other nodes about the details of sockets. It handles
 //! the questions of each node in the order in which that node asked.
 
-use std::collections::HashMap;
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
-use super::ack_emit::AckEmit;
-use super::receipts::EmitError;
-use super::socket_details;
 use crate::adapter::{Adapter, InboundQuestion, Reply};
 use crate::peers::Question;
 use crate::raft::Receipt;
-use crate::server::handlers::event_values::Args;
+use crate::server::broadcast::ack_emit::AckEmit;
+use crate::server::broadcast::receipts::EmitError;
+use crate::server::broadcast::socket_details;
 use crate::server::handlers::handler;
-use crate::server::handlers::handler::HandlerFuture;
-use crate::server::handlers::handler_context::ExtractError;
-use crate::server::io::Io;
-use crate::server::namespace::NamespaceHandle;
-use crate::socketio::{Payload, from_event, to_payload};
-use crate::state::NodeId;
+use crate::server::objects::handler_call::{BoxServerHandler, ServerEvent};
+use crate::server::objects::namespace_object::NamespaceHandle;
+use crate::server::objects::server_object::Io;
+use crate::socketio::{Payload, to_payload};
 
 /// How long a server-side emit waits for answers by default.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Names that cannot be used for server-side events, as in Socket.IO.
 const RESERVED: [&str; 3] = ["connect", "connection", "new_namespace"];
-
-pub(crate) type BoxServerHandler = Arc<dyn Fn(ServerEvent) -> HandlerFuture + Send + Sync>;
-
-/// The handlers for server-side events of a namespace, by the name of the event.
-pub(crate) type ServerHandlers = HashMap<Box<str>, Vec<BoxServerHandler>>;
-
-/// An event from the application on another node (`serverSideEmit` in Socket.IO).
-#[derive(Clone, Debug)]
-pub struct ServerEvent {
-    from: NodeId,
-    namespace: NamespaceHandle,
-    io: Io,
-    payload: Payload,
-    /// All handlers of the event share the reply, and the first answer takes it. If no handler
-    /// answers, the last one drops it, which tells the other node that there is no answer.
-    reply: Arc<Mutex<Option<Reply>>>,
-}
-
-impl ServerEvent {
-    /// Returns the node that emitted the event.
-    pub fn from(&self) -> NodeId {
-        self.from
-    }
-
-    pub fn namespace(&self) -> &NamespaceHandle {
-        &self.namespace
-    }
-
-    pub fn io(&self) -> &Io {
-        &self.io
-    }
-
-    /// Decodes the arguments of the event. A tuple takes several arguments, any other type takes
-    /// the first.
-    pub fn data<T: DeserializeOwned>(&self) -> Result<T, ExtractError> {
-        from_event(&self.payload).map_err(ExtractError::Shape)
-    }
-
-    /// Returns the arguments without decoding them.
-    pub fn args(&self) -> Args {
-        Args { event: self.payload.clone() }
-    }
-
-    /// Whether the other node still waits for an answer from this node.
-    pub fn wants_answer(&self) -> bool {
-        self.reply().as_ref().is_some_and(Reply::is_wanted)
-    }
-
-    /// Sends the answer to the other node, unless another handler has answered already. A tuple or
-    /// an array of fixed length is several arguments.
-    ///
-    /// If no handler answers, the other node learns this at once, and its answers are
-    /// [`Partial`](crate::server::AckError::Partial).
-    pub fn answer(self, args: impl Serialize) -> Result<(), EmitError> {
-        let payload = to_payload(None, &args).map_err(EmitError::Encode)?;
-        let reply = self.reply().take();
-        if let Some(reply) = reply {
-            reply.send(payload);
-        }
-        Ok(())
-    }
-
-    fn reply(&self) -> MutexGuard<'_, Option<Reply>> {
-        self.reply.lock().expect("nothing panics while it holds a reply")
-    }
-}
 
 pub(crate) fn boxed<F, Fut>(handler: F) -> BoxServerHandler
 where
@@ -161,8 +90,7 @@ pub(crate) async fn answer_questions(io: Io, mut questions: mpsc::Receiver<Inbou
             }
             (Question::ServerEvent(payload), Some(namespace)) => {
                 let namespace = NamespaceHandle(namespace);
-                let reply = Arc::new(Mutex::new(Some(reply)));
-                call(&ServerEvent { from, namespace, io: io.clone(), payload, reply });
+                call(&ServerEvent::new(from, namespace, io.clone(), payload, reply));
             }
         }
     }
@@ -170,9 +98,30 @@ pub(crate) async fn answer_questions(io: Io, mut questions: mpsc::Receiver<Inbou
 
 /// Calls the handlers of an event. Without handlers, the reply is dropped.
 fn call(event: &ServerEvent) {
-    let Some(name) = event.payload.event_name() else { return };
-    let handlers = event.namespace.0.handlers();
+    let Some(name) = event.payload().event_name() else { return };
+    let handlers = event.namespace().0.handlers();
     for handler in handlers.server_events.get(&*name).into_iter().flatten() {
-        handler::call_in_place(|| handler(event.clone()), event.io.cluster());
+        handler::call_in_place(|| handler(event.clone()), event.io().cluster());
+    }
+}
+
+impl ServerEvent {
+    /// Whether the other node still waits for an answer from this node.
+    pub fn wants_answer(&self) -> bool {
+        self.reply().as_ref().is_some_and(Reply::is_wanted)
+    }
+
+    /// Sends the answer to the other node, unless another handler has answered already. A tuple or
+    /// an array of fixed length is several arguments.
+    ///
+    /// If no handler answers, the other node learns this at once, and its answers are
+    /// [`Partial`](crate::server::AckError::Partial).
+    pub fn answer(self, args: impl Serialize) -> Result<(), EmitError> {
+        let payload = to_payload(None, &args).map_err(EmitError::Encode)?;
+        let reply = self.reply().take();
+        if let Some(reply) = reply {
+            reply.send(payload);
+        }
+        Ok(())
     }
 }

@@ -1,0 +1,191 @@
+//! The data of a namespace, of a parent of dynamic namespaces, and their handlers.
+
+use std::collections::HashMap;
+use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+
+use arc_swap::{ArcSwap, Guard};
+use bytestring::ByteString;
+
+use super::handler_call::{BoxHandler, BoxMiddleware, BoxServerHandler};
+use super::socket_object::Socket;
+use crate::adapter::{Adapter, DeliveryMode};
+use crate::server::base::listeners::{EventListeners, Listeners};
+use crate::server::base::parent_rule::Rule;
+use crate::socketio::Payload;
+
+/// A namespace: `io.of("/…")` in Socket.IO. It registers handlers, and acts on the sockets of the
+/// namespace on all nodes.
+///
+/// A clone is cheap, and is the same namespace.
+#[derive(Clone)]
+pub struct NamespaceHandle(pub(crate) Arc<NamespaceInner>);
+
+impl NamespaceHandle {
+    pub fn name(&self) -> &str {
+        self.0.adapter.name()
+    }
+}
+
+impl std::fmt::Debug for NamespaceHandle {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("NamespaceHandle").field(&self.name()).finish()
+    }
+}
+
+pub(crate) struct NamespaceInner {
+    pub(crate) adapter: Arc<Adapter>,
+    registry: HandlerRegistry,
+    /// Set for dynamic namespaces.
+    pub(in crate::server) parent: Option<Arc<ParentInner>>,
+    /// The number of sockets of this node that are in a dynamic namespace or are connecting to it.
+    /// Only incremented under the lock of the namespaces, so that no socket can enter while the
+    /// namespace is being removed.
+    pub(in crate::server) guarded_sockets: AtomicUsize,
+    /// Set when the hooks for new namespaces have run. Clients wait for this, because a hook may
+    /// add middleware.
+    pub(in crate::server) announced: OnceLock<()>,
+}
+
+impl NamespaceInner {
+    pub(crate) fn new(adapter: Arc<Adapter>, parent: Option<Arc<ParentInner>>) -> Self {
+        let handlers = parent.as_ref().map(|parent| parent.handlers()).unwrap_or_default();
+        Self {
+            adapter,
+            registry: HandlerRegistry::new(handlers),
+            parent,
+            guarded_sockets: AtomicUsize::new(0),
+            announced: OnceLock::new(),
+        }
+    }
+
+    pub(in crate::server) fn name(&self) -> &ByteString {
+        self.adapter.name()
+    }
+
+    pub(crate) fn handlers(&self) -> Guard<Arc<Handlers>> {
+        self.registry.handlers()
+    }
+
+    /// Whether any handler runs when a socket connects or disconnects.
+    pub(crate) fn has_lifecycle_handlers(&self) -> bool {
+        let handlers = self.handlers();
+        let lists = [&handlers.connect, &handlers.disconnecting, &handlers.disconnect];
+        !handlers.companions.is_empty() || lists.iter().any(|list| !list.is_empty())
+    }
+
+    pub(in crate::server) fn registry(&self) -> &HandlerRegistry {
+        &self.registry
+    }
+}
+
+pub(crate) struct ParentInner {
+    pub(in crate::server) rule: Rule,
+    registry: HandlerRegistry,
+    mode: Mutex<DeliveryMode>,
+    /// The existing children of this node, by name.
+    children: Mutex<HashMap<ByteString, Weak<NamespaceInner>>>,
+}
+
+impl ParentInner {
+    pub(crate) fn new(rule: Rule) -> Self {
+        Self {
+            rule,
+            registry: HandlerRegistry::default(),
+            mode: Mutex::default(),
+            children: Mutex::default(),
+        }
+    }
+
+    /// Whether a namespace that the application creates by this name is a child of this parent.
+    /// Only patterns match: a function also needs the `auth` of a client.
+    pub(crate) fn matches(&self, name: &str) -> bool {
+        matches!(&self.rule, Rule::Pattern(pattern) if pattern.is_match(name))
+    }
+
+    /// Returns the handlers and the middleware for a new child.
+    pub(crate) fn handlers(&self) -> Handlers {
+        Handlers::clone(&self.registry.handlers())
+    }
+
+    pub(in crate::server) fn registry(&self) -> &HandlerRegistry {
+        &self.registry
+    }
+
+    pub(crate) fn mode(&self) -> DeliveryMode {
+        *self.mode.lock().expect("nothing panics while it holds the mode")
+    }
+
+    pub(in crate::server) fn set_mode(&self, mode: DeliveryMode) {
+        *self.mode.lock().expect("nothing panics while it holds the mode") = mode;
+    }
+
+    pub(crate) fn add_child(&self, child: &Arc<NamespaceInner>) {
+        self.children().insert(child.name().clone(), Arc::downgrade(child));
+    }
+
+    pub(crate) fn remove_child(&self, name: &str) {
+        self.children().remove(name);
+    }
+
+    pub(in crate::server) fn children(
+        &self,
+    ) -> MutexGuard<'_, HashMap<ByteString, Weak<NamespaceInner>>> {
+        self.children.lock().expect("nothing panics while it holds the children")
+    }
+}
+
+/// The handlers for server-side events of a namespace, by the name of the event.
+pub(crate) type ServerHandlers = HashMap<Box<str>, Vec<BoxServerHandler>>;
+
+/// Gives a socket that has just connected one companion: see `socket/companions.rs`.
+pub(crate) type AttachCompanion = Arc<dyn Fn(&Socket) + Send + Sync>;
+
+/// Takes an event as it came, with its ack id. Unlike a handler, it needs no allocation.
+pub(crate) type EventSink = Arc<dyn Fn(&Socket, Option<u64>, &Payload) + Send + Sync>;
+
+/// The handlers and the middleware of a namespace. All its sockets share them, so they need no
+/// memory for each socket.
+#[derive(Clone, Default)]
+pub(crate) struct Handlers {
+    pub(in crate::server) connect: Listeners<BoxHandler>,
+    pub(in crate::server) disconnecting: Listeners<BoxHandler>,
+    pub(in crate::server) disconnect: Listeners<BoxHandler>,
+    pub(in crate::server) error: Listeners<BoxHandler>,
+    pub(in crate::server) events: EventListeners<BoxHandler>,
+    /// Run for events that have no other handler.
+    pub(in crate::server) fallbacks: Listeners<BoxHandler>,
+    pub(in crate::server) server_events: ServerHandlers,
+    pub(in crate::server) middleware: Vec<BoxMiddleware>,
+    pub(in crate::server) companions: Vec<AttachCompanion>,
+    /// Gets the events that have no handler, in place of companions and fallbacks.
+    pub(in crate::server) sink: Option<EventSink>,
+}
+
+/// Holds the [`Handlers`], which can change while events are handled.
+#[derive(Default)]
+pub(crate) struct HandlerRegistry {
+    /// Read for every event, and rarely changed. So a change replaces the whole value.
+    handlers: ArcSwap<Handlers>,
+    /// Held during a change, so that no other change is lost.
+    changing: Mutex<()>,
+}
+
+impl HandlerRegistry {
+    pub(crate) fn new(handlers: Handlers) -> Self {
+        Self { handlers: ArcSwap::from_pointee(handlers), changing: Mutex::default() }
+    }
+
+    /// Returns the current handlers. Later changes do not affect the returned value.
+    pub(crate) fn handlers(&self) -> Guard<Arc<Handlers>> {
+        self.handlers.load()
+    }
+
+    pub(in crate::server) fn change<R>(&self, change: impl FnOnce(&mut Handlers) -> R) -> R {
+        let _guard = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut handlers = Handlers::clone(&self.handlers.load());
+        let result = change(&mut handlers);
+        self.handlers.store(Arc::new(handlers));
+        result
+    }
+}

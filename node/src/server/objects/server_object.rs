@@ -1,0 +1,129 @@
+//! The data of the server: its namespaces, and what they share.
+
+use std::collections::HashMap;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
+
+use arc_swap::ArcSwap;
+use bytestring::ByteString;
+
+use super::handler_call::BoxMiddleware;
+use super::namespace_object::{NamespaceHandle, NamespaceInner, ParentInner};
+use crate::adapter::Cluster;
+use crate::limits::Rate;
+use crate::server::base::gone_socket::DepartedHook;
+use crate::server::base::server_settings::Settings;
+use crate::server::base::session_store::pending_writes::PendingWrites;
+use crate::server::base::session_store::sessions::Sessions;
+use crate::transport;
+use crate::transport::Engine;
+
+/// The server: `io` in Socket.IO.
+///
+/// All calls act on the whole cluster, unless their description says otherwise. Calls such as
+/// [`emit`](Self::emit) and [`to`](Self::to) are short for the same call on the namespace `/`.
+///
+/// A clone is cheap, and is the same server.
+#[derive(Clone)]
+pub struct Io(pub(in crate::server) Arc<IoInner>);
+
+pub(in crate::server) struct IoInner {
+    cluster: Arc<Cluster>,
+    pub(in crate::server) namespaces: RwLock<HashMap<ByteString, Arc<NamespaceInner>>>,
+    /// The parents of dynamic namespaces, in the order of their registration.
+    pub(in crate::server) parents: ArcSwap<Vec<Arc<ParentInner>>>,
+    pub(in crate::server) new_namespace: ArcSwap<Vec<NewNamespace>>,
+    /// Runs before the middleware of a namespace.
+    middleware: ArcSwap<Vec<BoxMiddleware>>,
+    pub(in crate::server) settings: Settings,
+    pending_writes: PendingWrites,
+    /// `None` if `session.sources` is empty: each connection then has a session of its own.
+    sessions: Option<Arc<Sessions>>,
+    pub(in crate::server) engine: Arc<Engine>,
+    /// Set once, after the server has been created.
+    pub(in crate::server) transport: OnceLock<Weak<transport::Transport>>,
+    pub(in crate::server) is_closed: AtomicBool,
+    pub(in crate::server) socket_gone: Mutex<Option<Arc<DepartedHook>>>,
+}
+
+pub(in crate::server) type NewNamespace = Arc<dyn Fn(NamespaceHandle) + Send + Sync>;
+
+impl Io {
+    pub(in crate::server) fn without_tasks(cluster: Arc<Cluster>, settings: Settings) -> Self {
+        Self(Arc::new(IoInner {
+            cluster,
+            namespaces: RwLock::default(),
+            parents: ArcSwap::default(),
+            new_namespace: ArcSwap::default(),
+            middleware: ArcSwap::default(),
+            sessions: settings
+                .session
+                .is_on()
+                .then(|| Arc::new(Sessions::new(settings.session.clone()))),
+            pending_writes: PendingWrites::new(settings.session.max_bytes),
+            settings,
+            engine: Arc::default(),
+            transport: OnceLock::new(),
+            is_closed: AtomicBool::new(false),
+            socket_gone: Mutex::default(),
+        }))
+    }
+
+    pub(in crate::server) fn add_middleware(&self, middleware: &BoxMiddleware) {
+        self.0.middleware.rcu(|all| {
+            let mut all = Vec::clone(all);
+            all.push(middleware.clone());
+            all
+        });
+    }
+
+    pub(crate) fn middleware(&self) -> Vec<BoxMiddleware> {
+        Vec::clone(&self.0.middleware.load())
+    }
+
+    /// Returns the hooks for the HTTP requests of this node: middleware, handshakes, headers and
+    /// errors (`io.engine` in Socket.IO).
+    pub fn engine(&self) -> &Engine {
+        &self.0.engine
+    }
+
+    /// Whether clients of Engine.IO 3 can connect.
+    pub(crate) fn accepts_eio3(&self) -> bool {
+        self.0.settings.allow_eio3
+    }
+
+    pub(in crate::server) fn event_rate(&self) -> Option<Rate> {
+        self.0.settings.event_rate
+    }
+
+    pub(crate) fn cluster(&self) -> &Arc<Cluster> {
+        &self.0.cluster
+    }
+
+    pub(crate) fn sessions(&self) -> Option<&Arc<Sessions>> {
+        self.0.sessions.as_ref()
+    }
+
+    pub(crate) fn pending_writes(&self) -> &PendingWrites {
+        &self.0.pending_writes
+    }
+
+    pub(crate) fn namespace(&self, name: &str) -> Option<Arc<NamespaceInner>> {
+        self.0
+            .namespaces
+            .read()
+            .expect("nothing panics while it holds the namespaces")
+            .get(name)
+            .cloned()
+    }
+
+    pub(crate) fn parents(&self) -> Arc<Vec<Arc<ParentInner>>> {
+        self.0.parents.load_full()
+    }
+}
+
+impl std::fmt::Debug for Io {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Io").finish_non_exhaustive()
+    }
+}

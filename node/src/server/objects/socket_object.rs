@@ -1,0 +1,295 @@
+//! The data of a socket, and the data that the sockets of one connection share.
+
+use std::any::{Any, TypeId};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use bytestring::ByteString;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+
+use super::handler_call::{BoxEventMiddleware, BoxHandler};
+use super::namespace_object::{NamespaceHandle, NamespaceInner};
+use super::server_object::Io;
+use crate::adapter::{Adapter, Cluster, Phase, Recipient};
+use crate::server::base::handshake_details::HandshakeDetails;
+use crate::server::base::listeners::{EventListeners, Listeners};
+use crate::server::base::session_store::sessions::SessionRef;
+use crate::socketio::to_well_formed;
+use crate::state::{Rooms, SessionId, SocketId};
+use crate::transport::Handshake;
+
+/// One client in one namespace: `socket` in Socket.IO.
+///
+/// A `Socket` exists on the node that the client is connected to. For sockets of other nodes, see
+/// [`RemoteSocket`](crate::server::RemoteSocket). A clone is cheap, and is the same socket.
+#[derive(Clone)]
+pub struct Socket(pub(in crate::server) Arc<SocketInner>);
+
+pub(in crate::server) struct SocketInner {
+    recipient: Arc<Recipient>,
+    namespace: Arc<NamespaceInner>,
+    io: Io,
+    /// Shared with the other sockets of the connection.
+    shared: Arc<SharedConnection>,
+    auth: Option<ByteString>,
+    /// The session of the connection.
+    session: SessionId,
+    /// The same session, if `session.sources` is set.
+    session_ref: Option<Arc<SessionRef>>,
+    /// Replaces the session of the connection: the session that the client named in its `auth`, or
+    /// the session of a recovered socket.
+    requested_session: OnceLock<Arc<SessionRef>>,
+    middleware_rooms: Mutex<MiddlewareRooms>,
+    own: OnceLock<Box<Mutex<OwnState>>>,
+}
+
+/// The rooms that middleware has joined. They are part of the `SocketUp` change of the socket.
+pub(in crate::server) enum MiddlewareRooms {
+    Collected(Option<Box<Rooms>>),
+    /// The `SocketUp` has been proposed. Each further join is a change of its own.
+    Proposed,
+}
+
+impl Socket {
+    /// The caller then lets the adapter call the socket, with `attach_to_recipient`.
+    pub(crate) fn new(
+        recipient: Arc<Recipient>,
+        namespace: Arc<NamespaceInner>,
+        io: Io,
+        shared: Arc<SharedConnection>,
+        auth: Option<ByteString>,
+        (session, session_ref): (SessionId, Option<Arc<SessionRef>>),
+    ) -> Self {
+        Self(Arc::new(SocketInner {
+            recipient,
+            namespace,
+            io,
+            shared,
+            auth,
+            session,
+            session_ref,
+            requested_session: OnceLock::new(),
+            middleware_rooms: Mutex::new(MiddlewareRooms::Collected(None)),
+            own: OnceLock::new(),
+        }))
+    }
+
+    /// The socket of `recipient`, or `None` if it has been dropped.
+    pub(crate) fn of(recipient: &Recipient) -> Option<Self> {
+        let handler: Arc<dyn Any + Send + Sync> = recipient.handler()?;
+        handler.downcast().ok().map(Self)
+    }
+
+    /// Returns the id of the socket. It is unique in the cluster.
+    pub fn id(&self) -> SocketId {
+        self.0.recipient.id
+    }
+
+    /// Whether the socket is connected to the namespace. Returns false in middleware, and after a
+    /// disconnect.
+    pub fn is_connected(&self) -> bool {
+        self.0.recipient.phase() == Phase::Connected
+    }
+
+    /// Whether the connection state was recovered: the client has reconnected and got its old
+    /// socket back, with the same id, rooms and session.
+    ///
+    /// In middleware, this is true if the client asks for a recovery. If the cluster then refuses
+    /// the recovery, the middleware runs again for a new socket.
+    pub fn recovered(&self) -> bool {
+        self.0.recipient.claim != 0
+    }
+
+    pub fn namespace(&self) -> NamespaceHandle {
+        NamespaceHandle(self.0.namespace.clone())
+    }
+
+    pub fn namespace_name(&self) -> &str {
+        self.0.namespace.name()
+    }
+
+    /// Returns the HTTP request that opened the connection (`socket.request` in Socket.IO).
+    pub fn handshake(&self) -> &Handshake {
+        &self.0.shared.handshake
+    }
+
+    /// Returns the details of the handshake with the names and formats of Socket.IO
+    /// (`socket.handshake`), including the `auth` option of the client.
+    pub fn handshake_details(&self) -> HandshakeDetails {
+        HandshakeDetails::new(self.handshake(), self.auth().unwrap_or_default())
+    }
+
+    pub fn io(&self) -> Io {
+        self.0.io.clone()
+    }
+
+    /// Decodes the `auth` option of the client (`socket.handshake.auth` in Socket.IO). It is `null`
+    /// if the client has not set it.
+    pub fn auth<T: DeserializeOwned>(&self) -> Result<T, serde_json::Error> {
+        serde_json::from_str(self.0.auth.as_deref().unwrap_or("null"))
+    }
+
+    pub(in crate::server) fn shared(&self) -> &SharedConnection {
+        &self.0.shared
+    }
+
+    pub(crate) fn recipient(&self) -> &Arc<Recipient> {
+        &self.0.recipient
+    }
+
+    pub(in crate::server) fn adapter(&self) -> &Arc<Adapter> {
+        &self.0.namespace.adapter
+    }
+
+    pub(crate) fn namespace_inner(&self) -> &Arc<NamespaceInner> {
+        &self.0.namespace
+    }
+
+    pub(in crate::server) fn raw_auth(&self) -> Option<&str> {
+        self.0.auth.as_deref()
+    }
+
+    pub(crate) fn auth_text(&self) -> Option<ByteString> {
+        self.0.auth.clone()
+    }
+
+    pub(crate) fn cluster(&self) -> &Arc<Cluster> {
+        self.0.io.cluster()
+    }
+
+    pub(in crate::server) fn own(&self) -> Option<MutexGuard<'_, OwnState>> {
+        // The state stays consistent if a change by the application panics, or the destructor of a
+        // value.
+        self.0.own.get().map(|own| own.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(in crate::server) fn change_own<R>(&self, change: impl FnOnce(&mut OwnState) -> R) -> R {
+        self.0.own.get_or_init(Box::default);
+        change(&mut self.own().expect("the line above creates it"))
+    }
+
+    pub(in crate::server) fn middleware_rooms(&self) -> MutexGuard<'_, MiddlewareRooms> {
+        self.0
+            .middleware_rooms
+            .lock()
+            .expect("nothing panics while it holds a socket's collected rooms")
+    }
+
+    /// Returns the data of the socket: a JSON object for the application (`socket.data` in
+    /// Socket.IO).
+    ///
+    /// This node keeps the object. Other nodes can read it with
+    /// [`fetch_details`](crate::server::Operator::fetch_details). A [recovered](Self::recovered)
+    /// socket gets its data back, unless its node has failed or the data is longer than 16 KiB as
+    /// JSON text. For data that all nodes share, use the [session](Self::session).
+    pub fn data(&self) -> Arc<Map<String, Value>> {
+        self.own().map(|mut own| own.current_data().clone()).unwrap_or_default()
+    }
+
+    /// Returns the session of a recovered socket, else the session that the client named in its
+    /// `auth`, else the session of the connection.
+    pub(crate) fn session_id(&self) -> SessionId {
+        let requested = self.0.requested_session.get().map(|session_ref| session_ref.id);
+        self.0.recipient.session().or(requested).unwrap_or(self.0.session)
+    }
+
+    /// Returns `None` if `session.sources` is empty.
+    pub(crate) fn session_ref(&self) -> Option<&Arc<SessionRef>> {
+        let session_ref = self.0.requested_session.get().or(self.0.session_ref.as_ref());
+        let id = self.session_id();
+        if let Some(session_ref) = session_ref.filter(|session_ref| session_ref.id == id) {
+            return Some(session_ref);
+        }
+        // A recovered socket keeps its old session, which can differ from the session of the
+        // connection.
+        let sessions = self.0.io.sessions()?;
+        Some(self.0.requested_session.get_or_init(|| sessions.existing_session(id)))
+    }
+
+    /// Sets the session that the client named in its `auth`. To be called before the middleware
+    /// runs.
+    pub(crate) fn set_requested_session(&self, session_ref: Arc<SessionRef>) {
+        // A CONNECT names one session, so this is the only call.
+        let _ = self.0.requested_session.set(session_ref);
+    }
+}
+
+impl std::fmt::Debug for Socket {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Socket").field(&self.id()).finish()
+    }
+}
+
+/// The listeners, the middleware and the data of one socket. Most sockets have none, so this state
+/// is allocated at its first use.
+#[derive(Default)]
+pub(crate) struct OwnState {
+    pub(in crate::server) events: EventListeners<BoxHandler>,
+    pub(in crate::server) disconnecting: Listeners<BoxHandler>,
+    pub(in crate::server) disconnect: Listeners<BoxHandler>,
+    pub(in crate::server) error: Listeners<BoxHandler>,
+    /// Catch-all listeners: `on_any`.
+    pub(in crate::server) incoming: Listeners<BoxHandler>,
+    /// Catch-all listeners: `on_any_outgoing`.
+    pub(in crate::server) outgoing: Listeners<BoxHandler>,
+    pub(in crate::server) middleware: Vec<BoxEventMiddleware>,
+    pub(in crate::server) extensions: HashMap<TypeId, Arc<dyn Any + Send + Sync>>,
+    pub(in crate::server) data: Arc<Map<String, Value>>,
+    /// If set, this JSON text is newer than `data`. It is parsed only when someone reads the data.
+    pub(in crate::server) data_text: Option<String>,
+    /// Set while the client recovers a socket that another connection still has.
+    pub(in crate::server) previous: Option<PreviousSocket>,
+}
+
+impl OwnState {
+    pub(crate) fn current_data(&mut self) -> &mut Arc<Map<String, Value>> {
+        if let Some(text) = self.data_text.take() {
+            self.data = Arc::new(serde_json::from_str(&to_well_formed(&text)).unwrap_or_default());
+        }
+        &mut self.data
+    }
+}
+
+/// The socket that a client recovers, if another connection still has it.
+pub(crate) enum PreviousSocket {
+    /// The old connection is on this node. Its data is read when the recovery is committed.
+    Here(Socket),
+    /// The old connection is on another node, which has sent this data.
+    Elsewhere(Map<String, Value>),
+}
+
+/// The data that all sockets of one connection share.
+pub(crate) struct SharedConnection {
+    pub(in crate::server) handshake: Arc<Handshake>,
+    listeners: Mutex<ConnListeners>,
+}
+
+impl SharedConnection {
+    pub(in crate::server) fn new(handshake: Arc<Handshake>) -> Self {
+        Self { handshake, listeners: Mutex::new(ConnListeners::Empty) }
+    }
+
+    pub(in crate::server) fn listeners(&self) -> MutexGuard<'_, ConnListeners> {
+        self.listeners.lock().expect("nothing panics while it holds a connection's listeners")
+    }
+}
+
+pub(in crate::server) enum ConnListeners {
+    /// The usual case, which allocates nothing.
+    Empty,
+    Added(Box<ConnHandlers>),
+    /// The connection has ended, and the handlers are dropped. Kept handlers would be a memory
+    /// leak: they own their socket, which owns the [`SharedConnection`].
+    Closed,
+}
+
+#[derive(Default)]
+pub(in crate::server) struct ConnHandlers {
+    pub(in crate::server) upgrade: SocketHandlers,
+    pub(in crate::server) heartbeat: SocketHandlers,
+    pub(in crate::server) close: SocketHandlers,
+}
+
+/// Handlers, each with the socket that added it.
+pub(in crate::server) type SocketHandlers = Vec<(Socket, BoxHandler)>;
