@@ -13,16 +13,19 @@ use crate::raft::config::{ClusterConfig, Durability, RaftConfig};
 const PATIENCE: Duration = Duration::from_secs(30);
 const HANDSHAKE: &str = "GET /socket.io/?EIO=4&transport=polling";
 
-async fn start(data: &tempfile::TempDir) -> Node {
+fn config(data: &tempfile::TempDir) -> Config {
     let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
-    let config = Config {
+    Config {
         data_dir: data.path().to_owned(),
         listen: ListenConfig { address: any_port },
         admin: AdminConfig { address: any_port },
         cluster: ClusterConfig { address: any_port.to_string(), ..ClusterConfig::default() },
         raft: RaftConfig { durability: Durability::Memory, ..RaftConfig::default() },
         ..Config::default()
-    };
+    }
+}
+
+async fn start(config: Config) -> Node {
     let node = Node::start_with(Arc::new(config), |io| drop(io.of("/"))).await.unwrap();
     tokio::time::timeout(PATIENCE, node.ready()).await.unwrap();
     node
@@ -30,9 +33,14 @@ async fn start(data: &tempfile::TempDir) -> Node {
 
 /// Sends a request with this first line, and returns the response.
 async fn ask(address: SocketAddr, request: &str) -> String {
+    ask_with_body(address, request, "").await
+}
+
+async fn ask_with_body(address: SocketAddr, request: &str, body: &str) -> String {
     let asking = async {
         let mut stream = TcpStream::connect(address).await.unwrap();
-        let request = format!("{request} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
+        let headers = format!("Host: a\r\nConnection: close\r\nContent-Length: {}", body.len());
+        let request = format!("{request} HTTP/1.1\r\n{headers}\r\n\r\n{body}");
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await.unwrap();
@@ -41,15 +49,28 @@ async fn ask(address: SocketAddr, request: &str) -> String {
     tokio::time::timeout(PATIENCE, asking).await.expect("a response should have come")
 }
 
+/// Opens a polling connection, and returns its sid.
+async fn open(address: SocketAddr, handshake: &str) -> String {
+    let open = ask(address, handshake).await;
+    open.split(r#""sid":""#).nth(1).unwrap().split('"').next().unwrap().to_owned()
+}
+
+async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let waiting = async {
+        while !holds().await {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, waiting).await.expect(what);
+}
+
 #[tokio::test]
 async fn failed_node_closes_its_clients_although_nobody_awaits_it() {
     let data = tempfile::tempdir().unwrap();
-    let node = start(&data).await;
+    let node = start(config(&data)).await;
     let Addresses { listen, admin, .. } = *node.addresses();
     assert!(ask(admin, "GET /healthz").await.starts_with("HTTP/1.1 200"));
-    let open = ask(listen, HANDSHAKE).await;
-    let sid = open.split(r#""sid":""#).nth(1).unwrap().split('"').next().unwrap();
-    let poll = format!("{HANDSHAKE}&sid={sid}");
+    let poll = format!("{HANDSHAKE}&sid={}", open(listen, HANDSHAKE).await);
     let (poll, ()) = tokio::join!(ask(listen, &poll), node.backbone.raft.fail());
     assert!(poll.starts_with("HTTP/1.1 200") && poll.ends_with("\r\n\r\n1"), "{poll}");
     let health = ask(admin, "GET /healthz").await;
