@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::adapter::{Encoder, OutboxLimits};
 use crate::admin::Admin;
@@ -106,11 +106,13 @@ impl Node {
         let ports = Ports::bind(&config, clients).await?;
         let addresses = ports.addresses(&config);
         let (node_tls, client_tls) = config.encryption()?;
+        let pages = built_in_apps::pages(&config)?;
 
         let tasks = TaskTracker::new();
         let (transport_shutdown, shutdown) = (CancellationToken::new(), CancellationToken::new());
         let backbone = start_backbone(&config, ports.cluster, node_tls, &tasks, &shutdown).await?;
 
+        // Raft runs now. From here on, an error must stop the node before it is returned.
         let io = Io::new(backbone.cluster.clone(), server_settings(&config));
         register(&io);
         built_in_apps::register(&io, &config);
@@ -121,7 +123,7 @@ impl Node {
             backbone.raft.node_id(),
             OutboxLimits { max_bytes, max_packets, policy },
             built_in_apps::acceptor(&io, &config),
-            built_in_apps::pages(&config)?,
+            pages,
             tasks.clone(),
             transport_shutdown.clone(),
         );
@@ -143,12 +145,26 @@ impl Node {
             health: Health::default(),
             config,
         };
+        // The ports are bound, so a client that finds the address can connect already.
+        if let Err(error) = node.publish_addresses() {
+            node.abort_start().await;
+            return Err(error);
+        }
         node.watch_health();
         let has_client_port = ports.clients.is_some();
         node.serve_clients(ports.clients, client_tls);
         node.serve_admin(ports.admin, has_client_port);
-        node.publish_addresses()?;
         Ok(node)
+    }
+
+    /// Stops a node that has not served clients yet. This frees its ports and its data directory.
+    async fn abort_start(self) {
+        self.shutdown.cancel();
+        self.tasks.close();
+        if tokio::time::timeout(self.config.drain_timeout, self.tasks.wait()).await.is_err() {
+            warn!(tasks = self.tasks.len(), "tasks of a failed start have not ended in time");
+        }
+        self.backbone.raft.stop().await;
     }
 
     fn serve_clients(&self, port: Option<Port>, tls: Option<ClientTls>) {

@@ -83,7 +83,10 @@ impl Node {
     /// # }
     /// ```
     pub async fn run(self) -> Result<(), RunError> {
-        self.run_until(Signals::new().map_err(RunError::Signals)?).await
+        match Signals::new() {
+            Ok(signals) => self.run_until(signals).await,
+            Err(error) => self.drain_and_fail(RunError::Signals(error)).await,
+        }
     }
 
     /// Like [`run`](Self::run), with `signals` that the caller created earlier, so that it can also
@@ -118,7 +121,18 @@ impl Node {
         let clients_left = CancellationToken::new();
         let server = serve(clients_left.clone().cancelled_owned().boxed()).into_future();
         let server = server.map(|served| served.map_err(Into::into)).boxed();
-        self.run_beside(Signals::new().map_err(RunError::Signals)?, server, clients_left).await
+        match Signals::new() {
+            Ok(signals) => self.run_beside(signals, server, clients_left).await,
+            Err(error) => self.drain_and_fail(RunError::Signals(error)).await,
+        }
+    }
+
+    /// Stops the node before it returns `failure`, because the caller cannot stop it any more.
+    async fn drain_and_fail(self, failure: RunError) -> Result<(), RunError> {
+        if let Err(error) = self.drain().await {
+            warn!(%error, "drain timed out");
+        }
+        Err(failure)
     }
 
     /// Waits for a reason to stop, and drains the node. Then `clients_left` tells `server` to end.

@@ -79,3 +79,25 @@ async fn failed_node_closes_its_clients_although_nobody_awaits_it() {
     let ended = tokio::time::timeout(PATIENCE, node.run()).await.unwrap();
     assert!(matches!(ended, Err(RunError::Failed(_))), "{ended:?}");
 }
+
+#[tokio::test]
+async fn failed_start_leaves_nothing_running() {
+    let data = tempfile::tempdir().unwrap();
+    let on_disk = || Config { raft: RaftConfig::default(), ..config(&data) };
+    let runtime = tokio::runtime::Handle::current().metrics();
+
+    let mut without_pages = on_disk();
+    without_pages.socketio.client_dir = Some(data.path().to_owned());
+    let error = Node::start(without_pages.into()).await.err();
+    assert!(matches!(error, Some(StartError::Pages(_))), "{error:?}");
+    assert_eq!(runtime.num_alive_tasks(), 0);
+
+    let addresses = data.path().join("addresses.json");
+    std::fs::create_dir(&addresses).unwrap();
+    let error = Node::start(on_disk().into()).await.err();
+    assert!(matches!(error, Some(StartError::Write { .. })), "{error:?}");
+    until("all tasks should end", async || runtime.num_alive_tasks() == 0).await;
+
+    std::fs::remove_dir(&addresses).unwrap();
+    start(on_disk()).await.drain().await.unwrap();
+}
