@@ -101,3 +101,26 @@ async fn failed_start_leaves_nothing_running() {
     std::fs::remove_dir(&addresses).unwrap();
     start(on_disk()).await.drain().await.unwrap();
 }
+
+#[tokio::test]
+async fn relayed_request_that_this_node_cuts_off_does_not_count_as_a_lost_owner() {
+    let data = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let owner = start(config(&data[0])).await;
+    let mut joining = config(&data[1]);
+    joining.node.name = "relay".to_owned();
+    joining.cluster.seeds = vec![owner.addresses().cluster.to_string()];
+    joining.cluster.bootstrap_expect = 3;
+    let relay = start(joining).await;
+    until("the nodes should link", async || owner.peers_up() + relay.peers_up() == 2).await;
+
+    let poll = format!("{HANDSHAKE}&sid={}", open(owner.addresses().listen, HANDSHAKE).await);
+    let (transport, shutdown) = (relay.transport.clone(), relay.transport_shutdown.clone());
+    owner.io().engine().with(move |_exchange| {
+        shutdown.cancel();
+        transport.cut_off();
+        std::future::pending()
+    });
+    ask(relay.addresses().listen, &poll).await;
+    assert!(relay.transport_shutdown.is_cancelled(), "the poll has reached the owner");
+    assert_eq!(crate::metrics::RELAY_FAILURES.lost.total(), 0);
+}

@@ -53,8 +53,8 @@ pub(super) enum Relayed {
     /// reached. In that case the answer is the one for an unknown sid, because this node does not
     /// know the connection either.
     AnswerHere(Request<RequestBody>),
-    /// The owner was lost before it answered.
-    OwnerLost,
+    /// The owner was lost, or this node stopped, before the answer came.
+    Unanswered,
 }
 
 /// Marks a request that another node has relayed.
@@ -136,10 +136,14 @@ impl Transport {
                 answered.add(1);
                 Relayed::Answered(response)
             }
-            Err(error) => {
+            Err(ExchangeError::Stopping) => {
+                debug!(%sid, "relayed request cut off by the shutdown");
+                Relayed::Unanswered
+            }
+            Err(ExchangeError::Tunnel(error)) => {
                 debug!(%sid, %error, "a connection's owner was lost during a request");
                 metrics::RELAY_FAILURES.lost.add(1);
-                Relayed::OwnerLost
+                Relayed::Unanswered
             }
         }
     }

@@ -73,7 +73,7 @@ impl Transport {
             // The owner has already run its hooks and added its headers.
             Relayed::Answered(response) => return (response, HeaderMap::new()),
             Relayed::AnswerHere(request) => request,
-            Relayed::OwnerLost => {
+            Relayed::Unanswered => {
                 return (self.refuse(RequestError::UnknownSid.into(), &info, hooks), headers);
             }
         };
