@@ -141,8 +141,11 @@ impl WebSocket {
     /// Writes the pending packets and a close frame, and ends our side of the stream. The client
     /// may still send. Returns false if the client did not take everything by `flush_by`.
     pub(crate) async fn finish(&mut self, code: Option<CloseCode>, flush_by: Instant) -> bool {
-        self.is_finished =
-            self.write_close(code, flush_by).await && self.stream.shutdown().await.is_ok();
+        self.is_finished = self.write_close(code, flush_by).await
+            && matches!(
+                tokio::time::timeout_at(flush_by, self.stream.shutdown()).await,
+                Ok(Ok(()))
+            );
         self.is_finished
     }
 

@@ -78,10 +78,31 @@ impl AsyncWrite for HttpStream {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
+        let flushed = Pin::new(&mut self.stream).poll_flush(context);
+        self.fail_if_stalled(flushed, context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
+        let ended = Pin::new(&mut self.stream).poll_shutdown(context);
+        self.fail_if_stalled(ended, context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncWriteExt as _, BufWriter, duplex};
+    use tokio::time::timeout;
+
+    use super::*;
+
+    /// TLS has such a buffer.
+    #[tokio::test(start_paused = true)]
+    async fn bytes_in_the_buffer_of_a_stream_have_the_write_timeout_too() {
+        const TIMEOUT: Duration = Duration::from_secs(1);
+        let (server, _client) = duplex(1);
+        let mut stream = HttpStream::new(Stream::boxed(BufWriter::new(server)), TIMEOUT);
+        stream.write_all(b"response").await.unwrap();
+        assert!(timeout(TIMEOUT * 2, stream.flush()).await.unwrap().is_err());
+        assert!(timeout(TIMEOUT * 2, stream.shutdown()).await.unwrap().is_err());
     }
 }
