@@ -16,11 +16,11 @@ use std::future::poll_fn;
 
 use tokio::time::{Instant, timeout_at};
 
-use crate::engineio::CloseReason;
-
-use super::super::websocket::CLOSE_TIMEOUT;
 use super::ending::{Ending, FLUSH_TIMEOUT};
-use super::{ActiveTransport, ConnectionTask, Wake};
+use super::wake::Wake;
+use super::{ActiveTransport, ConnectionTask};
+use crate::engineio::CloseReason;
+use crate::transport::websocket::CLOSE_TIMEOUT;
 
 const DRAINED: Ending =
     Ending { reason: CloseReason::ServerShutdown, is_orderly: true, code: None };

@@ -8,20 +8,17 @@
 //! - Packets for this client alone, such as an ack, are written without that step.
 //! - After the answer to a CONNECT there is a short delay (`post_connect_delay.rs`).
 
-use std::future::poll_fn;
-use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
-use tracing::{debug, error};
+use tracing::error;
 
 use super::connection_handler::ConnectionHandler;
-use super::polling::{Polling, PollingEvent};
-use super::websocket::{ReceivedBytes, WebSocket, encoded};
+use super::polling::Polling;
+use super::websocket::WebSocket;
 use crate::adapter::Outbox;
 use crate::engineio::{
     CloseCause, CloseReason, Connection, EngineConfig, Output, Packet, TransportKind,
@@ -31,13 +28,16 @@ use connection_registry::RegistryGuard;
 use ending::Ending;
 use post_connect_delay::PostConnectDelay;
 use timer::Timer;
+use wake::Wake;
 
 pub(super) mod connection_registry;
 mod draining;
 mod ending;
+mod packet_output;
 mod post_connect_delay;
 mod requests;
 mod timer;
+mod wake;
 pub(super) mod websocket_input;
 
 /// One connection: its protocol core, its handler and its transport.
@@ -80,21 +80,6 @@ impl ActiveTransport {
             Self::WebSocket(_) => TransportKind::WebSocket,
         }
     }
-}
-
-/// Why the task woke up.
-enum Wake {
-    Deadline,
-    /// The outbox has packets, a nudge or a reason to close.
-    Outbox {
-        is_shared: bool,
-    },
-    /// A stalled stream takes bytes again.
-    Writable,
-    Received(io::Result<ReceivedBytes>),
-    Requests(PollingEvent),
-    /// The node stops, and the client has all its acks.
-    MayEnd,
 }
 
 impl ConnectionTask {
@@ -167,87 +152,11 @@ impl ConnectionTask {
         }
     }
 
-    async fn next_wake(&mut self) -> Wake {
-        let deadlines = [
-            self.core.deadline(),
-            self.handler_deadline,
-            self.stall_deadline,
-            self.post_connect_delay.deadline(),
-        ];
-        let deadline = deadlines.into_iter().flatten().min();
-        let deadline = deadline.expect("an open connection has a heartbeat");
-        poll_fn(|context| match self.poll_wake(context, deadline) {
-            Poll::Pending if self.may_end() => Poll::Ready(Wake::MayEnd),
-            woken => woken,
-        })
-        .await
-    }
-
-    fn poll_wake(&mut self, context: &mut Context<'_>, deadline: Instant) -> Poll<Wake> {
-        if self.timer.poll(context, deadline).is_ready() {
-            return Poll::Ready(Wake::Deadline);
-        }
-        if self.reads_first
-            && let Poll::Ready(wake) = self.poll_transport(context)
-        {
-            self.reads_first = false;
-            return Poll::Ready(wake);
-        }
-        let outbox = if self.post_connect_delay.deadline().is_some() {
-            // During the delay, everything stays in the outbox: packets, nudges and a reason to
-            // close.
-            Poll::Pending
-        } else if self.takes_packets() {
-            self.outbox.poll_pending(context)
-        } else {
-            self.outbox.poll_nudge(context).map(|()| false)
-        };
-        if let Poll::Ready(is_shared) = outbox {
-            self.reads_first = true;
-            return Poll::Ready(Wake::Outbox { is_shared });
-        }
-        if self.reads_first { Poll::Pending } else { self.poll_transport(context) }
-    }
-
-    fn poll_transport(&mut self, context: &mut Context<'_>) -> Poll<Wake> {
-        let is_paused = self.outbox.is_input_paused();
-        match &mut self.transport {
-            ActiveTransport::Polling(polling) => {
-                // The probing WebSocket comes first: a client that has sent its upgrade packet may
-                // at once send a request, to see whether polling has ended.
-                if let Some(probe) = &mut polling.probe
-                    && let Poll::Ready(received) = probe.poll_read(context)
-                {
-                    return Poll::Ready(Wake::Received(received));
-                }
-                polling.poll_event(context, !is_paused).map(Wake::Requests)
-            }
-            ActiveTransport::WebSocket(websocket) => {
-                if websocket.is_stalled() && websocket.poll_writable(context).is_ready() {
-                    // If the stream has failed, the next write reports it.
-                    return Poll::Ready(Wake::Writable);
-                }
-                if is_paused {
-                    return Poll::Pending;
-                }
-                websocket.poll_read(context).map(Wake::Received)
-            }
-        }
-    }
-
     /// Tells the core when the handler has paused or resumed reading.
     fn follow_input_pause(&mut self) {
         let is_paused = self.outbox.is_input_paused();
         if is_paused != self.core.is_paused() {
             self.core.set_paused(is_paused, Instant::now());
-        }
-    }
-
-    /// Whether the client can take packets now.
-    fn takes_packets(&self) -> bool {
-        match &self.transport {
-            ActiveTransport::Polling(polling) => polling.has_poll(),
-            ActiveTransport::WebSocket(websocket) => !websocket.is_stalled(),
         }
     }
 
@@ -313,59 +222,6 @@ impl ConnectionTask {
                     self.end_with(Ending { reason, is_orderly: false, code: None });
                 }
             }
-        }
-    }
-
-    /// Sends a packet of the Engine.IO protocol itself, over the current transport.
-    fn send(&mut self, packet: &Packet) {
-        match &mut self.transport {
-            ActiveTransport::Polling(polling) => polling.pending.push_back(encoded(packet)),
-            ActiveTransport::WebSocket(websocket) => {
-                websocket.writer.pending.push_back(encoded(packet))
-            }
-        }
-        self.write();
-    }
-
-    /// Sends all queued packets, as far as the client takes them.
-    fn write(&mut self) {
-        match &mut self.transport {
-            ActiveTransport::Polling(_) => self.answer_poll(),
-            ActiveTransport::WebSocket(websocket) if websocket.is_stalled() => {}
-            ActiveTransport::WebSocket(_) => self.write_frames(),
-        }
-    }
-
-    fn write_frames(&mut self) {
-        let ActiveTransport::WebSocket(websocket) = &mut self.transport else { return };
-        let now = Instant::now();
-        let mut result = Ok(());
-        if !websocket.writer.pending.is_empty() {
-            result = websocket.write(now);
-        }
-        if websocket.writer.pending.is_empty() && self.post_connect_delay.deadline().is_none() {
-            let writer = &mut websocket.writer;
-            writer.unwritten_bytes = self.outbox.take_pending(&mut writer.pending);
-            result = websocket.write(now);
-        }
-        let is_stalled = websocket.is_stalled();
-        self.stall_deadline = is_stalled.then(|| now + self.core.config().ping_timeout);
-        if is_stalled {
-            self.is_writable = false;
-            self.outbox.mark_stalled(websocket.writer.unwritten_size());
-        } else {
-            self.mark_writable(true);
-        }
-        if let Err(error) = result {
-            debug!(sid = %self.registration.sid(), %error, "websocket write failed");
-            self.core.close_because(CloseCause::WriteFailed(error.kind()));
-        }
-    }
-
-    fn mark_writable(&mut self, is_writable: bool) {
-        if self.is_writable != is_writable {
-            self.is_writable = is_writable;
-            self.outbox.mark_writable(is_writable);
         }
     }
 
