@@ -124,3 +124,16 @@ async fn relayed_request_that_this_node_cuts_off_does_not_count_as_a_lost_owner(
     assert!(relay.transport_shutdown.is_cancelled(), "the poll has reached the owner");
     assert_eq!(crate::metrics::RELAY_FAILURES.lost.total(), 0);
 }
+
+#[tokio::test]
+async fn pongs_do_not_pile_up_for_a_client_that_does_not_poll() {
+    let data = tempfile::tempdir().unwrap();
+    let mut config = config(&data);
+    config.engine.allow_eio3 = true;
+    let node = start(config).await;
+    let (listen, path) = (node.addresses().listen, "/socket.io/?EIO=3&transport=polling&b64=1");
+    let sid = open(listen, &format!("GET {path}")).await;
+    ask_with_body(listen, &format!("POST {path}&sid={sid}"), &"1:2".repeat(1000)).await;
+    let pongs = ask(listen, &format!("GET {path}&sid={sid}")).await.matches("1:3").count();
+    assert!((1..100).contains(&pongs), "{pongs}");
+}

@@ -214,7 +214,7 @@ impl ConnectionTask {
                 }
                 Output::Heartbeat => self.call_handler(|handler| handler.handle_heartbeat()),
                 Output::Send(Packet::Noop) => self.end_poll(),
-                Output::Send(packet) => self.send(&packet),
+                Output::Send(packet) => self.send_heartbeat(&packet),
                 Output::SendProbe(packet) => self.send_probe(&packet),
                 Output::Upgrade => self.upgrade(),
                 Output::CloseProbe => self.close_probe(),

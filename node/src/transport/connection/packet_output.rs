@@ -7,6 +7,10 @@ use super::{ActiveTransport, ConnectionTask};
 use crate::engineio::{CloseCause, Packet};
 use crate::transport::websocket::encoded;
 
+/// A queue of this length gets no heartbeat if it contains one already. Heartbeats bypass the
+/// limits of the outbox, and a client of revision 3 can ask for any number without reading them.
+const LONG_QUEUE: usize = 16;
+
 impl ConnectionTask {
     /// Whether the client can take packets now.
     pub(super) fn takes_packets(&self) -> bool {
@@ -16,13 +20,17 @@ impl ConnectionTask {
         }
     }
 
-    /// Sends a packet of the Engine.IO protocol itself, over the current transport.
-    pub(super) fn send(&mut self, packet: &Packet) {
-        match &mut self.transport {
-            ActiveTransport::Polling(polling) => polling.pending.push_back(encoded(packet)),
-            ActiveTransport::WebSocket(websocket) => {
-                websocket.writer.pending.push_back(encoded(packet))
-            }
+    /// Sends a ping or a pong over the current transport.
+    pub(super) fn send_heartbeat(&mut self, packet: &Packet) {
+        let pending = match &mut self.transport {
+            ActiveTransport::Polling(polling) => &mut polling.pending,
+            ActiveTransport::WebSocket(websocket) => &mut websocket.writer.pending,
+        };
+        let heartbeat = encoded(packet);
+        let is_redundant = pending.len() >= LONG_QUEUE
+            && pending.iter().rev().any(|queued| queued.frames() == heartbeat.frames());
+        if !is_redundant {
+            pending.push_back(heartbeat);
         }
         self.write();
     }
