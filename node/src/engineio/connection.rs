@@ -9,7 +9,9 @@ use tokio::time::Instant;
 use super::{
     CloseCause, CloseReason, EngineConfig, Message, Packet, ParseError, Revision, TransportKind,
 };
+use heartbeat::Heartbeat;
 
+mod heartbeat;
 #[cfg(test)]
 mod tests;
 
@@ -29,23 +31,7 @@ pub struct Connection {
 
 #[derive(Debug)]
 enum ConnectionState {
-    Idle {
-        ping_at: Instant,
-    },
-    AwaitingPong {
-        pong_by: Instant,
-        is_extended: bool,
-    },
-    /// In revision 3 the client sends the pings. No other packet counts as a sign of life.
-    AwaitingPing {
-        ping_by: Instant,
-    },
-    /// The server does not read from the client. It still sends heartbeats, so that the client does
-    /// not time out.
-    Paused {
-        heartbeat_at: Instant,
-        revision: Revision,
-    },
+    Open(Heartbeat),
     Closed(Option<CloseCause>),
 }
 
@@ -78,10 +64,6 @@ struct Upgrade {
 /// How often the server ends the open poll while a client upgrades. The official server uses the
 /// same interval.
 const NOOP_INTERVAL: Duration = Duration::from_millis(100);
-
-/// How late the server may send a ping without moving the deadline for the pong. If the ping is
-/// later, because the node was stalled, the client gets a new deadline.
-const MAX_TIMER_DELAY: Duration = Duration::from_millis(20);
 
 /// An action for the caller. The order matters.
 #[derive(Debug, PartialEq, Eq)]
@@ -124,14 +106,8 @@ impl Connection {
         config: Arc<EngineConfig>,
         now: Instant,
     ) -> Self {
-        let ping_at = now + config.ping_interval;
         Self {
-            state: match revision {
-                Revision::V4 => ConnectionState::Idle { ping_at },
-                Revision::V3 => {
-                    ConnectionState::AwaitingPing { ping_by: ping_at + config.ping_timeout }
-                }
-            },
+            state: ConnectionState::Open(Heartbeat::start(revision, &config, now)),
             transport: match transport {
                 TransportKind::Polling => TransportState::Polling(PollingState::default()),
                 TransportKind::WebSocket => TransportState::WebSocket,
@@ -151,13 +127,8 @@ impl Connection {
 
     /// The time at which to call [`handle_deadline`](Self::handle_deadline). None after the close.
     pub fn deadline(&self) -> Option<Instant> {
-        let heartbeat = match self.state {
-            ConnectionState::Idle { ping_at } => ping_at,
-            ConnectionState::AwaitingPong { pong_by, .. } => pong_by,
-            ConnectionState::AwaitingPing { ping_by } => ping_by,
-            ConnectionState::Paused { heartbeat_at, .. } => heartbeat_at,
-            ConnectionState::Closed(_) => return None,
-        };
+        let ConnectionState::Open(heartbeat) = &self.state else { return None };
+        let heartbeat = heartbeat.deadline();
         let upgrade = match &self.transport {
             TransportState::Polling(PollingState { upgrade: Some(upgrade), .. }) => upgrade,
             TransportState::Polling(_) | TransportState::WebSocket => return Some(heartbeat),
@@ -167,60 +138,28 @@ impl Connection {
     }
 
     pub fn handle_deadline(&mut self, now: Instant) {
-        match self.state {
-            ConnectionState::Idle { ping_at } if ping_at <= now => {
-                self.outputs.push_back(Output::Send(Packet::Ping("".into())));
-                // Counted from the time at which the ping was due. Otherwise small timer delays
-                // would add up.
-                let soonest = now + self.config.ping_timeout.saturating_sub(MAX_TIMER_DELAY);
-                let pong_by = soonest.max(ping_at + self.config.ping_timeout);
-                self.state = ConnectionState::AwaitingPong { pong_by, is_extended: false };
-            }
-            ConnectionState::Paused { heartbeat_at, revision } if heartbeat_at <= now => {
-                self.outputs.push_back(Output::Send(match revision {
-                    Revision::V4 => Packet::Ping("".into()),
-                    Revision::V3 => Packet::Pong("".into()),
-                }));
-                self.state = ConnectionState::Paused {
-                    heartbeat_at: now + self.config.ping_interval,
-                    revision,
-                };
-            }
-            ConnectionState::AwaitingPong { pong_by, .. } if pong_by <= now => {
-                return self.close_because(CloseCause::NoPong);
-            }
-            ConnectionState::AwaitingPing { ping_by } if ping_by <= now => {
-                return self.close_because(CloseCause::NoPing);
-            }
-            ConnectionState::Idle { .. }
-            | ConnectionState::AwaitingPong { .. }
-            | ConnectionState::AwaitingPing { .. }
-            | ConnectionState::Paused { .. } => {}
-            ConnectionState::Closed(_) => return,
+        let ConnectionState::Open(heartbeat) = &mut self.state else { return };
+        match heartbeat.handle_deadline(&self.config, now) {
+            Ok(None) => {}
+            Ok(Some(packet)) => self.outputs.push_back(Output::Send(packet)),
+            Err(cause) => return self.close_because(cause),
         }
         self.handle_upgrade_deadline(now);
     }
 
     pub(crate) fn is_paused(&self) -> bool {
-        matches!(self.state, ConnectionState::Paused { .. })
+        matches!(&self.state, ConnectionState::Open(heartbeat) if heartbeat.is_paused())
     }
 
     /// Call this when the server stops reading from the client, or continues. There is no ping
     /// timeout in between.
     pub(crate) fn set_paused(&mut self, is_paused: bool, now: Instant) {
-        let paused = |heartbeat_at, revision| ConnectionState::Paused { heartbeat_at, revision };
-        self.state = match (&self.state, is_paused) {
-            (&ConnectionState::Idle { ping_at }, true) => paused(ping_at, Revision::V4),
-            (ConnectionState::AwaitingPong { .. }, true) => paused(now, Revision::V4),
-            (&ConnectionState::AwaitingPing { ping_by }, true) => {
-                paused(ping_by - self.config.ping_timeout, Revision::V3)
-            }
-            (&ConnectionState::Paused { heartbeat_at, revision: Revision::V4 }, false) => {
-                ConnectionState::Idle { ping_at: heartbeat_at }
-            }
-            (ConnectionState::Paused { .. }, false) => self.next_ping_state(now),
-            _ => return,
-        };
+        let ConnectionState::Open(heartbeat) = &mut self.state else { return };
+        if is_paused {
+            heartbeat.pause(&self.config, now);
+        } else {
+            heartbeat.resume(&self.config, now);
+        }
     }
 
     fn handle_upgrade_deadline(&mut self, now: Instant) {
@@ -240,60 +179,26 @@ impl Connection {
 
     /// Handles a packet from the current transport.
     pub fn handle_packet(&mut self, packet: Packet, now: Instant) {
-        match &mut self.state {
-            ConnectionState::Closed(_) => return,
-            // Any packet shows that the client is alive; its pong may be behind a large message.
-            // This extends the deadline only once, so that a client that never sends a pong is
-            // still closed.
-            ConnectionState::AwaitingPong { pong_by, is_extended }
-                if !*is_extended && !matches!(packet, Packet::Pong(_)) =>
-            {
-                *pong_by = now + self.config.ping_timeout;
-                *is_extended = true;
-            }
-            ConnectionState::Idle { .. }
-            | ConnectionState::AwaitingPong { .. }
-            | ConnectionState::AwaitingPing { .. }
-            | ConnectionState::Paused { .. } => {}
-        }
+        let ConnectionState::Open(heartbeat) = &mut self.state else { return };
+        heartbeat.extend_once(&self.config, now);
         match packet {
             Packet::Message(message) => self.outputs.push_back(Output::Message(message)),
-            Packet::Ping(_) | Packet::Pong(_) => self.handle_heartbeat(&packet, now),
+            Packet::Ping(_) | Packet::Pong(_) if heartbeat.is_paused() => {}
+            Packet::Ping(_) | Packet::Pong(_) => {
+                match heartbeat.handle_ping_or_pong(&packet, &self.config, now) {
+                    Ok(answer) => {
+                        self.outputs.push_back(Output::Heartbeat);
+                        self.outputs.extend(answer.map(Output::Send));
+                    }
+                    Err(cause) => self.close_because(cause),
+                }
+            }
             Packet::Close => {
                 self.end_poll();
                 self.close_because(CloseCause::ClientClosed);
             }
             // The official server ignores these packets.
             Packet::Open(_) | Packet::Upgrade | Packet::Noop => {}
-        }
-    }
-
-    /// Handles a ping or pong. In each revision, one side sends the pings and the other side the
-    /// pongs. A client that sends the wrong one speaks the other revision, so the connection
-    /// closes.
-    fn handle_heartbeat(&mut self, packet: &Packet, now: Instant) {
-        match (packet, &self.state) {
-            (Packet::Ping(_), ConnectionState::AwaitingPing { .. }) => {
-                self.state = self.next_ping_state(now);
-                self.outputs.push_back(Output::Heartbeat);
-                // The official server does not return the content of the ping either.
-                self.outputs.push_back(Output::Send(Packet::Pong("".into())));
-            }
-            (
-                Packet::Pong(_),
-                ConnectionState::Idle { .. } | ConnectionState::AwaitingPong { .. },
-            ) => {
-                self.state = ConnectionState::Idle { ping_at: now + self.config.ping_interval };
-                self.outputs.push_back(Output::Heartbeat);
-            }
-            (_, ConnectionState::Paused { .. }) => {}
-            _ => self.close_because(CloseCause::WrongHeartbeat),
-        }
-    }
-
-    fn next_ping_state(&self, now: Instant) -> ConnectionState {
-        ConnectionState::AwaitingPing {
-            ping_by: now + self.config.ping_interval + self.config.ping_timeout,
         }
     }
 
@@ -375,16 +280,8 @@ impl Connection {
                 }
                 self.transport = TransportState::WebSocket;
                 self.outputs.push_back(Output::Upgrade);
-                // The server may have sent a ping on the old transport. The client gets new time to
-                // answer it on the new one.
-                match &mut self.state {
-                    ConnectionState::AwaitingPong { pong_by, .. } => {
-                        *pong_by = now + self.config.ping_timeout
-                    }
-                    ConnectionState::AwaitingPing { .. } => self.state = self.next_ping_state(now),
-                    ConnectionState::Idle { .. }
-                    | ConnectionState::Paused { .. }
-                    | ConnectionState::Closed(_) => {}
+                if let ConnectionState::Open(heartbeat) = &mut self.state {
+                    heartbeat.handle_upgrade(&self.config, now);
                 }
             }
             _ => self.handle_probe_lost(),

@@ -1,5 +1,6 @@
 //! Tests the rules of a connection, one rule for each test.
 
+use super::heartbeat::MAX_TIMER_DELAY;
 use super::*;
 
 const INTERVAL: Duration = Duration::from_secs(25);
