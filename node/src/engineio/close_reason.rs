@@ -13,8 +13,8 @@ pub enum CloseReason {
     /// The client violated a rule or a limit of the transport, a polling request was aborted, or a
     /// write to the WebSocket failed.
     TransportError,
-    /// The client did not answer a ping in time, sent none in revision 3, or stopped reading its
-    /// WebSocket.
+    /// The client did not answer a ping in time, sent none in revision 3, stopped reading its
+    /// WebSocket, or stopped polling while it was paused.
     PingTimeout,
     /// The client sent an invalid Engine.IO packet.
     ParseError,
@@ -97,6 +97,8 @@ pub(crate) enum CloseCause {
     NoPong,
     #[error("no ping within engine.ping_interval + engine.ping_timeout")]
     NoPing,
+    #[error("a paused client did not fetch its heartbeat within engine.ping_timeout")]
+    NoPoll,
     #[error("the client read nothing from its websocket for engine.ping_timeout")]
     WriteStalled,
     #[error("invalid Engine.IO packet: {0}")]
@@ -122,7 +124,9 @@ impl CloseCause {
             | Self::OverlappingPolls
             | Self::PollAborted
             | Self::WrongHeartbeat => CloseReason::TransportError,
-            Self::NoPong | Self::NoPing | Self::WriteStalled => CloseReason::PingTimeout,
+            Self::NoPong | Self::NoPing | Self::NoPoll | Self::WriteStalled => {
+                CloseReason::PingTimeout
+            }
             Self::InvalidPacket(_) => CloseReason::ParseError,
             Self::HandlerPanicked => CloseReason::ForcedServerClose,
         }

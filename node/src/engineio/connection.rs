@@ -141,7 +141,13 @@ impl Connection {
         let ConnectionState::Open(heartbeat) = &mut self.state else { return };
         match heartbeat.handle_deadline(&self.config, now) {
             Ok(None) => {}
-            Ok(Some(packet)) => self.outputs.push_back(Output::Send(packet)),
+            Ok(Some(packet)) => {
+                self.outputs.push_back(Output::Send(packet));
+                if matches!(&self.transport, TransportState::Polling(polling) if !polling.has_poll)
+                {
+                    heartbeat.await_poll(&self.config, now);
+                }
+            }
             Err(cause) => return self.close_because(cause),
         }
         self.handle_upgrade_deadline(now);
@@ -151,8 +157,8 @@ impl Connection {
         matches!(&self.state, ConnectionState::Open(heartbeat) if heartbeat.is_paused())
     }
 
-    /// Call this when the server stops reading from the client, or continues. There is no ping
-    /// timeout in between.
+    /// Call this when the server stops reading from the client, or continues. In between, the
+    /// client need not answer heartbeats, but a polling client must fetch them.
     pub(crate) fn set_paused(&mut self, is_paused: bool, now: Instant) {
         let ConnectionState::Open(heartbeat) = &mut self.state else { return };
         if is_paused {
@@ -216,6 +222,9 @@ impl Connection {
         }
         if let Some(upgrade) = &mut polling.upgrade {
             upgrade.has_later_poll = true;
+        }
+        if let ConnectionState::Open(heartbeat) = &mut self.state {
+            heartbeat.stop_awaiting_poll(&self.config);
         }
         Ok(())
     }

@@ -30,6 +30,12 @@ pub(super) enum Heartbeat {
         heartbeat_at: Instant,
         revision: Revision,
     },
+    /// Like `Paused`, but no poll has fetched the last heartbeat yet. The server cannot see pongs
+    /// during a pause, so only a poll shows that the client is alive.
+    PausedAwaitingPoll {
+        poll_by: Instant,
+        revision: Revision,
+    },
 }
 
 /// The packet to send, if any, or why the connection must close.
@@ -51,6 +57,7 @@ impl Heartbeat {
             Self::AwaitingPong { pong_by, .. } => pong_by,
             Self::AwaitingPing { ping_by } => ping_by,
             Self::Paused { heartbeat_at, .. } => heartbeat_at,
+            Self::PausedAwaitingPoll { poll_by, .. } => poll_by,
         }
     }
 
@@ -73,6 +80,7 @@ impl Heartbeat {
             }
             Self::AwaitingPong { .. } => Err(CloseCause::NoPong),
             Self::AwaitingPing { .. } => Err(CloseCause::NoPing),
+            Self::PausedAwaitingPoll { .. } => Err(CloseCause::NoPoll),
         }
     }
 
@@ -112,12 +120,27 @@ impl Heartbeat {
         match self {
             Self::AwaitingPong { pong_by, .. } => *pong_by = now + config.ping_timeout,
             Self::AwaitingPing { .. } => *self = Self::start(Revision::V3, config, now),
+            Self::PausedAwaitingPoll { .. } => self.stop_awaiting_poll(config),
             Self::Idle { .. } | Self::Paused { .. } => {}
         }
     }
 
+    /// Call this when a heartbeat was queued at `now`, and no poll is open for it.
+    pub(super) fn await_poll(&mut self, config: &EngineConfig, now: Instant) {
+        if let Self::Paused { revision, .. } = *self {
+            *self = Self::PausedAwaitingPoll { poll_by: now + config.ping_timeout, revision };
+        }
+    }
+
+    pub(super) fn stop_awaiting_poll(&mut self, config: &EngineConfig) {
+        if let Self::PausedAwaitingPoll { poll_by, revision } = *self {
+            let queued_at = poll_by - config.ping_timeout;
+            *self = Self::Paused { heartbeat_at: queued_at + config.ping_interval, revision };
+        }
+    }
+
     pub(super) fn is_paused(&self) -> bool {
-        matches!(self, Self::Paused { .. })
+        matches!(self, Self::Paused { .. } | Self::PausedAwaitingPoll { .. })
     }
 
     pub(super) fn pause(&mut self, config: &EngineConfig, now: Instant) {
@@ -125,12 +148,13 @@ impl Heartbeat {
             Self::Idle { ping_at } => (ping_at, Revision::V4),
             Self::AwaitingPong { .. } => (now, Revision::V4),
             Self::AwaitingPing { ping_by } => (ping_by - config.ping_timeout, Revision::V3),
-            Self::Paused { .. } => return,
+            Self::Paused { .. } | Self::PausedAwaitingPoll { .. } => return,
         };
         *self = Self::Paused { heartbeat_at, revision };
     }
 
     pub(super) fn resume(&mut self, config: &EngineConfig, now: Instant) {
+        self.stop_awaiting_poll(config);
         let Self::Paused { heartbeat_at, revision } = *self else { return };
         *self = match revision {
             Revision::V4 => Self::Idle { ping_at: heartbeat_at },

@@ -387,3 +387,36 @@ fn first_close_cause_is_kept() {
     connection.close_because(CloseCause::PollAborted);
     assert_eq!(connection.close_cause(), Some(CloseCause::InvalidPacket(ParseError::Empty)));
 }
+
+#[test]
+fn paused_client_is_closed_when_no_poll_fetches_its_heartbeat() {
+    for open in [connection, legacy] {
+        let (mut connection, now) = open(TransportKind::Polling);
+        connection.set_paused(true, now);
+        connection.handle_deadline(now + INTERVAL);
+        connection.handle_deadline(now + INTERVAL + TIMEOUT - INSTANT);
+        assert!(matches!(outputs(&mut connection)[..], [Output::Send(_)]));
+        connection.handle_deadline(now + INTERVAL + TIMEOUT);
+        assert_eq!(outputs(&mut connection), [Output::Close(CloseReason::PingTimeout)]);
+    }
+}
+
+#[test]
+fn paused_client_stays_while_it_fetches_its_heartbeats() {
+    let (mut connection, now) = connection(TransportKind::Polling);
+    connection.set_paused(true, now);
+    connection.handle_poll().unwrap();
+    connection.handle_deadline(now + INTERVAL);
+    connection.handle_poll_answered();
+    assert_eq!(connection.deadline(), Some(now + INTERVAL * 2), "by an open poll");
+
+    connection.handle_deadline(now + INTERVAL * 2);
+    connection.handle_poll().unwrap();
+    connection.handle_poll_answered();
+    assert_eq!(connection.deadline(), Some(now + INTERVAL * 3), "by a later poll");
+
+    connection.handle_deadline(now + INTERVAL * 3);
+    connection.handle_probe_opened(now + INTERVAL * 3).unwrap();
+    connection.handle_probe_packet(&Packet::Upgrade, now + INTERVAL * 3);
+    assert_eq!(connection.deadline(), Some(now + INTERVAL * 4), "by an upgrade");
+}
