@@ -137,3 +137,41 @@ async fn pongs_do_not_pile_up_for_a_client_that_does_not_poll() {
     let pongs = ask(listen, &format!("GET {path}&sid={sid}")).await.matches("1:3").count();
     assert!((1..100).contains(&pongs), "{pongs}");
 }
+
+#[tokio::test]
+async fn client_that_upgrades_instead_of_its_last_poll_gets_a_close_frame() {
+    use futures_util::{SinkExt as _, StreamExt as _};
+    use tokio_tungstenite::tungstenite::Message;
+
+    let data = tempfile::tempdir().unwrap();
+    let node = start(config(&data)).await;
+    let listen = node.addresses().listen;
+    let sid = open(listen, HANDSHAKE).await;
+    node.transport.drain_all();
+    let url = format!("ws://{listen}/socket.io/?EIO=4&transport=websocket&sid={sid}");
+    let (mut websocket, _) = tokio_tungstenite::connect_async(url).await.unwrap();
+    websocket.send(Message::text("2probe")).await.unwrap();
+    assert_eq!(websocket.next().await.unwrap().unwrap(), Message::text("3probe"));
+    websocket.send(Message::text("5")).await.unwrap();
+    // A node that still waits for a poll answers every ping. The first ping may be read together
+    // with the upgrade.
+    for _ in 0..2 {
+        websocket.send(Message::Ping("".into())).await.unwrap();
+        if websocket.next().await.unwrap().unwrap().is_close() {
+            return;
+        }
+    }
+    panic!("a close frame should have come");
+}
+
+#[tokio::test]
+async fn posts_do_not_extend_the_wait_for_the_last_poll() {
+    let data = tempfile::tempdir().unwrap();
+    let node = start(config(&data)).await;
+    let listen = node.addresses().listen;
+    let sid = open(listen, HANDSHAKE).await;
+    node.transport.drain_all();
+    let post = format!("POST /socket.io/?EIO=4&transport=polling&sid={sid}");
+    let is_refused = async || ask_with_body(listen, &post, "6").await.starts_with("HTTP/1.1 400");
+    until("the connection should end", is_refused).await;
+}

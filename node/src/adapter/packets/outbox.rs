@@ -303,6 +303,11 @@ impl Outbox {
         inner.taken = left;
     }
 
+    /// The number of packets that the connection's task has not taken yet.
+    pub(crate) fn queued_packets(&self) -> usize {
+        self.lock().queue.len()
+    }
+
     /// How much waits for the client.
     pub fn size(&self) -> OutboxSize {
         self.lock().size()

@@ -4,7 +4,8 @@
 //! read or write. Then the client learns of the end:
 //!
 //! - A polling client gets the close packet in a payload without other packets. If no poll is open,
-//!   the node waits two seconds for the next one.
+//!   the node waits for the next one (`polling/last_poll.rs`): two seconds, unless its port is
+//!   closed already.
 //! - A WebSocket gets a close frame. The node still handles what the client sent before it saw that
 //!   frame.
 //! - A client that may recover its sockets is an exception: its sockets are detached before the
@@ -20,6 +21,9 @@ use super::ending::{Ending, FLUSH_TIMEOUT};
 use super::wake::Wake;
 use super::{ActiveTransport, ConnectionTask};
 use crate::engineio::CloseReason;
+use crate::transport::polling::last_poll::{LastPoll, LastPollStep};
+use crate::transport::polling::{PollingCommand, PollingEvent};
+use crate::transport::shutdown::ShutdownPhases;
 use crate::transport::websocket::CLOSE_TIMEOUT;
 
 const DRAINED: Ending =
@@ -48,35 +52,43 @@ impl ConnectionTask {
     /// If the client may recover its sockets, this function leaves the WebSocket open: the close
     /// frame must follow after the sockets are detached.
     pub(super) async fn drain_input(&mut self) {
-        match &self.transport {
-            ActiveTransport::Polling(_) => self.await_last_poll().await,
-            ActiveTransport::WebSocket(_) if self.handler.may_come_back() => {}
-            ActiveTransport::WebSocket(_) => self.close_and_drain().await,
+        self.await_last_poll().await;
+        // The client may have upgraded instead of polling.
+        if self.is_websocket() && self.ending.is_none() && !self.handler.may_come_back() {
+            self.close_and_drain().await;
         }
     }
 
-    /// Sends the queued packets to a polling client, and waits for the next poll, which will get
-    /// the close packet.
-    ///
-    /// Official clients handle a close packet before the packets that precede it in the same
-    /// payload. After a recovery, a client would therefore get those packets again.
+    /// Serves a polling client until a poll is open for the close packet, or until it upgrades.
     async fn await_last_poll(&mut self) {
         let phases = self.registration.phases();
-        while self.ending.is_none() {
-            self.answer_poll();
-            if matches!(&self.transport, ActiveTransport::Polling(polling) if polling.has_poll()) {
-                return;
-            }
-            let until = Instant::now() + phases.last_poll_timeout();
-            let next = timeout_at(until, poll_fn(|context| self.poll_transport(context)));
-            match phases.until_forced(next).await {
-                Some(Ok(Wake::Requests(event))) => self.handle_polling_event(event),
-                // The client may be upgrading to a WebSocket.
-                Some(Ok(Wake::Received(Ok(received)))) => self.handle_received(received),
-                _ => return,
+        let mut last_poll = LastPoll::new(phases.last_poll_timeout(), Instant::now());
+        while self.ending.is_none()
+            && let ActiveTransport::Polling(polling) = &self.transport
+        {
+            let queued = polling.pending.len() + self.outbox.queued_packets();
+            match last_poll.next_step(polling.has_poll(), queued, Instant::now()) {
+                LastPollStep::Close => return,
+                LastPollStep::SendQueued => self.answer_poll(),
+                LastPollStep::WaitUntil(deadline) => match self.next_input(&phases, deadline).await
+                {
+                    Some(Wake::Requests(PollingEvent::Command(PollingCommand::Poll(answer)))) => {
+                        self.open_poll(answer)
+                    }
+                    Some(Wake::Requests(event)) => self.handle_polling_event(event),
+                    Some(Wake::Received(Ok(received))) => self.handle_received(received),
+                    Some(Wake::Received(Err(error))) => self.handle_stream_lost(Some(&error)),
+                    _ => return,
+                },
             }
             self.handle_outputs();
         }
+    }
+
+    /// Returns `None` at `deadline`, or when the node cuts off its clients.
+    async fn next_input(&mut self, phases: &ShutdownPhases, deadline: Instant) -> Option<Wake> {
+        let input = timeout_at(deadline, poll_fn(|context| self.poll_transport(context)));
+        phases.until_forced(input).await?.ok()
     }
 
     /// Writes the close frame, and handles what the client sends before its own close frame. Acks
@@ -93,8 +105,7 @@ impl ConnectionTask {
         }
         let until = Instant::now() + CLOSE_TIMEOUT;
         while self.ending.is_none() {
-            let next = timeout_at(until, poll_fn(|context| self.poll_transport(context)));
-            let Some(Ok(Wake::Received(Ok(received)))) = phases.until_forced(next).await else {
+            let Some(Wake::Received(Ok(received))) = self.next_input(&phases, until).await else {
                 return;
             };
             self.handle_received(received);

@@ -15,6 +15,7 @@ use super::{ActiveTransport, ConnectionTask};
 use crate::adapter::{Encoded, Outbox};
 use crate::engineio::{CloseReason, Packet};
 use crate::metrics;
+use crate::transport::polling::last_poll::{LastPoll, LastPollStep};
 use crate::transport::polling::{Polling, PollingCommand, PollingEvent, PostAnswer};
 use crate::transport::shutdown::ShutdownPhases;
 use crate::transport::websocket::{WebSocket, encoded};
@@ -79,8 +80,7 @@ pub(super) async fn end_polling(
         polling.answer_post(PostAnswer::Taken);
         let is_shutdown = ending.reason == CloseReason::ServerShutdown;
         let flush_timeout = if is_shutdown { phases.last_poll_timeout() } else { FLUSH_TIMEOUT };
-        let flushed = flush_polling(&mut polling, &mut queued);
-        let flushed = tokio::time::timeout(flush_timeout, flushed);
+        let flushed = flush_polling(&mut polling, &mut queued, flush_timeout);
         phases.until_forced(phases.until_polling_ends(flushed)).await;
     }
     drop(registration);
@@ -88,21 +88,29 @@ pub(super) async fn end_polling(
     polling.answer_poll(queued, Some(&close), Instant::now());
 }
 
-/// Sends the queued packets in one poll, and waits for the next one, which will get the close
-/// packet.
-///
-/// The official server uses two polls, too. Official clients handle a close packet before a
-/// DISCONNECT that precedes it in the same payload, and would report a lost transport.
-async fn flush_polling(polling: &mut Polling, queued: &mut VecDeque<Arc<Encoded>>) {
+/// Sends the queued packets, and waits until a poll is open for the close packet.
+async fn flush_polling(
+    polling: &mut Polling,
+    queued: &mut VecDeque<Arc<Encoded>>,
+    timeout: Duration,
+) {
     if polling.has_poll() && queued.is_empty() {
         return;
     }
-    if !queued.is_empty() {
-        next_poll(polling).await;
-        polling.answer_poll(std::mem::take(queued), None, Instant::now());
+    let mut last_poll = LastPoll::new(timeout, Instant::now());
+    loop {
+        let now = Instant::now();
+        match last_poll.next_step(polling.has_poll(), queued.len(), now) {
+            LastPollStep::SendQueued => polling.answer_poll(std::mem::take(queued), None, now),
+            LastPollStep::WaitUntil(deadline) => {
+                if tokio::time::timeout_at(deadline, next_poll(polling)).await.is_err() {
+                    return;
+                }
+            }
+            // A poll that had to be awaited gets a noop before the close packet.
+            LastPollStep::Close => return queued.push_back(encoded(&Packet::Noop)),
+        }
     }
-    next_poll(polling).await;
-    queued.push_back(encoded(&Packet::Noop));
 }
 
 /// Waits for a poll. The client may also post, because it does not know yet that the connection has

@@ -52,13 +52,21 @@ impl ConnectionTask {
     }
 
     fn handle_poll(&mut self, answer: oneshot::Sender<PollAnswer>) {
+        let is_overlap = self.polling().has_poll();
+        self.open_poll(answer);
+        if !is_overlap {
+            self.answer_poll();
+        }
+    }
+
+    /// Keeps a poll until it is answered. A second poll ends the connection.
+    pub(super) fn open_poll(&mut self, answer: oneshot::Sender<PollAnswer>) {
         if self.core.handle_poll().is_err() {
             metrics::PROTOCOL_ERRORS.overlap.add(1);
             let _ = answer.send(PollAnswer::Overlap);
             return;
         }
         self.polling().open_poll(answer);
-        self.answer_poll();
     }
 
     fn handle_end_poll(&mut self) {

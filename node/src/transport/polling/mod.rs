@@ -1,6 +1,7 @@
 //! HTTP long-polling: a client gets packets in responses to GET, and sends packets in the bodies of
 //! POST.
 
+pub(super) mod last_poll;
 mod poll_and_post;
 
 use std::collections::VecDeque;
