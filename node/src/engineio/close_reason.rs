@@ -61,8 +61,7 @@ impl fmt::Display for CloseReason {
     }
 }
 
-/// The precise cause of a close that Engine.IO or the transport has decided. Only the log shows it.
-/// Code that closes a connection through its outbox gives only a [`CloseReason`].
+/// The precise cause of a close. Only the log shows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CloseCause {
     #[error("the client closed the connection")]
@@ -105,6 +104,8 @@ pub(crate) enum CloseCause {
     InvalidPacket(ParseError),
     #[error("the connection handler panicked")]
     HandlerPanicked,
+    #[error(transparent)]
+    Server(#[from] ServerCause),
 }
 
 impl CloseCause {
@@ -129,6 +130,38 @@ impl CloseCause {
             }
             Self::InvalidPacket(_) => CloseReason::ParseError,
             Self::HandlerPanicked => CloseReason::ForcedServerClose,
+            Self::Server(cause) => cause.reason(),
+        }
+    }
+}
+
+/// A cause that arises above Engine.IO and the transport, and reaches the connection through its
+/// outbox. It is a type of its own, because a whole [`CloseCause`] would make each outbox larger.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ServerCause {
+    #[error("the outbox exceeded outbox.max_bytes")]
+    OutboxBytes,
+    #[error("the outbox exceeded outbox.max_packets")]
+    OutboxPackets,
+    #[error("all outboxes together exceeded outbox.max_total_bytes")]
+    TotalOutboxBytes,
+    #[error("this node stops, or the node that relays the websocket")]
+    Drained,
+    #[error("this node stops, and cannot wait for the client any longer")]
+    CutOff,
+    /// The public functions that close a connection take only a reason.
+    #[error("not specified")]
+    Unspecified(CloseReason),
+}
+
+impl ServerCause {
+    pub(crate) fn reason(self) -> CloseReason {
+        match self {
+            Self::OutboxBytes | Self::OutboxPackets | Self::TotalOutboxBytes => {
+                CloseReason::SlowConsumer
+            }
+            Self::Drained | Self::CutOff => CloseReason::ServerShutdown,
+            Self::Unspecified(reason) => reason,
         }
     }
 }

@@ -7,7 +7,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{
-    CloseCause, CloseReason, EngineConfig, Message, Packet, ParseError, Revision, TransportKind,
+    CloseCause, CloseReason, EngineConfig, Message, Packet, ParseError, Revision, ServerCause,
+    TransportKind,
 };
 use heartbeat::Heartbeat;
 
@@ -32,7 +33,7 @@ pub struct Connection {
 #[derive(Debug)]
 enum ConnectionState {
     Open(Heartbeat),
-    Closed(Option<CloseCause>),
+    Closed(CloseCause),
 }
 
 #[derive(Debug)]
@@ -309,29 +310,25 @@ impl Connection {
 
     /// Closes the connection. Only the first call has an effect, so the first reason counts.
     pub fn close(&mut self, reason: CloseReason) {
-        self.close_once(reason, None);
+        self.close_because(ServerCause::Unspecified(reason).into());
     }
 
     /// Like [`close`](Self::close), and remembers the cause.
     pub(crate) fn close_because(&mut self, cause: CloseCause) {
-        self.close_once(cause.reason(), Some(cause));
-    }
-
-    /// `None` while the connection is open, and if it was closed with a reason only.
-    pub(crate) fn close_cause(&self) -> Option<CloseCause> {
-        match self.state {
-            ConnectionState::Closed(cause) => cause,
-            _ => None,
-        }
-    }
-
-    fn close_once(&mut self, reason: CloseReason, cause: Option<CloseCause>) {
         if matches!(self.state, ConnectionState::Closed(_)) {
             return;
         }
         self.state = ConnectionState::Closed(cause);
         self.handle_probe_lost();
-        self.outputs.push_back(Output::Close(reason));
+        self.outputs.push_back(Output::Close(cause.reason()));
+    }
+
+    /// The cause behind [`Output::Close`]. `None` while the connection is open.
+    pub(crate) fn close_cause(&self) -> Option<CloseCause> {
+        match self.state {
+            ConnectionState::Closed(cause) => Some(cause),
+            ConnectionState::Open(_) => None,
+        }
     }
 
     fn end_poll(&mut self) {

@@ -17,8 +17,8 @@ mod proxies;
 mod sid;
 pub mod v3;
 
-pub(crate) use close_reason::CloseCause;
 pub use close_reason::CloseReason;
+pub(crate) use close_reason::{CloseCause, ServerCause};
 pub use config::{EngineConfig, InvalidSetting};
 pub use connection::{Connection, Output, Overlap, UpgradeRefused};
 pub use encoding::{Encoding, Revision};

@@ -31,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::adapter::{OutboxLimits, OutboxSize};
-use crate::engineio::{CloseReason, EngineConfig};
+use crate::engineio::{CloseReason, EngineConfig, ServerCause};
 use crate::limits::ConnectionRates;
 use crate::peers::Tunnels;
 use connection::connection_registry::Connections;
@@ -149,7 +149,12 @@ impl Transport {
 
     /// Ends every connection after its queued packets are sent.
     pub fn close_all(&self, reason: CloseReason) {
-        self.connections.close_all(reason);
+        self.close_all_because(ServerCause::Unspecified(reason));
+    }
+
+    /// Like [`close_all`](Self::close_all), with the cause for the log.
+    pub(crate) fn close_all_because(&self, cause: ServerCause) {
+        self.connections.close_all(cause);
     }
 
     /// Asks every connection to end, because the node stops. Each one ends when its client has all
@@ -160,7 +165,7 @@ impl Transport {
 
     /// Cuts off the clients that are still connected, because the node stops.
     pub fn cut_off(&self) {
-        self.close_all(CloseReason::ServerShutdown);
+        self.close_all_because(ServerCause::CutOff);
         self.connections.phases.force();
     }
 }

@@ -14,7 +14,7 @@ use serde::Deserialize;
 
 use super::connection_control::ConnectionControl;
 use super::encoded::Encoded;
-use crate::engineio::{CloseReason, Revision};
+use crate::engineio::{CloseReason, Revision, ServerCause};
 use crate::metrics;
 
 /// How much may wait for one client, and what happens beyond that.
@@ -81,7 +81,7 @@ struct OutboxQueue {
     /// Packets that the task has taken and not written yet.
     taken: OutboxSize,
     waker: Option<Waker>,
-    closing: Option<CloseReason>,
+    closing: Option<ServerCause>,
     nudged: bool,
     /// Whether other clients get some of the queued packets too.
     is_shared: bool,
@@ -101,9 +101,15 @@ impl OutboxQueue {
         OutboxSize { bytes: bytes + self.bytes, packets: packets + self.queue.len() }
     }
 
-    fn is_within(&self, limits: &OutboxLimits) -> bool {
+    fn exceeded_limit(&self, limits: &OutboxLimits) -> Option<ServerCause> {
         let size = self.size();
-        size.bytes <= limits.max_bytes && size.packets <= limits.max_packets
+        if size.bytes > limits.max_bytes {
+            Some(ServerCause::OutboxBytes)
+        } else if size.packets > limits.max_packets {
+            Some(ServerCause::OutboxPackets)
+        } else {
+            None
+        }
     }
 
     fn has_room_for_volatile(&self, bytes: usize, limits: &OutboxLimits) -> bool {
@@ -174,12 +180,12 @@ impl Outbox {
         }
         inner.bytes += packet.frames().len();
         inner.queue.push_back(packet);
-        if !inner.is_within(&self.limits) {
+        if inner.exceeded_limit(&self.limits).is_some() {
             if self.limits.policy == OutboxPolicy::DropVolatile {
                 inner.drop_volatile();
             }
-            if !inner.is_within(&self.limits) {
-                close_slow_consumer(inner);
+            if let Some(cause) = inner.exceeded_limit(&self.limits) {
+                close_slow_consumer(inner, cause);
                 return Pushed::Dropped;
             }
         }
@@ -207,18 +213,24 @@ impl Outbox {
 
     /// Closes the connection after the queued packets have been sent. Only the first reason counts.
     pub fn close(&self, reason: CloseReason) {
+        self.close_because(ServerCause::Unspecified(reason));
+    }
+
+    /// Like [`close`](Self::close), with the cause for the log.
+    pub(crate) fn close_because(&self, cause: ServerCause) {
         let mut inner = self.lock();
         if inner.closing.is_none() {
-            inner.closing = Some(reason);
+            inner.closing = Some(cause);
             wake(inner);
         }
     }
 
-    /// Closes the connection of a client that reads too slowly, and drops its queued packets.
+    /// Closes the connection and drops its queued packets, because all outboxes together are too
+    /// large.
     pub fn close_slow_consumer(&self) {
         let inner = self.lock();
         if inner.closing.is_none() {
-            close_slow_consumer(inner);
+            close_slow_consumer(inner, ServerCause::TotalOutboxBytes);
         }
     }
 
@@ -280,6 +292,10 @@ impl Outbox {
 
     /// Why the connection is to be closed, if it is.
     pub fn closing(&self) -> Option<CloseReason> {
+        self.close_cause().map(ServerCause::reason)
+    }
+
+    pub(crate) fn close_cause(&self) -> Option<ServerCause> {
         self.lock().closing
     }
 
@@ -319,11 +335,11 @@ impl Outbox {
 }
 
 /// Closes the connection of a client that reads too slowly, and drops its queued packets.
-fn close_slow_consumer(mut inner: MutexGuard<'_, OutboxQueue>) {
+fn close_slow_consumer(mut inner: MutexGuard<'_, OutboxQueue>, cause: ServerCause) {
     let dropped = inner.queue.len();
     inner.queue = VecDeque::new();
     inner.bytes = 0;
-    inner.closing = Some(CloseReason::SlowConsumer);
+    inner.closing = Some(cause);
     metrics::DROPS_SLOW_CONSUMER.add(dropped as u64);
     wake(inner);
 }
@@ -438,6 +454,7 @@ mod tests {
         assert_eq!(outbox.closing(), None);
         assert_eq!(outbox.push(packet()), Pushed::Dropped);
         assert_eq!(outbox.closing(), Some(CloseReason::SlowConsumer));
+        assert_eq!(outbox.close_cause(), Some(ServerCause::OutboxPackets));
     }
 
     #[test]
@@ -445,6 +462,12 @@ mod tests {
         let outbox = Outbox::new(LIMITS);
         assert_eq!(outbox.push(Encoded::engine_text(&"4".repeat(80))), Pushed::Dropped);
         assert_eq!(outbox.closing(), Some(CloseReason::SlowConsumer));
+        assert_eq!(outbox.close_cause(), Some(ServerCause::OutboxBytes));
+    }
+
+    #[test]
+    fn outbox_is_small() {
+        assert!(size_of::<OutboxQueue>() <= 80, "{}", size_of::<OutboxQueue>());
     }
 
     #[test]

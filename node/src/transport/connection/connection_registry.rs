@@ -7,7 +7,7 @@ use hashbrown::HashMap;
 use tokio::sync::mpsc;
 
 use crate::adapter::{Outbox, OutboxSize};
-use crate::engineio::{CloseReason, Revision, Sid, TransportKind};
+use crate::engineio::{Revision, ServerCause, Sid, TransportKind};
 
 use crate::transport::polling::PollingCommand;
 use crate::transport::shutdown::ShutdownPhases;
@@ -101,8 +101,8 @@ impl Connections {
     }
 
     /// Ends every connection after its queued packets are sent.
-    pub(crate) fn close_all(&self, reason: CloseReason) {
-        self.for_each(|outbox| outbox.close(reason));
+    pub(crate) fn close_all(&self, cause: ServerCause) {
+        self.for_each(|outbox| outbox.close_because(cause));
     }
 
     /// Asks every connection to end as soon as its client has all its acks.

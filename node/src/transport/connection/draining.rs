@@ -17,17 +17,13 @@ use std::future::poll_fn;
 
 use tokio::time::{Instant, timeout_at};
 
-use super::ending::{Ending, FLUSH_TIMEOUT};
+use super::ending::FLUSH_TIMEOUT;
 use super::wake::Wake;
 use super::{ActiveTransport, ConnectionTask};
-use crate::engineio::CloseReason;
 use crate::transport::polling::last_poll::{LastPoll, LastPollStep};
 use crate::transport::polling::{PollingCommand, PollingEvent};
 use crate::transport::shutdown::ShutdownPhases;
 use crate::transport::websocket::CLOSE_TIMEOUT;
-
-const DRAINED: Ending =
-    Ending { reason: CloseReason::ServerShutdown, is_orderly: true, code: None };
 
 impl ConnectionTask {
     /// Whether the connection can end now. The task asks when there is nothing to read and nothing
@@ -43,10 +39,6 @@ impl ConnectionTask {
             }
     }
 
-    pub(super) fn end_drained(&mut self) {
-        self.end_with(DRAINED);
-    }
-
     /// Handles what the client still sends before it learns of the end.
     ///
     /// If the client may recover its sockets, this function leaves the WebSocket open: the close
@@ -54,7 +46,7 @@ impl ConnectionTask {
     pub(super) async fn drain_input(&mut self) {
         self.await_last_poll().await;
         // The client may have upgraded instead of polling.
-        if self.is_websocket() && self.ending.is_none() && !self.handler.may_come_back() {
+        if self.is_websocket() && self.stage.takes_input() && !self.handler.may_come_back() {
             self.close_and_drain().await;
         }
     }
@@ -63,7 +55,7 @@ impl ConnectionTask {
     async fn await_last_poll(&mut self) {
         let phases = self.registration.phases();
         let mut last_poll = LastPoll::new(phases.last_poll_timeout(), Instant::now());
-        while self.ending.is_none()
+        while self.stage.takes_input()
             && let ActiveTransport::Polling(polling) = &self.transport
         {
             let queued = polling.pending.len() + self.outbox.queued_packets();
@@ -104,7 +96,7 @@ impl ConnectionTask {
             return;
         }
         let until = Instant::now() + CLOSE_TIMEOUT;
-        while self.ending.is_none() {
+        while self.stage.takes_input() {
             let Some(Wake::Received(Ok(received))) = self.next_input(&phases, until).await else {
                 return;
             };

@@ -13,22 +13,42 @@ use tracing::debug;
 use super::connection_registry::RegistryGuard;
 use super::{ActiveTransport, ConnectionTask};
 use crate::adapter::{Encoded, Outbox};
-use crate::engineio::{CloseReason, Packet};
+use crate::engineio::{CloseCause, CloseReason, Packet, ServerCause};
 use crate::metrics;
 use crate::transport::polling::last_poll::{LastPoll, LastPollStep};
 use crate::transport::polling::{Polling, PollingCommand, PollingEvent, PostAnswer};
-use crate::transport::shutdown::ShutdownPhases;
 use crate::transport::websocket::{WebSocket, encoded};
 
-/// How the connection ends.
+/// How far a connection has come. The stage only moves forward.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Ending {
-    pub(super) reason: CloseReason,
-    /// Queued packets are sent first. True for draining and for a close through the outbox, which
-    /// includes violations of Socket.IO. False for a slow consumer and for each `CloseCause`.
-    pub(super) is_orderly: bool,
-    /// The code in the WebSocket's close frame. The official server sends none.
-    pub(super) code: Option<CloseCode>,
+pub(super) enum ConnectionStage {
+    Open,
+    /// The end is decided, and the task will call `end` next.
+    Ending(CloseCause, EndMode),
+    /// `end` handles the last input of the client, for [`EndMode::Drain`].
+    Draining,
+    Closed,
+}
+
+impl ConnectionStage {
+    pub(super) fn takes_input(self) -> bool {
+        matches!(self, Self::Open | Self::Draining)
+    }
+
+    pub(super) fn is_ended_by_client(self) -> bool {
+        matches!(self, Self::Ending(CloseCause::ClientClosed, _))
+    }
+}
+
+/// What happens to the packets that are under way when a connection ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum EndMode {
+    /// The queued packets are dropped. A WebSocket gets this code in its close frame.
+    Abort(Option<CloseCode>),
+    /// The client gets its queued packets. Its input is ignored.
+    Flush,
+    /// The client gets its queued packets, and its input is handled until it learns of the end.
+    Drain,
 }
 
 /// A client closes its connection by a POST. Clients always keep a poll open, but that poll may
@@ -39,49 +59,56 @@ const POLL_GRACE: Duration = Duration::from_millis(200);
 /// How long a client may take to fetch its queued packets.
 pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Closes the WebSocket. If the end is orderly, the client gets its queued packets first.
-pub(super) async fn end_websocket(mut websocket: WebSocket, outbox: &Outbox, ending: Ending) {
-    if websocket.is_stalled() && !ending.is_orderly {
-        return websocket.abort();
-    }
+async fn end_websocket(mut websocket: WebSocket, outbox: &Outbox, mode: EndMode) {
     let mut queued = VecDeque::new();
     outbox.take_pending(&mut queued);
-    if ending.is_orderly {
-        websocket.writer.pending.extend(queued);
-    }
-    websocket.close(ending.code, Instant::now() + FLUSH_TIMEOUT).await;
+    let code = match mode {
+        EndMode::Abort(_) if websocket.is_stalled() => return websocket.abort(),
+        EndMode::Abort(code) => code,
+        EndMode::Flush | EndMode::Drain => {
+            websocket.writer.pending.extend(queued);
+            // The official server sends no code.
+            None
+        }
+    };
+    websocket.close(code, Instant::now() + FLUSH_TIMEOUT).await;
 }
 
-/// Answers the open poll with a close packet. If the end is orderly, the client first gets its
-/// queued packets in other polls.
-pub(super) async fn end_polling(
+/// Answers the last poll with a close packet, or with a noop if the client itself has closed.
+async fn end_polling(
     mut polling: Box<Polling>,
     outbox: &Outbox,
     registration: RegistryGuard,
-    phases: &ShutdownPhases,
-    ending: Ending,
+    reason: CloseReason,
+    mode: EndMode,
 ) {
     drop(polling.take_probe());
     let mut queued = std::mem::take(&mut polling.pending);
     let mut pushed = VecDeque::new();
     outbox.take_pending(&mut pushed);
     queued.extend(pushed);
-    if !ending.is_orderly {
-        queued.clear();
-        let is_client_close = ending.reason == CloseReason::TransportClose;
-        if let Some(post) = polling.take_post().filter(|_| is_client_close) {
-            let _ = tokio::time::timeout(POLL_GRACE, next_poll(&mut polling)).await;
-            drop(registration);
-            polling.answer_poll(queued, Some(&encoded(&Packet::Noop)), Instant::now());
-            let _ = post.answer.send(PostAnswer::Taken);
-            return;
+    match mode {
+        EndMode::Abort(_) => {
+            queued.clear();
+            let is_client_close = reason == CloseReason::TransportClose;
+            if let Some(post) = polling.take_post().filter(|_| is_client_close) {
+                let _ = tokio::time::timeout(POLL_GRACE, next_poll(&mut polling)).await;
+                drop(registration);
+                polling.answer_poll(queued, Some(&encoded(&Packet::Noop)), Instant::now());
+                let _ = post.answer.send(PostAnswer::Taken);
+                return;
+            }
         }
-    } else {
-        polling.answer_post(PostAnswer::Taken);
-        let is_shutdown = ending.reason == CloseReason::ServerShutdown;
-        let flush_timeout = if is_shutdown { phases.last_poll_timeout() } else { FLUSH_TIMEOUT };
-        let flushed = flush_polling(&mut polling, &mut queued, flush_timeout);
-        phases.until_forced(phases.until_polling_ends(flushed)).await;
+        EndMode::Flush => {
+            polling.answer_post(PostAnswer::Taken);
+            let phases = registration.phases();
+            let is_shutdown = reason == CloseReason::ServerShutdown;
+            let timeout = if is_shutdown { phases.last_poll_timeout() } else { FLUSH_TIMEOUT };
+            let flushed = flush_polling(&mut polling, &mut queued, timeout);
+            phases.until_forced(phases.until_polling_ends(flushed)).await;
+        }
+        // `drain_input` has waited for the polls already.
+        EndMode::Drain => queued.clear(),
     }
     drop(registration);
     let close = encoded(&Packet::Close);
@@ -132,48 +159,56 @@ async fn next_poll(polling: &mut Polling) {
 }
 
 impl ConnectionTask {
-    /// Makes the task end the connection. Only the first call has an effect.
-    pub(super) fn end_with(&mut self, ending: Ending) {
-        self.ending.get_or_insert(ending);
+    /// Stops the input, and makes the task end the connection. Only the first cause counts.
+    pub(super) fn end_with(&mut self, cause: CloseCause, mode: EndMode) {
+        match self.stage {
+            ConnectionStage::Open => self.stage = ConnectionStage::Ending(cause, mode),
+            ConnectionStage::Draining => self.stage = ConnectionStage::Closed,
+            ConnectionStage::Ending(..) | ConnectionStage::Closed => {}
+        }
     }
 
-    fn log_close(&self, reason: CloseReason) {
-        // A close through the outbox may have come first, for another reason.
-        let cause = self.core.close_cause().filter(|cause| cause.reason() == reason);
-        let cause = cause.map(tracing::field::display);
-        debug!(sid = %self.registration.sid(), %reason, cause, "connection closed");
+    /// Ends the connection as its outbox asks.
+    pub(super) fn end_for_server(&mut self, cause: ServerCause) {
+        let mode = if cause.reason() == CloseReason::SlowConsumer {
+            // A slow consumer does not read, and its queue has been dropped.
+            EndMode::Abort(None)
+        } else if self.outbox.is_asked_to_end() {
+            EndMode::Drain
+        } else {
+            EndMode::Flush
+        };
+        self.end_with(cause.into(), mode);
+    }
+
+    fn log_close(&self, cause: CloseCause) {
+        let (sid, reason) = (self.registration.sid(), cause.reason());
+        debug!(%sid, %reason, %cause, "connection closed");
     }
 
     /// The last step of every connection.
-    pub(super) async fn end(mut self: Box<Self>, ending: Ending) {
-        self.log_close(ending.reason);
-        metrics::connection_closed(ending.reason.as_str());
+    pub(super) async fn end(mut self: Box<Self>, cause: CloseCause, mode: EndMode) {
+        let reason = cause.reason();
+        self.log_close(cause);
+        metrics::connection_closed(reason.as_str());
         // From now on the outbox drops all packets, because nobody can receive them.
-        self.outbox.close(ending.reason);
-        let is_draining = ending.is_orderly && self.outbox.is_asked_to_end();
-        if is_draining {
+        self.outbox.close(reason);
+        if mode == EndMode::Drain {
+            self.stage = ConnectionStage::Draining;
             self.drain_input().await;
         }
-        self.core.close(ending.reason);
-        self.call_handler(|handler| handler.handle_close(ending.reason));
+        self.stage = ConnectionStage::Closed;
+        self.call_handler(|handler| handler.handle_close(reason));
         let Self { transport, outbox, registration, handler, .. } = *self;
         drop(handler);
-        let phases = registration.phases();
         match transport {
-            ActiveTransport::Polling(mut polling) if is_draining => {
-                drop(registration);
-                polling.answer_poll(
-                    VecDeque::new(),
-                    Some(&encoded(&Packet::Close)),
-                    Instant::now(),
-                );
-            }
             ActiveTransport::Polling(polling) => {
-                end_polling(polling, &outbox, registration, &phases, ending).await;
+                end_polling(polling, &outbox, registration, reason, mode).await;
             }
             ActiveTransport::WebSocket(websocket) => {
+                let phases = registration.phases();
                 drop(registration);
-                phases.until_forced(end_websocket(websocket, &outbox, ending)).await;
+                phases.until_forced(end_websocket(websocket, &outbox, mode)).await;
             }
         }
     }

@@ -21,11 +21,11 @@ use super::polling::Polling;
 use super::websocket::WebSocket;
 use crate::adapter::Outbox;
 use crate::engineio::{
-    CloseCause, CloseReason, Connection, EngineConfig, Output, Packet, TransportKind,
+    CloseCause, Connection, EngineConfig, Output, Packet, ServerCause, TransportKind,
 };
 use crate::fairness::yield_to_ready;
 use connection_registry::RegistryGuard;
-use ending::Ending;
+use ending::{ConnectionStage, EndMode};
 use post_connect_delay::PostConnectDelay;
 use timer::Timer;
 use wake::Wake;
@@ -60,9 +60,7 @@ pub(crate) struct ConnectionTask {
     /// The last value passed to `Outbox::mark_writable`. The outbox accepts volatile packets only
     /// if this is true.
     is_writable: bool,
-    /// Set to stop handling input. `run` takes it and ends the connection. If it is set again
-    /// during `drain_input`, it only stops that function.
-    ending: Option<Ending>,
+    stage: ConnectionStage,
     registration: RegistryGuard,
     tasks: TaskTracker,
 }
@@ -107,7 +105,7 @@ impl ConnectionTask {
             post_connect_delay: PostConnectDelay::default(),
             reads_first: true,
             is_writable,
-            ending: None,
+            stage: ConnectionStage::Open,
             registration,
             tasks,
         }
@@ -125,8 +123,8 @@ impl ConnectionTask {
         drop(read_ahead);
         loop {
             self.handle_outputs();
-            if let Some(ending) = self.ending.take() {
-                return Box::pin(self.end(ending)).await;
+            if let ConnectionStage::Ending(cause, mode) = self.stage {
+                return Box::pin(self.end(cause, mode)).await;
             }
             let wake = self.next_wake().await;
             self.follow_input_pause();
@@ -147,7 +145,7 @@ impl ConnectionTask {
                 Wake::Received(Ok(received)) => self.handle_received(received),
                 Wake::Received(Err(error)) => self.handle_stream_lost(Some(&error)),
                 Wake::Requests(event) => self.handle_polling_event(event),
-                Wake::MayEnd => self.end_drained(),
+                Wake::MayEnd => self.end_for_server(ServerCause::Drained),
             }
         }
     }
@@ -190,15 +188,11 @@ impl ConnectionTask {
         if was_accepted && is_websocket {
             self.post_connect_delay = PostConnectDelay::after(now);
         }
-        match self.outbox.closing() {
+        match self.outbox.close_cause() {
             // The next look at the outbox finds the packets that were pushed meanwhile.
             None if is_websocket => {}
             None => self.write(),
-            Some(reason) => {
-                // A slow consumer does not read, and its queue has been dropped.
-                let is_orderly = reason != CloseReason::SlowConsumer;
-                self.end_with(Ending { reason, is_orderly, code: None });
-            }
+            Some(cause) => self.end_for_server(cause),
         }
     }
 
@@ -218,8 +212,9 @@ impl ConnectionTask {
                 Output::SendProbe(packet) => self.send_probe(&packet),
                 Output::Upgrade => self.upgrade(),
                 Output::CloseProbe => self.close_probe(),
-                Output::Close(reason) => {
-                    self.end_with(Ending { reason, is_orderly: false, code: None });
+                Output::Close(_) => {
+                    let cause = self.core.close_cause().expect("the core has closed");
+                    self.end_with(cause, EndMode::Abort(None));
                 }
             }
         }

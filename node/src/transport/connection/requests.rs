@@ -10,7 +10,7 @@ use tracing::debug;
 
 use super::{ActiveTransport, ConnectionTask};
 use crate::adapter::Encoded;
-use crate::engineio::{CloseCause, CloseReason, Packet, TransportKind};
+use crate::engineio::{CloseCause, Packet, TransportKind};
 use crate::metrics;
 use crate::transport::polling::{
     PollAnswer, Polling, PollingCommand, PollingEvent, Post, PostAnswer, ProbeSender,
@@ -25,7 +25,7 @@ impl ConnectionTask {
             self.core.handle_deadline(now);
             self.handle_outputs();
         }
-        if self.ending.is_some() {
+        if !self.stage.takes_input() {
             // The connection has just ended. It is removed before the request is dropped, so that
             // the client gets the answer for an unknown sid.
             return self.registration.unregister();
@@ -96,8 +96,7 @@ impl ConnectionTask {
         if let ActiveTransport::Polling(polling) = &mut self.transport {
             // A client that closes may have sent a poll together with this POST. Both are then
             // answered at the same time, when the connection ends.
-            let is_close = self.ending.is_some_and(|e| e.reason == CloseReason::TransportClose);
-            if polling.has_poll() || !is_close {
+            if polling.has_poll() || !self.stage.is_ended_by_client() {
                 polling.answer_post(answer);
             }
         }

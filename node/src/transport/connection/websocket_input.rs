@@ -6,7 +6,7 @@ use tokio::time::Instant;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tracing::debug;
 
-use super::ending::Ending;
+use super::ending::EndMode;
 use super::{ActiveTransport, ConnectionTask};
 use crate::engineio::CloseCause;
 use crate::metrics;
@@ -28,7 +28,7 @@ impl ConnectionTask {
     /// probes. A probing WebSocket may become the transport during this call.
     pub(super) fn handle_bytes(&mut self, mut input: &mut [u8]) {
         metrics::RECEIVED_BYTES.add(input.len() as u64);
-        while self.ending.is_none() {
+        while self.stage.takes_input() {
             let (websocket, is_probe) = match &mut self.transport {
                 ActiveTransport::WebSocket(websocket) => (websocket, false),
                 ActiveTransport::Polling(polling) => match &mut polling.probe {
@@ -81,7 +81,7 @@ impl ConnectionTask {
         counter.add(1);
         let code = Some(error.close_code());
         if self.is_websocket() {
-            self.close_with_code(cause, code);
+            self.end_with(cause, EndMode::Abort(code));
         } else {
             self.core.handle_probe_lost();
         }
@@ -90,16 +90,10 @@ impl ConnectionTask {
     fn handle_close_frame(&mut self, code: Option<CloseCode>) {
         if let ActiveTransport::WebSocket(websocket) = &mut self.transport {
             websocket.mark_client_closed();
-            self.close_with_code(CloseCause::ClientClosed, code);
+            self.end_with(CloseCause::ClientClosed, EndMode::Abort(code));
         } else {
             self.core.handle_probe_lost();
         }
-    }
-
-    /// Ends the connection, with `code` in the close frame.
-    fn close_with_code(&mut self, cause: CloseCause, code: Option<CloseCode>) {
-        self.end_with(Ending { reason: cause.reason(), is_orderly: false, code });
-        self.core.close_because(cause);
     }
 
     /// The stream has ended or failed. Applications see no difference, as with the official server.
