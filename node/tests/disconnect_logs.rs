@@ -122,3 +122,16 @@ async fn stalled_write_is_not_reported_as_a_missing_pong() {
     log.expect_close(&node, "ping timeout", "the client read nothing").await;
     node.stop().await;
 }
+
+#[tokio::test]
+async fn exceeded_limit_is_logged_at_info_and_a_client_that_leaves_is_not() {
+    let log = Log::start();
+    let node = node_with_small_payloads().await;
+    node.open().await;
+    node.echo.outbox(0).push(message(&"x".repeat(5_000_000)));
+    log.expect_close(&node, "slow consumer", "outbox.max_bytes").await;
+    log.expect_close(&node, "slow consumer", " INFO ").await;
+    node.post(&node.open().await, "1").await;
+    log.expect_close(&node, "transport close", " DEBUG ").await;
+    node.stop().await;
+}

@@ -109,6 +109,13 @@ pub(crate) enum CloseCause {
 }
 
 impl CloseCause {
+    /// Whether operators must see this close without the debug log: a size limit of theirs has
+    /// caused it, or a panic.
+    pub(crate) fn concerns_operator(self) -> bool {
+        matches!(self, Self::MessageTooLong | Self::PostTooLong | Self::HandlerPanicked)
+            || self.reason() == CloseReason::SlowConsumer
+    }
+
     pub(crate) fn reason(self) -> CloseReason {
         match self {
             Self::ClientClosed | Self::StreamEnded | Self::ReadFailed(_) => {

@@ -1,14 +1,16 @@
 //! Finds the running connection of a sid.
 
+use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use hashbrown::HashMap;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use crate::adapter::{Outbox, OutboxSize};
 use crate::engineio::{Revision, ServerCause, Sid, TransportKind};
-
+use crate::limits::{Rate, RateUsage};
 use crate::transport::polling::PollingCommand;
 use crate::transport::shutdown::ShutdownPhases;
 
@@ -24,15 +26,20 @@ pub(crate) struct ConnectionHandle {
 pub(crate) struct Connections {
     shards: [Mutex<HashMap<Sid, ConnectionHandle>>; SHARDS],
     count: AtomicUsize,
+    reported_closes: Mutex<RateUsage>,
     pub(in crate::transport) phases: ShutdownPhases,
 }
 
 const SHARDS: usize = 16;
 
+/// How many closes in a second are logged at level `info`. One broadcast can overflow thousands of
+/// outboxes.
+const REPORTED_CLOSES: NonZeroUsize = NonZeroUsize::new(10).expect("it is not zero");
+
 impl Connections {
     pub(crate) fn new(phases: ShutdownPhases) -> Self {
         let shards = std::array::from_fn(|_| Mutex::default());
-        Self { shards, count: AtomicUsize::new(0), phases }
+        Self { shards, count: AtomicUsize::new(0), reported_closes: Mutex::default(), phases }
     }
 
     /// Adds a connection. It can be found until the registration is dropped.
@@ -144,6 +151,12 @@ impl RegistryGuard {
 
     pub(crate) fn phases(&self) -> ShutdownPhases {
         self.connections.phases.clone()
+    }
+
+    /// Counts a close for the log at level `info`. Returns false if there are too many.
+    pub(super) fn may_report_close(&self, now: Instant) -> bool {
+        let usage = self.connections.reported_closes.lock();
+        usage.expect("nothing panics while it counts").admit(Rate::per_second(REPORTED_CLOSES), now)
     }
 
     /// Refuses requests to this connection from now on.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
-use tracing::debug;
+use tracing::{debug, info};
 
 use super::connection_registry::RegistryGuard;
 use super::{ActiveTransport, ConnectionTask};
@@ -183,7 +183,13 @@ impl ConnectionTask {
 
     fn log_close(&self, cause: CloseCause) {
         let (sid, reason) = (self.registration.sid(), cause.reason());
-        debug!(%sid, %reason, %cause, "connection closed");
+        if cause.concerns_operator() && self.registration.may_report_close(Instant::now()) {
+            // A sid is a secret while requests can use it. These causes wait for no further poll.
+            self.registration.unregister();
+            info!(%sid, %reason, %cause, "connection closed");
+        } else {
+            debug!(%sid, %reason, %cause, "connection closed");
+        }
     }
 
     /// The last step of every connection.

@@ -230,7 +230,7 @@ impl ConnectionTask {
         match result {
             Ok(deadline) => self.handler_deadline = deadline,
             Err(_panic) => {
-                error!(sid = %self.registration.sid(), "connection handler panicked");
+                error!("connection handler panicked");
                 self.core.close_because(CloseCause::HandlerPanicked);
             }
         }
