@@ -16,9 +16,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tracing::{debug, warn};
 
 use super::body::RequestBody;
-use super::stream::Stream;
 use super::stream::http_stream::HttpStream;
 use super::stream::idle_timer::{IdleTimer, KEEP_ALIVE};
+use super::stream::{Stream, StreamSource};
 use crate::net::ClientTls;
 use crate::transport::Transport;
 use crate::transport::embedding::layer::Secure;
@@ -100,16 +100,20 @@ impl Transport {
         let transport = Arc::clone(self);
         match tls {
             Some(tls) => self.tasks.spawn(transport.serve_tls(stream, address, tls.clone())),
-            None => self.tasks.spawn(transport.serve_http(Stream::Tcp(stream), address, false)),
+            None => self.tasks.spawn(transport.serve_http(
+                Stream::Tcp(stream),
+                address,
+                StreamSource::Client,
+            )),
         };
     }
 
-    /// Serves the requests of one stream. `is_relayed` tells whether another node relays it.
+    /// Serves the requests of one stream.
     pub(in crate::transport) async fn serve_http(
         self: Arc<Self>,
         stream: Stream,
         address: SocketAddr,
-        is_relayed: bool,
+        source: StreamSource,
     ) {
         let (phases, shutdown) = (self.connections.phases.clone(), self.shutdown.clone());
         // A client that takes longer to send a request's head or to read a response would miss its
@@ -119,7 +123,7 @@ impl Transport {
         let is_secure = stream.is_tls();
         let stream = HttpStream::new(stream, timeout);
         let service = service_fn(move |mut request: Request<Incoming>| {
-            if is_relayed {
+            if source == StreamSource::RelayingNode {
                 request.extensions_mut().insert(RelayedByNode);
             }
             if is_secure {

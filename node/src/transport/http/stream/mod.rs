@@ -17,6 +17,13 @@ use tokio_rustls::server::TlsStream;
 
 use crate::net::{BoxedIo, ByteStream};
 
+/// Who has opened a stream to this node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::transport) enum StreamSource {
+    Client,
+    RelayingNode,
+}
+
 /// The stream of one client. For TCP, this type adds no cost.
 pub(crate) enum Stream {
     Tcp(TcpStream),

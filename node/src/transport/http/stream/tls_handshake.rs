@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 use tracing::debug;
 
-use super::Stream;
+use super::{Stream, StreamSource};
 use crate::metrics;
 use crate::net::{ClientTls, begins_with_tls};
 use crate::transport::Transport;
@@ -34,7 +34,9 @@ impl Transport {
         // The handshake may take as long as the head of a request.
         let accepted = tokio::time::timeout(self.config.ping_timeout, accept(stream, &tls));
         match phases.until_forced(accepted).await {
-            Some(Ok(Ok(stream))) => self.serve_http(Stream::tls(stream), address, false).await,
+            Some(Ok(Ok(stream))) => {
+                self.serve_http(Stream::tls(stream), address, StreamSource::Client).await
+            }
             Some(Ok(Err(error))) => {
                 if error.kind() == io::ErrorKind::InvalidData {
                     metrics::PROTOCOL_ERRORS.http.add(1);
