@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 pub enum TrustProxy {
     #[default]
     Nobody,
-    /// The direct peer is always a proxy. Only the address that this proxy adds is trusted, not
-    /// what it received from another proxy. Use this only if clients cannot reach the node
-    /// directly.
+    /// Trusts one hop: the direct peer, whatever its address. Only the address that this proxy adds
+    /// counts, not what it received from another proxy. Use this only if clients cannot reach the
+    /// node directly.
     Everybody,
     /// Proxies in these networks. There can be any number of them in a chain.
     Networks(Vec<IpNet>),
@@ -90,6 +90,7 @@ impl TrustProxy {
         peer: SocketAddr,
         forwarded_for: impl DoubleEndedIterator<Item = &'a str>,
     ) -> SocketAddr {
+        let trusts_one_hop = *self == Self::Everybody;
         let mut client = peer;
         let named = forwarded_for.rev().flat_map(|value| value.rsplit(','));
         for name in named {
@@ -100,7 +101,7 @@ impl TrustProxy {
             // The proxy itself is then the last known address.
             let Some(address) = address(name.trim()) else { break };
             client = address;
-            if *self == Self::Everybody {
+            if trusts_one_hop {
                 break;
             }
         }
@@ -174,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_forwarded_address_counts_if_everybody_is_trusted() {
+    fn only_the_last_forwarded_address_counts_if_one_hop_is_trusted() {
         assert_eq!(client(&trust("true"), "9.9.9.9", &["6.6.6.6, 1.2.3.4"]), "1.2.3.4:0");
     }
 

@@ -26,7 +26,7 @@ pub struct Gauges {
     pub feature_level: u64,
     pub known_feature_level: u64,
     pub clock_difference_seconds: u64,
-    /// The number of other live nodes with this node's name.
+    /// Duplicate node names: the number of other live nodes with this node's name.
     pub namesakes: u64,
     pub peers_up: u64,
     pub peer_queue_bytes: u64,

@@ -63,7 +63,7 @@ pub struct Transport {
     prefix: String,
     node: u64,
     limits: OutboxLimits,
-    accept: Arc<dyn Accept>,
+    acceptor: Arc<dyn Accept>,
     pages: Pages,
     cors: Cors,
     engine: Arc<Engine>,
@@ -84,13 +84,13 @@ impl Transport {
         config: EngineConfig,
         node: u64,
         limits: OutboxLimits,
-        accept: Arc<dyn Accept>,
+        acceptor: Arc<dyn Accept>,
         pages: Pages,
         tasks: TaskTracker,
         shutdown: CancellationToken,
     ) -> Arc<Self> {
         let connections = Arc::new(Connections::new(ShutdownPhases::new(&shutdown)));
-        let engine = accept.engine();
+        let engine = acceptor.engine();
         engine.attach(&connections);
         Arc::new(Self {
             prefix: config.prefix(),
@@ -99,7 +99,7 @@ impl Transport {
             config: Arc::new(config),
             node,
             limits,
-            accept,
+            acceptor,
             pages,
             connections,
             tunnels: OnceLock::new(),

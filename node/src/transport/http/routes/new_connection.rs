@@ -42,7 +42,7 @@ impl Transport {
         address: SocketAddr,
         hooks: &EngineHooks,
     ) -> Result<Response<Full<Bytes>>, RejectedRequest> {
-        if let Err(refusal) = self.accept.ready() {
+        if let Err(refusal) = self.acceptor.ready() {
             return Ok(refuse_for_now(refusal));
         }
         if let Err(exceeded) = self.check_connection_rate(&request, address) {
@@ -54,8 +54,9 @@ impl Transport {
             request.extensions_mut().extend(extensions);
         }
         let mut headers = HeaderMap::new();
-        if self.accept.admits() {
-            match self.accept.admit(head(&request)).await {
+        let checks_handshakes = self.acceptor.admits();
+        if checks_handshakes {
+            match self.acceptor.admit(head(&request)).await {
                 Ok(admitted) => {
                     request.extensions_mut().extend(admitted.extensions);
                     headers = admitted.headers;
@@ -83,14 +84,14 @@ impl Transport {
     ) -> Response<Full<Bytes>> {
         let sid = self.new_sid();
         let handshake = Arc::new(self.handshake(sid, &mut request, address));
-        let Some((handler, outbox)) = self.accept(handshake, encoding) else {
+        let Some((handler, outbox)) = self.create_handler(handshake, encoding) else {
             return empty(StatusCode::INTERNAL_SERVER_ERROR);
         };
         let (commands, receiver) = mpsc::channel(polling::MAX_QUEUED_COMMANDS);
         let registration = self.register(sid, &outbox, Some(commands));
         let transport =
             connection::ActiveTransport::Polling(Box::new(Polling::new(receiver, encoding)));
-        self.run(transport, handler, outbox, registration, Bytes::new());
+        self.spawn_task(transport, handler, outbox, registration, Bytes::new());
         let open = open_packet(sid, TransportKind::Polling, &self.config);
         metrics::PACKETS_SENT.add(1);
         let mut response = polling::packets_response(polling::open_body(open, encoding));
@@ -127,14 +128,14 @@ impl Transport {
         mut websocket: WebSocket,
         read_ahead: Bytes,
     ) {
-        let Some((handler, outbox)) = self.accept(handshake, websocket.encoding()) else {
+        let Some((handler, outbox)) = self.create_handler(handshake, websocket.encoding()) else {
             return websocket.abort();
         };
         let open = open_packet(sid, TransportKind::WebSocket, &self.config);
         websocket.writer.pending.push_back(Encoded::engine_text(&open));
         let registration = self.register(sid, &outbox, None);
         let transport = connection::ActiveTransport::WebSocket(websocket);
-        self.run(transport, handler, outbox, registration, read_ahead);
+        self.spawn_task(transport, handler, outbox, registration, read_ahead);
     }
 
     fn new_sid(&self) -> Sid {
@@ -145,18 +146,18 @@ impl Transport {
 
     /// Creates the handler and the outbox of a connection. Returns `None` if that panicked, which
     /// ends only this connection.
-    fn accept(
+    fn create_handler(
         &self,
         handshake: Arc<Handshake>,
         encoding: Encoding,
     ) -> Option<(Box<dyn ConnectionHandler>, Arc<Outbox>)> {
         let outbox = Arc::new(Outbox::for_revision(encoding.revision(), self.limits));
-        let accept = || {
-            let handler = self.accept.accept(Arc::clone(&handshake), Arc::clone(&outbox));
+        let create = || {
+            let handler = self.acceptor.accept(Arc::clone(&handshake), Arc::clone(&outbox));
             self.engine.hooks().call_connection_hooks(&handshake);
             handler
         };
-        match catch_unwind(AssertUnwindSafe(accept)) {
+        match catch_unwind(AssertUnwindSafe(create)) {
             Ok(handler) => Some((handler, outbox)),
             Err(_panic) => {
                 error!(sid = %handshake.sid, "application panicked while accepting a connection");
@@ -182,7 +183,7 @@ impl Transport {
 
     /// Starts the task that owns the connection. This is a new task, so that no memory of the
     /// request remains in use.
-    fn run(
+    fn spawn_task(
         &self,
         transport: connection::ActiveTransport,
         handler: Box<dyn ConnectionHandler>,
