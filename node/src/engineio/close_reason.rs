@@ -30,8 +30,9 @@ pub enum CloseReason {
     /// - The cluster did not commit a new socket.
     /// - The handler of the connection panicked.
     ForcedServerClose,
-    /// This node or the node that relays the WebSocket stops, the application closed the server, or
-    /// a socket was lost while the cluster had declared this node dead.
+    /// This node or the node that relays the WebSocket stops, the application closed the server
+    /// or stopped its API, consensus or delivery failed on this node, or a socket was lost while
+    /// the cluster had declared this node dead.
     ServerShutdown,
     /// The client's outbox exceeded its limit, or was among the fullest when all outboxes together
     /// exceeded `outbox.max_total_bytes`.

@@ -11,8 +11,9 @@
 //!    in the same moment. `transport/connection/draining.rs` describes how a connection ends.
 //! 3. The port stays open until the last polling client has left, because these clients come
 //!    through it.
-//! 4. If clients remain, the node refuses changes, then refuses overlapping events, and finally
-//!    cuts the clients off. `drain_schedule.rs` has a table of these deadlines.
+//! 4. If clients remain, the node refuses new changes, so that no ack waits for a commit. Later it
+//!    allows each socket only one unanswered event, and answers further ones with an error. Finally
+//!    it cuts the clients off. `drain_schedule.rs` has a table of these deadlines.
 
 use std::fmt;
 use std::pin::pin;

@@ -28,7 +28,8 @@ enum DrainStage {
     AfterNextAck = 1,
     /// The connection ends as soon as its client waits for no ack.
     WhenAnswered,
-    /// The same, and the node will cut the connection off soon.
+    /// Like `WhenAnswered`, but the node will cut the connection off soon. Each socket may have
+    /// only one unanswered event at a time.
     Overdue,
 }
 
@@ -115,7 +116,7 @@ impl Outbox {
         }
     }
 
-    /// Sets the transport after an upgrade.
+    /// Sets the transport, at the start and after an upgrade.
     pub fn mark_transport(&self, transport: TransportKind) {
         let is_websocket = transport == TransportKind::WebSocket;
         self.control.is_websocket.store(is_websocket, Ordering::Relaxed);

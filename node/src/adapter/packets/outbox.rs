@@ -271,9 +271,9 @@ impl Outbox {
         Poll::Pending
     }
 
-    /// Stops pushes from waking the connection's task until its next poll. The task calls this when
-    /// it has woken up for another reason. It polls again before it sleeps, so a wake-up by its own
-    /// client's handlers would only run it once more for nothing.
+    /// Removes the waker until the next poll. The connection's task calls this while it is awake,
+    /// so that an ack from its own handlers does not schedule it again. No packet is missed,
+    /// because the task polls the outbox before it sleeps.
     pub fn unwatch(&self) {
         self.lock().waker = None;
     }
