@@ -157,6 +157,25 @@ pub(crate) enum ServerCause {
     Drained,
     #[error("this node stops, and cannot wait for the client any longer")]
     CutOff,
+    #[error("the application closed the server, or consensus or delivery failed")]
+    ServerClosed,
+    #[error("the application stopped its API")]
+    ApiStopped,
+    #[error("a socket was lost while this node counted as dead")]
+    SocketLost,
+    #[error("the application called conn().close()")]
+    ConnClosed,
+    #[error("the application or an admin called disconnect(true)")]
+    Disconnected,
+    #[error("another connection has recovered a socket")]
+    SocketRecovered,
+    #[error("the session of a new socket was unavailable")]
+    SessionUnavailable,
+    #[error("the cluster did not commit a new socket")]
+    SocketNotCommitted,
+    /// The reason depends on the error, which the server logs in a line of its own.
+    #[error("the client broke a rule or a limit of Socket.IO")]
+    ProtocolError(CloseReason),
     /// The public functions that close a connection take only a reason.
     #[error("not specified")]
     Unspecified(CloseReason),
@@ -168,8 +187,17 @@ impl ServerCause {
             Self::OutboxBytes | Self::OutboxPackets | Self::TotalOutboxBytes => {
                 CloseReason::SlowConsumer
             }
-            Self::Drained | Self::CutOff => CloseReason::ServerShutdown,
-            Self::Unspecified(reason) => reason,
+            Self::Drained
+            | Self::CutOff
+            | Self::ServerClosed
+            | Self::ApiStopped
+            | Self::SocketLost => CloseReason::ServerShutdown,
+            Self::ConnClosed => CloseReason::ForcedClose,
+            Self::Disconnected
+            | Self::SocketRecovered
+            | Self::SessionUnavailable
+            | Self::SocketNotCommitted => CloseReason::ForcedServerClose,
+            Self::ProtocolError(reason) | Self::Unspecified(reason) => reason,
         }
     }
 }
