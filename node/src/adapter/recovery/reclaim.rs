@@ -22,7 +22,7 @@ use crate::adapter::local::phase::Phase;
 use crate::adapter::local::recipient::Recipient;
 use crate::adapter::namespace::Adapter;
 use crate::adapter::namespace::fan_out::OutgoingEvents;
-use crate::engineio::CloseReason;
+use crate::engineio::ServerCause;
 use crate::metrics;
 use crate::raft::{Answer, ProposeError, Receipt};
 use crate::state::{Change, LogPosition, Outcome, Recovered, SocketClaim, State, Target};
@@ -121,7 +121,7 @@ impl Adapter {
     fn close_lost(&self, recipient: &Recipient) {
         self.local.remove_recipient(recipient);
         tracing::debug!(socket = %recipient.id, "socket was lost while this node counted as dead");
-        recipient.outbox.close(CloseReason::ServerShutdown);
+        recipient.outbox.close_because(ServerCause::SocketLost);
     }
 
     /// The cluster has assigned an orphaned socket to this node again. Queues the packets that it

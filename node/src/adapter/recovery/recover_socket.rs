@@ -10,7 +10,7 @@ use crate::adapter::local::recipient::Recipient;
 use crate::adapter::local::socket_rules::{AcceptTime, may_recover};
 use crate::adapter::namespace::Adapter;
 use crate::adapter::namespace::fan_out::OutgoingEvents;
-use crate::engineio::CloseReason;
+use crate::engineio::ServerCause;
 use crate::metrics;
 use crate::raft::Receipt;
 use crate::socketio::Payload;
@@ -89,7 +89,7 @@ impl Adapter {
         if recipient.claim == claim {
             self.local.remove_recipient(&recipient);
             tracing::debug!(%socket, "another connection has recovered the socket");
-            recipient.outbox.close(CloseReason::ForcedServerClose);
+            recipient.outbox.close_because(ServerCause::SocketRecovered);
         }
     }
 
@@ -111,7 +111,7 @@ impl Adapter {
         // declared the node dead.
         if let Some(before) = self.local.remove(&recipient.id) {
             tracing::debug!(socket = %before.id, "another connection has recovered the socket");
-            before.outbox.close(CloseReason::ForcedServerClose);
+            before.outbox.close_because(ServerCause::SocketRecovered);
         }
         metrics::RECOVERIES.recovered.add(1);
         let events = self.replay(recipient, &backlog, socket.partial_packet);

@@ -10,7 +10,7 @@ use super::function::{Answer, ApiError};
 use super::function_registry::Definitions;
 use super::subscriptions::{RoomNames, Subscriptions};
 use super::{Api, ApiHandle};
-use crate::engineio::CloseReason;
+use crate::engineio::ServerCause;
 use crate::metrics;
 use crate::server::{
     Ack, ConnectError, Context, Data, EmitError, ExtractError, FromContext, Occasion, Socket,
@@ -99,7 +99,7 @@ const STOP_POLL: Duration = Duration::from_millis(100);
 /// Closes the connection as the node does when it stops. So official clients reconnect. After a
 /// DISCONNECT packet they would not.
 fn close_connection(socket: &Socket) {
-    socket.recipient().outbox.close(CloseReason::ServerShutdown);
+    socket.recipient().outbox.close_because(ServerCause::ApiStopped);
 }
 
 /// How long a CONNECT to a stopped API waits until the connection is closed. Without this pause, a

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::ConnectionSockets;
 use crate::adapter::Outbox;
-use crate::engineio::{CloseReason, EngineConfig};
+use crate::engineio::{EngineConfig, ServerCause};
 use crate::raft::Status;
 use crate::server::objects::server_object::Io;
 use crate::transport::{
@@ -49,7 +49,7 @@ impl Io {
         let Some(transport) = self.transport() else { return };
         loop {
             // Repeated, because a connection may have been accepted during the previous call.
-            transport.close_all(CloseReason::ServerShutdown);
+            transport.close_all_because(ServerCause::ServerClosed);
             if transport.connection_count() == 0 {
                 return;
             }

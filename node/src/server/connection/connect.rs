@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use tracing::{debug, error};
 
 use crate::adapter::{Claim, ConnectSession, Encoded, Phase};
-use crate::engineio::{CloseReason, Revision};
+use crate::engineio::{Revision, ServerCause};
 use crate::metrics;
 use crate::raft::{ProposeError, Receipt};
 use crate::server::base::connect_error::ConnectError;
@@ -66,7 +66,7 @@ async fn choose_session(socket: &Socket, token: Result<Option<String>, NoSession
             metrics::CONNECTS_REFUSED.unavailable.add(1);
             let sid = &socket.handshake().sid;
             debug!(%sid, socket = %socket.id(), %error, "session could not be looked up");
-            socket.recipient().outbox.close(CloseReason::ForcedServerClose);
+            socket.recipient().outbox.close_because(ServerCause::SessionUnavailable);
             return false;
         }
         Err(refused @ (NoSession::Bad(_) | NoSession::Missing)) => {
@@ -190,7 +190,7 @@ fn close_unregistered(socket: &Socket, error: ProposeError) {
     metrics::CONNECTS_REFUSED.unavailable.add(1);
     let sid = &socket.handshake().sid;
     debug!(%sid, socket = %socket.id(), %error, "socket could not be registered");
-    socket.recipient().outbox.close(CloseReason::ForcedServerClose);
+    socket.recipient().outbox.close_because(ServerCause::SocketNotCommitted);
 }
 
 /// What to do after the proposal of a socket has failed.

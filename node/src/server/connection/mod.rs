@@ -26,7 +26,7 @@ use super::namespace::namespace_table::NamespaceGuard;
 use super::objects::server_object::Io;
 use super::objects::socket_object::{SharedConnection, Socket};
 use crate::adapter::{Adapter, Outbox, Phase};
-use crate::engineio::{CloseReason, Message, TransportKind};
+use crate::engineio::{CloseReason, Message, ServerCause, TransportKind};
 use crate::limits::RateUsage;
 use crate::socketio::{InNamespace, NamespaceMap, Output, Payload};
 use crate::state::SessionId;
@@ -147,7 +147,7 @@ impl ConnectionSockets {
                     if reason == CloseReason::ForcedClose {
                         self.report_error(&EventError::new(error.to_string()));
                     }
-                    self.outbox.close(reason);
+                    self.outbox.close_because(ServerCause::ProtocolError(reason));
                 }
             }
         }

@@ -11,7 +11,7 @@ use tracing::debug;
 
 use super::{ConnectionSockets, SocketEntry};
 use crate::adapter::{Adapter, Phase, Recipient};
-use crate::engineio::CloseReason;
+use crate::engineio::ServerCause;
 use crate::server::base::event_values::Reason;
 use crate::server::handlers::handler;
 use crate::server::objects::handler_call::{Context, Occasion};
@@ -84,7 +84,7 @@ impl ConnectionSockets {
                 self.end_socket(namespace, Reason::SERVER);
                 if phase == Phase::Closed {
                     self.disconnect_all();
-                    self.outbox.close(CloseReason::ForcedServerClose);
+                    self.outbox.close_because(ServerCause::Disconnected);
                 }
             }
         }

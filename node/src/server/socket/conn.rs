@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use bytestring::ByteString;
 
 use crate::adapter::OutboxSize;
-use crate::engineio::{CloseReason, Revision, TransportKind};
+use crate::engineio::{Revision, ServerCause, TransportKind};
 use crate::server::base::socketio2_clients;
 use crate::server::handlers::handler;
 use crate::server::handlers::handler::{Handler, boxed};
@@ -74,7 +74,7 @@ impl Conn {
     /// disconnect with the reason `forced close`. The client gets no DISCONNECT packet: it sees a
     /// lost connection, and may reconnect.
     pub fn close(&self) {
-        self.0.recipient().outbox.close(CloseReason::ForcedClose);
+        self.0.recipient().outbox.close_because(ServerCause::ConnClosed);
     }
 
     /// Stops reading from the client, or continues. Packets that the node has read already are
