@@ -113,7 +113,7 @@ impl ConnectionSockets {
         for name in self.names(|_entry| true) {
             let Some(entry) = self.sockets.get(&name) else { continue };
             let socket = entry.socket.clone();
-            socket.adapter().disconnect_local(&socket.id(), false);
+            socket.adapter().disconnect_recipient(socket.recipient());
             self.core.handle_server_disconnect(socket.namespace_name());
             self.end_socket(socket.namespace_name(), Reason::SERVER);
         }
