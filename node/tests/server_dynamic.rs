@@ -408,13 +408,14 @@ async fn children_span_nodes_and_are_removed_on_each_node_separately() {
 async fn kept_operator_and_socket_reach_the_namespace_that_was_created_again() {
     let node = start_tidy(|io: &Io| drop(io.of_pattern("^/d$").unwrap())).await;
     let first = in_namespace(&node, "/d").await;
-    let operator = node.io().of("/d").direct();
+    let namespace = node.io().of("/d");
+    let operator = namespace.direct();
     let socket = until("the socket", async || node.io().of("/d").sockets().pop()).await;
     drop(first);
     until("the end", async || (!node.io().has_namespace("/d")).then_some(())).await;
 
     let mut second = in_namespace(&node, "/d").await;
-    until("the new socket", async || node.io().of("/d").sockets().pop()).await;
+    until("the new socket", async || namespace.sockets().pop()).await;
     operator.clone().emit("operator", ()).await.unwrap();
     socket.local().emit("socket", ()).await.unwrap();
     operator.clone().local().sockets_join("room").await.unwrap();

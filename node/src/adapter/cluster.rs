@@ -114,6 +114,10 @@ impl Cluster {
         adapter
     }
 
+    pub(super) fn find_adapter(&self, name: &Namespace) -> Option<Arc<Adapter>> {
+        self.adapters.read().expect("nothing panics while it holds the adapters").get(name).cloned()
+    }
+
     /// Removes the adapter of a namespace that has no sockets on this node. Its delivery task ends.
     /// Code that still holds the adapter gets the new one from [`Adapter::current`].
     pub fn retire(&self, adapter: &Arc<Adapter>) {
@@ -173,13 +177,7 @@ impl Cluster {
     }
 
     pub(super) fn handle_broadcast(&self, from: NodeId, broadcast: Broadcast) {
-        let adapter = self
-            .adapters
-            .read()
-            .expect("nothing panics while it holds the adapters")
-            .get(&broadcast.namespace)
-            .cloned();
-        let Some(adapter) = adapter else {
+        let Some(adapter) = self.find_adapter(&broadcast.namespace) else {
             self.handle_notice(from, &broadcast.target, &broadcast.payload);
             if let Some(request) = broadcast.ack {
                 // If this fails, the sender stops waiting at its timeout.

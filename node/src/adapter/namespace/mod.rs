@@ -13,6 +13,7 @@ pub(super) mod joins;
 pub(super) mod new_sockets;
 pub(super) mod without_log;
 
+use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -121,12 +122,24 @@ impl Adapter {
     }
 
     /// This adapter, or the one that replaced it after it was [retired](Cluster::retire).
+    /// Creates the replacement if there is none, for calls that need a delivery task.
     pub fn current(self: &Arc<Self>) -> Arc<Self> {
         if self.is_retired.load(Ordering::Acquire) {
             self.cluster.recoverable_adapter(&self.name, self.mode, self.recovery().copied())
         } else {
             self.clone()
         }
+    }
+
+    /// Like [`current`](Self::current), but stays with a retired adapter that has no replacement.
+    /// Such an adapter has no sockets, and can still propose changes and send to other nodes.
+    pub(crate) fn newest<'a>(self: &'a Arc<Self>) -> Cow<'a, Arc<Self>> {
+        if self.is_retired.load(Ordering::Acquire)
+            && let Some(replacement) = self.cluster.find_adapter(&self.name)
+        {
+            return Cow::Owned(replacement);
+        }
+        Cow::Borrowed(self)
     }
 
     /// Sets whether the socket's [handler](super::SocketHandler) is called for each event that is

@@ -152,9 +152,7 @@ impl Operator {
         if let Some(error) = self.invalid {
             return Agreed::refused(EmitError::Filter(error));
         }
-        let is_direct = self.adapter.is_direct(self.flags);
-        let adapter = if is_direct { self.adapter.current() } else { self.adapter };
-        adapter.emit(self.target, payload, self.flags).into()
+        self.adapter.newest().emit(self.target, payload, self.flags).into()
     }
 
     /// Sends the event `message`.
@@ -227,7 +225,7 @@ impl Operator {
     /// Makes the selected sockets join the rooms.
     pub fn sockets_join(&self, rooms: impl IntoRooms) -> Agreed {
         let rooms = without_duplicates(rooms.into_rooms());
-        self.propose(|target| self.adapter.join_matching(target, rooms))
+        self.propose(|target| self.adapter.newest().join_matching(target, rooms))
     }
 
     /// Makes the selected sockets leave the rooms.
@@ -242,7 +240,7 @@ impl Operator {
     /// If the cluster has no quorum, this call fails, but it still disconnects the sockets of this
     /// node.
     pub fn disconnect_sockets(&self, close: bool) -> Agreed {
-        self.propose(|target| self.adapter.disconnect_matching(target, close))
+        self.propose(|target| self.adapter.newest().disconnect_matching(target, close))
     }
 
     /// Calls `propose` with the target that stands for the selected sockets.
@@ -256,7 +254,7 @@ impl Operator {
         // A target cannot name a node. So it names each socket of this node by the room of its id.
         let rooms: Rooms = self
             .adapter
-            .current()
+            .newest()
             .local_sockets(&self.target)
             .iter()
             .map(|id| ByteString::from(id.as_str()))

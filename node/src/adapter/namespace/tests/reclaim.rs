@@ -276,3 +276,14 @@ async fn adapter_that_replaces_a_retired_one_has_its_recovery() {
     retired.cluster.retire(&retired);
     assert_eq!(retired.current().recovery(), retired.recovery());
 }
+
+#[tokio::test]
+async fn search_for_the_newest_adapter_creates_none() {
+    let node = Node::start(1).await;
+    let retired = node.recoverable();
+    retired.cluster.retire(&retired);
+    assert!(Arc::ptr_eq(&retired.newest(), &retired));
+    assert!(retired.cluster.find_adapter(retired.name()).is_none());
+    let replacement = node.recoverable();
+    assert!(Arc::ptr_eq(&retired.newest(), &replacement));
+}
