@@ -165,3 +165,31 @@ async fn recovery_waits_for_the_verdict_if_middleware_is_not_skipped() {
     }
     assert_eq!(worker.take_over().await[3], accepted["sid"]);
 }
+
+#[tokio::test]
+async fn data_from_the_middleware_of_a_worker_is_added_to_the_recovered_data() {
+    let recovery = Some(RecoveryConfig { skip_middlewares: false, ..RecoveryConfig::default() });
+    let node =
+        start(|config| config.namespaces.entry("/".into()).or_default().recovery = recovery).await;
+    let mut worker = RawWorker::open(&node).await;
+    let mut auth = String::new();
+    for (written, expected) in
+        [(json!({"old": 1}), json!({"old": 1})), (json!({"new": 2}), json!({"old": 1, "new": 2}))]
+    {
+        let mut client = node.open().await;
+        client.ask("/", &auth).await;
+        let socket = &worker.take("connect").await[1];
+        worker.send([json!(["data", socket, written]), json!(["accept", socket])]).await;
+        let accepted: Value = serde_json::from_str(&client.text().await[1..]).unwrap();
+        node.io().emit("seen", ());
+        let seen: Value = serde_json::from_str(&client.text().await[1..]).unwrap();
+        assert_eq!(json!(*node.io().of("/").sockets()[0].data()), expected);
+        if auth.is_empty() {
+            auth = json!({"pid": accepted["pid"], "offset": seen[1]}).to_string();
+            worker.take("connected").await;
+            drop(client);
+            worker.take("disconnected").await;
+            worker.take("closed").await;
+        }
+    }
+}

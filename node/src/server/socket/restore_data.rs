@@ -84,7 +84,7 @@ impl Socket {
             return;
         }
         self.change_own(|own| {
-            let written = std::mem::replace(&mut own.data, data);
+            let written = std::mem::replace(own.current_data(), data);
             if !written.is_empty() {
                 let written = Arc::unwrap_or_clone(written);
                 Arc::make_mut(&mut own.data).extend(written);
