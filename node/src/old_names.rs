@@ -15,7 +15,7 @@ use crate::peers::{StopNotifier, Tunnel, Tunnels};
 use crate::raft::config::ClusterConfig;
 use crate::raft::{ProposalQueue, ProposeError, Raft, Receipt, Waiter};
 use crate::socketio::Client;
-use crate::state::{Change, NodeId, Owner, SocketId, State};
+use crate::state::{Change, NodeId, Owner, RoomAction, SocketId, State};
 
 #[allow(non_upper_case_globals, reason = "it was a variant")]
 impl Phase {
@@ -64,19 +64,21 @@ impl Recipient {
 }
 
 impl Local {
-    #[deprecated(note = "use begin_room_change")]
+    #[deprecated(note = "use Adapter::join or Adapter::leave")]
     pub fn call(&self, id: &SocketId, rooms: &[ByteString], joins: bool) {
-        self.begin_room_change(id, rooms, joins);
+        self.begin_room_call(id, rooms, if joins { RoomAction::Join } else { RoomAction::Leave });
     }
 
-    #[deprecated(note = "use end_room_change")]
+    #[deprecated(note = "Adapter::join and Adapter::leave do this")]
     pub fn settle(&self, id: &SocketId, rooms: &[ByteString]) {
-        self.end_room_change(id, rooms);
+        if let Some(recipient) = self.get(id) {
+            self.end_room_call(id, recipient.claim, rooms);
+        }
     }
 
-    #[deprecated(note = "use apply_committed")]
+    #[deprecated(note = "the delivery task does this")]
     pub fn agree(&self, id: &SocketId, rooms: &[ByteString], joins: bool) {
-        self.apply_committed(id, rooms, joins);
+        self.commit_rooms(id, rooms, if joins { RoomAction::Join } else { RoomAction::Leave });
     }
 }
 

@@ -18,13 +18,13 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::acks::Requester;
-use super::local::room_membership::{Plane, RoomAction};
+use super::local::room_membership::Plane;
 use super::namespace::Adapter;
 use super::namespace::fan_out::{Outgoing, OutgoingEvents};
 use super::packets::emit_flags::EmitFlags;
 use crate::peers::Broadcast;
 use crate::raft::{Delivery, DeliveryBatch, DeliveryEvent, Status};
-use crate::state::{Effect, LogPosition, NodeId};
+use crate::state::{Effect, LogPosition, NodeId, RoomAction};
 
 /// How long a direct packet waits for the log at most. This is longer than an election and than the
 /// default lease, so it ends only the wait of a node that is far behind or is draining.

@@ -23,8 +23,8 @@ mod sockets;
 #[cfg(test)]
 mod tests;
 
-pub use apply::effect::Effects;
-pub use apply::effect::{Effect, Recovered};
+pub use apply::effect::{Effect, Effects, Recovered};
+pub(crate) use apply::socket_changes::RoomAction;
 pub use apply::{Applied, Verdict};
 pub use change::feature_level::FeatureLevel;
 pub use change::id::{InvalidId, Pid, SessionId, SocketId};

@@ -21,10 +21,10 @@ use bytestring::ByteString;
 use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 
-use crate::state::{SessionKeys, SessionValue, SocketId, Target};
+use crate::state::{RoomAction, SessionKeys, SessionValue, SocketId, Target};
 use recipient::Recipient;
 use room_events::RoomWatcher;
-use room_membership::{Plane, RoomAction, RoomMembership};
+use room_membership::{Plane, RoomMembership};
 use shard::{Shard, own_room};
 
 /// The local sockets of a namespace, in shards. Each shard has a lock, its sockets, and their
@@ -230,24 +230,6 @@ impl Local {
     fn shard(&self, id: &SocketId) -> MutexGuard<'_, Shard> {
         let hash = self.hasher.hash_one(id) as usize;
         lock(&self.shards[hash & (self.shards.len() - 1)])
-    }
-}
-
-// The signatures that `old_names.rs` needs.
-#[doc(hidden)]
-impl Local {
-    pub fn begin_room_change(&self, id: &SocketId, rooms: &[ByteString], joins: bool) {
-        self.begin_room_call(id, rooms, RoomAction::join_if(joins));
-    }
-
-    pub fn end_room_change(&self, id: &SocketId, rooms: &[ByteString]) {
-        if let Some(recipient) = self.get(id) {
-            self.end_room_call(id, recipient.claim, rooms);
-        }
-    }
-
-    pub fn apply_committed(&self, id: &SocketId, rooms: &[ByteString], joins: bool) {
-        self.commit_rooms(id, rooms, RoomAction::join_if(joins));
     }
 }
 

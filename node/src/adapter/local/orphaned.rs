@@ -10,9 +10,8 @@ use std::sync::atomic::Ordering;
 use bytestring::ByteString;
 
 use super::recipient::Recipient;
-use super::room_membership::RoomAction;
 use super::{Local, lock};
-use crate::state::{LogPosition, SessionValue, SocketId};
+use crate::state::{LogPosition, RoomAction, SessionValue, SocketId};
 
 impl Local {
     /// Marks all sockets as orphaned, so that replicated packets skip them. The sockets have

@@ -5,6 +5,8 @@
 //! the log on, because the delivery task applies joins and leaves in log order. So a replicated
 //! packet reaches exactly the members at its own position.
 
+use crate::state::RoomAction;
+
 /// Which membership decides whether a socket is in a room: the one for replicated packets
 /// (`Replicated`), or the one for direct packets.
 ///
@@ -14,18 +16,6 @@
 pub enum Plane {
     Replicated,
     Direct,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RoomAction {
-    Join,
-    Leave,
-}
-
-impl RoomAction {
-    pub(crate) fn join_if(joins: bool) -> Self {
-        if joins { Self::Join } else { Self::Leave }
-    }
 }
 
 #[derive(Clone, Copy, Debug, Default)]

@@ -7,9 +7,8 @@ use std::sync::Arc;
 
 use super::Adapter;
 use crate::adapter::local::room_events::{RoomEvent, RoomEventWatcher};
-use crate::adapter::local::room_membership::RoomAction;
 use crate::raft::Receipt;
-use crate::state::{Change, Rooms, SocketId, Target};
+use crate::state::{Change, RoomAction, Rooms, SocketId, Target};
 
 impl Adapter {
     /// Proposes a join. The receipt resolves once this node has applied it.

@@ -10,8 +10,8 @@ use crate::state::recovery::departures::Departure;
 use crate::state::sockets::{RoomChangeError, is_own_room};
 
 /// Whether a socket joins or leaves rooms.
-#[derive(Clone, Copy)]
-pub(in crate::state) enum RoomAction {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RoomAction {
     Join,
     Leave,
 }

@@ -1,7 +1,7 @@
 //! Tests of a connection whose socket has just been recovered by another one on the same node.
 
 use super::*;
-use crate::adapter::local::room_membership::RoomAction;
+use crate::state::RoomAction;
 
 impl Node {
     /// Gives the socket to a new connection, as the delivery task does.
