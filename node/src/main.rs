@@ -57,7 +57,7 @@ fn inspect(data_dir: &Path) -> Result<(), Failure> {
 fn recover(data_dir: &Path) -> Result<(), Failure> {
     let runtime = Builder::new_current_thread().build()?;
     let recovered = runtime.block_on(raft::recover(data_dir))?;
-    let raft::Recovered { sessions, sockets, before } = recovered;
+    let raft::RecoveredCluster { sessions, sockets, before } = recovered;
     Ok(writeln!(
         io::stdout(),
         "{} holds a new cluster of one node, with {sessions} sessions and {sockets} sockets of the old one.\n\

@@ -277,7 +277,7 @@ impl World {
 
     fn leader(&self) -> Option<usize> {
         let leads =
-            |machine: &&Arc<Machine>| machine.raft().is_some_and(|raft| raft.numbers().is_leader);
+            |machine: &&Arc<Machine>| machine.raft().is_some_and(|raft| raft.stats().is_leader);
         self.machines.iter().find(leads).map(|machine| machine.number)
     }
 

@@ -28,9 +28,9 @@ pub(super) struct AdminView {
 impl AdminView {
     pub(super) fn gauges(&self) -> Gauges {
         let Backbone { raft, peers, tunnels, .. } = &self.backbone;
-        let (view, numbers) = (raft.view(), raft.numbers());
+        let (view, stats) = (raft.view(), raft.stats());
         let (outboxes, largest_bytes) = self.transport.outbox_sizes();
-        let windows = view.window_numbers();
+        let windows = view.window_stats();
         Gauges {
             connections: self.transport.connection_count() as u64,
             outbox_bytes: outboxes.bytes as u64,
@@ -39,15 +39,15 @@ impl AdminView {
             sockets: view.sockets_of(raft.node_id()) as u64,
             rooms: view.rooms_len() as u64,
             sessions: view.sessions_len() as u64,
-            raft_term: numbers.term,
-            raft_is_leader: numbers.is_leader,
-            raft_role: numbers.role.map(Role::as_str),
-            raft_commit_index: numbers.commit_index,
-            raft_applied_index: numbers.applied_index,
-            feature_level: numbers.feature_level.into(),
-            known_feature_level: numbers.known_feature_level.into(),
-            clock_difference_seconds: numbers.clock_difference_ms.unsigned_abs() / 1000,
-            namesakes: numbers.namesakes as u64,
+            raft_term: stats.term,
+            raft_is_leader: stats.is_leader,
+            raft_role: stats.role.map(Role::as_str),
+            raft_commit_index: stats.commit_index,
+            raft_applied_index: stats.applied_index,
+            feature_level: stats.feature_level.into(),
+            known_feature_level: stats.known_feature_level.into(),
+            clock_difference_seconds: stats.clock_difference_ms.unsigned_abs() / 1000,
+            namesakes: stats.namesakes as u64,
             peers_up: peers.up() as u64,
             peer_queue_bytes: peers.queue_bytes() as u64,
             relays_to_owners: tunnels.opened() as u64,

@@ -18,7 +18,7 @@ pub(super) struct NodeOperations {
 impl Operations for NodeOperations {
     fn report(&self) -> ClusterReport {
         let raft = &self.admin_view.backbone.raft;
-        let (view, numbers, leader) = (raft.view(), raft.numbers(), raft.leader());
+        let (view, stats, leader) = (raft.view(), raft.stats(), raft.leader());
         let members = raft.members();
         let members = members.into_iter().map(|member| {
             let is_reachable =
@@ -32,12 +32,12 @@ impl Operations for NodeOperations {
             node: self.name.clone(),
             ready: readiness.is_ok(),
             clients: self.admin_view.transport.connection_count(),
-            feature_level: numbers.feature_level,
+            feature_level: stats.feature_level,
             leader: leader.map(|leader| leader.name.clone()),
             members,
             problems: Vec::new(),
         };
-        report.problems = problems(&report, readiness.err(), &numbers);
+        report.problems = problems(&report, readiness.err(), &stats);
         report
     }
 
@@ -110,7 +110,7 @@ fn find(members: &[GroupMember], wanted: &str) -> Result<NodeId, String> {
 
 /// Lists what is wrong, the most important first. `unready` is the reason why the node accepts no
 /// clients.
-fn problems(report: &ClusterReport, unready: Option<String>, numbers: &RaftStats) -> Vec<String> {
+fn problems(report: &ClusterReport, unready: Option<String>, stats: &RaftStats) -> Vec<String> {
     let ClusterReport { node, members, .. } = report;
     let mut problems = Vec::new();
     problems.extend(unready.map(|reason| format!("{node} accepts no clients: {reason}")));
@@ -120,16 +120,16 @@ fn problems(report: &ClusterReport, unready: Option<String>, numbers: &RaftStats
     }
     problems.extend(quorum_problem(members));
     problems.extend(members.iter().filter_map(|member| problem_of(member, node, members)));
-    if numbers.namesakes > 0 {
+    if stats.namesakes > 0 {
         problems.push(format!("another node has the name {node}, too"));
     }
-    let clock_ms = numbers.clock_difference_ms.unsigned_abs();
+    let clock_ms = stats.clock_difference_ms.unsigned_abs();
     if clock_ms > MAX_CLOCK_DIFFERENCE_MS {
         let seconds = clock_ms / 1000;
         problems.push(format!("the clock of {node} is {seconds} s from the cluster's time"));
     }
-    if numbers.feature_level < numbers.known_feature_level {
-        let (agreed, known) = (numbers.feature_level, numbers.known_feature_level);
+    if stats.feature_level < stats.known_feature_level {
+        let (agreed, known) = (stats.feature_level, stats.known_feature_level);
         problems.push(format!(
             "the cluster stays at feature level {agreed} until all members agree to {known}"
         ));

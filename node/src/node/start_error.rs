@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use crate::config::ConfigError;
 use crate::errors::write_with_causes;
 use crate::net::listen_advice;
-use crate::raft::StartError as RaftError;
+use crate::raft::RaftStartError;
 
 /// Why a node does not start.
 #[derive(thiserror::Error)]
@@ -19,7 +19,7 @@ pub enum StartError {
     #[error("cannot write {}; set data_dir to a directory of this node", path.display())]
     Write { path: PathBuf, source: io::Error },
     #[error(transparent)]
-    Raft(#[from] RaftError),
+    Raft(#[from] RaftStartError),
     #[error(
         "cannot read the client bundle; set socketio.client_dir to the directory `dist` of the \
          npm package `socket.io-client`"

@@ -55,8 +55,6 @@ pub use base::cluster_clock::Clock;
 pub use base::planted::PlantedBug;
 pub use base::receipt::{Answer, ProposeError, Receipt, Waiter};
 pub use lifecycle::inspect::{inspect, last_entry};
-#[doc(hidden)]
-pub use lifecycle::recover::RecoveredCluster as Recovered;
 pub use lifecycle::recover::{RecoveredCluster, recover};
 pub use lifecycle::start::start_options::{Options, RaftStartError, Threads};
 pub use lifecycle::stats::RaftStats;

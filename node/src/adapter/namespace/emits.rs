@@ -25,7 +25,7 @@ impl Adapter {
     pub fn emit(self: &Arc<Self>, target: Target, payload: Payload, flags: EmitFlags) -> Receipt {
         if self.is_direct(flags) {
             self.emit_direct(target, payload, flags, None);
-            return Receipt::at_once();
+            return Receipt::done_yielding();
         }
         self.send_packet(self.packet(target, payload, flags, None))
     }
@@ -40,7 +40,7 @@ impl Adapter {
         let (key, answers) = self.cluster.ack_collectors.open();
         if self.is_direct(flags) {
             self.emit_direct(target, payload, flags, Some(key));
-            return (Receipt::at_once(), answers);
+            return (Receipt::done_yielding(), answers);
         }
         (self.send_packet(self.packet(target, payload, flags, Some(key))), answers)
     }
@@ -69,7 +69,7 @@ impl Adapter {
 
     fn send_packet(self: &Arc<Self>, packet: Change) -> Receipt {
         if self.deliver_without_log(&packet) {
-            Receipt::at_once()
+            Receipt::done_yielding()
         } else {
             self.propose_packet(packet)
         }

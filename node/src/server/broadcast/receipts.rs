@@ -115,7 +115,7 @@ impl Agreed {
     pub fn then(self, act: impl FnOnce(Result<(), EmitError>) + Send + 'static) {
         match self.0 {
             AgreedState::Refused(error) => act(Err(error.expect("not used after completion"))),
-            AgreedState::Proposed(receipt) => receipt.act(|answer| act(result(answer))),
+            AgreedState::Proposed(receipt) => receipt.on_answer(|answer| act(result(answer))),
             AgreedState::Several(pending, first_error) => {
                 act_after_all(pending, first_error, Box::new(act))
             }
@@ -238,7 +238,7 @@ mod tests {
         let (sender, acts) = mpsc::channel();
         let (waiters, several): (Vec<_>, Vec<_>) = (0..3).map(|_| proposed()).unzip();
         let nested: Agreed =
-            [several.into_iter().collect(), Receipt::at_once().into()].into_iter().collect();
+            [several.into_iter().collect(), Receipt::done_yielding().into()].into_iter().collect();
         assert!(nested.is_pending());
         nested.then(move |result| sender.send(result.map_err(|error| error.as_str())).unwrap());
         let answers =
@@ -256,7 +256,7 @@ mod tests {
         let (sender, acts) = mpsc::channel();
         let known = [
             Agreed::refused(EmitError::Reserved),
-            Receipt::at_once().into(),
+            Receipt::done_yielding().into(),
             Agreed::from_iter([]),
             Receipt::refused(ProposeError::Draining).into(),
         ];

@@ -229,7 +229,7 @@ impl Transport {
     /// Asks the owner to end the relayed stream. Resolves when the time for this has passed.
     async fn end_relay(&self, stop_notifier: &StopNotifier) {
         let left = async {
-            stop_notifier.leave().await;
+            stop_notifier.announce_stop().await;
             std::future::pending::<()>().await;
         };
         let left = tokio::time::timeout(LEAVE_TIMEOUT, left);

@@ -192,7 +192,7 @@ async fn new_incarnation_closes_the_sockets_of_a_namespace_without_recovery() {
     assert!(node.adapter.local.get(&socket.id).is_none());
 }
 
-/// Emits increasing numbers until `end` is cancelled. Returns those that were committed, and those
+/// Emits increasing stats until `end` is cancelled. Returns those that were committed, and those
 /// that were refused.
 async fn count(adapter: Arc<Adapter>, end: CancellationToken) -> [Vec<u64>; 2] {
     let (mut agreed, mut refused) = (Vec::new(), Vec::new());
@@ -251,7 +251,7 @@ async fn node_that_registers_again_and_again_keeps_its_clients() {
     assert!(agreed.iter().all(|number| received.contains(number)), "{agreed:?} {received:?}");
     assert!(!refused.iter().any(|number| received.contains(number)), "{refused:?} {received:?}");
     assert_eq!(socket.outbox.closing(), None);
-    assert_eq!(adapter.view().window_numbers().detached, 0);
+    assert_eq!(adapter.view().window_stats().detached, 0);
     let rooms = adapter.local.matching(&room("room 0"), Plane::Replicated);
     assert_eq!(rooms, [socket.id], "it is still in the rooms that it joined");
 }
