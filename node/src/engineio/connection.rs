@@ -146,7 +146,7 @@ impl Connection {
                 self.outputs.push_back(Output::Send(packet));
                 if matches!(&self.transport, TransportState::Polling(polling) if !polling.has_poll)
                 {
-                    heartbeat.await_poll(&self.config, now);
+                    heartbeat.start_awaiting_poll(&self.config, now);
                 }
             }
             Err(cause) => return self.close_because(cause),

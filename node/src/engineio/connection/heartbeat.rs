@@ -126,7 +126,7 @@ impl Heartbeat {
     }
 
     /// Call this when a heartbeat was queued at `now`, and no poll is open for it.
-    pub(super) fn await_poll(&mut self, config: &EngineConfig, now: Instant) {
+    pub(super) fn start_awaiting_poll(&mut self, config: &EngineConfig, now: Instant) {
         if let Self::Paused { revision, .. } = *self {
             *self = Self::PausedAwaitingPoll { poll_by: now + config.ping_timeout, revision };
         }
