@@ -13,9 +13,9 @@ use crate::adapter::{
 use crate::net::{Dialer, InvalidAddress};
 use crate::peers::{StopNotifier, Tunnel, Tunnels};
 use crate::raft::config::ClusterConfig;
-use crate::raft::{ProposalQueue, ProposeError, Raft, Receipt, Waiter};
+use crate::raft::{ProposalQueue, ProposeError, Raft, RaftStats, Receipt, Waiter};
 use crate::socketio::Client;
-use crate::state::{Change, NodeId, Owner, RoomAction, SocketId, State};
+use crate::state::{Change, NodeId, Outcome, Owner, RoomAction, SocketId, State, WindowStats};
 
 #[allow(non_upper_case_globals, reason = "it was a variant")]
 impl Phase {
@@ -95,6 +95,11 @@ impl Outbox {
 }
 
 impl Raft {
+    #[deprecated(note = "use stats")]
+    pub fn numbers(&self) -> RaftStats {
+        self.stats()
+    }
+
     #[deprecated(note = "use proposals")]
     pub fn pump(&self) -> &ProposalQueue {
         self.proposals()
@@ -129,6 +134,11 @@ impl ProposalQueue {
 }
 
 impl State {
+    #[deprecated(note = "use window_stats")]
+    pub fn window_numbers(&self) -> WindowStats {
+        self.window_stats()
+    }
+
     #[deprecated(note = "use has_departure_listener")]
     pub fn hears_departed(&self, owner: Owner) -> bool {
         self.has_departure_listener(owner)
@@ -204,5 +214,24 @@ impl Cluster {
     #[deprecated(note = "use is_connected_to")]
     pub fn is_in_reach(&self, node: NodeId) -> bool {
         self.is_connected_to(node)
+    }
+}
+
+impl Receipt {
+    #[deprecated(note = "use done_yielding")]
+    pub fn at_once() -> Self {
+        Self::done_yielding()
+    }
+
+    #[deprecated(note = "use on_answer")]
+    pub fn act(self, callback: impl FnOnce(Result<Outcome, ProposeError>) + Send + 'static) {
+        self.on_answer(callback);
+    }
+}
+
+impl StopNotifier {
+    #[deprecated(note = "use announce_stop")]
+    pub async fn leave(&self) {
+        self.announce_stop().await;
     }
 }

@@ -64,12 +64,6 @@ impl Drop for OpenGuard {
 pub struct StopNotifier(mpsc::WeakSender<proto::Chunk>);
 
 impl StopNotifier {
-    /// The name of version 0.1.0.
-    #[doc(hidden)]
-    pub async fn leave(&self) {
-        self.announce_stop().await;
-    }
-
     /// Sends the announcement. Waits while the tunnel is full.
     pub async fn announce_stop(&self) {
         let Some(outbound) = self.0.upgrade() else { return };

@@ -352,14 +352,22 @@ fn take_step(local: &Local, sockets: &[Arc<Recipient>], model: &mut Model, step:
             }
         }
         Step::Call { socket, room, joins } => {
-            local.begin_room_call(&id(socket), &[name(room)], RoomAction::join_if(joins));
+            local.begin_room_call(
+                &id(socket),
+                &[name(room)],
+                if joins { RoomAction::Join } else { RoomAction::Leave },
+            );
             if let Some(row) = model.0.get_mut(&socket) {
                 let (pending, last) = row.calls.entry(room).or_default();
                 (*pending, *last) = (*pending + 1, joins);
             }
         }
         Step::Commit { socket, room, joins } => {
-            local.commit_rooms(&id(socket), &[name(room)], RoomAction::join_if(joins));
+            local.commit_rooms(
+                &id(socket),
+                &[name(room)],
+                if joins { RoomAction::Join } else { RoomAction::Leave },
+            );
             let Some(row) = model.0.get_mut(&socket) else { return };
             if joins {
                 row.replicated.insert(room)

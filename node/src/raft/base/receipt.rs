@@ -126,18 +126,6 @@ impl Receipt {
         };
         callback(answer);
     }
-
-    /// The name of version 0.1.0.
-    #[doc(hidden)]
-    pub fn act(self, callback: impl FnOnce(Answer) + Send + 'static) {
-        self.on_answer(callback);
-    }
-
-    /// The name of version 0.1.0.
-    #[doc(hidden)]
-    pub fn at_once() -> Self {
-        Self::done_yielding()
-    }
 }
 
 /// Shared by a receipt and its waiter.

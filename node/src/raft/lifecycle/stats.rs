@@ -34,12 +34,6 @@ pub struct RaftStats {
 }
 
 impl Raft {
-    /// The name of version 0.1.0.
-    #[doc(hidden)]
-    pub fn numbers(&self) -> RaftStats {
-        self.stats()
-    }
-
     pub fn stats(&self) -> RaftStats {
         let metrics = self.shared.consensus.metrics().borrow_watched().clone();
         let membership = metrics.membership_config.membership();

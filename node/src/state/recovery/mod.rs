@@ -60,12 +60,6 @@ impl State {
         stats
     }
 
-    /// The name of version 0.1.0.
-    #[doc(hidden)]
-    pub fn window_numbers(&self) -> WindowStats {
-        self.window_stats()
-    }
-
     /// Proposals for the leader: they remove packets and detached sockets that are older than their
     /// namespace's window.
     pub fn expired_windows(&self, now_ms: u64) -> impl Iterator<Item = Change> {
