@@ -39,7 +39,7 @@ pub trait ConnectionHandler: Send + 'static {
         false
     }
     /// Whether the client may recover its sockets over another connection.
-    fn may_come_back(&self) -> bool {
+    fn may_recover(&self) -> bool {
         false
     }
     /// The connection has ended. This is the last call.

@@ -236,7 +236,7 @@ impl ConnectionHandler for ConnectionSockets {
         self.core.has_queued_events()
     }
 
-    fn may_come_back(&self) -> bool {
+    fn may_recover(&self) -> bool {
         self.sockets.iter().any(|entry| entry.socket.adapter().recovery().is_some())
     }
 

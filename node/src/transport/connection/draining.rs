@@ -46,7 +46,7 @@ impl ConnectionTask {
     pub(super) async fn drain_input(&mut self) {
         self.await_last_poll().await;
         // The client may have upgraded instead of polling.
-        if self.is_websocket() && self.stage.takes_input() && !self.handler.may_come_back() {
+        if self.is_websocket() && self.stage.takes_input() && !self.handler.may_recover() {
             self.close_and_drain().await;
         }
     }
