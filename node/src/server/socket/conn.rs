@@ -81,7 +81,8 @@ impl Conn {
     /// still handled, and packets to the client are still sent.
     ///
     /// TCP holds back a WebSocket. A polling client waits for the answer to its POST. A paused
-    /// connection has no ping timeout, because the node cannot see its pongs.
+    /// connection has no ping timeout, because the node cannot see its pongs. But a polling client
+    /// must keep polling.
     pub fn pause(&self, is_paused: bool) {
         self.0.recipient().outbox.pause_input(is_paused);
     }
