@@ -10,7 +10,7 @@ use tracing::warn;
 use crate::adapter::{Cluster, Encoder};
 use crate::net::{self, Incoming};
 use crate::peers::{Member, Peers, PeersConfig, Tunnels};
-use crate::raft::{Options, Peer, Raft, StartError, Status};
+use crate::raft::{Options, Peer, Raft, StartError};
 use crate::state::NodeStatus;
 
 /// The parts of a node that work with other nodes. Clones share the same parts.
@@ -52,7 +52,6 @@ impl Backbone {
         backbone.stop_with_runtime();
         backbone.spawn(backbone.cluster.clone().run_inbound(inbound));
         backbone.spawn(backbone.clone().watch_peers());
-        backbone.spawn(backbone.clone().propose_postponed_ends());
         Ok(backbone)
     }
 
@@ -99,20 +98,6 @@ impl Backbone {
                 Ok(()) = members.changed() => {}
                 Ok(()) = status.changed() => {}
                 else => return,
-            }
-        }
-    }
-
-    /// Each time this node is ready, proposes the ends of sockets that it could not propose without
-    /// its lease.
-    async fn propose_postponed_ends(self) {
-        let mut status = self.raft.status();
-        loop {
-            if *status.borrow_and_update() == Status::Ready {
-                self.cluster.propose_postponed_ends();
-            }
-            if status.changed().await.is_err() {
-                return;
             }
         }
     }

@@ -21,10 +21,11 @@ use super::namespace::Adapter;
 use super::node_messages::questions::Questions;
 use super::packets::emit_flags::DeliveryMode;
 use super::packets::encoder::Encoder;
+use super::postponed_ends::PostponedEnds;
 use super::recovery::RecoveryConfig;
 use crate::metrics;
 use crate::peers::{Broadcast, Inbound, Message, Peers};
-use crate::raft::{ProposeError, Raft, Receipt};
+use crate::raft::{ProposeError, Raft, Receipt, Status};
 use crate::socketio::Payload;
 use crate::state::{Change, Namespace, NodeId, State};
 
@@ -36,9 +37,7 @@ pub struct Cluster {
     pub(super) questions: Questions,
     pub(super) notice_handler: OnceLock<NoticeHandler>,
     adapters: RwLock<HashMap<Namespace, Arc<Adapter>, FixedState>>,
-    /// Changes that end a socket and that the proposal queue has refused. Their number is bounded
-    /// by the number of sockets, because a node without a quorum accepts no new ones.
-    postponed_ends: Mutex<Vec<Change>>,
+    postponed_ends: Mutex<PostponedEnds>,
     encoder: Encoder,
     tasks: TaskTracker,
     pub(super) shutdown: CancellationToken,
@@ -48,8 +47,8 @@ pub struct Cluster {
     pub(super) shards: usize,
 }
 
-/// How long to wait before a refused proposal is repeated. This applies to the ends of sockets if
-/// the proposal queue was full, and to claims that reclaim sockets.
+/// How long to wait before a refused proposal is repeated. This applies to the ends of sockets,
+/// and to claims that reclaim sockets.
 pub(super) const PROPOSE_RETRY: Duration = Duration::from_millis(200);
 
 /// How many broadcasts of other nodes may wait for the delivery task of a namespace. Further ones
@@ -200,9 +199,10 @@ impl Cluster {
     pub(super) fn propose_socket_end(self: &Arc<Self>, end: Change, urgency: EndUrgency) {
         let (waiter, _receipt) = Receipt::pending();
         let (cluster, again) = (self.clone(), end.clone());
-        let waiter = waiter.then(move |answer| match answer {
-            Err(error) if error.is_final() => cluster.postpone_end(again, *error),
-            Ok(_) | Err(_) => {}
+        let waiter = waiter.then(move |answer| {
+            if let Err(error) = answer {
+                cluster.handle_failed_end(again, *error);
+            }
         });
         let proposals = self.raft.proposals();
         match urgency {
@@ -211,17 +211,19 @@ impl Cluster {
         }
     }
 
-    fn postpone_end(self: &Arc<Self>, end: Change, error: ProposeError) {
-        let mut postponed_ends = self.postponed_ends();
-        postponed_ends.push(end);
-        // Without a quorum, `propose_postponed_ends` proposes the ends when the quorum is back. A
-        // full queue needs a retry.
-        if error == ProposeError::Overloaded && postponed_ends.len() == 1 {
-            let cluster = self.clone();
-            self.spawn(async move {
-                tokio::time::sleep(PROPOSE_RETRY).await;
-                cluster.propose_postponed_ends();
-            });
+    pub(super) fn handle_failed_end(self: &Arc<Self>, end: Change, error: ProposeError) {
+        let needs_retry = self.postponed_ends().handle_failure(end, error);
+        if needs_retry {
+            self.spawn_anywhere(self.clone().retry_postponed_ends());
+        }
+    }
+
+    async fn retry_postponed_ends(self: Arc<Self>) {
+        tokio::time::sleep(PROPOSE_RETRY).await;
+        // In any other status, the queue would refuse all ends again.
+        let may_propose = |status: &Status| matches!(status, Status::Ready | Status::Draining);
+        if self.raft.status().wait_for(may_propose).await.is_ok() {
+            self.propose_postponed_ends();
         }
     }
 
@@ -236,15 +238,15 @@ impl Cluster {
         self.tasks.spawn_on(work, self.raft.handle());
     }
 
-    /// Proposes the ends that were refused. Called when this node holds its lease again.
+    /// Proposes the ends that were refused. An end that is refused again gets another retry.
     pub fn propose_postponed_ends(self: &Arc<Self>) {
-        let ended = std::mem::take(&mut *self.postponed_ends());
+        let ended = self.postponed_ends().take();
         for end in ended {
             self.propose_socket_end(end, EndUrgency::Urgent);
         }
     }
 
-    pub(super) fn postponed_ends(&self) -> MutexGuard<'_, Vec<Change>> {
+    pub(super) fn postponed_ends(&self) -> MutexGuard<'_, PostponedEnds> {
         self.postponed_ends.lock().expect("nothing panics while it holds the postponed ends")
     }
 

@@ -12,6 +12,7 @@
 //! - `recovery`: gives a client that lost its connection its socket back.
 //! - `delivery`: the task that acts on committed changes of one namespace.
 //! - `cluster`: all adapters of this node, and what they share.
+//! - `postponed_ends`: the ends of sockets that `cluster` must propose again.
 //! - `node_messages`: questions and notices between nodes.
 
 mod acks;
@@ -21,6 +22,7 @@ mod local;
 mod namespace;
 mod node_messages;
 mod packets;
+mod postponed_ends;
 mod recovery;
 
 pub use acks::Answers;

@@ -225,7 +225,7 @@ async fn without_a_quorum_direct_emits_work_and_everything_else_is_refused() {
     assert_eq!(socket.phase(), Phase::Disconnected);
     adapter.leave_namespace(&socket);
     let end = Change::SocketGone { socket: socket.id, claim: 0 };
-    assert_eq!(*adapter.cluster.postponed_ends(), [end], "it is proposed later");
+    assert_eq!(adapter.cluster.postponed_ends().take(), [end], "it is proposed later");
 }
 
 #[tokio::test]
@@ -259,4 +259,14 @@ async fn disconnect_that_times_out_still_disconnects_the_sockets_of_this_node() 
     // The change may still be committed.
     node.adapter.disconnect_matching(room(socket.id.as_str()), false).await.unwrap();
     assert_eq!(take(&socket), ["41"]);
+}
+
+#[tokio::test]
+async fn end_that_is_refused_while_the_node_is_ready_is_proposed_again() {
+    let node = Node::start(1).await;
+    for error in [ProposeError::NoQuorum, ProposeError::Overloaded] {
+        let socket = node.connect().await.id;
+        node.adapter.cluster.handle_failed_end(Change::SocketGone { socket, claim: 0 }, error);
+        until("the socket to be gone", || node.adapter.view().socket(socket).is_none()).await;
+    }
 }

@@ -1,0 +1,62 @@
+//! Keeps the refused ends of sockets, and decides when they need a retry.
+
+use crate::raft::ProposeError;
+use crate::state::Change;
+
+/// Changes that end or detach a socket, and that were refused. While there are any, a retry is
+/// scheduled.
+///
+/// There is at most one for each socket. A node whose changes are refused commits no new sockets.
+#[derive(Debug, Default)]
+pub(super) struct PostponedEnds(Vec<Change>);
+
+impl PostponedEnds {
+    /// The proposal of `end` has failed. Returns true if the caller must schedule a retry.
+    #[must_use]
+    pub(super) fn handle_failure(&mut self, end: Change, error: ProposeError) -> bool {
+        match error {
+            // Both can happen while the node holds its lease, so no change of status may follow.
+            ProposeError::NoQuorum | ProposeError::Overloaded => {
+                self.0.push(end);
+                self.0.len() == 1
+            }
+            // The proposal queue still proposes the change.
+            ProposeError::Timeout => false,
+            // The queue stays closed. The node loses all its sockets when its incarnation ends.
+            ProposeError::Draining => false,
+        }
+    }
+
+    /// Takes all ends for a retry.
+    pub(super) fn take(&mut self) -> Vec<Change> {
+        std::mem::take(&mut self.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ProposeError::*;
+    use super::*;
+    use crate::state::SocketId;
+
+    fn end() -> Change {
+        Change::SocketGone { socket: SocketId::random(), claim: 0 }
+    }
+
+    #[test]
+    fn refused_ends_share_one_retry() {
+        let mut ends = PostponedEnds::default();
+        for [first, second] in [[NoQuorum, Overloaded], [Overloaded, NoQuorum]] {
+            assert!(ends.handle_failure(end(), first));
+            assert!(!ends.handle_failure(end(), second));
+            assert_eq!(ends.take().len(), 2);
+        }
+    }
+
+    #[test]
+    fn end_is_not_repeated_after_a_timeout_or_if_the_queue_is_closed() {
+        let mut ends = PostponedEnds::default();
+        assert!(!ends.handle_failure(end(), Timeout) && !ends.handle_failure(end(), Draining));
+        assert_eq!(ends.take(), []);
+    }
+}
