@@ -16,13 +16,21 @@ pub(in crate::adapter) struct Connecting {
     /// For a recovery: the packet of which the client has received only some parts, and the key of
     /// the last part that it has.
     pub(in crate::adapter) partial_packet: Option<(LogPosition, u32)>,
+    /// For a recovery: the `socket.data` that the replicated state had before the claim.
+    pub(in crate::adapter) kept_data: Option<Arc<str>>,
     /// Its session. `None` for a recovery, because the socket then keeps the session that it had.
     pub(in crate::adapter) session: Option<SessionId>,
 }
 
 impl Connecting {
     pub(in crate::adapter) fn new(recipient: Arc<Recipient>, session: SessionId) -> Self {
-        Self { recipient, pid: Pid::random(), partial_packet: None, session: Some(session) }
+        Self {
+            recipient,
+            pid: Pid::random(),
+            partial_packet: None,
+            kept_data: None,
+            session: Some(session),
+        }
     }
 }
 

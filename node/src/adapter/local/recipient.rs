@@ -23,7 +23,8 @@ pub trait SocketHandler: Any + Send + Sync {
     fn data(self: Arc<Self>) -> Option<String>;
 
     /// The client has recovered its socket. `data` is what was kept while it was away. Called
-    /// before the socket is visible as connected.
+    /// before the socket is visible as connected, and also if the connection is lost during the
+    /// recovery.
     fn restore(self: Arc<Self>, data: Option<&str>);
 }
 

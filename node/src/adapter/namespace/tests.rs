@@ -2,6 +2,7 @@
 //! read the outboxes.
 
 mod early_accept;
+mod interrupted_recovery;
 mod peer_broadcasts;
 mod reclaim;
 mod replaced_connection;

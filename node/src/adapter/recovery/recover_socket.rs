@@ -54,7 +54,8 @@ impl Adapter {
             renews: false,
         };
         let Claim { pid, partial_packet, .. } = *claim;
-        let connecting = Connecting { recipient, pid, partial_packet, session: None };
+        let kept_data = self.cluster.raft.read_state(|state| state.data_kept_for(&change));
+        let connecting = Connecting { recipient, pid, partial_packet, kept_data, session: None };
         self.propose_connecting(
             connecting,
             Change::SocketClaim(Box::new(change)),
@@ -78,8 +79,20 @@ impl Adapter {
         {
             return self.leave_namespace(recipient);
         }
+        if recipient.phase() == Phase::Connecting {
+            self.restore_data_early(recipient);
+        }
         let data = recipient.handler().and_then(|handler| handler.data()).map(Into::into);
         self.end(recipient, Change::SocketDetached { socket, claim, data });
+    }
+
+    /// Restores `socket.data` for a connection that is lost before its claim is delivered. The
+    /// claim takes the data out of the replicated state, so the `SocketDetached` must put it back.
+    fn restore_data_early(&self, recipient: &Recipient) {
+        let Some(handler) = recipient.handler() else { return };
+        if let Some(socket) = self.connecting().get(&(recipient.id, recipient.claim)) {
+            handler.restore(socket.kept_data.as_deref());
+        }
     }
 
     /// Another connection has claimed the socket. Closes the old connection, which is probably

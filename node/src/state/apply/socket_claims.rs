@@ -63,6 +63,15 @@ impl State {
         Outcome::Applied
     }
 
+    /// The `socket.data` that `claim` would take out of this state.
+    pub(crate) fn data_kept_for(&self, claim: &SocketClaim) -> Option<Arc<str>> {
+        let id = claim.socket.to_bits();
+        if self.sockets.get(&id)?.pid != claim.pid.to_bits() {
+            return None;
+        }
+        self.windows.get(&claim.namespace)?.history(&id)?.data.clone()
+    }
+
     /// The effect of a successful claim.
     fn recovered(
         &self,

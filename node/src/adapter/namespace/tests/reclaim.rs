@@ -10,7 +10,7 @@ const DIRECT: EmitFlags =
     EmitFlags { direct: true, volatile: false, local: false, uncompressed: false };
 
 impl Node {
-    fn recoverable(&self) -> Arc<Adapter> {
+    pub(super) fn recoverable(&self) -> Arc<Adapter> {
         let recovery = Some(RecoveryConfig::default());
         self.adapter.cluster.recoverable_adapter(
             &"/back".into(),
@@ -21,7 +21,7 @@ impl Node {
 }
 
 /// A socket that the cluster has connected, and its `pid`.
-async fn connect(adapter: &Arc<Adapter>) -> (Arc<Recipient>, String) {
+pub(super) async fn connect(adapter: &Arc<Adapter>) -> (Arc<Recipient>, String) {
     let recipient = recipient();
     let session = SessionId::random();
     adapter.connect(recipient.clone(), session, rooms("r")).await.unwrap();
