@@ -32,21 +32,20 @@ pub(super) struct Requester {
 
 /// The acks that one socket has not sent yet, the oldest first.
 ///
-/// At most [`MAX_PENDING_ACKS`]. If the client never answers, the oldest ones are dropped.
+/// At most [`MAX_PENDING_ACKS`]. Beyond that, the oldest one is dropped, and its emit times out.
+/// The requester gets no report, because it would count the socket as ended and succeed.
 #[derive(Debug, Default)]
 pub(super) struct PendingAcks(VecDeque<(u64, Requester)>);
 
 /// How many unsent acks are remembered for one socket.
-const MAX_PENDING_ACKS: usize = 1024;
+pub(super) const MAX_PENDING_ACKS: usize = 1024;
 
 impl PendingAcks {
-    /// Adds an ack. Returns the requester of the oldest one if that had to be dropped.
-    pub(super) fn add(&mut self, id: u64, requester: Requester) -> Option<Requester> {
-        self.0.push_back((id, requester));
-        if self.0.len() <= MAX_PENDING_ACKS {
-            return None;
+    pub(super) fn add(&mut self, id: u64, requester: Requester) {
+        if self.0.len() == MAX_PENDING_ACKS {
+            self.0.pop_front();
         }
-        self.0.pop_front().map(|(_, forgotten)| forgotten)
+        self.0.push_back((id, requester));
     }
 
     pub(super) fn take(&mut self, id: u64) -> Option<Requester> {
@@ -68,8 +67,8 @@ impl PendingAcks {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Answers {
     pub answers: Vec<Payload>,
-    /// Whether every socket that got the packet has answered or ended, and all nodes could be
-    /// reached.
+    /// Whether every socket that got the packet has answered or ended, and all live nodes could
+    /// be reached. An answer is ignored once its socket has 1,024 newer acks outstanding.
     pub is_complete: bool,
 }
 
@@ -182,7 +181,7 @@ mod tests {
     #[test]
     fn pending_ack_is_taken_once() {
         let mut pending_acks = PendingAcks::default();
-        assert_eq!(pending_acks.add(1, REQUESTER), None);
+        pending_acks.add(1, REQUESTER);
         assert_eq!(pending_acks.take(2), None);
         assert_eq!(pending_acks.take(1), Some(REQUESTER));
         assert_eq!(pending_acks.take(1), None);
@@ -191,10 +190,9 @@ mod tests {
     #[test]
     fn socket_that_never_answers_has_a_limited_number_of_pending_acks() {
         let mut pending_acks = PendingAcks::default();
-        for id in 0..MAX_PENDING_ACKS as u64 {
-            assert_eq!(pending_acks.add(id, REQUESTER), None);
+        for id in 0..=MAX_PENDING_ACKS as u64 {
+            pending_acks.add(id, REQUESTER);
         }
-        assert_eq!(pending_acks.add(MAX_PENDING_ACKS as u64, REQUESTER), Some(REQUESTER));
         assert_eq!(pending_acks.take(0), None);
         assert_eq!(pending_acks.into_requesters().count(), MAX_PENDING_ACKS);
     }

@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::*;
+use crate::adapter::acks::MAX_PENDING_ACKS;
 use crate::adapter::local::connecting::Connecting;
 use crate::adapter::packets::outbox::Outbox;
 use crate::adapter::{EmitFlags, OutboxLimits};
@@ -270,4 +271,18 @@ async fn end_that_is_refused_while_the_node_is_ready_is_proposed_again() {
         node.adapter.cluster.handle_failed_end(Change::SocketGone { socket, claim: 0 }, error);
         until("the socket to be gone", || node.adapter.view().socket(socket).is_none()).await;
     }
+}
+
+#[tokio::test]
+async fn ack_that_is_dropped_at_the_limit_leaves_its_emit_incomplete() {
+    let node = Node::start(1).await;
+    let socket = node.connect().await;
+    let local = EmitFlags { local: true, ..EmitFlags::default() };
+    let ask = || node.adapter.emit_with_ack(Target::default(), event("ask"), local).1;
+    let oldest = ask();
+    for _ in 0..MAX_PENDING_ACKS {
+        ask();
+        take(&socket);
+    }
+    assert!(!oldest.answers(Duration::ZERO).await.is_complete);
 }
