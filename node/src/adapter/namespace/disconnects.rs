@@ -7,7 +7,6 @@ use crate::adapter::cluster::{AckReport, EndUrgency};
 use crate::adapter::local::connecting::NO_CLAIM;
 use crate::adapter::local::phase::Phase;
 use crate::adapter::local::recipient::Recipient;
-use crate::adapter::local::room_membership::Plane;
 use crate::adapter::local::socket_rules::{EndStep, end_step};
 use crate::raft::{Receipt, Waiter};
 use crate::socketio::Payload;
@@ -73,13 +72,18 @@ impl Adapter {
         let (waiter, receipt) = Receipt::pending();
         let (adapter, own_target) = (self.clone(), target.clone());
         // Only sockets that exist now are disconnected, not those that connect before the change is
-        // committed.
+        // answered.
+        let next_serial = Recipient::next_serial();
         let uncommitted = self.uncommitted_sockets(target);
         let waiter = waiter.then(move |answer| {
             // After a timeout the change may still be committed, but only once there is a quorum.
             if answer.is_err() {
-                for id in adapter.local.matching(&own_target, Plane::Direct) {
-                    adapter.disconnect_local(&id, close);
+                // The target is evaluated this late, so that a success costs no scan of sockets.
+                for recipient in adapter.local_recipients(&own_target) {
+                    // A recovered socket is older than its recipient.
+                    if recipient.serial < next_serial || recipient.claim != NO_CLAIM {
+                        adapter.disconnect_local(&recipient.id, close);
+                    }
                 }
                 return;
             }

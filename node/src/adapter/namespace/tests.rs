@@ -286,3 +286,13 @@ async fn ack_that_is_dropped_at_the_limit_leaves_its_emit_incomplete() {
     }
     assert!(!oldest.answers(Duration::ZERO).await.is_complete);
 }
+
+#[tokio::test]
+async fn disconnect_that_fails_spares_sockets_that_connected_after_the_call() {
+    let node = Node::start(1).await;
+    let before = node.connect().await;
+    let (waiter, _receipt) = node.adapter.disconnect_waiter(&Target::default(), false);
+    let after = node.connect().await;
+    waiter.answer(Err(ProposeError::NoQuorum));
+    assert_eq!([before.phase(), after.phase()], [Phase::Disconnected, Phase::Connected]);
+}
