@@ -4,6 +4,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use bytestring::ByteString;
+use foldhash::fast::FixedState;
+use hashbrown::HashSet;
 
 use super::Adapter;
 use crate::adapter::acks::Requester;
@@ -79,7 +81,7 @@ impl Adapter {
         };
         let mut events = OutgoingEvents::default();
         if !parts.is_empty() {
-            events = self.deliver_parts(parts, outgoing);
+            events = self.deliver_parts(parts, &rest, outgoing);
         }
         if !rest.rooms.is_empty() {
             events.0.extend(self.deliver(Outgoing { target: &rest, ..outgoing }).0);
@@ -112,18 +114,27 @@ impl Adapter {
 
     /// Delivers the parts of a packet. Each part is encoded once. In a namespace with recovery it
     /// may be encoded twice, because the offset of a socket's last part says that the client has
-    /// the whole packet.
-    fn deliver_parts(&self, parts: Vec<Part>, outgoing: Outgoing<'_>) -> OutgoingEvents {
+    /// the whole packet. It must not say so to a socket in `rest`, which gets the packet next.
+    fn deliver_parts(
+        &self,
+        parts: Vec<Part>,
+        rest: &Target,
+        outgoing: Outgoing<'_>,
+    ) -> OutgoingEvents {
         let Outgoing { position, target, plane, flags, .. } = outgoing;
         let stamp = self.stamper().for_parts(position);
         let mut encoded: Vec<[Option<Arc<Encoded>>; 2]> = vec![[None, None]; parts.len()];
         let marks_last_part = self.recovery.is_some();
+        let mut in_rest = HashSet::with_hasher(FixedState::default());
+        if marks_last_part && position.is_some() && !rest.rooms.is_empty() {
+            in_rest.extend(self.local.matching(rest, plane));
+        }
         let any_outgoing_listeners = self.any_outgoing_listeners();
         let mut events = OutgoingEvents::default();
         let rooms: Vec<&[ByteString]> = parts.iter().map(|part| part.rooms.as_slice()).collect();
         let excluding = Target { rooms: Rooms::new(), ..target.clone() };
         self.local.visit_parts(&rooms, &excluding, plane, |recipient, part, is_last| {
-            let is_last = is_last || !marks_last_part;
+            let is_last = (is_last && !in_rest.contains(&recipient.id)) || !marks_last_part;
             let packet = encoded[part][usize::from(is_last)].get_or_insert_with(|| {
                 let payload = stamp.of_part(&parts[part], is_last);
                 self.encode_event(None, &payload, flags)

@@ -1,10 +1,11 @@
 //! Tests of a client that loses its connection in the middle of a recovery or of a packet.
 
+use bytestring::ByteString;
 use serde_json::json;
 
 use super::reclaim::connect;
 use super::*;
-use crate::adapter::{Claim, SocketHandler};
+use crate::adapter::{Claim, Part, Projector, SocketHandler};
 
 /// A new connection of the client that has `pid`.
 fn reconnect(adapter: &Adapter, pid: &str, offset: Option<&str>) -> (Arc<Recipient>, Claim) {
@@ -53,4 +54,42 @@ async fn data_survives_a_connection_that_is_lost_before_its_claim_is_delivered()
     let handler = add_handler(&third);
     adapter.claim(third, &claim).await.unwrap();
     assert_eq!(handler.data().as_deref(), Some(DATA));
+}
+
+struct OnePart;
+
+impl Projector for OnePart {
+    fn handle_room(&self, _room: &ByteString, _is_there: bool) {}
+
+    fn project(&self, room: &str, _payload: &Payload) -> Vec<Part> {
+        vec![Part { key: 1, rooms: rooms(room), payload: event("part") }]
+    }
+
+    fn project_for(&self, room: &str, payload: &Payload, _rooms: &[&str]) -> Vec<Part> {
+        self.project(room, payload)
+    }
+}
+
+#[tokio::test]
+async fn socket_in_a_projected_and_a_plain_room_recovers_from_each_offset() {
+    let node = Node::start(1).await;
+    let adapter = node.recoverable();
+    adapter.project("news/", Arc::new(OnePart));
+    for is_named in [false, true] {
+        let (socket, pid) = connect(&adapter).await;
+        adapter.join(socket.id, rooms("news/a")).await.unwrap();
+        let mut target = room(if is_named { socket.id.as_str() } else { "r" });
+        target.rooms.push("news/a".into());
+        adapter.emit(target, event("packet"), EmitFlags::default()).await.unwrap();
+        let live = take(&socket);
+        assert_eq!(live.len(), 2);
+        for received in 0..=live.len() {
+            let offset = live[..received].last().and_then(|text| text.rsplit('"').nth(1));
+            let (back, claim) = reconnect(&adapter, &pid, offset);
+            adapter.claim(back.clone(), &claim).await.unwrap();
+            let mut replayed = take(&back);
+            assert!(replayed.pop().unwrap().starts_with("40/back,"));
+            assert_eq!(replayed, live[received..]);
+        }
+    }
 }
