@@ -121,6 +121,11 @@ impl Adapter {
         self.cluster.encoder()
     }
 
+    /// The settings of the namespace's recovery, if it has one.
+    pub fn recovery(&self) -> Option<&RecoveryConfig> {
+        self.recovery.as_ref().map(|recovery| &recovery.config)
+    }
+
     /// This adapter, or the one that replaced it after it was [retired](Cluster::retire).
     /// Creates the replacement if there is none, for calls that need a delivery task.
     pub fn current(self: &Arc<Self>) -> Arc<Self> {

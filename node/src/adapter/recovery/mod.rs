@@ -74,7 +74,7 @@ impl Default for RecoveryConfig {
 
 /// The recovery of one namespace on this node.
 pub(super) struct Recovery {
-    config: RecoveryConfig,
+    pub(super) config: RecoveryConfig,
     /// The log position up to which the delivery task has delivered. The delivery task holds the
     /// lock while it handles a change. A direct packet holds it until it is queued, so that the
     /// offset which it contains is correct.

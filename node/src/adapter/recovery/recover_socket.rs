@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use super::RecoveryConfig;
 use super::claim::Claim;
 use crate::adapter::local::connecting::Connecting;
 use crate::adapter::local::phase::Phase;
@@ -17,11 +16,6 @@ use crate::socketio::Payload;
 use crate::state::{Change, NodeId, Recovered, SocketClaim, SocketId};
 
 impl Adapter {
-    /// The settings of the namespace's recovery, if it has one.
-    pub fn recovery(&self) -> Option<&RecoveryConfig> {
-        self.recovery.as_ref().map(|recovery| &recovery.config)
-    }
-
     /// Reads which socket a client wants to recover from the payload of its CONNECT.
     pub fn claim_of(&self, auth: &str) -> Option<Claim> {
         self.recovery.as_ref()?;
