@@ -15,6 +15,20 @@ pub(in crate::adapter) enum AcceptTime {
     AfterCommit,
 }
 
+/// A socket is accepted early only if other nodes cannot select it by a room or by its session.
+/// `has_session` is called last, because it reads the replicated state.
+pub(in crate::adapter) fn accept_time(
+    accepts_early: bool,
+    has_rooms: bool,
+    has_session: impl FnOnce() -> bool,
+) -> AcceptTime {
+    if accepts_early && !has_rooms && !has_session() {
+        AcceptTime::Early
+    } else {
+        AcceptTime::AfterCommit
+    }
+}
+
 /// What one attempt to connect a socket does. A failed attempt may be repeated.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::adapter) enum ConnectStep {
@@ -38,6 +52,20 @@ pub(in crate::adapter) fn connect_step(
         _ if is_proposed => ConnectStep::Propose,
         _ => ConnectStep::Committed,
     }
+}
+
+/// Whether an uncommitted socket is proposed ahead of other changes when the lease is back.
+///
+/// The connect task in `server/` proposes a socket that is not accepted yet, with its rooms. An
+/// accepted socket is no longer local if this node was declared dead: its connection is closing.
+pub(in crate::adapter) fn must_propose_ahead(phase: Phase, is_local: bool) -> bool {
+    phase.is_accepted() && is_local
+}
+
+/// Whether the commit of a `SocketUp` adds the socket and answers its CONNECT. In later phases the
+/// client has its answer already.
+pub(in crate::adapter) fn accepts_at_commit(phase: Phase) -> bool {
+    phase == Phase::Connecting
 }
 
 /// How the cluster learns that a socket has ended.
@@ -96,6 +124,23 @@ mod tests {
             assert_eq!(connect_step(phase, true, Early), ConnectStep::Propose);
         }
         assert_eq!(connect_step(Connected, false, Early), ConnectStep::Committed);
+    }
+
+    #[test]
+    fn only_a_socket_without_rooms_and_session_is_accepted_early() {
+        assert_eq!(accept_time(true, false, || false), Early);
+        assert_eq!(accept_time(true, false, || true), AfterCommit);
+        assert_eq!(accept_time(true, true, || false), AfterCommit);
+        assert_eq!(accept_time(false, false, || false), AfterCommit);
+    }
+
+    #[test]
+    fn accepted_socket_is_proposed_ahead_while_it_is_local_and_is_not_accepted_again() {
+        assert!(accepts_at_commit(Connecting) && !must_propose_ahead(Connecting, true));
+        for phase in [Provisional, Connected] {
+            assert!(must_propose_ahead(phase, true) && !must_propose_ahead(phase, false));
+            assert!(!accepts_at_commit(phase));
+        }
     }
 
     #[test]

@@ -29,7 +29,9 @@ use super::Adapter;
 use crate::adapter::local::connecting::{Connecting, NO_CLAIM};
 use crate::adapter::local::phase::Phase;
 use crate::adapter::local::recipient::Recipient;
-use crate::adapter::local::socket_rules::{AcceptTime, ConnectStep, connect_step};
+use crate::adapter::local::socket_rules::{
+    AcceptTime, ConnectStep, accept_time, accepts_at_commit, connect_step, must_propose_ahead,
+};
 use crate::adapter::packets::emit_flags::DeliveryMode;
 use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::recovery::Recovery;
@@ -74,15 +76,14 @@ impl Adapter {
         session: ConnectSession,
         rooms: Rooms,
     ) -> Receipt {
-        // Other nodes cannot look for a socket that is in no room and whose session is empty.
-        let is_early = self.accepts_early()
-            && rooms.is_empty()
-            && session.keep.is_none()
-            && !session.is_written
-            && self.cluster.raft.read_state(|state| state.session(session.id).is_none());
+        let has_session = || {
+            session.keep.is_some()
+                || session.is_written
+                || self.cluster.raft.read_state(|state| state.session(session.id).is_some())
+        };
+        let accept = accept_time(self.accepts_early(), !rooms.is_empty(), has_session);
         let connecting = Connecting::new(recipient, session.id);
         let up = self.socket_up(&connecting, session.id, session.keep, rooms);
-        let accept = if is_early { AcceptTime::Early } else { AcceptTime::AfterCommit };
         self.propose_connecting(connecting, up, accept)
     }
 
@@ -172,13 +173,11 @@ impl Adapter {
         }
         for connecting in self.connecting().values() {
             let recipient = &connecting.recipient;
-            // Sockets in other phases are skipped. The connect task in `server/` proposes them
-            // again, with their rooms.
-            let is_accepted = recipient.phase().is_accepted();
-            // The socket is not in `local` if this node was declared dead. Its connection is being
-            // closed.
-            let is_here = is_accepted && self.local.get(&recipient.id).is_some();
-            let Some(session) = connecting.session.filter(|_| is_here) else { continue };
+            let is_local = self.local.get(&recipient.id).is_some();
+            if !must_propose_ahead(recipient.phase(), is_local) {
+                continue;
+            }
+            let Some(session) = connecting.session else { continue };
             // The connect task may have proposed this socket too. A second `SocketUp` changes
             // nothing.
             let (waiter, _receipt) = Receipt::pending();
@@ -218,7 +217,7 @@ impl Adapter {
         let mut connecting = self.connecting();
         // If the connection has ended, the socket's end is proposed already.
         let Some(socket) = connecting.remove(&(*id, NO_CLAIM)) else { return };
-        if socket.recipient.phase() != Phase::Connecting {
+        if !accepts_at_commit(socket.recipient.phase()) {
             if let Some(session) = session {
                 self.local.set_session(id, session);
             }
