@@ -52,7 +52,7 @@ pub struct Cluster {
 pub(super) const PROPOSE_RETRY: Duration = Duration::from_millis(200);
 
 /// How many broadcasts of other nodes may wait for the delivery task of a namespace. Further ones
-/// are dropped.
+/// are dropped. Only their number is limited, not their total size.
 const INBOUND_CAPACITY: usize = 4096;
 
 impl Cluster {

@@ -1,4 +1,5 @@
-//! Limits the events of a connection that a stopping node will cut off soon.
+//! Limits the events of an *overdue* connection: a stopping node has asked it to end, it is still
+//! open, and the node will cut it off soon.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 

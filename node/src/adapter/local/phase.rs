@@ -4,7 +4,7 @@
 //! | --- | --- | --- |
 //! | `Connecting` | the client's CONNECT | runs the middleware, and proposes the socket |
 //! | `Provisional` | an early accept (`new_sockets.rs`) | holds the client's events |
-//! | `Connected` | the commit of the socket | runs the connect handlers, then the held events |
+//! | `Connected` | the commit, or `accept_without_commit` | runs connect handlers and held events |
 //! | `Rejected` | middleware, or a bad session | forgets the socket |
 //! | `NotRecovered` | the cluster refuses a claim | starts again with a new socket |
 //! | `Disconnected`, `Closed` | the application, on any node | runs the disconnect handlers |
@@ -24,15 +24,15 @@ pub enum Phase {
     /// The CONNECT has been queued, but the `SocketUp` is not committed yet. The socket takes part
     /// in direct packets.
     Provisional = 1,
-    /// The CONNECT has been queued, and the socket takes part in everything. Its `SocketUp` is
-    /// committed, or it [continues without it](crate::adapter::Adapter::accept_without_commit).
+    /// The CONNECT has been queued, and handlers may run. This does not prove that the `SocketUp`
+    /// is committed: see [`accept_without_commit`](crate::adapter::Adapter::accept_without_commit).
     Connected = 2,
     /// The application has disconnected the socket. The DISCONNECT has been queued, and the
     /// connection cleans up.
     Disconnected = 3,
     /// The same as `Disconnected`, and the connection is to be closed too.
     Closed = 4,
-    /// The namespace has refused the socket. The CONNECT_ERROR has been queued.
+    /// Middleware has rejected the socket, or its session is bad. The CONNECT_ERROR is queued.
     Rejected = 5,
     /// The cluster has refused to recover the socket. The client gets a new one.
     NotRecovered = 6,
@@ -51,7 +51,7 @@ impl Phase {
         matches!(self, Self::Provisional | Self::Connected)
     }
 
-    /// Whether the socket was refused or disconnected, or has ended.
+    /// Whether the socket was rejected, not recovered or disconnected, or has ended.
     pub(crate) fn is_ending(self) -> bool {
         !matches!(self, Self::Connecting | Self::Provisional | Self::Connected)
     }

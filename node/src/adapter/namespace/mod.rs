@@ -43,15 +43,19 @@ use crate::state::{Change, Namespace, NodeId, SocketId, State, Target};
 ///
 /// A thread that needs several locks takes them in this order:
 ///
-/// 1. `delivery_lock`
-/// 2. `delivered` of the recovery
-/// 3. `connecting`
-/// 4. `pending_packets`
-/// 5. a shard of `local`
-/// 6. an outbox, the pending acks of a socket, the replay cache, or the proposal queue
+/// 1. `group` of the proposal queue, which `ProposalQueue::together` holds
+/// 2. `delivery_lock`
+/// 3. `delivered` of the recovery
+/// 4. `connecting`
+/// 5. `pending_packets`
+/// 6. a shard of `local`
+/// 7. `members` of a projection, and then the locks of its projector
+/// 8. an outbox, the pending acks of a socket, the ack collectors, the postponed ends, the replay
+///    cache, the contents of the proposal queue, or `own` of a socket in `server/`, which
+///    [`restore`](super::SocketHandler::restore) takes
 ///
 /// The callback of a refused change runs at once. So if a change is proposed under `connecting`,
-/// its callback must not take locks 1 to 3.
+/// its callback must not take locks 1 to 4.
 pub struct Adapter {
     pub(super) name: Namespace,
     pub(super) mode: DeliveryMode,

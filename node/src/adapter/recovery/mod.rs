@@ -18,16 +18,16 @@
 //! *orphaned*, and the node *reclaims* them: it proposes the claims itself.
 //!
 //! This folder has the half that acts on connections. The replicated half, which does no I/O, is in
-//! `state/recovery/`.
+//! `state/recovery/`. `state/apply/socket_claims.rs` applies claims and reclaims.
 //!
 //! | Term | Here | In `state/recovery/` |
 //! | --- | --- | --- |
 //! | offset: the log position up to which a client has its packets | `offsets.rs` | |
-//! | window, stays | | `packets.rs`, `stays.rs` |
+//! | window, stays | | `packets.rs`, `socket_history.rs` |
 //! | detach | `recover_socket.rs` | `mod.rs` |
-//! | claim | `claim.rs`, `recover_socket.rs` | `socket_claims.rs` |
+//! | claim | `claim.rs`, `recover_socket.rs` | |
 //! | backlog, replay | `replay.rs`, `replay_cache.rs` | `claim_backlog.rs`, `missed_packets.rs` |
-//! | orphaned, reclaim | `reclaim.rs` | `socket_claims.rs` |
+//! | orphaned, reclaim | `reclaim.rs` | |
 //! | departed: ended while it had no owner | | `departures.rs` |
 //!
 //! Each claim has a random key, which then identifies the connection that has the socket
