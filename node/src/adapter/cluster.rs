@@ -257,12 +257,15 @@ impl Cluster {
             self.ack_collectors.feed(requester.key, |collector| match report {
                 AckReport::Count(sockets) => collector.handle_sent(me, sockets),
                 AckReport::Answer(payload) => collector.handle_answer(me, payload),
+                AckReport::Dropped => collector.handle_reply(me, None),
             });
             return;
         }
         let message = match report {
             AckReport::Count(sockets) => Message::AckCount { request: requester.key, sockets },
             AckReport::Answer(payload) => Message::Ack { request: requester.key, payload },
+            // An empty `Ack` would count as a success. An empty `Answer` counts as missing.
+            AckReport::Dropped => Message::Answer { request: requester.key, payload: None },
         };
         // If this fails, that node stops waiting at its timeout, and returns the answers that it
         // has.
@@ -284,6 +287,8 @@ pub(super) enum AckReport {
     Count(u32),
     /// The answer of one socket, or `None` if the socket has ended without one.
     Answer(Option<Payload>),
+    /// The answer of one socket will be missing, because the socket has too many pending acks.
+    Dropped,
 }
 
 /// Handles a notice. Must not wait, because it runs in the tasks that deliver packets.

@@ -32,8 +32,7 @@ pub(super) struct Requester {
 
 /// The acks that one socket has not sent yet, the oldest first.
 ///
-/// At most [`MAX_PENDING_ACKS`]. Beyond that, the oldest one is dropped, and its emit times out.
-/// The requester gets no report, because it would count the socket as ended and succeed.
+/// At most [`MAX_PENDING_ACKS`]. Beyond that, the oldest is dropped, and its emit is incomplete.
 #[derive(Debug, Default)]
 pub(super) struct PendingAcks(VecDeque<(u64, Requester)>);
 
@@ -41,11 +40,13 @@ pub(super) struct PendingAcks(VecDeque<(u64, Requester)>);
 pub(super) const MAX_PENDING_ACKS: usize = 1024;
 
 impl PendingAcks {
-    pub(super) fn add(&mut self, id: u64, requester: Requester) {
-        if self.0.len() == MAX_PENDING_ACKS {
-            self.0.pop_front();
-        }
+    /// Adds an ack. Returns the requester of the oldest one if that had to be dropped.
+    pub(super) fn add(&mut self, id: u64, requester: Requester) -> Option<Requester> {
         self.0.push_back((id, requester));
+        if self.0.len() <= MAX_PENDING_ACKS {
+            return None;
+        }
+        self.0.pop_front().map(|(_, forgotten)| forgotten)
     }
 
     pub(super) fn take(&mut self, id: u64) -> Option<Requester> {
@@ -68,7 +69,7 @@ impl PendingAcks {
 pub struct Answers {
     pub answers: Vec<Payload>,
     /// Whether every socket that got the packet has answered or ended, and all live nodes could
-    /// be reached. An answer is ignored once its socket has 1,024 newer acks outstanding.
+    /// be reached. False if an ack was dropped, because its socket had 1,024 newer ones pending.
     pub is_complete: bool,
 }
 
@@ -129,7 +130,7 @@ impl AckCollector {
         self.asked = true;
     }
 
-    /// `node` has answered a question, or (`None`) has no answer to it.
+    /// `node` has answered a question, or (`None`) has no answer to it or has dropped an ack.
     pub(super) fn handle_reply(&mut self, node: NodeId, answer: Option<Payload>) {
         self.is_partial |= answer.is_none();
         self.handle_answer(node, answer);
@@ -181,7 +182,7 @@ mod tests {
     #[test]
     fn pending_ack_is_taken_once() {
         let mut pending_acks = PendingAcks::default();
-        pending_acks.add(1, REQUESTER);
+        assert_eq!(pending_acks.add(1, REQUESTER), None);
         assert_eq!(pending_acks.take(2), None);
         assert_eq!(pending_acks.take(1), Some(REQUESTER));
         assert_eq!(pending_acks.take(1), None);
@@ -190,9 +191,10 @@ mod tests {
     #[test]
     fn socket_that_never_answers_has_a_limited_number_of_pending_acks() {
         let mut pending_acks = PendingAcks::default();
-        for id in 0..=MAX_PENDING_ACKS as u64 {
-            pending_acks.add(id, REQUESTER);
+        for id in 0..MAX_PENDING_ACKS as u64 {
+            assert_eq!(pending_acks.add(id, REQUESTER), None);
         }
+        assert_eq!(pending_acks.add(MAX_PENDING_ACKS as u64, REQUESTER), Some(REQUESTER));
         assert_eq!(pending_acks.take(0), None);
         assert_eq!(pending_acks.into_requesters().count(), MAX_PENDING_ACKS);
     }

@@ -128,9 +128,14 @@ impl Recipient {
         is_new
     }
 
-    /// The socket gets a packet with this ack id.
-    pub(in crate::adapter) fn add_pending_ack(&self, id: u64, requester: Requester) {
-        self.pending_acks().add(id, requester);
+    /// The socket gets a packet with this ack id. Returns the requester of an older ack that had to
+    /// be dropped.
+    pub(in crate::adapter) fn add_pending_ack(
+        &self,
+        id: u64,
+        requester: Requester,
+    ) -> Option<Requester> {
+        self.pending_acks().add(id, requester)
     }
 
     /// The client answers the packet with this ack id. Returns who waits for the answer, if anyone.

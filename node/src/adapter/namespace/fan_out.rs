@@ -165,12 +165,13 @@ impl Adapter {
         let ack_id = requester.map(|_| self.next_ack_id.fetch_add(1, Ordering::Relaxed));
         let mut encoded = None;
         let mut sent = 0;
+        let mut forgotten = Vec::new();
         let any_outgoing_listeners = self.any_outgoing_listeners();
         let mut listening = Vec::new();
         self.local.visit(target, plane, |recipient| {
             let packet = encoded.get_or_insert_with(|| self.encode_event(ack_id, payload, flags));
             if let (Some(requester), Some(id)) = (requester, ack_id) {
-                recipient.add_pending_ack(id, requester);
+                forgotten.extend(recipient.add_pending_ack(id, requester));
                 sent += 1;
             }
             if volatile {
@@ -182,6 +183,9 @@ impl Adapter {
                 listening.push(recipient.clone());
             }
         });
+        for requester in forgotten {
+            self.cluster.report_ack(requester, AckReport::Dropped);
+        }
         if let Some(requester) = requester {
             self.cluster.report_ack(requester, AckReport::Count(sent));
         }

@@ -284,6 +284,7 @@ async fn ack_that_is_dropped_at_the_limit_leaves_its_emit_incomplete() {
         ask();
         take(&socket);
     }
+    assert_eq!(node.adapter.cluster.ack_collectors.len(), 0, "the emit needs no timeout to end");
     assert!(!oldest.answers(Duration::ZERO).await.is_complete);
 }
 
