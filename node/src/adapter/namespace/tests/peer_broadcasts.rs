@@ -3,6 +3,7 @@
 use tokio::time::Instant;
 
 use super::*;
+use crate::state::FeatureLevel;
 
 impl Node {
     fn receive_from_peer_ahead(&self, entries: u64, target: Target) {
@@ -61,6 +62,9 @@ async fn broadcast_does_not_wait_on_a_node_without_a_lease() {
 #[tokio::test]
 async fn broadcasts_share_one_timeout_and_wait_again_once_the_log_continues() {
     let node = Node::start(1).await;
+    // The entry that raises the level would end the wait of the first broadcast.
+    until("the feature level", || node.adapter.view().feature_level() == FeatureLevel::LATEST)
+        .await;
     let socket = node.connect().await;
     assert_eq!(node.delay_of_broadcasts(&socket, 10).await.as_secs(), 5);
     node.assert_broadcast_waits_for_a_join().await;
