@@ -46,6 +46,7 @@ mod server_api;
 mod server_arguments;
 mod server_cluster;
 mod server_conn;
+mod server_drops;
 mod server_dynamic;
 mod server_handlers;
 mod server_listeners;

@@ -2,6 +2,7 @@
 
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytestring::ByteString;
@@ -42,6 +43,9 @@ pub(in crate::server) struct SocketInner {
     requested_session: OnceLock<Arc<SessionRef>>,
     middleware_rooms: Mutex<MiddlewareRooms>,
     own: OnceLock<Box<Mutex<OwnState>>>,
+    /// Set when the socket has ended and keeps no more handlers. It is not part of `own`, so that
+    /// the end of a socket allocates nothing.
+    pub(in crate::server) are_handlers_dropped: AtomicBool,
 }
 
 /// The rooms that middleware has joined. They are part of the `SocketUp` change of the socket.
@@ -72,6 +76,7 @@ impl Socket {
             requested_session: OnceLock::new(),
             middleware_rooms: Mutex::new(MiddlewareRooms::Collected(None)),
             own: OnceLock::new(),
+            are_handlers_dropped: AtomicBool::new(false),
         }))
     }
 

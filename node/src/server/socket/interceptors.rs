@@ -24,20 +24,20 @@ impl Socket {
         Fut: Future<Output = Result<(), EventError>> + Send + 'static,
     {
         let middleware: BoxEventMiddleware = Arc::new(move |event| Box::pin(middleware(event)));
-        self.change_own(|own| own.middleware.push(middleware));
+        self.add_handler(|own| own.middleware.push(middleware));
     }
 
     /// Adds a catch-all listener. It runs for every event of this client, before the middleware and
     /// the handlers.
     pub fn on_any<Args>(&self, handler: impl Handler<Args>) -> ListenerId {
         let handler = boxed(handler);
-        self.change_own(|own| own.incoming.append(handler))
+        self.add_handler(|own| own.incoming.append(handler))
     }
 
     /// Like [`on_any`](Self::on_any), but the listener runs before the existing ones.
     pub fn prepend_any<Args>(&self, handler: impl Handler<Args>) -> ListenerId {
         let handler = boxed(handler);
-        self.change_own(|own| own.incoming.prepend(handler))
+        self.add_handler(|own| own.incoming.prepend(handler))
     }
 
     /// Removes a listener that [`on_any`](Self::on_any) has added, or all of them (`None`).
@@ -59,7 +59,7 @@ impl Socket {
     /// namespace.
     pub fn on_any_outgoing<Args>(&self, handler: impl Handler<Args>) -> ListenerId {
         let handler = boxed(handler);
-        let id = self.change_own(|own| own.outgoing.append(handler));
+        let id = self.add_handler(|own| own.outgoing.append(handler));
         self.update_outgoing_flag();
         id
     }
@@ -68,7 +68,7 @@ impl Socket {
     /// ones.
     pub fn prepend_any_outgoing<Args>(&self, handler: impl Handler<Args>) -> ListenerId {
         let handler = boxed(handler);
-        let id = self.change_own(|own| own.outgoing.prepend(handler));
+        let id = self.add_handler(|own| own.outgoing.prepend(handler));
         self.update_outgoing_flag();
         id
     }

@@ -36,7 +36,8 @@ impl Socket {
     /// type.
     ///
     /// The value exists only on this node. A [recovered](Self::recovered) socket does not get it
-    /// back.
+    /// back. The value stays after the disconnect, so it must not own this socket: neither would
+    /// ever be freed.
     pub fn set_extension<T: Send + Sync + 'static>(&self, value: T) -> Option<Arc<T>> {
         let value = Arc::new(value);
         let old = self.change_own(|own| own.extensions.insert(TypeId::of::<T>(), value));

@@ -4,6 +4,7 @@
 //! first, then those of the socket, each group in the order of registration.
 
 use std::mem::take;
+use std::sync::atomic::{Ordering, fence};
 
 use crate::server::base::listeners::{HandlerList, ListenerId, Listeners};
 use crate::server::handlers::handler::{Handler, boxed};
@@ -18,29 +19,31 @@ impl Socket {
     /// already. If several handlers answer the event, only the first answer is sent. To handle an
     /// event of all clients, use [`NamespaceHandle::on`](crate::server::NamespaceHandle::on): it
     /// needs no memory for each socket.
+    ///
+    /// A socket that has ended drops each new handler at once, without calling it.
     pub fn on<Args>(&self, event: &str, handler: impl Handler<Args>) -> ListenerId {
         let handler = boxed(handler);
-        self.change_own(|own| own.events.append(event, handler))
+        self.add_handler(|own| own.events.append(event, handler))
     }
 
     /// Like [`on`](Self::on), but the handler runs before those that this socket has already
     /// (`prependListener` in Node.js).
     pub fn prepend<Args>(&self, event: &str, handler: impl Handler<Args>) -> ListenerId {
         let handler = boxed(handler);
-        self.change_own(|own| own.events.prepend(event, handler))
+        self.add_handler(|own| own.events.prepend(event, handler))
     }
 
     /// Like [`on`](Self::on), but the handler runs only for the next event of this name.
     pub fn once<Args>(&self, event: &str, handler: impl Handler<Args>) -> ListenerId {
         let handler = boxed(handler);
-        self.change_own(|own| own.events.append_once(event, handler))
+        self.add_handler(|own| own.events.append_once(event, handler))
     }
 
     /// Like [`once`](Self::once), but the handler runs before those that this socket has already
     /// (`prependOnceListener` in Node.js).
     pub fn prepend_once<Args>(&self, event: &str, handler: impl Handler<Args>) -> ListenerId {
         let handler = boxed(handler);
-        self.change_own(|own| own.events.prepend_once(event, handler))
+        self.add_handler(|own| own.events.prepend_once(event, handler))
     }
 
     /// Removes all handlers that this socket has for an event. The handlers of the namespace stay.
@@ -88,21 +91,21 @@ impl Socket {
     /// sends an invalid packet. The handler can take an [`EventError`](crate::server::EventError).
     pub fn on_error<Args>(&self, handler: impl Handler<Args>) -> ListenerId {
         let handler = boxed(handler);
-        self.change_own(|own| own.error.append(handler))
+        self.add_handler(|own| own.error.append(handler))
     }
 
     /// Adds a handler that runs when this socket is about to disconnect, before it leaves its
     /// rooms. The handler can take a [`Reason`](crate::server::Reason).
     pub fn on_disconnecting<Args>(&self, handler: impl Handler<Args>) -> ListenerId {
         let handler = boxed(handler);
-        self.change_own(|own| own.disconnecting.append(handler))
+        self.add_handler(|own| own.disconnecting.append(handler))
     }
 
     /// Adds a handler that runs when this socket has disconnected. The handler can take a
     /// [`Reason`](crate::server::Reason).
     pub fn on_disconnect<Args>(&self, handler: impl Handler<Args>) -> ListenerId {
         let handler = boxed(handler);
-        self.change_own(|own| own.disconnect.append(handler))
+        self.add_handler(|own| own.disconnect.append(handler))
     }
 
     /// Returns the handlers of this socket to call for an event, and removes those that run only
@@ -123,9 +126,23 @@ impl Socket {
         self.handlers(|handlers| &handlers.disconnect, |own| &own.disconnect)
     }
 
-    /// Drops all handlers of this socket, after it has disconnected. Kept handlers would be a
-    /// memory leak, because they may own the socket.
+    /// Calls `add`, which adds a handler. Drops that handler again if the socket has ended.
+    pub(super) fn add_handler<R>(&self, add: impl FnOnce(&mut OwnState) -> R) -> R {
+        let added = self.change_own(add);
+        // Pairs with the fence in `drop_handlers`: that call sees the handler, or this call sees
+        // the flag. The lock is not enough, because it may not have existed before this call.
+        fence(Ordering::SeqCst);
+        if self.0.are_handlers_dropped.load(Ordering::Relaxed) {
+            self.drop_handlers();
+        }
+        added
+    }
+
+    /// Drops all present and future handlers of this socket, after it has ended. Kept handlers
+    /// would be a memory leak, because they may own the socket.
     pub(in crate::server) fn drop_handlers(&self) {
+        self.0.are_handlers_dropped.store(true, Ordering::Relaxed);
+        fence(Ordering::SeqCst);
         let Some(mut own) = self.own() else { return };
         let dropped = own.take_handlers();
         // The lock must be free while the handlers are dropped: values that they own may use the
