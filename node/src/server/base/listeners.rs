@@ -60,11 +60,11 @@ impl<H: Clone> Listeners<H> {
         id
     }
 
-    /// Removes one listener, or all if `id` is `None`. Returns whether any listener was removed.
-    pub(crate) fn remove(&mut self, id: Option<ListenerId>) -> bool {
-        let before = self.0.len();
-        self.0.retain(|listener| id.is_some_and(|id| listener.id != id));
-        self.0.len() < before
+    /// Removes and returns one listener, or all if `id` is `None`.
+    pub(crate) fn remove(&mut self, id: Option<ListenerId>) -> Self {
+        let Some(id) = id else { return std::mem::take(self) };
+        let index = self.0.iter().position(|listener| listener.id == id);
+        Self(index.map(|index| self.0.remove(index)).into_iter().collect())
     }
 
     pub(crate) fn all(&self) -> &[Listener<H>] {
@@ -119,22 +119,19 @@ impl<H: Clone> EventListeners<H> {
         self.0.entry(event.into()).or_default().insert(0, handler, true)
     }
 
-    pub(crate) fn remove_event(&mut self, event: &str) {
-        self.0.remove(event);
+    /// Removes and returns the listeners to an event.
+    pub(crate) fn remove_event(&mut self, event: &str) -> Listeners<H> {
+        self.0.remove(event).unwrap_or_default()
     }
 
-    /// Removes a listener. Returns whether it existed.
-    pub(crate) fn remove(&mut self, id: ListenerId) -> bool {
-        let mut is_removed = false;
+    /// Removes and returns a listener. The result is empty if the listener did not exist.
+    pub(crate) fn remove(&mut self, id: ListenerId) -> Listeners<H> {
+        let mut removed = Listeners::default();
         self.0.retain(|_event, listeners| {
-            is_removed |= listeners.remove(Some(id));
+            removed.0.extend(listeners.remove(Some(id)).0);
             !listeners.is_empty()
         });
-        is_removed
-    }
-
-    pub(crate) fn clear(&mut self) {
-        self.0.clear();
+        removed
     }
 
     pub(crate) fn ids(&self, event: &str) -> Vec<ListenerId> {

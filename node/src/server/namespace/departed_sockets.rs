@@ -51,7 +51,10 @@ impl Io {
     {
         let hook: Arc<DepartedHook> = Arc::new(move |socket| Box::pin(hook(socket)));
         let mut slot = self.0.socket_gone.lock().expect("nothing panics while it holds the hook");
-        if slot.replace(hook).is_none() {
+        let previous = slot.replace(hook);
+        // The destructor of the previous hook is code of the application.
+        drop(slot);
+        if previous.is_none() {
             self.cluster().spawn(run_hook_task(self.clone()));
         }
     }

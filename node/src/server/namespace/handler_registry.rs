@@ -38,7 +38,8 @@ impl HandlerRegistry {
     pub(crate) fn take_for_run(&self, listener: &Listener<BoxHandler>) -> bool {
         !listener.is_once
             || self.change(|handlers| {
-                handlers.connect.remove(Some(listener.id)) || handlers.events.remove(listener.id)
+                !handlers.connect.remove(Some(listener.id)).is_empty()
+                    || !handlers.events.remove(listener.id).is_empty()
             })
     }
 

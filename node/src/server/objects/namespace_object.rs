@@ -182,10 +182,13 @@ impl HandlerRegistry {
     }
 
     pub(in crate::server) fn change<R>(&self, change: impl FnOnce(&mut Handlers) -> R) -> R {
-        let _guard = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let guard = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
         let mut handlers = Handlers::clone(&self.handlers.load());
         let result = change(&mut handlers);
-        self.handlers.store(Arc::new(handlers));
+        let previous = self.handlers.swap(Arc::new(handlers));
+        // The destructor of a removed handler may change the handlers too.
+        drop(guard);
+        drop(previous);
         result
     }
 }

@@ -42,9 +42,7 @@ impl Socket {
 
     /// Removes a listener that [`on_any`](Self::on_any) has added, or all of them (`None`).
     pub fn off_any(&self, listener: impl Into<Option<ListenerId>>) {
-        if let Some(mut own) = self.own() {
-            own.incoming.remove(listener.into());
-        }
+        self.remove_handlers(|own| own.incoming.remove(listener.into()));
     }
 
     /// Returns the listeners of [`on_any`](Self::on_any), in the order in which they run.
@@ -76,9 +74,7 @@ impl Socket {
     /// Removes a listener that [`on_any_outgoing`](Self::on_any_outgoing) has added, or all of them
     /// (`None`).
     pub fn off_any_outgoing(&self, listener: impl Into<Option<ListenerId>>) {
-        let Some(mut own) = self.own() else { return };
-        own.outgoing.remove(listener.into());
-        drop(own);
+        self.remove_handlers(|own| own.outgoing.remove(listener.into()));
         self.update_outgoing_flag();
     }
 

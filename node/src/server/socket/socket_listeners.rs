@@ -48,31 +48,25 @@ impl Socket {
 
     /// Removes all handlers that this socket has for an event. The handlers of the namespace stay.
     pub fn off(&self, event: &str) {
-        if let Some(mut own) = self.own() {
-            own.events.remove_event(event);
-        }
+        self.remove_handlers(|own| own.events.remove_event(event));
     }
 
     /// Removes a handler that was added to this socket by `on` or `once`, or for its errors or its
     /// disconnect.
     pub fn remove_listener(&self, listener: ListenerId) {
-        let Some(mut own) = self.own() else { return };
-        own.events.remove(listener);
-        let OwnState { disconnecting, disconnect, error, .. } = &mut *own;
-        for listeners in [disconnecting, disconnect, error] {
-            listeners.remove(Some(listener));
-        }
+        self.remove_handlers(|own| {
+            let lists = [&mut own.disconnecting, &mut own.disconnect, &mut own.error];
+            (own.events.remove(listener), lists.map(|list| list.remove(Some(listener))))
+        });
     }
 
     /// Removes all handlers that were added to this socket. Catch-all listeners stay, as in
     /// Socket.IO.
     pub fn remove_all_listeners(&self) {
-        let Some(mut own) = self.own() else { return };
-        own.events.clear();
-        let OwnState { disconnecting, disconnect, error, .. } = &mut *own;
-        for listeners in [disconnecting, disconnect, error] {
-            listeners.remove(None);
-        }
+        self.remove_handlers(|own| {
+            let lists = [&mut own.disconnecting, &mut own.disconnect, &mut own.error];
+            (take(&mut own.events), lists.map(take))
+        });
     }
 
     /// Returns the handlers that this socket has for an event, in the order in which they run. Does
@@ -143,12 +137,16 @@ impl Socket {
     pub(in crate::server) fn drop_handlers(&self) {
         self.0.are_handlers_dropped.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
+        self.remove_handlers(OwnState::take_handlers);
+    }
+
+    /// Calls `remove`, and drops the handlers that it returns. The lock is free by then, because
+    /// the destructor of a value that a handler owns may use the socket.
+    pub(super) fn remove_handlers<R>(&self, remove: impl FnOnce(&mut OwnState) -> R) {
         let Some(mut own) = self.own() else { return };
-        let dropped = own.take_handlers();
-        // The lock must be free while the handlers are dropped: values that they own may use the
-        // socket.
+        let removed = remove(&mut own);
         drop(own);
-        drop(dropped);
+        drop(removed);
     }
 
     /// Returns handlers of the namespace, then those of this socket.
