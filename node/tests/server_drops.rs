@@ -161,3 +161,16 @@ async fn destructor_of_a_replaced_hook_may_set_the_hook() {
     replace(node.io());
     assert_eq!(noted(&notes, 1).await, ["returned"]);
 }
+
+#[tokio::test]
+async fn destructor_of_a_change_may_read_the_session() {
+    let (node, notes) = (start(|_io| {}).await, Notes::default());
+    let _client = node.connect().await;
+    let socket = until("the socket", async || node.io().of("/").sockets().pop()).await;
+    let value = CallOnDrop::new(&notes, &socket, |socket| drop(socket.session().get()));
+    let update = socket.session().update(move |_object| {
+        let _owned = &value;
+    });
+    update.await.unwrap();
+    assert_eq!(noted(&notes, 1).await, ["returned"]);
+}

@@ -13,6 +13,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use serde_json::{Map, Value};
+use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use super::session_results::{Reading, SessionError};
@@ -39,6 +40,10 @@ pub(in crate::server) enum Edit {
     /// Replaces the object, if the session still has the revision that was read.
     Replace(Reading),
 }
+
+/// The edits of finished writes. They must be dropped while the sessions are not locked, because
+/// the destructor of a change may use a session.
+pub(super) type FinishedEdits = SmallVec<[Edit; 1]>;
 
 /// The object that a write creates, and its JSON text.
 pub(super) struct NewValue {
@@ -100,12 +105,14 @@ impl Write {
         Ok(NewValue { object, text })
     }
 
-    pub(super) fn finish(self, result: Result<(), SessionError>) {
+    /// Reports the result. Returns the edit, for a caller that must drop it [later](FinishedEdits).
+    pub(super) fn finish(self, result: Result<(), SessionError>) -> Edit {
         if let (Ok(()), Some(session_ref)) = (&result, &self.session_ref) {
             session_ref.set_created();
         }
         // The application may have dropped the update.
         let _ = self.done.send(result);
+        self.edit
     }
 }
 
@@ -168,26 +175,27 @@ impl PendingSession {
         &mut self,
         answer: Answer,
         committed: impl FnOnce() -> (u64, Object),
+        finished: &mut FinishedEdits,
     ) -> bool {
         let Some(mut first) = self.writes.pop_front() else { return false };
         match answer {
             Ok(Outcome::Conflict { revision, .. }) if revision == first.expected => {
-                first.finish(Err(SessionError::TooDeep));
+                finished.push(first.finish(Err(SessionError::TooDeep)));
             }
             Ok(Outcome::Conflict { .. }) => {
                 first.tries += 1;
                 if first.tries < MAX_TRIES {
                     self.writes.push_front(first);
                 } else {
-                    first.finish(Err(SessionError::Contended));
+                    finished.push(first.finish(Err(SessionError::Contended)));
                 }
             }
             Ok(_) => {
-                first.finish(Ok(()));
+                finished.push(first.finish(Ok(())));
                 return false;
             }
             Err(error) => {
-                first.finish(Err(error.into()));
+                finished.push(first.finish(Err(error.into())));
                 // The write may still be applied. The next ones are based on it, and get answers of
                 // their own.
                 if !error.is_final() {
@@ -196,7 +204,7 @@ impl PendingSession {
                 // The next writes are based on this one, so the state will refuse them. They fail
                 // at once: repeated, most of them would fail with the same error.
                 for next in self.writes.drain(..) {
-                    next.finish(Err(error.into()));
+                    finished.push(next.finish(Err(error.into())));
                 }
             }
         }
@@ -209,11 +217,15 @@ impl PendingSession {
 }
 
 /// Lets a new write wait behind the `retries`. It fails with `Overloaded` if too many wait.
-pub(super) fn queue_behind(retries: &mut VecDeque<Write>, write: Write) {
+pub(super) fn queue_behind(
+    retries: &mut VecDeque<Write>,
+    write: Write,
+    finished: &mut FinishedEdits,
+) {
     if retries.len() < MAX_WAITING_WRITES {
         retries.push_back(write);
     } else {
-        write.finish(Err(ProposeError::Overloaded.into()));
+        finished.push(write.finish(Err(ProposeError::Overloaded.into())));
     }
 }
 
@@ -244,7 +256,11 @@ mod tests {
     fn writes_fail_with_the_write_on_which_they_are_based() {
         let (mut pending, updates) = pending(3);
         let committed = || (7, Object::default());
-        assert!(pending.handle_answer(Err(ProposeError::NoQuorum), committed));
+        assert!(pending.handle_answer(
+            Err(ProposeError::NoQuorum),
+            committed,
+            &mut FinishedEdits::new()
+        ));
         for mut updated in updates {
             let refused = Err(SessionError::Propose(ProposeError::NoQuorum));
             assert_eq!(updated.try_recv(), Ok(refused));
@@ -257,7 +273,11 @@ mod tests {
     fn writes_wait_for_their_own_answers_if_the_first_outcome_is_unknown() {
         let (mut pending, mut updates) = pending(2);
         let committed = || unreachable!("no write is repeated");
-        assert!(!pending.handle_answer(Err(ProposeError::Timeout), committed));
+        assert!(!pending.handle_answer(
+            Err(ProposeError::Timeout),
+            committed,
+            &mut FinishedEdits::new()
+        ));
         assert!(updates[0].try_recv().unwrap().is_err());
         assert!(updates[1].try_recv().is_err() && pending.writes.len() == 1);
     }
@@ -266,7 +286,11 @@ mod tests {
     fn writes_are_repeated_after_a_conflict() {
         let (mut pending, _updates) = pending(2);
         let conflict = Outcome::Conflict { revision: 9, value: "{}".into() };
-        assert!(pending.handle_answer(Ok(conflict), || (9, Object::default())));
+        assert!(pending.handle_answer(
+            Ok(conflict),
+            || (9, Object::default()),
+            &mut FinishedEdits::new()
+        ));
         assert!(!pending.accepts_write_on(9), "new writes wait behind the repeated ones");
         assert_eq!(pending.retries.as_ref().map(VecDeque::len), Some(2));
     }

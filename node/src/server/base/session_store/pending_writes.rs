@@ -10,7 +10,7 @@ use hashbrown::hash_map::Entry;
 use tracing::error;
 
 use super::pending_session::{
-    Done, Edit, MAX_TRIES, NewValue, Object, PendingSession, Write, queue_behind,
+    Done, Edit, FinishedEdits, MAX_TRIES, NewValue, Object, PendingSession, Write, queue_behind,
 };
 use super::session_results::SessionError;
 use super::sessions::SessionRef;
@@ -59,10 +59,11 @@ impl PendingWrites {
         done: Done,
     ) -> bool {
         let mut write = Write::new(edit, session_ref, done);
+        let mut finished = FinishedEdits::new();
         loop {
             let (revision, object) = match self.lock().get_mut(&id) {
                 Some(PendingSession { retries: Some(retries), .. }) => {
-                    queue_behind(retries, write);
+                    queue_behind(retries, write, &mut finished);
                     return false;
                 }
                 Some(pending) => (pending.revision, pending.object.clone()),
@@ -91,6 +92,7 @@ impl PendingWrites {
                 // Another write of this node was proposed since the object was read.
                 Entry::Occupied(_) => write.tries += 1,
             }
+            drop(sessions);
             if write.tries >= MAX_TRIES {
                 write.finish(Err(SessionError::Contended));
                 return false;
@@ -103,8 +105,11 @@ impl PendingWrites {
     pub(in crate::server) async fn settle(&self, cluster: &Cluster, id: SessionId) {
         while let Some(receipt) = self.first_receipt(id) {
             let answer = receipt.await;
+            let mut finished = FinishedEdits::new();
             let must_retry = match self.lock().get_mut(&id) {
-                Some(pending) => pending.handle_answer(answer, || committed(cluster, id)),
+                Some(pending) => {
+                    pending.handle_answer(answer, || committed(cluster, id), &mut finished)
+                }
                 None => false,
             };
             if must_retry {
@@ -142,7 +147,7 @@ impl PendingWrites {
                         propose(pending, cluster, id, value, write);
                     }
                 }
-                Err(error) => write.finish(Err(error)),
+                Err(error) => drop(write.finish(Err(error))),
             }
         }
     }
@@ -160,7 +165,6 @@ impl PendingWrites {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<SessionId, PendingSession, FixedState>> {
-        // If the destructor of a change panics, the sessions are still consistent.
         self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
