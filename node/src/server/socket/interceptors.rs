@@ -85,9 +85,10 @@ impl Socket {
     }
 
     /// Tells the adapter whether this socket has listeners for outgoing events.
-    fn update_outgoing_flag(&self) {
-        let has_listeners = self.own().is_some_and(|own| !own.outgoing.is_empty());
-        self.adapter().set_outgoing_listeners(self.recipient(), has_listeners);
+    pub(super) fn update_outgoing_flag(&self) {
+        // The lock stays held, so that an older value cannot overwrite a newer one.
+        let Some(own) = self.own() else { return };
+        self.adapter().set_outgoing_listeners(self.recipient(), !own.outgoing.is_empty());
     }
 
     /// Returns the catch-all listeners and the middleware for incoming events, or `None` if there

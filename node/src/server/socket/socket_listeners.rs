@@ -138,6 +138,8 @@ impl Socket {
         self.0.are_handlers_dropped.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
         self.remove_handlers(OwnState::take_handlers);
+        // The adapter does not see the end of a rejected socket.
+        self.update_outgoing_flag();
     }
 
     /// Calls `remove`, and drops the handlers that it returns. The lock is free by then, because
