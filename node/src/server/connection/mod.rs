@@ -3,13 +3,15 @@
 //!
 //! - `new_socket`: finds the namespace of a CONNECT, and creates its socket
 //! - `connect`: runs the middleware, and asks the cluster to commit the socket
-//! - `socket_phases`: follows the socket's [`Phase`], and runs its connect and disconnect handlers
+//! - `phase_steps`: decides which step follows from a new phase of the socket
+//! - `socket_phases`: takes these steps, and runs the connect and disconnect handlers
 //! - `dispatch`: runs the handlers of an event
 
 pub(super) mod clients;
 pub(super) mod connect;
 pub(super) mod dispatch;
 mod new_socket;
+mod phase_steps;
 mod socket_phases;
 
 use std::sync::Arc;
@@ -19,13 +21,14 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 use tracing::debug;
 
+use self::phase_steps::{Handled, PhaseStep};
 use super::base::event_values::{EventError, Reason};
 use super::base::session_store::sessions::FoundSession;
 use super::namespace::dynamic::ParentSearch;
 use super::namespace::namespace_table::NamespaceGuard;
 use super::objects::server_object::Io;
 use super::objects::socket_object::{SharedConnection, Socket};
-use crate::adapter::{Adapter, Outbox, Phase};
+use crate::adapter::{Adapter, Outbox};
 use crate::engineio::{CloseReason, Message, ServerCause, TransportKind};
 use crate::limits::RateUsage;
 use crate::socketio::{InNamespace, NamespaceMap, Output, Payload};
@@ -60,8 +63,7 @@ struct SocketEntry {
     socket: Socket,
     /// The sockets of a connection are numbered in the order in which the client asked for them.
     number: u32,
-    /// The last phase of the socket that this connection has acted on.
-    handled: Phase,
+    handled: Handled,
     /// How much of `limits.event_rate` the client has used up.
     events: RateUsage,
     /// Keeps a dynamic namespace alive.
@@ -73,13 +75,12 @@ impl SocketEntry {
         self.socket.namespace_inner().parent.is_some()
     }
 
-    /// Whether the socket has reached a phase that the connection has not handled.
-    fn has_new_phase(&self) -> bool {
-        self.socket.recipient().phase() > self.handled
+    fn next_step(&self) -> Option<PhaseStep> {
+        phase_steps::next_step(self.handled, self.socket.recipient().phase())
     }
 
     fn has_run_connect_handlers(&self) -> bool {
-        self.handled == Phase::Connected
+        self.handled == Handled::ConnectHandlers
     }
 }
 
@@ -241,15 +242,7 @@ impl ConnectionHandler for ConnectionSockets {
     }
 
     fn handle_close(&mut self, reason: CloseReason) {
-        for name in self.names(|entry| !entry.has_run_connect_handlers()) {
-            if self.core.has_queued_events() {
-                self.accept_provisional(&name);
-            } else {
-                self.accept_if_observed(&name);
-            }
-        }
-        // Handles the events that the protocol core held for the sockets accepted above.
-        self.handle_outputs();
+        self.accept_before_close();
         let leave = if is_recoverable(reason) {
             Adapter::lose_connection
         } else {

@@ -6,8 +6,9 @@ use bytestring::ByteString;
 use tracing::debug;
 
 use super::connect::connect_error;
+use super::phase_steps::Handled;
 use super::{ConnectionSockets, SocketEntry, connect};
-use crate::adapter::{Claim, Phase, Recipient};
+use crate::adapter::{Claim, Recipient};
 use crate::engineio::Revision;
 use crate::limits::RateUsage;
 use crate::server::base::connect_error::ConnectError;
@@ -172,7 +173,7 @@ impl ConnectionSockets {
         let entry = SocketEntry {
             socket: socket.clone(),
             number,
-            handled: Phase::Connecting,
+            handled: Handled::Nothing,
             events: RateUsage::default(),
             guard,
         };

@@ -1,5 +1,5 @@
-//! Follows the [`Phase`] of each socket of a connection, and runs the handlers for its connect and
-//! its disconnect.
+//! Follows the phase of each socket of a connection, and runs the handlers for its connect and its
+//! disconnect. `phase_steps.rs` has the rules.
 //!
 //! In a namespace with direct delivery, the adapter usually answers a CONNECT before the cluster
 //! has committed the socket. Until the commit, the socket is *provisional*: it receives direct
@@ -9,8 +9,9 @@
 
 use tracing::debug;
 
+use super::phase_steps::{Handled, PhaseStep};
 use super::{ConnectionSockets, SocketEntry};
-use crate::adapter::{Adapter, Phase, Recipient};
+use crate::adapter::{Adapter, Recipient};
 use crate::engineio::ServerCause;
 use crate::server::base::event_values::Reason;
 use crate::server::handlers::handler;
@@ -34,7 +35,7 @@ impl ConnectionSockets {
             return false;
         }
         let mut any_accepted = false;
-        for namespace in self.names(SocketEntry::has_new_phase) {
+        for namespace in self.names(|entry| entry.next_step().is_some()) {
             any_accepted |= self.handle_phase(&namespace);
         }
         any_accepted
@@ -43,46 +44,42 @@ impl ConnectionSockets {
     /// Handles the phase of one socket, if it is new. Returns whether the CONNECT of the socket was
     /// accepted.
     fn handle_phase(&mut self, namespace: &str) -> bool {
-        let entry = self.sockets.get_mut(namespace).filter(|entry| entry.has_new_phase());
-        let Some(entry) = entry else { return false };
+        let Some(entry) = self.sockets.get_mut(namespace) else { return false };
+        let Some(step) = entry.next_step() else { return false };
         let socket = entry.socket.clone();
-        let phase = socket.recipient().phase();
-        match phase {
-            Phase::Connecting => {}
-            Phase::Provisional => {
-                entry.handled = phase;
+        match step {
+            PhaseStep::HoldEvents => {
+                entry.handled = Handled::EarlyAccept;
                 self.core.handle_provisional(namespace);
                 if self.core.has_queued_events() {
                     self.flush_proposals();
                 }
                 return true;
             }
-            Phase::Connected => {
-                let was_provisional = entry.handled == Phase::Provisional;
-                entry.handled = phase;
+            PhaseStep::Accept { was_provisional } => {
+                entry.handled = Handled::ConnectHandlers;
                 self.accept(&socket);
                 return !was_provisional;
             }
-            Phase::Rejected => {
+            PhaseStep::Forget => {
                 drop(self.remove_socket(namespace));
                 socket.drop_handlers();
                 self.core.handle_rejected(namespace);
             }
-            Phase::NotRecovered => {
-                // The client gets a new socket instead.
+            PhaseStep::Restart => {
                 let guard = self.remove_socket(namespace).and_then(|entry| entry.guard);
                 socket.drop_handlers();
                 let namespace = socket.namespace_inner().clone();
                 self.start_connect(namespace, guard, socket.auth_text(), None);
             }
-            Phase::Disconnected | Phase::Closed | Phase::Gone => {
-                if !entry.has_run_connect_handlers() {
-                    entry.handled = Phase::Connected;
+            PhaseStep::End { accept_first, close_connection } => {
+                if accept_first {
+                    entry.handled = Handled::ConnectHandlers;
                     self.accept(&socket);
                 }
                 self.core.handle_server_disconnect(namespace);
                 self.end_socket(namespace, Reason::SERVER);
-                if phase == Phase::Closed {
+                if close_connection {
                     self.disconnect_all();
                     self.outbox.close_because(ServerCause::Disconnected);
                 }
@@ -176,6 +173,20 @@ impl ConnectionSockets {
         Some(entry)
     }
 
+    /// Accepts the provisional sockets of a closing connection, if handlers would otherwise miss
+    /// their events, their connect or their disconnect.
+    pub(super) fn accept_before_close(&mut self) {
+        for name in self.names(|entry| !entry.has_run_connect_handlers()) {
+            if self.core.has_queued_events() {
+                self.accept_provisional(&name);
+            } else {
+                self.accept_if_observed(&name);
+            }
+        }
+        // Handles the events that the protocol core held for the sockets accepted above.
+        self.handle_outputs();
+    }
+
     /// Accepts a provisional socket before its commit, because its client is leaving. Does nothing
     /// if the connect handlers of the socket have run.
     pub(super) fn accept_provisional(&mut self, namespace: &str) {
@@ -185,7 +196,7 @@ impl ConnectionSockets {
         }
         let socket = entry.socket.clone();
         if socket.adapter().accept_without_commit(socket.recipient()) {
-            entry.handled = Phase::Connected;
+            entry.handled = Handled::ConnectHandlers;
             self.accept(&socket);
         }
     }
