@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::socketio::to_json;
 
-/// The error with which middleware refuses a client. The client gets it as `connect_error`.
+/// The error with which middleware rejects a client. The client gets it as `connect_error`.
 #[derive(Clone, Debug, PartialEq, Serialize, thiserror::Error)]
 #[error("{message}")]
 pub struct ConnectError {

@@ -7,7 +7,7 @@ use crate::socketio::Payload;
 
 /// The error that `on_error` handlers get (the event `error` of a socket in Socket.IO).
 ///
-/// Middleware has refused an event of the socket, or the client has sent an invalid packet. After
+/// Middleware has rejected an event of the socket, or the client has sent an invalid packet. After
 /// an invalid packet, the node closes the connection.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[error("{message}")]

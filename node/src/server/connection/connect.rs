@@ -219,7 +219,7 @@ fn is_temporary(error: ProposeError) -> bool {
 }
 
 impl Socket {
-    /// Refuses the client now, before its waiting middleware continues.
+    /// Rejects the client on behalf of its waiting middleware, before that middleware continues.
     pub(crate) fn refuse(&self, error: &ConnectError) {
         reject(self, error);
     }

@@ -24,7 +24,7 @@ use crate::server::socket::interceptors::Interceptors;
 use crate::socketio::Payload;
 
 /// Handles one event. As with the official server, the catch-all listeners also get the events that
-/// the middleware then refuses.
+/// the middleware then rejects.
 pub(in crate::server) fn event(
     socket: &Socket,
     name: &str,
@@ -103,7 +103,7 @@ fn handle(name: &str, context: &Context<'_>) {
     }
 }
 
-/// Runs the middleware in order, and then the handlers, unless the middleware refuses the event.
+/// Runs the middleware in order, and then the handlers, unless the middleware rejects the event.
 /// Middleware that waits delays only this event.
 async fn handle_if_allowed(
     middleware: Vec<BoxEventMiddleware>,

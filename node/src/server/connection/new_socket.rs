@@ -31,7 +31,7 @@ impl ConnectionSockets {
     pub(super) fn handle_connect(&mut self, name: ByteString, auth: Option<ByteString>) {
         if let Err(error) = self.core.check_limits(&name) {
             let max = socketio::Limits::default().max_namespaces;
-            return self.reject_excess(&name, error, &max.to_string());
+            return self.refuse_excess(&name, error, &max.to_string());
         }
         if let Some((namespace, guard)) = self.io.enter_namespace(&name) {
             return self.connect_to(namespace, guard, auth);
@@ -60,7 +60,7 @@ impl ConnectionSockets {
         match parent {
             Ok(Some(_)) if self.dynamic_count >= MAX_DYNAMIC_NAMESPACES => {
                 let max = format!("{MAX_DYNAMIC_NAMESPACES} dynamic ones");
-                self.reject_excess(&search.name, ProtocolError::TooManyNamespaces, &max);
+                self.refuse_excess(&search.name, ProtocolError::TooManyNamespaces, &max);
             }
             Ok(Some(parent)) => {
                 let (namespace, guard) = self.io.enter_child_namespace(&search.name, &parent);
@@ -69,7 +69,7 @@ impl ConnectionSockets {
             Ok(None) => self.handle_without_parent(&search.name, search.auth),
             Err(error) => {
                 metrics::CONNECTS_REFUSED.unavailable.add(1);
-                self.reject(&search.name, &error);
+                self.refuse(&search.name, &error);
             }
         }
     }
@@ -78,27 +78,27 @@ impl ConnectionSockets {
     fn handle_without_parent(&mut self, name: &str, auth: Option<ByteString>) {
         match self.io.enter_namespace_without_parent(name) {
             Some((namespace, guard)) => self.connect_to(namespace, guard, auth),
-            None => self.reject_invalid(name),
+            None => self.refuse_invalid(name),
         }
     }
 
-    fn reject_invalid(&mut self, name: &str) {
+    fn refuse_invalid(&mut self, name: &str) {
         metrics::CONNECTS_REFUSED.invalid_namespace.add(1);
-        self.reject(name, &ConnectError::new("Invalid namespace"));
+        self.refuse(name, &ConnectError::new("Invalid namespace"));
     }
 
     /// Refuses a CONNECT that exceeds a limit. `max` is the limit of namespaces.
-    fn reject_excess(&mut self, name: &str, error: ProtocolError, max: &str) {
+    fn refuse_excess(&mut self, name: &str, error: ProtocolError, max: &str) {
         metrics::protocol_error(error.as_str());
         debug!(sid = %self.shared.handshake.sid, %error, "CONNECT refused");
         let message = match error {
             ProtocolError::TooManyNamespaces => format!("{error}: a connection can be in {max}"),
             error => error.to_string(),
         };
-        self.reject(name, &ConnectError::new(message));
+        self.refuse(name, &ConnectError::new(message));
     }
 
-    fn reject(&mut self, name: &str, error: &ConnectError) {
+    fn refuse(&mut self, name: &str, error: &ConnectError) {
         self.outbox.push_own(connect_error(&self.io, name, error.to_json()));
         self.core.handle_rejected(name);
     }

@@ -114,7 +114,7 @@ impl NamespaceHandle {
         self
     }
 
-    /// Adds a handler that runs when middleware refuses an event of a socket, or when a client
+    /// Adds a handler that runs when middleware rejects an event of a socket, or when a client
     /// sends an invalid packet. The handler can take an [`EventError`](super::EventError).
     pub fn on_error<Args>(&self, handler: impl Handler<Args>) -> &Self {
         self.0.registry().on_error(handler);

@@ -81,7 +81,7 @@ impl Socket {
         self.own().map(|own| own.events.names()).unwrap_or_default()
     }
 
-    /// Adds a handler that runs when middleware refuses an event of this socket, or when the client
+    /// Adds a handler that runs when middleware rejects an event of this socket, or when the client
     /// sends an invalid packet. The handler can take an [`EventError`](crate::server::EventError).
     pub fn on_error<Args>(&self, handler: impl Handler<Args>) -> ListenerId {
         let handler = boxed(handler);
