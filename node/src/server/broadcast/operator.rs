@@ -40,7 +40,8 @@ pub(crate) const DEFAULT_ACK_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub struct Operator {
     /// May be retired, if its dynamic namespace has been removed. A retired adapter can read the
-    /// state and propose changes. Calls that need this node's sockets use [`Adapter::current`].
+    /// state and propose changes. Calls that need this node's sockets use [`Adapter::newest`].
+    /// Emits with ack use [`Adapter::current`], because they need a delivery task.
     pub(super) adapter: Arc<Adapter>,
     target: Target,
     flags: EmitFlags,
@@ -134,8 +135,9 @@ impl Operator {
     /// Sends an event to the selected sockets. A tuple or an array of fixed length is several
     /// arguments, `()` is none, and any other value is one. A reference counts as its value.
     ///
-    /// Resolves when the cluster has committed the emit. This does not mean that the clients have
-    /// received the event: use [`emit_with_ack`](Self::emit_with_ack) for that.
+    /// A replicated emit resolves when the cluster has committed it. A [direct](Self::direct) emit
+    /// has no commit, and resolves at once. Neither means that the clients have received the event:
+    /// use [`emit_with_ack`](Self::emit_with_ack) for that.
     pub fn emit(self, event: &str, args: impl Serialize) -> Agreed {
         match self.payload(event, &args) {
             Ok(payload) => self.emit_payload(payload),

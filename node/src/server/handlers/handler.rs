@@ -119,6 +119,9 @@ pub(crate) fn call_in_place(call: impl FnOnce() -> HandlerFuture, cluster: &Clus
 
 /// Polls the future once in the task of the caller. If it has not finished then, it continues in a
 /// task of its own. If it panics, the log names `socket`.
+///
+/// The number of these tasks has no limit: a client can start one with each event. The setting
+/// `limits.event_rate` limits how fast a socket starts them.
 pub(crate) fn run_in_place(mut future: HandlerFuture, cluster: &Cluster, socket: Option<SocketId>) {
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     let poll = || future.as_mut().poll(&mut context);

@@ -91,7 +91,8 @@ impl Session {
     /// If a write of another node is committed first, `change` runs again on the new object, so
     /// that no write is lost. So `change` should do nothing but change the object. It may read
     /// sessions. If it panics when it runs again, the node logs an error, and the write fails with
-    /// [`ProposeError::Timeout`].
+    /// [`ProposeError::Timeout`], because [`SessionError`] has no variant for a panic. Unlike after
+    /// a real timeout, that write never takes effect.
     ///
     /// Resolves when the cluster has committed the write, and session filters on this node see it.
     pub fn update(

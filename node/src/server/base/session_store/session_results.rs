@@ -19,6 +19,8 @@ pub struct Reading {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SessionError {
     /// The cluster did not commit the change: see [`EmitError`](crate::server::EmitError).
+    /// `Timeout` can also mean that the node has stopped, or that the function of
+    /// `Session::update` panicked when it ran again.
     #[error(transparent)]
     Propose(#[from] ProposeError),
     /// `Session::update` gave up after 1,000 tries, because others wrote to the session first
