@@ -17,7 +17,8 @@ pub enum AckError {
     /// The emit failed.
     #[error(transparent)]
     Emit(#[from] EmitError),
-    /// The timeout ended, or a node could not be reached. `answers` has the answers that arrived.
+    /// The timeout ended, a node could not be reached, or a node left a server-side event
+    /// unanswered. `answers` has the answers that arrived. The text is that of Socket.IO.
     #[error("operation has timed out")]
     Partial { answers: Vec<Payload> },
     /// The socket has disconnected, or no socket was selected. Only [`AckEmit::answer`] returns
