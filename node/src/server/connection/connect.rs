@@ -220,7 +220,7 @@ fn is_temporary(error: ProposeError) -> bool {
 
 impl Socket {
     /// Rejects the client on behalf of its waiting middleware, before that middleware continues.
-    pub(crate) fn refuse(&self, error: &ConnectError) {
+    pub(crate) fn reject(&self, error: &ConnectError) {
         reject(self, error);
     }
 }

@@ -106,7 +106,7 @@ impl Router {
                 // Refuse here and not in the middleware, because the worker's next frame may close
                 // the connection.
                 if let Err(error) = &verdict {
-                    routed.socket.refuse(error);
+                    routed.socket.reject(error);
                 }
                 if let Some(middleware) = routed.middleware.take() {
                     // This fails if the client has left.
