@@ -157,6 +157,30 @@ async fn route_can_be_named_message() {
     assert_eq!(ask(&mut client, r#"["message","hi"]"#).await, r#"["hi"]"#);
 }
 
+#[tokio::test]
+async fn route_that_owns_its_socket_is_dropped_when_the_socket_ends() {
+    let (sender, mut added) = tokio::sync::mpsc::channel(1);
+    let (node, _routes) = start_routes(move |app| {
+        let add = move |req: Request| {
+            let socket = std::sync::Arc::new(req.socket().unwrap().clone());
+            sender.try_send(std::sync::Arc::downgrade(&socket)).unwrap();
+            let own = move |req: Request| {
+                req.io().respond(&socket.is_connected());
+                std::future::ready(())
+            };
+            std::future::ready(req.io().on("own", own))
+        };
+        app.route("add", add).unwrap();
+    })
+    .await;
+    let mut client = node.connect().await;
+    client.send(r#"2["add"]"#).await;
+    let socket = added.recv().await.unwrap();
+    assert_eq!(ask(&mut client, r#"["own"]"#).await, "[true]");
+    drop(client);
+    crate::common::until("the drop", async || (socket.strong_count() == 0).then_some(())).await;
+}
+
 fn forwarding(app: &Routes) {
     app.route("outer", async |req: Request| -> Result<(), RouteError> {
         req.io().set("forwarded by", "outer")?;

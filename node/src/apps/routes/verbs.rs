@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::task::{Context, Poll};
 
 use serde::Serialize;
@@ -106,19 +106,17 @@ impl<'a> RequestIo<'a> {
     }
 
     fn bind(&self, socket: &Socket, event: &str, route: BoxRoute) {
-        if !SocketRoutes::of(socket).insert(event, route) {
+        let routes = SocketRoutes::of(socket);
+        if !routes.insert(event, route) {
             return;
         }
         let state = self.request.state().clone();
         let name: Arc<str> = event.into();
         socket.on(event, move |event: IncomingEvent| {
-            let (state, name) = (state.clone(), name.clone());
+            let (state, name, own) = (state.clone(), name.clone(), routes.find(&name));
             async move {
-                let request = Request::of_event(state, name.clone(), event);
-                let own =
-                    request.socket().ok().and_then(|socket| SocketRoutes::of(socket).find(&name));
                 if let Some(own) = own {
-                    request.serve(own).await;
+                    Request::of_event(state, name, event).serve(own).await;
                 }
             }
         });
@@ -185,7 +183,8 @@ impl Future for Receipt {
     }
 }
 
-/// The routes of one socket, stored as its extension.
+/// The routes of one socket. Its listeners own them, and its extension is only a weak reference.
+/// So a route that owns the socket is dropped when the socket ends.
 #[derive(Default)]
 struct SocketRoutes(Mutex<HashMap<Box<str>, BoxRoute>>);
 
@@ -194,20 +193,24 @@ static CREATING: Mutex<()> = Mutex::new(());
 
 impl SocketRoutes {
     fn of(socket: &Socket) -> Arc<Self> {
-        if let Some(own) = socket.extension() {
-            return own;
+        let existing = || socket.extension::<Weak<Self>>()?.upgrade();
+        if let Some(routes) = existing() {
+            return routes;
         }
         let _guard = CREATING.lock().unwrap_or_else(PoisonError::into_inner);
-        if socket.extension::<Self>().is_none() {
-            socket.set_extension(Self::default());
-        }
-        socket.extension().expect("the extension was set above, and is never removed")
+        existing().unwrap_or_else(|| {
+            let routes = Arc::new(Self::default());
+            socket.set_extension(Arc::downgrade(&routes));
+            routes
+        })
     }
 
     /// Adds or replaces a route. Returns `true` if the name is new.
     fn insert(&self, name: &str, route: BoxRoute) -> bool {
-        let mut own = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        own.insert(name.into(), route).is_none()
+        // A replaced route is dropped after the lock is free.
+        let replaced =
+            self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(name.into(), route);
+        replaced.is_none()
     }
 
     fn find(&self, name: &str) -> Option<BoxRoute> {
