@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
 use super::forming::{FormingStep, OwnReport, next_step};
+use super::leader::join_requests::join;
 use super::peer_discovery::{answer_of, query_peers, remember_seen};
 use super::raft_shared::RaftShared;
 use crate::raft::base::planted::PlantedBug;
@@ -301,7 +302,7 @@ async fn send_join_request(
     let feature_level = FeatureLevel::LATEST.number();
     let request = proto::JoinRequest { member, feature_level };
     if node == shared.me {
-        let joined = tokio::time::timeout(JOIN_TIMEOUT, super::leader::join(shared, request));
+        let joined = tokio::time::timeout(JOIN_TIMEOUT, join(shared, request));
         return joined.await.ok()?.ok();
     }
     let mut client = shared.client_pool.client(node, address, ConnectionKind::Requests).ok()?;

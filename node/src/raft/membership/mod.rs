@@ -19,9 +19,10 @@ pub(super) mod quorum_watch;
 pub(super) mod raft_shared;
 
 pub(crate) use bootstrap::pledge;
+pub(crate) use leader::join_requests::join;
 pub(crate) use leader::leader_state::LeaderState;
 pub(crate) use leader::voters_task::remove_member;
-pub(crate) use leader::{join, renew, run_leader_tasks};
+pub(crate) use leader::{renew, run_leader_tasks};
 pub(crate) use member::duplicate_names::duplicate_names;
 pub(crate) use member::leave_notice::{report_exit, still_votes};
 pub(crate) use member::own_lease::OwnLease;

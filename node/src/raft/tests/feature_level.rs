@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use flotilla_proto::raft as proto;
+use futures_util::FutureExt;
 use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
@@ -12,9 +13,10 @@ use tonic::Code;
 use super::harness::{Machines, eventually, packet, start_raft};
 use crate::raft::base::types::{EncodedProposal, Entry, LogId, TypeConfig};
 use crate::raft::config::Durability;
+use crate::raft::membership;
 use crate::raft::network::client_pool::FEATURE_LEVEL_KEY;
 use crate::raft::storage::log::LogStore;
-use crate::state::{FeatureLevel, Outcome};
+use crate::state::{Change, FeatureLevel, Outcome};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn level_is_raised_once_every_member_agrees() {
@@ -68,12 +70,12 @@ async fn call_with_an_unknown_feature_level_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_that_does_not_know_the_feature_level_cannot_join() {
-    let mut machines = Machines::new(1, 1).await;
+    let mut machines = Machines::new(2, 1).await;
     let nodes = machines.start_all().await;
     eventually("the level is raised", || nodes[0].raft.stats().feature_level > 1).await;
     let address = format!("http://{}", machines.seeds[0]);
     let mut client = RaftClient::connect(address).await.unwrap();
-    let (node, name, address) = (7, "old".to_owned(), "127.0.0.1:1".to_owned());
+    let (node, name, address) = (7, "old".to_owned(), machines.seeds[1].to_string());
     let member = Some(proto::Member { node, name, address });
     let mut request = tonic::Request::new(proto::JoinRequest { member, feature_level: 0 });
     let cluster = nodes[0].raft.cluster_id().unwrap();
@@ -83,6 +85,29 @@ async fn node_that_does_not_know_the_feature_level_cannot_join() {
     assert!(!reply.accepted);
     assert_eq!(reply.needs_feature_level, FeatureLevel::LATEST.number());
     assert_eq!(nodes[0].raft.stats().learners, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_node_is_refused_if_the_level_rises_while_its_join_waits() {
+    let mut machines = Machines::new(2, 1).await;
+    // The test raises the level itself.
+    machines.tune = |options| options.cluster.max_feature_level = Some(1);
+    let nodes = machines.start_all().await;
+    let shared = &nodes[0].raft.shared;
+    let address = machines.seeds[1].to_string();
+    let member = Some(proto::Member { node: 7, name: "old".to_owned(), address });
+    let request = proto::JoinRequest { member, feature_level: 0 };
+
+    let other_change = shared.leader_state.membership_change.lock().await;
+    let mut join = Box::pin(membership::join(shared, request));
+    assert!(join.as_mut().now_or_never().is_none());
+    let level = FeatureLevel::LATEST;
+    shared.proposals.propose(Change::RaiseFeatureLevel { level }).await.unwrap();
+    nodes[0].view("the level is raised", |state| state.feature_level() == level).await;
+    drop(other_change);
+
+    let reply = join.await.unwrap();
+    assert_eq!((reply.accepted, reply.needs_feature_level), (false, level.number()));
 }
 
 /// This happens if an older version starts with the data of a newer one.

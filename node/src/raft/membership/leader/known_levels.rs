@@ -1,8 +1,8 @@
-//! Decides which feature level all members agree to. It does no I/O.
+//! Decides which feature level all members agree to, and which nodes may join. It does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::state::{FeatureLevel, NodeId, Owner};
+use crate::state::{FeatureLevel, Incarnation, NodeId, Owner};
 
 /// The highest feature level that each node agrees to. The leader keeps this in memory. Nodes
 /// report their levels with each renewal of their leases, so a new leader soon knows them.
@@ -11,9 +11,46 @@ pub(crate) struct KnownLevels {
     levels: BTreeMap<Owner, FeatureLevel>,
     /// Nodes that could not join because their versions are too old. They ask again all the time.
     refused: BTreeSet<NodeId>,
+    /// The last raise that this node proposed, unless it has certainly failed.
+    pub(super) proposed: Option<ProposedRaise>,
+}
+
+/// A raise of the feature level. It can be applied as long as its proposer's incarnation is alive.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ProposedRaise {
+    pub(super) level: FeatureLevel,
+    pub(super) incarnation: Incarnation,
+}
+
+/// Whether the version of a node lets it join.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum JoinDecision {
+    Admit,
+    /// A raise to a level that the node does not know is in flight.
+    AskAgain,
+    TooOld {
+        agreed: FeatureLevel,
+    },
 }
 
 impl KnownLevels {
+    /// Decides about a node that knows `level`, while the cluster has the level `agreed`.
+    pub(super) fn decide_join(
+        &self,
+        level: FeatureLevel,
+        agreed: FeatureLevel,
+        own_incarnation: Option<Incarnation>,
+    ) -> JoinDecision {
+        let in_flight = self.proposed.filter(|raise| Some(raise.incarnation) == own_incarnation);
+        if level < agreed {
+            JoinDecision::TooOld { agreed }
+        } else if in_flight.is_some_and(|raise| level < raise.level) {
+            JoinDecision::AskAgain
+        } else {
+            JoinDecision::Admit
+        }
+    }
+
     pub(crate) fn note(&mut self, node: Owner, level: FeatureLevel) {
         self.levels.insert(node, level);
     }
@@ -60,6 +97,18 @@ mod tests {
     fn members(alive: &[Owner], away: &[NodeId]) -> BTreeMap<NodeId, Option<Owner>> {
         let alive = alive.iter().map(|owner| (owner.node, Some(*owner)));
         alive.chain(away.iter().map(|node| (*node, None))).collect()
+    }
+
+    #[test]
+    fn old_node_is_not_admitted_while_a_raise_can_be_applied() {
+        let mut known = KnownLevels::default();
+        assert_eq!(known.decide_join(OLD, OLD, Some(10)), JoinDecision::Admit);
+        known.proposed = Some(ProposedRaise { level: NEW, incarnation: 10 });
+        assert_eq!(known.decide_join(OLD, OLD, Some(10)), JoinDecision::AskAgain);
+        assert_eq!(known.decide_join(NEW, OLD, Some(10)), JoinDecision::Admit);
+        assert_eq!(known.decide_join(OLD, NEW, Some(10)), JoinDecision::TooOld { agreed: NEW });
+        // The incarnation ended before the raise was applied.
+        assert_eq!(known.decide_join(OLD, OLD, Some(20)), JoinDecision::Admit);
     }
 
     #[test]

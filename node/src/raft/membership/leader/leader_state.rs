@@ -17,8 +17,9 @@ pub(crate) struct LeaderState {
     /// Makes the leader check at once whether the membership should change.
     pub(super) membership_review: Notify,
     /// Held while the membership changes. Two changes at the same time could leave it in the joint
-    /// state.
-    pub(super) membership_change: tokio::sync::Mutex<()>,
+    /// state. Also held while the leader decides to raise the feature level, so that this decision
+    /// misses no new member.
+    pub(in crate::raft) membership_change: tokio::sync::Mutex<()>,
 }
 
 impl LeaderState {

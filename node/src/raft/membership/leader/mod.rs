@@ -2,6 +2,7 @@
 //! chooses the voters, and removes expired data.
 
 pub(super) mod drop_ended;
+pub(super) mod join_requests;
 pub(super) mod known_levels;
 pub(super) mod leader_notes;
 pub(super) mod leader_state;
@@ -10,21 +11,18 @@ pub(super) mod raise_level;
 pub(super) mod voters;
 pub(super) mod voters_task;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flotilla_proto::raft as proto;
-use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::warn;
 
 use super::member::status::Status;
 use super::raft_shared::RaftShared;
 use crate::raft::base::runtime::every;
-use crate::raft::network::wire::{WireError, member_from_wire, member_to_wire};
-use crate::state::{Change, FeatureLevel, NodeStatus, Owner, State};
+use crate::state::{Change, FeatureLevel, NodeStatus, Owner};
 use drop_ended::drop_ended_sockets;
 use raise_level::raise_feature_level;
 use voters_task::maintain_membership;
@@ -82,51 +80,6 @@ fn renew_lease(shared: &RaftShared, owner: Owner) -> proto::Lease {
     } else {
         proto::Lease::NotLeader
     }
-}
-
-/// Adds a node as a learner, or updates the address of a member.
-pub(crate) async fn join(
-    shared: &RaftShared,
-    request: proto::JoinRequest,
-) -> Result<proto::JoinReply, WireError> {
-    let (node, member) = member_from_wire(request.member.ok_or(WireError::Missing("member"))?);
-    if !shared.leads() {
-        let leader = shared.lead.borrow().leader.clone();
-        let leader = leader.map(|(node, member)| member_to_wire(node, &member));
-        return Ok(proto::JoinReply { leader, ..proto::JoinReply::default() });
-    }
-    let agreed = shared.view.read_state(State::feature_level);
-    if FeatureLevel::from_number(request.feature_level) < agreed {
-        let mut known = shared.leader_state.known_levels();
-        if known.note_refused(node) {
-            let name = member.name;
-            warn!(node, name, %agreed, "a node cannot join: its version does not know the feature level");
-        }
-        let needs_feature_level = agreed.number();
-        return Ok(proto::JoinReply { needs_feature_level, ..proto::JoinReply::default() });
-    }
-    shared.client_pool.learn(node, &member.address);
-    let _change = shared.leader_state.membership_change.lock().await;
-    let changed = match shared.members().get(&node) {
-        Some(known) if *known == member => {
-            return Ok(proto::JoinReply { accepted: true, ..proto::JoinReply::default() });
-        }
-        Some(_) => {
-            info!(node, name = member.name, address = member.address, "a member has a new address");
-            let nodes = BTreeMap::from([(node, member.clone())]);
-            shared.consensus.change_membership(ChangeMembers::SetNodes(nodes), true).await
-        }
-        None => {
-            info!(node, name = member.name, address = member.address, "a node joins");
-            shared.leader_state.notes().note_joining(node);
-            shared.single_node.end();
-            shared.consensus.add_learner(node, member.clone(), false).await
-        }
-    };
-    if let Err(error) = &changed {
-        warn!(node, name = member.name, %error, "could not change the membership");
-    }
-    Ok(proto::JoinReply { accepted: changed.is_ok(), ..proto::JoinReply::default() })
 }
 
 /// Runs the tasks of the leader. Each of them acts only while this node leads.

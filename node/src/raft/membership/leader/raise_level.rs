@@ -9,6 +9,8 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use tracing::info;
 
+use super::known_levels::ProposedRaise;
+use crate::raft::base::receipt::ProposeError;
 use crate::raft::base::runtime::every;
 use crate::raft::membership::raft_shared::RaftShared;
 use crate::state::{Change, FeatureLevel, NodeId, Owner, State};
@@ -22,29 +24,18 @@ pub(in crate::raft::membership) async fn raise_feature_level(shared: &RaftShared
     let (mut previous, mut logged) = (Vec::new(), Vec::new());
     loop {
         ticks.tick().await;
-        let view = shared.view.load();
-        let agreed = view.feature_level();
+        let agreed = shared.view.read_state(State::feature_level);
         if agreed >= FeatureLevel::LATEST || !shared.leads_with_quorum() {
             logged.clear();
             continue;
         }
-        let members = members(shared, &view);
-        let mut known = shared.leader_state.known_levels();
-        if let Some(me) = members.get(&shared.me).copied().flatten() {
-            known.note(me, shared.cluster.feature_level());
-        }
-        let next = known.next(agreed, &members);
-        drop(known);
-        match next {
-            Ok(level) => {
-                info!(%level, "all members know a higher feature level");
-                // If this is refused, the next tick proposes it again.
-                let _ = shared.proposals.propose_quiet(Change::RaiseFeatureLevel { level });
-            }
+        match try_raise(shared).await {
+            Ok(()) => {}
             // After the first check, some members may not have reported their levels yet. So log
             // this only if it stays.
             Err(lagging) if lagging != previous => previous = lagging,
             Err(lagging) if lagging != logged => {
+                let view = shared.view.load();
                 let nodes = lagging.iter().map(|node| describe(shared, &view, *node));
                 let nodes = nodes.collect::<Vec<_>>().join(", ");
                 info!(%agreed, nodes, "the feature level waits for members that agree to no higher one");
@@ -53,6 +44,32 @@ pub(in crate::raft::membership) async fn raise_feature_level(shared: &RaftShared
             Err(_) => {}
         }
     }
+}
+
+/// Proposes a higher level if all members agree to one. Otherwise returns those that do not.
+async fn try_raise(shared: &RaftShared) -> Result<(), Vec<NodeId>> {
+    // A node that joins before this block counts as a member. A later join sees `proposed`.
+    let (level, earlier_raise) = {
+        let _change = shared.leader_state.membership_change.lock().await;
+        // The leader may have changed during the wait.
+        if !shared.leads_with_quorum() {
+            return Ok(());
+        }
+        let view = shared.view.load();
+        let Some(incarnation) = view.alive(shared.me) else { return Err(vec![shared.me]) };
+        let members = members(shared, &view);
+        let mut known = shared.leader_state.known_levels();
+        known.note(Owner { node: shared.me, incarnation }, shared.cluster.feature_level());
+        let level = known.next(view.feature_level(), &members)?;
+        (level, known.proposed.replace(ProposedRaise { level, incarnation }))
+    };
+    info!(%level, "all members know a higher feature level");
+    // If this fails, the next tick proposes it again.
+    let outcome = shared.proposals.propose(Change::RaiseFeatureLevel { level }).await;
+    if outcome.is_err_and(ProposeError::is_final) {
+        shared.leader_state.known_levels().proposed = earlier_raise;
+    }
+    Ok(())
 }
 
 /// All nodes that may read the log: the members of the raft group, and live nodes, which will
