@@ -4,6 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::state::{FeatureLevel, Incarnation, NodeId, Owner};
 
+/// With this many refused nodes the leader forgets them all, and logs each refusal once more. A
+/// node that restarts without its data has a new id each time.
+const MAX_REFUSED: usize = 1024;
+
 /// The highest feature level that each node agrees to. The leader keeps this in memory. Nodes
 /// report their levels with each renewal of their leases, so a new leader soon knows them.
 #[derive(Debug, Default)]
@@ -57,6 +61,9 @@ impl KnownLevels {
 
     /// Notes that a node was refused. Returns true the first time.
     pub(in crate::raft::membership) fn note_refused(&mut self, node: NodeId) -> bool {
+        if self.refused.len() >= MAX_REFUSED {
+            self.refused.clear();
+        }
         self.refused.insert(node)
     }
 
@@ -109,6 +116,14 @@ mod tests {
         assert_eq!(known.decide_join(OLD, NEW, Some(10)), JoinDecision::TooOld { agreed: NEW });
         // The incarnation ended before the raise was applied.
         assert_eq!(known.decide_join(OLD, OLD, Some(20)), JoinDecision::Admit);
+    }
+
+    #[test]
+    fn refused_nodes_are_bounded() {
+        let mut known = KnownLevels::default();
+        assert!((0..=MAX_REFUSED as NodeId).all(|node| known.note_refused(node)));
+        assert!(!known.note_refused(MAX_REFUSED as NodeId));
+        assert!(known.refused.len() <= MAX_REFUSED);
     }
 
     #[test]
