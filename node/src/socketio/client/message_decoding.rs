@@ -63,7 +63,7 @@ impl Client {
         if self.revision == Revision::V3
             && let Packet::Connect { namespace, auth } = &mut packet
         {
-            *auth = v4::auth(text);
+            *auth = v4::auth(namespace);
             *namespace = v4::name(namespace);
         }
         Ok(self.attachments.handle_packet(packet))

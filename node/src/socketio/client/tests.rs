@@ -5,6 +5,8 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use super::*;
+use crate::socketio::msgpack::Msgpack;
+use crate::socketio::parser::{OutgoingPacket, Parser};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(45);
 
@@ -550,4 +552,14 @@ fn legacy_client_whose_main_namespace_was_refused_may_go_elsewhere() {
     let mut client = legacy();
     client.handle_rejected("/");
     assert_eq!(text(&mut client, "0/chat"), connect("/chat"));
+}
+
+#[test]
+fn query_of_a_legacy_client_may_have_commas_with_another_parser() {
+    let mut client = legacy().with_decoder(Some(Msgpack.decoder()));
+    let (kind, namespace) = (codec::Kind::Connect, "/chat?ids=1,2&token=x");
+    let packet = OutgoingPacket { kind, namespace, id: None, json: "", attachments: &[] };
+    client.handle_message(Msgpack.encode(&packet).remove(0));
+    let auth = Some(ByteString::from(r#"{"ids":"1,2","token":"x"}"#));
+    assert_eq!(client.poll_output(), Some(Output::Connect { namespace: "/chat".into(), auth }));
 }

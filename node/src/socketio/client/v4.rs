@@ -8,9 +8,8 @@ use crate::engineio::decode;
 /// The client's `auth` data from a CONNECT, as a JSON object of strings. In v4 a CONNECT has no
 /// payload, so clients send a query after the namespace's name (`0/chat?token=x`). If a key occurs
 /// twice, the last value counts, as in the official server.
-pub(super) fn auth(packet: &str) -> Option<ByteString> {
-    let name = packet.split(',').next().unwrap_or_default();
-    let (_name, query) = name.split_once('?')?;
+pub(super) fn auth(namespace: &str) -> Option<ByteString> {
+    let (_name, query) = namespace.split_once('?')?;
     let pairs = query.split('&').filter(|pair| !pair.is_empty());
     let auth: Map<String, Value> = pairs
         .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
@@ -41,16 +40,14 @@ mod tests {
 
     #[test]
     fn query_of_a_namespace_is_the_auth() {
-        let auth = |packet| auth(packet).map(|auth| auth.to_string());
-        assert_eq!(auth("0/chat?tok=xyz").as_deref(), Some(r#"{"tok":"xyz"}"#));
-        assert_eq!(auth("0/chat?tok=xyz,").as_deref(), Some(r#"{"tok":"xyz"}"#));
+        let auth = |namespace| auth(namespace).map(|auth| auth.to_string());
+        assert_eq!(auth("/chat?tok=xyz").as_deref(), Some(r#"{"tok":"xyz"}"#));
         assert_eq!(
-            auth("0/chat?a=1&a=2&b&c=%22%C3%A9+%3D%22&d=x=y,").as_deref(),
+            auth("/chat?a=1&a=2&b&c=%22%C3%A9+%3D%22&d=x=y").as_deref(),
             Some(r#"{"a":"2","b":"","c":"\"é =\"","d":"x=y"}"#)
         );
-        assert_eq!(auth("0/chat?").as_deref(), Some("{}"));
-        assert_eq!(auth("0/chat"), None);
-        assert_eq!(auth("0/chat,"), None);
-        assert_eq!(auth("0"), None);
+        assert_eq!(auth("/chat?").as_deref(), Some("{}"));
+        assert_eq!(auth("/chat"), None);
+        assert_eq!(auth("/"), None);
     }
 }
