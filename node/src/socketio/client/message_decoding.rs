@@ -63,7 +63,8 @@ impl Client {
         if self.revision == Revision::V3
             && let Packet::Connect { namespace, auth } = &mut packet
         {
-            *auth = v4::auth(namespace);
+            self.is_connect_too_long = codec::check_namespace(namespace).is_err();
+            *auth = if self.is_connect_too_long { None } else { v4::auth(namespace) };
             *namespace = v4::name(namespace);
         }
         Ok(self.attachments.handle_packet(packet))

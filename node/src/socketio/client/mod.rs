@@ -52,6 +52,9 @@ pub struct Client {
     limits: Limits,
     /// The revision of Engine.IO. Clients of revision 3 speak Socket.IO v4.
     revision: Revision,
+    /// The name or the query of the last v4 CONNECT exceeds its limit. The output does not show
+    /// this, because it has the name without the query.
+    is_connect_too_long: bool,
     closed: bool,
 }
 
@@ -131,6 +134,7 @@ impl Client {
             connect_by: Some(connect_by),
             limits,
             revision,
+            is_connect_too_long: false,
             closed: false,
         };
         if revision == Revision::V3 {
@@ -205,6 +209,9 @@ impl Client {
     /// its client would only reconnect and ask for the same namespaces again.
     pub fn check_limits(&self, namespace: &str) -> Result<(), ProtocolError> {
         codec::check_namespace(namespace)?;
+        if self.is_connect_too_long {
+            return Err(ProtocolError::IllegalNamespace);
+        }
         if self.namespace_count > u32::from(self.limits.max_namespaces) {
             return Err(ProtocolError::TooManyNamespaces);
         }

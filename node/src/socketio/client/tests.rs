@@ -563,3 +563,14 @@ fn query_of_a_legacy_client_may_have_commas_with_another_parser() {
     let auth = Some(ByteString::from(r#"{"ids":"1,2","token":"x"}"#));
     assert_eq!(client.poll_output(), Some(Output::Connect { namespace: "/chat".into(), auth }));
 }
+
+#[test]
+fn legacy_connect_with_too_long_a_query_is_refused_and_the_connection_stays() {
+    let mut client = legacy();
+    let longest = format!("0/chat?{}", "x".repeat(8191));
+    assert!(matches!(text(&mut client, &format!("{longest}x")), Some(Output::Connect { .. })));
+    assert_eq!(client.check_limits("/chat"), Err(ProtocolError::IllegalNamespace));
+    client.handle_rejected("/chat");
+    assert!(matches!(text(&mut client, &longest), Some(Output::Connect { auth: Some(_), .. })));
+    assert_eq!(client.check_limits("/chat"), Ok(()));
+}

@@ -82,6 +82,7 @@ const RESERVED_EVENTS: [&str; 6] =
 const MAX_NAMESPACE_BYTES: usize = 1024;
 
 /// The maximum length of the query in a namespace's name. Clients of v4 send tokens there.
+/// With a parser other than the default one, only the size of a message limits their query.
 const MAX_QUERY_BYTES: usize = 8192;
 
 /// Parses one packet. The rules are exactly those of socket.io-parser 4.2.7. For example, any
