@@ -45,7 +45,8 @@ pub enum ProtocolError {
     #[error("too many namespaces")]
     TooManyNamespaces,
     /// The events that wait for the answer to a CONNECT, or for the commit of the socket, exceed
-    /// the [`Limits`](super::Limits).
+    /// one of three [`Limits`](super::Limits): `max_early_packets` or `max_early_bytes` before the
+    /// answer, and `max_welcomed_bytes` after it.
     #[error("too many events or bytes before the namespace accepted the client")]
     TooManyEarlyEvents,
     /// The client did not connect to any namespace in time.

@@ -41,6 +41,9 @@ impl Default for Limits {
 impl Limits {
     /// The limits for clients whose messages may have `max_payload_bytes`. An event is never too
     /// large as a whole if each of its messages is short enough.
+    ///
+    /// The exception: all events before the answer to a CONNECT share the size of one message (at
+    /// least 1 MB), attachments included. Middleware has not accepted their client yet.
     pub fn for_payloads(max_payload_bytes: usize) -> Self {
         let limits = Self::default();
         let message = u32::try_from(max_payload_bytes).unwrap_or(u32::MAX);
