@@ -8,5 +8,6 @@ pub(super) mod inspect;
 pub(super) mod leave;
 pub(super) mod recover;
 pub(super) mod service;
+mod snapshot_chunks;
 pub(super) mod start;
 pub(super) mod stats;

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
 use flotilla_proto::raft as proto;
 use flotilla_proto::raft::raft_server::{Raft, RaftServer};
 use futures_util::stream::BoxStream;
@@ -14,6 +13,7 @@ use tonic::{Request, Response, Status, Streaming};
 use tracing::debug;
 
 use super::heartbeats;
+use super::snapshot_chunks::{collect_chunks, next_chunk};
 use crate::raft::apply::state_machine::Consensus;
 use crate::raft::base::types::{LogId, Snapshot, TypeConfig};
 use crate::raft::membership;
@@ -26,9 +26,6 @@ use crate::raft::network::wire::WireError;
 use crate::raft::proposals::batch_timing::Proposer;
 use crate::raft::proposals::leader_client::{AttemptError, propose_here};
 use crate::state::{FeatureLevel, NodeId};
-
-/// The largest snapshot that a node accepts. It is held in memory.
-const MAX_SNAPSHOT_BYTES: u64 = 4 << 30;
 
 /// The gRPC service of `raft.proto`.
 #[derive(Clone, Debug)]
@@ -193,7 +190,7 @@ impl Raft for RaftService {
     ) -> Result<Response<proto::SnapshotReply>, Status> {
         self.admit(&request)?;
         let mut chunks = request.into_inner();
-        let first = chunks.message().await?.and_then(|chunk| chunk.head);
+        let first = next_chunk(&mut chunks).await?.and_then(|chunk| chunk.head);
         let head = first.ok_or(WireError::Missing("snapshot head"))?;
         let snapshot = collect_chunks(&mut chunks, head.len, head.crc).await?;
         let vote = wire::vote_from_wire(head.ballot)?;
@@ -290,26 +287,4 @@ async fn propose(
         }
         Err(AttemptError::Unknown) => Some(Reply::Unknown(true)),
     }
-}
-
-async fn collect_chunks(
-    chunks: &mut Streaming<proto::SnapshotChunk>,
-    len: u64,
-    crc: u32,
-) -> Result<Bytes, Status> {
-    if len > MAX_SNAPSHOT_BYTES {
-        return Err(Status::resource_exhausted("the snapshot is too large"));
-    }
-    // The announced length may be wrong, so memory grows only with the bytes that arrive.
-    let mut bytes = BytesMut::new();
-    while let Some(chunk) = chunks.message().await? {
-        if (bytes.len() + chunk.data.len()) as u64 > len {
-            return Err(Status::invalid_argument("the snapshot is longer than announced"));
-        }
-        bytes.extend_from_slice(&chunk.data);
-    }
-    if bytes.len() as u64 != len || crc32fast::hash(&bytes) != crc {
-        return Err(Status::data_loss("the snapshot was damaged on its way"));
-    }
-    Ok(bytes.freeze())
 }
