@@ -13,6 +13,7 @@ pub(super) mod batcher;
 pub(super) mod leader_client;
 mod queue;
 pub(super) mod queue_contents;
+mod send_progress;
 pub(super) mod single_node;
 mod task;
 

@@ -16,6 +16,7 @@ use super::batcher::Batcher;
 use super::leader_client::{AttemptError, Propose};
 use super::queue::ChangeQueue;
 use super::queue_contents::QueuedChange;
+use super::send_progress::{AfterFailure, SendProgress};
 use crate::metrics;
 use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::in_flight_waiters::PendingWaiter;
@@ -57,17 +58,6 @@ struct InFlight {
     /// The latest deadline of its changes.
     deadline: Instant,
     started: Instant,
-}
-
-/// How far the attempts for one proposal have come.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum SendProgress {
-    /// No log has the proposal.
-    Unsent,
-    /// A log may have the proposal, so it must be repeated until its outcome is known.
-    MaybeSent,
-    /// As `MaybeSent`, but the deadline has passed, and the waiters have got `Timeout`.
-    Overdue,
 }
 
 /// How a proposal in flight ended.
@@ -210,20 +200,17 @@ impl<P: Propose> ProposeTask<P> {
                 ControlFlow::Break(end) => return end,
                 ControlFlow::Continue(result) => result,
             };
-            match result {
+            let error = match result {
                 Ok(result) if !result.refused => return ProposalEnd::Applied,
                 Ok(_) => return self.wait_after_refusal(batch).await,
-                Err(AttemptError::Unknown) if progress == SendProgress::Unsent => {
-                    progress = SendProgress::MaybeSent;
+                Err(error) => error,
+            };
+            match progress.note_failure(error, Instant::now() >= batch.deadline) {
+                AfterFailure::Repeat => {}
+                AfterFailure::TimeOutAndRepeat => {
+                    self.outputs.waiters.give_up_from(batch.first_seq)
                 }
-                Err(AttemptError::Unknown | AttemptError::NotSent) => {}
-            }
-            if progress != SendProgress::Overdue && Instant::now() >= batch.deadline {
-                if progress == SendProgress::Unsent {
-                    return ProposalEnd::NotSent;
-                }
-                progress = SendProgress::Overdue;
-                self.outputs.waiters.give_up_from(batch.first_seq);
+                AfterFailure::Abandon => return ProposalEnd::NotSent,
             }
         }
     }
