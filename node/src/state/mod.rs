@@ -3,13 +3,13 @@
 //! It is a plain value without I/O, locks or clocks. Every node applies the same log entries to its
 //! copy, and gets the same state and the same effects.
 //!
-//! Read the modules in this order. Each imports only [`State`] and earlier ones:
+//! Read the modules in this order. Each uses only earlier ones, also through methods of [`State`]:
 //!
 //! 1. `change`: the changes that nodes propose, their outcomes, and the feature levels
 //! 2. `nodes`, `sockets`, `sessions`: the tables
 //! 3. `recovery`: detached sockets, and the packets that they miss
-//! 4. `apply`: applies a proposal to the tables, and returns its effects
-//! 5. `lookup`: read access
+//! 4. `lookup`: read access, and the sockets that a target matches
+//! 5. `apply`: applies a proposal to the tables, and returns its effects
 //! 6. `snapshot`: the state as bytes and as JSON
 
 mod apply;
@@ -38,6 +38,7 @@ pub use change::{
     SocketClaim, SocketUp,
 };
 pub use lookup::SocketView;
+pub use lookup::select::NodeIds;
 pub use nodes::{Node, NodeStatus};
 pub use recovery::WindowStats;
 pub use recovery::claim_backlog::Backlog;
@@ -47,7 +48,6 @@ pub use sessions::key_index::{IndexEntry, SessionKeys};
 pub use sessions::{SESSION_TTL_MS, SOCKETLESS_SESSION_TTL_MS, Session, next_revision};
 pub use snapshot::DecodeError;
 pub use sockets::MAX_ROOMS;
-pub use sockets::select::NodeIds;
 
 // The names of version 0.1.0.
 #[doc(hidden)]

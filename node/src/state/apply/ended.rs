@@ -17,7 +17,6 @@ use crate::state::change::outcome::Outcome;
 use crate::state::change::{Change, Owner};
 use crate::state::nodes::EndedIncarnation;
 use crate::state::recovery::departures::Departure;
-use crate::state::sockets::SocketRow;
 
 impl State {
     /// Whether the leader must propose [`Change::DropEndedSockets`].
@@ -131,18 +130,5 @@ impl State {
         for id in sockets {
             self.drop_if_ended(&id);
         }
-    }
-
-    /// The owner of a socket, for readers. It is [`Owner::NOBODY`] if the incarnation has ended but
-    /// the client can recover the socket. None if the socket ended with its incarnation.
-    pub(in crate::state) fn owner_of(&self, id: &SocketBits, row: &SocketRow) -> Option<Owner> {
-        if !self.is_ended(row.home.owner) {
-            return Some(row.home.owner);
-        }
-        self.is_recoverable(id).then_some(Owner::NOBODY)
-    }
-
-    pub(in crate::state) fn is_ended(&self, owner: Owner) -> bool {
-        self.ended.iter().any(|ended| ended.owner == owner)
     }
 }

@@ -9,6 +9,7 @@ pub(super) mod ended;
 pub(super) mod session_changes;
 pub(super) mod socket_changes;
 pub(super) mod socket_claims;
+mod unrecoverable;
 
 use super::State;
 use super::change::log_position::LogPosition;

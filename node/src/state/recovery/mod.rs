@@ -25,11 +25,9 @@ use std::sync::Arc;
 use super::State;
 use super::change::id::{SessionBits, SocketBits};
 use super::change::log_position::LogPosition;
-use super::change::outcome::Outcome;
 use super::change::session_value::SessionValue;
 use super::change::{Change, ChangeContext, Namespace, Owner, Packet, Rooms, SocketUp};
 use super::sockets::SocketRow;
-use departures::Departure;
 use packets::RecoveryWindow;
 use socket_history::SocketHistory;
 
@@ -42,10 +40,6 @@ pub struct WindowStats {
     /// The size of `socket.data` of all detached sockets.
     pub data_bytes: u64,
 }
-
-/// One change removes this number of packets and this number of sockets at most. The leader then
-/// proposes another one.
-const MAX_EXPIRED: usize = 10_000;
 
 impl State {
     /// The total size of all windows.
@@ -200,42 +194,6 @@ impl State {
         if let Some(window) = window_of(&mut self.windows, row, id) {
             window.detach(id, stamp_ms, node, data);
         }
-    }
-
-    /// Ends a socket that its client can no longer recover.
-    pub(super) fn end_unrecoverable(
-        &mut self,
-        id: &SocketBits,
-        stamp_ms: u64,
-        departure: Departure,
-    ) {
-        let node = self.history(id).map(|history| history.node);
-        if let Some(row) = self.remove_socket(id) {
-            // If the socket has an owner, the owner runs its disconnect handlers.
-            if let (Some(node), Owner::NOBODY) = (node, row.home.owner) {
-                self.record_departed_if_hooked(id, &row, node, departure, stamp_ms);
-            }
-            self.leave_session(&row.session, id, stamp_ms);
-        }
-    }
-
-    /// Removes packets and detached sockets that are older than the window. The timestamp of the
-    /// leader's proposal decides.
-    pub(super) fn window_expired(
-        &mut self,
-        context: ChangeContext,
-        namespace: &Namespace,
-    ) -> Outcome {
-        let Some(window) = self.windows.get_mut(namespace) else { return Outcome::Applied };
-        let sockets = &self.sockets;
-        let has_members = |room: &str| sockets.room(namespace, room).is_some();
-        let window = Arc::make_mut(window);
-        window.evict_overdue(context.stamp_ms, MAX_EXPIRED, has_members);
-        let overdue: Vec<_> = window.overdue(context.stamp_ms).take(MAX_EXPIRED).collect();
-        for id in overdue {
-            self.end_unrecoverable(&id, context.stamp_ms, Departure::WindowEnded);
-        }
-        Outcome::Applied
     }
 }
 

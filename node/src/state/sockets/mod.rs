@@ -3,7 +3,6 @@
 mod joined_rooms;
 mod owner_index;
 pub(super) mod rooms;
-pub(super) mod select;
 
 use std::sync::Arc;
 

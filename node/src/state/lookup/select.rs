@@ -4,11 +4,11 @@ use bytestring::ByteString;
 use serde_json::{Map, Value};
 use smallvec::SmallVec;
 
-use super::{SocketRow, is_own_room};
 use crate::state::State;
 use crate::state::change::id::{SocketBits, SocketId};
 use crate::state::change::target::Target;
 use crate::state::change::{NodeId, Owner};
+use crate::state::sockets::{SocketRow, is_own_room};
 
 /// The nodes of a target, sorted and without duplicates. In most cases there are few.
 pub type NodeIds = SmallVec<[NodeId; 4]>;

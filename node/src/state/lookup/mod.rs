@@ -1,5 +1,7 @@
 //! Read access to the replicated state.
 
+pub(super) mod select;
+
 use super::State;
 use super::change::feature_level::FeatureLevel;
 use super::change::id::{Pid, SessionId, SocketBits, SocketId};
@@ -69,6 +71,19 @@ impl State {
 
     fn view_of<'a>(&self, id: &SocketBits, row: &'a SocketRow) -> Option<SocketView<'a>> {
         self.owner_of(id, row).map(|owner| SocketView { id: *id, row, owner })
+    }
+
+    /// The owner of a socket, for readers. It is [`Owner::NOBODY`] if the incarnation has ended but
+    /// the client can recover the socket. None if the socket ended with its incarnation.
+    pub(super) fn owner_of(&self, id: &SocketBits, row: &SocketRow) -> Option<Owner> {
+        if !self.is_ended(row.home.owner) {
+            return Some(row.home.owner);
+        }
+        self.is_recoverable(id).then_some(Owner::NOBODY)
+    }
+
+    pub(super) fn is_ended(&self, owner: Owner) -> bool {
+        self.ended.iter().any(|ended| ended.owner == owner)
     }
 
     /// All sockets, in an order that is the same on every node.
