@@ -139,7 +139,7 @@ impl State {
                 self.sessions.expire(&session.to_bits(), revision, context.stamp_ms);
                 Outcome::Applied
             }
-            Change::SessionTouch { session, keep_ms } => self.sessions.keep(
+            Change::SessionTouch { session, keep_ms } => self.sessions.touch(
                 &session.to_bits(),
                 keep_ms,
                 context.owner.node,

@@ -33,7 +33,7 @@ impl State {
         let SocketUp { socket, namespace, session, keep_session_ms, rooms, .. } = up;
         self.sessions.enter(session_bits, id, context.stamp_ms);
         if keep_session_ms > 0 {
-            self.sessions.keep(
+            self.sessions.touch(
                 &session_bits,
                 keep_session_ms,
                 context.owner.node,

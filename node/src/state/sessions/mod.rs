@@ -120,7 +120,7 @@ impl SessionTable {
 
     /// Restarts the session's lifetime. If `keep_ms` is not 0, it becomes the session's new
     /// lifetime, and a missing session is created.
-    pub(super) fn keep(
+    pub(super) fn touch(
         &mut self,
         id: &SessionBits,
         keep_ms: u64,
@@ -192,7 +192,7 @@ impl SessionTable {
             self.idle.remove(&(row.expires_ms, id));
         }
         self.sockets.insert((id, socket));
-        self.touch(&id, stamp_ms);
+        self.extend_expiry(&id, stamp_ms);
     }
 
     /// Records that a socket has left. If it was the last one, the session of a connection ends,
@@ -218,7 +218,7 @@ impl SessionTable {
 
     /// Restarts the session's lifetime. Lets it expire if no other socket uses it.
     fn start_expiry(&mut self, id: SessionBits, stamp_ms: u64) {
-        self.touch(&id, stamp_ms);
+        self.extend_expiry(&id, stamp_ms);
         if let Some(row) = self.rows.get(&id)
             && !self.in_use(&id)
         {
@@ -227,7 +227,7 @@ impl SessionTable {
     }
 
     /// Restarts the lifetime of a session that a socket uses, or used until now.
-    fn touch(&mut self, id: &SessionBits, stamp_ms: u64) {
+    fn extend_expiry(&mut self, id: &SessionBits, stamp_ms: u64) {
         // Most sessions have no row. `get_mut` copies a part of the tree, so it is called only if
         // there is a row.
         if self.rows.contains_key(id)
