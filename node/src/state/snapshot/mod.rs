@@ -21,7 +21,7 @@ use super::change::session_value::SessionValue;
 use super::change::{Change, NodeUp, Owner};
 use super::nodes::{EndedIncarnation, Node, NodeStatus};
 use super::sessions::Session;
-use super::sockets::Home;
+use super::sockets::NamespaceOwner;
 
 /// The snapshot format of this version. It grows when older versions would misread a snapshot. The
 /// feature level decides which format a node writes, so that every member can read it.
@@ -142,7 +142,7 @@ impl State {
     }
 
     /// All homes, each with its index in the snapshot.
-    fn homes(&self) -> BTreeMap<Arc<Home>, u32> {
+    fn homes(&self) -> BTreeMap<Arc<NamespaceOwner>, u32> {
         self.sockets
             .namespaces()
             .flat_map(|namespace| self.sockets.homes(namespace))
@@ -153,7 +153,7 @@ impl State {
             .collect()
     }
 
-    fn encode_sockets(&self, homes: &BTreeMap<Arc<Home>, u32>) -> Vec<proto::Socket> {
+    fn encode_sockets(&self, homes: &BTreeMap<Arc<NamespaceOwner>, u32>) -> Vec<proto::Socket> {
         self.sockets
             .iter()
             .map(|(id, row)| proto::Socket {
@@ -212,7 +212,7 @@ impl State {
     }
 }
 
-fn encode_home(home: &Home) -> proto::Home {
+fn encode_home(home: &NamespaceOwner) -> proto::Home {
     proto::Home {
         namespace: home.namespace.to_string(),
         node: home.owner.node,

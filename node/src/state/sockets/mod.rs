@@ -22,15 +22,16 @@ use rooms::{RoomRow, RoomTable};
 pub(super) struct SocketRow {
     pub(super) pid: [u8; 15],
     pub(super) session: SessionBits,
-    pub(super) home: Arc<Home>,
+    pub(super) home: Arc<NamespaceOwner>,
     /// The socket's rooms in the order in which it joined them, without the room named after its
     /// own id.
     pub(super) rooms: JoinedRooms,
 }
 
-/// A namespace on one node. All sockets that are there share this value.
+/// The namespace and the owner of a socket. Rows and snapshots call this pair its *home*. All
+/// sockets with the same pair share one value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Home {
+pub(super) struct NamespaceOwner {
     pub(super) namespace: Namespace,
     pub(super) owner: Owner,
 }
@@ -53,7 +54,7 @@ pub(super) struct SocketTable {
 struct NamespaceRow {
     /// One home for each node that has sockets in this namespace, with the number of these sockets.
     /// Sorted by owner.
-    homes: SmallVec<[(Arc<Home>, u32); 3]>,
+    homes: SmallVec<[(Arc<NamespaceOwner>, u32); 3]>,
     rooms: RoomTable,
 }
 
@@ -127,7 +128,7 @@ impl SocketTable {
         id: &SocketBits,
         owner: Option<Owner>,
         rooms: &[ByteString],
-    ) -> Result<Arc<Home>, RoomChangeError> {
+    ) -> Result<Arc<NamespaceOwner>, RoomChangeError> {
         let row = owned(&mut self.rows, id, owner)?;
         if !row.can_join(rooms) {
             return Err(RoomChangeError::TooManyRooms);
@@ -143,7 +144,7 @@ impl SocketTable {
         id: &SocketBits,
         owner: Option<Owner>,
         rooms: &[ByteString],
-    ) -> Result<Arc<Home>, RoomChangeError> {
+    ) -> Result<Arc<NamespaceOwner>, RoomChangeError> {
         let row = owned(&mut self.rows, id, owner)?;
         let namespace = namespace_mut(&mut self.namespaces, &row.home);
         for name in rooms {
@@ -200,7 +201,7 @@ impl SocketTable {
     }
 
     /// The homes of a namespace: one for each owner that has sockets there.
-    pub(super) fn homes(&self, namespace: &str) -> impl Iterator<Item = &Arc<Home>> {
+    pub(super) fn homes(&self, namespace: &str) -> impl Iterator<Item = &Arc<NamespaceOwner>> {
         self.namespaces
             .get(namespace)
             .into_iter()
@@ -233,7 +234,7 @@ impl SocketRow {
 impl NamespaceRow {
     /// Counts a new socket of `owner`. Returns the home that all its sockets in this namespace
     /// share.
-    fn add_to_home(&mut self, namespace: Namespace, owner: Owner) -> Arc<Home> {
+    fn add_to_home(&mut self, namespace: Namespace, owner: Owner) -> Arc<NamespaceOwner> {
         match self.homes.binary_search_by_key(&owner, |(home, _)| home.owner) {
             Ok(at) => {
                 let (home, count) = &mut self.homes[at];
@@ -241,7 +242,7 @@ impl NamespaceRow {
                 home.clone()
             }
             Err(at) => {
-                let home = Arc::new(Home { namespace, owner });
+                let home = Arc::new(NamespaceOwner { namespace, owner });
                 self.homes.insert(at, (home.clone(), 1));
                 home
             }
@@ -278,7 +279,7 @@ fn owned<'a>(
 
 fn namespace_mut<'a>(
     namespaces: &'a mut OrdMap<Namespace, Arc<NamespaceRow>>,
-    home: &Home,
+    home: &NamespaceOwner,
 ) -> &'a mut NamespaceRow {
     let row = namespaces.get_mut(&home.namespace).expect("a socket's namespace has a row");
     Arc::make_mut(row)
