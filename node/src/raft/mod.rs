@@ -229,12 +229,12 @@ impl Raft {
 
     /// The leader, as far as this node knows.
     pub fn leader(&self) -> Option<NodeId> {
-        self.shared.lead.borrow().id()
+        self.shared.known_leader.borrow().id()
     }
 
     /// A watch that resolves when the [`leader`](Self::leader) changes.
     pub fn leader_watch(&self) -> LeaderWatch {
-        LeaderWatch(self.shared.lead.clone())
+        LeaderWatch(self.shared.known_leader.clone())
     }
 
     /// Resolves with the reason when consensus cannot go on, for example because the disk has

@@ -97,17 +97,17 @@ impl Raft {
             return;
         }
         let Some(target) = self.transfer_target().await else { return };
-        let mut lead = self.shared.lead.clone();
+        let mut known_leader = self.shared.known_leader.clone();
         if let Err(error) = self.shared.consensus.trigger().transfer_leader(target).await {
             warn!(%error, "could not begin to hand over leadership");
             return;
         }
         let me = Some(self.shared.me);
-        let handed_over = lead.wait_for(|lead| lead.id().is_some() && lead.id() != me);
+        let handed_over = known_leader.wait_for(|known| known.id().is_some() && known.id() != me);
         match self.unless_quorum_lost(DRAIN_STEP, handed_over).await {
-            Some(Ok(lead)) => {
-                let name = lead.leader.as_ref().map(|(_, member)| &member.name);
-                info!(leader = lead.id(), name, "leadership handed over");
+            Some(Ok(known)) => {
+                let name = known.leader.as_ref().map(|(_, member)| &member.name);
+                info!(leader = known.id(), name, "leadership handed over");
             }
             Some(Err(_)) | None => warn!("leadership could not be handed over"),
         }

@@ -283,7 +283,7 @@ async fn propose(
     match propose_here(&shared.consensus, request.proposal).await {
         Ok(result) => result.refused.then_some(Reply::Refused(true)),
         Err(AttemptError::NotSent) => {
-            Some(Reply::NotLeader(shared.lead.borrow().id().unwrap_or(0)))
+            Some(Reply::NotLeader(shared.known_leader.borrow().id().unwrap_or(0)))
         }
         Err(AttemptError::Unknown) => Some(Reply::Unknown(true)),
     }

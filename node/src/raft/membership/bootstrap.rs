@@ -42,11 +42,11 @@ const NO_LEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Returns once this node is a member of a cluster that has a leader, and the membership has its
 /// present address.
 pub(super) async fn become_member(shared: &RaftShared) {
-    let mut lead = shared.lead.clone();
+    let mut known_leader = shared.known_leader.clone();
     let (mut forming_since, mut single_since) = (None, None);
     loop {
         let members = shared.members();
-        let leader = lead.borrow_and_update().leader.clone();
+        let leader = known_leader.borrow_and_update().leader.clone();
         let is_member = members.get(&shared.me) == Some(&shared.member);
         if is_member && leader.is_some() {
             return;
@@ -63,7 +63,7 @@ pub(super) async fn become_member(shared: &RaftShared) {
         }
         // Look again after a timeout as well as after a change. The channel closes only when this
         // node stops, which also ends this task.
-        let _ = tokio::time::timeout(RETRY_INTERVAL, lead.changed()).await;
+        let _ = tokio::time::timeout(RETRY_INTERVAL, known_leader.changed()).await;
     }
 }
 

@@ -27,9 +27,9 @@ impl LeaderWatch {
 }
 
 /// Publishes the leader whenever it changes.
-pub(in crate::raft) async fn follow_lead(
+pub(in crate::raft) async fn watch_leader(
     consensus: Consensus,
-    lead: watch::Sender<KnownLeader>,
+    known_leader: watch::Sender<KnownLeader>,
     single_node: Arc<SingleNode>,
 ) {
     let mut metrics = consensus.server_metrics();
@@ -44,16 +44,16 @@ pub(in crate::raft) async fn follow_lead(
         let next = KnownLeader { leader, term: now.vote.leader_id.term, is_only_voter };
         let members = now.membership_config.nodes().map(|(node, _)| *node);
         single_node.set_only_member(next.id() == Some(now.id) && members.eq([now.id]));
-        lead.send_if_modified(|lead| {
-            let changed = *lead != next;
-            if next.id().is_some() && next.id() != lead.id() {
+        known_leader.send_if_modified(|known| {
+            let changed = *known != next;
+            if next.id().is_some() && next.id() != known.id() {
                 metrics::LEADER_CHANGES.add(1);
                 let name = next.leader.as_ref().map(|(_, member)| &member.name);
                 info!(leader = next.id(), name, term = next.term, "leader changed");
-            } else if next.id().is_none() && lead.id().is_some() {
+            } else if next.id().is_none() && known.id().is_some() {
                 warn!(term = next.term, "no leader");
             }
-            *lead = next.clone();
+            *known = next.clone();
             changed
         });
         if metrics.changed().await.is_err() {
@@ -63,6 +63,6 @@ pub(in crate::raft) async fn follow_lead(
     // Consensus has ended on this node, so it knows no leader any more. Keep the sender: tasks that
     // wait for a leader would return from a closed channel at once, again and again.
     single_node.set_only_member(false);
-    lead.send_replace(KnownLeader::default());
+    known_leader.send_replace(KnownLeader::default());
     std::future::pending().await
 }

@@ -103,7 +103,7 @@ async fn ask_leader(
     shared: &RaftShared,
     node: NodeId,
 ) -> Result<proto::RemoveMemberReply, RemoveError> {
-    let leader = shared.lead.borrow().leader.clone();
+    let leader = shared.known_leader.borrow().leader.clone();
     let (leader, member) = leader.ok_or(RemoveError::NoLeader)?;
     if leader == shared.me {
         return Ok(super::remove_member(shared, node));

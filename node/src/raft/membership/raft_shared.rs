@@ -50,7 +50,7 @@ pub(crate) struct RaftShared {
     pub(crate) batcher: Arc<Batcher>,
     pub(crate) outputs: Arc<ApplyOutputs>,
     pub(crate) view: Arc<View>,
-    pub(crate) lead: watch::Receiver<KnownLeader>,
+    pub(crate) known_leader: watch::Receiver<KnownLeader>,
     pub(crate) single_node: Arc<SingleNode>,
     pub(crate) proposals: ProposalQueue,
     pub(crate) status: StatusCell,
@@ -83,7 +83,11 @@ impl RaftShared {
 
     /// A new client that sends proposals to the leader.
     pub(crate) fn leader_client(&self) -> LeaderClient {
-        LeaderClient::new(self.client_pool.clone(), self.consensus.clone(), self.lead.clone())
+        LeaderClient::new(
+            self.client_pool.clone(),
+            self.consensus.clone(),
+            self.known_leader.clone(),
+        )
     }
 
     /// The name of a member, for log messages.
@@ -100,7 +104,7 @@ impl RaftShared {
     }
 
     pub(crate) fn leads(&self) -> bool {
-        self.lead.borrow().id() == Some(self.me)
+        self.known_leader.borrow().id() == Some(self.me)
     }
 
     /// Whether a quorum has confirmed this leader so recently that no other node can lead.

@@ -73,7 +73,7 @@ const REFUSED_PAUSE: Duration = Duration::from_millis(15);
 pub(crate) struct LeaderClient {
     client_pool: Arc<ClientPool>,
     consensus: Consensus,
-    lead: watch::Receiver<KnownLeader>,
+    known_leader: watch::Receiver<KnownLeader>,
     stream: Option<ProposalStream>,
     /// The current attempt may have reached a log.
     sent: bool,
@@ -92,9 +92,9 @@ impl LeaderClient {
     pub(crate) fn new(
         client_pool: Arc<ClientPool>,
         consensus: Consensus,
-        lead: watch::Receiver<KnownLeader>,
+        known_leader: watch::Receiver<KnownLeader>,
     ) -> Self {
-        Self { client_pool, consensus, lead, stream: None, sent: false }
+        Self { client_pool, consensus, known_leader, stream: None, sent: false }
     }
 
     async fn propose_to(
@@ -191,8 +191,8 @@ impl ProposalStream {
 
 impl Propose for LeaderClient {
     fn destination(&self) -> Destination {
-        let lead = self.lead.borrow();
-        match (lead.id() == Some(self.client_pool.me), lead.is_only_voter) {
+        let known = self.known_leader.borrow();
+        match (known.id() == Some(self.client_pool.me), known.is_only_voter) {
             (true, true) => Destination::SingleLog,
             (true, false) => Destination::ReplicatedLog,
             (false, _) => Destination::Leader,
@@ -206,19 +206,20 @@ impl Propose for LeaderClient {
         is_repeat: bool,
         until: Instant,
     ) -> Result<ProposalResult, AttemptError> {
-        let lead = self.lead.borrow_and_update().clone();
-        let Some((leader, member)) = lead.leader else {
+        let known = self.known_leader.borrow_and_update().clone();
+        let Some((leader, member)) = known.leader else {
             let pause = NO_LEADER_PAUSE.min(until.saturating_duration_since(Instant::now()));
-            if let Ok(Err(_closed)) = tokio::time::timeout(pause, self.lead.changed()).await {
+            if let Ok(Err(_closed)) = tokio::time::timeout(pause, self.known_leader.changed()).await
+            {
                 // Consensus has ended, so there will be no leader. Pause, so that a caller that
                 // repeats the attempt does not spin.
                 tokio::time::sleep(pause).await;
             }
             return Err(AttemptError::NotSent);
         };
-        let mut lead_changes = self.lead.clone();
+        let mut leader_changes = self.known_leader.clone();
         let another_leads = async {
-            if lead_changes.wait_for(|lead| lead.id() != Some(leader)).await.is_err() {
+            if leader_changes.wait_for(|known| known.id() != Some(leader)).await.is_err() {
                 // The sender is gone, because consensus has ended. The attempt itself will report
                 // that.
                 std::future::pending().await

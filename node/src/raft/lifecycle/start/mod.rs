@@ -21,7 +21,7 @@ use crate::raft::apply::view::View;
 use crate::raft::base::cluster_clock::ClusterClock;
 use crate::raft::base::types::MemberInfo;
 use crate::raft::config::{Durability, RaftConfig};
-use crate::raft::membership::leader_watch::follow_lead;
+use crate::raft::membership::leader_watch::watch_leader;
 use crate::raft::membership::member::status::StatusCell;
 use crate::raft::membership::quorum_watch::watch_quorum;
 use crate::raft::membership::raft_shared::{QuorumWatch, RaftShared};
@@ -103,7 +103,7 @@ async fn build(
     let StartedConsensus { consensus, log_released, sync_waiter, compaction } =
         start_consensus(&options, &storage, &identity, network, &outputs, &view).await?;
     let (quorum_sender, quorum_watch) = watch::channel(QuorumWatch::default());
-    let (lead_sender, lead) = watch::channel(KnownLeader::default());
+    let (leader_sender, known_leader) = watch::channel(KnownLeader::default());
     let shared = Arc::new(RaftShared {
         me: identity.node,
         member: MemberInfo { name: options.name, address: options.address },
@@ -118,7 +118,7 @@ async fn build(
         batcher,
         outputs,
         view,
-        lead,
+        known_leader,
         single_node: Arc::default(),
         proposals: ProposalQueue::new(queue_limits(&options.raft), agreed_level),
         status: StatusCell::starting(),
@@ -131,7 +131,7 @@ async fn build(
         cluster: options.cluster,
         settings: options.raft,
     });
-    spawn_tasks(&shared, lead_sender, quorum_sender, compaction, &tasks, stop);
+    spawn_tasks(&shared, leader_sender, quorum_sender, compaction, &tasks, stop);
     Ok(shared)
 }
 
@@ -146,15 +146,17 @@ fn queue_limits(settings: &RaftConfig) -> QueueLimits {
 /// Starts the tasks that run beside those of openraft. They end when `stop` is cancelled.
 fn spawn_tasks(
     shared: &Arc<RaftShared>,
-    lead: watch::Sender<KnownLeader>,
+    known_leader: watch::Sender<KnownLeader>,
     quorum: watch::Sender<QuorumWatch>,
     compaction: Compaction,
     tasks: &TaskTracker,
     stop: CancellationToken,
 ) {
     let single_node = shared.single_node.clone();
-    let following =
-        run_until(stop.clone(), follow_lead(shared.consensus.clone(), lead, single_node.clone()));
+    let following = run_until(
+        stop.clone(),
+        watch_leader(shared.consensus.clone(), known_leader, single_node.clone()),
+    );
     tasks.spawn(async move {
         following.await;
         single_node.set_only_member(false);

@@ -19,7 +19,7 @@ pub(crate) async fn join(
 ) -> Result<proto::JoinReply, WireError> {
     let (node, member) = member_from_wire(request.member.ok_or(WireError::Missing("member"))?);
     if !shared.leads() {
-        let leader = shared.lead.borrow().leader.clone();
+        let leader = shared.known_leader.borrow().leader.clone();
         let leader = leader.map(|(node, member)| member_to_wire(node, &member));
         return Ok(proto::JoinReply { leader, ..proto::JoinReply::default() });
     }

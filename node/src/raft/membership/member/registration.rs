@@ -195,7 +195,8 @@ pub(super) async fn request_lease(
     let clock_ms = shared.clock.own_ms();
     let request =
         proto::RenewRequest { node: shared.me, incarnation, feature_level, stage, clock_ms };
-    let (leader, member) = shared.lead.borrow().leader.clone().ok_or(RenewalError::NoLeader)?;
+    let (leader, member) =
+        shared.known_leader.borrow().leader.clone().ok_or(RenewalError::NoLeader)?;
     if leader == shared.me {
         return Ok(crate::raft::membership::leader::renew(shared, &request));
     }
