@@ -51,6 +51,11 @@ pub(super) struct RegistrationResult {
     pub(super) ended: Option<Owner>,
 }
 
+/// One row for each node id that has ever registered.
+///
+/// Rows are never removed. A node that was declared dead may return at any time, and learns from
+/// `last_seq` which of its changes were applied. A row takes a few hundred bytes with its texts.
+/// Only a node that starts without data has a new id, and so adds a row.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct NodeTable {
     rows: OrdMap<NodeId, Node>,

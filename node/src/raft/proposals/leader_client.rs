@@ -132,7 +132,8 @@ impl LeaderClient {
         leader: NodeId,
         member: &MemberInfo,
     ) -> Result<ProposalStream, AttemptError> {
-        // Capacity for the proposal in flight, and for some whose attempt was dropped.
+        // Capacity for the proposal in flight, and for some whose attempt was dropped. If the queue
+        // is full, the attempt fails with `Unknown`, and the next one opens a new stream.
         let (requests, receiver) = mpsc::channel(16);
         let opened = async {
             let mut client =

@@ -153,7 +153,8 @@ impl State {
         Outcome::Applied
     }
 
-    /// Whether the proposer owns the socket. Only the owner may change it.
+    /// Whether the proposer owns the socket. Only the owner may report that a connected socket
+    /// has ended or is detached. Changes for matching sockets and claims come from any node.
     pub(in crate::state) fn owns(&self, context: ChangeContext, id: &SocketBits) -> bool {
         self.sockets.get(id).is_some_and(|row| row.home.owner == context.owner)
     }

@@ -18,7 +18,10 @@ impl FeatureLevel {
     /// Adds [`Change::RaiseFeatureLevel`](crate::state::Change::RaiseFeatureLevel) and snapshots of
     /// format 5. The end of an incarnation only marks it, and
     /// [`Change::DropEndedSockets`](crate::state::Change::DropEndedSockets) removes its sockets.
-    /// A claim fails if a packet after its offset excludes a room whose record the socket has lost.
+    ///
+    /// Recovery is stricter too. The state remembers only some of the rooms that a socket has left.
+    /// If a missed packet excludes a forgotten room, the claim fails. At level 1 the client would
+    /// get that packet.
     pub const SECOND: Self = Self(2);
 
     /// The highest level that this version supports.
