@@ -5,7 +5,7 @@
 //! refuses new proposals. Once it is declared dead, it registers again.
 //!
 //! A renewal also reports the stage of the node. A starting node becomes ready when the reply no
-//! longer tells it to wait, which `leader/voters.rs` decides. From then on it stays ready, even if
+//! longer tells it to wait, which `leader/voters/` decides. From then on it stays ready, even if
 //! another node is missing.
 
 use std::io;
