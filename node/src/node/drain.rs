@@ -44,6 +44,19 @@ impl fmt::Debug for DrainError {
 /// How often a draining node checks whether its connections have ended.
 const DRAIN_POLL: Duration = Duration::from_millis(20);
 
+/// Stops all parts at once if a drain is dropped. Nothing else could stop them afterwards.
+struct AbortOnDrop<'a>(&'a Node);
+
+impl Drop for AbortOnDrop<'_> {
+    fn drop(&mut self) {
+        let node = self.0;
+        node.transport_shutdown.cancel();
+        node.transport.cut_off();
+        node.shutdown.cancel();
+        node.backbone.raft.abort();
+    }
+}
+
 impl Node {
     /// Resolves when an operator asks for a drain on the admin port.
     pub async fn drain_requested(&self) {
@@ -62,7 +75,10 @@ impl Node {
     /// `drain_timeout` (up to five eighths, if many clients leave), the node cuts off the clients
     /// that are still connected. After nine tenths, it no longer waits for changes that the cluster
     /// has not agreed on.
+    ///
+    /// If the future is dropped during the drain, the node stops at once, as in a crash.
     pub async fn drain(self) -> Result<(), DrainError> {
+        let abort = AbortOnDrop(&self);
         self.drain_requested.cancel();
         // The clients of a node that has failed are gone already.
         if self.health.failure().is_none() {
@@ -75,6 +91,7 @@ impl Node {
         let drained = tokio::time::timeout(timeout, self.stop_parts(window, &schedule)).await;
         self.shutdown.cancel();
         self.backbone.raft.stop().await;
+        std::mem::forget(abort);
         drained.map_err(|_elapsed| DrainError { remaining: self.tasks.len(), timeout })
     }
 

@@ -6,8 +6,9 @@ use std::fmt;
 use std::future::IntoFuture;
 use std::io;
 
-use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, FusedFuture as _};
+use futures_util::stream::{self, BoxStream};
+use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -67,12 +68,20 @@ impl Signals {
             _ = self.interrupt.recv() => {}
         }
     }
+
+    fn into_stream(self) -> BoxStream<'static, ()> {
+        let next = |mut signals: Self| async move {
+            signals.received().await;
+            Some(((), signals))
+        };
+        stream::unfold(self, next).boxed()
+    }
 }
 
 impl Node {
     /// Runs the node until SIGTERM, SIGINT (Ctrl-C), `POST /drain` on the admin port, or the
     /// failure of a part that the node cannot work without. Then [drains](Self::drain) it. A second
-    /// signal ends the drain at once.
+    /// signal ends the drain at once. The first one never does, even if the drain has begun.
     ///
     /// ```no_run
     /// # use flotilla::{config::Config, node::Node};
@@ -95,7 +104,7 @@ impl Node {
         let clients_left = CancellationToken::new();
         // There is no HTTP server that has to end.
         let nothing = clients_left.clone().cancelled_owned().map(Ok).boxed();
-        self.run_beside(signals, nothing, clients_left).await
+        self.run_beside(signals.into_stream(), nothing, clients_left).await
     }
 
     /// Like [`run`](Self::run), for a node [inside an application](Self::embed) with its own HTTP
@@ -122,7 +131,7 @@ impl Node {
         let server = serve(clients_left.clone().cancelled_owned().boxed()).into_future();
         let server = server.map(|served| served.map_err(Into::into)).boxed();
         match Signals::new() {
-            Ok(signals) => self.run_beside(signals, server, clients_left).await,
+            Ok(signals) => self.run_beside(signals.into_stream(), server, clients_left).await,
             Err(error) => self.drain_and_fail(RunError::Signals(error)).await,
         }
     }
@@ -136,25 +145,30 @@ impl Node {
     }
 
     /// Waits for a reason to stop, and drains the node. Then `clients_left` tells `server` to end.
-    async fn run_beside(
+    pub(super) async fn run_beside(
         self,
-        mut signals: Signals,
+        mut signals: BoxStream<'static, ()>,
         server: BoxFuture<'static, Result<(), BoxError>>,
         clients_left: CancellationToken,
     ) -> Result<(), RunError> {
         let mut server = server.fuse();
+        let mut had_signal = false;
         let end = tokio::select! {
-            () = signals.received() => Ok(()),
-            () = self.drain_requested() => Ok(()),
+            biased;
             reason = self.failed() => Err(RunError::Failed(reason)),
             served = &mut server => served.map_err(RunError::Server),
+            () = self.drain_requested() => Ok(()),
+            _ = signals.next() => {
+                had_signal = true;
+                Ok(())
+            }
         };
+        let mut second_signal = signals.skip(usize::from(!had_signal));
         info!("draining");
         let until = Instant::now() + self.config.drain_delay + self.config.drain_timeout;
         let draining = async {
-            let drained = self.drain().await;
-            clients_left.cancel();
-            drained
+            let _ends_server = clients_left.drop_guard();
+            self.drain().await
         };
         let serving = async {
             if server.is_terminated() {
@@ -167,8 +181,10 @@ impl Node {
             })
         };
         let (drained, served) = tokio::select! {
+            // The drain must have begun before it is dropped, so that it stops the node.
+            biased;
             ended = async { tokio::join!(draining, serving) } => ended,
-            () = signals.received() => return Err(RunError::Interrupted),
+            _ = second_signal.next() => return end.and(Err(RunError::Interrupted)),
         };
         // The first error may be the cause of the others.
         end?;

@@ -3,8 +3,10 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use futures_util::{FutureExt as _, SinkExt as _, StreamExt as _, stream};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+use tokio_tungstenite::tungstenite::Message;
 
 use super::*;
 use crate::config::{AdminConfig, ListenConfig};
@@ -140,9 +142,6 @@ async fn pongs_do_not_pile_up_for_a_client_that_does_not_poll() {
 
 #[tokio::test]
 async fn client_that_upgrades_instead_of_its_last_poll_gets_a_close_frame() {
-    use futures_util::{SinkExt as _, StreamExt as _};
-    use tokio_tungstenite::tungstenite::Message;
-
     let data = tempfile::tempdir().unwrap();
     let node = start(config(&data)).await;
     let listen = node.addresses().listen;
@@ -174,4 +173,38 @@ async fn posts_do_not_extend_the_wait_for_the_last_poll() {
     let post = format!("POST /socket.io/?EIO=4&transport=polling&sid={sid}");
     let is_refused = async || ask_with_body(listen, &post, "6").await.starts_with("HTTP/1.1 400");
     until("the connection should end", is_refused).await;
+}
+
+async fn run_with_signals(node: Node, count: usize) -> Result<(), RunError> {
+    let signals = stream::repeat(()).take(count).chain(stream::pending()).boxed();
+    let clients_left = CancellationToken::new();
+    let server = clients_left.clone().cancelled_owned().map(Ok).boxed();
+    node.run_beside(signals, server, clients_left).await
+}
+
+#[tokio::test]
+async fn first_signal_does_not_interrupt_a_requested_drain() {
+    let data = tempfile::tempdir().unwrap();
+    let node = start(config(&data)).await;
+    node.drain_requested.cancel();
+    run_with_signals(node, 1).await.unwrap();
+}
+
+#[tokio::test]
+async fn second_signal_does_not_hide_a_failure() {
+    let data = tempfile::tempdir().unwrap();
+    let node = start(config(&data)).await;
+    tokio::join!(node.backbone.raft.fail(), node.failed());
+    let ended = run_with_signals(node, 2).await;
+    assert!(matches!(ended, Err(RunError::Failed(_))), "{ended:?}");
+}
+
+#[tokio::test]
+async fn interrupted_drain_leaves_nothing_running() {
+    let data = tempfile::tempdir().unwrap();
+    let node = start(config(&data)).await;
+    open(node.addresses().listen, HANDSHAKE).await;
+    assert!(matches!(run_with_signals(node, 2).await, Err(RunError::Interrupted)));
+    let runtime = tokio::runtime::Handle::current().metrics();
+    until("all tasks should end", async || runtime.num_alive_tasks() == 0).await;
 }
