@@ -7,10 +7,12 @@ use futures_util::{FutureExt as _, SinkExt as _, StreamExt as _, stream};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::{MaybeTlsStream, WebSocketStream};
 
 use super::*;
 use crate::config::{AdminConfig, ListenConfig};
 use crate::raft::config::{ClusterConfig, Durability, RaftConfig};
+use crate::server::{Ack, Socket};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 const HANDSHAKE: &str = "GET /socket.io/?EIO=4&transport=polling";
@@ -207,4 +209,46 @@ async fn interrupted_drain_leaves_nothing_running() {
     assert!(matches!(run_with_signals(node, 2).await, Err(RunError::Interrupted)));
     let runtime = tokio::runtime::Handle::current().metrics();
     until("all tasks should end", async || runtime.num_alive_tasks() == 0).await;
+}
+
+type WebSocketClient = WebSocketStream<MaybeTlsStream<TcpStream>>;
+
+async fn receive(client: &mut WebSocketClient) -> Message {
+    tokio::time::timeout(PATIENCE, client.next()).await.unwrap().unwrap().unwrap()
+}
+
+/// Connects the only client of a node, whose event `ask` gets an ack.
+async fn connect(node: &Node) -> (WebSocketClient, Socket) {
+    node.io().of("/").on("ask", async |ack: Ack| ack.send("done").unwrap());
+    let url = format!("ws://{}/socket.io/?EIO=4&transport=websocket", node.addresses().listen);
+    let (mut client, _) = tokio_tungstenite::connect_async(url).await.unwrap();
+    receive(&mut client).await;
+    for packet in ["40", r#"420["ask"]"#] {
+        client.send(Message::text(packet)).await.unwrap();
+        receive(&mut client).await;
+    }
+    (client, node.io().of("/").sockets().into_iter().next().unwrap())
+}
+
+#[tokio::test]
+async fn drain_waits_for_a_paused_websocket_until_it_is_resumed_or_overdue() {
+    for is_resumed in [true, false] {
+        let data = tempfile::tempdir().unwrap();
+        let node = start(config(&data)).await;
+        let (mut client, socket) = connect(&node).await;
+        socket.conn().pause(true);
+        client.send(Message::text(r#"421["ask"]"#)).await.unwrap();
+        node.transport.drain_all();
+        for _ in 0..2 {
+            node.io().emit("news", &()).await.unwrap();
+            assert_eq!(receive(&mut client).await, Message::text(r#"42["news"]"#));
+        }
+        if is_resumed {
+            socket.conn().pause(false);
+            assert_eq!(receive(&mut client).await, Message::text(r#"431["done"]"#));
+        } else {
+            node.transport.mark_all_overdue();
+        }
+        assert!(receive(&mut client).await.is_close());
+    }
 }

@@ -29,7 +29,7 @@ enum DrainStage {
     /// The connection ends as soon as its client waits for no ack.
     WhenAnswered,
     /// Like `WhenAnswered`, but the node will cut the connection off soon. Each socket may have
-    /// only one unanswered event at a time.
+    /// only one unanswered event at a time, and a paused WebSocket no longer waits to be resumed.
     Overdue,
 }
 
@@ -73,13 +73,14 @@ impl Outbox {
     /// Notes that the connection was asked to end, and will be cut off soon.
     pub(crate) fn mark_overdue(&self) {
         self.control.advance(DrainStage::Overdue);
+        self.nudge();
     }
 
     pub fn is_asked_to_end(&self) -> bool {
         self.control.has_reached(DrainStage::WhenAnswered)
     }
 
-    pub(in crate::adapter) fn is_overdue(&self) -> bool {
+    pub(crate) fn is_overdue(&self) -> bool {
         self.control.has_reached(DrainStage::Overdue)
     }
 

@@ -26,8 +26,7 @@ use crate::transport::shutdown::ShutdownPhases;
 use crate::transport::websocket::CLOSE_TIMEOUT;
 
 impl ConnectionTask {
-    /// Whether the connection can end now. The task asks when there is nothing to read and nothing
-    /// to write.
+    /// Whether the connection can end now, provided that there is nothing to read or to write.
     pub(super) fn may_end(&self) -> bool {
         self.outbox.is_asked_to_end()
             && self.outbox.is_all_answered()
@@ -35,7 +34,11 @@ impl ConnectionTask {
             && self.post_connect_delay.deadline().is_none()
             && match &self.transport {
                 ActiveTransport::Polling(polling) => !polling.has_post() && polling.probe.is_none(),
-                ActiveTransport::WebSocket(websocket) => !websocket.is_stalled(),
+                ActiveTransport::WebSocket(websocket) => {
+                    // The stream of a paused client may hold events that were not read yet.
+                    let awaits_resume = self.outbox.is_input_paused() && !self.outbox.is_overdue();
+                    !websocket.is_stalled() && !awaits_resume
+                }
             }
     }
 

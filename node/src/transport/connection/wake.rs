@@ -35,9 +35,14 @@ impl ConnectionTask {
         ];
         let deadline = deadlines.into_iter().flatten().min();
         let deadline = deadline.expect("an open connection has a heartbeat");
-        poll_fn(|context| match self.poll_wake(context, deadline) {
-            Poll::Pending if self.may_end() => Poll::Ready(Wake::MayEnd),
-            woken => woken,
+        poll_fn(|context| {
+            // Asked before and after the poll, because another thread may resume or pause the
+            // input meanwhile.
+            let could_end = self.may_end();
+            match self.poll_wake(context, deadline) {
+                Poll::Pending if could_end && self.may_end() => Poll::Ready(Wake::MayEnd),
+                woken => woken,
+            }
         })
         .await
     }
