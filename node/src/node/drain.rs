@@ -124,11 +124,11 @@ impl Node {
 
     /// Returns the time in which the clients leave.
     fn drain_window(&self) -> Duration {
-        let clients = self.transport.client_count();
+        let clients = self.transport.clients_to_move();
         let pace = Pace { rate: self.config.drain_rate, limit: self.config.drain_timeout / 2 };
         let window = pace.window(clients);
         info!(clients, ?window, "clients leave");
-        if !pace.is_kept(clients) {
+        if !pace.fits_limit(clients) {
             warn!("clients leave faster than drain_rate; set a longer drain_timeout");
         }
         window

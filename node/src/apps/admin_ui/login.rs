@@ -48,7 +48,7 @@ struct LoginSession {
 
 /// The answer of a node that knows a session.
 #[derive(Serialize, Deserialize)]
-pub(super) struct FoundSession {
+pub(super) struct FoundLogin {
     /// A duration, because the clocks of nodes may differ.
     remaining: Duration,
     tag: CredentialsTag,
@@ -104,10 +104,10 @@ impl Logins {
     }
 
     /// Returns the session if this node knows it and it has not expired.
-    pub(super) fn find(&self, hash: &SessionHash, now: Instant) -> Option<FoundSession> {
+    pub(super) fn find(&self, hash: &SessionHash, now: Instant) -> Option<FoundLogin> {
         let sessions = self.sessions();
         let session = sessions.get(hash).filter(|session| now < session.expires)?;
-        Some(FoundSession { remaining: session.expires - now, tag: session.tag })
+        Some(FoundLogin { remaining: session.expires - now, tag: session.tag })
     }
 
     async fn any_node_knows(&self, session: &str, socket: &Socket) -> bool {
@@ -115,7 +115,7 @@ impl Logins {
         if self.find(&hash, asked_at).is_some() {
             return true;
         }
-        let answers: Vec<Option<FoundSession>> =
+        let answers: Vec<Option<FoundLogin>> =
             ask_others(&socket.namespace(), FIND_SESSION, (hash,)).await;
         answers.iter().flatten().any(|found| self.learn(session, found, asked_at))
     }
@@ -123,7 +123,7 @@ impl Logins {
     /// Remembers the session of a peer. Returns false if the peer has other credentials.
     ///
     /// The remaining time counts from `asked_at`, so that a slow answer does not extend it.
-    fn learn(&self, session: &str, found: &FoundSession, asked_at: Instant) -> bool {
+    fn learn(&self, session: &str, found: &FoundLogin, asked_at: Instant) -> bool {
         let is_valid = constant_time_eq(&found.tag, &self.tag(session));
         if is_valid {
             self.remember(session, found.remaining.min(MAX_AGE), asked_at);

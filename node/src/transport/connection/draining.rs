@@ -46,11 +46,11 @@ impl ConnectionTask {
     ///
     /// If the client may recover its sockets, this function leaves the WebSocket open: the close
     /// frame must follow after the sockets are detached.
-    pub(super) async fn drain_input(&mut self) {
+    pub(super) async fn handle_last_input(&mut self) {
         self.await_last_poll().await;
         // The client may have upgraded instead of polling.
         if self.is_websocket() && self.stage.takes_input() && !self.handler.may_recover() {
-            self.close_and_drain().await;
+            self.close_and_read().await;
         }
     }
 
@@ -88,7 +88,7 @@ impl ConnectionTask {
 
     /// Writes the close frame, and handles what the client sends before its own close frame. Acks
     /// cannot reach the client any more.
-    async fn close_and_drain(&mut self) {
+    async fn close_and_read(&mut self) {
         let ActiveTransport::WebSocket(websocket) = &mut self.transport else { return };
         let phases = self.registration.phases();
         let mut queued = VecDeque::new();

@@ -25,14 +25,14 @@ pub(super) enum ConnectionStage {
     Open,
     /// The end is decided, and the task will call `end` next.
     Ending(CloseCause, EndMode),
-    /// `end` handles the last input of the client, for [`EndMode::Drain`].
-    Draining,
+    /// `end` handles the last input of the client, for [`EndMode::LastInput`].
+    LastInput,
     Closed,
 }
 
 impl ConnectionStage {
     pub(super) fn takes_input(self) -> bool {
-        matches!(self, Self::Open | Self::Draining)
+        matches!(self, Self::Open | Self::LastInput)
     }
 
     pub(super) fn is_ended_by_client(self) -> bool {
@@ -48,7 +48,7 @@ pub(super) enum EndMode {
     /// The client gets its queued packets. Its input is ignored.
     Flush,
     /// The client gets its queued packets, and its input is handled until it learns of the end.
-    Drain,
+    LastInput,
 }
 
 /// A client closes its connection by a POST. Clients always keep a poll open, but that poll may
@@ -65,7 +65,7 @@ async fn end_websocket(mut websocket: WebSocket, outbox: &Outbox, mode: EndMode)
     let code = match mode {
         EndMode::Abort(_) if websocket.is_stalled() => return websocket.abort(),
         EndMode::Abort(code) => code,
-        EndMode::Flush | EndMode::Drain => {
+        EndMode::Flush | EndMode::LastInput => {
             websocket.writer.pending.extend(queued);
             // The official server sends no code.
             None
@@ -107,8 +107,8 @@ async fn end_polling(
             let flushed = flush_polling(&mut polling, &mut queued, timeout);
             phases.until_forced(phases.until_polling_ends(flushed)).await;
         }
-        // `drain_input` has waited for the polls already.
-        EndMode::Drain => queued.clear(),
+        // `handle_last_input` has waited for the polls already.
+        EndMode::LastInput => queued.clear(),
     }
     drop(registration);
     let close = encoded(&Packet::Close);
@@ -163,7 +163,7 @@ impl ConnectionTask {
     pub(super) fn end_with(&mut self, cause: CloseCause, mode: EndMode) {
         match self.stage {
             ConnectionStage::Open => self.stage = ConnectionStage::Ending(cause, mode),
-            ConnectionStage::Draining => self.stage = ConnectionStage::Closed,
+            ConnectionStage::LastInput => self.stage = ConnectionStage::Closed,
             ConnectionStage::Ending(..) | ConnectionStage::Closed => {}
         }
     }
@@ -174,7 +174,7 @@ impl ConnectionTask {
             // A slow consumer does not read, and its queue has been dropped.
             EndMode::Abort(None)
         } else if self.outbox.is_asked_to_end() {
-            EndMode::Drain
+            EndMode::LastInput
         } else {
             EndMode::Flush
         };
@@ -199,9 +199,9 @@ impl ConnectionTask {
         metrics::connection_closed(reason.as_str());
         // From now on the outbox drops all packets, because nobody can receive them.
         self.outbox.close(reason);
-        if mode == EndMode::Drain {
-            self.stage = ConnectionStage::Draining;
-            self.drain_input().await;
+        if mode == EndMode::LastInput {
+            self.stage = ConnectionStage::LastInput;
+            self.handle_last_input().await;
         }
         self.stage = ConnectionStage::Closed;
         self.call_handler(|handler| handler.handle_close(reason));

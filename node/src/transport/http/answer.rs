@@ -75,11 +75,11 @@ impl Transport {
     /// Answers a request that cannot be served, and calls the application's hooks.
     pub(in crate::transport) fn refuse(
         &self,
-        rejected: RejectedRequest,
+        refused: RefusedRequest,
         info: &RequestInfo,
         hooks: &EngineHooks,
     ) -> Response<Full<Bytes>> {
-        let RejectedRequest { code, context, headers } = rejected;
+        let RefusedRequest { code, context, headers } = refused;
         count(code);
         let message = match &context {
             Some(ErrorContext::Forbidden { message }) => message.clone(),
@@ -116,7 +116,7 @@ fn count(code: RequestError) {
 }
 
 /// Why a request is refused.
-pub(crate) struct RejectedRequest {
+pub(crate) struct RefusedRequest {
     code: RequestError,
     /// Details that the request itself does not show.
     context: Option<ErrorContext>,
@@ -124,20 +124,20 @@ pub(crate) struct RejectedRequest {
     headers: HeaderMap,
 }
 
-impl From<RequestError> for RejectedRequest {
+impl From<RequestError> for RefusedRequest {
     fn from(code: RequestError) -> Self {
         Self { code, context: None, headers: HeaderMap::new() }
     }
 }
 
-impl From<Forbidden> for RejectedRequest {
+impl From<Forbidden> for RefusedRequest {
     fn from(forbidden: Forbidden) -> Self {
         let context = ErrorContext::Forbidden { message: forbidden.message };
         Self { code: RequestError::Forbidden, context: Some(context), headers: HeaderMap::new() }
     }
 }
 
-impl RejectedRequest {
+impl RefusedRequest {
     pub(crate) fn middleware_failure() -> Self {
         let context = Some(ErrorContext::MiddlewareFailure);
         Self { code: RequestError::BadRequest, context, headers: HeaderMap::new() }

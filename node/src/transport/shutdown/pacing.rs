@@ -30,7 +30,7 @@ impl Pace {
     }
 
     /// Whether the limit is long enough for the rate.
-    pub fn is_kept(&self, clients: usize) -> bool {
+    pub fn fits_limit(&self, clients: usize) -> bool {
         self.rate.is_none() || self.needed(clients) <= self.limit
     }
 
@@ -56,7 +56,7 @@ const STEP: Duration = Duration::from_millis(10);
 impl Transport {
     /// The number of clients that have to connect again if this node stops: those of its own
     /// connections, and those whose WebSocket it relays.
-    pub fn client_count(&self) -> usize {
+    pub fn clients_to_move(&self) -> usize {
         self.connection_count() + self.relayed_clients()
     }
 
@@ -131,8 +131,8 @@ mod tests {
     #[test]
     fn rate_decides_within_the_limit() {
         let pace = Pace { rate: NonZeroUsize::new(1_000), limit: LIMIT };
-        assert_eq!((pace.window(5_000), pace.is_kept(5_000)), (Duration::from_secs(5), true));
-        assert_eq!((pace.window(50_000), pace.is_kept(50_000)), (LIMIT, false));
+        assert_eq!((pace.window(5_000), pace.fits_limit(5_000)), (Duration::from_secs(5), true));
+        assert_eq!((pace.window(50_000), pace.fits_limit(50_000)), (LIMIT, false));
     }
 
     #[test]

@@ -15,7 +15,7 @@ use crate::metrics;
 use crate::transport::Transport;
 use crate::transport::connection_handler::Refusal;
 use crate::transport::embedding::engine_hooks::Forbidden;
-use crate::transport::http::answer::RejectedRequest;
+use crate::transport::http::answer::RefusedRequest;
 
 impl Transport {
     /// Limits how many connections clients may open in a second. Only the first call with a limit
@@ -44,7 +44,7 @@ impl Transport {
 #[allow(clippy::result_large_err, reason = "the error becomes the response at once")]
 pub(super) fn refuse_rate_limited(
     exceeded: ExceededRate,
-) -> Result<Response<Full<Bytes>>, RejectedRequest> {
+) -> Result<Response<Full<Bytes>>, RefusedRequest> {
     match exceeded {
         ExceededRate::Node => {
             metrics::RATE_LIMITED.connections.add(1);

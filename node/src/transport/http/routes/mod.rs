@@ -13,7 +13,7 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use tracing::debug;
 
-use super::answer::{RejectedRequest, RequestInfo, add_headers};
+use super::answer::{RefusedRequest, RequestInfo, add_headers};
 use super::body::RequestBody;
 use crate::engineio;
 use crate::engineio::{Encoding, RequestError, Sid};
@@ -66,7 +66,7 @@ impl Transport {
         let info = RequestInfo::new(&request, is_upgrade, hooks);
         let origin_hook = hooks.allow_origin.as_deref();
         if self.config.check_origin && !self.cors.accepts_page(&request, origin_hook) {
-            let refused = RejectedRequest::from(Forbidden::from("Origin not allowed"));
+            let refused = RefusedRequest::from(Forbidden::from("Origin not allowed"));
             return (self.refuse(refused, &info, hooks), headers);
         }
         let request = match self.relay(request, address).await {
@@ -81,7 +81,7 @@ impl Transport {
             Ok((request, headers)) => {
                 (Arc::clone(&self).serve_engine(request, address, hooks).await, headers)
             }
-            Err(Halt::Failed) => (Err(RejectedRequest::middleware_failure()), headers),
+            Err(Halt::Failed) => (Err(RefusedRequest::middleware_failure()), headers),
             Err(Halt::Answered(response)) => return (response.map(Full::new), headers),
         };
         match served {
@@ -97,7 +97,7 @@ impl Transport {
         request: Request<RequestBody>,
         address: SocketAddr,
         hooks: &EngineHooks,
-    ) -> Result<Response<Full<Bytes>>, RejectedRequest> {
+    ) -> Result<Response<Full<Bytes>>, RefusedRequest> {
         let is_upgrade = websocket::is_upgrade(request.headers());
         let query = request.uri().query().unwrap_or_default();
         let is_get = request.method() == Method::GET;

@@ -18,7 +18,7 @@ use crate::transport::connection::ConnectionTask;
 use crate::transport::connection::connection_registry::{ConnectionHandle, RegistryGuard};
 use crate::transport::connection_handler::{ConnectionHandler, Denied, Handshake};
 use crate::transport::embedding::engine_hooks::{EngineHooks, head};
-use crate::transport::http::answer::{RejectedRequest, add_headers};
+use crate::transport::http::answer::{RefusedRequest, add_headers};
 use crate::transport::http::body::RequestBody;
 use crate::transport::http::cookie::set_cookie;
 use crate::transport::polling::{Polling, PollingCommand, empty};
@@ -41,7 +41,7 @@ impl Transport {
         encoding: Encoding,
         address: SocketAddr,
         hooks: &EngineHooks,
-    ) -> Result<Response<Full<Bytes>>, RejectedRequest> {
+    ) -> Result<Response<Full<Bytes>>, RefusedRequest> {
         if let Err(refusal) = self.acceptor.ready() {
             return Ok(refuse_for_now(refusal));
         }
@@ -62,7 +62,7 @@ impl Transport {
                     headers = admitted.headers;
                 }
                 Err(Denied::Forbidden(forbidden, headers)) => {
-                    return Err(RejectedRequest::from(forbidden).with_headers(headers));
+                    return Err(RefusedRequest::from(forbidden).with_headers(headers));
                 }
                 Err(Denied::ForNow(refusal)) => return Ok(refuse_for_now(refusal)),
             }
