@@ -236,7 +236,11 @@ impl Node {
     }
 
     fn watch_health(&self) {
-        let watching = self.health.clone().watch(self.backbone.clone(), self.io.clone());
+        let watching = self.health.clone().watch(
+            self.backbone.clone(),
+            self.transport.clone(),
+            self.io.clone(),
+        );
         self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(watching));
     }
 

@@ -153,12 +153,16 @@ pub(crate) enum ServerCause {
     OutboxPackets,
     #[error("all outboxes together exceeded outbox.max_total_bytes")]
     TotalOutboxBytes,
-    #[error("this node stops, or the node that relays the websocket")]
+    #[error("this node stops")]
     Drained,
+    #[error("the node that relays the websocket stops")]
+    RelayDrained,
     #[error("this node stops, and cannot wait for the client any longer")]
     CutOff,
-    #[error("the application closed the server, or consensus or delivery failed")]
+    #[error("the application closed the server")]
     ServerClosed,
+    #[error("consensus or delivery failed on this node")]
+    NodeFailed,
     #[error("the application stopped its API")]
     ApiStopped,
     #[error("a socket was lost while this node counted as dead")]
@@ -188,7 +192,9 @@ impl ServerCause {
                 CloseReason::SlowConsumer
             }
             Self::Drained
+            | Self::RelayDrained
             | Self::CutOff
+            | Self::NodeFailed
             | Self::ServerClosed
             | Self::ApiStopped
             | Self::SocketLost => CloseReason::ServerShutdown,

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use crate::backbone::Backbone;
+use crate::engineio::ServerCause;
 use crate::server::Io;
+use crate::transport::Transport;
 
 /// The reason why the node cannot continue, once there is one. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -31,12 +33,14 @@ impl Health {
 
     /// Waits for a failure, then closes all clients, even if the application does not wait for
     /// failures. A client that stayed would receive nothing, but it can connect to another node.
-    pub(super) async fn watch(self, backbone: Backbone, io: Io) {
+    pub(super) async fn watch(self, backbone: Backbone, transport: Arc<Transport>, io: Io) {
         let reason = tokio::select! {
             reason = backbone.raft.failed() => format!("consensus: {reason}"),
             () = backbone.cluster.failed() => "delivery: a namespace's task panicked".to_owned(),
         };
         self.0.send_replace(Some(reason.into()));
+        // The first cause counts. `close` then keeps new clients out.
+        transport.close_all_because(ServerCause::NodeFailed);
         io.close().await;
     }
 }

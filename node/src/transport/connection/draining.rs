@@ -20,6 +20,7 @@ use tokio::time::{Instant, timeout_at};
 use super::ending::FLUSH_TIMEOUT;
 use super::wake::Wake;
 use super::{ActiveTransport, ConnectionTask};
+use crate::engineio::ServerCause;
 use crate::transport::polling::last_poll::{LastPoll, LastPollStep};
 use crate::transport::polling::{PollingCommand, PollingEvent};
 use crate::transport::shutdown::ShutdownPhases;
@@ -40,6 +41,15 @@ impl ConnectionTask {
                     !websocket.is_stalled() && !awaits_resume
                 }
             }
+    }
+
+    /// Why the connection was asked to end.
+    pub(super) fn drain_cause(&self) -> ServerCause {
+        if self.registration.phases().is_draining() {
+            ServerCause::Drained
+        } else {
+            ServerCause::RelayDrained
+        }
     }
 
     /// Handles what the client still sends before it learns of the end.

@@ -20,9 +20,7 @@ use super::connection_handler::ConnectionHandler;
 use super::polling::Polling;
 use super::websocket::WebSocket;
 use crate::adapter::Outbox;
-use crate::engineio::{
-    CloseCause, Connection, EngineConfig, Output, Packet, ServerCause, TransportKind,
-};
+use crate::engineio::{CloseCause, Connection, EngineConfig, Output, Packet, TransportKind};
 use crate::fairness::yield_to_ready;
 use connection_registry::RegistryGuard;
 use ending::{ConnectionStage, EndMode};
@@ -145,7 +143,7 @@ impl ConnectionTask {
                 Wake::Received(Ok(received)) => self.handle_received(received),
                 Wake::Received(Err(error)) => self.handle_stream_lost(Some(&error)),
                 Wake::Requests(event) => self.handle_polling_event(event),
-                Wake::MayEnd => self.end_for_server(ServerCause::Drained),
+                Wake::MayEnd => self.end_for_server(self.drain_cause()),
             }
         }
     }
