@@ -186,6 +186,17 @@ pub(crate) enum ServerCause {
 }
 
 impl ServerCause {
+    /// Whether the connection ends only because a node stops.
+    pub(crate) fn is_node_stop(self) -> bool {
+        matches!(
+            self,
+            Self::Drained
+                | Self::RelayDrained
+                | Self::CutOff
+                | Self::Unspecified(CloseReason::ServerShutdown)
+        )
+    }
+
     pub(crate) fn reason(self) -> CloseReason {
         match self {
             Self::OutboxBytes | Self::OutboxPackets | Self::TotalOutboxBytes => {

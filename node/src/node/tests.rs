@@ -11,6 +11,7 @@ use tokio_tungstenite::{MaybeTlsStream, WebSocketStream};
 
 use super::*;
 use crate::config::{AdminConfig, ListenConfig};
+use crate::engineio::ServerCause;
 use crate::raft::config::{ClusterConfig, Durability, RaftConfig};
 use crate::server::{Ack, Socket};
 
@@ -250,5 +251,18 @@ async fn drain_waits_for_a_paused_websocket_until_it_is_resumed_or_overdue() {
             node.transport.mark_all_overdue();
         }
         assert!(receive(&mut client).await.is_close());
+    }
+}
+
+#[tokio::test]
+async fn connection_that_the_application_closes_during_a_drain_takes_no_more_events() {
+    for cause in [ServerCause::ConnClosed, ServerCause::ApiStopped, ServerCause::ServerClosed] {
+        let data = tempfile::tempdir().unwrap();
+        let node = start(config(&data)).await;
+        let (mut client, socket) = connect(&node).await;
+        node.transport.drain_all();
+        socket.recipient().outbox.close_because(cause);
+        assert!(receive(&mut client).await.is_close());
+        assert!(!socket.is_connected(), "{cause}");
     }
 }

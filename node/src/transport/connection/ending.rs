@@ -173,7 +173,7 @@ impl ConnectionTask {
         let mode = if cause.reason() == CloseReason::SlowConsumer {
             // A slow consumer does not read, and its queue has been dropped.
             EndMode::Abort(None)
-        } else if self.outbox.is_asked_to_end() {
+        } else if cause.is_node_stop() && self.outbox.is_asked_to_end() {
             EndMode::LastInput
         } else {
             EndMode::Flush
