@@ -10,6 +10,7 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream};
 
 use super::*;
+use crate::adapter::Encoded;
 use crate::config::{AdminConfig, ListenConfig};
 use crate::engineio::ServerCause;
 use crate::raft::config::{ClusterConfig, Durability, RaftConfig};
@@ -265,4 +266,40 @@ async fn connection_that_the_application_closes_during_a_drain_takes_no_more_eve
         assert!(receive(&mut client).await.is_close());
         assert!(!socket.is_connected(), "{cause}");
     }
+}
+
+/// Closes the connection of a client that does not read, and expects the limit to free its packets.
+async fn expect_backlog_to_be_freed(node: &Node, socket: &Socket) {
+    let packet = Encoded::engine_text(&"4".repeat(1 << 20));
+    // More data than the buffers of a stream can hold.
+    for _ in 0..32 {
+        socket.recipient().outbox.push(packet.clone());
+    }
+    socket.conn().close();
+    until("the socket should end", async || !socket.is_connected()).await;
+    assert!(Arc::strong_count(&packet) > 1);
+    node.tasks.spawn(node.transport.clone().bound_outboxes(0));
+    let freed = until("the packets should be freed", async || Arc::strong_count(&packet) == 1);
+    tokio::time::timeout(PATIENCE / 2, freed).await.expect("before the flush times out");
+}
+
+#[tokio::test]
+async fn memory_limit_frees_the_backlog_of_a_closing_websocket() {
+    let data = tempfile::tempdir().unwrap();
+    let node = start(config(&data)).await;
+    let (_client, socket) = connect(&node).await;
+    expect_backlog_to_be_freed(&node, &socket).await;
+}
+
+#[tokio::test]
+async fn memory_limit_frees_the_backlog_of_a_closing_polling_client() {
+    let data = tempfile::tempdir().unwrap();
+    let node = start(config(&data)).await;
+    let listen = node.addresses().listen;
+    let sid = open(listen, HANDSHAKE).await;
+    let post = format!("POST /socket.io/?EIO=4&transport=polling&sid={sid}");
+    ask_with_body(listen, &post, "40").await;
+    let socket = || node.io().of("/").sockets().into_iter().find(Socket::is_connected);
+    until("the socket should connect", async || socket().is_some()).await;
+    expect_backlog_to_be_freed(&node, &socket().unwrap()).await;
 }

@@ -2,7 +2,8 @@
 //!
 //! A counter holds the size of all packets in memory. A packet is added when it is encoded, and
 //! removed when its last recipient has it. A task checks the counter, and disconnects the clients
-//! with the fullest outboxes while it is too high.
+//! with the fullest outboxes while it is too high. This includes clients whose connection has
+//! ended, and who have not fetched their last packets yet.
 
 use std::sync::Arc;
 use std::time::Duration;

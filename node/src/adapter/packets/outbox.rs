@@ -7,6 +7,7 @@
 //! closes the connections with the fullest outboxes.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
@@ -82,6 +83,8 @@ struct OutboxQueue {
     taken: OutboxSize,
     waker: Option<Waker>,
     closing: Option<ServerCause>,
+    /// The client is too slow for its remaining packets, so the task must not flush them.
+    is_discarded: bool,
     nudged: bool,
     /// Whether other clients get some of the queued packets too.
     is_shared: bool,
@@ -141,6 +144,7 @@ impl Outbox {
             taken: OutboxSize::default(),
             waker: None,
             closing: None,
+            is_discarded: false,
             nudged: false,
             is_shared: false,
             writable: true,
@@ -226,11 +230,23 @@ impl Outbox {
     }
 
     /// Closes the connection and drops its queued packets, because all outboxes together are too
-    /// large.
+    /// large. A connection that is closing already keeps its reason, but gives up its last packets.
     pub fn close_slow_consumer(&self) {
-        let inner = self.lock();
-        if inner.closing.is_none() {
-            close_slow_consumer(inner, ServerCause::TotalOutboxBytes);
+        close_slow_consumer(self.lock(), ServerCause::TotalOutboxBytes);
+    }
+
+    /// Runs `flush`, unless the client is closed as a slow consumer first. Only the connection's
+    /// task may call this.
+    pub(crate) async fn until_discarded<T>(&self, flush: impl Future<Output = T>) -> Option<T> {
+        let discarded = poll_fn(|context| {
+            let mut inner = self.lock();
+            inner.watch(context);
+            if inner.is_discarded { Poll::Ready(()) } else { Poll::Pending }
+        });
+        tokio::select! {
+            biased;
+            flushed = flush => Some(flushed),
+            () = discarded => None,
         }
     }
 
@@ -339,7 +355,8 @@ fn close_slow_consumer(mut inner: MutexGuard<'_, OutboxQueue>, cause: ServerCaus
     let dropped = inner.queue.len();
     inner.queue = VecDeque::new();
     inner.bytes = 0;
-    inner.closing = Some(cause);
+    inner.closing.get_or_insert(cause);
+    inner.is_discarded = true;
     metrics::DROPS_SLOW_CONSUMER.add(dropped as u64);
     wake(inner);
 }

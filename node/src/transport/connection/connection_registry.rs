@@ -25,6 +25,8 @@ pub(crate) struct ConnectionHandle {
 /// The connections of this node, in shards so that threads rarely wait for one another.
 pub(crate) struct Connections {
     shards: [Mutex<HashMap<Sid, ConnectionHandle>>; SHARDS],
+    /// The outboxes of WebSockets that have ended, and still write their last packets.
+    flushing: Mutex<HashMap<Sid, ConnectionHandle>>,
     count: AtomicUsize,
     reported_closes: Mutex<RateUsage>,
     pub(in crate::transport) phases: ShutdownPhases,
@@ -39,7 +41,13 @@ const REPORTED_CLOSES: NonZeroUsize = NonZeroUsize::new(10).expect("it is not ze
 impl Connections {
     pub(crate) fn new(phases: ShutdownPhases) -> Self {
         let shards = std::array::from_fn(|_| Mutex::default());
-        Self { shards, count: AtomicUsize::new(0), reported_closes: Mutex::default(), phases }
+        Self {
+            shards,
+            flushing: Mutex::default(),
+            count: AtomicUsize::new(0),
+            reported_closes: Mutex::default(),
+            phases,
+        }
     }
 
     /// Adds a connection. It can be found until the registration is dropped.
@@ -88,12 +96,12 @@ impl Connections {
         self.shards.iter().flat_map(outboxes).collect()
     }
 
-    /// The outboxes of all connections, each with its sid.
+    /// The outboxes of all connections, each with its sid. Includes those that only flush.
     pub(in crate::transport) fn outboxes_with_sids(&self) -> Vec<(Sid, Arc<Outbox>)> {
         let outboxes = |shard| -> Vec<_> {
             lock(shard).iter().map(|(sid, handle)| (*sid, Arc::clone(&handle.outbox))).collect()
         };
-        self.shards.iter().flat_map(outboxes).collect()
+        self.shards.iter().chain([&self.flushing]).flat_map(outboxes).collect()
     }
 
     /// The number of connections that use polling.
@@ -171,11 +179,34 @@ impl RegistryGuard {
         let handle = self.connections.shard(self.sid).remove(&self.sid);
         drop(handle);
     }
+
+    /// Removes the connection. If packets wait in `outbox`, the memory limit still finds it, until
+    /// the result is dropped.
+    pub(super) fn into_flushing(self, outbox: &Arc<Outbox>) -> Option<FlushingGuard> {
+        if outbox.size().bytes == 0 {
+            return None;
+        }
+        let handle = ConnectionHandle { outbox: Arc::clone(outbox), commands: None };
+        lock(&self.connections.flushing).insert(self.sid, handle);
+        Some(FlushingGuard { connections: Arc::clone(&self.connections), sid: self.sid })
+    }
 }
 
 impl Drop for RegistryGuard {
     fn drop(&mut self) {
         self.unregister();
         self.connections.count.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Keeps an outbox in `Connections::flushing`.
+pub(super) struct FlushingGuard {
+    connections: Arc<Connections>,
+    sid: Sid,
+}
+
+impl Drop for FlushingGuard {
+    fn drop(&mut self) {
+        lock(&self.connections.flushing).remove(&self.sid);
     }
 }

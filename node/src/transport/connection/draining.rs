@@ -12,7 +12,6 @@
 //!   close frame is written, so that another node finds them free. What the client sends at that
 //!   moment is lost.
 
-use std::collections::VecDeque;
 use std::future::poll_fn;
 
 use tokio::time::{Instant, timeout_at};
@@ -101,11 +100,12 @@ impl ConnectionTask {
     async fn close_and_read(&mut self) {
         let ActiveTransport::WebSocket(websocket) = &mut self.transport else { return };
         let phases = self.registration.phases();
-        let mut queued = VecDeque::new();
-        self.outbox.take_pending(&mut queued);
-        websocket.writer.pending.extend(queued);
         let flush_by = Instant::now() + FLUSH_TIMEOUT;
-        if phases.until_forced(websocket.finish(None, flush_by)).await != Some(true) {
+        let outbox = &self.outbox;
+        let finished = async {
+            websocket.flush_outbox(outbox, flush_by).await && websocket.finish(None, flush_by).await
+        };
+        if phases.until_forced(finished).await != Some(true) {
             return;
         }
         let until = Instant::now() + CLOSE_TIMEOUT;

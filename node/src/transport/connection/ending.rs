@@ -60,18 +60,19 @@ const POLL_GRACE: Duration = Duration::from_millis(200);
 pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn end_websocket(mut websocket: WebSocket, outbox: &Outbox, mode: EndMode) {
-    let mut queued = VecDeque::new();
-    outbox.take_pending(&mut queued);
-    let code = match mode {
-        EndMode::Abort(_) if websocket.is_stalled() => return websocket.abort(),
-        EndMode::Abort(code) => code,
+    let flush_by = Instant::now() + FLUSH_TIMEOUT;
+    let (can_close, code) = match mode {
+        EndMode::Abort(code) => {
+            outbox.take_pending(&mut VecDeque::new());
+            outbox.mark_writable(false);
+            (!websocket.is_stalled(), code)
+        }
+        // The official server sends no code.
         EndMode::Flush | EndMode::LastInput => {
-            websocket.writer.pending.extend(queued);
-            // The official server sends no code.
-            None
+            (websocket.flush_outbox(outbox, flush_by).await, None)
         }
     };
-    websocket.close(code, Instant::now() + FLUSH_TIMEOUT).await;
+    if can_close { websocket.close(code, flush_by).await } else { websocket.abort() }
 }
 
 /// Answers the last poll with a close packet, or with a noop if the client itself has closed.
@@ -104,7 +105,8 @@ async fn end_polling(
             let phases = registration.phases();
             let is_shutdown = reason == CloseReason::ServerShutdown;
             let timeout = if is_shutdown { phases.last_poll_timeout() } else { FLUSH_TIMEOUT };
-            let flushed = flush_polling(&mut polling, &mut queued, timeout);
+            let flushed = flush_polling(&mut polling, outbox, &mut queued, timeout);
+            let flushed = outbox.until_discarded(flushed);
             phases.until_forced(phases.until_polling_ends(flushed)).await;
         }
         // `handle_last_input` has waited for the polls already.
@@ -118,6 +120,7 @@ async fn end_polling(
 /// Sends the queued packets, and waits until a poll is open for the close packet.
 async fn flush_polling(
     polling: &mut Polling,
+    outbox: &Outbox,
     queued: &mut VecDeque<Arc<Encoded>>,
     timeout: Duration,
 ) {
@@ -128,7 +131,10 @@ async fn flush_polling(
     loop {
         let now = Instant::now();
         match last_poll.next_step(polling.has_poll(), queued.len(), now) {
-            LastPollStep::SendQueued => polling.answer_poll(std::mem::take(queued), None, now),
+            LastPollStep::SendQueued => {
+                polling.answer_poll(std::mem::take(queued), None, now);
+                outbox.mark_writable(false);
+            }
             LastPollStep::WaitUntil(deadline) => {
                 if tokio::time::timeout_at(deadline, next_poll(polling)).await.is_err() {
                     return;
@@ -213,7 +219,7 @@ impl ConnectionTask {
             }
             ActiveTransport::WebSocket(websocket) => {
                 let phases = registration.phases();
-                drop(registration);
+                let _flushing = registration.into_flushing(&outbox);
                 phases.until_forced(end_websocket(websocket, &outbox, mode)).await;
             }
         }

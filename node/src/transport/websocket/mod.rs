@@ -2,7 +2,7 @@
 
 pub(super) mod frames;
 
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Control};
 
-use crate::adapter::Encoded;
+use crate::adapter::{Encoded, Outbox};
 use crate::engineio::{Encoding, Packet};
 
 use super::http::stream::Stream;
@@ -118,6 +118,20 @@ impl WebSocket {
         if self.is_stalled { Ok(()) } else { result }
     }
 
+    /// Writes the last packets of a closed outbox. They count towards its size until they are
+    /// written. Returns false if the stream fails, `flush_by` passes, or the outbox is discarded.
+    pub(crate) async fn flush_outbox(&mut self, outbox: &Outbox, flush_by: Instant) -> bool {
+        let mut queued = VecDeque::new();
+        self.writer.unwritten_bytes += outbox.take_pending(&mut queued);
+        self.writer.pending.extend(queued);
+        if self.writer.pending.is_empty() {
+            return true;
+        }
+        let flush = self.flush(|writer| outbox.mark_stalled(writer.unwritten_size()));
+        let flushed = tokio::time::timeout_at(flush_by, outbox.until_discarded(flush)).await;
+        matches!(flushed, Ok(Some(Ok(()))))
+    }
+
     /// Writes the pending packets and a close frame, then gives the client [`CLOSE_TIMEOUT`] to
     /// close its side. If the stream were dropped earlier, with unread bytes in it, the system
     /// would reset it, and the client could lose the last packets.
@@ -151,7 +165,7 @@ impl WebSocket {
 
     async fn write_close(&mut self, code: Option<CloseCode>, flush_by: Instant) -> bool {
         self.writer.pending.push_back(Encoded::control(Control::Close, &close_content(code)));
-        let flushed = tokio::time::timeout_at(flush_by, self.flush()).await;
+        let flushed = tokio::time::timeout_at(flush_by, self.flush(|_writer| {})).await;
         flushed.is_ok_and(|result| result.is_ok())
     }
 
@@ -160,9 +174,10 @@ impl WebSocket {
         self.stream.abort();
     }
 
-    async fn flush(&mut self) -> io::Result<()> {
+    async fn flush(&mut self, after_write: impl Fn(&FrameWriter)) -> io::Result<()> {
         loop {
             self.write(Instant::now())?;
+            after_write(&self.writer);
             if !self.is_stalled {
                 return Ok(());
             }
