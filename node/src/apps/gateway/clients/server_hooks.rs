@@ -189,9 +189,9 @@ impl Gateway {
         // Middleware may run outside of the connection's task. If the connection has closed
         // meanwhile, the close handler that was just added never runs.
         if let Some(connection) = new_connection
-            && !socket.conn().is_open()
+            && let Some(reason) = socket.recipient().outbox.closing()
         {
-            self.router().handle_closed(connection, "transport close");
+            self.router().handle_closed(connection, reason.as_str());
         }
         let verdict = loop {
             match timeout(self.config.no_worker_timeout, &mut answer).await {
