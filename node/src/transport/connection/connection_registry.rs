@@ -50,7 +50,8 @@ impl Connections {
         }
     }
 
-    /// Adds a connection. It can be found until the registration is dropped.
+    /// Adds a connection. It can be found until the guard unregisters it or is dropped. It counts
+    /// towards [`len`](Self::len) until the guard is dropped.
     pub(crate) fn register(self: &Arc<Self>, sid: Sid, handle: ConnectionHandle) -> RegistryGuard {
         let previous = self.shard(sid).insert(sid, handle);
         assert!(previous.is_none(), "sids are unique: they have 72 random bits");

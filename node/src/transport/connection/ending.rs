@@ -190,8 +190,6 @@ impl ConnectionTask {
     fn log_close(&self, cause: CloseCause) {
         let (sid, reason) = (self.registration.sid(), cause.reason());
         if cause.concerns_operator() && self.registration.may_report_close(Instant::now()) {
-            // A sid is a secret while requests can use it. These causes wait for no further poll.
-            self.registration.unregister();
             info!(%sid, %reason, %cause, "connection closed");
         } else {
             debug!(%sid, %reason, %cause, "connection closed");
@@ -201,6 +199,11 @@ impl ConnectionTask {
     /// The last step of every connection.
     pub(super) async fn end(mut self: Box<Self>, cause: CloseCause, mode: EndMode) {
         let reason = cause.reason();
+        if cause.concerns_operator() {
+            // The log may show the sid at level `info`, so requests must not be able to use it any
+            // more. These causes abort the connection, which therefore needs no further poll.
+            self.registration.unregister();
+        }
         self.log_close(cause);
         metrics::connection_closed(reason.as_str());
         // From now on the outbox drops all packets, because nobody can receive them.
