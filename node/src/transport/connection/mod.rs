@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
-use tracing::error;
+use tracing::{debug, error};
 
 use super::connection_handler::ConnectionHandler;
 use super::polling::Polling;
@@ -227,10 +227,22 @@ impl ConnectionTask {
         }));
         match result {
             Ok(deadline) => self.handler_deadline = deadline,
-            Err(_panic) => {
-                error!("connection handler panicked");
-                self.core.close_because(CloseCause::HandlerPanicked);
-            }
+            Err(_panic) => self.handle_panic(),
+        }
+    }
+
+    fn handle_panic(&mut self) {
+        let sid = self.registration.sid();
+        self.core.close_because(CloseCause::HandlerPanicked);
+        if matches!(self.stage, ConnectionStage::Open) {
+            // After this, the sid is no secret any more.
+            self.registration.unregister();
+            self.end_with(CloseCause::HandlerPanicked, EndMode::Abort(None));
+            error!(%sid, "connection handler panicked");
+        } else {
+            // The client may still use its sid for a last poll.
+            error!("handler of a closing connection panicked");
+            debug!(%sid, "connection handler panicked");
         }
     }
 }
