@@ -1,14 +1,17 @@
 //! Accepts workers at `gateway.address`: TLS, the key, and the hello.
 
 use std::collections::VecDeque;
+use std::fmt::Display;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::num::NonZeroUsize;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use http::{StatusCode, header};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::time::Instant;
 use tokio_tungstenite::accept_hdr_async_with_config;
 use tokio_tungstenite::tungstenite::Error;
 use tokio_tungstenite::tungstenite::handshake::server::{
@@ -20,8 +23,9 @@ use tracing::{debug, info, warn};
 
 use super::agent_task;
 use super::worker_stream::{StreamEnd, WorkerStream};
-use crate::apps::gateway::Gateway;
 use crate::apps::gateway::protocol::{Hello, VERSION};
+use crate::apps::gateway::{Gateway, lock};
+use crate::limits::{Rate, RateUsage};
 use crate::metrics::worker_metrics::LINKS_REFUSED;
 use crate::net;
 use crate::transport::Accept as _;
@@ -47,6 +51,7 @@ impl Gateway {
         let permits = Arc::new(Semaphore::new(self.config.max_workers.min(Semaphore::MAX_PERMITS)));
         // One sender for each stream without a hello. Dropping the sender closes its stream.
         let mut opening = VecDeque::<oneshot::Sender<()>>::new();
+        let warnings = Arc::<Mutex<RateUsage>>::default();
         loop {
             let (stream, address) = match net::accept(&listener).await {
                 Ok(accepted) => accepted,
@@ -67,6 +72,7 @@ impl Gateway {
                 address,
                 permits: permits.clone(),
                 permit: None,
+                warnings: warnings.clone(),
             };
             self.io.cluster().spawn(handshake.serve(stream, replaced));
         }
@@ -80,6 +86,8 @@ struct WorkerHandshake {
     permits: Arc<Semaphore>,
     /// One of `gateway.max_workers`, once the key is checked.
     permit: Option<OwnedSemaphorePermit>,
+    /// Limits the warnings about refusals, for all streams together.
+    warnings: Arc<Mutex<RateUsage>>,
 }
 
 impl WorkerHandshake {
@@ -96,6 +104,7 @@ impl WorkerHandshake {
             }
             Ok((stream, _)) => {
                 LINKS_REFUSED.add(1);
+                self.warn_of_refusal(StreamEnd::Hello);
                 debug!(%address, error = %StreamEnd::Hello, "worker refused");
                 stream.close(StreamEnd::Hello).await;
             }
@@ -103,6 +112,13 @@ impl WorkerHandshake {
                 LINKS_REFUSED.add(1);
                 debug!(%address, %error, "worker refused");
             }
+        }
+    }
+
+    /// Reports a refusal that an operator must fix, about once in a second.
+    fn warn_of_refusal(&self, reason: impl Display) {
+        if lock(&self.warnings).admit(Rate::per_second(NonZeroUsize::MIN), Instant::now()) {
+            warn!(address = %self.address, %reason, "worker cannot connect");
         }
     }
 
@@ -136,17 +152,20 @@ impl WorkerHandshake {
         // Any web page can make a browser open a WebSocket to a loopback address.
         let needs_key = !config.keys.is_empty() || headers.contains_key(header::ORIGIN);
         if needs_key && !key.is_some_and(|key| config.has_key(key)) {
-            return Err((
-                StatusCode::UNAUTHORIZED,
-                "the key is missing, or is none of gateway.keys",
-            ));
+            let reason = "the key is missing, or is none of gateway.keys";
+            self.warn_of_refusal(reason);
+            return Err((StatusCode::UNAUTHORIZED, reason));
         }
         let unavailable = |reason| (StatusCode::SERVICE_UNAVAILABLE, reason);
         if self.gateway.io.ready().is_err() || self.gateway.stopping.is_cancelled() {
             return Err(unavailable("the node is not ready, or is stopping"));
         }
         let permit = self.permits.clone().try_acquire_owned();
-        permit.map_err(|_full| unavailable("the node has gateway.max_workers"))
+        permit.map_err(|_full| {
+            let reason = "the node has gateway.max_workers";
+            self.warn_of_refusal(reason);
+            unavailable(reason)
+        })
     }
 }
 

@@ -1,6 +1,7 @@
 //! The WebSocket of a worker: reads and writes whole messages with their attachments.
 
 use std::collections::VecDeque;
+use std::io;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use futures_util::{SinkExt as _, StreamExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::error::ProtocolError;
 use tokio_tungstenite::tungstenite::protocol::CloseFrame;
 use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_util::either::Either;
@@ -27,6 +29,10 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) enum StreamEnd {
     #[error("the worker has closed its link")]
     Closed,
+    #[error("the link has failed: {0}")]
+    Failed(io::ErrorKind),
+    #[error("the worker has sent an invalid websocket frame")]
+    InvalidFrame,
     #[error("the worker has sent nothing for gateway.worker_timeout")]
     Silent,
     #[error("the first message must be a hello with version 1, which this node speaks")]
@@ -39,7 +45,16 @@ pub(super) enum StreamEnd {
 
 impl From<Error> for StreamEnd {
     fn from(error: Error) -> Self {
-        if matches!(error, Error::Capacity(_)) { Self::TooLarge } else { Self::Closed }
+        match error {
+            Error::Capacity(_) => Self::TooLarge,
+            Error::Io(error) => Self::Failed(error.kind()),
+            Error::Protocol(ProtocolError::ResetWithoutClosingHandshake) => {
+                Self::Failed(io::ErrorKind::UnexpectedEof)
+            }
+            Error::Protocol(ProtocolError::SendAfterClosing) => Self::Closed,
+            Error::Protocol(_) | Error::Utf8 { .. } => Self::InvalidFrame,
+            _ => Self::Closed,
+        }
     }
 }
 
@@ -159,7 +174,9 @@ impl WorkerStream {
         let closing = async {
             match end {
                 StreamEnd::Silent => Ok(()),
-                StreamEnd::Closed => self.socket.flush().await,
+                StreamEnd::Closed | StreamEnd::Failed(_) | StreamEnd::InvalidFrame => {
+                    self.socket.flush().await
+                }
                 StreamEnd::Hello | StreamEnd::Malformed | StreamEnd::TooLarge => {
                     let frame =
                         CloseFrame { code: VIOLATION_CODE.into(), reason: end.to_string().into() };
