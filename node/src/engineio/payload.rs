@@ -5,7 +5,8 @@ use crate::engineio::{Packet, ParseError};
 /// The separator between packets: ASCII's record separator.
 pub const SEPARATOR: u8 = 0x1e;
 
-/// Parses the packets in a body. Packets before an invalid one are still returned.
+/// Parses the packets in a body. Packets before an invalid one are still returned. But if any part
+/// of the body is invalid UTF-8, the only item is that error.
 pub fn parse(body: &[u8]) -> impl Iterator<Item = Result<Packet, ParseError>> {
     let (text, error) = match str::from_utf8(body) {
         Ok(text) => (Some(text), None),

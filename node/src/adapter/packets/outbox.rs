@@ -264,7 +264,8 @@ impl Outbox {
     /// Only the connection's task may call this: the outbox wakes only the task that polled last.
     pub fn poll_pending(&self, context: &Context<'_>) -> Poll<bool> {
         let mut inner = self.lock();
-        // The task polls only after it has written what it took.
+        // The task calls `poll_pending` only after it has written what it took. Until then, it
+        // calls `poll_nudge`.
         inner.taken = OutboxSize::default();
         if !inner.queue.is_empty() || inner.closing.is_some() || inner.nudged {
             inner.nudged = false;
@@ -295,8 +296,9 @@ impl Outbox {
     }
 
     /// Swaps the queued packets with `pending`, which must be empty, and returns their size in
-    /// bytes. They count towards the limits until the task polls again, or calls
-    /// [`mark_stalled`](Self::mark_stalled) or [`mark_writable`](Self::mark_writable).
+    /// bytes. They count towards the limits until the task calls
+    /// [`poll_pending`](Self::poll_pending), [`mark_stalled`](Self::mark_stalled) or
+    /// [`mark_writable`](Self::mark_writable).
     pub fn take_pending(&self, pending: &mut VecDeque<Arc<Encoded>>) -> usize {
         let mut inner = self.lock();
         std::mem::swap(&mut inner.queue, pending);
@@ -306,7 +308,8 @@ impl Outbox {
         bytes
     }
 
-    /// Why the connection is to be closed, if it is.
+    /// Why the connection is to be closed, if it is. This is only a request: if the connection's
+    /// task finds another reason before it looks here, the handlers and the log get that one.
     pub fn closing(&self) -> Option<CloseReason> {
         self.close_cause().map(ServerCause::reason)
     }

@@ -47,7 +47,8 @@ impl Router {
             self.assign_waiting();
         }
         self.push(connection, Item::Announce(number));
-        // Such a socket is added a second time when it is connected, and takes over the id then.
+        // A recovered socket is added twice: for the middleware, and again when it is connected.
+        // Only the second one replaces the previous socket with this id.
         let only_asks_to_recover = socket.recovered() && progress == Progress::Asking;
         if !only_asks_to_recover && let Some(previous) = self.by_id.insert(socket.id(), number) {
             self.inherit_events(previous, number);
