@@ -19,6 +19,7 @@ use std::fmt;
 use std::pin::pin;
 use std::time::Duration;
 
+use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 use tracing::{info, warn};
 
@@ -53,7 +54,12 @@ impl Drop for AbortOnDrop<'_> {
         node.transport_shutdown.cancel();
         node.transport.cut_off();
         node.shutdown.cancel();
-        node.backbone.raft.abort();
+        let raft = node.backbone.raft.clone();
+        raft.abort();
+        // If consensus has no threads of its own, only `stop` ends all its tasks.
+        if let Ok(runtime) = Handle::try_current() {
+            node.tasks.spawn_on(async move { raft.stop().await }, &runtime);
+        }
     }
 }
 
