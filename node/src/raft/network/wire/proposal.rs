@@ -1,18 +1,79 @@
 //! Encodes proposals as the log stores them, and decodes them.
+//!
+//! Most changes are joins and leaves. They are written and read directly, without a protobuf
+//! message in between.
 
 use bytes::Bytes;
+use bytestring::ByteString;
 use flotilla_proto::raft as proto;
-use prost::{Message, encoding};
+use prost::Message;
+use prost::encoding::{self, WireType};
 
 use super::WireError;
-use super::change::{change_from_wire, change_to_wire};
-use crate::state::Proposal;
+use super::change::{change_from_wire, change_to_wire, socket_id, text};
+use crate::state::{Change, Proposal, Rooms, SocketId};
 
-/// Encodes a proposal as the message `Proposal` of `raft.proto`.
+/// The numbers of the fields that this file writes and reads without their messages (`raft.proto`).
+mod field {
+    pub(super) const NODE: u32 = 1;
+    pub(super) const INCARNATION: u32 = 2;
+    pub(super) const FIRST_SEQ: u32 = 3;
+    pub(super) const STAMP_MS: u32 = 4;
+    pub(super) const CHANGES: u32 = 5;
+    pub(super) const JOIN: u32 = 6;
+    pub(super) const LEAVE: u32 = 7;
+    pub(super) const SOCKET: u32 = 1;
+    pub(super) const ROOMS: u32 = 2;
+}
+
+/// How many bytes are reserved for each change: an id, and a text of some length.
+const USUAL_CHANGE_BYTES: usize = 64;
+
+/// Encodes a proposal. The result has exactly the bytes of the message `Proposal` in `raft.proto`.
 pub(crate) fn encode_proposal(proposal: &Proposal) -> Bytes {
-    let Proposal { node, incarnation, first_seq, stamp_ms, .. } = *proposal;
-    let changes = proposal.changes.iter().map(change_to_wire).collect();
-    proto::Proposal { node, incarnation, first_seq, stamp_ms, changes }.encode_to_vec().into()
+    let mut out = Vec::with_capacity((proposal.changes.len() + 1) * USUAL_CHANGE_BYTES);
+    for (number, value) in [
+        (field::NODE, proposal.node),
+        (field::INCARNATION, proposal.incarnation),
+        (field::FIRST_SEQ, proposal.first_seq),
+        (field::STAMP_MS, proposal.stamp_ms),
+    ] {
+        // protobuf leaves out fields that have their default value.
+        if value != 0 {
+            encoding::uint64::encode(number, &value, &mut out);
+        }
+    }
+    for change in &proposal.changes {
+        match change {
+            Change::Join { socket, rooms } => encode_rooms(field::JOIN, socket, rooms, &mut out),
+            Change::Leave { socket, rooms } => encode_rooms(field::LEAVE, socket, rooms, &mut out),
+            change => {
+                encoding::message::encode(field::CHANGES, &change_to_wire(change), &mut out);
+            }
+        }
+    }
+    out.into()
+}
+
+/// Encodes a join or a leave: a `SocketRooms` in a `Change`.
+fn encode_rooms(kind: u32, socket: &SocketId, rooms: &[ByteString], out: &mut Vec<u8>) {
+    let text_len = |number: u32, len: usize| {
+        encoding::key_len(number) + encoding::encoded_len_varint(len as u64) + len
+    };
+    let socket = socket.as_bytes();
+    let rooms_len = rooms.iter().map(|room| text_len(field::ROOMS, room.len())).sum::<usize>();
+    let inner_len = text_len(field::SOCKET, socket.len()) + rooms_len;
+    let mut begin = |number: u32, len: usize, text: &[u8]| {
+        encoding::encode_key(number, WireType::LengthDelimited, out);
+        encoding::encode_varint(len as u64, out);
+        out.extend_from_slice(text);
+    };
+    begin(field::CHANGES, text_len(kind, inner_len), &[]);
+    begin(kind, inner_len, &[]);
+    begin(field::SOCKET, socket.len(), socket);
+    for room in rooms {
+        begin(field::ROOMS, room.len(), room.as_bytes());
+    }
 }
 
 /// Decodes a proposal. Texts and attachments are slices of `bytes`.
@@ -20,33 +81,97 @@ pub(crate) fn encode_proposal(proposal: &Proposal) -> Bytes {
 /// Unknown fields are skipped. An unknown change is an error: if a node skipped it, its state would
 /// differ from that of the other nodes.
 pub(crate) fn decode_proposal(bytes: &Bytes) -> Result<Proposal, WireError> {
-    let proto::Proposal { node, incarnation, first_seq, stamp_ms, changes: messages } =
-        Message::decode(bytes.clone()).map_err(|_| WireError::Malformed)?;
-    let mut changes = Vec::with_capacity(messages.len());
-    for message in messages {
-        if message.kind.is_none()
-            && let Some(number) = kind_number(bytes, changes.len())
-        {
-            return Err(WireError::UnknownChange(number));
-        }
-        changes.push(change_from_wire(message)?);
+    let [mut node, mut incarnation, mut first_seq, mut stamp_ms] = [0; 4];
+    let mut changes = Vec::with_capacity(bytes.len() / USUAL_CHANGE_BYTES + 1);
+    let mut rest: &[u8] = bytes;
+    while !rest.is_empty() {
+        let number = match decode_key(&mut rest)? {
+            (field::NODE, WireType::Varint) => &mut node,
+            (field::INCARNATION, WireType::Varint) => &mut incarnation,
+            (field::FIRST_SEQ, WireType::Varint) => &mut first_seq,
+            (field::STAMP_MS, WireType::Varint) => &mut stamp_ms,
+            (field::CHANGES, WireType::LengthDelimited) => {
+                let change = decode_slice(&mut rest)?;
+                changes.push(match decode_rooms(bytes, change) {
+                    Some(change) => change,
+                    None => decode_change(bytes.slice_ref(change))?,
+                });
+                continue;
+            }
+            (field::NODE..=field::CHANGES, _) => return Err(WireError::Malformed),
+            (unknown, wire_type) => {
+                let context = encoding::DecodeContext::default();
+                encoding::skip_field(wire_type, unknown, &mut rest, context)
+                    .map_err(|_| WireError::Malformed)?;
+                continue;
+            }
+        };
+        *number = decode_varint(&mut rest)?;
     }
     Ok(Proposal { node, incarnation, first_seq, stamp_ms, changes })
 }
 
-/// The changes of a `Proposal`, not decoded.
-#[derive(Message)]
-struct RawChanges {
-    #[prost(bytes = "bytes", repeated, tag = "5")]
-    changes: Vec<Bytes>,
+#[inline]
+fn decode_varint(rest: &mut &[u8]) -> Result<u64, WireError> {
+    match rest.split_first() {
+        Some((byte, after)) if *byte < 0x80 => {
+            *rest = after;
+            Ok(u64::from(*byte))
+        }
+        _ => encoding::decode_varint(rest).map_err(|_| WireError::Malformed),
+    }
 }
 
-/// The field number that tells the kind of the change at `position`. protobuf skips a kind that it
-/// does not know, so the decoded message lacks this number.
-fn kind_number(proposal: &Bytes, position: usize) -> Option<u32> {
-    let mut raw = RawChanges::decode(proposal.clone()).ok()?;
-    let (number, _wire_type) = encoding::decode_key(raw.changes.get_mut(position)?).ok()?;
-    Some(number)
+#[inline]
+fn decode_key(rest: &mut &[u8]) -> Result<(u32, WireType), WireError> {
+    let key = u32::try_from(decode_varint(rest)?).map_err(|_| WireError::Malformed)?;
+    let wire_type = WireType::try_from(u64::from(key & 7)).map_err(|_| WireError::Malformed)?;
+    if key < 8 { Err(WireError::Malformed) } else { Ok((key >> 3, wire_type)) }
+}
+
+/// Reads a length, and returns as many bytes.
+#[inline]
+fn decode_slice<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], WireError> {
+    let len = usize::try_from(decode_varint(rest)?).map_err(|_| WireError::Malformed)?;
+    let (slice, after) = rest.split_at_checked(len).ok_or(WireError::Malformed)?;
+    *rest = after;
+    Ok(slice)
+}
+
+/// Decodes what [`encode_rooms`] writes. `None` for all other changes, for damaged messages, and
+/// for messages that were encoded in another way.
+fn decode_rooms(bytes: &Bytes, mut change: &[u8]) -> Option<Change> {
+    let (kind, WireType::LengthDelimited) = decode_key(&mut change).ok()? else { return None };
+    let mut rest = decode_slice(&mut change).ok()?;
+    if !change.is_empty()
+        || decode_key(&mut rest).ok()? != (field::SOCKET, WireType::LengthDelimited)
+    {
+        return None;
+    }
+    let socket = decode_slice(&mut rest).ok()?;
+    let mut rooms = Rooms::new();
+    while !rest.is_empty() {
+        if decode_key(&mut rest).ok()? != (field::ROOMS, WireType::LengthDelimited) {
+            return None;
+        }
+        rooms.push(text(bytes.slice_ref(decode_slice(&mut rest).ok()?)).ok()?);
+    }
+    let socket = socket_id(socket).ok()?;
+    match kind {
+        field::JOIN => Some(Change::Join { socket, rooms }),
+        field::LEAVE => Some(Change::Leave { socket, rooms }),
+        _ => None,
+    }
+}
+
+fn decode_change(bytes: Bytes) -> Result<Change, WireError> {
+    let change = proto::Change::decode(bytes.clone()).map_err(|_| WireError::Malformed)?;
+    match (&change.kind, decode_key(&mut &bytes[..])) {
+        // protobuf skips a kind that it does not know. The number of the field tells which kind it
+        // is.
+        (None, Ok((number, _))) => Err(WireError::UnknownChange(number)),
+        _ => change_from_wire(change),
+    }
 }
 
 #[cfg(test)]
@@ -55,10 +180,11 @@ mod tests {
 
     use proptest::collection::vec;
     use proptest::prelude::*;
+    use smallvec::smallvec;
 
     use super::*;
     use crate::raft::network::wire::change::tests::every_change;
-    use crate::state::{Change, FeatureLevel};
+    use crate::state::FeatureLevel;
 
     #[test]
     fn every_change_survives_its_encoded_form() {
@@ -72,16 +198,50 @@ mod tests {
         assert_eq!(decode_proposal(&encode_proposal(&proposal)), Ok(proposal));
     }
 
+    #[test]
+    fn encoded_proposal_equals_its_message() {
+        let long = ByteString::from("r".repeat(300));
+        for first_seq in [0, 1, u64::MAX] {
+            let (node, incarnation, stamp_ms) = (1 << 47, 0, 1_700_000_000_000);
+            let mut changes = every_change();
+            let rooms = smallvec![long.clone(), "".into(), long.clone()];
+            changes.push(Change::Leave { socket: SocketId::random(), rooms });
+            changes.push(Change::Join { socket: SocketId::random(), rooms: smallvec![] });
+            let message = proto::Proposal {
+                node,
+                incarnation,
+                first_seq,
+                stamp_ms,
+                changes: changes.iter().map(change_to_wire).collect(),
+            };
+            let proposal = Proposal { node, incarnation, first_seq, stamp_ms, changes };
+            assert_eq!(encode_proposal(&proposal), message.encode_to_vec());
+        }
+    }
+
+    fn decode_as_message(bytes: &Bytes) -> Result<Proposal, WireError> {
+        let message = proto::Proposal::decode(bytes.clone()).map_err(|_| WireError::Malformed)?;
+        let changes = message.changes.into_iter().map(change_from_wire);
+        Ok(Proposal {
+            node: message.node,
+            incarnation: message.incarnation,
+            first_seq: message.first_seq,
+            stamp_ms: message.stamp_ms,
+            changes: changes.collect::<Result<_, _>>()?,
+        })
+    }
+
     proptest! {
         #[test]
-        fn damaged_proposal_is_refused_or_is_a_valid_one(
+        fn damaged_proposal_is_decoded_like_its_message(
             first in 0_usize..20,
             damage in vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
             cut in any::<prop::sample::Index>(),
             is_cut in any::<bool>(),
         ) {
             let mut changes = every_change();
-            let first = first % changes.len();
+            let joins = changes.clone().into_iter().filter(|change| matches!(change.kind(), 5 | 6));
+            changes.extend(joins.collect::<Vec<_>>());
             changes.rotate_left(first);
             let (node, incarnation, first_seq, stamp_ms) = (1 << 47, 300, 1, 2);
             let proposal = Proposal { node, incarnation, first_seq, stamp_ms, changes };
@@ -94,8 +254,10 @@ mod tests {
                 bytes.truncate(cut.index(bytes.len()));
             }
             let bytes = Bytes::from(bytes);
-            if let Ok(decoded) = decode_proposal(&bytes) {
-                prop_assert_eq!(decode_proposal(&encode_proposal(&decoded)), Ok(decoded));
+            match (decode_proposal(&bytes), decode_as_message(&bytes)) {
+                // The two decoders may find different errors first.
+                (Err(_), Err(_)) => {}
+                (own, as_message) => prop_assert_eq!(own, as_message),
             }
         }
     }
@@ -112,7 +274,9 @@ mod tests {
 
     /// A proposal with one change, which is given as bytes.
     fn with_change(change: &[u8]) -> Bytes {
-        RawChanges { changes: vec![Bytes::copy_from_slice(change)] }.encode_to_vec().into()
+        let mut bytes = Vec::new();
+        encoding::bytes::encode(field::CHANGES, &change.to_vec(), &mut bytes);
+        bytes.into()
     }
 
     #[test]
