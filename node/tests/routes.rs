@@ -162,8 +162,8 @@ async fn route_that_owns_its_socket_is_dropped_when_the_socket_ends() {
     let (sender, mut added) = tokio::sync::mpsc::channel(1);
     let (node, _routes) = start_routes(move |app| {
         let add = move |req: Request| {
-            let socket = std::sync::Arc::new(req.socket().unwrap().clone());
-            sender.try_send(std::sync::Arc::downgrade(&socket)).unwrap();
+            let socket = Arc::new(req.socket().unwrap().clone());
+            sender.try_send(Arc::downgrade(&socket)).unwrap();
             let own = move |req: Request| {
                 req.io().respond(&socket.is_connected());
                 std::future::ready(())
