@@ -1,7 +1,7 @@
 //! One local socket, shared by its connection and the adapter.
 
 use std::any::Any;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 
 use super::phase::{Phase, SharedPhase};
@@ -28,9 +28,6 @@ pub trait SocketHandler: Any + Send + Sync {
     fn restore(self: Arc<Self>, data: Option<&str>);
 }
 
-/// The serial number of the next recipient in this process.
-static NEXT_SERIAL: AtomicU64 = AtomicU64::new(0);
-
 /// One local socket: its outbox, its phase, and the acks that its client has not sent yet.
 ///
 /// A task that moves the phase forward also wakes the connection's task, which acts on it.
@@ -40,8 +37,6 @@ pub struct Recipient {
     pub outbox: Arc<Outbox>,
     /// Identifies the connection that recovered the socket. 0 for the socket's first connection.
     pub claim: u64,
-    /// A recipient that is created later has a higher number.
-    pub(in crate::adapter) serial: u64,
     /// The session of a recovered socket.
     session: OnceLock<SessionId>,
     pub(in crate::adapter) overdue_event: OverdueEvent,
@@ -62,7 +57,6 @@ impl Recipient {
             id,
             outbox,
             claim,
-            serial: NEXT_SERIAL.fetch_add(1, Ordering::Relaxed),
             session: OnceLock::new(),
             overdue_event: OverdueEvent::default(),
             phase: SharedPhase::default(),
@@ -70,11 +64,6 @@ impl Recipient {
             pending_acks: Mutex::default(),
             handler: OnceLock::new(),
         }
-    }
-
-    /// A number above the serial numbers of all recipients that exist now.
-    pub(in crate::adapter) fn next_serial() -> u64 {
-        NEXT_SERIAL.load(Ordering::Relaxed)
     }
 
     /// The session of a recovered socket.

@@ -7,6 +7,7 @@ use crate::adapter::cluster::{AckReport, EndUrgency};
 use crate::adapter::local::connecting::NO_CLAIM;
 use crate::adapter::local::phase::Phase;
 use crate::adapter::local::recipient::Recipient;
+use crate::adapter::local::room_membership::Plane;
 use crate::adapter::local::socket_rules::{EndStep, end_step};
 use crate::raft::{Receipt, Waiter};
 use crate::socketio::Payload;
@@ -70,20 +71,15 @@ impl Adapter {
         close: bool,
     ) -> (Waiter, Receipt) {
         let (waiter, receipt) = Receipt::pending();
-        let (adapter, own_target) = (self.clone(), target.clone());
-        // Only sockets that exist now are disconnected, not those that connect before the change is
-        // answered.
-        let next_serial = Recipient::next_serial();
+        let adapter = self.clone();
+        // The answer may take seconds. Sockets that connect or join meanwhile are not meant.
+        let matching = self.local.matching(target, Plane::Direct);
         let uncommitted = self.uncommitted_sockets(target);
         let waiter = waiter.then(move |answer| {
             // After a timeout the change may still be committed, but only once there is a quorum.
             if answer.is_err() {
-                // The target is evaluated this late, so that a success costs no scan of sockets.
-                for recipient in adapter.local_recipients(&own_target) {
-                    // A recovered socket is older than its recipient.
-                    if recipient.serial < next_serial || recipient.claim != NO_CLAIM {
-                        adapter.disconnect_local(&recipient.id, close);
-                    }
+                for id in matching {
+                    adapter.disconnect_local(&id, close);
                 }
                 return;
             }

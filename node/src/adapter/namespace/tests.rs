@@ -297,3 +297,14 @@ async fn disconnect_that_fails_spares_sockets_that_connected_after_the_call() {
     waiter.answer(Err(ProposeError::NoQuorum));
     assert_eq!([before.phase(), after.phase()], [Phase::Disconnected, Phase::Connected]);
 }
+
+#[tokio::test]
+async fn disconnect_that_fails_spares_sockets_that_joined_after_the_call() {
+    let node = Node::start(1).await;
+    let socket = node.connect().await;
+    let room = Target { rooms: ["room".into()].into_iter().collect(), ..Target::default() };
+    let (waiter, _receipt) = node.adapter.disconnect_waiter(&room, false);
+    node.adapter.join(socket.id, room.rooms).await.unwrap();
+    waiter.answer(Err(ProposeError::Timeout));
+    assert_eq!(socket.phase(), Phase::Connected);
+}
