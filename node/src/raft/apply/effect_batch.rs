@@ -1,5 +1,7 @@
 //! Collects the effects of entries that are applied together, and sorts them by namespace.
 
+use smallvec::SmallVec;
+
 use super::apply_outputs::ApplyOutputs;
 use super::delivery_batch::{Delivery, DeliveryEvent};
 use super::own_registration::OwnRegistration;
@@ -51,20 +53,35 @@ impl EffectBatch {
             self.registration_changed = true;
             waiter = outputs.waiters.take(proposer.incarnation, applied.seq);
         }
-        let mut queued = None;
+        let mut queued = SmallVec::<[usize; 2]>::new();
         for effect in applied.effects {
             if let Some(namespace) = self.receiving_namespace(outputs, view, &effect) {
                 let event = DeliveryEvent::Applied(position, effect);
-                queued = Some(self.push(&namespace, Delivery::of(event)));
+                let at = self.push(&namespace, Delivery::of(event));
+                if !queued.contains(&at) {
+                    queued.push(at);
+                }
             }
         }
-        let Some(waiter) = waiter else { return };
-        match queued {
-            Some(at) => {
-                let last = self.namespaces[at].1.last_mut().expect("a delivery was pushed above");
-                last.waiter = Some((waiter, applied.outcome));
+        if let Some(waiter) = waiter {
+            self.answer_after(&queued, waiter, applied.outcome);
+        }
+    }
+
+    /// Lets `waiter` be answered when the last delivery of each of these namespaces is handled. A
+    /// change of a session can concern several.
+    fn answer_after(&mut self, namespaces: &[usize], waiter: Waiter, outcome: Outcome) {
+        match *namespaces {
+            [] => self.answers.push((waiter, outcome)),
+            [at] => {
+                let last = self.namespaces[at].1.last_mut().expect("the caller pushed a delivery");
+                last.waiter = Some((waiter, outcome));
             }
-            None => self.answers.push((waiter, applied.outcome)),
+            _ => {
+                for (at, part) in namespaces.iter().zip(waiter.split(namespaces.len())) {
+                    self.answer_after(&[*at], part, outcome.clone());
+                }
+            }
         }
     }
 
@@ -168,6 +185,31 @@ impl EffectBatch {
         }
         if self.registration_changed {
             outputs.registration.finish_batch(self.began_live, self.registration);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+    use crate::raft::Receipt;
+
+    #[test]
+    fn change_for_several_namespaces_is_answered_by_the_slowest() {
+        for order in [[0, 1], [1, 0]] {
+            let mut batch = EffectBatch::default();
+            let namespaces = ["/a", "/b"]
+                .map(|name| batch.push(&name.into(), Delivery::of(DeliveryEvent::Registered)));
+            let (waiter, mut receipt) = Receipt::pending();
+            batch.answer_after(&namespaces, waiter, Outcome::Applied);
+            for at in order {
+                assert_eq!((&mut receipt).now_or_never(), None);
+                let (waiter, outcome) = batch.namespaces[at].1[0].waiter.take().unwrap();
+                waiter.answer(Ok(outcome));
+            }
+            assert_eq!(receipt.now_or_never(), Some(Ok(Outcome::Applied)));
         }
     }
 }

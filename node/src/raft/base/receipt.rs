@@ -237,6 +237,17 @@ impl Waiter {
         Self { on_outcome: Some(Box::new(on_outcome)), ..self }
     }
 
+    /// Splits the waiter into `count` parts. It gets its answer when the last part does.
+    pub(crate) fn split(self, count: usize) -> impl Iterator<Item = Self> {
+        std::iter::repeat_n(Arc::new(Mutex::new(self)), count).map(|whole| {
+            Receipt::pending().0.then(move |answer| {
+                if let Some(whole) = Arc::into_inner(whole) {
+                    whole.into_inner().expect("it is never locked").answer(answer.clone());
+                }
+            })
+        })
+    }
+
     pub fn answer(self, answer: Answer) {
         if let Some(on_outcome) = self.on_outcome {
             on_outcome(&answer);
