@@ -261,6 +261,8 @@ impl Raft {
         self.stop.cancel();
         self.tasks.close();
         self.tasks.wait().await;
+        self.shared.proposals.abandon();
+        self.shared.outputs.waiters.fail_all(ProposeError::Timeout);
         if let Err(error) = self.shared.consensus.shutdown().await {
             warn!(%error, "could not shut down consensus");
         }

@@ -308,3 +308,14 @@ async fn disconnect_that_fails_spares_sockets_that_joined_after_the_call() {
     waiter.answer(Err(ProposeError::Timeout));
     assert_eq!(socket.phase(), Phase::Connected);
 }
+
+#[tokio::test]
+async fn changes_are_answered_when_raft_stops_without_a_drain() {
+    let node = Node::start(1).await;
+    let socket = node.connect().await;
+    let join = || node.adapter.join(socket.id, ["room".into()].into_iter().collect());
+    let queued = join();
+    node.adapter.cluster.raft.stop().await;
+    let _any_outcome = tokio::time::timeout(Duration::from_secs(30), queued).await.unwrap();
+    assert_eq!(futures_util::FutureExt::now_or_never(join()), Some(Err(ProposeError::Draining)));
+}

@@ -79,7 +79,7 @@ impl ProposalQueue {
     }
 
     /// Proposes a change even while the queue is fenced. So it precedes all changes that are added
-    /// after the queue has opened again.
+    /// after the queue has opened again. A node that was declared dead reclaims its sockets so.
     pub fn propose_ahead(&self, change: Change, waiter: Waiter) {
         self.push(change, waiter, AcceptPolicy::EvenIfFenced, Urgency::Now);
     }
@@ -127,6 +127,11 @@ impl ProposalQueue {
     /// Refuses new changes. Queued changes are still proposed.
     pub(crate) fn close(&self) {
         self.queue.close();
+    }
+
+    /// Refuses all queued and new changes, because the task that proposes them has ended.
+    pub(crate) fn abandon(&self) {
+        self.queue.abandon();
     }
 
     /// Refuses new changes, and waits until the outcome of all accepted ones is known.

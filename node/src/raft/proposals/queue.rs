@@ -124,6 +124,16 @@ impl ChangeQueue {
         self.flush();
     }
 
+    /// Refuses all queued and new changes with `Draining`.
+    pub(super) fn abandon(&self) {
+        self.close();
+        while let batch = self.take()
+            && !batch.is_empty()
+        {
+            batch.into_iter().for_each(|queued| refuse(queued, RefusalCause::Draining));
+        }
+    }
+
     /// Whether nothing is queued or in flight, and the queue would accept `change`.
     pub(super) fn is_idle_and_accepts(&self, change: &Change) -> bool {
         let queue = self.lock();
