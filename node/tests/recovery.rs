@@ -339,3 +339,33 @@ async fn socket_data_that_are_too_large_are_not_kept_but_counted() {
     assert_eq!(back.id, kept.id);
     assert_eq!(data(&mut client, "/kept").await, json!({}));
 }
+
+#[tokio::test]
+async fn middleware_changes_the_rooms_of_a_recovered_socket_before_its_handlers_run() {
+    let node = start(|io: &Io| {
+        let recovery = RecoveryConfig { skip_middlewares: false, ..RecoveryConfig::default() };
+        io.of_recoverable("/asked", recovery)
+            .with(async |socket: Socket| {
+                socket.leave(["admins", "all"]);
+                socket.join([if socket.recovered() { "guests" } else { "admins" }, "all"]);
+                Ok(())
+            })
+            .on_connect(async |socket: Socket| {
+                for room in ["admins", "guests", "all"] {
+                    socket.namespace().to(room).emit("state", room);
+                }
+            });
+    })
+    .await;
+    let mut auth = String::new();
+    for role in ["admins", "guests"] {
+        let mut client = node.open().await;
+        client.ask("/asked", &auth).await;
+        let mut next = async || -> Value {
+            serde_json::from_str(client.text().await.split_once(',').unwrap().1).unwrap()
+        };
+        let (connect, first, second) = (next().await, next().await, next().await);
+        assert_eq!([&first[1], &second[1]], [role, "all"]);
+        auth = json!({"pid": connect["pid"], "offset": second[2]}).to_string();
+    }
+}

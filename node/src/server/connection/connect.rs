@@ -127,10 +127,12 @@ async fn run_middleware(socket: &Socket, middleware: Vec<BoxMiddleware>) -> bool
 /// connection if the cluster cannot decide in time.
 async fn register_socket(socket: Socket, claim: Option<Claim>) {
     let adapter = socket.adapter();
-    if let Some(claim) = &claim {
+    let rooms = if let Some(claim) = &claim {
         socket.find_previous_socket(claim).await;
-    }
-    let rooms = socket.take_middleware_rooms();
+        Rooms::new()
+    } else {
+        socket.take_middleware_rooms().joined
+    };
     let deadline = Instant::now() + QUORUM_TIMEOUT;
     loop {
         match propose_socket(&socket, claim.as_ref(), &rooms).await {
@@ -144,10 +146,6 @@ async fn register_socket(socket: Socket, claim: Option<Claim>) {
             Ok(_) => {
                 // The change has created the session. A later write must not create it again.
                 socket.session_ref().into_iter().for_each(|session_ref| session_ref.set_created());
-                // A recovered socket has its old rooms. The rooms joined in middleware are added.
-                if claim.is_some() && !rooms.is_empty() {
-                    drop(socket.join(rooms));
-                }
                 return;
             }
             // The client has left.

@@ -118,6 +118,9 @@ impl ConnectionSockets {
 
     /// Tells the protocol core that the client is connected, and runs the connect handlers.
     fn accept(&mut self, socket: &Socket) {
+        if socket.recovered() {
+            socket.propose_middleware_rooms();
+        }
         self.core.handle_accepted(socket.namespace_name());
         // A client has one session: its next sockets share the session of the recovered one.
         if socket.recovered() {

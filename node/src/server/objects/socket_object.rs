@@ -48,11 +48,19 @@ pub(in crate::server) struct SocketInner {
     pub(in crate::server) are_handlers_dropped: AtomicBool,
 }
 
-/// The rooms that middleware has joined. They are part of the `SocketUp` change of the socket.
+/// The joins and leaves of middleware. For a new socket, they are part of its `SocketUp`. For a
+/// recovered one, they are proposed before its connect handlers run.
 pub(in crate::server) enum MiddlewareRooms {
-    Collected(Option<Box<Rooms>>),
-    /// The `SocketUp` has been proposed. Each further join is a change of its own.
+    Collected(Option<Box<CollectedRooms>>),
+    /// Each further join or leave is a change of its own.
     Proposed,
+}
+
+#[derive(Default)]
+pub(in crate::server) struct CollectedRooms {
+    pub(in crate::server) joined: Rooms,
+    /// Only for a recovered socket, which comes with rooms. A room in `joined` was joined again.
+    pub(in crate::server) left: Rooms,
 }
 
 impl Socket {

@@ -6,7 +6,7 @@ use crate::adapter::Phase;
 use crate::raft::Receipt;
 use crate::server::broadcast::into_rooms::{IntoRooms, without_duplicates};
 use crate::server::broadcast::receipts::{Agreed, EmitError};
-use crate::server::objects::socket_object::{MiddlewareRooms, Socket};
+use crate::server::objects::socket_object::{CollectedRooms, MiddlewareRooms, Socket};
 use crate::state::{MAX_ROOMS, Rooms};
 
 impl Socket {
@@ -20,7 +20,7 @@ impl Socket {
     /// A socket can be in 4,096 rooms. Further joins fail with [`EmitError::TooManyRooms`].
     pub fn join(&self, rooms: impl IntoRooms) -> Agreed {
         let rooms = without_duplicates(self.without_own_room(rooms));
-        match self.change_middleware_rooms(|collected| add_rooms(collected, &rooms)) {
+        match self.change_middleware_rooms(|collected| add_rooms(&mut collected.joined, &rooms)) {
             Some(Ok(())) => Receipt::done().into(),
             Some(Err(error)) => Agreed::refused(error),
             None => self.adapter().join(self.id(), rooms).into(),
@@ -28,10 +28,15 @@ impl Socket {
     }
 
     /// Leaves one or several rooms. When the result is `Ok`, emits to the room do not reach the
-    /// socket any more.
+    /// socket any more. In middleware, a recovered socket leaves only after it has connected.
     pub fn leave(&self, rooms: impl IntoRooms) -> Agreed {
         let rooms = self.without_own_room(rooms);
-        let remove = |collected: &mut Rooms| collected.retain(|room| !rooms.contains(room));
+        let remove = |collected: &mut CollectedRooms| {
+            collected.joined.retain(|room| !rooms.contains(room));
+            if self.recovered() {
+                collected.left.extend(rooms.iter().cloned());
+            }
+        };
         match self.change_middleware_rooms(remove) {
             Some(()) => Receipt::done().into(),
             None => self.adapter().leave(self.id(), rooms).into(),
@@ -40,7 +45,10 @@ impl Socket {
 
     /// Changes the rooms that are collected while middleware runs. Returns `None` if the socket has
     /// been proposed already.
-    fn change_middleware_rooms<R>(&self, change: impl FnOnce(&mut Rooms) -> R) -> Option<R> {
+    fn change_middleware_rooms<R>(
+        &self,
+        change: impl FnOnce(&mut CollectedRooms) -> R,
+    ) -> Option<R> {
         if self.recipient().phase() != Phase::Connecting {
             return None;
         }
@@ -68,11 +76,23 @@ impl Socket {
         rooms
     }
 
-    /// Returns the rooms that middleware has joined. Each later join is a change of its own.
-    pub(crate) fn take_middleware_rooms(&self) -> Rooms {
+    /// Proposes the joins and leaves of middleware for a socket that has been recovered.
+    pub(in crate::server) fn propose_middleware_rooms(&self) {
+        let CollectedRooms { joined, mut left } = self.take_middleware_rooms();
+        left.retain(|room| !joined.contains(room));
+        if !left.is_empty() {
+            drop(self.leave(left));
+        }
+        if !joined.is_empty() {
+            drop(self.join(joined));
+        }
+    }
+
+    /// Returns the joins and leaves of middleware. Each later one is a change of its own.
+    pub(in crate::server) fn take_middleware_rooms(&self) -> CollectedRooms {
         match std::mem::replace(&mut *self.middleware_rooms(), MiddlewareRooms::Proposed) {
             MiddlewareRooms::Collected(rooms) => rooms.map(|rooms| *rooms).unwrap_or_default(),
-            MiddlewareRooms::Proposed => Rooms::new(),
+            MiddlewareRooms::Proposed => CollectedRooms::default(),
         }
     }
 }
