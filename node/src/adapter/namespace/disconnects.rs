@@ -64,7 +64,8 @@ impl Adapter {
         receipt
     }
 
-    /// A waiter that disconnects the sockets which the log does not reach.
+    /// A waiter that disconnects local sockets itself: all matching ones if the change fails, and
+    /// otherwise those that the cluster has not committed yet.
     pub(super) fn disconnect_waiter(
         self: &Arc<Self>,
         target: &Target,
@@ -72,7 +73,7 @@ impl Adapter {
     ) -> (Waiter, Receipt) {
         let (waiter, receipt) = Receipt::pending();
         let adapter = self.clone();
-        // The answer may take seconds. Sockets that connect or join meanwhile are not meant.
+        // The answer may take seconds. Sockets that connect or join meanwhile stay connected.
         let matching = self.local.matching(target, Plane::Direct);
         let uncommitted = self.uncommitted_sockets(target);
         let waiter = waiter.then(move |answer| {

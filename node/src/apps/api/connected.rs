@@ -166,7 +166,7 @@ fn leave(socket: &Socket, rooms: RoomNames) {
 fn refuse(socket: &Socket, name: Option<String>, message: &str) {
     metrics::EVENTS_REFUSED.add(1);
     let sid = &socket.handshake().sid;
-    debug!(%sid, socket = %socket.id(), message, "subscription refused");
+    debug!(%sid, socket = %socket.id(), error = message, "subscription refused");
     let error = json!({"message": message});
     drop(socket.itself().local().emit("_subscriptionError", &(name, error)));
 }
