@@ -41,6 +41,7 @@ use tonic::service::Routes;
 use tracing::{error, warn};
 
 use crate::state::{Change, Incarnation, Namespace, NodeId, State};
+use base::failure_cause::FailureCause;
 use lifecycle::service::RaftService;
 use lifecycle::start::threads::OwnThreads;
 use membership::raft_shared::RaftShared;
@@ -262,7 +263,7 @@ impl Raft {
         self.tasks.close();
         self.tasks.wait().await;
         self.shared.proposals.abandon();
-        self.shared.outputs.waiters.fail_all(ProposeError::Timeout);
+        self.shared.outputs.waiters.fail_all(FailureCause::ConsensusStopped);
         if let Err(error) = self.shared.consensus.shutdown().await {
             warn!(%error, "could not shut down consensus");
         }

@@ -13,8 +13,9 @@ use tokio::sync::{mpsc, watch};
 use super::delivery_batch::{Delivery, DeliveryBatch, DeliveryEvent, UnhandledBatches};
 use super::in_flight_waiters::InFlightWaiters;
 use super::own_registration::RegistrationCell;
+use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::planted::Planted;
-use crate::raft::base::receipt::{ProposeError, Receipt};
+use crate::raft::base::receipt::Receipt;
 use crate::state::{
     Change, Effect, Incarnation, LogPosition, Namespace, NodeId, NodeStatus, Outcome, Owner, State,
 };
@@ -194,7 +195,7 @@ impl ApplyOutputs {
     /// whether its incarnation is still alive.
     pub(crate) fn register_again(&self) {
         self.registration.clear();
-        self.waiters.fail_all(ProposeError::Timeout);
+        self.waiters.fail_all(FailureCause::RegistersAgain);
     }
 
     /// Sends [`DeliveryEvent::Opening`] to all namespaces, and waits until all have acted on it.
@@ -225,7 +226,7 @@ impl ApplyOutputs {
         let live = self.own_incarnation(state);
         if self.registration.clear().is_some() {
             // This process has missed packets, so it must register again, under a new incarnation.
-            self.waiters.fail_all(ProposeError::Timeout);
+            self.waiters.fail_all(FailureCause::SkippedBySnapshot);
         } else if let Some(incarnation) = live {
             // The snapshot has this process's registration. Nothing was delivered to the process
             // before, so it has missed nothing.

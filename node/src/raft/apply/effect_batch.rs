@@ -6,9 +6,9 @@ use super::apply_outputs::ApplyOutputs;
 use super::delivery_batch::{Delivery, DeliveryEvent};
 use super::own_registration::OwnRegistration;
 use super::view::View;
+use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::planted::PlantedBug;
 use crate::raft::base::receipt::Waiter;
-use crate::raft::base::refusal_cause::RefusalCause;
 use crate::state::{Applied, Effect, Incarnation, LogPosition, Namespace, Outcome, Owner, State};
 
 /// The effects of entries that are applied together.
@@ -145,7 +145,7 @@ impl EffectBatch {
         self.peers_changed = true;
         if owner.node == outputs.me && self.registration.live == Some(owner.incarnation) {
             // From here on, nothing that this incarnation proposed will be applied.
-            outputs.waiters.fail_all(RefusalCause::DeclaredDead.report(None));
+            outputs.waiters.fail_all(FailureCause::DeclaredDead);
             self.registration = OwnRegistration::default();
             self.registration_changed = true;
         }

@@ -2,8 +2,8 @@
 
 pub(super) mod agreed_level;
 pub(super) mod cluster_clock;
+pub(super) mod failure_cause;
 pub(super) mod planted;
 pub(super) mod receipt;
-pub(super) mod refusal_cause;
 pub(super) mod runtime;
 pub(super) mod types;

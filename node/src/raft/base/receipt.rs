@@ -5,7 +5,7 @@
 //!
 //! The exception is a change without an effect in this process, and a change that fails. Its
 //! receipt does not pass a delivery task, so it can be answered before those of earlier changes. If
-//! a change has effects in several namespaces, its receipt waits only for the last of them.
+//! a change has effects in several namespaces, its receipt waits for all of them.
 
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -19,8 +19,8 @@ use tracing::error;
 
 use crate::state::Outcome;
 
-/// Why a change was not applied, or may not have been. For the final errors, the log has the
-/// exact cause at level `debug`.
+/// Why a change was not applied, or may not have been. The log has the exact cause: for a
+/// proposal in flight as a warning, and otherwise at level `debug`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// The change will never be applied. The causes:

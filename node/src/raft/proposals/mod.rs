@@ -118,8 +118,8 @@ impl ProposalQueue {
         self.queue.is_fenced()
     }
 
-    /// Refuses all queued and new changes with `NoQuorum`. Changes that were already sent are not
-    /// affected.
+    /// If the queue is open, refuses all queued and new changes with `NoQuorum`. Changes that were
+    /// already sent are not affected.
     pub(crate) fn fence(&self) {
         self.queue.fence();
     }

@@ -8,10 +8,9 @@ use tokio::time::Instant;
 use super::queue_contents::{
     AcceptPolicy, Admission, QueueContents, QueueLimits, QueuedChange, Urgency,
 };
-use crate::metrics;
 use crate::raft::base::agreed_level::AgreedLevel;
+use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::receipt::{ProposeError, Waiter};
-use crate::raft::base::refusal_cause::RefusalCause;
 use crate::raft::network::wire::max_change_wire_bytes;
 use crate::state::{Change, SocketId};
 
@@ -34,7 +33,7 @@ impl ChangeQueue {
     pub(super) fn new(limits: QueueLimits, agreed_level: AgreedLevel) -> Self {
         let idle = watch::Sender::new(true);
         Self {
-            contents: Mutex::new(QueueContents::fenced()),
+            contents: Mutex::new(QueueContents::starting()),
             group: Mutex::default(),
             filled: Notify::new(),
             idle,
@@ -54,7 +53,7 @@ impl ChangeQueue {
         let (needed, level) = (change.since(), self.agreed_level.get());
         if needed > level {
             return Err((
-                RefusalCause::LevelTooLow { needed, level }.report(Some(&change)),
+                FailureCause::LevelTooLow { needed, level }.report_change(&change),
                 waiter,
             ));
         }
@@ -64,11 +63,7 @@ impl ChangeQueue {
         let mut queue = self.lock();
         if let Err(cause) = queue.admit(bytes, accept, &self.limits) {
             drop(queue);
-            let error = cause.report(Some(&change));
-            if error == ProposeError::Overloaded {
-                metrics::PROPOSALS_REFUSED.add(1);
-            }
-            return Err((error, waiter));
+            return Err((cause.report_change(&change), waiter));
         }
         let must_wake = queue.add(QueuedChange { change, bytes, waiter, deadline }, urgency, now);
         drop(queue);
@@ -90,10 +85,7 @@ impl ChangeQueue {
     /// Its waiter is answered with `NoQuorum`, because the change will never be applied.
     pub(super) fn withdraw(&self, socket: SocketId) -> bool {
         let Some(queued) = self.lock().withdraw(socket) else { return false };
-        let error = RefusalCause::Withdrawn.report(Some(&queued.change));
-        if let Some(waiter) = queued.waiter {
-            waiter.answer(Err(error));
-        }
+        refuse(queued, FailureCause::Withdrawn);
         true
     }
 
@@ -102,14 +94,14 @@ impl ChangeQueue {
     }
 
     pub(super) fn is_fenced(&self) -> bool {
-        self.lock().admission() == Admission::Fenced
+        matches!(self.lock().admission(), Admission::Starting | Admission::Fenced)
     }
 
-    /// Refuses all queued and new changes with `NoQuorum`.
+    /// If the queue is open, refuses all queued and new changes with `NoQuorum`.
     pub(super) fn fence(&self) {
         let refused = self.lock().fence();
         for queued in refused {
-            refuse(queued, RefusalCause::Fenced);
+            refuse(queued, FailureCause::Fenced);
         }
     }
 
@@ -130,7 +122,7 @@ impl ChangeQueue {
         while let batch = self.take()
             && !batch.is_empty()
         {
-            batch.into_iter().for_each(|queued| refuse(queued, RefusalCause::Draining));
+            batch.into_iter().for_each(|queued| refuse(queued, FailureCause::Draining));
         }
     }
 
@@ -186,7 +178,7 @@ impl ChangeQueue {
         let next = queue.next_deadline();
         drop(queue);
         for queued in expired {
-            refuse(queued, RefusalCause::ExpiredInQueue);
+            refuse(queued, FailureCause::ExpiredInQueue);
         }
         next
     }
@@ -210,9 +202,8 @@ impl ChangeQueue {
     }
 }
 
-fn refuse(queued: QueuedChange, cause: RefusalCause) {
-    let error = cause.report(Some(&queued.change));
-    metrics::PROPOSALS_REFUSED.add(1);
+fn refuse(queued: QueuedChange, cause: FailureCause) {
+    let error = cause.report_change(&queued.change);
     if let Some(waiter) = queued.waiter {
         waiter.answer(Err(error));
     }

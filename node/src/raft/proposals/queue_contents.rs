@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::receipt::Waiter;
-use crate::raft::base::refusal_cause::RefusalCause;
 use crate::state::{Change, SocketId};
 
 /// The queue refuses larger changes. Their log entry would not fit into a message to a follower, so
@@ -60,14 +60,16 @@ pub(super) enum Urgency {
 pub(super) enum AcceptPolicy {
     /// Only while the queue is open.
     IfOpen,
-    /// Also while the queue is fenced.
+    /// Also while the node has no lease.
     EvenIfFenced,
 }
 
 /// Whether the queue accepts changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Admission {
-    /// The node has no lease. The queue opens when it gets one.
+    /// The node has not had a lease yet. The queue opens when it gets one.
+    Starting,
+    /// The node has lost its lease. The queue opens when it gets a new one.
     Fenced,
     Open,
     /// The node drains. The queue never opens again.
@@ -86,13 +88,13 @@ pub(super) struct QueueContents {
 }
 
 impl QueueContents {
-    pub(super) fn fenced() -> Self {
+    pub(super) fn starting() -> Self {
         Self {
             changes: VecDeque::new(),
             bytes: 0,
             awaited_count: 0,
             deferred_until: None,
-            admission: Admission::Fenced,
+            admission: Admission::Starting,
         }
     }
 
@@ -134,18 +136,19 @@ impl QueueContents {
         bytes: usize,
         accept: AcceptPolicy,
         limits: &QueueLimits,
-    ) -> Result<(), RefusalCause> {
+    ) -> Result<(), FailureCause> {
         match (self.admission, accept) {
-            (Admission::Open, _) | (Admission::Fenced, AcceptPolicy::EvenIfFenced) => {}
-            (Admission::Fenced, AcceptPolicy::IfOpen) => return Err(RefusalCause::Fenced),
-            (Admission::Closed, _) => return Err(RefusalCause::Draining),
+            (Admission::Closed, _) => return Err(FailureCause::Draining),
+            (Admission::Open, _) | (_, AcceptPolicy::EvenIfFenced) => {}
+            (Admission::Starting, AcceptPolicy::IfOpen) => return Err(FailureCause::Starting),
+            (Admission::Fenced, AcceptPolicy::IfOpen) => return Err(FailureCause::Fenced),
         }
         let max_bytes = limits.max_change_bytes();
         if bytes > max_bytes {
-            return Err(RefusalCause::TooLarge { bytes, max_bytes });
+            return Err(FailureCause::TooLarge { bytes, max_bytes });
         }
         let is_full = self.changes.len() >= limits.changes || self.bytes + bytes > limits.bytes;
-        if is_full { Err(RefusalCause::QueueFull) } else { Ok(()) }
+        if is_full { Err(FailureCause::QueueFull) } else { Ok(()) }
     }
 
     /// Adds an admitted change. Returns whether the `ProposeTask` must be woken.
@@ -162,7 +165,7 @@ impl QueueContents {
 
     /// Accepts changes from now on, unless the node drains.
     pub(super) fn open(&mut self) {
-        if self.admission == Admission::Fenced {
+        if self.admission != Admission::Closed {
             self.admission = Admission::Open;
         }
     }
@@ -239,23 +242,27 @@ mod tests {
 
     #[test]
     fn change_may_pass_a_fence_but_not_a_drain() {
-        let mut queue = QueueContents::fenced();
-        assert_eq!(queue.admit(1, IfOpen, &LIMITS), Err(RefusalCause::Fenced));
+        let mut queue = QueueContents::starting();
+        assert_eq!(queue.admit(1, IfOpen, &LIMITS), Err(FailureCause::Starting));
+        assert_eq!(queue.admit(1, EvenIfFenced, &LIMITS), Ok(()));
+        queue.open();
+        queue.fence();
+        assert_eq!(queue.admit(1, IfOpen, &LIMITS), Err(FailureCause::Fenced));
         assert_eq!(queue.admit(1, EvenIfFenced, &LIMITS), Ok(()));
         queue.close();
         queue.open();
-        assert_eq!(queue.admit(1, EvenIfFenced, &LIMITS), Err(RefusalCause::Draining));
+        assert_eq!(queue.admit(1, EvenIfFenced, &LIMITS), Err(FailureCause::Draining));
     }
 
     #[test]
     fn each_limit_refuses_with_its_cause() {
-        let full = Err(RefusalCause::QueueFull);
-        let mut queue = QueueContents { admission: Admission::Open, ..QueueContents::fenced() };
+        let full = Err(FailureCause::QueueFull);
+        let mut queue = QueueContents { admission: Admission::Open, ..QueueContents::starting() };
         let unlimited = QueueLimits { bytes: usize::MAX, ..LIMITS };
         let (bytes, max_bytes) = (MAX_CHANGE_BYTES + 1, MAX_CHANGE_BYTES);
         assert_eq!(
             queue.admit(bytes, IfOpen, &unlimited),
-            Err(RefusalCause::TooLarge { bytes, max_bytes })
+            Err(FailureCause::TooLarge { bytes, max_bytes })
         );
         add(&mut queue, Urgency::Now);
         assert_eq!(queue.admit(90, IfOpen, &LIMITS), Ok(()));
@@ -267,7 +274,7 @@ mod tests {
     #[test]
     fn task_wakes_for_the_first_change_the_end_of_a_deferral_and_the_awaited_count() {
         use Urgency::{Deferrable, Now};
-        let mut queue = QueueContents { awaited_count: 5, ..QueueContents::fenced() };
+        let mut queue = QueueContents { awaited_count: 5, ..QueueContents::starting() };
         let wakes = [Deferrable, Deferrable, Now, Now, Now].map(|urgency| add(&mut queue, urgency));
         assert_eq!(wakes, [true, false, true, false, true]);
     }

@@ -1,6 +1,5 @@
 //! Proposes the queued changes, and repeats each proposal until its outcome is known.
 
-use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,12 +18,10 @@ use super::queue_contents::QueuedChange;
 use super::send_progress::{AfterFailure, SendProgress};
 use crate::metrics;
 use crate::raft::apply::apply_outputs::ApplyOutputs;
-use crate::raft::apply::in_flight_waiters::PendingWaiter;
 use crate::raft::apply::own_registration::OwnRegistration;
 use crate::raft::base::cluster_clock::Clock;
+use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::planted::PlantedBug;
-use crate::raft::base::receipt::ProposeError;
-use crate::raft::base::refusal_cause::RefusalCause;
 use crate::raft::base::types::ProposalResult;
 use crate::raft::network::wire::encode_proposal;
 use crate::state::{Incarnation, NodeId, Owner, Proposal};
@@ -51,7 +48,6 @@ pub(crate) struct ProposeTask<P> {
 /// A proposal that has its sequence numbers, and whose outcome is not known yet.
 struct InFlight {
     incarnation: Incarnation,
-    first_seq: u64,
     last_seq: u64,
     bytes: Bytes,
     changes: u32,
@@ -107,14 +103,14 @@ impl<P: Propose> ProposeTask<P> {
                 () = &mut stopped => break,
             }
         }
-        self.outputs.waiters.fail_all(ProposeError::Timeout);
+        self.outputs.waiters.fail_all(FailureCause::ConsensusStopped);
     }
 
     /// Waits until this node is registered and changes are queued. Returns these as a numbered
     /// proposal.
     async fn next_batch(&mut self) -> InFlight {
         loop {
-            let next_expiry = self.expire(self.next_seq);
+            let next_expiry = self.queue.expire(Instant::now());
             let deferred_until = self.queue.deferred_until(Instant::now());
             if deferred_until.is_none() {
                 if !self.queue.is_empty() {
@@ -138,13 +134,6 @@ impl<P: Propose> ProposeTask<P> {
         }
     }
 
-    /// Answers the changes whose deadline has passed: queued ones, and sent ones with a sequence
-    /// number below `seq`. Returns the next deadline.
-    fn expire(&self, seq: u64) -> Option<Instant> {
-        let now = Instant::now();
-        earlier(self.queue.expire(now), self.outputs.waiters.expire(now, seq))
-    }
-
     /// Gives the changes their sequence numbers, registers their waiters, and encodes the proposal.
     fn number_batch(&mut self, incarnation: Incarnation, batch: Vec<QueuedChange>) -> InFlight {
         if self.incarnation != incarnation {
@@ -154,13 +143,9 @@ impl<P: Propose> ProposeTask<P> {
         let first_seq = self.next_seq;
         let last_seq = first_seq + batch.len() as u64 - 1;
         let deadline = batch.last().expect("a batch has changes").deadline;
-        let mut waiters = VecDeque::with_capacity(batch.len());
-        let mut changes = Vec::with_capacity(batch.len());
-        for QueuedChange { change, waiter, deadline, .. } in batch {
-            waiters.push_back(waiter.map(|waiter| PendingWaiter { waiter, deadline }));
-            changes.push(change);
-        }
-        self.outputs.waiters.add(incarnation, first_seq, waiters);
+        let (changes, waiters): (Vec<_>, Vec<_>) =
+            batch.into_iter().map(|queued| (queued.change, queued.waiter)).unzip();
+        self.outputs.waiters.set(incarnation, first_seq, waiters);
         if self.outputs.planted.has(PlantedBug::DeliveryBeforeCommit) {
             self.outputs.deliver_before_commit(Owner { node: self.me, incarnation }, &changes);
         }
@@ -169,7 +154,7 @@ impl<P: Propose> ProposeTask<P> {
         let bytes = encode_proposal(&proposal);
         let changes = proposal.changes.len() as u32;
         let started = Instant::now();
-        InFlight { incarnation, first_seq, last_seq, bytes, changes, deadline, started }
+        InFlight { incarnation, last_seq, bytes, changes, deadline, started }
     }
 
     async fn propose_batch(&mut self, batch: InFlight) {
@@ -179,15 +164,12 @@ impl<P: Propose> ProposeTask<P> {
                 self.batcher.note_answered(batch.changes);
                 metrics::PROPOSAL_DURATION.record_all([batch.started.elapsed()].into_iter());
             }
-            ProposalEnd::NotSent => {
-                let error = RefusalCause::NoLeader.report(None);
-                self.outputs.waiters.fail_from(batch.first_seq, error);
-            }
+            ProposalEnd::NotSent => self.outputs.waiters.fail_all(FailureCause::NoLeader),
             ProposalEnd::IncarnationEnded => {
                 debug!(incarnation = batch.incarnation, "the proposal's incarnation has ended");
                 // The waiters were answered when the incarnation ended, but not those of a batch
                 // that was numbered at that moment.
-                self.outputs.waiters.fail_all(ProposeError::Timeout);
+                self.outputs.waiters.fail_all(FailureCause::RegistersAgain);
             }
         }
     }
@@ -201,14 +183,13 @@ impl<P: Propose> ProposeTask<P> {
                 ControlFlow::Continue(result) => result,
             };
             let error = match result {
-                Ok(result) if !result.refused => return ProposalEnd::Applied,
-                Ok(_) => return self.wait_after_refusal(batch).await,
+                Ok(result) => return self.wait_for_own_log(batch, result).await,
                 Err(error) => error,
             };
             match progress.note_failure(error, Instant::now() >= batch.deadline) {
                 AfterFailure::Repeat => {}
                 AfterFailure::TimeOutAndRepeat => {
-                    self.outputs.waiters.give_up_from(batch.first_seq)
+                    self.outputs.waiters.fail_all(FailureCause::NotAppliedInTime);
                 }
                 AfterFailure::Abandon => return ProposalEnd::NotSent,
             }
@@ -228,9 +209,7 @@ impl<P: Propose> ProposeTask<P> {
         let attempt = self.leader.propose(batch.bytes.clone(), batch.changes, is_repeat, until);
         tokio::pin!(attempt);
         loop {
-            let now = Instant::now();
-            let sent = self.outputs.waiters.expire(now, batch.first_seq);
-            let next_expiry = earlier(self.queue.expire(now), sent);
+            let next_expiry = self.queue.expire(Instant::now());
             tokio::select! {
                 biased;
                 end = outcome_in_log(&mut self.registration, batch) => {
@@ -242,10 +221,14 @@ impl<P: Propose> ProposeTask<P> {
         }
     }
 
-    /// The leader refused the proposal because its incarnation has ended. Waits until this node's
-    /// own log shows that too.
-    async fn wait_after_refusal(&mut self, batch: &InFlight) -> ProposalEnd {
-        warn!(incarnation = batch.incarnation, "the cluster refused a proposal of this node");
+    /// Waits until this node's own log shows the outcome that the leader has reported.
+    ///
+    /// The state refuses a proposal if its incarnation has ended, or if its sequence numbers leave
+    /// a gap. After a gap, the log shows no outcome, and this node registers again.
+    async fn wait_for_own_log(&mut self, batch: &InFlight, result: ProposalResult) -> ProposalEnd {
+        if result.refused {
+            warn!(incarnation = batch.incarnation, "the cluster refused a proposal of this node");
+        }
         let until = batch.deadline.max(Instant::now() + ATTEMPT_TIMEOUT);
         match tokio::time::timeout_at(until, outcome_in_log(&mut self.registration, batch)).await {
             Ok(end) => end,

@@ -16,6 +16,7 @@ use super::*;
 use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::own_registration::OwnRegistration;
 use crate::raft::base::agreed_level::AgreedLevel;
+use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::types::ProposalResult;
 use crate::raft::network::wire::decode_proposal;
 use crate::state::{
@@ -356,10 +357,10 @@ async fn node_that_lags_behind_the_leader_answers_when_it_has_applied() {
     let mut receipts = Vec::new();
     for number in 0..5 {
         receipts.push(bench.proposals.propose(change(number)));
-        // Each change gets an entry of its own. The leader answers before this node has applied it.
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    assert_eq!(bench.world().unapplied.len(), 5);
+    assert_eq!(bench.world().unapplied.len(), 1, "one proposal is in flight at a time");
+    assert!(receipts.iter().all(Receipt::is_pending));
     bench.fake.catch_up();
     for receipt in receipts {
         assert_eq!(receipt.await, Ok(Outcome::Applied));
@@ -431,7 +432,7 @@ async fn changes_fail_when_their_incarnation_ends() {
     tokio::time::sleep(Duration::from_millis(1)).await;
     // The apply task finds that the cluster has declared this node dead.
     let outputs = &bench.fake.outputs;
-    outputs.waiters.fail_all(ProposeError::NoQuorum);
+    outputs.waiters.fail_all(FailureCause::DeclaredDead);
     outputs.registration.clear();
     assert_eq!(receipt.await, Err(ProposeError::NoQuorum));
     outputs.registration.begin(50);
