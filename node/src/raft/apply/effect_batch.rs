@@ -7,7 +7,6 @@ use super::delivery_batch::{Delivery, DeliveryEvent};
 use super::own_registration::OwnRegistration;
 use super::view::View;
 use crate::raft::base::failure_cause::FailureCause;
-use crate::raft::base::planted::PlantedBug;
 use crate::raft::base::receipt::Waiter;
 use crate::state::{Applied, Effect, Incarnation, LogPosition, Namespace, Outcome, Owner, State};
 
@@ -94,15 +93,7 @@ impl EffectBatch {
         effect: &Effect,
     ) -> Option<Namespace> {
         let (namespace, owner) = match effect {
-            Effect::Packet(_, origin)
-                if origin.node == outputs.me
-                    && outputs.planted.has(PlantedBug::DeliveryBeforeCommit) =>
-            {
-                return None;
-            }
-            Effect::SocketTaken { .. } if outputs.planted.has(PlantedBug::NoYield) => {
-                return None;
-            }
+            _ if outputs.planted.hides(effect, outputs.me) => return None,
             Effect::Packet(packet, _) => {
                 return self.registration.live.map(|_| packet.namespace.clone());
             }

@@ -13,7 +13,6 @@ use super::apply_outputs::ApplyOutputs;
 use super::compaction::SnapshotSize;
 use super::effect_batch::EffectBatch;
 use super::view::View;
-use crate::raft::base::planted::PlantedBug;
 use crate::raft::base::types::{
     Entry, LogId, ProposalResult, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
 };
@@ -105,12 +104,8 @@ impl StateMachine {
         result: &mut ProposalResult,
     ) -> io::Result<()> {
         let mut proposal = decode_proposal(&bytes)?;
-        if self.outputs.planted.has(PlantedBug::NoDedup) {
-            let last_seq = |state: &State| state.node(proposal.node).map(|node| node.last_seq);
-            if let Some(last_seq) = self.view.read_state(last_seq) {
-                proposal.first_seq = last_seq + 1;
-            }
-        }
+        let last_seq = |node| self.view.read_state(|state| Some(state.node(node)?.last_seq));
+        self.outputs.planted.renumber(&mut proposal, last_seq);
         let first_seq = proposal.first_seq;
         let proposer = Owner { node: proposal.node, incarnation: proposal.incarnation };
         if proposal.changes.iter().any(|change| matches!(change, Change::NodeDraining)) {

@@ -1,7 +1,7 @@
 //! Bugs that a simulation can plant in its nodes, to show that its checks find them. Without the
 //! feature `planted-bugs`, no node can have one.
 
-use crate::state::{Effect, Effects};
+use crate::state::{Effect, Effects, NodeId, Proposal};
 
 /// A rule that a node breaks on purpose. Only a simulated node can have such a bug
 /// (`MemoryDisk::with_planted_bug`): no setting enables one.
@@ -40,6 +40,33 @@ impl Planted {
     #[cfg(not(feature = "planted-bugs"))]
     pub(crate) fn has(self, _bug: PlantedBug) -> bool {
         false
+    }
+
+    /// Whether the delivery task must not get this effect, for
+    /// [`DeliveryBeforeCommit`](PlantedBug::DeliveryBeforeCommit) and
+    /// [`NoYield`](PlantedBug::NoYield).
+    pub(in crate::raft) fn hides(self, effect: &Effect, me: NodeId) -> bool {
+        match effect {
+            Effect::Packet(_, origin) => {
+                self.has(PlantedBug::DeliveryBeforeCommit) && origin.node == me
+            }
+            Effect::SocketTaken { .. } => self.has(PlantedBug::NoYield),
+            _ => false,
+        }
+    }
+
+    /// Makes a repeated proposal look new, for [`NoDedup`](PlantedBug::NoDedup). `last_seq` returns
+    /// the last sequence number of a node that was applied.
+    pub(in crate::raft) fn renumber(
+        self,
+        proposal: &mut Proposal,
+        last_seq: impl FnOnce(NodeId) -> Option<u64>,
+    ) {
+        if self.has(PlantedBug::NoDedup)
+            && let Some(last_seq) = last_seq(proposal.node)
+        {
+            proposal.first_seq = last_seq + 1;
+        }
     }
 
     /// Changes the first packet that a recovered client gets, for
