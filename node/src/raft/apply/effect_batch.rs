@@ -18,6 +18,8 @@ pub(crate) struct EffectBatch {
     began_live: Option<Incarnation>,
     registration_changed: bool,
     peers_changed: bool,
+    /// The cluster has declared this node dead, so its proposal in flight will never be applied.
+    is_declared_dead: bool,
     namespaces: Vec<(Namespace, Vec<Delivery>)>,
     /// The waiters of own changes that have no effect in this process.
     answers: Vec<(Waiter, Outcome)>,
@@ -135,8 +137,7 @@ impl EffectBatch {
     fn node_down(&mut self, outputs: &ApplyOutputs, owner: Owner) {
         self.peers_changed = true;
         if owner.node == outputs.me && self.registration.live == Some(owner.incarnation) {
-            // From here on, nothing that this incarnation proposed will be applied.
-            outputs.waiters.fail_all(FailureCause::DeclaredDead);
+            self.is_declared_dead = true;
             self.registration = OwnRegistration::default();
             self.registration_changed = true;
         }
@@ -154,6 +155,9 @@ impl EffectBatch {
 
     /// Hands over the whole batch. Waits while a queue is full.
     pub(crate) async fn deliver(self, outputs: &ApplyOutputs, view: &View) {
+        if self.is_declared_dead {
+            outputs.waiters.fail_all(FailureCause::DeclaredDead);
+        }
         if self.peers_changed {
             outputs.publish_peers(&view.load());
         }
