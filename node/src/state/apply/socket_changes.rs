@@ -127,7 +127,7 @@ impl State {
     ///
     /// The effect names all requested rooms, also those that the socket had joined or left before.
     /// The only exception is the room named after the socket's id.
-    fn apply_room_action(
+    pub(super) fn apply_room_action(
         &mut self,
         context: ChangeContext,
         (socket, id): (SocketId, &SocketBits),

@@ -3,39 +3,71 @@
 use super::Change;
 use super::feature_level::FeatureLevel;
 
-impl Change {
-    /// The names of the kinds of changes, for the dump and its counters.
-    pub const KINDS: [&'static str; 22] = [
-        "node_up",
-        "node_draining",
-        "node_down",
-        "socket_up",
-        "socket_gone",
-        "join",
-        "leave",
-        "join_matching",
-        "leave_matching",
-        "disconnect_matching",
-        "session_put",
-        "session_expired",
-        "packet",
-        "socket_detached",
-        "socket_claim",
-        "window_expired",
-        "session_touch",
-        "session_destroy",
-        "hear_departed",
-        "departed_told",
-        "raise_feature_level",
-        "drop_ended_sockets",
-    ];
+/// Derives the name, number and feature level of each kind from one table.
+macro_rules! change_kinds {
+    ($($variant:ident: $name:literal, $level:ident;)*) => {
+        /// Numbers the rows of the table.
+        enum ChangeKind {
+            $($variant,)*
+        }
 
+        impl Change {
+            /// The names of the kinds of changes, for the dump and its counters.
+            pub const KINDS: [&'static str; [$($name),*].len()] = [$($name),*];
+
+            /// The index of this change's kind in [`KINDS`](Self::KINDS).
+            pub fn kind(&self) -> usize {
+                match self {
+                    $(Self::$variant { .. } => ChangeKind::$variant as usize,)*
+                }
+            }
+
+            /// The lowest feature level at which a node may propose this change. A node with an
+            /// older version stops when it finds an unknown change in the log.
+            pub fn since(&self) -> FeatureLevel {
+                match self {
+                    $(Self::$variant { .. } => FeatureLevel::$level,)*
+                }
+            }
+        }
+    };
+}
+
+// Add new kinds at the end: a snapshot stores one counter for each kind, in this order.
+change_kinds! {
+    NodeUp: "node_up", FIRST;
+    NodeDraining: "node_draining", FIRST;
+    NodeDown: "node_down", FIRST;
+    SocketUp: "socket_up", FIRST;
+    SocketGone: "socket_gone", FIRST;
+    Join: "join", FIRST;
+    Leave: "leave", FIRST;
+    JoinMatching: "join_matching", FIRST;
+    LeaveMatching: "leave_matching", FIRST;
+    DisconnectMatching: "disconnect_matching", FIRST;
+    SessionPut: "session_put", FIRST;
+    SessionExpired: "session_expired", FIRST;
+    Packet: "packet", FIRST;
+    SocketDetached: "socket_detached", FIRST;
+    SocketClaim: "socket_claim", FIRST;
+    WindowExpired: "window_expired", FIRST;
+    SessionTouch: "session_touch", FIRST;
+    SessionDestroy: "session_destroy", FIRST;
+    HearDeparted: "hear_departed", FIRST;
+    DepartedTold: "departed_told", FIRST;
+    // Level 1, although only newer versions know this change: the leader proposes it only when all
+    // members know the new level.
+    RaiseFeatureLevel: "raise_feature_level", FIRST;
+    DropEndedSockets: "drop_ended_sockets", SECOND;
+}
+
+impl Change {
     /// The number of kinds that version 0.1.0 knows. Its snapshots contain exactly this number
     /// of counters.
     pub(in crate::state) const KINDS_OF_FIRST_LEVEL: usize = 20;
 
     /// The index of [`NodeUp`](Self::NodeUp) in [`KINDS`](Self::KINDS).
-    pub(in crate::state) const NODE_UP_KIND: usize = 0;
+    pub(in crate::state) const NODE_UP_KIND: usize = ChangeKind::NodeUp as usize;
 
     /// Whether this change may visit all sockets of a node or namespace, or thousands of kept
     /// packets. Its whole log entry is then applied to a copy of the state, so that readers do not
@@ -64,47 +96,6 @@ impl Change {
             | Self::DepartedTold { .. }
             | Self::RaiseFeatureLevel { .. }
             | Self::DropEndedSockets { .. } => false,
-        }
-    }
-
-    /// The index of this change's kind in [`KINDS`](Self::KINDS).
-    pub fn kind(&self) -> usize {
-        self.kind_and_level().0
-    }
-
-    /// The lowest feature level at which a node may propose this change. A node with an older
-    /// version stops when it finds an unknown change in the log.
-    pub fn since(&self) -> FeatureLevel {
-        self.kind_and_level().1
-    }
-
-    fn kind_and_level(&self) -> (usize, FeatureLevel) {
-        const FIRST: FeatureLevel = FeatureLevel::FIRST;
-        match self {
-            Self::NodeUp(_) => (Self::NODE_UP_KIND, FIRST),
-            Self::NodeDraining => (1, FIRST),
-            Self::NodeDown { .. } => (2, FIRST),
-            Self::SocketUp(_) => (3, FIRST),
-            Self::SocketGone { .. } => (4, FIRST),
-            Self::Join { .. } => (5, FIRST),
-            Self::Leave { .. } => (6, FIRST),
-            Self::JoinMatching { .. } => (7, FIRST),
-            Self::LeaveMatching { .. } => (8, FIRST),
-            Self::DisconnectMatching { .. } => (9, FIRST),
-            Self::SessionPut { .. } => (10, FIRST),
-            Self::SessionExpired { .. } => (11, FIRST),
-            Self::Packet(_) => (12, FIRST),
-            Self::SocketDetached { .. } => (13, FIRST),
-            Self::SocketClaim(_) => (14, FIRST),
-            Self::WindowExpired { .. } => (15, FIRST),
-            Self::SessionTouch { .. } => (16, FIRST),
-            Self::SessionDestroy { .. } => (17, FIRST),
-            Self::HearDeparted => (18, FIRST),
-            Self::DepartedTold { .. } => (19, FIRST),
-            // Level 1, although only newer versions know this change: the leader proposes it only
-            // when all members know the new level.
-            Self::RaiseFeatureLevel { .. } => (20, FIRST),
-            Self::DropEndedSockets { .. } => (21, FeatureLevel::SECOND),
         }
     }
 }
