@@ -12,7 +12,8 @@ const MAX_REFUSED: usize = 1024;
 /// report their levels with each renewal of their leases, so a new leader soon knows them.
 #[derive(Debug, Default)]
 pub(crate) struct KnownLevels {
-    levels: BTreeMap<Owner, FeatureLevel>,
+    /// The latest report of each node, and the incarnation that made it.
+    levels: BTreeMap<NodeId, (Incarnation, FeatureLevel)>,
     /// Nodes that could not join because their versions are too old. They ask again all the time.
     refused: BTreeSet<NodeId>,
     /// The last raise that this node proposed, unless it has certainly failed.
@@ -55,8 +56,13 @@ impl KnownLevels {
         }
     }
 
-    pub(crate) fn note(&mut self, node: Owner, level: FeatureLevel) {
-        self.levels.insert(node, level);
+    pub(crate) fn note(&mut self, owner: Owner, level: FeatureLevel) {
+        self.levels.insert(owner.node, (owner.incarnation, level));
+    }
+
+    fn reported_by(&self, owner: Owner) -> Option<FeatureLevel> {
+        let (incarnation, level) = *self.levels.get(&owner.node)?;
+        (incarnation == owner.incarnation).then_some(level)
     }
 
     /// Notes that a node was refused. Returns true the first time.
@@ -73,13 +79,12 @@ impl KnownLevels {
     ///
     /// A member that is not alive may come back with an old version, so it counts as level 1.
     pub(super) fn next(
-        &mut self,
+        &self,
         agreed: FeatureLevel,
         members: &BTreeMap<NodeId, Option<Owner>>,
     ) -> Result<FeatureLevel, Vec<NodeId>> {
-        self.levels.retain(|owner, _| members.get(&owner.node) == Some(&Some(*owner)));
         let level_of = |owner: &Option<Owner>| {
-            owner.and_then(|owner| self.levels.get(&owner).copied()).unwrap_or(FeatureLevel::FIRST)
+            owner.and_then(|owner| self.reported_by(owner)).unwrap_or(FeatureLevel::FIRST)
         };
         let lowest = members.values().map(level_of).min().unwrap_or(FeatureLevel::FIRST);
         if lowest > agreed {
@@ -116,6 +121,13 @@ mod tests {
         assert_eq!(known.decide_join(OLD, NEW, Some(10)), JoinDecision::TooOld { agreed: NEW });
         // The incarnation ended before the raise was applied.
         assert_eq!(known.decide_join(OLD, OLD, Some(20)), JoinDecision::Admit);
+    }
+
+    #[test]
+    fn restarts_of_a_node_leave_one_report() {
+        let mut known = KnownLevels::default();
+        (1..10).for_each(|incarnation| known.note(owner(1, incarnation), NEW));
+        assert_eq!(known.levels.len(), 1);
     }
 
     #[test]
