@@ -1,28 +1,33 @@
-//! What the leader remembers of the reports of nodes, in order to choose the voters.
+//! Remembers the reports of nodes to the leader, and judges them. It does no I/O, and time is an
+//! argument.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::state::{Incarnation, NodeId, Owner};
+
+/// A follower that lacks at most this many entries has nearly all of the log.
+const MAX_LAG: u64 = 250;
 
 /// What the nodes have reported to this leader. A new leader starts without this, because the nodes
 /// repeat their reports.
 #[derive(Debug, Default)]
 pub(crate) struct LeaderNotes {
     /// When this node became the leader; None while it does not lead.
-    pub(super) leading_since: Option<Instant>,
+    leading_since: Option<Instant>,
     /// The nodes that start, and when each first reported this.
-    pub(super) waiting: BTreeMap<Owner, Instant>,
+    waiting: BTreeMap<Owner, Instant>,
     /// The nodes that stop, and will not come back with their ids.
-    pub(super) leaving: BTreeSet<Owner>,
+    leaving: BTreeSet<Owner>,
     /// Members that an operator removes, because they are gone for good.
-    pub(super) removed: BTreeSet<NodeId>,
+    removed: BTreeSet<NodeId>,
     /// How far the clock of each node is ahead of this one's. None: the node runs a version that
     /// does not report its clock.
-    pub(super) clocks: BTreeMap<NodeId, Option<i64>>,
+    clocks: BTreeMap<NodeId, Option<i64>>,
     /// The index of the last log entry at the last check, and at the one before.
-    pub(super) log_ends: [u64; 2],
+    log_ends: [u64; 2],
 }
 
 impl LeaderNotes {
@@ -33,18 +38,109 @@ impl LeaderNotes {
         self.waiting.entry(owner).or_insert(now);
     }
 
+    pub(super) fn note_leaving(&mut self, owner: Owner) {
+        self.leaving.insert(owner);
+    }
+
+    /// Notes that an operator removes a member. Returns true the first time.
+    pub(super) fn note_removed(&mut self, node: NodeId) -> bool {
+        self.removed.insert(node)
+    }
+
     /// Notes that a node becomes a member. If an operator has removed it before, it is back.
     pub(super) fn note_joining(&mut self, node: NodeId) {
         self.removed.remove(&node);
     }
 
+    pub(super) fn note_clock(&mut self, node: NodeId, ahead_ms: Option<i64>) {
+        self.clocks.insert(node, ahead_ms);
+    }
+
+    /// Notes the index of the leader's last log entry. Called at each periodic check.
+    pub(super) fn note_log_end(&mut self, log_end: u64) {
+        self.log_ends = [log_end, self.log_ends[0]];
+    }
+
     /// Forgets starting processes that have ended, and nodes that left or were removed if another
     /// process now has their id.
-    pub(super) fn forget_ended(&mut self, alive: impl Fn(NodeId) -> Option<Incarnation>) {
-        self.leading_since.get_or_insert_with(Instant::now);
+    pub(super) fn forget_ended(
+        &mut self,
+        alive: impl Fn(NodeId) -> Option<Incarnation>,
+        now: Instant,
+    ) {
+        self.leading_since.get_or_insert(now);
         self.waiting.retain(|owner, _| alive(owner.node) == Some(owner.incarnation));
         self.removed.retain(|node| alive(*node).is_none());
         self.leaving
             .retain(|owner| alive(owner.node).is_none_or(|alive| alive == owner.incarnation));
+    }
+
+    /// How long this node has been the leader.
+    pub(super) fn leading_for(&self, now: Instant) -> Duration {
+        now.saturating_duration_since(self.leading_since.unwrap_or(now))
+    }
+
+    /// How long a starting node has waited to become ready. None if it has not reported a start.
+    pub(super) fn waiting_for(&self, owner: Owner, now: Instant) -> Option<Duration> {
+        self.waiting.get(&owner).map(|since| now.saturating_duration_since(*since))
+    }
+
+    /// Whether the node itself or an operator has said that the node is gone for good.
+    pub(super) fn leaves(&self, node: NodeId) -> bool {
+        self.removed.contains(&node) || self.leaving.iter().any(|owner| owner.node == node)
+    }
+
+    /// Whether a follower with entries up to `stored` has nearly all of the log. Under heavy load
+    /// it is enough to have all entries that the log had at the check before the last one.
+    pub(super) fn has_caught_up(&self, stored: u64, log_end: u64) -> bool {
+        let earlier_end = self.log_ends[1];
+        log_end.saturating_sub(stored) <= MAX_LAG || (earlier_end > 0 && stored >= earlier_end)
+    }
+
+    /// How far the clocks of `others`, the other live nodes, are ahead of this one. None until the
+    /// leader and the nodes that have reported are a majority.
+    pub(super) fn clocks_of_majority(&self, others: &[NodeId]) -> Option<Vec<i64>> {
+        let reports: Vec<_> = others.iter().filter_map(|node| self.clocks.get(node)).collect();
+        let is_majority = (reports.len() + 1) * 2 > others.len() + 1;
+        is_majority.then(|| reports.into_iter().flatten().copied().collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clocks_count_once_a_majority_has_reported() {
+        let mut notes = LeaderNotes::default();
+        assert_eq!(notes.clocks_of_majority(&[]), Some(Vec::new()));
+        notes.note_clock(2, Some(-5));
+        assert_eq!(notes.clocks_of_majority(&[2, 3]), Some(vec![-5]));
+        assert_eq!(notes.clocks_of_majority(&[2, 3, 4]), None);
+        // An older version counts towards the majority, but has no clock to report.
+        notes.note_clock(3, None);
+        assert_eq!(notes.clocks_of_majority(&[2, 3, 4]), Some(vec![-5]));
+    }
+
+    #[test]
+    fn follower_has_caught_up_if_it_lacks_few_entries_or_only_recent_ones() {
+        let mut notes = LeaderNotes::default();
+        assert!(notes.has_caught_up(1000, 1000 + MAX_LAG));
+        assert!(!notes.has_caught_up(1000, 9000));
+        notes.note_log_end(1000);
+        notes.note_log_end(5000);
+        assert!(notes.has_caught_up(1000, 9000));
+        assert!(!notes.has_caught_up(999, 9000));
+    }
+
+    #[test]
+    fn node_leaves_until_another_process_has_its_id() {
+        let mut notes = LeaderNotes::default();
+        notes.note_leaving(Owner { node: 2, incarnation: 10 });
+        notes.note_removed(3);
+        notes.forget_ended(|_| None, Instant::now());
+        assert!(notes.leaves(2) && notes.leaves(3));
+        notes.forget_ended(|_| Some(20), Instant::now());
+        assert!(!notes.leaves(2) && !notes.leaves(3));
     }
 }

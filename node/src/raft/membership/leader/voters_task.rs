@@ -19,10 +19,6 @@ use crate::state::{Change, NodeId, Owner, State};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// A follower has nearly all of the log if it lacks at most this many entries, or if it has all
-/// entries that the log had at the check before the last one.
-const MAX_LAG: u64 = 250;
-
 /// Notes the clock and the stage that a node reports when it renews its lease. Returns whether the
 /// node has to wait: a starting node until it may become ready, and a node that leaves for good
 /// until it no longer votes.
@@ -33,11 +29,8 @@ pub(in crate::raft::membership) fn handle_report(
 ) -> bool {
     if !shared.clock.is_known() {
         let ahead_ms = request.clock_ms.wrapping_sub(shared.clock.own_ms()).cast_signed();
-        shared
-            .leader_state
-            .notes()
-            .clocks
-            .insert(owner.node, (request.clock_ms > 0).then_some(ahead_ms));
+        let ahead_ms = (request.clock_ms > 0).then_some(ahead_ms);
+        shared.leader_state.notes().note_clock(owner.node, ahead_ms);
     }
     let stage = request.stage();
     let must_wait = match stage {
@@ -50,7 +43,7 @@ pub(in crate::raft::membership) fn handle_report(
             )
         }
         proto::Stage::Leaves => {
-            shared.leader_state.notes().leaving.insert(owner);
+            shared.leader_state.notes().note_leaving(owner);
             is_voter(shared, owner.node)
         }
         proto::Stage::Left => {
@@ -75,7 +68,7 @@ pub(crate) fn remove_member(shared: &RaftShared, node: NodeId) -> proto::RemoveM
     }
     let is_alive = node == shared.me || shared.view.load().alive(node).is_some();
     if !is_alive {
-        if shared.leader_state.notes().removed.insert(node) {
+        if shared.leader_state.notes().note_removed(node) {
             info!(node, name = shared.name_of(node), "an operator removes a member");
         }
         shared.leader_state.membership_review.notify_one();
@@ -103,7 +96,7 @@ pub(in crate::raft::membership) async fn maintain_membership(shared: &RaftShared
             continue;
         }
         let view = shared.view.load();
-        shared.leader_state.notes().forget_ended(|node| view.alive(node));
+        shared.leader_state.notes().forget_ended(|node| view.alive(node), Instant::now());
         agree_on_time(shared, &view);
         let _change = shared.leader_state.membership_change.lock().await;
         let (change, retain) = match current_membership(shared) {
@@ -137,20 +130,18 @@ fn agree_on_time(shared: &RaftShared, view: &State) {
     if shared.clock.is_known() {
         return shared.clock.log_difference();
     }
-    let others = view.nodes().filter(|(node, _)| *node != shared.me && view.alive(*node).is_some());
-    let clocks: Vec<_> = {
-        let notes = shared.leader_state.notes();
-        others.map(|(node, _)| notes.clocks.get(&node).copied()).collect()
-    };
-    if (clocks.iter().flatten().count() + 1) * 2 > clocks.len() + 1 {
-        shared.clock.start_from_median(clocks.into_iter().flatten().flatten().collect());
+    let nodes = view.nodes().map(|(node, _)| node);
+    let others: Vec<_> =
+        nodes.filter(|node| *node != shared.me && view.alive(*node).is_some()).collect();
+    let clocks = shared.leader_state.notes().clocks_of_majority(&others);
+    if let Some(ahead_ms) = clocks {
+        shared.clock.start_from_median(ahead_ms);
     }
 }
 
 fn note_log_end(shared: &RaftShared) {
     let end = shared.consensus.metrics().borrow_watched().last_log_index.unwrap_or(0);
-    let mut notes = shared.leader_state.notes();
-    notes.log_ends = [end, notes.log_ends[0]];
+    shared.leader_state.notes().note_log_end(end);
 }
 
 enum CurrentMembership {
@@ -176,7 +167,6 @@ fn current_membership(shared: &RaftShared) -> Option<CurrentMembership> {
     let notes = shared.leader_state.notes();
     let seen = |(node, member): (&NodeId, &MemberInfo)| {
         let owner = view.alive(*node).map(|incarnation| Owner { node: *node, incarnation });
-        let waiting = owner.and_then(|owner| notes.waiting.get(&owner));
         MemberHealth {
             node: *node,
             address: member.address.clone(),
@@ -187,9 +177,8 @@ fn current_membership(shared: &RaftShared) -> Option<CurrentMembership> {
             },
             caught_up: *node == shared.me || has_caught_up(&metrics, *node, &notes),
             is_down: owner.is_none(),
-            leaves: notes.removed.contains(node)
-                || notes.leaving.iter().any(|left| left.node == *node),
-            waiting: waiting.map(|since| now.saturating_duration_since(*since)),
+            leaves: notes.leaves(*node),
+            waiting: owner.and_then(|owner| notes.waiting_for(owner, now)),
         }
     };
     Some(CurrentMembership::Uniform(VoterPlanner {
@@ -207,11 +196,8 @@ fn has_caught_up(
     notes: &LeaderNotes,
 ) -> bool {
     let matching = metrics.replication.as_ref().and_then(|all| all.get(&node)?.as_ref());
-    matching.is_some_and(|matching| {
-        let last = metrics.last_log_index.unwrap_or(0);
-        let before = notes.log_ends[1];
-        last.saturating_sub(matching.index) <= MAX_LAG || (before > 0 && matching.index >= before)
-    })
+    let log_end = metrics.last_log_index.unwrap_or(0);
+    matching.is_some_and(|matching| notes.has_caught_up(matching.index, log_end))
 }
 
 /// How long a follower has not answered this leader.
@@ -224,6 +210,6 @@ fn silence(
     let answered = metrics.heartbeat.as_ref().and_then(|all| all.get(&node).copied().flatten());
     match answered {
         Some(at) => openraft::Instant::elapsed(&*at),
-        None => now.saturating_duration_since(notes.leading_since.unwrap_or(now)),
+        None => notes.leading_for(now),
     }
 }

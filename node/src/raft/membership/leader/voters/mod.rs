@@ -125,12 +125,13 @@ impl VoterPlanner {
     /// The voter that `replacement` should replace. A voter that is gone for good leaves even if
     /// there is no replacement: a smaller set of voters does not need more votes for a majority.
     fn voter_to_replace(&self, replacement: Option<&MemberHealth>) -> Option<NodeId> {
-        let is_last = self.voters.len() == 1;
-        let gone = self.voting().find(|voter| {
-            self.is_gone(voter)
-                && (voter.node != self.me || is_last)
-                && !(is_last && replacement.is_none())
-        });
+        let may_leave = |voter: &MemberHealth| match self.voters.len() {
+            // The only voter is the leader. It needs a second voter to hand leadership to.
+            1 => replacement.is_some(),
+            // The leader hands over leadership first, and the next leader removes it.
+            _ => voter.node != self.me,
+        };
+        let gone = self.voting().find(|voter| self.is_gone(voter) && may_leave(voter));
         if let Some(gone) = gone {
             return Some(gone.node);
         }
