@@ -150,7 +150,7 @@ impl Raft {
     /// between two looks at the status. Compare its [`incarnation`](Self::incarnation) to notice
     /// this.
     pub fn status(&self) -> watch::Receiver<Status> {
-        self.shared.status.subscribe()
+        self.shared.member_state.watch_status()
     }
 
     /// All nodes that have ever registered, including dead ones.
@@ -197,22 +197,18 @@ impl Raft {
         self.shared.outputs.registration.get().live
     }
 
-    /// The [`status`](Self::status), but `Fenced` as soon as the lease has run out. After a pause
-    /// of the process, requests can come before the task that renews the lease has noticed that.
+    /// The [`status`](Self::status), but `Fenced` as soon as the lease has run out.
     pub(crate) fn current_status(&self) -> Status {
-        match self.shared.status.get() {
-            Status::Ready if !self.shared.own_lease.is_held(Instant::now()) => Status::Fenced,
-            status => status,
-        }
+        self.shared.member_state.status_at(Instant::now())
     }
 
     /// Whether this node may choose the receivers of a direct packet by its [`view`](Self::view).
     /// Otherwise it must send the packet to every live node.
     ///
-    /// This is so while the node holds its lease, and has applied everything that the leader's log
-    /// had when the lease was renewed. The view may still lack changes that were committed since.
+    /// True while the node holds its lease, and has applied everything that the leader's log had
+    /// when the lease was renewed. The view may still lack changes that were committed since.
     pub fn is_fresh(&self) -> bool {
-        let lease = &self.shared.own_lease;
+        let lease = self.shared.member_state.lease();
         lease.is_held(Instant::now()) && self.shared.view.index() >= lease.log_end()
     }
 

@@ -28,7 +28,7 @@ impl Raft {
     /// Tells the cluster that this node accepts no more clients. The node can still propose
     /// changes.
     pub async fn announce_drain(&self) {
-        self.shared.status.change_to(Status::Draining);
+        self.shared.member_state.begin_drain();
         let announced = self.shared.proposals.propose(Change::NodeDraining);
         if !matches!(self.unless_quorum_lost(DRAIN_STEP, announced).await, Some(Ok(_))) {
             warn!("could not tell the cluster that this node drains");
@@ -46,7 +46,7 @@ impl Raft {
     /// It stops waiting when too few voters are left to commit anything. Changes that are still
     /// open then were acknowledged to nobody.
     pub async fn drain(&self) {
-        if self.shared.status.get() != Status::Draining {
+        if self.shared.member_state.status() != Status::Draining {
             self.announce_drain().await;
         }
         self.transfer_leadership().await;

@@ -74,7 +74,7 @@ pub(super) async fn rejoin_if_removed(shared: &RaftShared) {
     loop {
         tokio::time::sleep(NO_LEASE_TIMEOUT / 2).await;
         let now = Instant::now();
-        if shared.own_lease.is_held(now) || shared.members().is_empty() {
+        if shared.member_state.lease().is_held(now) || shared.members().is_empty() {
             without_lease = None;
             continue;
         }

@@ -6,6 +6,7 @@
 //! - `member` is what every node does: it registers, renews its lease, and leaves.
 //! - `leader` is what the leader does: it grants leases, declares nodes dead, and chooses the
 //!   voters.
+//! - `leader_watch` follows who leads. `quorum_watch` tells a draining node which voters answer.
 //! - `operator_commands` lists the members, and removes one that is gone for good.
 
 mod bootstrap;
@@ -25,6 +26,6 @@ pub(crate) use leader::voters_task::remove_member;
 pub(crate) use leader::{renew, run_leader_tasks};
 pub(crate) use member::duplicate_names::duplicate_names;
 pub(crate) use member::leave_notice::{report_exit, still_votes};
-pub(crate) use member::own_lease::OwnLease;
+pub(crate) use member::member_state::MemberState;
 pub(crate) use member::registration::run_member_tasks;
 pub(crate) use peer_discovery::meet;

@@ -95,7 +95,7 @@ impl Raft {
 /// How many entries this node has not applied, of those that the leader's log had when this node
 /// last renewed its lease. None if it never had a lease.
 fn own_lag(shared: &RaftShared) -> Option<u64> {
-    let log_end = shared.own_lease.log_end();
+    let log_end = shared.member_state.lease().log_end();
     (log_end != u64::MAX).then(|| log_end.saturating_sub(shared.view.index()))
 }
 

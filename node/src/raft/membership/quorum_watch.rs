@@ -43,7 +43,7 @@ pub(in crate::raft) async fn watch_quorum(
 }
 
 async fn watch_voters(shared: &RaftShared, quorum: watch::Sender<QuorumWatch>) {
-    let mut status = shared.status.subscribe();
+    let mut status = shared.member_state.watch_status();
     // `shared` holds the sender, so the channel stays open.
     let _ = status.wait_for(|status| *status == Status::Draining).await;
     let mut tracker = VoterTracker::default();

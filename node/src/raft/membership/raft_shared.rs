@@ -10,8 +10,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::error;
 
-use super::member::status::StatusCell;
-use super::{LeaderState, OwnLease};
+use super::{LeaderState, MemberState};
 use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::state_machine::Consensus;
 use crate::raft::apply::view::View;
@@ -53,14 +52,12 @@ pub(crate) struct RaftShared {
     pub(crate) known_leader: watch::Receiver<KnownLeader>,
     pub(crate) single_node: Arc<SingleNode>,
     pub(crate) proposals: ProposalQueue,
-    pub(crate) status: StatusCell,
+    pub(crate) member_state: MemberState,
     /// Cancelled once this node has left the cluster.
     pub(crate) has_left: CancellationToken,
     /// Updated only while this node drains.
     pub(crate) quorum_watch: watch::Receiver<QuorumWatch>,
     pub(crate) leader_state: LeaderState,
-    /// The lease that this node holds.
-    pub(crate) own_lease: OwnLease,
     /// The nodes that this node saw when it last looked for a cluster, itself included.
     pub(crate) seen: Mutex<BTreeMap<NodeId, MemberInfo>>,
     /// Completed once this node has logged that its version is too old for the cluster.

@@ -22,10 +22,9 @@ use crate::raft::base::cluster_clock::ClusterClock;
 use crate::raft::base::types::MemberInfo;
 use crate::raft::config::{Durability, RaftConfig};
 use crate::raft::membership::leader_watch::watch_leader;
-use crate::raft::membership::member::status::StatusCell;
 use crate::raft::membership::quorum_watch::watch_quorum;
 use crate::raft::membership::raft_shared::{QuorumWatch, RaftShared};
-use crate::raft::membership::{LeaderState, OwnLease, run_leader_tasks, run_member_tasks};
+use crate::raft::membership::{LeaderState, MemberState, run_leader_tasks, run_member_tasks};
 use crate::raft::network::client_pool::ClientPool;
 use crate::raft::network::raft_connection::ConnectionFactory;
 use crate::raft::proposals::batcher::Batcher;
@@ -104,6 +103,7 @@ async fn build(
         start_consensus(&options, &storage, &identity, network, &outputs, &view).await?;
     let (quorum_sender, quorum_watch) = watch::channel(QuorumWatch::default());
     let (leader_sender, known_leader) = watch::channel(KnownLeader::default());
+    let proposals = ProposalQueue::new(queue_limits(&options.raft), agreed_level);
     let shared = Arc::new(RaftShared {
         me: identity.node,
         member: MemberInfo { name: options.name, address: options.address },
@@ -120,12 +120,11 @@ async fn build(
         view,
         known_leader,
         single_node: Arc::default(),
-        proposals: ProposalQueue::new(queue_limits(&options.raft), agreed_level),
-        status: StatusCell::starting(),
+        member_state: MemberState::new(options.cluster.lease, proposals.clone()),
+        proposals,
         quorum_watch,
         leader_state: LeaderState::new(options.cluster.lease),
         has_left: CancellationToken::new(),
-        own_lease: OwnLease::new(options.cluster.lease),
         seen: Mutex::default(),
         too_old_logged: Once::new(),
         cluster: options.cluster,

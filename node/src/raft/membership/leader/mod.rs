@@ -118,7 +118,7 @@ fn expired_leases(shared: &RaftShared, now: Instant) -> Vec<Owner> {
     // A leader that is not registered itself cannot propose yet. The leases of the other nodes
     // start when it can.
     let can_propose =
-        shared.leads() && matches!(shared.status.get(), Status::Ready | Status::Draining);
+        shared.leads() && matches!(shared.member_state.status(), Status::Ready | Status::Draining);
     if can_propose != leases.is_leading() {
         if can_propose {
             leases.start_leading(now);

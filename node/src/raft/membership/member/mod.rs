@@ -3,7 +3,8 @@
 pub(super) mod duplicate_names;
 pub(super) mod lease_renewal;
 pub(super) mod leave_notice;
-pub(super) mod own_lease;
+pub(super) mod member_state;
+mod own_lease;
 pub(super) mod registration;
 pub(in crate::raft) mod role;
 pub(in crate::raft) mod status;

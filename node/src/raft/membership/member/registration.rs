@@ -62,7 +62,7 @@ async fn stay_registered(shared: &RaftShared, mut proposer: LeaderClient) {
         }
         keep_lease(shared, incarnation, &mut has_been_ready).await;
         warn!(incarnation, "this node was declared dead or missed changes, and registers again");
-        fence(shared, Status::Down);
+        shared.member_state.fence(Status::Down);
     }
 }
 
@@ -129,6 +129,7 @@ async fn register(shared: &RaftShared, proposer: &mut LeaderClient) -> Incarnati
 /// ready when the leader allows it.
 async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_ready: &mut bool) {
     let mut registration = shared.outputs.registration.subscribe();
+    let lease = shared.member_state.lease();
     let mut next = Instant::now();
     loop {
         tokio::select! {
@@ -141,44 +142,24 @@ async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_read
         let reply = request_lease(shared, incarnation, requested_at, stage).await;
         let now = Instant::now();
         next = now + RENEW_PAUSE;
-        match RenewalStep::after(reply, *has_been_ready, shared.own_lease.is_held(now)) {
+        match RenewalStep::after(reply, *has_been_ready, lease.is_held(now)) {
             RenewalStep::Extend { log_end, is_ready } => {
-                shared.own_lease.renew(requested_at, log_end);
-                resume_proposals(shared).await;
+                shared.member_state.extend_lease(requested_at, log_end, &shared.outputs).await;
                 if is_ready {
                     *has_been_ready = true;
-                    shared.status.change_to(Status::Ready);
-                    next = requested_at + shared.own_lease.interval();
+                    shared.member_state.become_ready();
+                    next = requested_at + lease.interval();
                 }
             }
             RenewalStep::Retry(cause) => debug!(%cause, "could not renew the lease"),
             RenewalStep::Fence(_) if shared.outputs.planted.has(PlantedBug::NoFence) => {}
             RenewalStep::Fence(cause) => {
-                let is_new = fence(shared, Status::Fenced);
+                let is_new = shared.member_state.fence(Status::Fenced);
                 if is_new {
                     warn!(%cause, "this node has lost its lease, and refuses changes");
                 }
             }
         }
-    }
-}
-
-/// Ends the lease, refuses proposals, and sets the status. Returns whether the status changed.
-fn fence(shared: &RaftShared, status: Status) -> bool {
-    shared.own_lease.end();
-    shared.proposals.fence();
-    shared.status.change_to(status)
-}
-
-/// Accepts proposals again after the node was fenced. Before that, each namespace reclaims its open
-/// sockets, or registers those that are not known yet. So later changes to these sockets find that
-/// they belong to this node.
-async fn resume_proposals(shared: &RaftShared) {
-    if shared.proposals.is_fenced() {
-        let reclaimed = shared.outputs.reclaim_sockets();
-        // After this timeout, proposals resume, and a slow namespace reclaims its sockets later.
-        let _ = tokio::time::timeout(shared.own_lease.interval(), reclaimed).await;
-        shared.proposals.open();
     }
 }
 
@@ -200,9 +181,10 @@ pub(super) async fn request_lease(
     if leader == shared.me {
         return Ok(crate::raft::membership::leader::renew(shared, &request));
     }
-    let mut until = requested_at + shared.own_lease.interval();
-    if shared.own_lease.is_held(requested_at) {
-        until = until.min(shared.own_lease.until());
+    let lease = shared.member_state.lease();
+    let mut until = requested_at + lease.interval();
+    if lease.is_held(requested_at) {
+        until = until.min(lease.until());
     }
     let client = shared.client_pool.client(leader, &member.address, ConnectionKind::Requests);
     let mut client = client.map_err(RenewalError::InvalidAddress)?;

@@ -6,7 +6,7 @@ use tracing::info;
 /// The status of this node in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// The node is not registered yet, or its cluster has no leader.
+    /// The node has not been ready yet: it has no cluster or no lease, or the leader lets it wait.
     Starting,
     /// The node is registered and holds its lease.
     Ready,
@@ -31,23 +31,23 @@ impl Status {
 
 /// Publishes the status, and allows only the transitions of [`Status::may_become`].
 #[derive(Debug)]
-pub(crate) struct StatusCell(watch::Sender<Status>);
+pub(super) struct StatusCell(watch::Sender<Status>);
 
 impl StatusCell {
-    pub(crate) fn starting() -> Self {
+    pub(super) fn starting() -> Self {
         Self(watch::Sender::new(Status::Starting))
     }
 
-    pub(crate) fn get(&self) -> Status {
+    pub(super) fn get(&self) -> Status {
         *self.0.borrow()
     }
 
-    pub(crate) fn subscribe(&self) -> watch::Receiver<Status> {
+    pub(super) fn subscribe(&self) -> watch::Receiver<Status> {
         self.0.subscribe()
     }
 
     /// Returns whether the status changed.
-    pub(crate) fn change_to(&self, status: Status) -> bool {
+    pub(super) fn change_to(&self, status: Status) -> bool {
         self.0.send_if_modified(|current| {
             let changes = current.may_become(status);
             if changes {
