@@ -159,7 +159,7 @@ impl ClusterConfig {
     }
 
     /// The highest feature level that this node agrees to.
-    pub(crate) fn feature_level(&self) -> FeatureLevel {
+    pub(crate) fn highest_feature_level(&self) -> FeatureLevel {
         let highest =
             self.max_feature_level.map_or(FeatureLevel::LATEST, FeatureLevel::from_number);
         highest.min(FeatureLevel::LATEST)

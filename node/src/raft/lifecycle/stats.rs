@@ -51,7 +51,7 @@ impl Raft {
             learners: membership.learner_ids().count(),
             nodes_up: view.nodes().filter(|(node, _)| view.alive(*node).is_some()).count(),
             feature_level: view.feature_level().number(),
-            known_feature_level: self.shared.cluster.feature_level().number(),
+            known_feature_level: self.shared.cluster.highest_feature_level().number(),
             clock_difference_ms: self.shared.clock.difference_ms(),
             namesakes: duplicate_names(&view, self.shared.me, &self.shared.member.name).count(),
             queued_changes,

@@ -59,7 +59,7 @@ async fn try_raise(shared: &RaftShared) -> Result<(), Vec<NodeId>> {
         let Some(incarnation) = view.alive(shared.me) else { return Err(vec![shared.me]) };
         let members = members(shared, &view);
         let mut known = shared.leader_state.known_levels();
-        known.note(Owner { node: shared.me, incarnation }, shared.cluster.feature_level());
+        known.note(Owner { node: shared.me, incarnation }, shared.cluster.highest_feature_level());
         let level = known.next(view.feature_level(), &members)?;
         (level, known.proposed.replace(ProposedRaise { level, incarnation }))
     };

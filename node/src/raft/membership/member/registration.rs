@@ -171,7 +171,7 @@ pub(super) async fn request_lease(
     requested_at: Instant,
     stage: proto::Stage,
 ) -> Result<proto::RenewReply, RenewalError> {
-    let feature_level = shared.cluster.feature_level().number();
+    let feature_level = shared.cluster.highest_feature_level().number();
     let stage = stage.into();
     let clock_ms = shared.clock.own_ms();
     let request =
