@@ -117,6 +117,11 @@ impl Raft {
 }
 
 impl ProposalQueue {
+    #[deprecated(note = "use propose_while_fenced")]
+    pub fn propose_ahead(&self, change: Change, waiter: Waiter) {
+        self.propose_while_fenced(change, waiter);
+    }
+
     #[deprecated(note = "use propose_deferrable")]
     pub fn propose_lingering(&self, change: Change, waiter: Waiter) {
         self.propose_deferrable(change, waiter);

@@ -58,7 +58,7 @@ pub(in crate::adapter) fn connect_step(
 ///
 /// The connect task in `server/` proposes a socket that is not accepted yet, with its rooms. An
 /// accepted socket is no longer local if this node was declared dead: its connection is closing.
-pub(in crate::adapter) fn must_propose_ahead(phase: Phase, is_local: bool) -> bool {
+pub(in crate::adapter) fn must_propose_while_fenced(phase: Phase, is_local: bool) -> bool {
     phase.is_accepted() && is_local
 }
 
@@ -136,9 +136,11 @@ mod tests {
 
     #[test]
     fn accepted_socket_is_proposed_ahead_while_it_is_local_and_is_not_accepted_again() {
-        assert!(accepts_at_commit(Connecting) && !must_propose_ahead(Connecting, true));
+        assert!(accepts_at_commit(Connecting) && !must_propose_while_fenced(Connecting, true));
         for phase in [Provisional, Connected] {
-            assert!(must_propose_ahead(phase, true) && !must_propose_ahead(phase, false));
+            assert!(
+                must_propose_while_fenced(phase, true) && !must_propose_while_fenced(phase, false)
+            );
             assert!(!accepts_at_commit(phase));
         }
     }

@@ -30,7 +30,8 @@ use crate::adapter::local::connecting::{Connecting, NO_CLAIM};
 use crate::adapter::local::phase::Phase;
 use crate::adapter::local::recipient::Recipient;
 use crate::adapter::local::socket_rules::{
-    AcceptTime, ConnectStep, accept_time, accepts_at_commit, connect_step, must_propose_ahead,
+    AcceptTime, ConnectStep, accept_time, accepts_at_commit, connect_step,
+    must_propose_while_fenced,
 };
 use crate::adapter::packets::emit_flags::DeliveryMode;
 use crate::adapter::packets::encoded::Encoded;
@@ -174,7 +175,7 @@ impl Adapter {
         for connecting in self.connecting().values() {
             let recipient = &connecting.recipient;
             let is_local = self.local.get(&recipient.id).is_some();
-            if !must_propose_ahead(recipient.phase(), is_local) {
+            if !must_propose_while_fenced(recipient.phase(), is_local) {
                 continue;
             }
             let Some(session) = connecting.session else { continue };
@@ -182,7 +183,7 @@ impl Adapter {
             // nothing.
             let (waiter, _receipt) = Receipt::pending();
             let up = self.socket_up(connecting, session, None, Rooms::new());
-            self.cluster.raft.proposals().propose_ahead(up, waiter);
+            self.cluster.raft.proposals().propose_while_fenced(up, waiter);
         }
     }
 

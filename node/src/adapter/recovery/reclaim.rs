@@ -84,7 +84,7 @@ impl Adapter {
         let _connecting = self.connecting();
         if recipient.phase() == Phase::Connected {
             let change = Change::SocketClaim(Box::new(claim));
-            self.cluster.raft.proposals().propose_ahead(change, waiter);
+            self.cluster.raft.proposals().propose_while_fenced(change, waiter);
         }
     }
 

@@ -79,8 +79,9 @@ impl ProposalQueue {
     }
 
     /// Proposes a change even while the queue is fenced. So it precedes all changes that are added
-    /// after the queue has opened again. A node that was declared dead reclaims its sockets so.
-    pub fn propose_ahead(&self, change: Change, waiter: Waiter) {
+    /// after the queue has opened again. A node that was declared dead uses this to reclaim its
+    /// sockets.
+    pub fn propose_while_fenced(&self, change: Change, waiter: Waiter) {
         self.push(change, waiter, AcceptPolicy::EvenIfFenced, Urgency::Now);
     }
 

@@ -415,7 +415,7 @@ async fn fenced_queue_accepts_changes_that_go_ahead_and_sends_them_first() {
     bench.proposals.fence();
     assert!(bench.proposals.is_fenced());
     let (waiter, ahead) = Receipt::pending();
-    bench.proposals.propose_ahead(change(0), waiter);
+    bench.proposals.propose_while_fenced(change(0), waiter);
     assert_eq!(bench.proposals.propose(change(1)).await, Err(ProposeError::NoQuorum));
     bench.proposals.open();
     let receipts = [ahead, bench.proposals.propose(change(2))];
