@@ -117,6 +117,11 @@ impl Raft {
 }
 
 impl ProposalQueue {
+    #[deprecated(note = "use propose_without_receipt")]
+    pub fn propose_quiet(&self, change: Change) -> Result<(), ProposeError> {
+        self.propose_without_receipt(change)
+    }
+
     #[deprecated(note = "use propose_while_fenced")]
     pub fn propose_ahead(&self, change: Change, waiter: Waiter) {
         self.propose_while_fenced(change, waiter);

@@ -86,7 +86,7 @@ impl ProposalQueue {
     }
 
     /// Proposes a change without a receipt. The result only says whether the queue accepted it.
-    pub fn propose_quiet(&self, change: Change) -> Result<(), ProposeError> {
+    pub fn propose_without_receipt(&self, change: Change) -> Result<(), ProposeError> {
         let pushed = self.queue.push(change, None, AcceptPolicy::IfOpen, Urgency::Now);
         pushed.map_err(|(error, _waiter)| error)
     }

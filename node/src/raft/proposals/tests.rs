@@ -452,7 +452,7 @@ async fn queue_is_bounded_by_number_and_bytes() {
     tokio::time::sleep(Duration::from_millis(1)).await;
     let _queued: Vec<_> = (1..4).map(|number| bench.proposals.propose(change(number))).collect();
     assert_eq!(bench.proposals.propose(change(4)).await, Err(ProposeError::Overloaded));
-    assert_eq!(bench.proposals.propose_quiet(change(4)), Err(ProposeError::Overloaded));
+    assert_eq!(bench.proposals.propose_without_receipt(change(4)), Err(ProposeError::Overloaded));
 
     let put = |len: usize| Change::SessionPut {
         session: SessionId::random(),

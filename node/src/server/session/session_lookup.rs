@@ -42,7 +42,7 @@ impl Sessions {
         if session_ref.was_refreshed || is_first_use {
             let keep_ms = if is_first_use { self.max_age_ms() } else { 0 };
             // If this fails, the next request of the client repeats it.
-            let _ = raft.proposals().propose_quiet(touch(keep_ms));
+            let _ = raft.proposals().propose_without_receipt(touch(keep_ms));
         }
         Ok(Some(Arc::new(session_ref)))
     }
@@ -73,7 +73,7 @@ impl Sessions {
                 session: found_session.session_ref.id,
                 keep_ms: self.first_use_ms(),
             };
-            let _ = io.cluster().raft().proposals().propose_quiet(create);
+            let _ = io.cluster().raft().proposals().propose_without_receipt(create);
         }
         admitted.extensions.insert(found_session);
         Ok(admitted)

@@ -104,7 +104,11 @@ async fn expire_leases(shared: &RaftShared) {
             let Owner { node, incarnation } = owner;
             let name = shared.name_of(node);
             warn!(node, name, incarnation, "declaring a node dead, because its lease has run out");
-            if shared.proposals.propose_quiet(Change::NodeDown { node, incarnation }).is_err() {
+            if shared
+                .proposals
+                .propose_without_receipt(Change::NodeDown { node, incarnation })
+                .is_err()
+            {
                 // The node will not be declared dead, so it may have a lease again.
                 let mut leases = shared.leader_state.leases();
                 leases.restore(owner, Instant::now());
@@ -145,7 +149,7 @@ async fn expire_sessions(shared: &RaftShared) {
         let view = shared.view.load();
         let expired = view.expired_sessions(shared.clock.now_ms()).take(MAX_EXPIRED_SESSIONS);
         for change in expired {
-            if shared.proposals.propose_quiet(change).is_err() {
+            if shared.proposals.propose_without_receipt(change).is_err() {
                 break;
             }
         }
@@ -165,7 +169,7 @@ async fn expire_recovery_windows(shared: &RaftShared) {
         let now_ms = shared.clock.now_ms();
         for change in view.expired_windows(now_ms).chain(view.expired_departures(now_ms)) {
             // If this is refused, the next tick proposes it again.
-            let _ = shared.proposals.propose_quiet(change);
+            let _ = shared.proposals.propose_without_receipt(change);
         }
     }
 }

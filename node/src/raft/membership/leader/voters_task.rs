@@ -50,7 +50,8 @@ pub(in crate::raft::membership) fn handle_report(
             let Owner { node, incarnation } = owner;
             info!(node, name = shared.name_of(node), "a node has left");
             // If this is refused, the node is declared dead when its lease has run out.
-            let _ = shared.proposals.propose_quiet(Change::NodeDown { node, incarnation });
+            let _ =
+                shared.proposals.propose_without_receipt(Change::NodeDown { node, incarnation });
             false
         }
     };

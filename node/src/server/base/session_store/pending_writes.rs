@@ -188,7 +188,7 @@ fn propose(
     let changes = pending.advance(id, raft.node_id(), random::number(), value, &mut write);
     if let Some(create) = changes.create {
         // If this change fails, so does the write.
-        let _ = raft.proposals().propose_quiet(create);
+        let _ = raft.proposals().propose_without_receipt(create);
     }
     write.receipt = Some(raft.proposals().propose(changes.put));
     pending.writes.push_back(write);
