@@ -43,7 +43,7 @@ use crate::state::{Change, Namespace, NodeId, SocketId, State, Target};
 ///
 /// A thread that needs several locks takes them in this order:
 ///
-/// 1. `group` of the proposal queue, which `ProposalQueue::together` holds
+/// 1. `group` of the proposal queue, which `ProposalQueue::in_one_entry` holds
 /// 2. `delivery_lock`
 /// 3. `delivered` of the recovery
 /// 4. `connecting`

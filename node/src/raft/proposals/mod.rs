@@ -105,7 +105,7 @@ impl ProposalQueue {
 
     /// Puts the changes that `propose` proposes into one log entry, unless the entry gets full. No
     /// entry is made meanwhile, so `propose` must be short.
-    pub(crate) fn together<R>(&self, propose: impl FnOnce() -> R) -> R {
+    pub(crate) fn in_one_entry<R>(&self, propose: impl FnOnce() -> R) -> R {
         let _group = self.queue.group();
         propose()
     }

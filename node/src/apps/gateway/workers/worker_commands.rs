@@ -34,7 +34,7 @@ impl WorkerAgent {
             self.flush_replies();
         };
         // The changes and the `done` of a message must share one log entry: see `channels.rs`.
-        if has_remote_clients { cluster.raft().proposals().together(run) } else { run() }
+        if has_remote_clients { cluster.raft().proposals().in_one_entry(run) } else { run() }
     }
 
     /// Whether a frame would overtake pending changes, because it does not go through the log.
