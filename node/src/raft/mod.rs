@@ -54,7 +54,7 @@ pub use apply::delivery_batch::{Delivery, DeliveryBatch, DeliveryEvent};
 pub use base::cluster_clock::Clock;
 #[cfg(feature = "planted-bugs")]
 pub use base::planted::PlantedBug;
-pub use base::receipt::{Answer, ProposeError, Receipt, Waiter};
+pub use base::receipt::{ChangeResult, ProposeError, Receipt, Waiter};
 pub use lifecycle::inspect::{inspect, last_entry};
 pub use lifecycle::recover::{RecoveredCluster, recover};
 pub use lifecycle::start::start_options::{Options, RaftStartError, Threads};
@@ -71,6 +71,8 @@ pub use storage::MemoryDisk;
 pub use apply::delivery_batch::{BatchGuard as BeingHandled, UnhandledBatches as Unhandled};
 #[doc(hidden)]
 pub use apply::delivery_batch::{DeliveryBatch as Handed, DeliveryEvent as News};
+#[doc(hidden)]
+pub use base::receipt::ChangeResult as Answer;
 #[doc(hidden)]
 pub use lifecycle::start::start_options::RaftStartError as StartError;
 #[doc(hidden)]

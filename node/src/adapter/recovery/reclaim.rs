@@ -24,7 +24,7 @@ use crate::adapter::namespace::Adapter;
 use crate::adapter::namespace::fan_out::OutgoingEvents;
 use crate::engineio::ServerCause;
 use crate::metrics;
-use crate::raft::{Answer, ProposeError, Receipt};
+use crate::raft::{ChangeResult, ProposeError, Receipt};
 use crate::state::{Change, LogPosition, Outcome, Recovered, SocketClaim, State, Target};
 
 impl Adapter {
@@ -90,7 +90,7 @@ impl Adapter {
 
     /// Handles refusals only. The delivery task acts on a committed claim, in order with the
     /// packets.
-    fn handle_reclaim_answer(self: &Arc<Self>, recipient: &Recipient, answer: &Answer) {
+    fn handle_reclaim_answer(self: &Arc<Self>, recipient: &Recipient, answer: &ChangeResult) {
         match answer {
             Ok(Outcome::UnknownSocket | Outcome::Lost) => self.close_lost(recipient),
             Err(ProposeError::NoQuorum | ProposeError::Overloaded) => self.schedule_reclaim_retry(),

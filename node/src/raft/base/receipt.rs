@@ -70,7 +70,7 @@ pub struct Receipt(ReceiptState);
 
 #[derive(Debug)]
 enum ReceiptState {
-    Answered(Answer),
+    Answered(ChangeResult),
     /// The operation was complete when this was created.
     DoneYielding,
     Pending(Arc<AnswerSlot>),
@@ -109,7 +109,7 @@ impl Receipt {
 
     /// Calls `callback` with the answer, instead of awaiting it: at once if the answer is there,
     /// otherwise on the task that gives the answer. The callback must not block that task.
-    pub fn on_answer(self, callback: impl FnOnce(Answer) + Send + 'static) {
+    pub fn on_answer(self, callback: impl FnOnce(ChangeResult) + Send + 'static) {
         let answer = match self.0 {
             ReceiptState::Answered(answer) => answer,
             ReceiptState::DoneYielding => Ok(Outcome::Applied),
@@ -138,13 +138,13 @@ enum SlotState {
     Open,
     Awaited(Waker),
     Callback(Callback),
-    Answered(Answer),
+    Answered(ChangeResult),
 }
 
-type Callback = Box<dyn FnOnce(Answer) + Send>;
+type Callback = Box<dyn FnOnce(ChangeResult) + Send>;
 
 impl AnswerSlot {
-    fn answer(&self, answer: Answer) {
+    fn answer(&self, answer: ChangeResult) {
         let before = mem::replace(&mut *self.lock(), SlotState::Answered(answer.clone()));
         match before {
             SlotState::Awaited(waker) => waker.wake(),
@@ -174,7 +174,7 @@ impl fmt::Debug for AnswerSlot {
 struct AnswerSender(Option<Arc<AnswerSlot>>);
 
 impl AnswerSender {
-    fn answer(mut self, answer: Answer) {
+    fn answer(mut self, answer: ChangeResult) {
         if let Some(slot) = self.0.take() {
             slot.answer(answer);
         }
@@ -191,7 +191,7 @@ impl Drop for AnswerSender {
 }
 
 impl Future for Receipt {
-    type Output = Answer;
+    type Output = ChangeResult;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         match &mut self.0 {
@@ -220,9 +220,9 @@ impl Future for Receipt {
 }
 
 /// The outcome of a proposed change.
-pub type Answer = Result<Outcome, ProposeError>;
+pub type ChangeResult = Result<Outcome, ProposeError>;
 
-type OnOutcome = Box<dyn FnOnce(&Answer) + Send>;
+type OnOutcome = Box<dyn FnOnce(&ChangeResult) + Send>;
 
 /// Answers one [`Receipt`].
 pub struct Waiter {
@@ -233,7 +233,7 @@ pub struct Waiter {
 impl Waiter {
     /// Calls `on_outcome` with the answer, before the receipt is answered. A waiter has only one
     /// such callback: a second call replaces the first, which then never runs.
-    pub fn then(self, on_outcome: impl FnOnce(&Answer) + Send + 'static) -> Self {
+    pub fn then(self, on_outcome: impl FnOnce(&ChangeResult) + Send + 'static) -> Self {
         Self { on_outcome: Some(Box::new(on_outcome)), ..self }
     }
 
@@ -248,7 +248,7 @@ impl Waiter {
         })
     }
 
-    pub fn answer(self, answer: Answer) {
+    pub fn answer(self, answer: ChangeResult) {
         if let Some(on_outcome) = self.on_outcome {
             on_outcome(&answer);
         }
@@ -287,7 +287,7 @@ mod tests {
         let done = Arc::new(Mutex::new(Vec::new()));
         let note = |name: &'static str| {
             let done = done.clone();
-            move |answer: Answer| done.lock().unwrap().push((name, answer))
+            move |answer: ChangeResult| done.lock().unwrap().push((name, answer))
         };
         let (waiter, receipt) = Receipt::pending();
         receipt.on_answer(note("before"));

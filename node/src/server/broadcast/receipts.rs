@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
-use crate::raft::{Answer, ProposeError, Receipt};
+use crate::raft::{ChangeResult, ProposeError, Receipt};
 use crate::state::Outcome;
 
 /// Why an emit, a join or a similar call failed.
@@ -162,7 +162,7 @@ fn act_after_all(calls: Vec<Agreed>, first_error: Option<EmitError>, act: Act) {
     CombinedOutcome::record(&combined, Ok(()));
 }
 
-fn result(answer: Answer) -> Result<(), EmitError> {
+fn result(answer: ChangeResult) -> Result<(), EmitError> {
     match answer {
         Ok(Outcome::UnknownSocket) => Err(EmitError::Gone),
         Ok(Outcome::TooManyRooms) => Err(EmitError::TooManyRooms),

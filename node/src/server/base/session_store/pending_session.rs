@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 
 use super::session_results::{Reading, SessionError};
 use super::sessions::SessionRef;
-use crate::raft::{Answer, ProposeError, Receipt};
+use crate::raft::{ChangeResult, ProposeError, Receipt};
 use crate::state::{Change, NodeId, Outcome, SessionId, next_revision};
 
 /// How often a write is tried before it fails with [`SessionError::Contended`].
@@ -173,7 +173,7 @@ impl PendingSession {
     /// repeated, based on the `committed` revision and object.
     pub(super) fn handle_answer(
         &mut self,
-        answer: Answer,
+        answer: ChangeResult,
         committed: impl FnOnce() -> (u64, Object),
         finished: &mut FinishedEdits,
     ) -> bool {
