@@ -59,7 +59,7 @@ impl State {
     /// If the socket's incarnation has ended, removes the socket, or detaches it if its client can
     /// recover it.
     fn drop_if_ended(&mut self, id: &SocketBits) {
-        let Some(owner) = self.sockets.get(id).map(|row| row.home.owner) else { return };
+        let Some(owner) = self.sockets.get(id).map(|row| row.scope.owner) else { return };
         let Some(at) = self.ended.iter().position(|ended| ended.owner == owner) else { return };
         let ended = self.ended[at];
         self.end_ownerless_socket(id, &ended);

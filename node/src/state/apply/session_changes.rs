@@ -51,10 +51,10 @@ impl State {
         effects: &mut Effects,
     ) {
         for socket in self.sessions.sockets_of(id) {
-            let Some(home) = self.sockets.get(socket).map(|row| &row.home) else { continue };
+            let Some(scope) = self.sockets.get(socket).map(|row| &row.scope) else { continue };
             effects.push(Effect::SessionChanged {
-                namespace: home.namespace.clone(),
-                owner: home.owner,
+                namespace: scope.namespace.clone(),
+                owner: scope.owner,
                 socket: SocketId::from_bits(*socket),
                 value: value.clone(),
             });

@@ -57,13 +57,13 @@ impl State {
         let id = socket.to_bits();
         // The socket is detached, and this connection was its last one. The node was declared dead
         // before it could report that the socket had left.
-        let is_detached = self.sockets.get(&id).is_some_and(|row| row.home.owner == Owner::NOBODY);
+        let is_detached = self.sockets.get(&id).is_some_and(|row| row.scope.owner == Owner::NOBODY);
         if !(self.owns(context, &id) || is_detached) || self.claim_of(&id) != claim {
             return Outcome::UnknownSocket;
         }
         let row = self.remove_socket(&id).expect("the socket was found above");
         self.leave_session(&row.session, &id, context.stamp_ms);
-        let namespace = row.home.namespace.clone();
+        let namespace = row.scope.namespace.clone();
         effects.push(Effect::SocketGone { namespace, owner: context.owner, socket });
         Outcome::Applied
     }
@@ -136,19 +136,19 @@ impl State {
         action: RoomAction,
         effects: &mut Effects,
     ) -> Outcome {
-        let (home, effect): (_, RoomEffect) = match action {
+        let (scope, effect): (_, RoomEffect) = match action {
             RoomAction::Join => (self.sockets.try_join(id, owner, &rooms), joined),
             RoomAction::Leave => (self.sockets.leave(id, owner, &rooms), left),
         };
-        let home = match home {
-            Ok(home) => home,
+        let scope = match scope {
+            Ok(scope) => scope,
             Err(RoomChangeError::UnknownSocket) => return Outcome::UnknownSocket,
             Err(RoomChangeError::TooManyRooms) => return Outcome::TooManyRooms,
         };
         self.note_rooms(id, &rooms, context.position);
         let rooms = without_own_room(id, rooms);
         if !rooms.is_empty() {
-            effects.push(effect(home.namespace.clone(), home.owner, socket, rooms));
+            effects.push(effect(scope.namespace.clone(), scope.owner, socket, rooms));
         }
         Outcome::Applied
     }
@@ -156,7 +156,7 @@ impl State {
     /// Whether the proposer owns the socket. Only the owner may report that a connected socket
     /// has ended or is detached. Changes for matching sockets and claims come from any node.
     pub(in crate::state) fn owns(&self, context: ChangeContext, id: &SocketBits) -> bool {
-        self.sockets.get(id).is_some_and(|row| row.home.owner == context.owner)
+        self.sockets.get(id).is_some_and(|row| row.scope.owner == context.owner)
     }
 
     /// Disconnects all matching sockets. Their clients cannot recover them. A detached socket ends
@@ -171,7 +171,7 @@ impl State {
     ) -> Outcome {
         for id in self.select(namespace, target) {
             let Some(row) = self.sockets.get(&id) else { continue };
-            if row.home.owner == Owner::NOBODY {
+            if row.scope.owner == Owner::NOBODY {
                 self.end_unrecoverable(&id, context.stamp_ms, Departure::Disconnected);
                 continue;
             }
@@ -179,7 +179,7 @@ impl State {
             let Some(row) = self.sockets.get(&id) else { continue };
             effects.push(Effect::Disconnect {
                 namespace: namespace.clone(),
-                owner: row.home.owner,
+                owner: row.scope.owner,
                 socket: SocketId::from_bits(id),
                 close,
             });

@@ -31,23 +31,23 @@ impl State {
         };
         let Some(history) = window.history(&id) else { return Outcome::UnknownSocket };
         let is_forged = row.pid != claim.pid.to_bits() || claim.offset > context.position;
-        if is_forged || history.is_disconnected || row.home.namespace != claim.namespace {
+        if is_forged || history.is_disconnected || row.scope.namespace != claim.namespace {
             return Outcome::UnknownSocket;
         }
         let is_reclaim = claim.renews;
-        if is_reclaim && history.claim == claim.key && row.home.owner == context.owner {
+        if is_reclaim && history.claim == claim.key && row.scope.owner == context.owner {
             // The node has asked twice.
             return Outcome::Applied;
         }
-        let is_detached = row.home.owner == Owner::NOBODY && history.claim == claim.key;
+        let is_detached = row.scope.owner == Owner::NOBODY && history.claim == claim.key;
         if is_reclaim && !is_detached {
             return Outcome::UnknownSocket;
         }
         let from = claim.offset.max(history.start);
-        if self.nodes.is_alive(row.home.owner) {
+        if self.nodes.is_alive(row.scope.owner) {
             effects.push(Effect::SocketTaken {
-                namespace: row.home.namespace.clone(),
-                owner: row.home.owner,
+                namespace: row.scope.namespace.clone(),
+                owner: row.scope.owner,
                 socket: claim.socket,
                 claim: history.claim,
             });
@@ -82,10 +82,10 @@ impl State {
     ) -> Effect {
         let id = claim.socket.to_bits();
         let row = self.sockets.get(&id).expect("`socket_claim` found the socket");
-        let window = &self.windows[&row.home.namespace];
+        let window = &self.windows[&row.scope.namespace];
         let session = self.sessions.get(&row.session).map(|session| session.value.clone());
         Effect::SocketRecovered {
-            namespace: row.home.namespace.clone(),
+            namespace: row.scope.namespace.clone(),
             owner: context.owner,
             recovered: Box::new(Recovered {
                 socket: claim.socket,

@@ -23,7 +23,7 @@ impl State {
         let node = self.history(id).map(|history| history.node);
         if let Some(row) = self.remove_socket(id) {
             // If the socket has an owner, the owner runs its disconnect handlers.
-            if let (Some(node), Owner::NOBODY) = (node, row.home.owner) {
+            if let (Some(node), Owner::NOBODY) = (node, row.scope.owner) {
                 self.record_departed_if_hooked(id, &row, node, departure, stamp_ms);
             }
             self.leave_session(&row.session, id, stamp_ms);

@@ -34,7 +34,7 @@ impl<'a> SocketView<'a> {
     }
 
     pub fn namespace(&self) -> &'a Namespace {
-        &self.row.home.namespace
+        &self.row.scope.namespace
     }
 
     pub fn owner(&self) -> Owner {
@@ -76,8 +76,8 @@ impl State {
     /// The owner of a socket, for readers. It is [`Owner::NOBODY`] if the incarnation has ended but
     /// the client can recover the socket. None if the socket ended with its incarnation.
     pub(super) fn owner_of(&self, id: &SocketBits, row: &SocketRow) -> Option<Owner> {
-        if !self.is_ended(row.home.owner) {
-            return Some(row.home.owner);
+        if !self.is_ended(row.scope.owner) {
+            return Some(row.scope.owner);
         }
         self.is_recoverable(id).then_some(Owner::NOBODY)
     }

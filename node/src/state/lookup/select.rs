@@ -39,7 +39,7 @@ impl State {
     /// fast.
     pub fn nodes_of_target(&self, namespace: &str, target: &Target) -> NodeIds {
         if target.rooms.is_empty() {
-            let owners = self.sockets.homes(namespace).map(|home| home.owner);
+            let owners = self.sockets.scopes(namespace).map(|scope| scope.owner);
             let is_live = |owner: &Owner| *owner != Owner::NOBODY && !self.is_ended(*owner);
             return owners.filter(is_live).map(|owner| owner.node).collect();
         }
@@ -63,7 +63,7 @@ impl State {
     fn own_room(&self, namespace: &str, room: &str) -> Option<(SocketBits, &SocketRow)> {
         let id = room.parse::<SocketId>().ok()?.to_bits();
         let row = self.sockets.get(&id)?;
-        (*row.home.namespace == *namespace).then_some((id, row))
+        (*row.scope.namespace == *namespace).then_some((id, row))
     }
 
     pub(in crate::state) fn select(&self, namespace: &str, target: &Target) -> Vec<SocketBits> {
@@ -74,7 +74,7 @@ impl State {
             return self
                 .sockets
                 .iter()
-                .filter(|(_, row)| *row.home.namespace == *namespace)
+                .filter(|(_, row)| *row.scope.namespace == *namespace)
                 .filter(|(id, row)| self.passes(id, row, target))
                 .map(|(id, _)| *id)
                 .collect();
@@ -101,7 +101,7 @@ impl State {
         let candidates = self.sessions.indexed(target.filter.as_ref()?)?;
         let is_match = |id: &&SocketBits| {
             self.sockets.get(id).is_some_and(|row| {
-                *row.home.namespace == *namespace && self.passes(id, row, target)
+                *row.scope.namespace == *namespace && self.passes(id, row, target)
             })
         };
         let sockets = candidates.flat_map(|session| self.sessions.sockets_of(session));

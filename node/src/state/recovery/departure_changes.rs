@@ -78,7 +78,7 @@ impl State {
     ) {
         self.departures.push(Departed {
             socket: SocketId::from_bits(*id),
-            namespace: row.home.namespace.clone(),
+            namespace: row.scope.namespace.clone(),
             session: SessionId::from_bits(row.session),
             node,
             departure,

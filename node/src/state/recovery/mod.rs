@@ -71,7 +71,7 @@ impl State {
         for room in self.sockets.get(&id).into_iter().flat_map(|row| row.rooms.iter()) {
             history.join(room.clone(), context.position);
         }
-        let namespace = self.sockets.get(&id).map(|row| row.home.namespace.clone());
+        let namespace = self.sockets.get(&id).map(|row| row.scope.namespace.clone());
         let namespace = namespace.unwrap_or_else(|| up.namespace.clone());
         if !self.windows.contains_key(&namespace) {
             self.windows.insert(namespace.clone(), Arc::default());
@@ -117,7 +117,7 @@ impl State {
             }
             window.forget_left_rooms(id, self.feature_level);
             let sockets = &self.sockets;
-            window.forget_room(room, |room| sockets.room(&row.home.namespace, room).is_some());
+            window.forget_room(room, |room| sockets.room(&row.scope.namespace, room).is_some());
         }
     }
 
@@ -167,7 +167,7 @@ impl State {
             return None;
         }
         let row = self.sockets.get(id)?;
-        self.windows.get(&row.home.namespace)?.history(id)
+        self.windows.get(&row.scope.namespace)?.history(id)
     }
 
     /// Removes a socket from all tables except its session.
@@ -177,10 +177,10 @@ impl State {
         window.remove(id);
         let sockets = &self.sockets;
         for room in row.rooms.iter() {
-            window.forget_room(room, |room| sockets.room(&row.home.namespace, room).is_some());
+            window.forget_room(room, |room| sockets.room(&row.scope.namespace, room).is_some());
         }
         if window.is_unused() {
-            self.windows.remove(&row.home.namespace);
+            self.windows.remove(&row.scope.namespace);
         }
         Some(row)
     }
@@ -188,7 +188,7 @@ impl State {
     /// Detaches a socket: it loses its owner and stays in its rooms. `data` as in
     /// [`Change::SocketDetached`].
     pub(super) fn detach(&mut self, id: &SocketBits, stamp_ms: u64, data: Option<&str>) {
-        let node = self.sockets.get(id).map_or(0, |row| row.home.owner.node);
+        let node = self.sockets.get(id).map_or(0, |row| row.scope.owner.node);
         self.sockets.change_owner(id, Owner::NOBODY);
         let Some(row) = self.sockets.get(id) else { return };
         if let Some(window) = window_of(&mut self.windows, row, id) {
@@ -205,8 +205,8 @@ fn window_of<'a>(
 ) -> Option<&'a mut RecoveryWindow> {
     // `get_mut` copies the row if the state has clones, so it is called only if there is something
     // to change.
-    if windows.get(&row.home.namespace).is_none_or(|window| window.history(id).is_none()) {
+    if windows.get(&row.scope.namespace).is_none_or(|window| window.history(id).is_none()) {
         return None;
     }
-    windows.get_mut(&row.home.namespace).map(Arc::make_mut)
+    windows.get_mut(&row.scope.namespace).map(Arc::make_mut)
 }

@@ -21,7 +21,7 @@ use super::change::session_value::SessionValue;
 use super::change::{Change, NodeUp, Owner};
 use super::nodes::{EndedIncarnation, Node, NodeStatus};
 use super::sessions::Session;
-use super::sockets::NamespaceOwner;
+use super::sockets::SocketScope;
 
 /// The snapshot format of this version. It grows when older versions would misread a snapshot. The
 /// feature level decides which format a node writes, so that every member can read it.
@@ -55,13 +55,13 @@ pub enum DecodeError {
 impl State {
     /// Encodes the state as a snapshot.
     pub fn encode(&self) -> Vec<u8> {
-        let homes = self.homes();
+        let scopes = self.scopes();
         let snapshot = proto::Snapshot {
             format: self.format(),
             index: self.index,
             nodes: self.nodes.iter().map(|(id, node)| encode_node(id, node)).collect(),
-            sockets: self.encode_sockets(&homes),
-            homes: homes.keys().map(|home| encode_home(home)).collect(),
+            sockets: self.encode_sockets(&scopes),
+            homes: scopes.keys().map(|scope| encode_scope(scope)).collect(),
             sessions: self.encode_sessions(),
             applied: self.applied[..self.counted_kinds()].to_vec(),
             windows: self.encode_windows(),
@@ -117,9 +117,9 @@ impl State {
         }
         let mut uses = Vec::with_capacity(snapshot.sockets.len());
         for socket in snapshot.sockets {
-            let home = usize::try_from(socket.home).ok().and_then(|at| snapshot.homes.get(at));
-            let home = home.ok_or(DecodeError::Invalid("a socket has no namespace and owner"))?;
-            uses.push(state.restore_socket(socket, home)?);
+            let scope = usize::try_from(socket.home).ok().and_then(|at| snapshot.homes.get(at));
+            let scope = scope.ok_or(DecodeError::Invalid("a socket has no namespace and owner"))?;
+            uses.push(state.restore_socket(socket, scope)?);
         }
         // Sorted by session, so that each insertion is close to the previous one in memory.
         uses.sort_unstable();
@@ -141,11 +141,11 @@ impl State {
         })
     }
 
-    /// All homes, each with its index in the snapshot.
-    fn homes(&self) -> BTreeMap<Arc<NamespaceOwner>, u32> {
+    /// All scopes, each with its index in the snapshot.
+    fn scopes(&self) -> BTreeMap<Arc<SocketScope>, u32> {
         self.sockets
             .namespaces()
-            .flat_map(|namespace| self.sockets.homes(namespace))
+            .flat_map(|namespace| self.sockets.scopes(namespace))
             .cloned()
             .collect::<BTreeSet<_>>()
             .into_iter()
@@ -153,14 +153,14 @@ impl State {
             .collect()
     }
 
-    fn encode_sockets(&self, homes: &BTreeMap<Arc<NamespaceOwner>, u32>) -> Vec<proto::Socket> {
+    fn encode_sockets(&self, scopes: &BTreeMap<Arc<SocketScope>, u32>) -> Vec<proto::Socket> {
         self.sockets
             .iter()
             .map(|(id, row)| proto::Socket {
                 id: Bytes::copy_from_slice(id),
                 pid: Bytes::copy_from_slice(&row.pid),
                 session: Bytes::copy_from_slice(&row.session),
-                home: homes[&row.home],
+                home: scopes[&row.scope],
                 rooms: row.rooms.iter().map(|room| room.to_string()).collect(),
             })
             .collect()
@@ -183,14 +183,14 @@ impl State {
     fn restore_socket(
         &mut self,
         socket: proto::Socket,
-        home: &proto::Home,
+        scope: &proto::Home,
     ) -> Result<(SessionBits, SocketBits), DecodeError> {
         let (id, session) = (bits(&socket.id)?, bits(&socket.session)?);
-        let owner = Owner { node: home.node, incarnation: home.incarnation };
+        let owner = Owner { node: scope.node, incarnation: scope.incarnation };
         if !self.is_ended(owner) && !self.nodes.is_alive(owner) && owner != Owner::NOBODY {
             return Err(DecodeError::Invalid("a socket's owner is not alive"));
         }
-        if !self.sockets.insert(id, bits(&socket.pid)?, session, &home.namespace, owner) {
+        if !self.sockets.insert(id, bits(&socket.pid)?, session, &scope.namespace, owner) {
             return Err(DecodeError::Invalid("two sockets have the same id"));
         }
         let rooms: Vec<ByteString> = socket.rooms.into_iter().map(ByteString::from).collect();
@@ -212,11 +212,11 @@ impl State {
     }
 }
 
-fn encode_home(home: &NamespaceOwner) -> proto::Home {
+fn encode_scope(scope: &SocketScope) -> proto::Home {
     proto::Home {
-        namespace: home.namespace.to_string(),
-        node: home.owner.node,
-        incarnation: home.owner.incarnation,
+        namespace: scope.namespace.to_string(),
+        node: scope.owner.node,
+        incarnation: scope.owner.incarnation,
     }
 }
 

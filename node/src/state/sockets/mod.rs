@@ -22,16 +22,16 @@ use rooms::{RoomRow, RoomTable};
 pub(super) struct SocketRow {
     pub(super) pid: [u8; 15],
     pub(super) session: SessionBits,
-    pub(super) home: Arc<NamespaceOwner>,
+    pub(super) scope: Arc<SocketScope>,
     /// The socket's rooms in the order in which it joined them, without the room named after its
     /// own id.
     pub(super) rooms: JoinedRooms,
 }
 
-/// The namespace and the owner of a socket. Rows and snapshots call this pair its *home*. All
-/// sockets with the same pair share one value.
+/// The namespace and the owner of a socket. All sockets with the same pair share one value.
+/// `state.proto` calls it `Home`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct NamespaceOwner {
+pub(super) struct SocketScope {
     pub(super) namespace: Namespace,
     pub(super) owner: Owner,
 }
@@ -52,9 +52,9 @@ pub(super) struct SocketTable {
 
 #[derive(Clone, Debug, Default, PartialEq)]
 struct NamespaceRow {
-    /// One home for each node that has sockets in this namespace, with the number of these sockets.
+    /// One scope for each node that has sockets in this namespace, with the number of these sockets.
     /// Sorted by owner.
-    homes: SmallVec<[(Arc<NamespaceOwner>, u32); 3]>,
+    scopes: SmallVec<[(Arc<SocketScope>, u32); 3]>,
     rooms: RoomTable,
 }
 
@@ -78,23 +78,23 @@ impl SocketTable {
         let (name, row) =
             self.namespaces.get_key_value_mut(namespace).expect("a missing key was inserted above");
         let name = name.clone();
-        let home = Arc::make_mut(row).add_to_home(name, owner);
-        self.rows.insert(id, SocketRow { pid, session, home, rooms: JoinedRooms::default() });
+        let scope = Arc::make_mut(row).add_to_scope(name, owner);
+        self.rows.insert(id, SocketRow { pid, session, scope, rooms: JoinedRooms::default() });
         self.by_owner.insert(owner, &id);
         true
     }
 
     pub(super) fn remove(&mut self, id: &SocketBits) -> Option<SocketRow> {
         let row = self.rows.remove(id)?;
-        let owner = row.home.owner;
+        let owner = row.scope.owner;
         self.by_owner.remove(owner, id, &self.rows);
-        let namespace = namespace_mut(&mut self.namespaces, &row.home);
+        let namespace = namespace_mut(&mut self.namespaces, &row.scope);
         for name in row.rooms.iter() {
             namespace.rooms.leave(name, id, owner);
         }
-        namespace.remove_from_home(owner);
-        if namespace.homes.is_empty() {
-            self.namespaces.remove(&row.home.namespace);
+        namespace.remove_from_scope(owner);
+        if namespace.scopes.is_empty() {
+            self.namespaces.remove(&row.scope.namespace);
         }
         Some(row)
     }
@@ -102,14 +102,14 @@ impl SocketTable {
     /// Changes the owner of a socket. The socket stays in its rooms.
     pub(super) fn change_owner(&mut self, id: &SocketBits, owner: Owner) {
         let Some(row) = self.rows.get_mut(id) else { return };
-        let before = row.home.owner;
-        let namespace = namespace_mut(&mut self.namespaces, &row.home);
+        let before = row.scope.owner;
+        let namespace = namespace_mut(&mut self.namespaces, &row.scope);
         for name in row.rooms.iter() {
             namespace.rooms.change_owner(name, before, owner);
         }
-        let home = namespace.add_to_home(row.home.namespace.clone(), owner);
-        namespace.remove_from_home(before);
-        row.home = home;
+        let scope = namespace.add_to_scope(row.scope.namespace.clone(), owner);
+        namespace.remove_from_scope(before);
+        row.scope = scope;
         self.by_owner.insert(owner, id);
         self.by_owner.remove(before, id, &self.rows);
     }
@@ -117,24 +117,24 @@ impl SocketTable {
     /// Adds a socket to rooms. Ignores rooms that it has already joined.
     pub(super) fn join(&mut self, id: &SocketBits, rooms: &[ByteString]) {
         if let Some(row) = self.rows.get_mut(id) {
-            row.join(id, rooms, namespace_mut(&mut self.namespaces, &row.home));
+            row.join(id, rooms, namespace_mut(&mut self.namespaces, &row.scope));
         }
     }
 
     /// Adds a socket to rooms, with two checks: the socket must belong to `owner` (None allows any
-    /// owner), and must not exceed [`MAX_ROOMS`]. Returns the socket's home.
+    /// owner), and must not exceed [`MAX_ROOMS`]. Returns the socket's scope.
     pub(super) fn try_join(
         &mut self,
         id: &SocketBits,
         owner: Option<Owner>,
         rooms: &[ByteString],
-    ) -> Result<Arc<NamespaceOwner>, RoomChangeError> {
+    ) -> Result<Arc<SocketScope>, RoomChangeError> {
         let row = owned(&mut self.rows, id, owner)?;
         if !row.can_join(rooms) {
             return Err(RoomChangeError::TooManyRooms);
         }
-        row.join(id, rooms, namespace_mut(&mut self.namespaces, &row.home));
-        Ok(row.home.clone())
+        row.join(id, rooms, namespace_mut(&mut self.namespaces, &row.scope));
+        Ok(row.scope.clone())
     }
 
     /// Removes a socket from rooms. Ignores rooms that it is not in. `owner` and the result are the
@@ -144,15 +144,15 @@ impl SocketTable {
         id: &SocketBits,
         owner: Option<Owner>,
         rooms: &[ByteString],
-    ) -> Result<Arc<NamespaceOwner>, RoomChangeError> {
+    ) -> Result<Arc<SocketScope>, RoomChangeError> {
         let row = owned(&mut self.rows, id, owner)?;
-        let namespace = namespace_mut(&mut self.namespaces, &row.home);
+        let namespace = namespace_mut(&mut self.namespaces, &row.scope);
         for name in rooms {
             if row.rooms.remove(name) {
-                namespace.rooms.leave(name, id, row.home.owner);
+                namespace.rooms.leave(name, id, row.scope.owner);
             }
         }
-        Ok(row.home.clone())
+        Ok(row.scope.clone())
     }
 
     pub(super) fn get(&self, id: &SocketBits) -> Option<&SocketRow> {
@@ -196,16 +196,16 @@ impl SocketTable {
 
     /// The number of sockets whose owner matches.
     pub(super) fn count(&self, is_match: impl Fn(Owner) -> bool) -> usize {
-        let homes = self.namespaces.values().flat_map(|row| row.homes.iter());
-        homes.filter(|(home, _)| is_match(home.owner)).map(|(_, count)| *count as usize).sum()
+        let scopes = self.namespaces.values().flat_map(|row| row.scopes.iter());
+        scopes.filter(|(scope, _)| is_match(scope.owner)).map(|(_, count)| *count as usize).sum()
     }
 
-    /// The homes of a namespace: one for each owner that has sockets there.
-    pub(super) fn homes(&self, namespace: &str) -> impl Iterator<Item = &Arc<NamespaceOwner>> {
+    /// The scopes of a namespace: one for each owner that has sockets there.
+    pub(super) fn scopes(&self, namespace: &str) -> impl Iterator<Item = &Arc<SocketScope>> {
         self.namespaces
             .get(namespace)
             .into_iter()
-            .flat_map(|row| row.homes.iter().map(|(home, _count)| home))
+            .flat_map(|row| row.scopes.iter().map(|(scope, _count)| scope))
     }
 }
 
@@ -221,7 +221,7 @@ impl SocketRow {
     fn join(&mut self, id: &SocketBits, rooms: &[ByteString], namespace: &mut NamespaceRow) {
         for name in rooms {
             if !is_own_room(id, name) && !self.is_in(name) {
-                self.rooms.push(namespace.rooms.join(name, *id, self.home.owner));
+                self.rooms.push(namespace.rooms.join(name, *id, self.scope.owner));
             }
         }
     }
@@ -232,28 +232,28 @@ impl SocketRow {
 }
 
 impl NamespaceRow {
-    /// Counts a new socket of `owner`. Returns the home that all its sockets in this namespace
+    /// Counts a new socket of `owner`. Returns the scope that all its sockets in this namespace
     /// share.
-    fn add_to_home(&mut self, namespace: Namespace, owner: Owner) -> Arc<NamespaceOwner> {
-        match self.homes.binary_search_by_key(&owner, |(home, _)| home.owner) {
+    fn add_to_scope(&mut self, namespace: Namespace, owner: Owner) -> Arc<SocketScope> {
+        match self.scopes.binary_search_by_key(&owner, |(scope, _)| scope.owner) {
             Ok(at) => {
-                let (home, count) = &mut self.homes[at];
+                let (scope, count) = &mut self.scopes[at];
                 *count += 1;
-                home.clone()
+                scope.clone()
             }
             Err(at) => {
-                let home = Arc::new(NamespaceOwner { namespace, owner });
-                self.homes.insert(at, (home.clone(), 1));
-                home
+                let scope = Arc::new(SocketScope { namespace, owner });
+                self.scopes.insert(at, (scope.clone(), 1));
+                scope
             }
         }
     }
 
-    fn remove_from_home(&mut self, owner: Owner) {
-        if let Ok(at) = self.homes.binary_search_by_key(&owner, |(home, _)| home.owner) {
-            self.homes[at].1 -= 1;
-            if self.homes[at].1 == 0 {
-                self.homes.remove(at);
+    fn remove_from_scope(&mut self, owner: Owner) {
+        if let Ok(at) = self.scopes.binary_search_by_key(&owner, |(scope, _)| scope.owner) {
+            self.scopes[at].1 -= 1;
+            if self.scopes[at].1 == 0 {
+                self.scopes.remove(at);
             }
         }
     }
@@ -273,15 +273,15 @@ fn owned<'a>(
     owner: Option<Owner>,
 ) -> Result<&'a mut SocketRow, RoomChangeError> {
     let row = rows.get_mut(id);
-    let row = row.filter(|row| owner.is_none_or(|owner| row.home.owner == owner));
+    let row = row.filter(|row| owner.is_none_or(|owner| row.scope.owner == owner));
     row.ok_or(RoomChangeError::UnknownSocket)
 }
 
 fn namespace_mut<'a>(
     namespaces: &'a mut OrdMap<Namespace, Arc<NamespaceRow>>,
-    home: &NamespaceOwner,
+    scope: &SocketScope,
 ) -> &'a mut NamespaceRow {
-    let row = namespaces.get_mut(&home.namespace).expect("a socket's namespace has a row");
+    let row = namespaces.get_mut(&scope.namespace).expect("a socket's namespace has a row");
     Arc::make_mut(row)
 }
 

@@ -51,7 +51,7 @@ fn with_prefix(rows: &Rows, owner: Owner, prefix: u64) -> impl Iterator<Item = S
     first[..8].copy_from_slice(&prefix.to_be_bytes());
     rows.range(first..)
         .take_while(move |(id, _)| prefix_of(id) == prefix)
-        .filter(move |(_, row)| row.home.owner == owner)
+        .filter(move |(_, row)| row.scope.owner == owner)
         .map(|(id, _)| *id)
 }
 
@@ -78,7 +78,7 @@ mod tests {
                     _ => sockets.change_owner(&id, owner(node)),
                 }
                 for owner in (0..3).map(owner) {
-                    let owned = sockets.iter().filter(|(_, row)| row.home.owner == owner);
+                    let owned = sockets.iter().filter(|(_, row)| row.scope.owner == owner);
                     let owned: Vec<_> = owned.map(|(id, _)| *id).collect();
                     prop_assert_eq!(sockets.has_owner(owner), !owned.is_empty());
                     prop_assert_eq!(sockets.of_owner(owner).collect::<Vec<_>>(), owned);

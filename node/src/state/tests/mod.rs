@@ -747,15 +747,15 @@ fn snapshot_that_contradicts_itself_is_refused() {
     let mut log = Log::new();
     log.propose(1, socket_up(1, "/", &[]));
     let decoded = || flotilla_proto::state::Snapshot::decode(&*log.state.encode()).unwrap();
-    let mut homeless = decoded();
-    homeless.homes.clear();
+    let mut without_scopes = decoded();
+    without_scopes.homes.clear();
     let mut orphan = decoded();
     orphan.nodes.clear();
     let mut doubled = decoded();
     doubled.sockets.push(doubled.sockets[0].clone());
     let mut short = decoded();
     short.sockets[0].id = vec![1].into();
-    for snapshot in [homeless, orphan, doubled, short] {
+    for snapshot in [without_scopes, orphan, doubled, short] {
         let error = State::decode(snapshot.encode_to_vec()).unwrap_err();
         assert!(matches!(error, DecodeError::Invalid(_)), "{error}");
     }
