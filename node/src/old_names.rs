@@ -30,6 +30,11 @@ impl Plane {
 }
 
 impl Adapter {
+    #[deprecated(note = "use current_or_create")]
+    pub fn current(self: &Arc<Self>) -> Arc<Self> {
+        self.current_or_create()
+    }
+
     #[deprecated(note = "use accept_without_commit")]
     pub fn go_on_unknown(&self, recipient: &Recipient) -> bool {
         self.accept_without_commit(recipient)

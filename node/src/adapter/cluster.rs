@@ -118,7 +118,7 @@ impl Cluster {
     }
 
     /// Removes the adapter of a namespace that has no sockets on this node. Its delivery task ends.
-    /// Code that still holds the adapter gets the new one from [`Adapter::current`].
+    /// Code that still holds the adapter gets the new one from [`Adapter::current_or_create`].
     pub fn retire(&self, adapter: &Arc<Adapter>) {
         let mut adapters =
             self.adapters.write().expect("nothing panics while it holds the adapters");

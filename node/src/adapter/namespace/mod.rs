@@ -132,7 +132,7 @@ impl Adapter {
 
     /// This adapter, or the one that replaced it after it was [retired](Cluster::retire).
     /// Creates the replacement if there is none, for calls that need a delivery task.
-    pub fn current(self: &Arc<Self>) -> Arc<Self> {
+    pub fn current_or_create(self: &Arc<Self>) -> Arc<Self> {
         if self.is_retired.load(Ordering::Acquire) {
             self.cluster.recoverable_adapter(&self.name, self.mode, self.recovery().copied())
         } else {
@@ -140,9 +140,9 @@ impl Adapter {
         }
     }
 
-    /// Like [`current`](Self::current), but stays with a retired adapter that has no replacement.
+    /// Like [`current_or_create`](Self::current_or_create), but stays with a retired adapter that has no replacement.
     /// Such an adapter has no sockets, and can still propose changes and send to other nodes.
-    pub(crate) fn newest<'a>(self: &'a Arc<Self>) -> Cow<'a, Arc<Self>> {
+    pub(crate) fn current_or_retired<'a>(self: &'a Arc<Self>) -> Cow<'a, Arc<Self>> {
         if self.is_retired.load(Ordering::Acquire)
             && let Some(replacement) = self.cluster.find_adapter(&self.name)
         {

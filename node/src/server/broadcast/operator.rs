@@ -154,7 +154,7 @@ impl Operator {
         if let Some(error) = self.invalid {
             return Agreed::refused(EmitError::Filter(error));
         }
-        self.adapter.newest().emit(self.target, payload, self.flags).into()
+        self.adapter.current_or_retired().emit(self.target, payload, self.flags).into()
     }
 
     /// Sends the event `message`.
@@ -165,9 +165,9 @@ impl Operator {
     /// Sends an event, and expects an ack from each recipient.
     pub fn emit_with_ack(self, event: &str, args: impl Serialize) -> AckEmit {
         let timeout = self.timeout;
-        let sent = self
-            .payload(event, &args)
-            .map(|payload| self.adapter.current().emit_with_ack(self.target, payload, self.flags));
+        let sent = self.payload(event, &args).map(|payload| {
+            self.adapter.current_or_create().emit_with_ack(self.target, payload, self.flags)
+        });
         AckEmit::new(sent, timeout)
     }
 
@@ -177,8 +177,9 @@ impl Operator {
             Some(error) => Err(EmitError::Filter(error)),
             None => check_event(&payload),
         };
-        let sent = checked
-            .map(|()| self.adapter.current().emit_with_ack(self.target, payload, self.flags));
+        let sent = checked.map(|()| {
+            self.adapter.current_or_create().emit_with_ack(self.target, payload, self.flags)
+        });
         AckEmit::new(sent, self.timeout)
     }
 
@@ -227,7 +228,7 @@ impl Operator {
     /// Makes the selected sockets join the rooms.
     pub fn sockets_join(&self, rooms: impl IntoRooms) -> Agreed {
         let rooms = without_duplicates(rooms.into_rooms());
-        self.propose(|target| self.adapter.newest().join_matching(target, rooms))
+        self.propose(|target| self.adapter.current_or_retired().join_matching(target, rooms))
     }
 
     /// Makes the selected sockets leave the rooms.
@@ -242,7 +243,7 @@ impl Operator {
     /// If the cluster has no quorum, this call fails, but it still disconnects the sockets of this
     /// node.
     pub fn disconnect_sockets(&self, close: bool) -> Agreed {
-        self.propose(|target| self.adapter.newest().disconnect_matching(target, close))
+        self.propose(|target| self.adapter.current_or_retired().disconnect_matching(target, close))
     }
 
     /// Calls `propose` with the target that stands for the selected sockets.
@@ -256,7 +257,7 @@ impl Operator {
         // A target cannot name a node. So it names each socket of this node by the room of its id.
         let rooms: Rooms = self
             .adapter
-            .newest()
+            .current_or_retired()
             .local_sockets(&self.target)
             .iter()
             .map(|id| ByteString::from(id.as_str()))

@@ -54,7 +54,11 @@ pub(in crate::server) async fn fetch_details(
         chunks.into_iter().map(move |ids| (node, Question::Details(ids)))
     });
     let collector = adapter.cluster().ask_nodes(adapter.name(), asked.collect());
-    let mut rows = if own.is_empty() { Vec::new() } else { local_details(&adapter.newest(), &own) };
+    let mut rows = if own.is_empty() {
+        Vec::new()
+    } else {
+        local_details(&adapter.current_or_retired(), &own)
+    };
     for answer in collector.answers(timeout).await.answers {
         // A node of a later version may answer in a format that this one cannot read. Its sockets
         // then have no details.

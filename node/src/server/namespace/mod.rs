@@ -146,7 +146,7 @@ impl NamespaceHandle {
     /// A join is reported when it is called. If the cluster does not commit it, a leave follows. A
     /// leave is reported when it has been committed.
     pub fn on_room_event(&self, listener: impl Fn(RoomEvent) + Send + Sync + 'static) -> &Self {
-        self.0.adapter.current().watch_rooms(listener);
+        self.0.adapter.current_or_create().watch_rooms(listener);
         self
     }
 
@@ -155,7 +155,7 @@ impl NamespaceHandle {
     ///
     /// Register the same projectors on all nodes, before they have sockets.
     pub fn project(&self, prefix: &str, projector: Arc<dyn Projector>) -> &Self {
-        self.0.adapter.current().project(prefix, projector);
+        self.0.adapter.current_or_create().project(prefix, projector);
         self
     }
 

@@ -21,7 +21,7 @@ impl NamespaceHandle {
     /// Returns the sockets of the namespace that are connected to this node. For the sockets of all
     /// nodes, use [`fetch_sockets`](Self::fetch_sockets).
     pub fn sockets(&self) -> Vec<Socket> {
-        let all = self.0.adapter.newest().local_recipients(&Target::default());
+        let all = self.0.adapter.current_or_retired().local_recipients(&Target::default());
         all.iter()
             .filter(|recipient| recipient.phase() != Phase::Provisional)
             .filter_map(|recipient| Socket::of(recipient))
@@ -31,12 +31,12 @@ impl NamespaceHandle {
     /// Returns the number of sockets of the namespace on this node. Costs less than
     /// [`sockets`](Self::sockets).
     pub(crate) fn local_count(&self) -> usize {
-        self.0.adapter.newest().local_count()
+        self.0.adapter.current_or_retired().local_count()
     }
 
     /// Returns a socket by its id, if it is connected to this node.
     pub fn socket(&self, id: SocketId) -> Option<Socket> {
-        let recipient = self.0.adapter.newest().local_recipient(&id)?;
+        let recipient = self.0.adapter.current_or_retired().local_recipient(&id)?;
         // The connect handlers have not run for a provisional socket.
         if recipient.phase() == Phase::Provisional { None } else { Socket::of(&recipient) }
     }

@@ -282,8 +282,8 @@ async fn search_for_the_newest_adapter_creates_none() {
     let node = Node::start(1).await;
     let retired = node.recoverable();
     retired.cluster.retire(&retired);
-    assert!(Arc::ptr_eq(&retired.newest(), &retired));
+    assert!(Arc::ptr_eq(&retired.current_or_retired(), &retired));
     assert!(retired.cluster.find_adapter(retired.name()).is_none());
     let replacement = node.recoverable();
-    assert!(Arc::ptr_eq(&retired.newest(), &replacement));
+    assert!(Arc::ptr_eq(&retired.current_or_retired(), &replacement));
 }

@@ -142,7 +142,7 @@ async fn packet_of_a_retired_adapter_reaches_the_sockets_of_its_successor() {
     let node = Node::start(1).await;
     let cluster = &node.adapter.cluster;
     cluster.retire(&node.adapter);
-    let current = node.adapter.current();
+    let current = node.adapter.current_or_create();
     let socket = recipient();
     current.connect(socket.clone(), SessionId::random(), Rooms::new()).await.unwrap();
     take(&socket);
