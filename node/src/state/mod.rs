@@ -34,8 +34,8 @@ pub use change::session_value::SessionValue;
 pub(crate) use change::target::FIELD_HEADER_BYTES;
 pub use change::target::{FilterError, SessionFilter, Target};
 pub use change::{
-    Change, Incarnation, Namespace, NodeId, NodeUp, Owner, Packet, Proposal, RecoveryTerms, Rooms,
-    SocketClaim, SocketUp,
+    Change, ClaimKey, Incarnation, NO_CLAIM, Namespace, NodeId, NodeUp, Owner, Packet, Proposal,
+    RecoveryTerms, Rooms, SocketClaim, SocketUp,
 };
 pub use lookup::SocketView;
 pub use lookup::select::NodeIds;

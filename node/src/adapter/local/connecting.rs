@@ -6,7 +6,7 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
 use super::recipient::Recipient;
-use crate::state::{LogPosition, Pid, SessionId, SocketId};
+use crate::state::{ClaimKey, LogPosition, Pid, SessionId, SocketId};
 
 /// A socket that the delivery task has not connected yet.
 pub(in crate::adapter) struct Connecting {
@@ -34,8 +34,5 @@ impl Connecting {
     }
 }
 
-/// The claim of a socket that is new, and not recovered.
-pub(in crate::adapter) const NO_CLAIM: u64 = 0;
-
-/// Connecting sockets by socket id and claim.
-pub(in crate::adapter) type ConnectingMap = HashMap<(SocketId, u64), Connecting, FixedState>;
+/// Connecting sockets by socket id and claim key.
+pub(in crate::adapter) type ConnectingMap = HashMap<(SocketId, ClaimKey), Connecting, FixedState>;

@@ -21,7 +21,7 @@ use bytestring::ByteString;
 use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 
-use crate::state::{RoomAction, SessionKeys, SessionValue, SocketId, Target};
+use crate::state::{ClaimKey, RoomAction, SessionKeys, SessionValue, SocketId, Target};
 use recipient::Recipient;
 use room_events::RoomWatcher;
 use room_membership::{Plane, RoomMembership};
@@ -144,7 +144,7 @@ impl Local {
     /// A [join or leave](Self::begin_room_call) has succeeded or failed. The membership from the
     /// log counts again, unless a later call is pending. Does nothing if another connection has
     /// recovered the socket, because that one counts only its own calls.
-    pub(crate) fn end_room_call(&self, id: &SocketId, claim: u64, rooms: &[ByteString]) {
+    pub(crate) fn end_room_call(&self, id: &SocketId, claim: ClaimKey, rooms: &[ByteString]) {
         let mut shard = self.shard(id);
         if shard.recipient(id).is_some_and(|now| now.claim == claim) {
             shard.change_rooms(id, rooms, RoomMembership::end_call);

@@ -11,7 +11,7 @@ use bytestring::ByteString;
 
 use super::recipient::Recipient;
 use super::{Local, lock};
-use crate::state::{LogPosition, RoomAction, SessionValue, SocketId};
+use crate::state::{ClaimKey, LogPosition, RoomAction, SessionValue, SocketId};
 
 impl Local {
     /// Marks all sockets as orphaned, so that replicated packets skip them. The sockets have
@@ -49,7 +49,7 @@ impl Local {
     pub(in crate::adapter) fn orphaned_by(
         &self,
         id: &SocketId,
-        claim: u64,
+        claim: ClaimKey,
     ) -> Option<Arc<Recipient>> {
         let shard = self.shard(id);
         let slot = *shard.slots.get(id)?;

@@ -9,7 +9,7 @@ use crate::adapter::acks::overdue_event::OverdueEvent;
 use crate::adapter::acks::{PendingAcks, Requester};
 use crate::adapter::packets::outbox::Outbox;
 use crate::socketio::Payload;
-use crate::state::{SessionId, SocketId};
+use crate::state::{ClaimKey, NO_CLAIM, SessionId, SocketId};
 
 /// The server part's object for a socket. The adapter calls it, and other code finds it through the
 /// recipient.
@@ -35,8 +35,8 @@ pub trait SocketHandler: Any + Send + Sync {
 pub struct Recipient {
     pub id: SocketId,
     pub outbox: Arc<Outbox>,
-    /// Identifies the connection that recovered the socket. 0 for the socket's first connection.
-    pub claim: u64,
+    /// Identifies the connection that has the socket.
+    pub claim: ClaimKey,
     /// The session of a recovered socket.
     session: OnceLock<SessionId>,
     pub(in crate::adapter) overdue_event: OverdueEvent,
@@ -48,11 +48,11 @@ pub struct Recipient {
 
 impl Recipient {
     pub fn new(id: SocketId, outbox: Arc<Outbox>) -> Self {
-        Self::claiming(id, outbox, 0)
+        Self::claiming(id, outbox, NO_CLAIM)
     }
 
     /// A socket that its client wants to recover.
-    pub fn claiming(id: SocketId, outbox: Arc<Outbox>, claim: u64) -> Self {
+    pub fn claiming(id: SocketId, outbox: Arc<Outbox>, claim: ClaimKey) -> Self {
         Self {
             id,
             outbox,

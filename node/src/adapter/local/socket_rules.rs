@@ -3,9 +3,9 @@
 //! A socket *is proposed* while its `SocketUp` or `SocketClaim` is not committed: see
 //! `connecting.rs`.
 
-use super::connecting::NO_CLAIM;
 use super::phase::Phase;
 use crate::engineio::Revision;
+use crate::state::{ClaimKey, NO_CLAIM};
 
 /// When a client gets the answer to its CONNECT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,7 +91,7 @@ pub(in crate::adapter) fn end_step(phase: Phase, is_proposed: bool) -> EndStep {
 
 /// Whether a client that has lost its connection may claim the socket, if the namespace has
 /// recovery.
-pub(in crate::adapter) fn may_recover(phase: Phase, claim: u64, revision: Revision) -> bool {
+pub(in crate::adapter) fn may_recover(phase: Phase, claim: ClaimKey, revision: Revision) -> bool {
     let client_has_socket = match phase {
         Phase::Connected => true,
         // The claim may still be committed. The client had this socket before.

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 use serde_json::json;
 
-use super::connecting::NO_CLAIM;
 use super::*;
 use crate::adapter::packets::outbox::{Outbox, OutboxLimits};
 use crate::state::LogPosition;
+use crate::state::NO_CLAIM;
 use crate::state::SessionFilter;
 
 fn recipient() -> Arc<Recipient> {

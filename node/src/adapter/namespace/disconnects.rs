@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use super::Adapter;
 use crate::adapter::cluster::{AckReport, EndUrgency};
-use crate::adapter::local::connecting::NO_CLAIM;
 use crate::adapter::local::phase::Phase;
 use crate::adapter::local::recipient::Recipient;
 use crate::adapter::local::room_membership::Plane;
@@ -12,7 +11,7 @@ use crate::adapter::local::socket_rules::{EndStep, end_step};
 use crate::raft::{Receipt, Waiter};
 use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
-use crate::state::{Change, SocketId, Target};
+use crate::state::{Change, NO_CLAIM, SocketId, Target};
 
 impl Adapter {
     /// Ends a socket of this node. Its client cannot recover it.

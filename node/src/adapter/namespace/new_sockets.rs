@@ -26,7 +26,7 @@ use std::time::Duration;
 use bytestring::ByteString;
 
 use super::Adapter;
-use crate::adapter::local::connecting::{Connecting, NO_CLAIM};
+use crate::adapter::local::connecting::Connecting;
 use crate::adapter::local::phase::Phase;
 use crate::adapter::local::recipient::Recipient;
 use crate::adapter::local::socket_rules::{
@@ -41,7 +41,9 @@ use crate::engineio::Revision;
 use crate::raft::{ProposeError, Receipt};
 use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
-use crate::state::{Change, Rooms, SessionId, SessionValue, SocketId, SocketUp, State, Target};
+use crate::state::{
+    Change, NO_CLAIM, Rooms, SessionId, SessionValue, SocketId, SocketUp, State, Target,
+};
 
 /// The answer to the connect of a socket that has ended. The proposal queue answers a withdrawn
 /// `SocketUp` in the same way. The caller sees the cause in the phase, and tells no client.

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use serde::Deserialize;
 
 use crate::random;
-use crate::state::{LogPosition, Pid, SocketId};
+use crate::state::{ClaimKey, LogPosition, Pid, SocketId};
 
 /// A client's request to recover its socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub struct Claim {
     /// part that it has.
     pub(super) partial_packet: Option<(LogPosition, u32)>,
     /// Identifies the client's new connection.
-    pub key: u64,
+    pub key: ClaimKey,
 }
 
 impl Claim {

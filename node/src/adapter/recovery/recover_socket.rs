@@ -13,7 +13,7 @@ use crate::engineio::ServerCause;
 use crate::metrics;
 use crate::raft::Receipt;
 use crate::socketio::Payload;
-use crate::state::{Change, NodeId, Recovered, SocketClaim, SocketId};
+use crate::state::{Change, ClaimKey, NodeId, Recovered, SocketClaim, SocketId};
 
 impl Adapter {
     /// Reads which socket a client wants to recover from the payload of its CONNECT.
@@ -91,7 +91,7 @@ impl Adapter {
 
     /// Another connection has claimed the socket. Closes the old connection, which is probably
     /// broken already.
-    pub(in crate::adapter) fn handle_taken(&self, socket: &SocketId, claim: u64) {
+    pub(in crate::adapter) fn handle_taken(&self, socket: &SocketId, claim: ClaimKey) {
         let Some(recipient) = self.local.get(socket) else { return };
         if recipient.claim == claim {
             self.local.remove_recipient(&recipient);

@@ -17,7 +17,7 @@ use crate::server::base::handshake_details::HandshakeDetails;
 use crate::server::base::listeners::{EventListeners, Listeners};
 use crate::server::base::session_store::sessions::SessionRef;
 use crate::socketio::to_well_formed;
-use crate::state::{Rooms, SessionId, SocketId};
+use crate::state::{NO_CLAIM, Rooms, SessionId, SocketId};
 use crate::transport::Handshake;
 
 /// One client in one namespace: `socket` in Socket.IO.
@@ -111,7 +111,7 @@ impl Socket {
     /// In middleware, this is true if the client asks for a recovery. If the cluster then refuses
     /// the recovery, the middleware runs again for a new socket.
     pub fn recovered(&self) -> bool {
-        self.0.recipient.claim != 0
+        self.0.recipient.claim != NO_CLAIM
     }
 
     pub fn namespace(&self) -> NamespaceHandle {

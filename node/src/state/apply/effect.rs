@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 
 use crate::state::change::id::{SessionId, SocketId};
 use crate::state::change::session_value::SessionValue;
-use crate::state::change::{Namespace, Owner, Packet, Rooms};
+use crate::state::change::{ClaimKey, Namespace, Owner, Packet, Rooms};
 use crate::state::recovery::claim_backlog::Backlog;
 
 /// An effect of an applied change. The nodes act on effects in log order.
@@ -62,7 +62,7 @@ pub enum Effect {
         namespace: Namespace,
         owner: Owner,
         socket: SocketId,
-        claim: u64,
+        claim: ClaimKey,
     },
     /// The socket belongs to `owner` from here on.
     SocketRecovered {
@@ -83,7 +83,7 @@ pub enum Effect {
 pub struct Recovered {
     pub socket: SocketId,
     /// The [key](crate::state::SocketClaim::key) of its claim.
-    pub claim: u64,
+    pub claim: ClaimKey,
     pub rooms: Rooms,
     pub session: SessionId,
     pub value: Option<Arc<SessionValue>>,

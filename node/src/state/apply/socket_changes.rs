@@ -5,7 +5,7 @@ use crate::state::State;
 use crate::state::change::id::{SocketBits, SocketId};
 use crate::state::change::outcome::Outcome;
 use crate::state::change::target::Target;
-use crate::state::change::{ChangeContext, Namespace, Owner, Rooms, SocketUp};
+use crate::state::change::{ChangeContext, ClaimKey, Namespace, Owner, Rooms, SocketUp};
 use crate::state::recovery::departures::Departure;
 use crate::state::sockets::{RoomChangeError, is_own_room};
 
@@ -51,7 +51,7 @@ impl State {
         &mut self,
         context: ChangeContext,
         socket: SocketId,
-        claim: u64,
+        claim: ClaimKey,
         effects: &mut Effects,
     ) -> Outcome {
         let id = socket.to_bits();
@@ -74,7 +74,7 @@ impl State {
         &mut self,
         context: ChangeContext,
         socket: SocketId,
-        claim: u64,
+        claim: ClaimKey,
         data: Option<&str>,
         effects: &mut Effects,
     ) -> Outcome {

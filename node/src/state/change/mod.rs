@@ -73,7 +73,7 @@ pub enum Change {
     /// [key](SocketClaim::key) of a later one.
     SocketGone {
         socket: SocketId,
-        claim: u64,
+        claim: ClaimKey,
     },
     Join {
         socket: SocketId,
@@ -133,7 +133,7 @@ pub enum Change {
     /// [`Change::SocketGone`]. `data` is `socket.data` as a JSON object.
     SocketDetached {
         socket: SocketId,
-        claim: u64,
+        claim: ClaimKey,
         data: Option<ByteString>,
     },
     /// A client recovers its socket on the proposer's node. Or the proposer reclaims a socket: it
@@ -201,6 +201,13 @@ pub struct RecoveryTerms {
     pub max_bytes: u64,
 }
 
+/// Identifies a connection that has recovered a socket. A late change of an earlier connection has
+/// another key, and so cannot end the socket.
+pub type ClaimKey = u64;
+
+/// The key of the connection that created a socket.
+pub const NO_CLAIM: ClaimKey = 0;
+
 /// A request to recover or reclaim a socket.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SocketClaim {
@@ -210,9 +217,9 @@ pub struct SocketClaim {
     /// The position of the last packet that the client received. The default position if it
     /// received none.
     pub offset: LogPosition,
-    /// Identifies the connection that makes the claim. It is random and never 0. If
+    /// Identifies the connection that makes the claim. It is random and never [`NO_CLAIM`]. If
     /// [`renews`](Self::renews) is set, it is the key of the socket's last connection instead.
-    pub key: u64,
+    pub key: ClaimKey,
     /// The node reclaims the socket: the connection `key` had the socket when the node's
     /// incarnation ended, and it is still open. The state refuses the claim if another connection
     /// has claimed the socket since then.

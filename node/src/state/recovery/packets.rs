@@ -19,7 +19,7 @@ use crate::state::change::feature_level::FeatureLevel;
 use crate::state::change::id::{SocketBits, SocketId};
 use crate::state::change::log_position::LogPosition;
 use crate::state::change::target::Target;
-use crate::state::change::{NodeId, Packet, RecoveryTerms};
+use crate::state::change::{ClaimKey, NodeId, Packet, RecoveryTerms};
 
 /// The recovery window of one namespace. It exists while the namespace has recoverable sockets.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -193,7 +193,11 @@ impl RecoveryWindow {
 
     /// Marks a socket as connected again, by the connection `claim`. Returns the data that was kept
     /// while the socket was detached.
-    pub(in crate::state) fn attach(&mut self, socket: &SocketBits, claim: u64) -> Option<Arc<str>> {
+    pub(in crate::state) fn attach(
+        &mut self,
+        socket: &SocketBits,
+        claim: ClaimKey,
+    ) -> Option<Arc<str>> {
         let history = self.history_mut(socket)?;
         history.claim = claim;
         let (data_bytes, since) = (data_len(history), history.detached_ms.take());

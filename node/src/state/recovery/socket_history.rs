@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use super::exclusions::ExclusionIndex;
+use crate::state::change::ClaimKey;
 use crate::state::change::NodeId;
 use crate::state::change::log_position::LogPosition;
 use crate::state::change::session_value::SessionValue;
@@ -13,7 +14,7 @@ use crate::state::change::session_value::SessionValue;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::state) struct SocketHistory {
     /// The connection that has the socket: 0 for the first one, then the key of the last claim.
-    pub(in crate::state) claim: u64,
+    pub(in crate::state) claim: ClaimKey,
     /// The position from which packets are kept for the socket.
     pub(in crate::state) start: LogPosition,
     /// The time at which the socket lost its connection. None while it is connected.

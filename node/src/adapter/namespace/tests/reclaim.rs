@@ -274,7 +274,7 @@ async fn adapter_that_replaces_a_retired_one_has_its_recovery() {
     let node = Node::start(1).await;
     let retired = node.recoverable();
     retired.cluster.retire(&retired);
-    assert_eq!(retired.current().recovery(), retired.recovery());
+    assert_eq!(retired.current_or_create().recovery(), retired.recovery());
 }
 
 #[tokio::test]
