@@ -1,6 +1,7 @@
 //! The operating system's limits for this process, and the operator's limits for clients.
 
 mod rates;
+mod warning_limit;
 
 use std::io::stderr;
 use std::os::fd::{AsFd as _, AsRawFd as _};
@@ -10,6 +11,7 @@ use tracing::{info, warn};
 
 pub(crate) use rates::{ConnectionRates, ExceededRate};
 pub use rates::{Rate, RateLimits, RateUsage};
+pub(crate) use warning_limit::{WarningLimit, shorten};
 
 /// Files that are reserved for the log, its snapshots, other nodes and operators. Clients never get
 /// them.

@@ -18,12 +18,12 @@ use super::acks::Requester;
 use super::acks::ack_collectors::AckCollectors;
 use super::delivery;
 use super::namespace::Adapter;
+use super::node_messages::inbound_budget::{InboundBudget, report_dropped};
 use super::node_messages::questions::Questions;
 use super::packets::emit_flags::DeliveryMode;
 use super::packets::encoder::Encoder;
 use super::postponed_ends::PostponedEnds;
 use super::recovery::RecoveryConfig;
-use crate::metrics;
 use crate::peers::{Broadcast, Inbound, Message, Peers};
 use crate::raft::{ProposeError, Raft, Receipt, Status};
 use crate::socketio::Payload;
@@ -37,6 +37,8 @@ pub struct Cluster {
     pub(super) questions: Questions,
     pub(super) notice_handler: OnceLock<NoticeHandler>,
     adapters: RwLock<HashMap<Namespace, Arc<Adapter>, FixedState>>,
+    /// Shared by the broadcasts of other nodes that wait for the delivery task of any namespace.
+    broadcast_budget: InboundBudget,
     postponed_ends: Mutex<PostponedEnds>,
     encoder: Encoder,
     tasks: TaskTracker,
@@ -52,7 +54,7 @@ pub struct Cluster {
 pub(super) const PROPOSE_RETRY: Duration = Duration::from_millis(200);
 
 /// How many broadcasts of other nodes may wait for the delivery task of a namespace. Further ones
-/// are dropped. Only their number is limited, not their total size.
+/// are dropped.
 const INBOUND_CAPACITY: usize = 4096;
 
 impl Cluster {
@@ -71,6 +73,7 @@ impl Cluster {
             questions: Questions::default(),
             notice_handler: OnceLock::new(),
             adapters: RwLock::default(),
+            broadcast_budget: InboundBudget::default(),
             postponed_ends: Mutex::default(),
             encoder,
             tasks,
@@ -184,8 +187,10 @@ impl Cluster {
             }
             return;
         };
-        if adapter.inbound.try_send((from, broadcast)).is_err() {
-            metrics::DROPS_INBOUND_FULL.add(1);
+        let reservation = self.broadcast_budget.reserve(broadcast.bytes());
+        match (adapter.inbound.try_reserve(), reservation) {
+            (Ok(slot), Some(reservation)) => slot.send((from, broadcast, reservation)),
+            _ => report_dropped(from, &broadcast.namespace),
         }
     }
 

@@ -19,8 +19,8 @@ use tracing::warn;
 
 use super::acks::Requester;
 use super::local::room_membership::Plane;
-use super::namespace::Adapter;
 use super::namespace::fan_out::{Outgoing, OutgoingEvents};
+use super::namespace::{Adapter, InboundBroadcast};
 use super::packets::emit_flags::EmitFlags;
 use crate::peers::Broadcast;
 use crate::raft::{Delivery, DeliveryBatch, DeliveryEvent, Status};
@@ -35,7 +35,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) async fn run(
     adapter: Arc<Adapter>,
     mut applied: mpsc::Receiver<DeliveryBatch>,
-    mut inbound: mpsc::Receiver<(NodeId, Broadcast)>,
+    mut inbound: mpsc::Receiver<InboundBroadcast>,
     shutdown: CancellationToken,
 ) {
     let mut catch_up = CatchUp::default();
@@ -46,7 +46,7 @@ pub(super) async fn run(
                 Some(batch) => handle_batch(&adapter, batch),
                 None => return,
             },
-            Some((from, broadcast)) = inbound.recv() => {
+            Some((from, broadcast, _reservation)) = inbound.recv() => {
                 let caught_up = catch_up.wait_for(&adapter, &mut applied, broadcast.applied);
                 if shutdown.run_until_cancelled(caught_up).await.is_none() {
                     return;

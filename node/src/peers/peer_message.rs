@@ -61,28 +61,35 @@ impl Message {
     pub(super) fn bytes(&self) -> usize {
         OVERHEAD_BYTES
             + match self {
-                Self::Broadcast(broadcast) => {
-                    broadcast.namespace.len()
-                        + broadcast.target.max_wire_bytes()
-                        + payload_bytes(&broadcast.payload)
-                }
+                Self::Broadcast(broadcast) => broadcast.bytes(),
                 Self::AckCount { .. } => 0,
                 Self::Ack { payload, .. } | Self::Answer { payload, .. } => {
                     payload.as_ref().map_or(0, payload_bytes)
                 }
-                Self::Ask { namespace, question, .. } => {
-                    namespace.len()
-                        + match question {
-                            Question::ServerEvent(event) => payload_bytes(event),
-                            Question::Details(sockets) => size_of_val(sockets.as_slice()),
-                        }
-                }
+                Self::Ask { namespace, question, .. } => namespace.len() + question.bytes(),
             }
     }
 
     /// Whether the message may be dropped instead of waiting for a connection.
     pub(super) fn is_volatile(&self) -> bool {
         matches!(self, Self::Broadcast(Broadcast { volatile: true, .. }))
+    }
+}
+
+impl Broadcast {
+    /// An upper bound of the size of its texts and attachments.
+    pub(crate) fn bytes(&self) -> usize {
+        self.namespace.len() + self.target.max_wire_bytes() + payload_bytes(&self.payload)
+    }
+}
+
+impl Question {
+    /// An upper bound of the size of its texts and attachments.
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            Self::ServerEvent(event) => payload_bytes(event),
+            Self::Details(sockets) => size_of_val(sockets.as_slice()),
+        }
     }
 }
 

@@ -64,7 +64,6 @@ pub use handlers::ack::Ack;
 pub use handlers::extract::{Auth, Data, EventName, FromContext, Transport};
 pub use handlers::handler::{Handler, HandlerArgs, HandlerFn};
 pub use handlers::handler_result::HandlerResult;
-pub(crate) use handlers::warning_limit::WarningLimit;
 pub use namespace::dynamic::{InvalidPattern, ParentNamespace};
 pub(crate) use namespace::namespace_table::NamespaceGuard;
 pub use objects::handler_call::{Answered, Context, Event, Occasion, ServerEvent};

@@ -27,6 +27,7 @@ use super::local::connecting::ConnectingMap;
 use super::local::phase::Phase;
 use super::local::recipient::Recipient;
 use super::local::room_membership::Plane;
+use super::node_messages::inbound_budget::Reservation;
 use super::packets::emit_flags::DeliveryMode;
 use super::packets::encoded::Encoded;
 use super::packets::encoder::Encoder;
@@ -38,6 +39,9 @@ use crate::raft::{Receipt, UnhandledBatches};
 use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
 use crate::state::{Change, Namespace, NodeId, SocketId, State, Target};
+
+/// A broadcast that waits for the delivery task, with its sender and its share of the budget.
+pub(super) type InboundBroadcast = (NodeId, Broadcast, Reservation);
 
 /// The adapter of one namespace on this node.
 ///
@@ -71,7 +75,7 @@ pub struct Adapter {
     /// Projectors, which replace packets to certain rooms by other packets. Usually none.
     pub(super) projections: ArcSwap<Vec<Arc<Projection>>>,
     pub(super) is_retired: AtomicBool,
-    pub(super) inbound: mpsc::Sender<(NodeId, Broadcast)>,
+    pub(super) inbound: mpsc::Sender<InboundBroadcast>,
     pub(super) unhandled: UnhandledBatches,
     /// Held by the thread that acts on a committed change or packet, so that these are handled one
     /// after the other. See [`without_log`].
@@ -86,7 +90,7 @@ impl Adapter {
         name: Namespace,
         mode: DeliveryMode,
         recovery: Option<RecoveryConfig>,
-        inbound: mpsc::Sender<(NodeId, Broadcast)>,
+        inbound: mpsc::Sender<InboundBroadcast>,
         unhandled: UnhandledBatches,
     ) -> Arc<Self> {
         let local =

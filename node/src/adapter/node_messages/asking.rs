@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
+use super::inbound_budget::report_dropped;
 use super::questions::{InboundQuestion, Reply};
 use crate::adapter::acks::ack_collectors::AnswersFuture;
 use crate::adapter::cluster::Cluster;
-use crate::metrics;
 use crate::peers::{Message, Question};
 use crate::state::{Namespace, NodeId};
 
@@ -25,10 +25,14 @@ impl Cluster {
         namespace: Namespace,
         question: Question,
     ) {
-        let reply = Reply { peers: self.peers.clone(), to: from, request };
-        let asked = InboundQuestion { from, namespace, question, reply };
-        if self.questions.sender.try_send(asked).is_err() {
-            metrics::DROPS_INBOUND_FULL.add(1);
+        let reservation = self.questions.budget.reserve(question.bytes());
+        // If `reply` is dropped, the asking node learns that there is no answer.
+        let reply = Reply { peers: self.peers.clone(), to: from, request, reservation };
+        match self.questions.sender.try_reserve() {
+            Ok(slot) if reply.reservation.is_some() => {
+                slot.send(InboundQuestion { from, namespace, question, reply });
+            }
+            _ => report_dropped(from, &namespace),
         }
     }
 

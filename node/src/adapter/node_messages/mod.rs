@@ -2,7 +2,9 @@
 //!
 //! - `questions`, `asking`: questions to other nodes. Their answers are collected like acks.
 //! - `notices`: the acks of workers, on their way to the client's node.
+//! - `inbound_budget`: limits the memory of waiting questions, and of waiting direct packets.
 
 pub(super) mod asking;
+pub(super) mod inbound_budget;
 pub(super) mod notices;
 pub(super) mod questions;

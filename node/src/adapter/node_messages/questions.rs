@@ -7,6 +7,7 @@ use std::sync::Mutex;
 
 use tokio::sync::mpsc;
 
+use super::inbound_budget::{InboundBudget, Reservation};
 use crate::peers::{Message, Peers, Question};
 use crate::socketio::Payload;
 use crate::state::{Namespace, NodeId};
@@ -30,6 +31,8 @@ pub struct Reply {
     pub(in crate::adapter) peers: Peers,
     pub(in crate::adapter) to: NodeId,
     pub(in crate::adapter) request: Option<u64>,
+    /// The question counts towards the budget until it is answered.
+    pub(in crate::adapter) reservation: Option<Reservation>,
 }
 
 impl Reply {
@@ -73,11 +76,12 @@ impl std::fmt::Debug for Reply {
 pub(in crate::adapter) struct Questions {
     pub(in crate::adapter) sender: mpsc::Sender<InboundQuestion>,
     pub(in crate::adapter) receiver: Mutex<Option<mpsc::Receiver<InboundQuestion>>>,
+    pub(in crate::adapter) budget: InboundBudget,
 }
 
 impl Default for Questions {
     fn default() -> Self {
         let (sender, receiver) = mpsc::channel(INBOUND_QUESTIONS);
-        Self { sender, receiver: Mutex::new(Some(receiver)) }
+        Self { sender, receiver: Mutex::new(Some(receiver)), budget: InboundBudget::default() }
     }
 }

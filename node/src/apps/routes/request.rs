@@ -14,10 +14,10 @@ use super::http_call::HttpCall;
 use super::route_error::{ErrorBody, MAX_FORWARDS, RouteError};
 use super::router::BoxRoute;
 use super::{Params, Routes, RoutesState, cookies};
+use crate::limits::WarningLimit;
 use crate::metrics;
 use crate::server::{
     Ack, Context, ExtractError, FromContext, HandshakeDetails, Occasion, Session, Socket,
-    WarningLimit,
 };
 use crate::socketio::{Payload, Raw, explain_argument, from_element, to_payload};
 use crate::state::SessionId;

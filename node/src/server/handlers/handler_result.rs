@@ -7,7 +7,7 @@ use futures_util::FutureExt as _;
 use tracing::{debug, warn};
 
 use super::ack::ErrorAck;
-use super::warning_limit::{WarningLimit, shorten};
+use crate::limits::{WarningLimit, shorten};
 use crate::server::base::event_values::ExtractError;
 use crate::server::broadcast::receipts::Agreed;
 use crate::server::objects::handler_call::{Context, HandlerFuture};

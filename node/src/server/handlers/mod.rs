@@ -5,4 +5,3 @@ pub(super) mod extract;
 pub(super) mod handler;
 pub(super) mod handler_result;
 mod unfit_events;
-pub(super) mod warning_limit;

@@ -4,7 +4,7 @@
 use tracing::{debug, warn};
 
 use super::ack::ErrorAck;
-use super::warning_limit::{WarningLimit, shorten};
+use crate::limits::{WarningLimit, shorten};
 use crate::server::base::event_values::ExtractError;
 use crate::server::objects::handler_call::Context;
 use crate::socketio::{argument_number, explain_arguments};

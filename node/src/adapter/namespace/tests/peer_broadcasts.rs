@@ -7,11 +7,15 @@ use crate::state::FeatureLevel;
 
 impl Node {
     fn receive_from_peer_ahead(&self, entries: u64, target: Target) {
+        self.receive_payload_from_peer_ahead(entries, target, event("direct"));
+    }
+
+    fn receive_payload_from_peer_ahead(&self, entries: u64, target: Target, payload: Payload) {
         let broadcast = Broadcast {
             namespace: "/".into(),
             applied: self.adapter.view().index() + entries,
             target,
-            payload: event("direct"),
+            payload,
             volatile: false,
             ack: None,
             uncompressed: false,
@@ -68,4 +72,36 @@ async fn broadcasts_share_one_timeout_and_wait_again_once_the_log_continues() {
     let socket = node.connect().await;
     assert_eq!(node.delay_of_broadcasts(&socket, 10).await.as_secs(), 5);
     node.assert_broadcast_waits_for_a_join().await;
+}
+
+/// A payload of which three fit into a budget, and four do not.
+fn quarter_of_the_budget() -> Payload {
+    Payload { attachments: vec![vec![0; 64 << 20].into()], ..event("large") }
+}
+
+#[tokio::test]
+async fn waiting_broadcasts_are_limited_by_their_size() {
+    let node = Node::start(1).await;
+    let (inbound, large) = (&node.adapter.inbound, quarter_of_the_budget());
+    let waiting = || inbound.max_capacity() - inbound.capacity();
+    for _ in 0..2 {
+        // The delivery task runs on this thread, so it takes nothing before the next `await`.
+        (0..5).for_each(|_| node.receive_payload_from_peer_ahead(0, room("empty"), large.clone()));
+        assert_eq!(waiting(), 3);
+        until("the delivery task", || waiting() == 0).await;
+    }
+}
+
+#[tokio::test]
+async fn waiting_questions_are_limited_by_their_size() {
+    let node = Node::start(1).await;
+    let (cluster, large) = (&node.adapter.cluster, quarter_of_the_budget());
+    let mut questions = cluster.questions().unwrap();
+    for _ in 0..2 {
+        for _ in 0..5 {
+            let question = crate::peers::Question::ServerEvent(large.clone());
+            cluster.handle_question(7, None, "/".into(), question);
+        }
+        assert_eq!(std::iter::from_fn(|| questions.try_recv().ok()).count(), 3);
+    }
 }

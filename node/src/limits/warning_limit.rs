@@ -1,4 +1,4 @@
-//! Limits the warnings that clients can cause, so that they cannot flood the log.
+//! Limits the warnings that clients or peers can cause, so that they cannot flood the log.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -16,7 +16,7 @@ const MAX_NAMES: usize = 256;
 /// The maximum length of a name in the log, in characters.
 const MAX_NAME_LEN: usize = 100;
 
-/// Admits one warning a minute for each name of an event or a route. The caller logs the others as
+/// Admits one warning a minute for each name, such as that of an event or a route. The caller logs the others as
 /// debug messages.
 pub(crate) struct WarningLimit(Mutex<Warnings>);
 
@@ -54,7 +54,7 @@ impl Warnings {
 }
 
 /// Cuts a name for the log, because clients can invent long ones.
-pub(super) fn shorten(name: &str) -> &str {
+pub(crate) fn shorten(name: &str) -> &str {
     name.char_indices().nth(MAX_NAME_LEN).map_or(name, |(end, _char)| &name[..end])
 }
 
