@@ -61,7 +61,7 @@ async fn packet_that_ends_a_connection_is_explained_on_both_transports() {
     let node = node_with_small_payloads().await;
     let too_long = "4".repeat(1025);
     for (packet, reason, cause) in [
-        ("1", "transport close", "the client closed"),
+        ("1", "transport close", "sent a close packet"),
         ("2", "transport error", "sent a ping in Engine.IO 4"),
         ("x", "parse error", "unknown packet type 'x'"),
         (too_long.as_str(), "transport error", "engine.max_payload_bytes"),

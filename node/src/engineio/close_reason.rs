@@ -65,8 +65,11 @@ impl fmt::Display for CloseReason {
 /// The precise cause of a close. Only the log shows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CloseCause {
-    #[error("the client closed the connection")]
-    ClientClosed,
+    #[error("the client sent a close packet")]
+    ClosePacket,
+    /// A frame without a code has 1005 (RFC 6455, section 7.1.5).
+    #[error("the client sent a close frame with code {}", .0.unwrap_or(1005))]
+    CloseFrame(Option<u16>),
     #[error("the websocket ended without a close frame")]
     StreamEnded,
     #[error("a read from the websocket failed: {0}")]
@@ -75,6 +78,8 @@ pub(crate) enum CloseCause {
     WriteFailed(io::ErrorKind),
     #[error("invalid websocket frame")]
     InvalidFrame,
+    #[error("a text frame was not UTF-8")]
+    InvalidText,
     #[error("a websocket message exceeded engine.max_payload_bytes")]
     MessageTooLong,
     #[error("a POST body exceeded engine.max_payload_bytes")]
@@ -119,11 +124,12 @@ impl CloseCause {
 
     pub(crate) fn reason(self) -> CloseReason {
         match self {
-            Self::ClientClosed | Self::StreamEnded | Self::ReadFailed(_) => {
+            Self::ClosePacket | Self::CloseFrame(_) | Self::StreamEnded | Self::ReadFailed(_) => {
                 CloseReason::TransportClose
             }
             Self::WriteFailed(_)
             | Self::InvalidFrame
+            | Self::InvalidText
             | Self::MessageTooLong
             | Self::PostTooLong
             | Self::PostTooSlow

@@ -26,6 +26,8 @@ mod tests;
 pub struct Connection {
     state: ConnectionState,
     transport: TransportState,
+    /// If the WebSocket takes no bytes until then, the connection ends.
+    stall_deadline: Option<Instant>,
     config: Arc<EngineConfig>,
     outputs: VecDeque<Output>,
 }
@@ -113,6 +115,7 @@ impl Connection {
                 TransportKind::Polling => TransportState::Polling(PollingState::default()),
                 TransportKind::WebSocket => TransportState::WebSocket,
             },
+            stall_deadline: None,
             config,
             outputs: VecDeque::new(),
         }
@@ -132,7 +135,10 @@ impl Connection {
         let heartbeat = heartbeat.deadline();
         let upgrade = match &self.transport {
             TransportState::Polling(PollingState { upgrade: Some(upgrade), .. }) => upgrade,
-            TransportState::Polling(_) | TransportState::WebSocket => return Some(heartbeat),
+            TransportState::Polling(_) => return Some(heartbeat),
+            TransportState::WebSocket => {
+                return Some(self.stall_deadline.map_or(heartbeat, |stall| stall.min(heartbeat)));
+            }
         };
         let noop_at = upgrade.noop_at.unwrap_or(upgrade.finish_by);
         Some(heartbeat.min(upgrade.finish_by).min(noop_at))
@@ -151,7 +157,16 @@ impl Connection {
             }
             Err(cause) => return self.close_because(cause),
         }
+        if self.stall_deadline.is_some_and(|deadline| deadline <= now) {
+            return self.close_because(CloseCause::WriteStalled);
+        }
         self.handle_upgrade_deadline(now);
+    }
+
+    /// Call this after each write to the WebSocket. If the stream did not take all bytes, the
+    /// client has `ping_timeout` to read some.
+    pub(crate) fn handle_written(&mut self, is_stalled: bool, now: Instant) {
+        self.stall_deadline = is_stalled.then(|| now + self.config.ping_timeout);
     }
 
     pub(crate) fn is_paused(&self) -> bool {
@@ -202,7 +217,7 @@ impl Connection {
             }
             Packet::Close => {
                 self.end_poll();
-                self.close_because(CloseCause::ClientClosed);
+                self.close_because(CloseCause::ClosePacket);
             }
             // The official server ignores these packets.
             Packet::Open(_) | Packet::Upgrade | Packet::Noop => {}

@@ -8,7 +8,7 @@
 //!    ones, so that no client is refused until the load balancer has noticed.
 //! 2. One after the other, the connections are asked to end (`shutdown/pacing.rs`). Many clients
 //!    leave evenly over half of `drain_timeout`, so that they do not all connect to the other nodes
-//!    in the same moment. `transport/connection/draining.rs` describes how a connection ends.
+//!    in the same moment. `transport/connection/ending/draining.rs` describes how a connection ends.
 //! 3. The port stays open until the last polling client has left, because these clients come
 //!    through it.
 //! 4. If clients remain, the node refuses new changes, so that no ack waits for a commit. Later it

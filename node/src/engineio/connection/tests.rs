@@ -420,3 +420,20 @@ fn paused_client_stays_while_it_fetches_its_heartbeats() {
     connection.handle_probe_packet(&Packet::Upgrade, now + INTERVAL * 3);
     assert_eq!(connection.deadline(), Some(now + INTERVAL * 4), "by an upgrade");
 }
+
+#[test]
+fn stalled_write_ends_the_connection_unless_the_client_reads_in_time() {
+    let (config, start) = (Arc::new(EngineConfig::default()), Instant::now());
+    let late = start + config.ping_timeout;
+    for (has_read, cause) in [(true, None), (false, Some(CloseCause::WriteStalled))] {
+        let mut connection =
+            Connection::new(TransportKind::WebSocket, Revision::V4, config.clone(), start);
+        connection.handle_written(true, start);
+        assert_eq!(connection.deadline(), Some(late));
+        if has_read {
+            connection.handle_written(false, start);
+        }
+        connection.handle_deadline(late);
+        assert_eq!(connection.close_cause(), cause);
+    }
+}

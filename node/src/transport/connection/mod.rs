@@ -23,13 +23,12 @@ use crate::adapter::Outbox;
 use crate::engineio::{CloseCause, Connection, EngineConfig, Output, Packet, TransportKind};
 use crate::fairness::yield_to_ready;
 use connection_registry::RegistryGuard;
-use ending::{ConnectionStage, EndMode};
+use ending::end_rules::ConnectionStage;
 use post_connect_delay::PostConnectDelay;
 use timer::Timer;
 use wake::Wake;
 
 pub(super) mod connection_registry;
-mod draining;
 mod ending;
 mod packet_output;
 mod post_connect_delay;
@@ -49,8 +48,6 @@ pub(crate) struct ConnectionTask {
     outbox: Arc<Outbox>,
     transport: ActiveTransport,
     timer: Timer,
-    /// If a stalled stream takes no bytes until then, the connection ends.
-    stall_deadline: Option<Instant>,
     /// Delays the packets that follow the answer to a CONNECT.
     post_connect_delay: PostConnectDelay,
     /// Alternates between reading and writing, so that neither can starve the other.
@@ -99,7 +96,6 @@ impl ConnectionTask {
             handler,
             outbox,
             transport,
-            stall_deadline: None,
             post_connect_delay: PostConnectDelay::default(),
             reads_first: true,
             is_writable,
@@ -143,7 +139,7 @@ impl ConnectionTask {
                 Wake::Received(Ok(received)) => self.handle_received(received),
                 Wake::Received(Err(error)) => self.handle_stream_lost(Some(&error)),
                 Wake::Requests(event) => self.handle_polling_event(event),
-                Wake::MayEnd => self.end_for_server(self.drain_cause()),
+                Wake::MayEnd => self.end_because(self.drain_cause()),
             }
         }
     }
@@ -160,9 +156,6 @@ impl ConnectionTask {
         self.core.handle_deadline(now);
         if self.handler_deadline.is_some_and(|deadline| deadline <= now) {
             self.call_handler(|handler| handler.handle_deadline(now));
-        }
-        if self.stall_deadline.is_some_and(|stall_deadline| stall_deadline <= now) {
-            self.core.close_because(CloseCause::WriteStalled);
         }
         if self.post_connect_delay.deadline().is_some_and(|end| end <= now) {
             self.handle_outbox();
@@ -190,7 +183,7 @@ impl ConnectionTask {
             // The next look at the outbox finds the packets that were pushed meanwhile.
             None if is_websocket => {}
             None => self.write(),
-            Some(cause) => self.end_for_server(cause),
+            Some(cause) => self.end_because(cause),
         }
     }
 
@@ -212,7 +205,7 @@ impl ConnectionTask {
                 Output::CloseProbe => self.close_probe(),
                 Output::Close(_) => {
                     let cause = self.core.close_cause().expect("the core has closed");
-                    self.end_with(cause, EndMode::Abort(None));
+                    self.end_because(cause);
                 }
             }
         }
@@ -233,11 +226,11 @@ impl ConnectionTask {
 
     fn handle_panic(&mut self) {
         let sid = self.registration.sid();
-        self.core.close_because(CloseCause::HandlerPanicked);
-        if matches!(self.stage, ConnectionStage::Open) {
+        let was_open = self.stage == ConnectionStage::Open;
+        self.end_because(CloseCause::HandlerPanicked);
+        if was_open {
             // After this, the sid is no secret any more.
             self.registration.unregister();
-            self.end_with(CloseCause::HandlerPanicked, EndMode::Abort(None));
             error!(%sid, "connection handler panicked");
         } else {
             // The client may still use its sid for a last poll.

@@ -57,7 +57,7 @@ impl ConnectionTask {
             result = websocket.write(now);
         }
         let is_stalled = websocket.is_stalled();
-        self.stall_deadline = is_stalled.then(|| now + self.core.config().ping_timeout);
+        self.core.handle_written(is_stalled, now);
         if is_stalled {
             self.is_writable = false;
             self.outbox.mark_stalled(websocket.writer.unwritten_size());
@@ -66,7 +66,7 @@ impl ConnectionTask {
         }
         if let Err(error) = result {
             debug!(sid = %self.registration.sid(), %error, "websocket write failed");
-            self.core.close_because(CloseCause::WriteFailed(error.kind()));
+            self.end_because(CloseCause::WriteFailed(error.kind()));
         }
     }
 

@@ -40,7 +40,7 @@ impl ConnectionTask {
             PollingEvent::NewProbe(None) => self.core.handle_probe_lost(),
             PollingEvent::Command(PollingCommand::EndPoll) => self.handle_end_poll(),
             PollingEvent::PostBody(body) => self.handle_post_body(body),
-            PollingEvent::PollAborted => self.core.close_because(CloseCause::PollAborted),
+            PollingEvent::PollAborted => self.end_because(CloseCause::PollAborted),
         }
     }
 
@@ -88,7 +88,7 @@ impl ConnectionTask {
         let answer = match body {
             Ok(body) => self.handle_payload(&body),
             Err(cause) => {
-                self.core.close_because(cause);
+                self.end_because(cause);
                 PostAnswer::Refused
             }
         };
@@ -96,7 +96,7 @@ impl ConnectionTask {
         if let ActiveTransport::Polling(polling) = &mut self.transport {
             // A client that closes may have sent a poll together with this POST. Both are then
             // answered at the same time, when the connection ends.
-            if polling.has_poll() || !self.stage.is_ended_by_client() {
+            if polling.has_poll() || !self.stage.is_ended_by_close_packet() {
                 polling.answer_post(answer);
             }
         }

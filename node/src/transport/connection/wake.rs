@@ -27,12 +27,8 @@ pub(super) enum Wake {
 
 impl ConnectionTask {
     pub(super) async fn next_wake(&mut self) -> Wake {
-        let deadlines = [
-            self.core.deadline(),
-            self.handler_deadline,
-            self.stall_deadline,
-            self.post_connect_delay.deadline(),
-        ];
+        let deadlines =
+            [self.core.deadline(), self.handler_deadline, self.post_connect_delay.deadline()];
         let deadline = deadlines.into_iter().flatten().min();
         let deadline = deadline.expect("an open connection has a heartbeat");
         poll_fn(|context| {

@@ -6,7 +6,6 @@ use tokio::time::Instant;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tracing::debug;
 
-use super::ending::EndMode;
 use super::{ActiveTransport, ConnectionTask};
 use crate::engineio::CloseCause;
 use crate::metrics;
@@ -76,12 +75,12 @@ impl ConnectionTask {
         let errors = &metrics::PROTOCOL_ERRORS;
         let (counter, cause) = match error {
             FrameError::TooLong => (&errors.too_long, CloseCause::MessageTooLong),
-            FrameError::Protocol(_) | FrameError::Utf8 => (&errors.frame, CloseCause::InvalidFrame),
+            FrameError::Protocol(_) => (&errors.frame, CloseCause::InvalidFrame),
+            FrameError::Utf8 => (&errors.frame, CloseCause::InvalidText),
         };
         counter.add(1);
-        let code = Some(error.close_code());
         if self.is_websocket() {
-            self.end_with(cause, EndMode::Abort(code));
+            self.end_because(cause);
         } else {
             self.core.handle_probe_lost();
         }
@@ -90,7 +89,7 @@ impl ConnectionTask {
     fn handle_close_frame(&mut self, code: Option<CloseCode>) {
         if let ActiveTransport::WebSocket(websocket) = &mut self.transport {
             websocket.mark_client_closed();
-            self.end_with(CloseCause::ClientClosed, EndMode::Abort(code));
+            self.end_because(CloseCause::CloseFrame(code.map(u16::from)));
         } else {
             self.core.handle_probe_lost();
         }
@@ -107,7 +106,7 @@ impl ConnectionTask {
                 None => websocket.mark_client_closed(),
             }
             let failure = error.map(|error| CloseCause::ReadFailed(error.kind()));
-            self.core.close_because(failure.unwrap_or(CloseCause::StreamEnded));
+            self.end_because(failure.unwrap_or(CloseCause::StreamEnded));
         } else {
             self.core.handle_probe_lost();
         }

@@ -58,16 +58,6 @@ pub(crate) enum FrameError {
     TooLong,
 }
 
-impl FrameError {
-    pub(crate) fn close_code(self) -> CloseCode {
-        match self {
-            Self::Protocol(_) => CloseCode::Protocol,
-            Self::Utf8 => CloseCode::Invalid,
-            Self::TooLong => CloseCode::Size,
-        }
-    }
-}
-
 /// Where the content of a complete frame or message is stored.
 enum ContentLocation<'a> {
     Input(&'a [u8]),

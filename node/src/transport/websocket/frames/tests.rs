@@ -197,7 +197,6 @@ fn message_beyond_the_limit_is_refused_before_it_has_come() {
         assert_eq!(read_at_once(&header), Err(FrameError::TooLong));
         assert_eq!(read(&header, &[3], LIMIT), Err(FrameError::TooLong));
     }
-    assert_eq!(FrameError::TooLong.close_code(), CloseCode::Size);
 }
 
 #[test]
@@ -208,7 +207,6 @@ fn text_must_be_utf8_once_it_is_complete() {
     assert_eq!(read_at_once(&client_bytes(halves)), Ok(vec![Read::Text("€".to_owned())]));
     let half = client_bytes([fragment(&euro[..1], Data::Text, true)]);
     assert_eq!(read_at_once(&half), Err(FrameError::Utf8));
-    assert_eq!(FrameError::Utf8.close_code(), CloseCode::Invalid);
 }
 
 #[test]
@@ -226,7 +224,7 @@ fn invalid_frames_are_protocol_errors() {
     ];
     for (rule, bytes) in broken {
         let error = read_at_once(&bytes).expect_err(rule);
-        assert_eq!(error.close_code(), CloseCode::Protocol, "{rule}");
+        assert!(matches!(error, FrameError::Protocol(_)), "{rule}: {error}");
     }
 }
 

@@ -1,5 +1,13 @@
-//! Ends a connection. `ConnectionTask::end` logs and counts the reason, closes the outbox and tells
-//! the handler. Then `end_websocket` or `end_polling` closes the transport.
+//! Ends a connection.
+//!
+//! 1. Every cause goes to [`ConnectionTask::end_because`]. `end_rules.rs` decides what happens to
+//!    the packets that are under way.
+//! 2. [`ConnectionTask::end`] logs and counts the reason, closes the outbox and tells the handler.
+//!    If the node stops, `draining.rs` first handles the last input.
+//! 3. `end_websocket` or `end_polling` closes the transport.
+
+mod draining;
+pub(super) mod end_rules;
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -7,49 +15,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tracing::{debug, info};
 
 use super::connection_registry::RegistryGuard;
 use super::{ActiveTransport, ConnectionTask};
 use crate::adapter::{Encoded, Outbox};
-use crate::engineio::{CloseCause, CloseReason, Packet, ServerCause};
+use crate::engineio::{CloseCause, CloseReason, Packet};
 use crate::metrics;
 use crate::transport::polling::last_poll::{LastPoll, LastPollStep};
 use crate::transport::polling::{Polling, PollingCommand, PollingEvent, PostAnswer};
 use crate::transport::websocket::{WebSocket, encoded};
-
-/// How far a connection has come. The stage only moves forward.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum ConnectionStage {
-    Open,
-    /// The end is decided, and the task will call `end` next.
-    Ending(CloseCause, EndMode),
-    /// `end` handles the last input of the client, for [`EndMode::LastInput`].
-    LastInput,
-    Closed,
-}
-
-impl ConnectionStage {
-    pub(super) fn takes_input(self) -> bool {
-        matches!(self, Self::Open | Self::LastInput)
-    }
-
-    pub(super) fn is_ended_by_client(self) -> bool {
-        matches!(self, Self::Ending(CloseCause::ClientClosed, _))
-    }
-}
-
-/// What happens to the packets that are under way when a connection ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum EndMode {
-    /// The queued packets are dropped. A WebSocket gets this code in its close frame.
-    Abort(Option<CloseCode>),
-    /// The client gets its queued packets. Its input is ignored.
-    Flush,
-    /// The client gets its queued packets, and its input is handled until it learns of the end.
-    LastInput,
-}
+use end_rules::{ConnectionStage, EndMode, close_code};
 
 /// A client closes its connection by a POST. Clients always keep a poll open, but that poll may
 /// arrive after the POST. This is how long the POST waits for it. The official server has one
@@ -57,22 +33,24 @@ pub(super) enum EndMode {
 const POLL_GRACE: Duration = Duration::from_millis(200);
 
 /// How long a client may take to fetch its queued packets.
-pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 
-async fn end_websocket(mut websocket: WebSocket, outbox: &Outbox, mode: EndMode) {
+async fn end_websocket(
+    mut websocket: WebSocket,
+    outbox: &Outbox,
+    cause: CloseCause,
+    mode: EndMode,
+) {
     let flush_by = Instant::now() + FLUSH_TIMEOUT;
-    let (can_close, code) = match mode {
-        EndMode::Abort(code) => {
+    let can_close = match mode {
+        EndMode::Abort => {
             outbox.take_pending(&mut VecDeque::new());
             outbox.mark_writable(false);
-            (!websocket.is_stalled(), code)
+            !websocket.is_stalled()
         }
-        // The official server sends no code.
-        EndMode::Flush | EndMode::LastInput => {
-            (websocket.flush_outbox(outbox, flush_by).await, None)
-        }
+        EndMode::Flush | EndMode::LastInput => websocket.flush_outbox(outbox, flush_by).await,
     };
-    if can_close { websocket.close(code, flush_by).await } else { websocket.abort() }
+    if can_close { websocket.close(close_code(cause), flush_by).await } else { websocket.abort() }
 }
 
 /// Answers the last poll with a close packet, or with a noop if the client itself has closed.
@@ -89,7 +67,7 @@ async fn end_polling(
     outbox.take_pending(&mut pushed);
     queued.extend(pushed);
     match mode {
-        EndMode::Abort(_) => {
+        EndMode::Abort => {
             queued.clear();
             let is_client_close = reason == CloseReason::TransportClose;
             if let Some(post) = polling.take_post().filter(|_| is_client_close) {
@@ -140,7 +118,8 @@ async fn flush_polling(
                     return;
                 }
             }
-            // A poll that had to be awaited gets a noop before the close packet.
+            // A poll that had to be awaited gets a noop before the close packet, as with the official
+            // server.
             LastPollStep::Close => return queued.push_back(encoded(&Packet::Noop)),
         }
     }
@@ -166,25 +145,15 @@ async fn next_poll(polling: &mut Polling) {
 
 impl ConnectionTask {
     /// Stops the input, and makes the task end the connection. Only the first cause counts.
-    pub(super) fn end_with(&mut self, cause: CloseCause, mode: EndMode) {
-        match self.stage {
-            ConnectionStage::Open => self.stage = ConnectionStage::Ending(cause, mode),
-            ConnectionStage::LastInput => self.stage = ConnectionStage::Closed,
-            ConnectionStage::Ending(..) | ConnectionStage::Closed => {}
+    pub(super) fn end_because(&mut self, cause: impl Into<CloseCause>) {
+        // The core may have found a cause whose output the task has not handled yet.
+        let cause = self.core.close_cause().unwrap_or_else(|| cause.into());
+        let mode = EndMode::of(cause, self.outbox.is_asked_to_end());
+        if mode == EndMode::Abort {
+            // The core then ignores the remaining packets of a POST.
+            self.core.close_because(cause);
         }
-    }
-
-    /// Ends the connection as its outbox asks.
-    pub(super) fn end_for_server(&mut self, cause: ServerCause) {
-        let mode = if cause.reason() == CloseReason::SlowConsumer {
-            // A slow consumer does not read, and its queue has been dropped.
-            EndMode::Abort(None)
-        } else if cause.is_node_stop() && self.outbox.is_asked_to_end() {
-            EndMode::LastInput
-        } else {
-            EndMode::Flush
-        };
-        self.end_with(cause.into(), mode);
+        self.stage = self.stage.after(cause, mode);
     }
 
     fn log_close(&self, cause: CloseCause) {
@@ -223,7 +192,7 @@ impl ConnectionTask {
             ActiveTransport::WebSocket(websocket) => {
                 let phases = registration.phases();
                 let _flushing = registration.into_flushing(&outbox);
-                phases.until_forced(end_websocket(websocket, &outbox, mode)).await;
+                phases.until_forced(end_websocket(websocket, &outbox, cause, mode)).await;
             }
         }
     }

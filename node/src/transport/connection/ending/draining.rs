@@ -16,10 +16,10 @@ use std::future::poll_fn;
 
 use tokio::time::{Instant, timeout_at};
 
-use super::ending::FLUSH_TIMEOUT;
-use super::wake::Wake;
-use super::{ActiveTransport, ConnectionTask};
+use super::FLUSH_TIMEOUT;
 use crate::engineio::ServerCause;
+use crate::transport::connection::wake::Wake;
+use crate::transport::connection::{ActiveTransport, ConnectionTask};
 use crate::transport::polling::last_poll::{LastPoll, LastPollStep};
 use crate::transport::polling::{PollingCommand, PollingEvent};
 use crate::transport::shutdown::ShutdownPhases;
@@ -27,7 +27,7 @@ use crate::transport::websocket::CLOSE_TIMEOUT;
 
 impl ConnectionTask {
     /// Whether the connection can end now, provided that there is nothing to read or to write.
-    pub(super) fn may_end(&self) -> bool {
+    pub(in crate::transport::connection) fn may_end(&self) -> bool {
         self.outbox.is_asked_to_end()
             && self.outbox.is_all_answered()
             && !self.handler.holds_messages()
@@ -43,7 +43,7 @@ impl ConnectionTask {
     }
 
     /// Why the connection was asked to end.
-    pub(super) fn drain_cause(&self) -> ServerCause {
+    pub(in crate::transport::connection) fn drain_cause(&self) -> ServerCause {
         if self.registration.phases().is_draining() {
             ServerCause::Drained
         } else {

@@ -1,0 +1,109 @@
+//! Decides how a connection ends. It does no I/O.
+
+use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+
+use crate::engineio::{CloseCause, CloseReason};
+
+/// How far a connection has come. The stage only moves forward.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::transport::connection) enum ConnectionStage {
+    Open,
+    /// The end is decided, and the task will call `end` next.
+    Ending(CloseCause, EndMode),
+    /// `end` handles the last input of the client, for [`EndMode::LastInput`].
+    LastInput,
+    Closed,
+}
+
+impl ConnectionStage {
+    /// The stage after a cause to end has come up. Only the first cause counts. A second one only
+    /// stops the last input.
+    pub(super) fn after(self, cause: CloseCause, mode: EndMode) -> Self {
+        match self {
+            Self::Open => Self::Ending(cause, mode),
+            Self::LastInput => Self::Closed,
+            Self::Ending(..) | Self::Closed => self,
+        }
+    }
+
+    pub(in crate::transport::connection) fn takes_input(self) -> bool {
+        matches!(self, Self::Open | Self::LastInput)
+    }
+
+    pub(in crate::transport::connection) fn is_ended_by_close_packet(self) -> bool {
+        matches!(self, Self::Ending(CloseCause::ClosePacket, _))
+    }
+}
+
+/// What happens to the packets that are under way when a connection ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::transport::connection) enum EndMode {
+    /// The queued packets are dropped.
+    Abort,
+    /// The client gets its queued packets. Its input is ignored.
+    Flush,
+    /// The client gets its queued packets, and its input is handled until it learns of the end.
+    LastInput,
+}
+
+impl EndMode {
+    /// `is_asked_to_end`: a node that stops has asked this connection to end.
+    pub(super) fn of(cause: CloseCause, is_asked_to_end: bool) -> Self {
+        match cause {
+            // A slow consumer does not read, and its queue has been dropped.
+            _ if cause.reason() == CloseReason::SlowConsumer => Self::Abort,
+            CloseCause::Server(cause) if cause.is_node_stop() && is_asked_to_end => Self::LastInput,
+            CloseCause::Server(_) => Self::Flush,
+            _ => Self::Abort,
+        }
+    }
+}
+
+/// The code in the close frame to the client. The official server sends one only to answer a close
+/// frame or an invalid frame.
+pub(super) fn close_code(cause: CloseCause) -> Option<CloseCode> {
+    match cause {
+        CloseCause::CloseFrame(code) => code.map(CloseCode::from),
+        CloseCause::InvalidFrame => Some(CloseCode::Protocol),
+        CloseCause::InvalidText => Some(CloseCode::Invalid),
+        CloseCause::MessageTooLong => Some(CloseCode::Size),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engineio::ServerCause;
+
+    #[test]
+    fn only_closes_by_the_server_flush_and_only_a_drain_takes_more_input() {
+        for (cause, is_asked_to_end, mode) in [
+            (CloseCause::NoPong, true, EndMode::Abort),
+            (ServerCause::OutboxBytes.into(), true, EndMode::Abort),
+            (ServerCause::Disconnected.into(), true, EndMode::Flush),
+            (ServerCause::CutOff.into(), false, EndMode::Flush),
+            (ServerCause::Drained.into(), true, EndMode::LastInput),
+        ] {
+            assert_eq!(EndMode::of(cause, is_asked_to_end), mode, "{cause}");
+        }
+    }
+
+    #[test]
+    fn second_cause_does_not_replace_the_first_but_stops_the_last_input() {
+        let fail = |stage: ConnectionStage| stage.after(CloseCause::StreamEnded, EndMode::Abort);
+        let ending = ConnectionStage::Open.after(CloseCause::NoPong, EndMode::Abort);
+        assert_eq!(fail(ending), ConnectionStage::Ending(CloseCause::NoPong, EndMode::Abort));
+        assert!(!fail(ConnectionStage::LastInput).takes_input());
+    }
+
+    #[test]
+    fn close_frame_has_a_code_only_in_answer_to_a_frame() {
+        let code = |cause| close_code(cause).map(u16::from);
+        assert_eq!(code(CloseCause::CloseFrame(Some(4000))), Some(4000));
+        assert_eq!(code(CloseCause::InvalidFrame), Some(1002));
+        assert_eq!(code(CloseCause::InvalidText), Some(1007));
+        assert_eq!(code(CloseCause::MessageTooLong), Some(1009));
+        assert_eq!(code(ServerCause::Drained.into()), None);
+    }
+}
