@@ -9,9 +9,12 @@ use flotilla::transport::Pages;
 use tempfile::NamedTempFile;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
+use tokio_tungstenite::tungstenite::protocol::CloseFrame;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tracing::subscriber::DefaultGuard;
 
-use crate::common::capture_log;
+use crate::common::roaming::Roamer;
+use crate::common::{capture_log, start_with, until};
 use crate::support::{Node, message};
 
 /// The debug log of this thread, which also runs the tasks of the node.
@@ -22,12 +25,20 @@ struct Log {
 
 impl Log {
     fn start() -> Self {
+        Self::with_filter("flotilla=debug")
+    }
+
+    fn with_filter(filter: &str) -> Self {
         // If ours were the only subscriber, the thread of another test could disable log lines.
         capture_log();
         let file = NamedTempFile::new().unwrap();
-        let log = tracing_subscriber::fmt().with_env_filter("flotilla=debug").with_ansi(false);
+        let log = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false);
         let log = log.with_writer(file.reopen().unwrap()).finish();
         Self { file, _guard: tracing::subscriber::set_default(log) }
+    }
+
+    fn text(&self) -> String {
+        fs::read_to_string(self.file.path()).unwrap()
     }
 
     /// Waits until all connections have ended, and checks the line about the newest one.
@@ -36,7 +47,7 @@ impl Log {
         node.echo.closed(handshakes.len()).await;
         let sid = &handshakes.last().unwrap().sid;
         let start = format!("connection closed sid={sid} reason={reason} cause=");
-        let log = fs::read_to_string(self.file.path()).unwrap();
+        let log = self.text();
         let is_logged = log.lines().any(|line| line.contains(&start) && line.contains(cause));
         assert!(is_logged, "no line with {start:?} and {cause:?} in:\n{log}");
     }
@@ -134,4 +145,45 @@ async fn exceeded_limit_is_logged_at_info_and_a_client_that_leaves_is_not() {
     node.post(&node.open().await, "1").await;
     log.expect_close(&node, "transport close", " DEBUG ").await;
     node.stop().await;
+}
+
+#[tokio::test]
+async fn close_frame_is_logged_with_its_code() {
+    let log = Log::start();
+    let node = Node::start().await;
+    let url = format!("ws://{}/socket.io/?EIO=4&transport=websocket", node.address);
+    let (mut websocket, _response) = tokio_tungstenite::connect_async(url).await.unwrap();
+    websocket.close(Some(CloseFrame { code: CloseCode::Away, reason: "".into() })).await.unwrap();
+    node.echo.closed(1).await;
+    log.expect_close(&node, "transport close", "close frame with code 1001").await;
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn request_of_a_closed_connection_is_logged_with_its_sid() {
+    let log = Log::start();
+    let node = Node::start().await;
+    let sid = node.open().await;
+    node.post(&sid, "1").await;
+    node.echo.closed(1).await;
+    node.post(&sid, "4late").await;
+    let text = log.text();
+    let line = text.lines().find(|line| line.contains(&format!("request refused sid={sid}")));
+    assert!(line.is_some_and(|line| line.contains("Session ID unknown")), "{text}");
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn target_for_disconnects_has_one_line_for_each_connection_with_its_address() {
+    let log = Log::with_filter("flotilla::disconnects=debug");
+    let node = start_with("n1", Vec::new(), |_config| {}, |_io| {}).await;
+    let address = node.node.addresses().listen;
+    let client = Roamer::open(address).await;
+    client.connect([address; 2]).await;
+    client.post(address, "1").await;
+    let text = until("the line", async || Some(log.text()).filter(|text| !text.is_empty())).await;
+    assert_eq!(text.lines().count(), 1, "{text}");
+    for field in ["reason=transport close", "address=127.0.0.1:", "transport=polling", "age="] {
+        assert!(text.contains(field), "no {field} in {text}");
+    }
 }

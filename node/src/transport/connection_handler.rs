@@ -42,6 +42,11 @@ pub trait ConnectionHandler: Send + 'static {
     fn may_recover(&self) -> bool {
         false
     }
+    /// The handshake of the connection, if the handler keeps it. The log line about the close then
+    /// has the client's address and the age of the connection.
+    fn handshake(&self) -> Option<&Handshake> {
+        None
+    }
     /// The connection has ended. This is the last call.
     fn handle_close(&mut self, reason: CloseReason);
 }

@@ -241,6 +241,10 @@ impl ConnectionHandler for ConnectionSockets {
         self.sockets.iter().any(|entry| entry.socket.adapter().recovery().is_some())
     }
 
+    fn handshake(&self) -> Option<&Handshake> {
+        Some(&self.shared.handshake)
+    }
+
     fn handle_close(&mut self, reason: CloseReason) {
         self.accept_before_close();
         let leave = if is_recoverable(reason) {

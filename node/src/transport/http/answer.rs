@@ -1,13 +1,16 @@
 //! Completes the responses of Engine.IO: compression, headers, and the answers to refused requests.
 
+use std::net::SocketAddr;
+
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::Full;
+use tracing::debug;
 
 use super::compression::{ContentEncoding, compress_response};
 use super::cookie::header_text;
-use crate::engineio::{RequestError, query_parameter};
+use crate::engineio::{RequestError, Sid, query_parameter};
 use crate::metrics;
 use crate::transport::Transport;
 use crate::transport::connection::connection_registry::Connections;
@@ -18,6 +21,9 @@ use crate::transport::polling::Uncompressed;
 
 /// What the response depends on, kept from the request until the response is complete.
 pub(crate) struct RequestInfo {
+    /// The other end of the stream, which may be a proxy.
+    peer: SocketAddr,
+    sid: Option<Sid>,
     is_upgrade: bool,
     /// Whether this is the first request of a connection, provided that it is accepted.
     is_initial: bool,
@@ -28,13 +34,21 @@ pub(crate) struct RequestInfo {
 }
 
 impl RequestInfo {
-    pub(crate) fn new<B>(request: &Request<B>, is_upgrade: bool, hooks: &EngineHooks) -> Self {
+    pub(crate) fn new<B>(
+        request: &Request<B>,
+        peer: SocketAddr,
+        is_upgrade: bool,
+        hooks: &EngineHooks,
+    ) -> Self {
         let query = request.uri().query().unwrap_or_default();
         let agent = request.headers().get(header::USER_AGENT);
         let agent = agent.map(|agent| header_text(agent.as_bytes())).unwrap_or_default();
+        let sid = query_parameter(query, "sid");
         Self {
+            peer,
+            sid: sid.as_deref().and_then(Sid::parse),
             is_upgrade,
-            is_initial: query_parameter(query, "sid").is_none_or(|sid| sid.is_empty()),
+            is_initial: sid.is_none_or(|sid| sid.is_empty()),
             encoding: ContentEncoding::choose(request.headers()),
             is_internet_explorer: agent.contains(";MSIE") || agent.contains("Trident/"),
             head: hooks.want_head().then(|| head(request)),
@@ -81,6 +95,7 @@ impl Transport {
     ) -> Response<Full<Bytes>> {
         let RefusedRequest { code, context, headers } = refused;
         count(code);
+        debug!(sid = info.sid.map(display), address = %info.peer, error = %code, "request refused");
         let message = match &context {
             Some(ErrorContext::Forbidden { message }) => message.clone(),
             _ => None,

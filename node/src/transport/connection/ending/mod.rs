@@ -6,6 +6,7 @@
 //!    If the node stops, `draining.rs` first handles the last input.
 //! 3. `end_websocket` or `end_polling` closes the transport.
 
+mod close_log;
 mod draining;
 pub(super) mod end_rules;
 
@@ -15,7 +16,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tracing::{debug, info};
 
 use super::connection_registry::RegistryGuard;
 use super::{ActiveTransport, ConnectionTask};
@@ -154,15 +154,6 @@ impl ConnectionTask {
             self.core.close_because(cause);
         }
         self.stage = self.stage.after(cause, mode);
-    }
-
-    fn log_close(&self, cause: CloseCause) {
-        let (sid, reason) = (self.registration.sid(), cause.reason());
-        if cause.concerns_operator() && self.registration.may_report_close(Instant::now()) {
-            info!(%sid, %reason, %cause, "connection closed");
-        } else {
-            debug!(%sid, %reason, %cause, "connection closed");
-        }
     }
 
     /// The last step of every connection.

@@ -63,7 +63,7 @@ impl Transport {
         hooks: &EngineHooks,
     ) -> (Response<Full<Bytes>>, HeaderMap) {
         let is_upgrade = websocket::is_upgrade(request.headers());
-        let info = RequestInfo::new(&request, is_upgrade, hooks);
+        let info = RequestInfo::new(&request, address, is_upgrade, hooks);
         let origin_hook = hooks.allow_origin.as_deref();
         if self.config.check_origin && !self.cors.accepts_page(&request, origin_hook) {
             let refused = RefusedRequest::from(Forbidden::from("Origin not allowed"));
