@@ -441,6 +441,26 @@ async fn client_that_does_not_read_fills_its_owners_queue_and_no_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn relayed_client_that_stops_reading_ends_with_the_reason_of_its_owner() {
+    let cluster = Cluster::with(|config| {
+        config.engine.ping_timeout = Duration::from_secs(3);
+        config.outbox.max_bytes = 100 << 20;
+    })
+    .await;
+    let [a, b, c] = cluster.at;
+    let client = Roamer::open(a).await;
+    client.connect([b, c]).await;
+    let mut slow = Ws::upgrade(&client, b, c).await;
+    // The buffers fill one after the other: first those of the relaying node, then the tunnel.
+    let reason = until("the socket's end", async || {
+        // This fails if a node has already closed the connection.
+        let _ = slow.0.send(Message::text(r#"42["flood",5]"#)).await;
+        cluster.ends.lock().unwrap().pop()
+    });
+    assert_eq!(reason.await, "ping timeout");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stopping_node_ends_relayed_polls_and_websockets() {
     let cluster = Cluster::start().await;
     let Cluster { nodes, at: [a, b, c], ends, polls } = cluster;

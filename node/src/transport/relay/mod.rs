@@ -38,7 +38,7 @@ use tracing::debug;
 use super::http::body::RequestBody;
 use super::http::stream::http_stream::HttpStream;
 use super::{Transport, websocket};
-use crate::engineio::Sid;
+use crate::engineio::{EngineConfig, Sid};
 use crate::metrics::Counter;
 use crate::peers::{OpenError, StopNotifier, Tunnel, Tunnels};
 use crate::{engineio, metrics};
@@ -202,7 +202,10 @@ impl Transport {
         };
         let (stream, from_client) = websocket::into_stream(client);
         let (tunnel, from_owner) = into_tunnel(owner);
-        let stream = HttpStream::new(stream, self.config.ping_timeout);
+        // The owner must be the first to give up on a client that does not read, because it reports
+        // the reason. It does so when a pong is missing, at the latest.
+        let EngineConfig { ping_interval, ping_timeout, .. } = *self.config;
+        let stream = HttpStream::new(stream, ping_interval + 2 * ping_timeout);
         let splice = Splice::new(stream, from_client, tunnel, from_owner);
         tokio::select! {
             ended = splice.run() => {
