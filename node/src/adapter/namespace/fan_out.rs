@@ -4,8 +4,6 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use bytestring::ByteString;
-use foldhash::fast::FixedState;
-use hashbrown::HashSet;
 
 use super::Adapter;
 use crate::adapter::acks::Requester;
@@ -15,6 +13,7 @@ use crate::adapter::local::room_membership::Plane;
 use crate::adapter::packets::emit_flags::EmitFlags;
 use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::packets::projection::{Part, Projection, Projector};
+use crate::adapter::recovery::part_marks::PartMarks;
 use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
 use crate::state::{LogPosition, Rooms, Target};
@@ -113,8 +112,8 @@ impl Adapter {
     }
 
     /// Delivers the parts of a packet. Each part is encoded once. In a namespace with recovery it
-    /// may be encoded twice, because the offset of a socket's last part says that the client has
-    /// the whole packet. It must not say so to a socket in `rest`, which gets the packet next.
+    /// may be encoded twice, with and without the mark of [`PartMarks`]. The sockets in `rest` get
+    /// the packet itself next.
     fn deliver_parts(
         &self,
         parts: Vec<Part>,
@@ -124,17 +123,19 @@ impl Adapter {
         let Outgoing { position, target, plane, flags, .. } = outgoing;
         let stamp = self.stamper().for_parts(position);
         let mut encoded: Vec<[Option<Arc<Encoded>>; 2]> = vec![[None, None]; parts.len()];
-        let marks_last_part = self.recovery.is_some();
-        let mut in_rest = HashSet::with_hasher(FixedState::default());
-        if marks_last_part && position.is_some() && !rest.rooms.is_empty() {
-            in_rest.extend(self.local.matching(rest, plane));
-        }
+        let marks = match (&self.recovery, position) {
+            (None, _) => PartMarks::Unused,
+            (Some(_), Some(_)) if !rest.rooms.is_empty() => {
+                PartMarks::last_part_except(self.local.matching(rest, plane))
+            }
+            (Some(_), _) => PartMarks::last_part_except([]),
+        };
         let any_outgoing_listeners = self.any_outgoing_listeners();
         let mut events = OutgoingEvents::default();
         let rooms: Vec<&[ByteString]> = parts.iter().map(|part| part.rooms.as_slice()).collect();
         let excluding = Target { rooms: Rooms::new(), ..target.clone() };
         self.local.visit_parts(&rooms, &excluding, plane, |recipient, part, is_last| {
-            let is_last = (is_last && !in_rest.contains(&recipient.id)) || !marks_last_part;
+            let is_last = marks.completes_packet(&recipient.id, is_last);
             let packet = encoded[part][usize::from(is_last)].get_or_insert_with(|| {
                 let payload = stamp.of_part(&parts[part], is_last);
                 self.encode_event(None, &payload, flags)

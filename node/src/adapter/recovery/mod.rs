@@ -38,6 +38,7 @@
 
 pub(super) mod claim;
 pub(super) mod offsets;
+pub(super) mod part_marks;
 pub(super) mod reclaim;
 pub(super) mod recover_socket;
 mod replay;
