@@ -1,11 +1,11 @@
 //! All settings of a node: their defaults and checks.
 //!
-//! The section of each part is defined in that part, with its checks. `config/setting_checks.rs`
-//! checks the other sections, and the rules that span sections. `config/settings_file.rs` reads the
-//! file, and `config/sources.rs` merges the sources and remembers where each key was set.
-//! `config/spelling.rs` accepts values as people type them, and `config/error_texts.rs` explains
-//! errors. A new key must be added to `config/values_tests.rs` and to docs/settings.md, or a test
-//! fails.
+//! Most sections are defined in the part that uses them, with their checks.
+//! `config/setting_checks.rs` checks the other sections, and the rules that span sections.
+//! `config/settings_file.rs` reads the file, and `config/sources.rs` merges the sources and
+//! remembers where each key was set. `config/spelling.rs` accepts values as people type them, and
+//! `config/error_texts.rs` explains errors. A new key must be added to `config/values_tests.rs`
+//! and to docs/settings.md, or a test fails.
 
 mod args;
 mod error_texts;
@@ -191,7 +191,8 @@ pub struct SocketioConfig {
     pub parser: ParserChoice,
     /// Whether the node serves the client's script at `/socket.io/socket.io.js`.
     pub serve_client: bool,
-    /// The `dist` directory of the npm package `socket.io-client`. Without it, no script is served.
+    /// The `dist` directory of the npm package `socket.io-client`. By default, the node serves the
+    /// client that the build has put into the program.
     pub client_dir: Option<PathBuf>,
 }
 
@@ -215,7 +216,7 @@ pub struct NamespaceConfig {
     pub recovery: Option<RecoveryConfig>,
 }
 
-/// How much may wait for one client before it counts as too slow, and what happens then.
+/// The limits of the outbox of each client, and the policy for a full outbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct OutboxConfig {

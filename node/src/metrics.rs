@@ -225,7 +225,8 @@ impl NodeConnectionsRefused {
     }
 }
 
-/// Volatile packets that were dropped because the client could not take them at once.
+/// Volatile packets that were dropped because the client could not take them at once, or because
+/// the peer was unreachable.
 pub static DROPS_VOLATILE: Counter = Counter::new();
 
 /// Volatile packets that were dropped because the client's outbox was full.
@@ -234,19 +235,21 @@ pub static DROPS_OUTBOX_FULL: Counter = Counter::new();
 /// Packets that were dropped with the outbox of a client that read too slowly.
 pub static DROPS_SLOW_CONSUMER: Counter = Counter::new();
 
-/// Messages to peers that were dropped: a queue was full, or the peer was unknown or unreachable.
+/// Messages to peers that were dropped: the queue was full, or the message was too large.
 pub static PEER_MESSAGES_REFUSED: Counter = Counter::new();
 
-/// Messages from peers that were dropped because the queue of a namespace was full.
+/// Messages from peers that were dropped because their queue or their budget was full.
 pub static DROPS_INBOUND_FULL: Counter = Counter::new();
 
-/// Events that did not fit their handler.
+/// Events that did not fit their handler or route. In the API dialect, also failed calls and
+/// refused subscriptions.
 pub static EVENTS_REFUSED: Counter = Counter::new();
 
 /// Queries of API subscribers that were stopped because they would have taken too long.
 pub static QUERIES_GIVEN_UP: Counter = Counter::new();
 
-/// Failed connects of controllers, and errors of their handlers that were not reported by an ack.
+/// Failed connects of controllers, errors of handlers for which the client wanted no ack, and
+/// events that were refused because too many waited for the connect handlers.
 pub static CONTROLLER_ERRORS: Counter = Counter::new();
 
 /// Messages written to the streams to peers.
@@ -273,7 +276,8 @@ pub static LEADER_CHANGES: Counter = Counter::new();
 /// The time from the encoding of a batch of changes until the node knows that it is committed.
 pub static PROPOSAL_DURATION: Delays = Delays::new();
 
-/// Errors of clients in Socket.IO. Such a client is disconnected, so a lock is cheap enough.
+/// Errors of clients in Socket.IO. Each one closes a connection or refuses a CONNECT, so a lock is
+/// cheap enough.
 static SOCKETIO_ERRORS: Mutex<BTreeMap<&'static str, u64>> = Mutex::new(BTreeMap::new());
 
 /// Counts an error of a client in Socket.IO. `kind` must be one of a fixed set.
@@ -285,7 +289,7 @@ fn lock_errors() -> MutexGuard<'static, BTreeMap<&'static str, u64>> {
     SOCKETIO_ERRORS.lock().expect("nothing panics while it counts")
 }
 
-/// Closed connections, by reason. To close one is much more work than to take this lock.
+/// Closed connections, by reason. Closing a connection costs much more than this lock.
 static CONNECTIONS_CLOSED: Mutex<BTreeMap<&'static str, u64>> = Mutex::new(BTreeMap::new());
 
 /// Counts a closed connection. `reason` must be one of a fixed set.

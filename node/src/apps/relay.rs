@@ -1,5 +1,5 @@
-//! The built-in application of a node that has no other one: clients can join rooms, send messages
-//! and change their sessions. It serves to try and to measure a cluster without writing code.
+//! The built-in application `relay`: clients can join rooms, send messages and change their
+//! sessions. With it, you can try and measure a cluster without writing code.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -30,12 +30,12 @@ impl SettingProblem {
     }
 }
 
-/// The longest time that a setting may make the node wait. Nobody needs more, and the clock does
-/// not overflow.
+/// The longest time that a setting may make the node wait. The limit prevents an overflow of the
+/// clock.
 const LONGEST_WAIT: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The longest time for which packets and sockets may be kept. Timestamps in milliseconds do not
-/// overflow.
+/// The longest time for which packets and sockets may be kept. The limit prevents an overflow of
+/// timestamps in milliseconds.
 const LONGEST_RECOVERY: Duration = Duration::from_secs(366 * 24 * 60 * 60);
 
 /// More clients and events than a node can handle in a second.
@@ -58,8 +58,8 @@ fn require_wait(wait: Duration, key: &str) -> Result<(), SettingProblem> {
 }
 
 impl Config {
-    /// Refuses settings that cannot work. [`load`](Self::load) has already checked what it returns.
-    /// For settings that an application creates, the node calls this function when it starts.
+    /// Refuses settings that cannot work. [`load`](Self::load) calls the same checks. For settings
+    /// that an application creates, the node calls this function when it starts.
     pub fn check(&self) -> Result<(), ConfigError> {
         self.find_invalid_setting().map_err(SettingProblem::set_by_application)
     }

@@ -37,8 +37,9 @@ impl fmt::Debug for ConfigError {
 
 const PREFIX: &str = "FLOTILLA_";
 
-/// Keys without a section. A variable `FLOTILLA_X` is ignored unless X is one of them. If there is
-/// a Kubernetes service named `flotilla`, every container has variables such as `FLOTILLA_PORT`.
+/// Keys without a section. A variable `FLOTILLA_X` that names no section is ignored unless X is
+/// one of these keys. The reason: if there is a Kubernetes service named `flotilla`, every
+/// container has variables such as `FLOTILLA_PORT`.
 const TOP_LEVEL: [&str; 5] = ["apps", "data_dir", "drain_delay", "drain_rate", "drain_timeout"];
 
 /// Keys whose values are lists. In the environment and in flags, commas separate the items.
@@ -75,7 +76,8 @@ impl Config {
         Ok(config)
     }
 
-    /// Merges the sources. Refuses values of a wrong type, but not those that cannot work.
+    /// Merges the sources. Refuses values of a wrong type, but does not check whether the settings
+    /// can work.
     fn merge(
         args: &Args,
         environment: impl IntoIterator<Item = (String, String)>,

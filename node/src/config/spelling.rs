@@ -28,8 +28,9 @@ pub(super) fn read<T: DeserializeOwned>(mut settings: Value) -> Result<T, Box<Er
     }
 }
 
-/// Removes spaces around texts. No setting but a secret needs them. Makes numbers signed, as those
-/// of a TOML file are: figment would accept an unsigned number as the index of an enum variant.
+/// Removes spaces around texts, except in `session.secrets` and `admin_ui.password`. Makes numbers
+/// signed, as in a TOML file: figment would accept an unsigned number as the index of an enum
+/// variant.
 fn normalize(value: &mut Value) {
     match value {
         Value::String(_, text) => *text = text.trim().to_owned(),

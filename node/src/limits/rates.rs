@@ -1,6 +1,6 @@
 //! Limits how often clients may connect and send events: the section `[limits]`.
 //!
-//! It does no I/O, and time is an argument.
+//! This file does no I/O, and time is an argument.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -10,8 +10,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use tokio::time::Instant;
 
-/// The section `[limits]`. Each value is a number for one second. Without a value, there is no
-/// limit.
+/// The section `[limits]`. Each value is a number per second. Without a value, there is no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RateLimits {
@@ -99,7 +98,8 @@ impl ConnectionRates {
         })
     }
 
-    /// Counts a new connection, or returns the limit that it would exceed.
+    /// Counts a new connection, or returns the limit that it would exceed. A connection that
+    /// exceeds only the rate of the node still counts for its address.
     pub(crate) fn admit(&mut self, from: IpAddr, now: Instant) -> Result<(), ExceededRate> {
         if let Some(rate) = self.address
             && !self.admit_from(subscriber(from), rate, now)

@@ -10,14 +10,14 @@ use tokio::time::Instant;
 const INTERVAL: Duration = Duration::from_secs(60);
 
 /// The maximum number of names for which the time of the last warning is kept. Clients can invent
-/// names, if a handler gets events of any name.
+/// names, if a handler gets events of any name. Further names get no warning.
 const MAX_NAMES: usize = 256;
 
 /// The maximum length of a name in the log, in characters.
 const MAX_NAME_LEN: usize = 100;
 
-/// Admits one warning a minute for each name, such as that of an event or a route. The caller logs the others as
-/// debug messages.
+/// Admits one warning a minute for each name, such as that of an event or a route. The caller logs
+/// the other warnings as debug messages.
 pub(crate) struct WarningLimit(Mutex<Warnings>);
 
 impl WarningLimit {

@@ -15,8 +15,8 @@ thread_local! {
     };
 }
 
-/// A counter for the hot path. Threads increment different cache lines, so that they do not
-/// contend. A scrape adds them up.
+/// A counter for the hot path. Threads are spread over several cache lines, so that they rarely
+/// contend. A scrape adds the values up.
 pub struct Counter {
     cells: [Cell; CELLS],
 }

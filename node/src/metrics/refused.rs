@@ -1,5 +1,5 @@
-//! Counts refused clients: handshakes of Engine.IO, and CONNECTs of Socket.IO. Also counts what was
-//! refused because it exceeded a rate.
+//! Counts refused clients: handshakes of Engine.IO, and CONNECTs of Socket.IO. Also counts
+//! connections and events that exceeded a rate.
 
 use ::metrics::Unit;
 
@@ -27,11 +27,12 @@ pub static CONNECTS_REFUSED: ConnectsRefused = ConnectsRefused::new();
 pub struct ConnectsRefused {
     /// The namespace does not exist.
     pub invalid_namespace: Counter,
-    /// A middleware refused the client, or panicked.
+    /// A middleware rejected the client, or panicked.
     pub middleware: Counter,
     /// The client needs a session, and sent none or an invalid one.
     pub session: Counter,
-    /// The cluster did not agree on the socket in time. The connection was closed.
+    /// The node could not commit the socket, look up its session, or find the parent of its
+    /// namespace.
     pub unavailable: Counter,
 }
 
@@ -46,7 +47,7 @@ impl ConnectsRefused {
     }
 }
 
-/// What was refused because a client sent too much in a second (section `[limits]`).
+/// Connections and events that exceeded a rate of the section `[limits]`.
 pub static RATE_LIMITED: RateLimited = RateLimited::new();
 
 /// Counts refused connections and events, by the limit that they would have exceeded.

@@ -1,4 +1,4 @@
-//! Names all counters and histograms for a scrape, with their units and help texts.
+//! Lists the counters and histograms for a scrape, with their units and help texts.
 
 use ::metrics::Unit;
 
@@ -263,7 +263,8 @@ fn protocol_errors() -> impl Iterator<Item = Sample<u64>> {
     })
 }
 
-/// All histograms: name, help text, and the values in seconds.
+/// The name, the help text and the values of each histogram, except that of the gateway
+/// (`worker_metrics.rs`).
 pub fn histograms() -> [(&'static str, &'static str, &'static Delays); 2] {
     [
         (

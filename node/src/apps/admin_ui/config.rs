@@ -34,7 +34,7 @@ pub enum AdminUiMode {
     Production,
 }
 
-/// Admins can disconnect every client. So the password must not be guessed.
+/// Admins can disconnect every client. So the password must be hard to guess.
 const MIN_PASSWORD_BYTES: usize = 12;
 
 impl Default for AdminUiConfig {

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-/// How many texts are kept. A reader that asks twice a second is then never too late, unless very
-/// many clients come and go.
+/// How many texts are kept. A reader that asks twice a second misses none, unless very many
+/// clients come and go.
 const MAX_ENTRIES: usize = 10_000;
 
 /// How long all kept texts may be together.
@@ -14,7 +14,7 @@ const MAX_BYTES: usize = 8 << 20;
 
 #[derive(Debug)]
 pub(super) struct Journal {
-    /// A reader could otherwise use its cursor for another journal.
+    /// Keeps a reader from using the cursor of another journal.
     id: u64,
     /// How many texts were ever added.
     added: u64,

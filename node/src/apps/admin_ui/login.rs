@@ -6,7 +6,8 @@
 //!
 //! A session keeps its expiry and its credentials when it moves to another node. Nodes send only
 //! the hash of its id, because the id is the key of the tag that stands for the credentials.
-//! Without the id of a valid session, their messages cannot be used to test a guessed password.
+//! Without the id of a valid session, the messages between nodes cannot be used to test a guessed
+//! password.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard};
@@ -26,7 +27,8 @@ use crate::server::{ConnectError, Secret, Socket};
 /// After this time, an admin has to type the password again.
 const MAX_AGE: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// How many sessions a node remembers. Admins who log in beyond that type the password each time.
+/// How many sessions a node remembers. If there are more, the other admins have to type the
+/// password each time.
 const MAX_SESSIONS: usize = 1000;
 
 pub(super) struct Logins {

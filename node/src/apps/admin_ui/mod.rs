@@ -4,9 +4,9 @@
 //! Admins connect to the namespace [`NAMESPACE`] of any node, and see the clients of all nodes:
 //!
 //! 1. `login.rs` checks the password.
-//! 2. The node of the admin asks all nodes for updates, about twice a second (`update_poller.rs`).
+//! 2. The node of the admin polls all nodes for updates (`update_poller.rs`).
 //! 3. Each node records what happens to its sockets, while it is asked (`recorder.rs`).
-//! 4. `admin_commands.rs` carries out what the admin wants to change.
+//! 4. `admin_commands.rs` runs the commands of the admin.
 //!
 //! While no admin is connected, nodes neither poll nor record.
 
@@ -58,8 +58,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const COMMANDS: [&str; 7] =
     ["EMIT", "JOIN", "LEAVE", "DISCONNECT", "MJOIN", "MLEAVE", "MDISCONNECT"];
 
-/// Registers the namespace for admins, and the hooks that observe all other namespaces. To be
-/// called after the application has registered its namespaces. The page shows `node_name`.
+/// Registers the namespace for admins, and the hooks that observe all other namespaces. Call it
+/// after the application has registered its namespaces. The page shows `node_name`.
 pub fn register(io: &Io, config: &AdminUiConfig, node_name: &str) {
     let admins = io.of_mode(NAMESPACE, DeliveryMode::Direct);
     let recorder = Arc::new(Recorder::new(config.mode, node_name));
@@ -75,7 +75,7 @@ pub fn register(io: &Io, config: &AdminUiConfig, node_name: &str) {
                 let update = asked.answer(event.io(), &request);
                 answer(event, &update)
             }
-            // A later version may ask in another way. It then knows that there is no answer.
+            // A later version may ask in another way. Such a request gets no answer.
             Err(_) => ready(()),
         }
     });

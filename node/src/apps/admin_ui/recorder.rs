@@ -1,8 +1,8 @@
 //! Records what happens on this node, for admins at any node.
 //!
 //! The nodes of admins ask for a [`NodeUpdate`] (`update_poller.rs`). The first request starts the
-//! recording. It ends when nobody has asked for [`KEEP_RECORDING`]. Without a recording, the hooks
-//! do nothing, and sockets have no listeners.
+//! recording. It ends after at least [`KEEP_RECORDING`] without a request. Without a recording,
+//! the hooks do nothing, and sockets have no listeners.
 //!
 //! A socket has a lock for its data and listeners. The application may emit while it holds this
 //! lock, which calls the listeners here. So the recording must not be locked when this file reads
@@ -28,7 +28,8 @@ use crate::random;
 use crate::server::{Args, EventName, Io, ListenerId, NamespaceHandle, Reason, Socket};
 use crate::state::SocketId;
 
-/// How long a node records although nobody asks for updates.
+/// How long a node continues to record after the last request. The node checks this at the same
+/// interval, so a recording can last twice as long.
 const KEEP_RECORDING: Duration = Duration::from_secs(5);
 
 /// How many sockets of this node admins see. A browser cannot show many more.
@@ -179,7 +180,8 @@ impl Recorder {
         }
     }
 
-    /// Ends the recording if nobody has asked for [`KEEP_RECORDING`]. Returns whether it has ended.
+    /// Ends the recording if the last request is [`KEEP_RECORDING`] old. Returns whether it has
+    /// ended.
     fn stop_if_idle(&self) -> bool {
         let mut guard = self.recording();
         if guard.as_ref().is_some_and(|r| r.last_request.elapsed() < KEEP_RECORDING) {

@@ -41,7 +41,7 @@ impl UpdatePoller {
             while !self.admins.sockets().is_empty() {
                 cursors = self.poll_nodes(cursors).await;
                 if cursors.is_empty() {
-                    // Asks for all sockets at once.
+                    // Events are missing. Ask for all sockets again, without a pause.
                     continue;
                 }
                 tokio::select! {

@@ -57,9 +57,8 @@ impl ApiHooks {
         self.request.store(Some(Arc::new(hook)));
     }
 
-    /// Decides whether an HTTP request may get the definitions. Without a `definitions_handler`,
-    /// all requests may, unless the API has an `auth_handler`: then none may, because that handler
-    /// cannot decide about a request without a socket.
+    /// Decides whether an HTTP request may get the definitions. [`Api::definitions_handler`] has
+    /// the rules.
     pub(super) async fn check_request(&self, request: Parts) -> Result<(), Refusal> {
         let Some(handler) = self.request.load_full() else {
             let is_guarded = self.is_guarded.load(Ordering::Acquire);

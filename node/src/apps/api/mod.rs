@@ -237,9 +237,9 @@ impl Api {
     /// through this `Api` do nothing. Other nodes are not affected.
     ///
     /// As after [`Io::close`], official clients reconnect: to another node, or to this one when it
-    /// has been restarted. Until then, this node closes each connection that asks for the namespace
-    /// of the API after a second, so that its client tries another node. To stop the node, call
-    /// [`Node::drain`](crate::node::Node::drain) after this.
+    /// has been restarted. Until then, a client that connects to the namespace of the API waits
+    /// for a second. This node then closes the connection, so that the client tries another node.
+    /// To stop the node, call [`Node::drain`](crate::node::Node::drain) after this.
     pub async fn stop(&self) {
         self.0.is_stopped.store(true, Ordering::Release);
         self.0.definitions.store(Arc::default());
@@ -304,7 +304,7 @@ impl ApiHandle {
         filter: Option<impl Serialize>,
     ) -> Agreed {
         if self.api.is_stopped() {
-            // There are no clients, so the emit is complete.
+            // A stopped API sends nothing, not even to the subscribers on other nodes.
             return Agreed::from_iter([]);
         }
         let event = format!("{}.{event}", self.name);

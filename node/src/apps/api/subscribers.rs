@@ -85,7 +85,7 @@ impl Subscribers {
     }
 
     /// Returns the packets for the subscriptions of `rooms`. Equal queries are evaluated once. All
-    /// queries together may use `work` steps.
+    /// queries together may use `work` steps. After that, each one gets [`MIN_QUERY_WORK`].
     fn parts<'a>(
         &self,
         payload: &Payload,

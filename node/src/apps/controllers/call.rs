@@ -90,7 +90,7 @@ impl Arguments<'_> {
     }
 }
 
-/// A type of which the server supplies the value if a handler has a parameter of this type: every
+/// The server supplies the value for a parameter of such a type. These types are every
 /// [extractor](FromContext) of the server API, the application's [`State`], and the
 /// [`SocketServer`](super::SocketServer). Parameters of other types take the client's arguments.
 #[diagnostic::on_unimplemented(

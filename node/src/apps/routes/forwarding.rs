@@ -121,7 +121,7 @@ impl CompiledTable {
 
 impl Routes {
     /// Creates a layer that runs routes for the HTTP requests in `table`. It passes all other
-    /// requests to the inner service, also those whose route does not exist.
+    /// requests to the inner service, as well as requests whose route does not exist.
     ///
     /// The layer works with axum's `Router::layer` and with everything else that takes a
     /// [`tower::Layer`]. Put layers that add data for the routes, such as the session, outside of

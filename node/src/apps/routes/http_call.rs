@@ -100,7 +100,7 @@ type JsonResponse = Response<Full<Bytes>>;
 /// | --- | --- |
 /// | none | `null` |
 /// | one | the argument |
-/// | two | the second is the status if it is a number, otherwise the first |
+/// | two | body and status if the second is a number, otherwise status and body |
 /// | more | the first argument; the others are ignored |
 fn json_response(args: &Payload) -> Result<JsonResponse, RouteError> {
     if !args.attachments.is_empty() {

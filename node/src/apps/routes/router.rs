@@ -15,8 +15,8 @@ use super::route_error::{InvalidRoute, RouteError};
 pub(super) type BoxRoute =
     Arc<dyn Fn(Request) -> BoxFuture<'static, Result<(), RouteError>> + Send + Sync>;
 
-/// Names that no route can have: those that express.io's README reserves, which is the list of
-/// Socket.IO 0.9, and those that Socket.IO 4 reserves.
+/// Names that no route can have: the reserved events of Socket.IO 4, and of Socket.IO 0.9 as
+/// express.io's README lists them.
 ///
 /// The README also reserves `message`, "unless you know what you are doing". Clients send this
 /// event with `socket.send`, and nothing else uses it, so it can be a route.

@@ -86,7 +86,7 @@ impl<'a> RequestIo<'a> {
     /// Runs another route for the same request, with the same data, session and ack.
     ///
     /// Returns the error of the other route, if it fails. Also fails if there is no such route, or
-    /// if the request has been forwarded more than 16 times.
+    /// if the request has already been forwarded 16 times.
     pub async fn route(&self, name: &str) -> Result<(), RouteError> {
         let (route, request) = self.request.forwarded(name)?;
         request.run(route).await

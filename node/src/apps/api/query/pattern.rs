@@ -202,8 +202,8 @@ impl Translation<'_> {
         Ok(())
     }
 
-    /// Translates the characters after a backslash. The rules are the same inside and outside of
-    /// classes.
+    /// Translates the escapes that mean the same inside and outside of classes. The callers handle
+    /// the others, such as `\b`.
     fn atom_escape(&mut self) -> Result<Atom, &'static str> {
         let char = self.chars.next().ok_or("it ends in a backslash")?;
         Ok(match char {

@@ -42,7 +42,7 @@ pub(super) struct Match {
     pub(super) is_observer: bool,
 }
 
-/// Usually one match, so that no allocation is needed.
+/// Most events have one match, which needs no allocation.
 pub(super) type Matches = SmallVec<[Match; 2]>;
 
 impl EventMatcher {
