@@ -16,7 +16,7 @@ async fn who_has_just_come_is_reached_from_every_node_and_knows_itself() {
     let ann = cluster.client("n1", DIRECT).await;
     for round in 0..ROUNDS {
         let node = ["n1", "n2", "n3"][round % 3];
-        // Bob is the only client of his node, except on n1.
+        // Bob is the only client of its node, except on n1.
         let bob = cluster.client(node, DIRECT).await;
         let words = [json!(["to you", round]), json!(["to all", round])];
         ann.confirm("dm", &[json!(bob.id()), words[0].clone()]).await.unwrap();

@@ -46,7 +46,7 @@ async fn lose_one_reply(
     links.requests(leader, follower, Flow::Hold);
     let say = ann.confirm("bcast", std::slice::from_ref(word));
     let lose = async {
-        // Bob is connected to the leader. When he receives the message, it has been committed.
+        // Bob is connected to the leader. So the message is committed when Bob receives it.
         wait::until("the message to be committed and proposed again", async || {
             let heard = bob.received("msg").contains(word);
             let again = repeated().await > before;

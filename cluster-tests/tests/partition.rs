@@ -43,6 +43,6 @@ async fn cut_off_a_leader(durability: &str) {
     let sent: Vec<Sent> = sent_by_ann.into_iter().chain(sent_by_bob).collect();
     let whole = heard("cat", &cat);
     properties::assert_kept(&sent, &[heard("ann", &ann), whole.clone()]);
-    // Bob's connection may have been closed. His messages up to that point must have no gap.
+    // Bob's connection may have been closed. The messages up to that point must have no gap.
     stretch::check(&heard("bob", &bob), &whole).unwrap_or_else(|gap| panic!("{gap}"));
 }

@@ -4,7 +4,7 @@ use cluster_tests::cluster::Cluster;
 use cluster_tests::{traffic, wait};
 
 #[tokio::test]
-async fn nodes_become_one_cluster_whoever_comes_first() {
+async fn nodes_become_one_cluster_in_any_start_order() {
     for order in [["n1", "n2", "n3"], ["n3", "n1", "n2"], ["n2", "n3", "n1"]] {
         let mut cluster = Cluster::builder(3).prepare().unwrap();
         cluster.start_node(order[0]);

@@ -188,7 +188,7 @@ async fn once_handler_of_a_namespace_runs_for_one_of_all_its_sockets() {
     for client in &mut clients {
         answers.extend(client.so_far().await);
     }
-    assert_eq!(answers, [r#"31["event once"]"#], "to whoever came first");
+    assert_eq!(answers, [r#"31["event once"]"#], "only to the first client");
     let mut marks = taken(&notes);
     marks.sort_unstable();
     assert_eq!(marks, ["always", "always", "always", "always", "event once"]);

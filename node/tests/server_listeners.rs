@@ -112,7 +112,7 @@ async fn error_of_a_catch_all_listener_is_no_answer() {
 }
 
 #[tokio::test]
-async fn outgoing_listeners_get_every_packet_whoever_emits_it() {
+async fn outgoing_listeners_get_every_packet_from_any_emitter() {
     for mode in [DeliveryMode::Replicated, DeliveryMode::Direct] {
         let notes = Notes::default();
         let theirs = notes.clone();

@@ -125,7 +125,7 @@ fn seed_repeats_its_history() {
         let report = run_by(program, seed, &["--trouble-seconds", "10", "--history", path]);
         (report.hash, fs::read_to_string(path).expect("the history was written"))
     };
-    // Whoever has compiled it.
+    // The plain and the optimised build must write the same history.
     let (plain, other) = (OsString::from(PLAIN), optimised().unwrap_or_else(|| PLAIN.into()));
     let (one, first) = run_to(&plain, "one", seed);
     let (again, second) = run_to(&other, "again", seed);

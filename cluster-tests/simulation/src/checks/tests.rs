@@ -155,7 +155,7 @@ fn back(machine: usize) -> Event {
 }
 
 #[test]
-fn whoever_comes_back_has_missed_nothing() {
+fn recovered_client_has_missed_nothing() {
     let [one, two] = [(1, 2), (1, 3)];
     let heard = |labels: &[Label]| {
         let events = away_after([one, two]).into_iter().chain([hear(2, A), hear(2, one)]);
@@ -171,7 +171,7 @@ fn whoever_comes_back_has_missed_nothing() {
 }
 
 #[test]
-fn whoever_was_away_lacks_what_is_agreed_until_he_ends() {
+fn detached_client_that_misses_an_agreed_emit_is_found_unless_it_has_ended() {
     let label = (1, 2);
     let missed = [emit(label, Aim::Client(3)), answer(label, Answer::Agreed)];
     let lost = away_after([]).into_iter().chain(missed);
