@@ -7,25 +7,25 @@ use cluster_tests::properties::{self, stretch};
 use cluster_tests::traffic::{self, Talker, heard};
 
 /// Two clients of one node: one emits continuously, the other only receives.
-struct Table {
+struct ClientPair {
     node: String,
     talker: Talker,
     listener: Client,
 }
 
 // Connects all clients before the first emit, so that each must receive every message.
-async fn seat(cluster: &Cluster) -> Vec<Table> {
-    let mut seats = Vec::new();
+async fn connect_pairs(cluster: &Cluster) -> Vec<ClientPair> {
+    let mut connected = Vec::new();
     for node in cluster.ids() {
         let talker = cluster.client(&node, "/").await;
         let listener = cluster.client(&node, "/").await;
-        seats.push((node, talker, listener));
+        connected.push((node, talker, listener));
     }
     let start = |(node, talker, listener)| {
         let talker = Talker::start(&format!("talker at {node}"), talker);
-        Table { node, talker, listener }
+        ClientPair { node, talker, listener }
     };
-    seats.into_iter().map(start).collect()
+    connected.into_iter().map(start).collect()
 }
 
 #[tokio::test]
@@ -41,26 +41,26 @@ async fn acknowledged_messages_survive_a_follower_and_then_the_leader_where_noth
 
 async fn survive_a_follower_and_then_the_leader(durability: &str) {
     let mut cluster = Cluster::builder(3).durability(durability).start().await;
-    let tables = seat(&cluster).await;
+    let pairs = connect_pairs(&cluster).await;
     let follower = cluster.follower().await;
-    progress(&tables, &[]).await;
+    progress(&pairs, &[]).await;
 
     cluster.kill(&follower);
-    progress(&tables, &[&follower]).await;
+    progress(&pairs, &[&follower]).await;
     cluster.restart(&follower).await;
     // A client that connects later must receive all messages from then on.
     let late = cluster.client(&follower, "/").await;
-    progress(&tables, &[&follower]).await;
+    progress(&pairs, &[&follower]).await;
 
     let leader = cluster.leader().await;
     cluster.kill(&leader);
-    progress(&tables, &[&follower, &leader]).await;
+    progress(&pairs, &[&follower, &leader]).await;
     cluster.restart(&leader).await;
-    progress(&tables, &[&follower, &leader]).await;
+    progress(&pairs, &[&follower, &leader]).await;
 
     let (mut sent, mut always, mut sometimes) = (Vec::new(), Vec::new(), Vec::new());
     sometimes.push(("late".to_owned(), late));
-    for Table { node, talker, listener } in tables {
+    for ClientPair { node, talker, listener } in pairs {
         let (talker, its_sent) = talker.stop().await;
         sent.extend(its_sent);
         let lasting = node != follower && node != leader;
@@ -81,8 +81,8 @@ async fn survive_a_follower_and_then_the_leader(durability: &str) {
 }
 
 // Waits for 50 more acks at each talker whose node was never killed.
-async fn progress(tables: &[Table], victims: &[&str]) {
-    for table in tables.iter().filter(|table| !victims.contains(&table.node.as_str())) {
-        table.talker.progress(50).await;
+async fn progress(pairs: &[ClientPair], victims: &[&str]) {
+    for pair in pairs.iter().filter(|pair| !victims.contains(&pair.node.as_str())) {
+        pair.talker.progress(50).await;
     }
 }

@@ -24,7 +24,7 @@ use super::travel::{self, Gate};
 const PORT: u16 = 7000;
 
 /// The namespaces of a process's non-recoverable clients: one entry for each concurrent client.
-const SEATS: [&str; 3] = ["/", "/", "/other"];
+const CLIENT_NAMESPACES: [&str; 3] = ["/", "/", "/other"];
 
 /// Small, so that every run takes snapshots and restarted machines lag behind them.
 const SNAPSHOT_INTERVAL: u64 = 250;
@@ -80,8 +80,8 @@ impl Machine {
         let clients = Clients::default();
         tasks.spawn(note_fences(self.number, backbone.raft.clone(), self.history.clone()));
         tasks.spawn(self.gate(&backbone, &clients, &tasks).keep());
-        for namespace in SEATS {
-            tasks.spawn(self.clone().fill_seat(
+        for namespace in CLIENT_NAMESPACES {
+            tasks.spawn(self.clone().run_clients(
                 namespace,
                 backbone.clone(),
                 clients.clone(),
@@ -104,7 +104,7 @@ impl Machine {
     }
 
     /// Runs one client after another. Each client starts only when the node is ready.
-    async fn fill_seat(
+    async fn run_clients(
         self: Arc<Self>,
         namespace: &'static str,
         backbone: Backbone,
