@@ -175,11 +175,11 @@ impl Travellers {
         missing.map(|traveller| traveller.socket).collect()
     }
 
-    /// Takes a client that is due to reconnect to `machine`. With `hurry`, every client that is
+    /// Takes a client that is due to reconnect to `machine`. With `all_due`, every client that is
     /// away is due.
-    fn arrival(&self, machine: usize, hurry: bool) -> Option<Arc<Traveller>> {
+    fn arrival(&self, machine: usize, all_due: bool) -> Option<Arc<Traveller>> {
         let now_ms = now_ms();
-        let wants_in = |traveller: &&Arc<Traveller>| matches!(traveller.stage(), Stage::Away(way) if hurry || way.ends_at(machine, now_ms));
+        let wants_in = |traveller: &&Arc<Traveller>| matches!(traveller.stage(), Stage::Away(way) if all_due || way.ends_at(machine, now_ms));
         let traveller = self.lock().values().find(wants_in).cloned()?;
         traveller.lock().stage = Stage::Here;
         Some(traveller)
