@@ -130,13 +130,14 @@ pub async fn who(client: &Client, room: &str) -> Result<Vec<String>, String> {
         .collect()
 }
 
-/// Waits until the node of each client in `askers` lists exactly the sockets `there` in a room.
-pub async fn expect_room(room: &str, askers: &[&Client], there: &[&Client]) {
-    for asker in askers {
+/// Waits until the node of each client in `requesters` lists exactly the sockets `there` in a
+/// room.
+pub async fn expect_room(room: &str, requesters: &[&Client], there: &[&Client]) {
+    for requester in requesters {
         wait::until(&format!("{} sockets in {room}", there.len()), async || {
-            let named = who(asker, room).await?;
+            let named = who(requester, room).await?;
             let there = there.iter().map(|client| client.id());
-            no_ghosts::check(asker.id(), named.iter().map(String::as_str), there)
+            no_ghosts::check(requester.id(), named.iter().map(String::as_str), there)
                 .map_err(|mismatch| mismatch.to_string())
         })
         .await;
