@@ -21,12 +21,12 @@ async fn seen(node: &TestNode, headers: &str) -> (String, bool) {
     seen_at(node, node.node.addresses().listen, headers).await
 }
 
-async fn seen_at(node: &TestNode, door: SocketAddr, headers: &str) -> (String, bool) {
+async fn seen_at(node: &TestNode, entry: SocketAddr, headers: &str) -> (String, bool) {
     let head = format!("GET /socket.io/?EIO=4&transport=polling HTTP/1.1\r\n{headers}");
-    let answer = roaming::receive(roaming::send(door, &head, b"").await).await;
+    let answer = roaming::receive(roaming::send(entry, &head, b"").await).await;
     let open: serde_json::Value = serde_json::from_str(&answer.body[1..]).unwrap();
     let roamer = Roamer { sid: open["sid"].as_str().unwrap().to_owned() };
-    roamer.connect([door, door]).await;
+    roamer.connect([entry, entry]).await;
     let sockets = node.io().of("/").sockets();
     let socket = sockets.iter().find(|socket| socket.conn().id() == roamer.sid).unwrap();
     let details = socket.handshake_details();
@@ -66,8 +66,8 @@ async fn embedding_application_says_what_came_by_tls() {
         });
         let application: Router = Router::new().layer(layer).layer(Extension(Tls(tls)));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let door = listener.local_addr().unwrap();
+        let entry = listener.local_addr().unwrap();
         spawn(async move { axum::serve(listener, application).await });
-        assert_eq!(seen_at(&node, door, "").await.1, tls);
+        assert_eq!(seen_at(&node, entry, "").await.1, tls);
     }
 }
