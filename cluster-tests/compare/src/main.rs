@@ -1,4 +1,5 @@
-//! Flotilla's relay application on socketioxide, as its own examples would write it; with `REDIS_URL`, on its Redis adapter.
+//! Flotilla's relay application on socketioxide, in the style of socketioxide's examples. With
+//! `REDIS_URL`, it uses the Redis adapter.
 
 use std::env;
 use std::error::Error;

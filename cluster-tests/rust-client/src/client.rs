@@ -99,7 +99,8 @@ impl Hall {
 
     fn hear(&mut self, event: &Event, mut args: Vec<Value>) {
         let mut name = event.as_str().to_owned();
-        // The crate calls an event without arguments `message`, with the event's name for an argument.
+        // The crate calls an event without arguments `message`, and passes the event's name as its
+        // argument.
         if let (Event::Message, [Value::String(event)]) = (event, args.as_slice()) {
             name = event.clone();
             args.clear();

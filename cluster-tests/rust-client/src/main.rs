@@ -1,6 +1,6 @@
 //! Plays the shared scenarios (`../matrix/scenarios.json`) with the crate `rust_socketio`.
 //!
-//! What the steps mean is said in `../matrix/README.md`. Run it with FLOTILLA_NODES naming a cluster's nodes.json.
+//! `../matrix/README.md` explains the steps. Set FLOTILLA_NODES to the nodes.json of a cluster.
 
 mod client;
 mod play;
@@ -14,9 +14,10 @@ use serde_json::Value;
 
 use play::Play;
 
-/// What of a scenario's needs this crate has. It knows no id of its own socket, puts one binary value behind an event and
-/// nowhere else, cannot answer what the server asks, draws ids of acks at random from 999, and does not tell why it
-/// was disconnected.
+/// The abilities that a scenario can need and this crate has. The crate does not know the id of
+/// its socket. It sends binary data only as the one argument of an event. It cannot answer an ack
+/// of the server. It chooses its ack ids at random from 999 values, and does not report the reason
+/// for a disconnect.
 const ABILITIES: [&str; 2] = ["auth", "wide numbers"];
 
 /// The crate takes binary events over WebSocket only: by polling it reads no attachment.
@@ -83,7 +84,8 @@ fn main() {
     std::process::exit(i32::from(failed > 0));
 }
 
-/// Plays one scenario in a process of its own: the crate leaves a thread that spins for each client that has left.
+/// Plays one scenario in a process of its own, because the crate leaves a spinning thread behind
+/// for each client that has left.
 fn play_apart(mode: &str, scenario: &Value) -> Result<(), String> {
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
     let played = Command::new(program).args([mode, &text(&scenario["name"])]).output();

@@ -104,8 +104,9 @@ fn seed_repeats_its_forming() {
     assert_ne!(formed.cluster, form(seed + 1, &[]).cluster);
 }
 
-/// A node that was met before it founded a cluster, to which others pledged themselves at once, seemed to have given
-/// up, and those who had met it took back their pledges when it had begun already.
+/// With this bug, a node compares its new pledge with an older answer of the founder. The founder
+/// then seems to have given up, and the node withdraws its pledge although the cluster has
+/// started.
 #[test]
 fn pledge_that_is_read_too_late_is_found() {
     for seed in seeds() {
