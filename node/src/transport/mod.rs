@@ -166,6 +166,6 @@ impl Transport {
     /// Cuts off the clients that are still connected, because the node stops.
     pub fn cut_off(&self) {
         self.close_all_because(ServerCause::CutOff);
-        self.connections.phases.force();
+        self.connections.phases.cut_off();
     }
 }

@@ -199,7 +199,7 @@ impl ConnectionTask {
         let flush_by = Instant::now() + self.core.config().ping_timeout;
         let phases = self.registration.phases();
         self.tasks.spawn(async move {
-            phases.until_forced(websocket.close(None, flush_by)).await;
+            phases.until_cut_off(websocket.close(None, flush_by)).await;
         });
     }
 

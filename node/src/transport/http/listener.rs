@@ -147,7 +147,7 @@ impl Transport {
             Some(result) => Some(result),
             None => {
                 connection.as_mut().graceful_shutdown();
-                phases.until_forced(connection).await
+                phases.until_cut_off(connection).await
             }
         };
         match result {

@@ -236,7 +236,7 @@ impl Transport {
             std::future::pending::<()>().await;
         };
         let left = tokio::time::timeout(LEAVE_TIMEOUT, left);
-        self.connections.phases.until_forced(left).await;
+        self.connections.phases.until_cut_off(left).await;
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! 1. *Draining*: connections are asked to end. Clients still get their queued packets.
 //! 2. *Shutdown*: the port is closed, so no new requests arrive.
-//! 3. *Forced*: the node no longer waits for clients that do not read or do not finish a request.
+//! 3. *Cut-off*: the node no longer waits for clients that do not read or do not finish a request.
 
 pub(super) mod pacing;
 
@@ -22,7 +22,7 @@ const LAST_POLL_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct ShutdownPhases {
     draining: CancellationToken,
     shutdown: CancellationToken,
-    forced: CancellationToken,
+    cut_off: CancellationToken,
     /// The drain window: the time over which the disconnects are spread. If it is not set, all
     /// clients are disconnected at once.
     window: Arc<OnceLock<Duration>>,
@@ -32,8 +32,8 @@ impl ShutdownPhases {
     /// Draining begins with `shutdown`, unless [`start_draining`](Self::start_draining) was called
     /// before.
     pub(crate) fn new(shutdown: &CancellationToken) -> Self {
-        let (draining, forced) = (shutdown.child_token(), CancellationToken::new());
-        Self { draining, shutdown: shutdown.clone(), forced, window: Arc::default() }
+        let (draining, cut_off) = (shutdown.child_token(), CancellationToken::new());
+        Self { draining, shutdown: shutdown.clone(), cut_off, window: Arc::default() }
     }
 
     pub(crate) fn start_draining(&self) {
@@ -63,9 +63,9 @@ impl ShutdownPhases {
         self.draining.is_cancelled()
     }
 
-    /// Cuts off the clients that are still connected.
-    pub(crate) fn force(&self) {
-        self.forced.cancel();
+    /// Begins the last phase, which ends every wait in [`until_cut_off`](Self::until_cut_off).
+    pub(crate) fn cut_off(&self) {
+        self.cut_off.cancel();
     }
 
     /// Runs `work`, unless draining begins first.
@@ -93,12 +93,12 @@ impl ShutdownPhases {
         if self.shutdown.is_cancelled() { Duration::ZERO } else { LAST_POLL_TIMEOUT }
     }
 
-    /// Runs `work` until the forced phase. If `work` can finish without waiting, it always does.
-    pub(crate) async fn until_forced<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+    /// Runs `work` until the cut-off. If `work` can finish without waiting, it always does.
+    pub(crate) async fn until_cut_off<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
             done = work => Some(done),
-            () = self.forced.cancelled() => None,
+            () = self.cut_off.cancelled() => None,
         }
     }
 }

@@ -92,7 +92,7 @@ impl ConnectionTask {
     /// Returns `None` at `deadline`, or when the node cuts off its clients.
     async fn next_input(&mut self, phases: &ShutdownPhases, deadline: Instant) -> Option<Wake> {
         let input = timeout_at(deadline, poll_fn(|context| self.poll_transport(context)));
-        phases.until_forced(input).await?.ok()
+        phases.until_cut_off(input).await?.ok()
     }
 
     /// Writes the close frame, and handles what the client sends before its own close frame. Acks
@@ -105,7 +105,7 @@ impl ConnectionTask {
         let finished = async {
             websocket.flush_outbox(outbox, flush_by).await && websocket.finish(None, flush_by).await
         };
-        if phases.until_forced(finished).await != Some(true) {
+        if phases.until_cut_off(finished).await != Some(true) {
             return;
         }
         let until = Instant::now() + CLOSE_TIMEOUT;

@@ -85,7 +85,7 @@ async fn end_polling(
             let timeout = if is_shutdown { phases.last_poll_timeout() } else { FLUSH_TIMEOUT };
             let flushed = flush_polling(&mut polling, outbox, &mut queued, timeout);
             let flushed = outbox.until_discarded(flushed);
-            phases.until_forced(phases.until_polling_ends(flushed)).await;
+            phases.until_cut_off(phases.until_polling_ends(flushed)).await;
         }
         // `handle_last_input` has waited for the polls already.
         EndMode::LastInput => queued.clear(),
@@ -183,7 +183,7 @@ impl ConnectionTask {
             ActiveTransport::WebSocket(websocket) => {
                 let phases = registration.phases();
                 let _flushing = registration.into_flushing(&outbox);
-                phases.until_forced(end_websocket(websocket, &outbox, cause, mode)).await;
+                phases.until_cut_off(end_websocket(websocket, &outbox, cause, mode)).await;
             }
         }
     }

@@ -94,7 +94,7 @@ impl Transport {
                 let phases = &transport.connections.phases;
                 phases.until_draining(tokio::time::sleep(REFUSAL_DELAY)).await;
                 let flush_by = Instant::now() + transport.config.ping_timeout;
-                phases.until_forced(websocket.close(None, flush_by)).await;
+                phases.until_cut_off(websocket.close(None, flush_by)).await;
             }
         });
         Ok(response)

@@ -33,7 +33,7 @@ impl Transport {
         let phases = self.connections.phases.clone();
         // The handshake may take as long as the head of a request.
         let accepted = tokio::time::timeout(self.config.ping_timeout, accept(stream, &tls));
-        match phases.until_forced(accepted).await {
+        match phases.until_cut_off(accepted).await {
             Some(Ok(Ok(stream))) => {
                 self.serve_http(Stream::tls(stream), address, StreamSource::Client).await
             }
