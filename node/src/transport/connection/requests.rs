@@ -53,20 +53,20 @@ impl ConnectionTask {
 
     fn handle_poll(&mut self, answer: oneshot::Sender<PollAnswer>) {
         let is_overlap = self.polling().has_poll();
-        self.open_poll(answer);
+        self.open_http_poll(answer);
         if !is_overlap {
             self.answer_poll();
         }
     }
 
     /// Keeps a poll until it is answered. A second poll ends the connection.
-    pub(super) fn open_poll(&mut self, answer: oneshot::Sender<PollAnswer>) {
+    pub(super) fn open_http_poll(&mut self, answer: oneshot::Sender<PollAnswer>) {
         if self.core.handle_poll().is_err() {
             metrics::PROTOCOL_ERRORS.overlap.add(1);
             let _ = answer.send(PollAnswer::Overlap);
             return;
         }
-        self.polling().open_poll(answer);
+        self.polling().open_http_poll(answer);
     }
 
     fn handle_end_poll(&mut self) {
@@ -129,7 +129,7 @@ impl ConnectionTask {
             polling.answer_poll(packets, None, Instant::now());
             self.core.handle_poll_answered();
         }
-        self.mark_poll_writable();
+        self.update_writable();
     }
 
     /// Answers the open poll with the queued packets, or with a noop if there are none.
@@ -139,7 +139,7 @@ impl ConnectionTask {
         let noop = packets.is_empty().then(|| encoded(&Packet::Noop));
         polling.answer_poll(packets, noop.as_deref(), Instant::now());
         self.core.handle_poll_answered();
-        self.mark_poll_writable();
+        self.update_writable();
     }
 
     /// Takes all queued packets, if a poll is open for them.
@@ -155,7 +155,7 @@ impl ConnectionTask {
         packets
     }
 
-    fn mark_poll_writable(&mut self) {
+    fn update_writable(&mut self) {
         let is_writable = self.takes_packets();
         self.mark_writable(is_writable);
     }

@@ -1,5 +1,9 @@
 //! HTTP long-polling: a client gets packets in responses to GET, and sends packets in the bodies of
 //! POST.
+//!
+//! Such a GET is called a *poll*. A function whose name begins with `poll` is not about HTTP: it
+//! checks for readiness or output without waiting, as usual in Rust (`poll_event`, `poll_read`).
+//! Later in a name, `poll` means the GET (`has_poll`, `answer_poll`, `open_http_poll`).
 
 pub(super) mod last_poll;
 mod poll_and_post;
@@ -19,7 +23,9 @@ use crate::engineio::v3::Form;
 use crate::engineio::{CloseCause, Encoding, payload};
 use crate::metrics;
 
-pub(crate) use poll_and_post::{announce, empty, open_body, packets_response, poll, post};
+pub(crate) use poll_and_post::{
+    announce, empty, open_body, packets_response, serve_poll, serve_post,
+};
 
 /// A message from the task of an HTTP request to the connection's task.
 pub(crate) enum PollingCommand {
@@ -181,7 +187,7 @@ impl Polling {
         self.post.take()
     }
 
-    pub(crate) fn open_poll(&mut self, poll: oneshot::Sender<PollAnswer>) {
+    pub(crate) fn open_http_poll(&mut self, poll: oneshot::Sender<PollAnswer>) {
         self.poll = Some(poll);
     }
 

@@ -23,7 +23,9 @@ pub(crate) fn open_body(open: String, encoding: Encoding) -> Vec<u8> {
 
 /// Answers a GET once there are packets. Returns `None` if the connection does not use polling any
 /// more.
-pub(crate) async fn poll(commands: &mpsc::Sender<PollingCommand>) -> Option<Response<Full<Bytes>>> {
+pub(crate) async fn serve_poll(
+    commands: &mpsc::Sender<PollingCommand>,
+) -> Option<Response<Full<Bytes>>> {
     let (answer, answered) = oneshot::channel();
     commands.send(PollingCommand::Poll(answer)).await.ok()?;
     Some(match answered.await.ok()? {
@@ -70,7 +72,7 @@ pub(crate) fn empty(status: StatusCode) -> Response<Full<Bytes>> {
 
 /// Passes the packets of a POST to the connection. Returns `None` if the connection does not use
 /// polling any more.
-pub(crate) async fn post(
+pub(crate) async fn serve_post(
     commands: &mpsc::Sender<PollingCommand>,
     headers: &HeaderMap,
     body: RequestBody,

@@ -77,7 +77,7 @@ impl ConnectionTask {
                 LastPollStep::WaitUntil(deadline) => match self.next_input(&phases, deadline).await
                 {
                     Some(Wake::Requests(PollingEvent::Command(PollingCommand::Poll(answer)))) => {
-                        self.open_poll(answer)
+                        self.open_http_poll(answer)
                     }
                     Some(Wake::Requests(event)) => self.handle_polling_event(event),
                     Some(Wake::Received(Ok(received))) => self.handle_received(received),

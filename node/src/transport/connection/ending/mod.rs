@@ -71,7 +71,7 @@ async fn end_polling(
             queued.clear();
             let is_client_close = reason == CloseReason::TransportClose;
             if let Some(post) = polling.take_post().filter(|_| is_client_close) {
-                let _ = tokio::time::timeout(POLL_GRACE, next_poll(&mut polling)).await;
+                let _ = tokio::time::timeout(POLL_GRACE, next_http_poll(&mut polling)).await;
                 drop(registration);
                 polling.answer_poll(queued, Some(&encoded(&Packet::Noop)), Instant::now());
                 let _ = post.answer.send(PostAnswer::Taken);
@@ -114,7 +114,7 @@ async fn flush_polling(
                 outbox.mark_writable(false);
             }
             LastPollStep::WaitUntil(deadline) => {
-                if tokio::time::timeout_at(deadline, next_poll(polling)).await.is_err() {
+                if tokio::time::timeout_at(deadline, next_http_poll(polling)).await.is_err() {
                     return;
                 }
             }
@@ -127,10 +127,10 @@ async fn flush_polling(
 
 /// Waits for a poll. The client may also post, because it does not know yet that the connection has
 /// ended.
-async fn next_poll(polling: &mut Polling) {
+async fn next_http_poll(polling: &mut Polling) {
     while !polling.has_poll() {
         match poll_fn(|context| polling.poll_event(context, true)).await {
-            PollingEvent::Command(PollingCommand::Poll(answer)) => polling.open_poll(answer),
+            PollingEvent::Command(PollingCommand::Poll(answer)) => polling.open_http_poll(answer),
             PollingEvent::Command(PollingCommand::Post(post)) => {
                 polling.open_post(post);
                 polling.answer_post(PostAnswer::Taken);

@@ -44,11 +44,11 @@ impl Transport {
         }
         let response = match (commands, request.method()) {
             (None, _) => None,
-            (Some(commands), &Method::GET) => polling::poll(&commands).await,
+            (Some(commands), &Method::GET) => polling::serve_poll(&commands).await,
             (Some(commands), &Method::POST) => {
                 let (head, body) = request.into_parts();
                 let revision = outbox.revision();
-                polling::post(&commands, &head.headers, body, revision, &self.config).await
+                polling::serve_post(&commands, &head.headers, body, revision, &self.config).await
             }
             // The official server responds to other methods with this status.
             (Some(_), _) => Some(empty(StatusCode::INTERNAL_SERVER_ERROR)),
