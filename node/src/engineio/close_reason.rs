@@ -149,8 +149,9 @@ impl CloseCause {
     }
 }
 
-/// A cause that arises above Engine.IO and the transport, and reaches the connection through its
-/// outbox. It is a type of its own, because a whole [`CloseCause`] would make each outbox larger.
+/// Why a part of the server asks a connection to end. Most of these causes reach the connection
+/// through its outbox. They have a type of their own, because a whole [`CloseCause`] would make
+/// each outbox larger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ServerCause {
     #[error("the outbox exceeded outbox.max_bytes")]

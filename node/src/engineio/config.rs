@@ -15,7 +15,7 @@ use crate::engineio::{TransportKind, TrustProxy};
 pub struct EngineConfig {
     /// The path of the endpoint. Engine.IO also handles all requests below it.
     pub path: String,
-    /// Whether the path in a request must end with a slash. Official clients send one.
+    /// Whether a slash must follow `path` in a request. Official clients send one.
     pub add_trailing_slash: bool,
     /// The time from a pong to the next ping.
     #[serde(with = "humantime_serde")]
@@ -29,7 +29,8 @@ pub struct EngineConfig {
     /// The maximum size of a POST body and of a WebSocket message.
     pub max_payload_bytes: usize,
     pub transports: Vec<TransportKind>,
-    /// Whether a polling client may upgrade to WebSocket.
+    /// Whether the handshake offers polling clients an upgrade to WebSocket. The server does not
+    /// refuse a client that upgrades without the offer.
     pub allow_upgrades: bool,
     /// Whether to accept clients of Engine.IO 3, which Socket.IO clients of version 2 use. The
     /// server refuses them otherwise, with code 5 like the official server.

@@ -210,7 +210,7 @@ pub(super) fn check_origins(origins: &[String], key: &'static str) -> Result<(),
 /// 6.2). With a slash at its end, an entry would never match.
 ///
 /// Pages inside an application have other schemes, such as `file://`, `capacitor://localhost` or
-/// `safari-web-extension://` with capitals behind it.
+/// `safari-web-extension://`, whose host has capital letters.
 fn is_origin(origin: &str) -> bool {
     let Some((scheme, host)) = origin.split_once("://") else { return origin == "null" };
     let is_of_scheme = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "+-.".contains(c);

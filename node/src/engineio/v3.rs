@@ -2,12 +2,13 @@
 //!
 //! A payload has one of two forms (Engine.IO protocol, revision 3, "Encoding"):
 //!
-//! - Text: each packet has its length in UTF-16 units before it, as in `2:407:4a😀b`. Binary data
+//! - Text: each packet has its length in UTF-16 units before it, as in `2:405:4a😀b`. Binary data
 //!   becomes base64: `6:b4AQID`.
 //! - Binary: each packet has a header. It consists of a kind (0 for text, 1 for binary), the length
 //!   in bytes with one byte for each decimal digit, and 0xff.
 //!
-//! Clients that accept binary data get the second form if there is any. They may also send it.
+//! A client that accepts binary data gets the binary form if the payload has a binary message.
+//! Clients may send either form.
 
 use crate::engineio::packet::BASE64;
 use crate::engineio::{Message, Packet, ParseError};

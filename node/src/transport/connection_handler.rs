@@ -27,7 +27,7 @@ pub trait ConnectionHandler: Send + 'static {
     fn handle_wake(&mut self) -> bool;
     fn handle_deadline(&mut self, now: Instant);
     /// When the task must call [`handle_deadline`](Self::handle_deadline). The task asks again
-    /// after each call.
+    /// after each call of a `handle_*` method.
     fn deadline(&self) -> Option<Instant>;
     /// The client has shown that it is alive, by a pong or, in revision 3, by a ping.
     fn handle_heartbeat(&mut self) {}
@@ -53,7 +53,8 @@ pub trait ConnectionHandler: Send + 'static {
 
 /// Creates a [`ConnectionHandler`] for each new connection.
 pub trait Accept: Send + Sync + 'static {
-    /// Whether the node accepts new connections. The transport asks before it checks the handshake.
+    /// Whether the node accepts new connections. The transport asks before it checks the rate
+    /// limits and calls [`admit`](Self::admit).
     fn ready(&self) -> Result<(), Refusal>;
     fn accept(&self, handshake: Arc<Handshake>, outbox: Arc<Outbox>) -> Box<dyn ConnectionHandler>;
     /// Whether the transport must call [`admit`](Self::admit) for the next handshake. False does
@@ -105,7 +106,8 @@ pub struct Handshake {
     /// The client's address: that of the stream, or the one that a trusted proxy reports. If the
     /// proxy does not report a port, the port is 0. `engineio/proxies.rs` has the rules.
     pub address: SocketAddr,
-    /// Whether the client uses TLS, as the embedding application or a trusted proxy reports.
+    /// Whether the client uses TLS: on the node's own port, or as the embedding application or a
+    /// trusted proxy reports.
     pub secure: bool,
     /// Milliseconds since the Unix epoch.
     pub issued_ms: u64,

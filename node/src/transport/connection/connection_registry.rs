@@ -97,7 +97,7 @@ impl Connections {
         self.shards.iter().flat_map(outboxes).collect()
     }
 
-    /// The outboxes of all connections, each with its sid. Includes those that only flush.
+    /// The outboxes of all connections, each with its sid. Includes the outboxes in `flushing`.
     pub(in crate::transport) fn outboxes_with_sids(&self) -> Vec<(Sid, Arc<Outbox>)> {
         let outboxes = |shard| -> Vec<_> {
             lock(shard).iter().map(|(sid, handle)| (*sid, Arc::clone(&handle.outbox))).collect()

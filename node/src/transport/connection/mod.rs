@@ -52,8 +52,8 @@ pub(crate) struct ConnectionTask {
     post_connect_delay: PostConnectDelay,
     /// Alternates between reading and writing, so that neither can starve the other.
     reads_first: bool,
-    /// The last value passed to `Outbox::mark_writable`. The outbox accepts volatile packets only
-    /// if this is true.
+    /// This task's copy of `Outbox::is_writable`. The outbox accepts volatile packets only if this
+    /// is true.
     is_writable: bool,
     stage: ConnectionStage,
     registration: RegistryGuard,
@@ -129,7 +129,8 @@ impl ConnectionTask {
                 Wake::Deadline => self.handle_deadline(Instant::now()),
                 Wake::Outbox { is_shared } => {
                     // A packet for many clients is often followed by others. The tasks that send
-                    // them run first, so that one write takes all packets.
+                    // them run first, so that one write takes all packets. `yield_to_ready` states
+                    // the measured saving.
                     if is_shared {
                         yield_to_ready().await;
                     }
@@ -180,7 +181,7 @@ impl ConnectionTask {
             self.post_connect_delay = PostConnectDelay::after(now);
         }
         match self.outbox.close_cause() {
-            // The next look at the outbox finds the packets that were pushed meanwhile.
+            // The next `poll_wake` finds the packets that were pushed meanwhile.
             None if is_websocket => {}
             None => self.write(),
             Some(cause) => self.end_because(cause),

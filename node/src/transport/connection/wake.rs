@@ -21,7 +21,7 @@ pub(super) enum Wake {
     Writable,
     Received(io::Result<ReceivedBytes>),
     Requests(PollingEvent),
-    /// The node stops, and the client has all its acks.
+    /// This node or the relaying node stops, and the client has all its acks.
     MayEnd,
 }
 
@@ -32,8 +32,8 @@ impl ConnectionTask {
         let deadline = deadlines.into_iter().flatten().min();
         let deadline = deadline.expect("an open connection has a heartbeat");
         poll_fn(|context| {
-            // Asked before and after the poll, because another thread may resume or pause the
-            // input meanwhile.
+            // `may_end` is checked before and after `poll_wake`, because another thread may resume
+            // or pause the input meanwhile.
             let could_end = self.may_end();
             match self.poll_wake(context, deadline) {
                 Poll::Pending if could_end && self.may_end() => Poll::Ready(Wake::MayEnd),

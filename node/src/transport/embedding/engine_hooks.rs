@@ -23,7 +23,8 @@ use crate::transport::http::cors::AllowOrigin;
 /// For each request the node does the following, in this order: it checks the origin, runs the
 /// middleware ([`with`](Self::with)), validates the request, asks
 /// [`allow_request`](Self::allow_request) about a handshake, and answers. At the end, hooks can
-/// change the headers of the response.
+/// change the headers of the response. If another node owns the connection, that node runs the
+/// steps after the check of the origin.
 #[derive(Default)]
 pub struct Engine {
     hooks: ArcSwap<EngineHooks>,
@@ -116,7 +117,7 @@ pub enum ErrorContext {
     MiddlewareFailure,
     /// Code 4.
     Forbidden { message: Option<String> },
-    /// Code 5. `protocol` is the revision in the request, or 3 if the request names none.
+    /// Code 5. `protocol` is always 3, because any `EIO` other than 4 counts as revision 3.
     UnsupportedProtocol { protocol: u8 },
 }
 
@@ -180,7 +181,8 @@ impl Engine {
         self.register(|hooks| hooks.initial_headers.push(edit.clone()))
     }
 
-    /// Edits the headers of every response that is not a refusal, like the event `headers`.
+    /// Edits the headers of each successful response to a handshake, an upgrade, a poll or a POST,
+    /// like the event `headers`.
     pub fn on_headers(
         &self,
         edit: impl Fn(&mut HeaderMap, &Parts) + Send + Sync + 'static,
@@ -196,7 +198,8 @@ impl Engine {
         self.register(|hooks| hooks.connection.push(hook.clone()))
     }
 
-    /// Calls `hook` for each refused request, like the event `connection_error`.
+    /// Calls `hook` for each request that is refused with a [`RequestError`], like the event
+    /// `connection_error`. A response with status 503 does not call it.
     pub fn on_connection_error(
         &self,
         hook: impl Fn(&ConnectionError) + Send + Sync + 'static,
@@ -238,8 +241,8 @@ impl Engine {
         self.connections.get().map_or(0, |connections| connections.len())
     }
 
-    /// Sets the gateway's check of handshakes. It runs after the application's hooks and the rate
-    /// limits, and returns extensions for the handshake. The `sid` that it sees is not final.
+    /// Sets the gateway's check of handshakes. It runs after the middleware, `allow_request` and
+    /// the rate limits, and returns extensions for the handshake. It does not see the final `sid`.
     pub(crate) fn check_handshake(&self, check: Arc<CheckHandshake>) {
         self.register(|hooks| hooks.check_handshake = Some(check.clone()));
     }

@@ -63,7 +63,7 @@ const CLIENT_FILES: [&str; 8] = [
 /// The files that the build has put into the program. There are none if it had no npm package.
 const BUILT_IN: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/client_bundle.rs"));
 
-/// What a browser gets that asks a node without a bundle for the client.
+/// The body of the 404 response to a request for the client, if the node has no bundle.
 const NO_BUNDLE: &str = "// This node has no client bundle. Set socketio.client_dir to the folder `dist` of the npm \
     package `socket.io-client`, or load the client from elsewhere.\n";
 

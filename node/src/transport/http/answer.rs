@@ -19,7 +19,7 @@ use crate::transport::embedding::engine_hooks::{
 };
 use crate::transport::polling::Uncompressed;
 
-/// What the response depends on, kept from the request until the response is complete.
+/// The parts of a request that are needed to complete its response.
 pub(crate) struct RequestInfo {
     /// The other end of the stream, which may be a proxy.
     peer: SocketAddr,

@@ -28,8 +28,9 @@ use crate::{limits, metrics, net};
 /// The number of header fields in a request, as for Node.js. By default hyper refuses more than
 /// 100, and some proxies add many.
 const MAX_HEADERS: usize = 2000;
-/// The largest buffer of a stream. The head of a request must fit in. Node.js takes 16 KiB without
-/// the four bytes of separators in each field. By default hyper would use up to 400 KiB.
+/// The largest buffer of a stream. The head of a request must fit in. Node.js accepts a head of
+/// 16 KiB, and does not count the four bytes of separators in each field. By default hyper would
+/// use up to 400 KiB.
 const MAX_BUFFER_BYTES: usize = 24 * 1024;
 /// How long to wait after a failed accept. If the system has no file descriptors left, it takes a
 /// while until some are free again.
@@ -85,8 +86,9 @@ impl Transport {
         while let Some(Ok((stream, address))) = net::accept(&listener).now_or_never() {
             self.spawn_stream(stream, address, tls.as_ref());
         }
-        // The port closes before clients are told to leave. Otherwise they could connect to it
-        // again, and would then be cut off.
+        // A normal drain (`node/drain.rs`) has asked the clients to leave already. If the shutdown
+        // comes without that step, they are asked here. The port closes first, so that they cannot
+        // connect to it again.
         drop(listener);
         self.drain_all();
     }

@@ -1,8 +1,9 @@
 //! Decides when a polling connection that ends may send its close packet. It does no I/O.
 //!
 //! The queued packets and the close packet need two polls, as with the official server. Official
-//! clients handle a close packet before the packets that precede it in the same payload. They would
-//! report a lost transport instead of a DISCONNECT, and get those packets again after a recovery.
+//! clients handle a close packet before the packets that precede it in the same payload. With one
+//! poll, a client would report a lost transport instead of a DISCONNECT, and would get the queued
+//! packets again after a recovery.
 
 use std::time::Duration;
 

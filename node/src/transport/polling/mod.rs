@@ -53,7 +53,7 @@ pub(crate) struct Post {
     pub(crate) answer: oneshot::Sender<PostAnswer>,
 }
 
-/// The packets of a response, and whether one of them is a reason to compress it.
+/// The packets of a response, and whether at least one of them allows compression.
 #[derive(Debug)]
 pub(crate) struct PacketsBody {
     bytes: Vec<u8>,

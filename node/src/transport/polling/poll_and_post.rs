@@ -165,7 +165,8 @@ async fn read_body(
     Ok(bytes.into())
 }
 
-/// Reads on for a while, because a client sees the response only if its request was not cut off.
+/// Reads and drops about `max_bytes` more of the body. A client may not see the response if the
+/// server closes the stream while the client still sends.
 async fn discard(mut body: RequestBody, max_bytes: usize) {
     let mut discarded = 0;
     while let Some(Ok(frame)) = body.frame().await

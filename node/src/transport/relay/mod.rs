@@ -1,13 +1,13 @@
 //! Relays requests to the node that owns the connection.
 //!
-//! This node relays the client's byte stream and does not interpret it. The owner serves the
-//! relayed stream like one of its own, with the same timeouts, limits, errors and headers
-//! (`owner_side.rs`).
+//! This node passes on HTTP requests and the bytes of WebSockets, and does not parse the packets
+//! in them. The owner serves the relayed stream like one of its own, with the same timeouts,
+//! limits, errors and headers (`owner_side.rs`).
 //!
 //! 1. The sid of a request names the owner. A request is not relayed if it has no sid, if this node
 //!    is the owner, or if another node has relayed it already.
-//! 2. This node opens a tunnel to the owner (`peers/tunnels.rs`): one gRPC call for each client
-//!    stream, on an HTTP/2 connection beside the link between the nodes. If the owner does not
+//! 2. This node opens a tunnel to the owner (`peers/tunnels.rs`): one gRPC call for each
+//!    request, on an HTTP/2 connection beside the link between the nodes. If the owner does not
 //!    answer within a second, this node answers as for an unknown sid.
 //! 3. This node speaks HTTP/1.1 through the tunnel, as a client would.
 //! 4. After the handshake of a WebSocket, `splice.rs` passes bytes on in both directions. Bytes
@@ -79,7 +79,7 @@ enum ExchangeError {
 type ConnectionDriver = Fuse<BoxFuture<'static, hyper::Result<()>>>;
 
 impl Transport {
-    /// The number of client streams that are relayed now, in both directions.
+    /// The number of requests and WebSockets that are relayed now, by this node or to it.
     pub fn relayed_count(&self) -> usize {
         self.tunnels.get().map_or(0, |tunnels| tunnels.opened() + tunnels.accepted())
     }
@@ -229,7 +229,8 @@ impl Transport {
         self.end_relay(stop_notifier).await;
     }
 
-    /// Asks the owner to end the relayed stream. Resolves when the time for this has passed.
+    /// Asks the owner to end the relayed stream. Resolves after [`LEAVE_TIMEOUT`], or at the
+    /// cut-off.
     async fn end_relay(&self, stop_notifier: &StopNotifier) {
         let left = async {
             stop_notifier.announce_stop().await;

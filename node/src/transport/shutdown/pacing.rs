@@ -1,4 +1,4 @@
-//! Lets the clients of a node that stops leave one after the other. If all left at once, the other
+//! When a node stops, lets its clients leave one after the other. If all left at once, the other
 //! nodes would get all their new connections in the same moment.
 
 use std::num::NonZeroUsize;
@@ -24,7 +24,7 @@ pub struct Pace {
 const SLOWEST_RATE: u32 = 10;
 
 impl Pace {
-    /// The time in which so many clients leave.
+    /// The time over which this number of clients leaves.
     pub fn window(&self, clients: usize) -> Duration {
         self.needed(clients).min(self.limit)
     }
@@ -54,8 +54,8 @@ const RELAYED_OVERDUE: Duration = Duration::from_secs(1);
 const STEP: Duration = Duration::from_millis(10);
 
 impl Transport {
-    /// The number of clients that have to connect again if this node stops: those of its own
-    /// connections, and those whose WebSocket it relays.
+    /// The number of clients that have to move if this node stops: its own connections, plus the
+    /// WebSockets and the open requests that it relays.
     pub fn clients_to_move(&self) -> usize {
         self.connection_count() + self.relayed_clients()
     }

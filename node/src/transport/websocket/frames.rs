@@ -66,7 +66,7 @@ enum ContentLocation<'a> {
     Message,
 }
 
-/// The maximum length of a control frame (RFC 6455, section 5.5).
+/// The maximum length of a control frame's content (RFC 6455, section 5.5).
 const MAX_CONTROL_BYTES: usize = 125;
 
 impl FrameReader {

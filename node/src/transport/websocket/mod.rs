@@ -137,13 +137,15 @@ impl WebSocket {
     /// would reset it, and the client could lose the last packets.
     ///
     /// A client that has already closed its side waits for the end of the stream (RFC 6455, section
-    /// 7.1.1), so the stream ends at once. Nothing is written if the stream has failed, or after
-    /// [`finish`](Self::finish).
+    /// 7.1.1), so a plain TCP stream is dropped at once. Nothing is written if the stream has
+    /// failed, or after [`finish`](Self::finish).
     pub(crate) async fn close(mut self, code: Option<CloseCode>, flush_by: Instant) {
         if self.client == ClientSide::Gone || self.is_finished {
             return;
         }
         if self.write_close(code, flush_by).await {
+            // A plain TCP stream ends in order when it is dropped. Other streams may need the
+            // `shutdown` in `read_to_end`: TLS sends its `close_notify` only there.
             if self.client == ClientSide::Open || !matches!(self.stream, Stream::Tcp(_)) {
                 let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.read_to_end()).await;
             }
@@ -284,8 +286,7 @@ fn has_token(headers: &HeaderMap, name: header::HeaderName, token: &str) -> bool
 /// Returns the stream below an upgraded request, and the bytes that were already read from it.
 ///
 /// A TCP stream is returned without a box. This works below this node's own listener, below hyper,
-/// and below the server of hyper-util, which axum uses. Any other stream, such as TLS, stays in
-/// hyper's box.
+/// and below the server of hyper-util, which axum uses. Any other stream, such as TLS, is boxed.
 pub(crate) fn into_stream(upgraded: Upgraded) -> (Stream, Bytes) {
     let upgraded = match upgraded.downcast::<TokioIo<HttpStream>>() {
         Ok(parts) => return (parts.io.into_inner().into_inner(), parts.read_buf),

@@ -16,8 +16,8 @@ pub(in crate::transport::connection) enum ConnectionStage {
 }
 
 impl ConnectionStage {
-    /// The stage after a cause to end has come up. Only the first cause counts. A second one only
-    /// stops the last input.
+    /// The stage that follows a cause to end. Only the first cause counts. A later cause can only
+    /// end [`Self::LastInput`].
     pub(super) fn after(self, cause: CloseCause, mode: EndMode) -> Self {
         match self {
             Self::Open => Self::Ending(cause, mode),

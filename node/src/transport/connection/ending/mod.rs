@@ -166,7 +166,7 @@ impl ConnectionTask {
         }
         self.log_close(cause);
         metrics::connection_closed(reason.as_str());
-        // From now on the outbox drops all packets, because nobody can receive them.
+        // From now on the outbox drops new packets. The queued ones stay in it.
         self.outbox.close(reason);
         if mode == EndMode::LastInput {
             self.stage = ConnectionStage::LastInput;

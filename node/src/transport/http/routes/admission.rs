@@ -26,7 +26,7 @@ impl Transport {
         }
     }
 
-    /// Counts a new connection. Returns the limit that it would exceed, and does not count it then.
+    /// Counts a new connection. If it would exceed a limit, returns that limit and counts nothing.
     pub(super) fn check_connection_rate<B>(
         &self,
         request: &Request<B>,

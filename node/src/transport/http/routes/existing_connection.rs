@@ -16,7 +16,7 @@ use crate::transport::polling::{PollingCommand, empty};
 use crate::transport::{Transport, polling, websocket};
 
 /// The delay before the node refuses a request or another WebSocket of a connection that has
-/// already upgraded. The refusal takes another way than the packets on the connection's WebSocket,
+/// already upgraded. The refusal takes another path than the packets on the connection's WebSocket,
 /// and must not overtake them at a load balancer or another node. Some clients, such as the
 /// official test suites, begin to listen on the WebSocket when they get the refusal, and would take
 /// an older packet for a new one.
@@ -68,7 +68,7 @@ impl Transport {
     /// WebSocket is accepted and then closed, as with the official server.
     ///
     /// The connection is told before the client gets its response, because the client's next
-    /// request may take another way.
+    /// request may take another path.
     async fn upgrade(
         self: Arc<Self>,
         sid: Sid,

@@ -1,4 +1,5 @@
-//! A stream for HTTP that fails if the client does not read for too long.
+//! A stream that fails if the client does not read for too long. It carries HTTP, or a WebSocket
+//! that this node relays.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
