@@ -1,4 +1,4 @@
-//! Starts the server, and has its calls that concern no single namespace.
+//! Starts the server, and defines its methods that concern no single namespace.
 
 use std::sync::Arc;
 

@@ -3,18 +3,18 @@
 //! [`Io`] is the server, a [`NamespaceHandle`] is a namespace, and a [`Socket`] is one client in
 //! one namespace. An [`Operator`] selects the sockets for a call.
 //!
-//! `emit`, `join`, `leave` and similar calls act when you call them, and in this order. They return
-//! a future. Await it to learn the outcome, or drop it.
+//! `emit`, `join`, `leave` and similar calls act when you call them, in the order of the calls.
+//! They return a future. Await it to learn the outcome, or drop it.
 //!
 //! Read the code in this order. Each step uses only the earlier ones.
 //!
-//! 1. `base/`: errors, settings, lists of listeners, and what a node keeps for sessions
+//! 1. `base/`: errors, settings, lists of listeners, session tokens and pending session writes
 //! 2. `objects/`: the data of the server, a namespace, a socket and the call of a handler
 //! 3. `broadcast/`: selects sockets on all nodes, and emits to them
 //! 4. `session/`: reads and writes the session of a client
 //! 5. `handlers/`: turns a function into a handler, runs it, and sends its ack
-//! 6. `socket/`: the calls of a socket
-//! 7. `namespace/`: creates namespaces, and has their calls
+//! 6. `socket/`: the methods of a socket
+//! 7. `namespace/`: creates namespaces, and defines their methods
 //! 8. `io.rs`: starts the server
 //! 9. `connection/`: turns the packets of a client into calls of its handlers
 

@@ -1,4 +1,4 @@
-//! What the hook for departed sockets gets.
+//! [`GoneSocket`]: the argument of the hook for departed sockets.
 
 use std::future::Future;
 use std::pin::Pin;

@@ -23,6 +23,7 @@ pub struct Settings {
     pub session: SessionConfig,
     /// Whether clients of Engine.IO 3 can connect (`allowEIO3` in Socket.IO).
     pub allow_eio3: bool,
-    /// How many events a client may send. Without a rate, there is no limit.
+    /// How fast a client may send events, counted for each of its sockets. Without a rate, there
+    /// is no limit.
     pub event_rate: Option<Rate>,
 }

@@ -59,8 +59,8 @@ impl AckEmit {
     /// arrived. Read one of them with [`from_ack`](crate::socketio::from_ack).
     ///
     /// Does not wait for sockets that disconnect, nor for nodes that die. The timeout begins when
-    /// the emit has been committed, or at once for a direct emit. When it ends, the result is
-    /// [`AckError::Partial`].
+    /// you await this call, but for a replicated emit not before its commit. When the timeout
+    /// ends, the result is [`AckError::Partial`].
     pub async fn answers(self) -> Result<Vec<Payload>, AckError> {
         let (receipt, collector) = self.sent?;
         receipt.await.map_err(EmitError::from)?;

@@ -40,13 +40,14 @@ pub(crate) const DEFAULT_ACK_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub struct Operator {
     /// May be retired, if its dynamic namespace has been removed. A retired adapter can read the
-    /// state and propose changes. Calls that need this node's sockets use [`Adapter::newest`].
-    /// Emits with ack use [`Adapter::current`], because they need a delivery task.
+    /// state and propose changes. Calls that need this node's sockets use
+    /// [`Adapter::current_or_retired`]. Emits with ack use [`Adapter::current_or_create`], because
+    /// they need a delivery task.
     pub(super) adapter: Arc<Adapter>,
     target: Target,
     flags: EmitFlags,
     pub(super) timeout: Duration,
-    /// An invalid session filter. The emit returns this error.
+    /// The error of an invalid session filter. Emits, joins, leaves and disconnects fail with it.
     invalid: Option<crate::state::FilterError>,
 }
 
@@ -194,7 +195,8 @@ impl Operator {
     /// Returns the selected sockets, on all nodes.
     ///
     /// Reads this node's copy of the replicated state, so this call does not wait. The copy can be
-    /// some milliseconds old. With an invalid [session filter](Self::session), the result is empty.
+    /// some milliseconds old. Sockets that wait for their recovery are left out. With an invalid
+    /// [session filter](Self::session), the result is empty.
     pub fn fetch_sockets(&self) -> Vec<RemoteSocket> {
         self.select(|id, row| RemoteSocket {
             id,

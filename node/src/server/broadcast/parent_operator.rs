@@ -40,8 +40,8 @@ impl ParentOperator {
         self.each(|operator| operator.compress(compress))
     }
 
-    /// Sends an event to the selected sockets. Resolves when the emits to all children have ended,
-    /// to the first error if any emit failed.
+    /// Sends an event to the selected sockets. Resolves when the emits to all children have ended.
+    /// If any emit failed, the result is the first error.
     pub fn emit(self, event: &str, args: impl Serialize) -> Agreed {
         self.0.into_iter().map(|operator| operator.emit(event, &args)).collect()
     }

@@ -177,7 +177,7 @@ impl From<Receipt> for Agreed {
     }
 }
 
-/// Resolves when all calls have ended, to the first error if any call failed.
+/// Resolves when all calls have ended. If any call failed, the result is the first error.
 impl FromIterator<Self> for Agreed {
     fn from_iter<I: IntoIterator<Item = Self>>(several: I) -> Self {
         Self(AgreedState::Several(several.into_iter().collect(), None))

@@ -177,7 +177,8 @@ fn propose_socket(socket: &Socket, claim: Option<&Claim>, rooms: &Rooms) -> Rece
             adapter.connect_with_session(recipient, session, rooms.clone())
         }
     };
-    // A deferrable change waits a few milliseconds for others. Handlers should not wait for that.
+    // A deferrable change waits a few milliseconds for other changes. The flush spares the
+    // handlers this delay.
     if socket.namespace_inner().has_lifecycle_handlers() {
         adapter.flush();
     }
@@ -217,7 +218,7 @@ fn is_temporary(error: ProposeError) -> bool {
 }
 
 impl Socket {
-    /// Rejects the client on behalf of its waiting middleware, before that middleware continues.
+    /// Rejects the client at once, while its middleware still waits.
     pub(crate) fn reject(&self, error: &ConnectError) {
         reject(self, error);
     }

@@ -1,10 +1,10 @@
 //! Passes an event of a client to the catch-all listeners, then to the middleware of the socket,
 //! then to the handlers.
 //!
-//! The handlers run in this order: those of the namespace, those of the socket, the companions, and
-//! the fallbacks if nothing else handles the event. If several of them can answer the event, they
-//! share an [`Answered`] record, and only the first answer is sent. The error of a handler is the
-//! answer if there is no other.
+//! The handlers run in this order: those of the namespace, those of the socket, the companions,
+//! and the fallbacks if nothing else handles the event. If several of them can answer the event,
+//! they share an [`Answered`] flag, and only the first answer is sent. The error of a handler is
+//! the answer if there is no other.
 //!
 //! In a namespace of the gateway, an event without a handler goes to the *sink* instead of the
 //! companions and fallbacks.
@@ -50,8 +50,8 @@ pub(in crate::server) fn event(
     handler::run_in_place(Box::pin(checked), socket.cluster(), Some(socket.id()));
 }
 
-/// Refuses an event, because its client sends more than `limits.event_rate` allows. If the client
-/// waits for an ack, the answer is an error.
+/// Refuses an event, because its socket has sent more events than `limits.event_rate` allows. If
+/// the client waits for an ack, the answer is an error.
 pub(in crate::server) fn refuse_excess(socket: &Socket, ack_id: Option<u64>) {
     metrics::RATE_LIMITED.events.add(1);
     if ack_id.is_some() {
@@ -60,7 +60,7 @@ pub(in crate::server) fn refuse_excess(socket: &Socket, ack_id: Option<u64>) {
     }
 }
 
-/// Refuses an event at once, so that its connection can end.
+/// Answers an event with the error `Draining` at once, so that its connection can end.
 pub(super) fn refuse_while_draining(socket: &Socket, ack_id: u64) {
     let json = r#"[{"error":{"message":"Draining"}}]"#.into();
     socket.answer_now(ack_id, &Payload { json, attachments: Vec::new() });

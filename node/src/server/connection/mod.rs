@@ -1,6 +1,7 @@
 //! The server side of one connection: passes its messages to the Socket.IO protocol core
 //! ([`socketio::Client`]), and runs the handlers of its sockets.
 //!
+//! - `clients`: accepts, counts and closes the connections
 //! - `new_socket`: finds the namespace of a CONNECT, and creates its socket
 //! - `connect`: runs the middleware, and asks the cluster to commit the socket
 //! - `phase_steps`: decides which step follows from a new phase of the socket
@@ -51,7 +52,7 @@ pub(crate) struct ConnectionSockets {
     socket_count: u32,
     /// How many of the `sockets` are in dynamic namespaces.
     dynamic_count: u32,
-    /// [`Outbox::phase_changes`] when the phases of the sockets were handled last.
+    /// [`Outbox::phase_changes`] at the last check of the phases of all sockets.
     phase_changes: u32,
     /// Whether a socket of this connection has had the `sid` as its id (Engine.IO 3 only).
     is_sid_used: bool,
@@ -64,7 +65,7 @@ struct SocketEntry {
     /// The sockets of a connection are numbered in the order in which the client asked for them.
     number: u32,
     handled: Handled,
-    /// How much of `limits.event_rate` the client has used up.
+    /// How much of `limits.event_rate` this socket has used up.
     events: RateUsage,
     /// Keeps a dynamic namespace alive.
     guard: Option<NamespaceGuard>,

@@ -23,8 +23,8 @@ use crate::socketio::ProtocolError;
 use crate::state::SocketId;
 use crate::{metrics, socketio};
 
-/// A client in so many dynamic namespaces cannot create more. Each takes about 15 KiB in addition
-/// to its socket, so the client takes less than 100 MiB in all.
+/// A connection that is in this many dynamic namespaces cannot create more. Each namespace takes
+/// about 15 KiB in addition to its socket, so the client takes less than 100 MiB in all.
 const MAX_DYNAMIC_NAMESPACES: u32 = 2000;
 
 impl ConnectionSockets {
@@ -74,7 +74,7 @@ impl ConnectionSockets {
         }
     }
 
-    /// Handles a CONNECT to a namespace that no parent allows. `/` exists in any case.
+    /// Handles a CONNECT to a namespace that no parent allows. Only `/` is accepted.
     fn handle_without_parent(&mut self, name: &str, auth: Option<ByteString>) {
         match self.io.enter_namespace_without_parent(name) {
             Some((namespace, guard)) => self.connect_to(namespace, guard, auth),

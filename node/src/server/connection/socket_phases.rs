@@ -4,8 +4,8 @@
 //! In a namespace with direct delivery, the adapter usually answers a CONNECT before the cluster
 //! has committed the socket. Until the commit, the socket is *provisional*: it receives direct
 //! packets, but its connect handlers have not run. The protocol core holds the client's events
-//! meanwhile, up to 10 MB. If the client leaves before the commit, the application still gets the
-//! connect, these events and the disconnect, in this order.
+//! meanwhile, up to 10 MB by default. If the client leaves before the commit, the application
+//! still gets the connect, these events and the disconnect, in this order.
 
 use tracing::debug;
 
@@ -92,14 +92,15 @@ impl ConnectionSockets {
     /// to the CONNECT before this task has handled the new phase.
     ///
     /// One POST can bring tens of thousands of messages, and each may change a phase. If there are
-    /// many sockets, the others are handled when the outbox wakes this task, which is after the
-    /// POST.
+    /// many sockets, this call checks only the socket in `namespace`. The others are handled when
+    /// the outbox wakes this task, which is after the POST.
     pub(super) fn handle_phases_before_message(&mut self, namespace: &str) {
         if self.sockets.len() + self.parent_searches.len() > MANY_SOCKETS {
             self.handle_phase(namespace);
             self.handle_outputs();
         } else {
-            // The result is ignored: a client that already sends needs no pause after that answer.
+            // The result is ignored: a client that already sends needs no pause after the answer
+            // to its CONNECT.
             self.handle_wake();
         }
     }
@@ -136,7 +137,7 @@ impl ConnectionSockets {
         companions::connected(socket);
     }
 
-    /// Ends the socket in `namespace` for good: its client cannot recover it.
+    /// Ends the socket in `namespace` permanently: its client cannot recover it.
     pub(super) fn end_socket(&mut self, namespace: &str, reason: &'static str) {
         self.end_socket_with(namespace, reason, Adapter::leave_namespace);
     }
@@ -151,7 +152,7 @@ impl ConnectionSockets {
     ) {
         let Some(entry) = self.remove_socket(namespace) else { return };
         let has_run_connect_handlers = entry.has_run_connect_handlers();
-        // The guard is dropped last, because this may remove the dynamic namespace.
+        // The guard is dropped last, because dropping it may remove the dynamic namespace.
         let SocketEntry { socket, guard: _guard, .. } = entry;
         debug!(sid = %self.shared.handshake.sid, socket = %socket.id(), reason, "socket ended");
         let context = Context { socket: &socket, occasion: Occasion::Disconnect { reason } };

@@ -11,8 +11,8 @@ use crate::server::objects::socket_object::Socket;
 use crate::socketio::codec::Kind;
 use crate::socketio::{Payload, to_payload};
 
-/// Keeps the connection open while its client waits for an ack. A connection that the node wants to
-/// close stays open until this value is dropped.
+/// Counts an ack that the client waits for. A draining node keeps the connection open until this
+/// value is dropped, or until the cut-off of the drain. Other closes do not wait for it.
 #[derive(Debug)]
 pub(in crate::server) struct AckGuard {
     socket: Socket,
@@ -61,9 +61,10 @@ impl Ack {
 
     /// Sends the answer. A tuple or an array of fixed length is several arguments.
     ///
-    /// The client gets the answer after all events that this node has emitted to it before, whether
-    /// the application has awaited the emits or not. But it waits for an uncommitted emit for only
-    /// about a second, and not at all while 10,000 acks of the namespace are waiting.
+    /// The client gets the answer after all events that this node has emitted to it before,
+    /// whether the application has awaited the emits or not. But the answer waits only about a
+    /// second for an uncommitted emit, and not at all while 10,000 acks of the namespace are
+    /// waiting.
     ///
     /// Returns an error only if the arguments cannot be written as JSON. `Ok` does not mean that
     /// the client has received the answer.
@@ -87,8 +88,8 @@ impl Ack {
         self.send_pieces(&["[", args.text(), "]"], &args.event.attachments);
     }
 
-    /// Sends an answer as soon as no handler can answer the event any more, if none has by then. If
-    /// there are several such answers, the first is sent.
+    /// Sends `payload` when no handler can answer the event any more, unless a handler has
+    /// answered. Of several such calls for one event, only the first counts.
     pub(in crate::server) fn send_if_unanswered(mut self, payload: Payload) {
         let Some(answered) = self.answered.take() else { return self.send_payload(&payload) };
         answered.set_last_answer(move || self.send_payload(&payload));
@@ -112,12 +113,13 @@ impl Ack {
 }
 
 impl Socket {
-    /// Answers the event with the ack id `id`, behind the events that this node has emitted.
+    /// Answers the event with the ack id `id`, after the events that this node has emitted to the
+    /// socket.
     pub(crate) fn answer(&self, id: u64, payload: &Payload) {
         Ack::new(self.clone(), Some(id), None).send_payload(payload);
     }
 
-    /// Answers at once. The caller has waited for the events that come before the answer.
+    /// Like [`answer`](Self::answer), but does not wait for the events that this node has emitted.
     pub(crate) fn answer_now(&self, id: u64, payload: &Payload) {
         if self.is_connected() {
             let adapter = self.adapter();
@@ -143,7 +145,7 @@ impl ErrorAck {
         (!answered.is_observer()).then_some(Self { id, answered })
     }
 
-    /// The handler that can fail has to share this record, because it may answer before.
+    /// The handler must share this flag, because it may send an ack and then return an error.
     pub(in crate::server) fn answered(&self) -> &Answered {
         &self.answered
     }

@@ -30,7 +30,7 @@ pub trait Handler<Args>: Send + Sync + 'static {
 }
 
 /// There is only this implementation. So the compiler reports the argument or the result that does
-/// not fit, and not that the whole function is no handler.
+/// not fit, instead of rejecting the whole function.
 impl<F, Args> Handler<Args> for F
 where
     F: HandlerFn<Args> + Send + Sync + 'static,

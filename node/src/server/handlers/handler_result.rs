@@ -1,4 +1,4 @@
-//! What a handler can return: nothing, a `Result`, or the outcome of a call such as `emit`.
+//! The return types of handlers: nothing, a `Result`, or the outcome of a call such as `emit`.
 
 use std::fmt::Display;
 
@@ -18,10 +18,10 @@ use crate::server::session::SessionUpdate;
 ///
 /// - `()`: the usual case.
 /// - `Result<(), E>` with any error that implements `Display`. The node logs the error with the
-///   name of the event. If the client waits for an ack, and no handler sends one, it gets
-///   `{"error": {"message"}}`. Errors of catch-all listeners are only logged.
-/// - [`Agreed`] or [`SessionUpdate`], which `emit`, `join` and similar calls return. Their outcome
-///   is dropped: await the call to return it.
+///   name of the event. If the client waits for an ack, and no handler sends one, the client gets
+///   `{"error": {"message": …}}`. Errors of catch-all listeners are only logged.
+/// - [`Agreed`] or [`SessionUpdate`], which `emit`, `join` and similar calls return. The node
+///   drops this value. To report a failure, await the call and return its `Result`.
 #[diagnostic::on_unimplemented(
     message = "a handler cannot return `{Self}`",
     label = "this handler returns `{Self}`",
@@ -43,7 +43,7 @@ pub trait HandlerResult: Sized + 'static {
 }
 
 impl HandlerResult for () {
-    /// Needs no further future around that of the handler.
+    /// Boxes the future of the handler directly, because there is no result to drop.
     fn start<Fut>(
         context: &Context<'_>,
         call: impl FnOnce(&Context<'_>) -> Result<Fut, ExtractError>,
@@ -86,8 +86,8 @@ impl<E: Display + 'static> HandlerResult for Result<(), E> {
 
 static WARNINGS: WarningLimit = WarningLimit::new();
 
-/// Reports the error of a handler: in the log, and as the ack. Also created for calls that then
-/// succeed, so it has to be cheap.
+/// Reports the error of a handler: in the log, and as the ack. It is created before each call of
+/// the handler, so creating it must be cheap.
 struct ErrorReport {
     socket: Socket,
     event: ByteString,

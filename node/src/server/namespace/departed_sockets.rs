@@ -1,9 +1,10 @@
-//! The hook for departed sockets: those that ended while no node could run their disconnect
-//! handlers, because their node died or their client was away.
+//! The hook for departed sockets. Such a socket ended while no node could run its disconnect
+//! handlers, because its node died or its client was away.
 //!
 //! The replicated state keeps these sockets until one node has run its hook for them. That node is
-//! the leader, or another node if the application of the leader has no hook. The node proposes each
-//! batch as done (`DepartedTold`). So if it dies, the next leader continues where it stopped.
+//! the leader, or another node if the application of the leader has no hook. The node proposes
+//! each batch as done (`DepartedTold`). So if the node dies, another node continues with the first
+//! batch that is not done.
 
 use std::future::Future;
 use std::panic::AssertUnwindSafe;

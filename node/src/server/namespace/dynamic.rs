@@ -1,11 +1,11 @@
 //! Dynamic namespaces: a *parent* creates a child namespace when the first client connects to a
 //! name that the parent allows.
 //!
-//! Children are created and removed under the server's lock of the namespaces, and the sockets of a
-//! child are counted under the same lock. So no socket can enter a namespace that is being removed.
-//! The adapter and the delivery task of a child end with it. If the application has kept a handle
-//! and the child is created again, the handle uses the new adapter
-//! ([`Adapter::current`](crate::adapter::Adapter::current)).
+//! Children are created and removed under the server's lock of the namespaces, and the sockets of
+//! a child are counted under the same lock. So no socket can enter a namespace that is being
+//! removed. When a child is removed, its adapter is retired and its delivery task ends. If the
+//! application has kept a handle and the child is created again, the handle uses the new adapter
+//! (`Adapter::current_or_retired`).
 
 use std::fmt;
 use std::future::Future;
@@ -202,7 +202,8 @@ impl ParentNamespace {
         self.operator().emit(event, args)
     }
 
-    /// Does the same in all children that are created from now on.
+    /// Adds a companion to the sockets of all children that are created from now on: see
+    /// [`NamespaceHandle::add_companion`].
     pub(crate) fn add_companion(&self, make: MakeCompanion) {
         self.0.registry().add_companion(make);
     }

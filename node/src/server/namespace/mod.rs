@@ -1,4 +1,4 @@
-//! The calls of a namespace. This file has those that register its handlers and its middleware.
+//! The methods of [`NamespaceHandle`]. This file registers handlers and middleware.
 
 pub(super) mod departed_sockets;
 pub(super) mod dynamic;
@@ -79,8 +79,8 @@ impl NamespaceHandle {
         self.0.registry().off(event);
     }
 
-    /// Adds a handler that runs for each event without another handler, neither of the namespace
-    /// nor of the socket.
+    /// Adds a handler that runs for each event for which neither the namespace nor the socket has
+    /// a handler.
     pub fn on_fallback<Args>(&self, handler: impl Handler<Args>) -> &Self {
         self.0.registry().on_fallback(handler);
         self
@@ -141,7 +141,8 @@ impl NamespaceHandle {
     }
 
     /// Adds a listener for room events of this node: `create-room`, `join-room`, `leave-room` and
-    /// `delete-room` in Socket.IO. The events arrive in order.
+    /// `delete-room` in Socket.IO. The events arrive in order. If 65,536 events wait for the
+    /// listener, the node drops further ones.
     ///
     /// A join is reported when it is called. If the cluster does not commit it, a leave follows. A
     /// leave is reported when it has been committed.

@@ -28,8 +28,8 @@ impl NamespaceHandle {
             .collect()
     }
 
-    /// Returns the number of sockets of the namespace on this node. Costs less than
-    /// [`sockets`](Self::sockets).
+    /// Returns the number of sockets of the namespace on this node, including provisional ones.
+    /// Costs less than [`sockets`](Self::sockets).
     pub(crate) fn local_count(&self) -> usize {
         self.0.adapter.current_or_retired().local_count()
     }

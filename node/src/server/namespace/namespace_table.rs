@@ -96,7 +96,7 @@ impl Io {
         self.add_parent(Rule::when(allows))
     }
 
-    /// Like [`of_when`](Self::of_when). If `allows` cannot decide, the client gets its error.
+    /// Like [`of_when`](Self::of_when). If `allows` returns an error, the client gets that error.
     pub(crate) fn try_of_when<F, Fut>(&self, allows: F) -> ParentNamespace
     where
         F: Fn(String, Value) -> Fut + Send + Sync + 'static,
@@ -177,7 +177,7 @@ impl Io {
     ///
     /// Blocks the thread while another thread runs the hooks for a new namespace. The hooks are
     /// synchronous and have begun, so the wait depends on no task. It ends when they return or
-    /// panic. It has no timeout, because a client must not pass middleware that a hook adds.
+    /// panic. It has no timeout, because a client must not bypass middleware that a hook adds.
     pub(crate) fn enter_namespace(
         &self,
         name: &str,
@@ -192,7 +192,7 @@ impl Io {
     }
 
     /// Like [`enter_namespace`](Self::enter_namespace), for a name that no parent allows. Creates
-    /// `/`, which exists for clients in any case.
+    /// `/`, because clients can always connect to it. Returns `None` for other names.
     pub(crate) fn enter_namespace_without_parent(
         &self,
         name: &str,

@@ -1,8 +1,9 @@
 //! Server-side events: the application on one node sends them to the application on the other
 //! nodes.
 //!
-//! The same task also answers the questions of other nodes about the details of sockets. It handles
-//! the questions of each node in the order in which that node asked.
+//! One task, [`answer_questions`], receives these events, and also the questions of other nodes
+//! about the details of sockets. It handles the questions of each node in the order in which that
+//! node asked.
 
 use std::future::Future;
 use std::sync::Arc;

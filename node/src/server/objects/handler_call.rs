@@ -1,4 +1,4 @@
-//! The stored forms of handlers and middleware, and what they are called with.
+//! The stored forms of handlers and middleware, and the values that they get when they run.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -64,7 +64,7 @@ pub enum Occasion<'a> {
         payload: &'a Payload,
         /// Set if the client asked for an ack.
         ack_id: Option<u64>,
-        /// Set if several handlers can answer the event: whether one of them has.
+        /// Set if several handlers can answer the event. It lets only the first answer through.
         answered: Option<&'a Answered>,
     },
     /// Also for `disconnecting`, and for the end of the connection.
@@ -93,8 +93,8 @@ impl Occasion<'_> {
     }
 }
 
-/// Records whether an event has been answered, if several handlers can answer it. Clones share the
-/// same record.
+/// A flag that lets only the first ack of an event through, if several handlers can answer the
+/// event. It does not contain the answer. Clones share the flag.
 #[derive(Clone, Debug, Default)]
 pub struct Answered {
     record: Arc<AnswerRecord>,
@@ -103,8 +103,8 @@ pub struct Answered {
 }
 
 impl Answered {
-    /// Returns the same record for catch-all listeners. They may answer, but their errors are only
-    /// logged.
+    /// Returns a clone for catch-all listeners. They may answer, but the node only logs their
+    /// errors.
     pub(in crate::server) fn for_observers(&self) -> Self {
         Self { record: self.record.clone(), is_observer: true }
     }
@@ -113,8 +113,8 @@ impl Answered {
         self.is_observer
     }
 
-    /// Only the first call has an effect. `send` must not own this record, which would never be
-    /// dropped then.
+    /// Sets the function that runs if the last clone is dropped without an answer. Only the first
+    /// call has an effect. `send` must not own a clone: that would be a reference cycle.
     pub(in crate::server) fn set_last_answer(&self, send: impl FnOnce() + Send + Sync + 'static) {
         drop(self.record.last_answer.set(Box::new(send)));
     }
@@ -128,8 +128,7 @@ impl Answered {
 #[derive(Default)]
 struct AnswerRecord {
     is_answered: AtomicBool,
-    /// Sends an error or a default answer. It is called if the record is dropped without another
-    /// answer, because no handler can answer any more then.
+    /// Sends an error or a default answer, if no handler has answered when the record is dropped.
     last_answer: OnceLock<Box<dyn FnOnce() + Send + Sync>>,
 }
 

@@ -39,8 +39,8 @@ pub(crate) struct NamespaceInner {
     /// Set for dynamic namespaces.
     pub(in crate::server) parent: Option<Arc<ParentInner>>,
     /// The number of sockets of this node that are in a dynamic namespace or are connecting to it.
-    /// Only incremented under the lock of the namespaces, so that no socket can enter while the
-    /// namespace is being removed.
+    /// Stays 0 without `cleanup_empty_child_namespaces`. Only incremented under the lock of the
+    /// namespaces, so that no socket can enter while the namespace is being removed.
     pub(in crate::server) guarded_sockets: AtomicUsize,
     /// Set when the hooks for new namespaces have run. Clients wait for this, because a hook may
     /// add middleware.
@@ -83,7 +83,7 @@ pub(crate) struct ParentInner {
     pub(in crate::server) rule: Rule,
     registry: HandlerRegistry,
     mode: Mutex<DeliveryMode>,
-    /// The existing children of this node, by name.
+    /// The children that exist on this node, by name.
     children: Mutex<HashMap<ByteString, Weak<NamespaceInner>>>,
 }
 
@@ -141,7 +141,7 @@ pub(crate) type ServerHandlers = HashMap<Box<str>, Vec<BoxServerHandler>>;
 /// Gives a socket that has just connected one companion: see `socket/companions.rs`.
 pub(crate) type AttachCompanion = Arc<dyn Fn(&Socket) + Send + Sync>;
 
-/// Takes an event as it came, with its ack id. Unlike a handler, it needs no allocation.
+/// Takes an undecoded event with its ack id. Unlike a handler, it needs no allocation.
 pub(crate) type EventSink = Arc<dyn Fn(&Socket, Option<u64>, &Payload) + Send + Sync>;
 
 /// The handlers and the middleware of a namespace. All its sockets share them, so they need no

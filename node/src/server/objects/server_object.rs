@@ -1,4 +1,4 @@
-//! The data of the server: its namespaces, and what they share.
+//! The data of the server: its namespaces, and the settings, hooks and sessions that they share.
 
 use std::collections::HashMap;
 use std::sync::atomic::AtomicBool;

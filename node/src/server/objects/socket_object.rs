@@ -36,7 +36,8 @@ pub(in crate::server) struct SocketInner {
     auth: Option<ByteString>,
     /// The session of the connection.
     session: SessionId,
-    /// The same session, if `session.sources` is set.
+    /// The session that the handshake found or created, if `session.sources` is set. It can differ
+    /// from `session` after the connection has recovered a socket.
     session_ref: Option<Arc<SessionRef>>,
     /// Replaces the session of the connection: the session that the client named in its `auth`, or
     /// the session of a recovered socket.
@@ -59,12 +60,13 @@ pub(in crate::server) enum MiddlewareRooms {
 #[derive(Default)]
 pub(in crate::server) struct CollectedRooms {
     pub(in crate::server) joined: Rooms,
-    /// Only for a recovered socket, which comes with rooms. A room in `joined` was joined again.
+    /// The rooms that middleware has left. Only a recovered socket needs this list, because it has
+    /// rooms already. If a room is in both lists, the join came last, and the socket stays in it.
     pub(in crate::server) left: Rooms,
 }
 
 impl Socket {
-    /// The caller then lets the adapter call the socket, with `attach_to_recipient`.
+    /// The caller must then call `attach_to_recipient`, so that the adapter can reach the socket.
     pub(crate) fn new(
         recipient: Arc<Recipient>,
         namespace: Arc<NamespaceInner>,
@@ -172,8 +174,8 @@ impl Socket {
     }
 
     pub(in crate::server) fn own(&self) -> Option<MutexGuard<'_, OwnState>> {
-        // The state stays consistent if a change by the application panics, or the destructor of a
-        // value.
+        // The state stays consistent if the application's closure or the destructor of a value
+        // panics under the lock.
         self.0.own.get().map(|own| own.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -220,8 +222,7 @@ impl Socket {
         Some(self.0.requested_session.get_or_init(|| sessions.existing_session(id)))
     }
 
-    /// Sets the session that the client named in its `auth`. To be called before the middleware
-    /// runs.
+    /// Sets the session that the client named in its `auth`. Call this before the middleware runs.
     pub(crate) fn set_requested_session(&self, session_ref: Arc<SessionRef>) {
         // A CONNECT names one session, so this is the only call.
         let _ = self.0.requested_session.set(session_ref);

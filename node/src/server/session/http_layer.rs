@@ -80,8 +80,8 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        // `poll_ready` was called on `self.inner`, so this service must handle the request. A clone
-        // replaces it for the next request.
+        // `poll_ready` was called on `self.inner`, so that instance must handle the request. A
+        // clone replaces it for the next request.
         let next = self.inner.clone();
         let inner = std::mem::replace(&mut self.inner, next);
         let layer = self.layer.clone();

@@ -88,11 +88,11 @@ impl Session {
     /// Changes the object.
     ///
     /// `change` runs at once, and the write keeps its order with the emits and joins of this node.
-    /// If a write of another node is committed first, `change` runs again on the new object, so
-    /// that no write is lost. So `change` should do nothing but change the object. It may read
-    /// sessions. If it panics when it runs again, the node logs an error, and the write fails with
-    /// [`ProposeError::Timeout`], because [`SessionError`] has no variant for a panic. Unlike after
-    /// a real timeout, that write never takes effect.
+    /// If another write comes first, from this node or another one, `change` runs again on the new
+    /// object, so that no write is lost. So `change` should do nothing but change the object. It
+    /// may read sessions. If it panics when it runs again, the node logs an error, and the write
+    /// fails with [`ProposeError::Timeout`], because [`SessionError`] has no variant for a panic.
+    /// Unlike after a real timeout, that write never takes effect.
     ///
     /// Resolves when the cluster has committed the write, and session filters on this node see it.
     pub fn update(
@@ -132,7 +132,8 @@ impl Session {
     }
 
     /// Extends the life of the session, as if its client had used it now. With the setting
-    /// `session.sources`, creates the session if it does not exist yet.
+    /// `session.sources`, creates a new session that does not exist yet, and fails with
+    /// [`SessionError::Over`] for a session that has ended.
     ///
     /// With this setting, you can call this method often: it writes a log entry only if the session
     /// was unused for a tenth of `session.max_age`.
@@ -182,8 +183,7 @@ impl Session {
     /// In an HTTP request, the response sets the new cookie. Over a socket, send the client the new
     /// [token](Self::token): it uses the new session when it connects again.
     ///
-    /// If the session has been regenerated before, this call replaces the session that took its
-    /// place.
+    /// If the session has been regenerated before, this call replaces its latest successor.
     pub fn regenerate(
         &self,
     ) -> impl Future<Output = Result<Self, SessionError>> + Send + 'static + use<> {
@@ -226,7 +226,7 @@ impl Session {
         self.io.sessions().map(|sessions| sessions.cookie_for(self.id))
     }
 
-    /// Whether the session has been created earlier, so that it has ended if it does not exist.
+    /// Whether the cluster has created the session. If so, a missing session has ended.
     fn was_created(&self) -> bool {
         let is_created = |session_ref: &Arc<SessionRef>| session_ref.max_age_to_create().is_none();
         self.session_ref.as_ref().is_some_and(is_created)

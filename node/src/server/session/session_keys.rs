@@ -14,7 +14,7 @@ impl Session {
         self.get().get(key).cloned().unwrap_or_default()
     }
 
-    /// Sets one key to a value, or to what a reference points to. The other keys stay as they are.
+    /// Sets one key to `value`. A reference counts as its value. The other keys stay as they are.
     ///
     /// Resolves like [`update`](Self::update). If the new value depends on the old one, use
     /// `update`, so that no write of another node is lost.

@@ -127,9 +127,8 @@ impl Io {
     /// Returns the session with this id, of any client on any node.
     ///
     /// With the setting `session.sources`, a session that this node does not know counts as ended:
-    /// it is empty, and writes fail with `SessionError::Over`. If
-    /// another node may have created the session a moment ago, call [`reload`](Session::reload)
-    /// first.
+    /// it is empty, and writes fail with `SessionError::Over`. If another node may have created
+    /// the session a moment ago, call [`reload`](Session::reload) first.
     pub fn session(&self, id: SessionId) -> Session {
         match self.sessions() {
             Some(sessions) => Session::from_ref(sessions.existing_session(id), self.clone()),

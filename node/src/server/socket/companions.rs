@@ -2,7 +2,7 @@
 //! controllers dialect is built on them.
 //!
 //! The connection calls a companion in order: it creates the companion at the connect, passes it
-//! each event after the handlers of the server API, and tells it the end of the socket.
+//! each event after the handlers of the server API, and tells it when the socket has ended.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -32,7 +32,7 @@ impl Conn {
         Self(socket)
     }
 
-    /// Returns the session id (`sid`) of the connection. It is not the id of the socket.
+    /// Returns the Engine.IO id (`sid`) of the connection. It is not the id of the socket.
     pub fn id(&self) -> &str {
         &self.request().sid
     }
@@ -80,9 +80,9 @@ impl Conn {
     /// Stops reading from the client, or continues. Packets that the node has read already are
     /// still handled, and packets to the client are still sent.
     ///
-    /// TCP holds back a WebSocket. A polling client waits for the answer to its POST. A paused
-    /// connection has no ping timeout, because the node cannot see its pongs. But a polling client
-    /// must keep polling.
+    /// TCP flow control then stops a WebSocket client. A polling client waits for the answer to
+    /// its POST. A paused connection has no ping timeout, because the node cannot see its pongs.
+    /// But a polling client must keep polling.
     pub fn pause(&self, is_paused: bool) {
         self.0.recipient().outbox.pause_input(is_paused);
     }
@@ -131,7 +131,7 @@ impl SharedConnection {
         run(&handlers, Occasion::Heartbeat);
     }
 
-    /// Runs the close handlers, and drops all handlers. To be called last.
+    /// Runs the close handlers, and drops all handlers. Call this last.
     pub(in crate::server) fn notify_close(&self, reason: &'static str) {
         let listeners = std::mem::replace(&mut *self.listeners(), ConnListeners::Closed);
         if let ConnListeners::Added(handlers) = listeners {
@@ -156,8 +156,9 @@ fn run(handlers: &SocketHandlers, occasion: Occasion<'_>) {
 
 impl Socket {
     /// Returns the id by which the client knows the socket. This is [`id`](Self::id), except for
-    /// clients of Socket.IO 2: outside of `/`, they use `/<namespace>#<sid>`. Emits to either id
-    /// reach the socket.
+    /// clients of Socket.IO 2: they use the `sid` in `/`, and `/<namespace>#<sid>` in other
+    /// namespaces. The `sid` is the `id` only of the first socket that a connection has in `/`.
+    /// Emits to either id reach the socket.
     pub fn client_id(&self) -> ByteString {
         match self.recipient().outbox.revision() {
             Revision::V4 => self.id().as_str().into(),

@@ -1,4 +1,5 @@
-//! The calls of a socket. This file has those by which the adapter reaches the socket.
+//! The methods of [`Socket`]. This file implements [`SocketHandler`], through which the adapter
+//! calls a socket.
 
 pub(super) mod companions;
 pub(super) mod conn;

@@ -2,8 +2,8 @@
 //!
 //! There are two sources. If the cluster knows that the old connection is lost, the replicated
 //! state has a copy of the data (`SocketDetached`). If the client reconnects before anyone has
-//! noticed the loss, only the old owner has the data: this node asks it before it proposes the
-//! claim.
+//! noticed the loss, only the old owner has the data: this node asks that owner, and then proposes
+//! the claim.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,8 +20,8 @@ use crate::server::objects::socket_object::{PreviousSocket, Socket};
 /// so does the log.
 const MAX_DATA_BYTES: usize = 16 << 10;
 
-/// How long a recovery waits for the data from the old owner. A live node answers much earlier. If
-/// it does not, the client gets its socket without the data.
+/// How long a recovery waits for the data from the old owner. A live node answers much earlier.
+/// After this time, the client gets its socket without the data.
 const DATA_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Socket {

@@ -60,8 +60,8 @@ impl Socket {
         });
     }
 
-    /// Removes all handlers that were added to this socket. Catch-all listeners stay, as in
-    /// Socket.IO.
+    /// Removes all handlers that were added to this socket. Catch-all listeners and middleware
+    /// stay, as in Socket.IO.
     pub fn remove_all_listeners(&self) {
         self.remove_handlers(|own| {
             let lists = [&mut own.disconnecting, &mut own.disconnect, &mut own.error];
@@ -124,7 +124,8 @@ impl Socket {
     pub(super) fn add_handler<R>(&self, add: impl FnOnce(&mut OwnState) -> R) -> R {
         let added = self.change_own(add);
         // Pairs with the fence in `drop_handlers`: that call sees the handler, or this call sees
-        // the flag. The lock is not enough, because it may not have existed before this call.
+        // the flag. The lock is not enough, because `own` and its lock may not have existed before
+        // this call.
         fence(Ordering::SeqCst);
         if self.0.are_handlers_dropped.load(Ordering::Relaxed) {
             self.drop_handlers();

@@ -88,7 +88,8 @@ impl Socket {
         }
     }
 
-    /// Returns the joins and leaves of middleware. Each later one is a change of its own.
+    /// Takes the joins and leaves of middleware. After this call, each join or leave is proposed
+    /// as a change of its own.
     pub(in crate::server) fn take_middleware_rooms(&self) -> CollectedRooms {
         match std::mem::replace(&mut *self.middleware_rooms(), MiddlewareRooms::Proposed) {
             MiddlewareRooms::Collected(rooms) => rooms.map(|rooms| *rooms).unwrap_or_default(),

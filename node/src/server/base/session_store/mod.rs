@@ -1,5 +1,5 @@
-//! What a node keeps for sessions: their settings, their tokens and the uncommitted writes.
-//! `session/` builds the calls of applications on this.
+//! The settings, the tokens and the uncommitted writes of sessions. `session/` builds the API for
+//! applications on them.
 
 pub(in crate::server) mod config;
 pub(in crate::server) mod credentials;

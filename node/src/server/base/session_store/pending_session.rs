@@ -6,8 +6,8 @@
 //! without waiting.
 //!
 //! If a write of another node is committed in between, all later writes of this node are refused.
-//! The node then repeats them, in their order, on the new object. If a write fails because there is
-//! no quorum, the writes that are based on it fail with the same error.
+//! The node then repeats them, in their order, on the new object. If a write fails with a final
+//! error, such as a missing quorum, the writes that are based on it fail with the same error.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ type BoxChange = Box<dyn FnMut(&mut Map<String, Value>) + Send>;
 
 pub(in crate::server) type Done = oneshot::Sender<Result<(), SessionError>>;
 
-/// What a write does with the object of a session.
+/// How a write changes the object of a session.
 pub(in crate::server) enum Edit {
     Change(BoxChange),
     /// Replaces the object, if the session still has the revision that was read.
@@ -141,8 +141,8 @@ impl PendingSession {
     /// `write`, before it adds the write to `writes`.
     ///
     /// A random `salt` makes the revision unique. Without it, a later write could create the same
-    /// revision after this one has failed, and a `save` that has read this one would overwrite the
-    /// later one.
+    /// revision after this write has failed. A `save` that has read the failed write would then
+    /// overwrite the later write.
     pub(super) fn advance(
         &mut self,
         session: SessionId,
@@ -179,6 +179,7 @@ impl PendingSession {
     ) -> bool {
         let Some(mut first) = self.writes.pop_front() else { return false };
         match answer {
+            // The revision matched, so the state could not parse the text: it is nested too deeply.
             Ok(Outcome::Conflict { revision, .. }) if revision == first.expected => {
                 finished.push(first.finish(Err(SessionError::TooDeep)));
             }
@@ -202,7 +203,7 @@ impl PendingSession {
                     return false;
                 }
                 // The next writes are based on this one, so the state will refuse them. They fail
-                // at once: repeated, most of them would fail with the same error.
+                // at once, because a retry would usually fail with the same error.
                 for next in self.writes.drain(..) {
                     finished.push(next.finish(Err(error.into())));
                 }

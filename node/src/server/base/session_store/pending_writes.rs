@@ -48,8 +48,9 @@ impl PendingWrites {
         self.lock().contains_key(&id)
     }
 
-    /// Proposes a write that is based on the pending ones. Returns true if the caller must start a
-    /// task that [settles](Self::settle) the writes of this session.
+    /// Proposes a write that is based on the pending ones, or queues it while refused writes are
+    /// repeated. Returns true if the caller must start a task that [settles](Self::settle) the
+    /// writes of this session.
     pub(in crate::server) fn write(
         &self,
         cluster: &Cluster,

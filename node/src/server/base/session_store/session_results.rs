@@ -1,4 +1,4 @@
-//! What the calls on a session return.
+//! The results and errors of the methods of a session.
 
 use serde_json::{Map, Value};
 

@@ -1,10 +1,10 @@
-//! Finds or creates the session of a client, and decides which cookie the client gets.
+//! Tracks the session of a client on this node, and decides which cookie the client gets.
+//! `session/session_lookup.rs` finds the session of a token.
 //!
-//! A client presents its session by a token: in a cookie or in the query of the handshake, which is
-//! checked before the connection is accepted, or in its `auth`, which is checked before the
-//! middleware of the namespace runs. A [`SessionRef`] then stands for the session: the sockets of
-//! the connection share it, and so does an HTTP request with its handler
-//! ([`SessionLayer`](crate::server::SessionLayer)).
+//! A client presents its session by a token. The node checks a token in a cookie or in the query
+//! before it accepts the connection, and a token in the `auth` before the middleware runs. A
+//! [`SessionRef`] then stands for the session: the sockets of the connection share it, and so does
+//! an HTTP request with its handler ([`SessionLayer`](crate::server::SessionLayer)).
 //!
 //! A new session is only an id at first. The cluster creates it with the first change that needs
 //! it: the `SocketUp` of the first socket, or a `SessionTouch` before the first write or before the
@@ -42,7 +42,7 @@ pub(crate) struct SessionRef {
     /// Whether this node has extended the life of the session, so that the cookie must be renewed
     /// too.
     pub(in crate::server) was_refreshed: bool,
-    /// Whether the cluster has created the session. If it does not exist then, it has ended, and a
+    /// Whether the cluster has created the session. If so, a missing session has ended, and a
     /// write must not create it again.
     is_created: AtomicBool,
     /// Whether a write has been proposed.
@@ -54,8 +54,8 @@ pub(crate) struct SessionRef {
     successor: OnceLock<Arc<Self>>,
 }
 
-/// How long a session lives that was created for a cookie, until the client returns with that
-/// cookie.
+/// The lifetime of a session that the handshake creates for a new cookie. It becomes `max_age`
+/// when the client returns with that cookie.
 const FIRST_USE_MS: u64 = 60 * 1000;
 
 /// The session that the handshake has found or created.
@@ -64,7 +64,7 @@ pub(crate) struct FoundSession {
     pub(crate) session_ref: Arc<SessionRef>,
     /// The index of its source in `session.sources`. `usize::MAX` if the session is new.
     pub(in crate::server) rank: usize,
-    /// Whether the client presented any token, valid or not.
+    /// Whether the client presented a token, even one whose session does not exist.
     pub(in crate::server) had_credentials: bool,
 }
 
