@@ -92,7 +92,7 @@ impl Ack {
     /// answered. Of several such calls for one event, only the first counts.
     pub(in crate::server) fn send_if_unanswered(mut self, payload: Payload) {
         let Some(answered) = self.answered.take() else { return self.send_payload(&payload) };
-        answered.set_last_answer(move || self.send_payload(&payload));
+        answered.send_on_drop(move || self.send_payload(&payload));
     }
 
     fn send_pieces(self, json: &[&str], attachments: &[Bytes]) {

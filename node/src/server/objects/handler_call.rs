@@ -115,8 +115,8 @@ impl Answered {
 
     /// Sets the function that runs if the last clone is dropped without an answer. Only the first
     /// call has an effect. `send` must not own a clone: that would be a reference cycle.
-    pub(in crate::server) fn set_last_answer(&self, send: impl FnOnce() + Send + Sync + 'static) {
-        drop(self.record.last_answer.set(Box::new(send)));
+    pub(in crate::server) fn send_on_drop(&self, send: impl FnOnce() + Send + Sync + 'static) {
+        drop(self.record.answer_on_drop.set(Box::new(send)));
     }
 
     /// Returns true for the first call, and false for all later ones.
@@ -129,13 +129,13 @@ impl Answered {
 struct AnswerRecord {
     is_answered: AtomicBool,
     /// Sends an error or a default answer, if no handler has answered when the record is dropped.
-    last_answer: OnceLock<Box<dyn FnOnce() + Send + Sync>>,
+    answer_on_drop: OnceLock<Box<dyn FnOnce() + Send + Sync>>,
 }
 
 impl Drop for AnswerRecord {
     fn drop(&mut self) {
         let is_answered = *self.is_answered.get_mut();
-        if let Some(send) = self.last_answer.take()
+        if let Some(send) = self.answer_on_drop.take()
             && !is_answered
         {
             send();
