@@ -52,7 +52,7 @@ pub(in crate::server) fn event(
 
 /// Refuses an event, because its socket has sent more events than `limits.event_rate` allows. If
 /// the client waits for an ack, the answer is an error.
-pub(in crate::server) fn refuse_excess(socket: &Socket, ack_id: Option<u64>) {
+pub(in crate::server) fn refuse_rate_limited(socket: &Socket, ack_id: Option<u64>) {
     metrics::RATE_LIMITED.events.add(1);
     if ack_id.is_some() {
         let error = json!({"error": {"message": "too many events (limits.event_rate)"}});

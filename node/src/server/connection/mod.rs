@@ -169,7 +169,7 @@ impl ConnectionSockets {
         if let Some(rate) = self.io.event_rate()
             && !entry.events.admit(rate, Instant::now())
         {
-            return dispatch::refuse_excess(&entry.socket, ack_id);
+            return dispatch::refuse_rate_limited(&entry.socket, ack_id);
         }
         let Some(name) = payload.event_name() else { return };
         dispatch::event(&entry.socket, &name, ack_id, payload);
