@@ -154,7 +154,7 @@ impl Session {
         }
         let keep_ms = max_age.map_or(0, |max_age| max_age.as_millis() as u64);
         let (session_ref, is_kept) = (self.session_ref.clone(), self.session_ref.is_some());
-        self.settle(Change::SessionTouch { session: self.id, keep_ms }, move |outcome| {
+        self.start_update(Change::SessionTouch { session: self.id, keep_ms }, move |outcome| {
             match (outcome, session_ref) {
                 // Without `session.sources`, `UnknownSession` is no error: the session does not
                 // exist before its first write.
@@ -174,7 +174,7 @@ impl Session {
         if let Some(session_ref) = &self.session_ref {
             session_ref.set_destroyed();
         }
-        self.settle(Change::SessionDestroy { session: self.id }, |_outcome| Ok(()))
+        self.start_update(Change::SessionDestroy { session: self.id }, |_outcome| Ok(()))
     }
 
     /// Ends this session, and returns a new, empty one for the client. Call this when a user logs
@@ -236,18 +236,18 @@ impl Session {
         self.io.cluster().raft().proposals().propose(change)
     }
 
-    /// Proposes a change. `settle` turns its outcome into the result of the update.
-    fn settle(
+    /// Proposes a change. `to_result` turns its outcome into the result of the update.
+    fn start_update(
         &self,
         change: Change,
-        settle: impl FnOnce(&Outcome) -> Result<(), SessionError> + Send + 'static,
+        to_result: impl FnOnce(&Outcome) -> Result<(), SessionError> + Send + 'static,
     ) -> SessionUpdate {
         let (done, updated) = oneshot::channel();
         let (waiter, _receipt) = Receipt::pending();
         let waiter = waiter.then(move |answer| {
             // The application may have dropped the update.
             let _ = done.send(match answer {
-                Ok(outcome) => settle(outcome),
+                Ok(outcome) => to_result(outcome),
                 Err(error) => Err(SessionError::Propose(*error)),
             });
         });
