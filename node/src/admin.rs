@@ -36,7 +36,7 @@ type Check = dyn Fn() -> Result<(), String> + Send + Sync;
 
 /// What operators can see of the cluster, and change in it.
 pub trait Operations: Send + Sync + 'static {
-    /// Called for each request, and must be quick.
+    /// Called for each request for `/status`, and must be quick.
     fn report(&self) -> ClusterReport;
 
     /// Removes a member that is gone for good, by its name or id. Returns the result, or the reason
@@ -57,8 +57,8 @@ pub struct Admin {
 /// How many connections may be open. Further ones wait to be accepted.
 const MAX_CONNECTIONS: usize = 64;
 
-/// How long a client may take to send a request's head. Otherwise silent connections could use up
-/// [`MAX_CONNECTIONS`].
+/// How long a client may take to send a request's head, and again for the body of `/remove`.
+/// Otherwise silent connections could use up [`MAX_CONNECTIONS`].
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The longest body of a request. It is the name or the id of a node.

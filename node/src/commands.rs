@@ -28,7 +28,7 @@ pub(crate) fn status(node: &AskedNode, json: bool) -> Result<(), Failure> {
     Ok(io::stdout().write_all(text.as_bytes())?)
 }
 
-/// Stops the node.
+/// Asks the node to drain and stop. Does not wait for that.
 pub(crate) fn drain(node: &AskedNode) -> Result<(), Failure> {
     let answer = ask(node, Method::POST, "/drain", "")?;
     Ok(io::stdout().write_all(answer.as_bytes())?)

@@ -1,4 +1,4 @@
-//! Starts the parts of a node in order. This is the only file that knows all of them.
+//! Starts the parts of a node in order, and connects them.
 //!
 //! `node/run.rs` waits for a reason to stop, and `node/drain.rs` then stops the parts.
 
@@ -44,8 +44,8 @@ pub use ports::Addresses;
 pub use run::{Drained, RunError, Signals};
 pub use start_error::StartError;
 
-/// A running node. Dropping it does not stop it: [`run`](Self::run) stops it when there is a reason
-/// to, and [`drain`](Self::drain) at once.
+/// A running node. Dropping it does not stop it: [`run`](Self::run) waits for a reason to stop
+/// it. [`drain`](Self::drain) stops it without such a wait.
 pub struct Node {
     config: Arc<Config>,
     addresses: Addresses,
@@ -54,11 +54,12 @@ pub struct Node {
     transport: Arc<Transport>,
     gateway: Option<Arc<Gateway>>,
     tasks: TaskTracker,
-    /// Stops the transport.
+    /// Closes the port for clients, and stops accepting relayed streams.
     transport_shutdown: CancellationToken,
-    /// Stops all other parts.
+    /// Ends the tasks of the peers, the adapter, the gateway and the admin port. It does not stop
+    /// raft.
     shutdown: CancellationToken,
-    /// Cancelled when an operator asks for a drain.
+    /// Cancelled when an operator asks for a drain, or when a drain begins for another reason.
     drain_requested: CancellationToken,
     health: Health,
 }

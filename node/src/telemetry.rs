@@ -48,7 +48,8 @@ pub fn start_log(config: &LogConfig) -> Result<(), LogError> {
 /// Starts the log for a node, unless the program has a logger already.
 ///
 /// A program that sets its own logger later fails, because a process can have only one. But if the
-/// node waited for it, the log would lack the first lines. Many of them are written only once.
+/// node waited for that logger, the log would lack the first lines. Many of these lines are
+/// written only once.
 pub(crate) fn start_log_of_node(config: &LogConfig) {
     let has_logger = tracing::dispatcher::get_default(|logger| !logger.is::<NoSubscriber>());
     // Unit tests start nodes too. Their log would hide the results.

@@ -21,8 +21,7 @@ const CLIENT_PING_INTERVAL: Duration = Duration::from_millis(500);
 
 const CLIENT_PING_TIMEOUT: Duration = Duration::from_millis(1000);
 
-/// The flow-control window of one stream among many. The connection's window is large enough for
-/// 16,000 streams that are not read.
+/// The flow-control window of one stream of a [`Dialer::relay_channel`].
 const RELAY_STREAM_WINDOW: u32 = 64 << 10;
 
 const RELAY_CONNECTION_WINDOW: u32 = 1 << 30;
@@ -95,13 +94,13 @@ impl Dialer {
     /// Returns a channel to `host:port`. It connects when it is first used, and again when the
     /// connection breaks.
     ///
-    /// HTTP/2 pings detect a peer that stops answering within about 1.5 s.
+    /// While a call is open, HTTP/2 pings detect a silent peer within about 1.5 s.
     pub fn channel(&self, address: &str) -> Result<Channel, InvalidAddress> {
         self.channel_with(address, WINDOW, WINDOW)
     }
 
     /// Returns a channel for many streams, some of which are not read for a while. Each stream has
-    /// a small flow-control window, and all of them together cannot fill the window of the
+    /// a small flow-control window, so about 16,000 unread streams fit into the window of the
     /// connection.
     pub fn relay_channel(&self, address: &str) -> Result<Channel, InvalidAddress> {
         self.channel_with(address, RELAY_STREAM_WINDOW, RELAY_CONNECTION_WINDOW)

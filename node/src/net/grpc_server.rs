@@ -48,7 +48,8 @@ pub(crate) fn incoming_with_tls(listener: TcpListener, tls: Option<NodeTls>) -> 
     ))
 }
 
-/// Serves gRPC until `shutdown` resolves. Streams that are still open are then cut off.
+/// Serves gRPC until `shutdown` resolves. Then it accepts no more connections. It neither closes
+/// nor awaits the open ones: tonic runs each in a task of its own.
 pub async fn serve(
     incoming: impl Stream<Item = io::Result<BoxedIo>> + Send + 'static,
     routes: Routes,

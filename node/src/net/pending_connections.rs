@@ -130,7 +130,8 @@ async fn accept(
     }
 }
 
-/// Waits for the preface. Returns `None` if it does not come, or if something else comes.
+/// Waits for the preface. Returns `None` if it does not come, if something else comes, or if the
+/// connection lacks the required encryption.
 async fn check_preface(
     stream: TcpStream,
     peer: SocketAddr,
@@ -160,7 +161,7 @@ async fn check_preface(
 enum PrefaceOutcome {
     Admitted(BoxedIo),
     Garbage,
-    /// It comes from a node that does not encrypt, although it must.
+    /// The other node does not encrypt, and `cluster.allow_plain` is not set.
     NotEncrypted,
 }
 

@@ -1,4 +1,4 @@
-//! Encrypts and authenticates streams with TLS: those between nodes, and those of clients.
+//! Encrypts and authenticates streams with TLS: between nodes, and from clients and workers.
 
 mod client_tls;
 mod link_configs;

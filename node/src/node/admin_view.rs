@@ -21,7 +21,8 @@ pub(super) struct AdminView {
     pub(super) health: Health,
     /// Cancelled once the node is to stop.
     pub(super) drain_requested: CancellationToken,
-    /// Clients connect to a port of the node, which refuses them while too many files are open.
+    /// Whether the node has its own port for clients. That port refuses clients while too many
+    /// files are open.
     pub(super) has_client_port: bool,
 }
 

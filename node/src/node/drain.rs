@@ -1,4 +1,5 @@
-//! Stops a node. Its parts stop in the reverse order of their start.
+//! Stops a node: the clients leave, then the workers. Raft then hands over leadership and commits
+//! the last changes. The other tasks end after that, and raft stops last.
 //!
 //! Socket.IO cannot make a client wait before it is disconnected, so an event from a client may
 //! be in flight when the server closes. This is least likely directly after an ack. Therefore
@@ -6,9 +7,10 @@
 //!
 //! 1. `/readyz` answers 503. For `drain_delay`, the node serves clients as before, and accepts new
 //!    ones, so that no client is refused until the load balancer has noticed.
-//! 2. One after the other, the connections are asked to end (`shutdown/pacing.rs`). Many clients
-//!    leave evenly over half of `drain_timeout`, so that they do not all connect to the other nodes
-//!    in the same moment. `transport/connection/ending/draining.rs` describes how a connection ends.
+//! 2. One after the other, the connections are asked to end (`transport/shutdown/pacing.rs`).
+//!    The clients leave evenly over at most half of `drain_timeout`, so that they do not all
+//!    connect to the other nodes in the same moment. `transport/connection/ending/draining.rs`
+//!    describes how a connection ends.
 //! 3. The port stays open until the last polling client has left, because these clients come
 //!    through it.
 //! 4. If clients remain, the node refuses new changes, so that no ack waits for a commit. Later it
@@ -128,7 +130,7 @@ impl Node {
         }
     }
 
-    /// Returns the time in which the clients leave.
+    /// Returns the time over which the clients are asked to leave.
     fn drain_window(&self) -> Duration {
         let clients = self.transport.clients_to_move();
         let pace = Pace { rate: self.config.drain_rate, limit: self.config.drain_timeout / 2 };

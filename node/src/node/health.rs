@@ -39,7 +39,8 @@ impl Health {
             () = backbone.cluster.failed() => "delivery: a namespace's task panicked".to_owned(),
         };
         self.0.send_replace(Some(reason.into()));
-        // The first cause counts. `close` then keeps new clients out.
+        // A connection keeps its first cause, so this comes before `close`, which keeps new
+        // clients out.
         transport.close_all_because(ServerCause::NodeFailed);
         io.close().await;
     }

@@ -62,7 +62,7 @@ const UNREACHABLE: &str = "unreachable";
 /// A member that lacks more entries than this has fallen behind.
 const MAX_LAG: u64 = 1000;
 
-/// A clock may differ from the cluster's time by this much.
+/// A clock that differs from the cluster's time by more than this is reported as a problem.
 const MAX_CLOCK_DIFFERENCE_MS: u64 = 1000;
 
 fn member_report(

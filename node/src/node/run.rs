@@ -19,7 +19,7 @@ use crate::errors::write_with_causes;
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
-/// Resolves once the clients of a node have left. The HTTP server of its application can end then.
+/// Resolves once the drain of a node has ended. The HTTP server of its application can end then.
 pub type Drained = BoxFuture<'static, ()>;
 
 /// Why a node failed while it ran or stopped. A program that returns this error from `main` exits
@@ -110,7 +110,7 @@ impl Node {
     /// Like [`run`](Self::run), for a node [inside an application](Self::embed) with its own HTTP
     /// server, which `serve` starts. The server continues while the node drains, because polling
     /// clients come through it. It must end when [`Drained`] resolves, and has the rest of
-    /// `drain_timeout` for that.
+    /// `drain_timeout` for that. If the server ends earlier, the node drains.
     ///
     /// With axum:
     ///

@@ -16,25 +16,27 @@ pub struct GatewayConfig {
     /// The address for workers. With port 0, the system chooses a free port.
     pub address: SocketAddr,
     /// The keys of workers, each as it is or as `sha256:` and its hash. Without keys, the address
-    /// must be a loopback address, and every worker is accepted.
+    /// must be a loopback address, and every worker without an `Origin` header is accepted.
     pub keys: Vec<Secret>,
     /// Whether the next worker gets the events that a lost worker has handled but not answered.
     pub redeliver: bool,
     /// A worker that sends nothing for this long is lost.
     #[serde(with = "humantime_serde")]
     pub worker_timeout: Duration,
-    /// How long a new client waits for a worker before it is refused.
+    /// How long a new client waits for a worker, and for its verdict on a handshake or a
+    /// namespace. Then the client is refused.
     #[serde(with = "humantime_serde")]
     pub no_worker_timeout: Duration,
     /// How many workers may be connected to this node.
     pub max_workers: usize,
     /// The node stops reading from a worker's clients at this number of unhandled frames.
     pub max_pending_frames: usize,
-    /// The same for the size of the events among these frames.
+    /// The same for the size of the events, handshakes and questions in these frames.
     pub max_pending_bytes: usize,
     /// The node stops reading from a client without a worker at this number of waiting events.
     pub max_waiting_events: usize,
-    /// The same for the size of these events.
+    /// The same for the size of these events. It also limits the events that `redeliver` keeps
+    /// for each socket.
     pub max_waiting_bytes: usize,
     /// The largest message of a worker, with its attachments.
     pub max_message_bytes: usize,

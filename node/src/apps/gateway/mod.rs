@@ -64,7 +64,7 @@ pub(crate) struct Gateway {
     remote_workers: Mutex<RemoteWorkers>,
     /// For each agent, its queue of notices from other nodes.
     agents: Mutex<FastMap<u64, mpsc::Sender<(NodeId, Notice)>>>,
-    /// Cancelled when the workers of this node shall dial another one.
+    /// Cancelled when the workers must leave this node. They then get the frame `stopping`.
     stopping: CancellationToken,
 }
 
@@ -148,7 +148,7 @@ impl Gateway {
             let answer = Payload { json: notice.text, attachments: notice.attachments };
             return self.router().answer_now(socket, ack, &answer);
         }
-        // A channel is named after the node of its agent. Any other sender is a router.
+        // A channel's id has the node of its agent. A notice from another node is from a router.
         if notice.channel.node == from {
             return self.handle_agent_notice(notice);
         }

@@ -1,4 +1,4 @@
-//! Encrypts the streams of clients with the certificate of `listen.tls`.
+//! Encrypts the streams of clients and workers with the certificate of `listen.tls`.
 
 use std::io;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ fn acceptor(certificate: &PemFile, key: &PemFile) -> Result<TlsAcceptor, FileErr
         .with_single_cert(chain, private_key)
         .map_err(|error| key.error(&format!("does not fit the certificate: {error}")))?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    // Clients that return together resume their sessions, which costs the node less than a new one.
+    // With a ticket, a client resumes its session. This costs less than a full handshake.
     config.ticketer = ring::Ticketer::new().expect("the operating system has random numbers");
     Ok(Arc::new(config).into())
 }

@@ -46,7 +46,7 @@ impl PemFile {
         PrivateKeyDer::from_pem_slice(&bytes).map_err(|_| self.error(problem))
     }
 
-    /// The error for what is wrong with the content of the file.
+    /// Returns an error that names the setting, the file and the `problem`.
     pub(super) fn error(&self, problem: &str) -> FileError {
         let problem = format!("{} {problem}", self.path.display());
         FileError { setting: self.setting, problem }

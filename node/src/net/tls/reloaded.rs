@@ -56,8 +56,8 @@ impl<T: Clone> Reloaded<T> {
         Self::new(Vec::new(), move || Ok(value.clone())).expect("no file is read")
     }
 
-    /// Returns the value. Reads the files if they have changed. If they cannot be used, the value
-    /// stays as it is.
+    /// Returns the value. Checks the files at most once in [`CHECK_INTERVAL`], and reads them if
+    /// they have changed. If they cannot be used, the value stays as it is.
     ///
     /// This blocks for as long as it takes to read a few small files, after each change of them.
     pub(super) fn current(&self) -> T {

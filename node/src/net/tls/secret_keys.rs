@@ -32,7 +32,7 @@ use super::ClusterSecret;
 /// Keeps the key apart from all other uses of the same secret.
 const PURPOSE: &[u8] = b"flotilla: the key between nodes, version 1";
 
-/// What precedes the 32 bytes of an Ed25519 key in PKCS #8 (RFC 8410, section 7).
+/// The prefix before the 32 bytes of an Ed25519 key in PKCS #8 (RFC 8410, section 7).
 const PKCS8_START: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];

@@ -14,8 +14,8 @@ use crate::apps::gateway::protocol::{ConnectionNumber, Note, RouterSlot, SocketN
 use crate::apps::gateway::{Gateway, ticks};
 use crate::metrics::worker_metrics::{MOVES_LOST, MOVES_RELEASED};
 
-/// The time between two checks of adoptions. So a worker has 30 to 45 seconds to accept a socket
-/// that it takes over.
+/// The time between two checks of adoptions. In an *adoption*, a worker takes over a socket that
+/// is already connected. The third check ends it, so the worker has 30 to 45 seconds to accept.
 const ADOPTION_CHECK: Duration = Duration::from_secs(15);
 
 /// Why the connections of a worker move to other workers.
@@ -54,7 +54,7 @@ impl Router {
         late.into_iter().for_each(|(number, _)| self.forward(number));
     }
 
-    /// The caller must call [`next_batch`](Self::next_batch) each time it is notified.
+    /// The caller must call [`next_batch`](Self::next_batch) each time the `Notify` wakes it.
     pub(crate) fn add_worker(
         &mut self,
         slot: RouterSlot,
@@ -68,12 +68,12 @@ impl Router {
         (id, wake)
     }
 
-    /// The workers that take clients.
+    /// The workers that are not draining, even if they are full or unreachable.
     pub(crate) fn active_workers(&self) -> impl Iterator<Item = WorkerId> {
         self.workers.iter().filter(|(_, worker)| !worker.queue.is_draining()).map(|(id, _)| *id)
     }
 
-    /// Wakes all agents, so that they tell their workers the new number of workers.
+    /// Wakes the agents of this node, so that they tell their workers the new number of workers.
     fn report_workers(&self) {
         self.workers.values().for_each(|worker| worker.wake.notify_one());
     }

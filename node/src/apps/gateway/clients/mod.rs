@@ -68,7 +68,7 @@ struct RoutedSocket {
     progress: SocketProgress,
     /// Set while the node's middleware waits for a verdict.
     middleware: Option<VerdictSender>,
-    /// Whether an [`Item::Rooms`] waits.
+    /// Whether an [`Item::Rooms`] for this socket is queued and not yet sent.
     has_stale_rooms: bool,
     unanswered: Unanswered,
 }

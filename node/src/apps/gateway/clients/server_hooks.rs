@@ -21,7 +21,7 @@ use crate::server::{
 #[derive(Clone)]
 struct Unchecked;
 
-/// `None` allows, and a message refuses.
+/// `None` if the worker allows the handshake or namespace. Otherwise the message of its refusal.
 type RefusalMessage = Option<String>;
 
 /// The error for a client that no worker can serve. The retry time is random, so that the refused
@@ -203,7 +203,7 @@ impl Gateway {
                 Ok(Err(_)) | Err(_) => break Err(no_backend()),
             }
         };
-        // The worker gets a recovered socket anew, when it has its rooms and data again.
+        // The worker gets a recovered socket a second time, once its rooms and data are restored.
         if verdict.is_err() || socket.recovered() || !socket.recipient().is_connecting() {
             self.router().handle_disconnected(number, Reason::SERVER);
         }

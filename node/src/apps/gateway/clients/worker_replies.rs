@@ -88,7 +88,7 @@ impl Router {
         }
     }
 
-    /// The socket, unless the worker has released it.
+    /// Returns the socket, if its connection is assigned to this worker.
     fn socket_of(&mut self, worker: WorkerId, number: SocketNumber) -> Option<&mut RoutedSocket> {
         let socket = self.sockets.get_mut(&number)?;
         (self.connections.get(&socket.connection)?.queue.worker() == Some(worker)).then_some(socket)
@@ -189,8 +189,8 @@ impl Router {
         Some(())
     }
 
-    /// Sends a question to a worker. Returns false if too much waits for the worker. `answer` is
-    /// dropped in this case, and if the worker is lost.
+    /// Sends a question to a worker. Returns false if the worker is gone or its queue takes no
+    /// more questions. `answer` is dropped in this case, and if the worker is lost later.
     pub(crate) fn ask(
         &mut self,
         worker: WorkerId,

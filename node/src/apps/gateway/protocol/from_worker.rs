@@ -38,7 +38,7 @@ pub(crate) enum WorkerCommand {
     Reply(u64, WorkerReply),
     Socket(SocketNumber, SocketAction),
     Selected(Selection, SocketAction),
-    /// With the `ask` of the worker.
+    /// With the number that the worker has given to this question: its `ask`.
     Fetch(Selection, u64),
     ServerEmit {
         namespace: String,

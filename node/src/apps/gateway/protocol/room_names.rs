@@ -1,7 +1,7 @@
 //! Keeps other sockets out of the room that is named after a socket's id.
 //!
-//! An agent addresses one socket by this room. But an application may let any socket join it. Such
-//! a member is put into a room with a prefix instead, which workers never see.
+//! An agent addresses one socket by this room. But an application may let any socket join it. The
+//! agent puts such a socket into a room with a prefix instead. Workers never see the prefix.
 
 use bytestring::ByteString;
 

@@ -77,7 +77,8 @@ pub(crate) struct FrameBatch {
     pub(crate) notes: Vec<Note>,
 }
 
-/// A change that a router reports to an agent, so that the agent need not parse the frames.
+/// A change that a router reports to an agent, which does not parse the router's frames. For
+/// rooms, `drained` and `released`, the router writes no frame: the agent does.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Note {
     Socket {

@@ -119,8 +119,8 @@ impl WorkerAgent {
 
 /// The rooms of a socket as its worker knows them.
 ///
-/// The router reports every change, also those of the worker itself. These must not reach the
-/// worker, because a late report of a join would undo the leave that followed it.
+/// The router reports every change, also the worker's own. The agent must not pass those back to
+/// the worker, because a late report of a join would undo the leave that followed it.
 #[derive(Default)]
 pub(super) struct KnownRooms {
     rooms: BTreeSet<ByteString>,

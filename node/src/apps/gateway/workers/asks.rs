@@ -25,7 +25,8 @@ const SERVER_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a `fetch` waits for other nodes to confirm the worker's earlier `data` frames.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How many questions of one worker may be open. Further ones end at once, as incomplete.
+/// Limits the open questions of one worker: this many in `WorkerAgent::sends`, and up to twice as
+/// many in tasks. Further ones end at once, as incomplete.
 const MAX_OPEN_ASKS: usize = 100_000;
 
 impl WorkerAgent {

@@ -6,6 +6,10 @@
 //! - An ack reaches its client exactly between the emits before and after it.
 //! - If this node dies, the other node has the `done` of an event if and only if the cluster has
 //!   its changes. So the next worker gets exactly the events whose changes were not committed.
+//!
+//! There are two exceptions. Before a replicated emit or a disconnect, unconfirmed replies go
+//! through the log even if no change is pending. And acks in a namespace with direct delivery wait
+//! for the pending changes, and then go over the stream: see [`RouterChannel::flush`].
 
 use std::collections::BTreeSet;
 use std::mem::take;
@@ -39,7 +43,7 @@ pub(super) struct RouterChannel {
     namespace: Option<(Namespace, bool)>,
     /// The notices with replies, kept until the router confirms them.
     notices: Unconfirmed<(Namespace, Payload)>,
-    /// The notices before this number are in the log, or are confirmed.
+    /// The notices before this number were proposed to the log, or are confirmed.
     logged: u64,
     /// The notices before this number may be sent directly: no earlier change is pending.
     sendable: u64,
@@ -119,7 +123,7 @@ impl RouterChannel {
         number
     }
 
-    /// Proposes the unconfirmed notices that are not in the log yet.
+    /// Proposes the unconfirmed notices that were not proposed yet.
     fn log(&mut self, cluster: &Cluster, pending: &mut PendingChanges) {
         for (number, (namespace, payload)) in self.notices.since(self.logged) {
             let receipt = cluster.propose_notice(self.node, namespace.clone(), payload.clone());

@@ -32,8 +32,9 @@ use agent_sockets::AgentSocket;
 use channels::RouterChannel;
 use pending_changes::PendingChanges;
 
-/// While this many bytes wait to be written to a worker, its agent takes no answers and no frames
-/// of its own router, and drops warnings. Other routers are limited by `gateway.max_pending_bytes`.
+/// While this many bytes wait to be written to a worker, its agent takes no frames from its own
+/// router or from the tasks in `asks.rs`, and drops warnings. `gateway.max_pending_bytes` limits
+/// the frames from other routers.
 const MAX_OUTGOING_BYTES: usize = 256 << 10;
 
 struct WorkerAgent {
@@ -41,7 +42,7 @@ struct WorkerAgent {
     /// Random, so that a restarted node does not use it again.
     id: u64,
     hello: Hello,
-    /// The worker in the router of this node.
+    /// The id of the worker in the router of this node.
     worker: WorkerId,
     phase: AgentPhase,
     channels: BTreeMap<RouterSlot, RouterChannel>,
@@ -62,7 +63,7 @@ struct WorkerAgent {
     /// The awaited answers to `send` frames. The agent polls them before it queues a batch, so that
     /// a client's later events cannot overtake its answer.
     sends: FuturesUnordered<BoxFuture<'static, Frames>>,
-    /// The number of workers that the worker was last told.
+    /// The number in the last `workers` frame.
     worker_count: usize,
 }
 
@@ -151,7 +152,8 @@ impl WorkerAgent {
         notes.into_iter().for_each(|note| self.handle_note(slot, note));
     }
 
-    /// A router has confirmed the phase, or is lost. The worker is told after the last one.
+    /// Records that a router has confirmed the phase, or is lost. After the last router, the
+    /// worker gets `drained` or `released`.
     fn confirm_phase(&mut self, slot: RouterSlot) {
         let (kind, awaited) = match &mut self.phase {
             AgentPhase::Serving => return,

@@ -20,7 +20,8 @@ pub(super) type Ticket = u64;
 /// Work that the agent does once the change of the step, and all earlier changes, are committed or
 /// have failed.
 pub(super) enum PendingStep {
-    /// An emit, a change of rooms or a disconnect. The worker gets a warning if it has failed.
+    /// An emit, a change of rooms or a disconnect. If it fails, the worker gets a warning, except
+    /// for [`EmitError::Gone`].
     Action,
     /// An emit with an ack. If it has succeeded, the agent starts to pass its answers to the
     /// worker.

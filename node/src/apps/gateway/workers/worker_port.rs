@@ -115,7 +115,7 @@ impl WorkerHandshake {
         }
     }
 
-    /// Reports a refusal that an operator must fix, about once in a second.
+    /// Reports a refusal that an operator must fix. Logs at most about one line a second.
     fn warn_of_refusal(&self, reason: impl Display) {
         if lock(&self.warnings).admit(Rate::per_second(NonZeroUsize::MIN), Instant::now()) {
             warn!(address = %self.address, %reason, "worker cannot connect");
@@ -149,7 +149,8 @@ impl WorkerHandshake {
         let key = headers
             .get(header::AUTHORIZATION)
             .and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
-        // Any web page can make a browser open a WebSocket to a loopback address.
+        // Any web page can make a browser open a WebSocket to a loopback address. So a request
+        // with an `Origin` needs a key, even if no key is configured.
         let needs_key = !config.keys.is_empty() || headers.contains_key(header::ORIGIN);
         if needs_key && !key.is_some_and(|key| config.has_key(key)) {
             let reason = "the key is missing, or is none of gateway.keys";

@@ -120,7 +120,7 @@ impl ConnectionQueue {
         own
     }
 
-    /// Puts an item that the worker has not handled in front of the held ones.
+    /// Puts an unhandled item of the previous worker in front of the held items.
     pub(crate) fn put_back(&mut self, item: Item) {
         let item = match item {
             Item::Connect(socket, ..) | Item::Connected(socket) => Item::Announce(socket),
