@@ -146,7 +146,10 @@ impl WorkerAgent {
     }
 
     fn may_read(&self) -> bool {
-        let proposed_bytes = || self.gateway.io.cluster().raft().proposals().queued().1;
+        let proposed_bytes = || {
+            let (_changes, bytes) = self.gateway.io.cluster().raft().proposals().queued();
+            bytes
+        };
         self.incoming.is_empty()
             && self.pending.len() < MAX_PENDING_CHANGES
             && (self.pending.is_empty() || proposed_bytes() < MAX_PROPOSED_BYTES)
