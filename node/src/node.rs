@@ -55,10 +55,10 @@ pub struct Node {
     gateway: Option<Arc<Gateway>>,
     tasks: TaskTracker,
     /// Closes the port for clients, and stops accepting relayed streams.
-    transport_shutdown: CancellationToken,
+    stop_accepting: CancellationToken,
     /// Ends the tasks of the peers, the adapter, the gateway and the admin port. It does not stop
     /// raft.
-    shutdown: CancellationToken,
+    stop_tasks: CancellationToken,
     /// Cancelled when an operator asks for a drain, or when a drain begins for another reason.
     drain_requested: CancellationToken,
     health: Health,
@@ -110,8 +110,8 @@ impl Node {
         let pages = built_in_apps::pages(&config)?;
 
         let tasks = TaskTracker::new();
-        let (transport_shutdown, shutdown) = (CancellationToken::new(), CancellationToken::new());
-        let backbone = start_backbone(&config, ports.cluster, node_tls, &tasks, &shutdown).await?;
+        let (stop_accepting, stop_tasks) = (CancellationToken::new(), CancellationToken::new());
+        let backbone = start_backbone(&config, ports.cluster, node_tls, &tasks, &stop_tasks).await?;
 
         // Raft runs now. From here on, an error must stop the node before it is returned.
         let io = Io::new(backbone.cluster.clone(), server_settings(&config));
@@ -126,7 +126,7 @@ impl Node {
             built_in_apps::acceptor(&io, &config),
             pages,
             tasks.clone(),
-            transport_shutdown.clone(),
+            stop_accepting.clone(),
         );
         io.set_transport(&transport);
         let gateway = ports.workers.map(|port| {
@@ -140,8 +140,8 @@ impl Node {
             backbone,
             transport,
             tasks,
-            transport_shutdown,
-            shutdown,
+            stop_accepting,
+            stop_tasks,
             drain_requested: CancellationToken::new(),
             health: Health::default(),
             config,
@@ -160,7 +160,7 @@ impl Node {
 
     /// Stops a node that has not served clients yet. This frees its ports and its data directory.
     async fn abort_start(self) {
-        self.shutdown.cancel();
+        self.stop_tasks.cancel();
         self.tasks.close();
         if tokio::time::timeout(self.config.drain_timeout, self.tasks.wait()).await.is_err() {
             warn!(tasks = self.tasks.len(), "tasks of a failed start have not ended in time");
@@ -181,7 +181,7 @@ impl Node {
     fn serve_admin(&self, port: Port, has_client_port: bool) {
         warn_of_open_admin_port(&self.config, port.address);
         let admin = self.admin(has_client_port);
-        self.tasks.spawn(admin.serve(port.listener, self.tasks.clone(), self.shutdown.clone()));
+        self.tasks.spawn(admin.serve(port.listener, self.tasks.clone(), self.stop_tasks.clone()));
     }
 
     fn publish_addresses(&self) -> Result<(), StartError> {
@@ -242,7 +242,7 @@ impl Node {
             self.transport.clone(),
             self.io.clone(),
         );
-        self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(watching));
+        self.tasks.spawn(self.stop_tasks.clone().run_until_cancelled_owned(watching));
     }
 
     fn admin(&self, has_client_port: bool) -> Arc<Admin> {
@@ -269,13 +269,13 @@ async fn start_backbone(
     port: Port,
     tls: Option<NodeTls>,
     tasks: &TaskTracker,
-    shutdown: &CancellationToken,
+    stop_tasks: &CancellationToken,
 ) -> Result<Backbone, StartError> {
     warn_of_plain_links(config, port.address, tls.is_some());
     let options = raft_options(config, port.address, Dialer::with_tls(tls.clone()));
     let incoming = net::incoming_with_tls(port.listener, tls);
     let encoder = Encoder::new(config.socketio.parser.parser());
-    Ok(Backbone::start(options, incoming, encoder, tasks.clone(), shutdown.clone()).await?)
+    Ok(Backbone::start(options, incoming, encoder, tasks.clone(), stop_tasks.clone()).await?)
 }
 
 fn server_settings(config: &Config) -> Settings {

@@ -53,9 +53,9 @@ struct AbortOnDrop<'a>(&'a Node);
 impl Drop for AbortOnDrop<'_> {
     fn drop(&mut self) {
         let node = self.0;
-        node.transport_shutdown.cancel();
+        node.stop_accepting.cancel();
         node.transport.cut_off();
-        node.shutdown.cancel();
+        node.stop_tasks.cancel();
         let raft = node.backbone.raft.clone();
         raft.abort();
         // If consensus has no threads of its own, only `stop` ends all its tasks.
@@ -97,7 +97,7 @@ impl Node {
         let window = self.drain_window();
         let schedule = DrainSchedule::new(start, timeout, window);
         let drained = tokio::time::timeout(timeout, self.stop_parts(window, &schedule)).await;
-        self.shutdown.cancel();
+        self.stop_tasks.cancel();
         self.backbone.raft.stop().await;
         std::mem::forget(abort);
         drained.map_err(|_elapsed| DrainError { remaining: self.tasks.len(), timeout })
@@ -111,7 +111,7 @@ impl Node {
         }
         let leaving = self.disconnect_clients(window, schedule);
         if timeout_at(schedule.cut_off_clients, leaving).await.is_err() {
-            self.transport_shutdown.cancel();
+            self.stop_accepting.cancel();
             self.transport.cut_off();
         }
         if let Some(gateway) = &self.gateway
@@ -122,7 +122,7 @@ impl Node {
         if timeout_at(schedule.abandon_changes, raft.drain()).await.is_err() {
             warn!("drain timed out while waiting for proposals to be committed");
         }
-        self.shutdown.cancel();
+        self.stop_tasks.cancel();
         self.tasks.close();
         if timeout_at(schedule.cut_off_clients, self.tasks.wait()).await.is_err() {
             self.transport.cut_off();
@@ -152,7 +152,7 @@ impl Node {
             while self.transport.has_polling() {
                 tokio::time::sleep(DRAIN_POLL).await;
             }
-            self.transport_shutdown.cancel();
+            self.stop_accepting.cancel();
             while self.transport.connection_count() > 0 || self.transport.relayed_count() > 0 {
                 tokio::time::sleep(DRAIN_POLL).await;
             }

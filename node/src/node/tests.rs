@@ -120,14 +120,14 @@ async fn relayed_request_that_this_node_cuts_off_does_not_count_as_a_lost_owner(
     until("the nodes should link", async || owner.peers_up() + relay.peers_up() == 2).await;
 
     let poll = format!("{HANDSHAKE}&sid={}", open(owner.addresses().listen, HANDSHAKE).await);
-    let (transport, shutdown) = (relay.transport.clone(), relay.transport_shutdown.clone());
+    let (transport, shutdown) = (relay.transport.clone(), relay.stop_accepting.clone());
     owner.io().engine().with(move |_exchange| {
         shutdown.cancel();
         transport.cut_off();
         std::future::pending()
     });
     ask(relay.addresses().listen, &poll).await;
-    assert!(relay.transport_shutdown.is_cancelled(), "the poll has reached the owner");
+    assert!(relay.stop_accepting.is_cancelled(), "the poll has reached the owner");
     assert_eq!(crate::metrics::RELAY_FAILURES.lost.total(), 0);
 }
 
