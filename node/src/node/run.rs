@@ -101,10 +101,10 @@ impl Node {
     /// Like [`run`](Self::run), with `signals` that the caller created earlier, so that it can also
     /// react to a signal while the node starts.
     pub async fn run_until(self, signals: Signals) -> Result<(), RunError> {
-        let clients_left = CancellationToken::new();
+        let drain_ended = CancellationToken::new();
         // There is no HTTP server that has to end.
-        let nothing = clients_left.clone().cancelled_owned().map(Ok).boxed();
-        self.run_beside(signals.into_stream(), nothing, clients_left).await
+        let nothing = drain_ended.clone().cancelled_owned().map(Ok).boxed();
+        self.run_beside(signals.into_stream(), nothing, drain_ended).await
     }
 
     /// Like [`run`](Self::run), for a node [inside an application](Self::embed) with its own HTTP
@@ -127,11 +127,11 @@ impl Node {
         S: IntoFuture<Output = Result<(), E>, IntoFuture: Send + 'static>,
         E: Into<BoxError> + 'static,
     {
-        let clients_left = CancellationToken::new();
-        let server = serve(clients_left.clone().cancelled_owned().boxed()).into_future();
+        let drain_ended = CancellationToken::new();
+        let server = serve(drain_ended.clone().cancelled_owned().boxed()).into_future();
         let server = server.map(|served| served.map_err(Into::into)).boxed();
         match Signals::new() {
-            Ok(signals) => self.run_beside(signals.into_stream(), server, clients_left).await,
+            Ok(signals) => self.run_beside(signals.into_stream(), server, drain_ended).await,
             Err(error) => self.drain_and_fail(RunError::Signals(error)).await,
         }
     }
@@ -144,12 +144,12 @@ impl Node {
         Err(failure)
     }
 
-    /// Waits for a reason to stop, and drains the node. Then `clients_left` tells `server` to end.
+    /// Waits for a reason to stop, and drains the node. Then `drain_ended` tells `server` to end.
     pub(super) async fn run_beside(
         self,
         mut signals: BoxStream<'static, ()>,
         server: BoxFuture<'static, Result<(), BoxError>>,
-        clients_left: CancellationToken,
+        drain_ended: CancellationToken,
     ) -> Result<(), RunError> {
         let mut server = server.fuse();
         let mut had_signal = false;
@@ -167,7 +167,7 @@ impl Node {
         info!("draining");
         let until = Instant::now() + self.config.drain_delay + self.config.drain_timeout;
         let draining = async {
-            let _ends_server = clients_left.drop_guard();
+            let _ends_server = drain_ended.drop_guard();
             self.drain().await
         };
         let serving = async {

@@ -181,9 +181,9 @@ async fn posts_do_not_extend_the_wait_for_the_last_poll() {
 
 async fn run_with_signals(node: Node, count: usize) -> Result<(), RunError> {
     let signals = stream::repeat(()).take(count).chain(stream::pending()).boxed();
-    let clients_left = CancellationToken::new();
-    let server = clients_left.clone().cancelled_owned().map(Ok).boxed();
-    node.run_beside(signals, server, clients_left).await
+    let drain_ended = CancellationToken::new();
+    let server = drain_ended.clone().cancelled_owned().map(Ok).boxed();
+    node.run_beside(signals, server, drain_ended).await
 }
 
 #[tokio::test]
