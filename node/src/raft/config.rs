@@ -141,7 +141,8 @@ fn require(
 
 const HOUR: Duration = Duration::from_secs(60 * 60);
 
-/// `membership` multiplies this duration, which must not overflow.
+/// The limit of `replace_voter_after`. `VoterPlanner` multiplies that setting, and the product
+/// must not overflow.
 const LONGEST_SILENCE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// No cluster needs more nodes than this to form.

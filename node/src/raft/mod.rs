@@ -308,9 +308,9 @@ impl Raft {
 
     /// Whether this node may deliver `change`, a packet, without the log. All of these must hold:
     ///
-    /// - The node is a [single node](Self::is_single_node) and serves clients.
-    /// - All that it has proposed is applied and in the queues of the namespaces, so the packet
-    ///   overtakes nothing.
+    /// - The node is a [single node](Self::is_single_node) and its proposal queue is open.
+    /// - No change is queued or in flight, and the effects of earlier changes are in the queues of
+    ///   the namespaces. The caller must check that the delivery task has handled them.
     /// - The state does not keep the packet for clients that recover their connection.
     pub fn may_skip_log(&self, change: &Change) -> bool {
         let is_kept = match change {

@@ -52,12 +52,12 @@ pub struct Peer {
     pub status: NodeStatus,
 }
 
-/// What the apply task tells the rest of this process.
+/// The channels from the apply task to the rest of this process.
 #[derive(Debug)]
 pub(crate) struct ApplyOutputs {
     pub(super) me: NodeId,
-    /// The boot number of this process's last registration. Registrations of this node with another
-    /// number belong to earlier processes.
+    /// The boot number of this process's last registration. Each registration draws a new number,
+    /// so another number belongs to an earlier registration or process.
     boot: AtomicU64,
     pub(crate) waiters: InFlightWaiters,
     pub(crate) registration: RegistrationCell,
@@ -199,8 +199,8 @@ impl ApplyOutputs {
     }
 
     /// Sends [`DeliveryEvent::Opening`] to all namespaces, and waits until all have acted on it.
-    /// Each then proposes to reclaim its orphaned sockets, and proposes the sockets that the
-    /// cluster does not know.
+    /// Each namespace then proposes to reclaim its orphaned sockets, and proposes the sockets that
+    /// the cluster does not know.
     pub(crate) async fn reclaim_sockets(&self) {
         let mut asked = Vec::new();
         for (_, queue) in self.queues() {

@@ -6,6 +6,8 @@
 //! - `raft.snapshot_interval` entries, if they take as many bytes as the last snapshot
 //! - ten times as many entries
 //! - 64 MiB of entries, or twice the size of the last snapshot, if that is more
+//!
+//! Before each snapshot, a node lowers these limits by a random amount of up to a quarter.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,8 +24,8 @@ use crate::random;
 /// How often a node checks the length of its log.
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// The log may always grow to this size. Above it, the log may grow to twice the size of the last
-/// snapshot.
+/// A log of this size causes a snapshot, however few entries it has. If twice the size of the last
+/// snapshot is more, that is the limit.
 const MIN_LOG_BYTES: u64 = 64 << 20;
 
 /// A node with a large state takes a snapshot after this many intervals at the latest, because
@@ -94,7 +96,7 @@ impl Compaction {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut threshold = SnapshotThreshold::draw(self.interval);
         let mut snapshot = None;
-        // `length` covers the entries after the snapshot whose index is below `counted`.
+        // `length` covers the entries from the end of the snapshot to before the index `counted`.
         let (mut length, mut counted) = (LogLength::default(), 0);
         loop {
             ticks.tick().await;

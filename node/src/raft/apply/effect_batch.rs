@@ -69,8 +69,8 @@ impl EffectBatch {
         }
     }
 
-    /// Lets `waiter` be answered when the last delivery of each of these namespaces is handled. A
-    /// change of a session can concern several.
+    /// Attaches `waiter` to the last delivery of each of these namespaces, so that it is answered
+    /// after all of them. A change of a session can concern several namespaces.
     fn answer_after(&mut self, namespaces: &[usize], waiter: Waiter, outcome: Outcome) {
         match *namespaces {
             [] => self.answers.push((waiter, outcome)),

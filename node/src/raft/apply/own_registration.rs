@@ -34,8 +34,8 @@ impl RegistrationCell {
         self.0.send_replace(OwnRegistration { live: Some(incarnation), last_seq: 0 });
     }
 
-    /// Publishes the result of a batch of entries, at whose start `began_live` was live. If the
-    /// registration was cleared meanwhile, the batch must not restore that incarnation.
+    /// Publishes the result of a batch of entries. `began_live` was live when the batch began. If
+    /// the registration was cleared meanwhile, the batch must not restore that incarnation.
     pub(crate) fn finish_batch(&self, began_live: Option<Incarnation>, after: OwnRegistration) {
         self.0.send_if_modified(|current| {
             let is_stale = current.live.is_none() && after.live == began_live;

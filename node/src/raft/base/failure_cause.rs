@@ -92,8 +92,8 @@ impl FailureCause {
         }
     }
 
-    /// An alert pages the operator when the count rises. So it leaves out the causes that occur in
-    /// a healthy cluster.
+    /// An alert pages the operator when the count rises. So the count leaves out the causes that
+    /// occur in a healthy cluster.
     fn counts_as_refused(self) -> bool {
         let is_routine = matches!(self, Self::Starting | Self::Draining | Self::Withdrawn);
         self.error().is_final() && !is_routine

@@ -3,9 +3,10 @@
 //! A receipt is answered after the delivery task has acted on the change. So an ack that a handler
 //! sends after awaiting the receipt of a packet arrives after that packet.
 //!
-//! The exception is a change without an effect in this process, and a change that fails. Its
-//! receipt does not pass a delivery task, so it can be answered before those of earlier changes. If
-//! a change has effects in several namespaces, its receipt waits for all of them.
+//! There are two exceptions: a change without an effect in this process, and a change that fails.
+//! Their receipts do not pass a delivery task, so they can be answered before the receipts of
+//! earlier changes. If a change has effects in several namespaces, its receipt waits for all these
+//! namespaces.
 
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -182,7 +183,7 @@ impl AnswerSender {
 }
 
 impl Drop for AnswerSender {
-    /// A waiter is dropped without an answer only when the node stops.
+    /// While a caller holds the receipt, its waiter is dropped unanswered only if the node stops.
     fn drop(&mut self) {
         if let Some(slot) = self.0.take() {
             slot.answer(Err(ProposeError::Timeout));
@@ -237,7 +238,8 @@ impl Waiter {
         Self { on_outcome: Some(Box::new(on_outcome)), ..self }
     }
 
-    /// Splits the waiter into `count` parts. It gets its answer when the last part does.
+    /// Splits the waiter into `count` parts. The waiter is answered when the last part is
+    /// answered.
     pub(crate) fn split(self, count: usize) -> impl Iterator<Item = Self> {
         std::iter::repeat_n(Arc::new(Mutex::new(self)), count).map(|whole| {
             Receipt::pending().0.then(move |answer| {

@@ -1,4 +1,4 @@
-//! The types that openraft is configured with. Only `raft` uses openraft's types.
+//! The types that openraft is configured with.
 
 use std::fmt;
 
@@ -44,8 +44,8 @@ impl fmt::Display for EncodedProposal {
     }
 }
 
-/// What the leader answers to an applied proposal. The proposer learns the outcomes of the changes
-/// when it applies them itself.
+/// The state machine's result for a committed proposal. The proposer learns the outcomes of the
+/// changes when it applies them itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ProposalResult {
     /// Nothing was applied, because the proposer's incarnation is not alive, or its sequence

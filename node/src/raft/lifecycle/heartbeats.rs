@@ -15,8 +15,8 @@ use openraft::raft::{
 use crate::raft::apply::state_machine::Consensus;
 use crate::raft::base::types::{TypeConfig, Vote};
 
-/// How long openraft has for its own answer. It is faster if the disk is not busy, and if it
-/// refuses.
+/// How long a heartbeat waits for openraft's own answer. openraft answers sooner if the disk is
+/// not busy, or if it refuses the request.
 const MAX_WAIT: Duration = Duration::from_millis(10);
 
 /// The answer to the leader. An error says that consensus has ended on this node.

@@ -20,7 +20,7 @@ use crate::random;
 /// The directory for the data that the node had before the recovery.
 const BEFORE: &str = "before-recovery";
 
-/// What a recovered node has.
+/// The result of [`recover`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveredCluster {
     pub sessions: usize,

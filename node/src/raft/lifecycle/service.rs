@@ -43,7 +43,8 @@ impl RaftService {
     }
 
     /// Refuses calls from other clusters, calls for another node that had this address before, and
-    /// calls at a feature level that this version does not know.
+    /// calls at a feature level that this version does not know. A node that stops refuses every
+    /// call that is checked here.
     fn admit<T>(&self, request: &Request<T>) -> Result<(), Status> {
         if self.stop.is_cancelled() {
             return Err(Status::unavailable("this node is stopping"));

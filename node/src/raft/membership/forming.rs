@@ -4,12 +4,15 @@
 //! the node with the lowest id becomes the founder. It takes the first nodes of the set, by id, and
 //! asks each for a pledge to the new cluster. It starts the cluster when it has all pledges.
 //!
-//! Two clusters never form, because each would need the pledges of all its members, and a node
-//! gives only one. A node keeps its pledge on disk, and releases it only when the founder itself
-//! reports that it has given up.
+//! No node becomes a founding member of two clusters, because a cluster needs the pledges of all
+//! its members, and a node gives only one. A node keeps its pledge on disk, and releases it only
+//! when the founder itself reports that it has given up.
 //!
-//! There is one exception: nodes with `bootstrap_expect = 1` and a DNS name as their seed. If they
-//! start together, and the name does not lead to all of them in time, each may form a cluster.
+//! Two clusters can still form from different nodes:
+//!
+//! - Two groups of at least `bootstrap_expect` nodes (two or more) cannot reach each other.
+//! - Nodes with `bootstrap_expect = 1` and a DNS name as their seed start together, and the name
+//!   does not lead to all of them in time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,7 +47,7 @@ pub(super) struct OwnReport {
 pub(super) enum FormingStep {
     /// Ask the peers again in a moment.
     Wait,
-    /// There is a cluster. Ask the node at this address to join it.
+    /// There is a cluster. Send a request to join to the member at this address.
     Join { cluster: u64, node: NodeId, address: String },
     /// Form a cluster of these nodes. This node is the founder.
     Form(BTreeMap<NodeId, MemberInfo>),
@@ -54,7 +57,7 @@ pub(super) enum FormingStep {
     ReleasePledge,
 }
 
-/// Whether all nodes have answered that a seed resolves to. A node may serve only one of IPv4 and
+/// Whether all `addresses` of a seed have answered. A node may serve only one of IPv4 and
 /// IPv6, so a family in which no address answers does not count.
 pub(super) fn has_seed_answered(
     addresses: &[String],

@@ -20,7 +20,8 @@ impl LeaderWatch {
         self.0.mark_unchanged();
     }
 
-    /// Resolves once there is another leader, or none, as far as this node knows.
+    /// Resolves once there is another leader, or none, as far as this node knows. It also resolves
+    /// if only the term, the leader's name or address, or `KnownLeader::is_only_voter` changes.
     pub async fn changed(&mut self) -> Result<(), watch::error::RecvError> {
         self.0.changed().await
     }

@@ -53,7 +53,7 @@ pub(crate) struct RaftShared {
     pub(crate) single_node: Arc<SingleNode>,
     pub(crate) proposals: ProposalQueue,
     pub(crate) member_state: MemberState,
-    /// Cancelled once this node has left the cluster.
+    /// Cancelled just before this node tells the leader that it has left.
     pub(crate) has_left: CancellationToken,
     /// Updated only while this node drains.
     pub(crate) quorum_watch: watch::Receiver<QuorumWatch>,

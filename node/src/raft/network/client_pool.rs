@@ -54,7 +54,7 @@ impl Interceptor for CallMetadata {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum ConnectionKind {
     Replication,
-    /// Heartbeats and votes.
+    /// Heartbeats, votes, and transfers of leadership.
     Heartbeat,
     Snapshot,
     /// Proposals, leases, joining.

@@ -16,7 +16,7 @@ pub(crate) trait WaitingBatch: fmt::Debug + Send + Sync {
     fn expected_by(&self) -> Option<Instant>;
 }
 
-/// Passes the requests to one follower on, without the notices that a later request replaces.
+/// Forwards the requests for one follower, and drops each notice that a later request replaces.
 pub(super) fn merge_notices<T: Send>(
     requests: impl Stream<Item = T> + Send + Unpin,
     is_notice: fn(&T) -> bool,

@@ -141,7 +141,7 @@ impl ProposalQueue {
         self.queue.wait_until_idle().await;
     }
 
-    /// Whether all accepted changes are applied, and the queue would accept `change`.
+    /// Whether no change is queued or in flight, and the queue would accept `change`.
     pub(crate) fn is_idle_and_accepts(&self, change: &Change) -> bool {
         self.queue.is_idle_and_accepts(change)
     }

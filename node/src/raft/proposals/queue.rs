@@ -81,8 +81,7 @@ impl ChangeQueue {
         }
     }
 
-    /// Removes the `SocketUp` of `socket`, if it is still deferred and among the newest changes.
-    /// Its waiter is answered with `NoQuorum`, because the change will never be applied.
+    /// See [`ProposalQueue::withdraw`](super::ProposalQueue::withdraw).
     pub(super) fn withdraw(&self, socket: SocketId) -> bool {
         let Some(queued) = self.lock().withdraw(socket) else { return false };
         refuse(queued, FailureCause::Withdrawn);

@@ -10,8 +10,8 @@ use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::receipt::Waiter;
 use crate::state::{Change, SocketId};
 
-/// The queue refuses larger changes. Their log entry would not fit into a message to a follower, so
-/// neither that entry nor any later one could be replicated.
+/// The queue refuses larger changes. A log entry must fit into a message to a follower
+/// (`MAX_MESSAGE_BYTES`), together with other entries. Otherwise replication stops at that entry.
 pub(super) const MAX_CHANGE_BYTES: usize = 16 << 20;
 
 /// How long a deferrable change stays queued, at most, if no urgent change follows it.

@@ -1,16 +1,7 @@
-//! Decides whether a single node may deliver a packet without the log.
+//! Tracks whether this node is the only member of the raft group.
 //!
-//! A node that is a cluster by itself needs no consensus on the order of packets. It delivers a
-//! packet in the thread of the caller that emits it, and writes no log entry. The packet still has
-//! the guarantees of the log:
-//!
-//! - It follows all that this node has proposed. If a change is queued or in flight, or the
-//!   delivery task of the namespace is not done with all its batches, the packet goes through the
-//!   log.
-//! - No other node can miss it. The raft group has no other member, not even a learner, and no
-//!   other node is registered. Once this process begins to admit another node, all packets go
-//!   through the log until the process ends.
-//! - Namespaces with recovery keep their packets, so these always go through the log.
+//! Such a node may deliver packets without the log. `adapter/namespace/without_log.rs` explains
+//! when it does, and which guarantees hold.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -29,8 +29,9 @@ pub(crate) struct Identity {
     /// longer knows its votes, nor which entries it promised to keep.
     #[serde(default)]
     pub(crate) joined: bool,
-    /// The boot id of the machine, if parts of the log may only be in the machine's memory. `None`:
-    /// all of the log is synced.
+    /// The boot id of the machine, if parts of the log may only be in the machine's memory.
+    /// `None`: the log counts as synced. It is also `None` if the machine has no boot id
+    /// (`machine_boot`).
     #[serde(default)]
     pub(crate) machine: Option<String>,
 }

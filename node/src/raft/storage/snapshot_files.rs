@@ -1,7 +1,8 @@
 //! Stores snapshots of the replicated state. A file is complete, or it does not exist.
 //!
-//! Snapshots are encoded, decoded and written on other threads than consensus, which must answer
-//! heartbeats and renew the lease.
+//! Blocking threads encode, decode and write the files, because the threads of consensus must
+//! answer heartbeats and renew the lease. Snapshots in memory are the exception: see
+//! [`Snapshots::run`].
 
 use std::fs::File;
 use std::io::Write;
@@ -89,8 +90,9 @@ impl Snapshots {
         Ok(newest.and_then(|name| name.split('-').next()?.parse().ok()))
     }
 
-    /// Runs `work`, which may take long: on another thread, or at once in a simulation, which has
-    /// only one thread.
+    /// Runs `work`, which may take long, on another thread. With snapshots in memory, it runs in
+    /// the caller's task, because a simulation has only one thread. This also applies to
+    /// `durability = "memory"`.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,

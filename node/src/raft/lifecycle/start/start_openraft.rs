@@ -20,7 +20,7 @@ use crate::raft::storage::identity::Identity;
 use crate::raft::storage::log::{LogStore, SyncWaiter};
 use crate::raft::storage::snapshot_files::Snapshots;
 
-/// openraft, and what belongs to its log.
+/// The handle of openraft, and the parts that work on its log.
 pub(in crate::raft) struct StartedConsensus {
     pub(in crate::raft) consensus: Consensus,
     /// Cancelled once openraft has closed the log.

@@ -55,7 +55,7 @@ impl OwnThreads {
         &self.handle
     }
 
-    /// Ends the tasks, and waits at most `timeout` for those that block. This blocks, so do not
+    /// Ends the tasks, and waits at most `timeout` for blocking tasks. This blocks, so do not
     /// call it on an async runtime.
     pub(crate) fn shutdown(self, timeout: Duration) {
         match self.kind {

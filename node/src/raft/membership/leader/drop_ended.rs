@@ -2,7 +2,8 @@
 //!
 //! A node that dies or restarts may have had any number of sockets. The log entry that ends its
 //! incarnation only marks them as ended (`state/apply/ended.rs`), so that it takes no longer to
-//! apply than any other. The leader then proposes further entries, which remove the rows.
+//! apply than any other. The leader then proposes further entries, which remove the rows. At
+//! feature level 1, the first entry removes all rows itself.
 
 use std::time::Duration;
 

@@ -61,8 +61,8 @@ impl LeaderNotes {
         self.log_ends = [log_end, self.log_ends[0]];
     }
 
-    /// Forgets starting processes that have ended, and nodes that left or were removed if another
-    /// process now has their id.
+    /// Forgets each starting incarnation that has ended. Also forgets that a node left or was
+    /// removed, if that node has registered again.
     pub(super) fn forget_ended(
         &mut self,
         alive: impl Fn(NodeId) -> Option<Incarnation>,

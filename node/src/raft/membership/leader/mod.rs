@@ -65,6 +65,7 @@ fn renew_lease(shared: &RaftShared, owner: Owner) -> proto::Lease {
         return proto::Lease::NotLeader;
     }
     let view = shared.view.load();
+    // An incarnation is the log index of a registration. This node has not applied that entry yet.
     if view.index() < owner.incarnation {
         return proto::Lease::NotLeader;
     }

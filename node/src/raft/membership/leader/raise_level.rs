@@ -1,7 +1,7 @@
 //! Raises the cluster's feature level once all members agree to a higher one.
 //!
-//! A new version may add changes that older versions cannot read. The cluster uses them only from
-//! the feature level on that they belong to.
+//! A new version may add changes that older versions cannot read. Each such change belongs to a
+//! feature level. The cluster uses the change only after it has reached that level.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -46,7 +46,8 @@ pub(in crate::raft::membership) async fn raise_feature_level(shared: &RaftShared
     }
 }
 
-/// Proposes a higher level if all members agree to one. Otherwise returns those that do not.
+/// Proposes a higher level if all members agree to one. Otherwise returns the members that prevent
+/// this.
 async fn try_raise(shared: &RaftShared) -> Result<(), Vec<NodeId>> {
     // A node that joins before this block counts as a member. A later join sees `proposed`.
     let (level, earlier_raise) = {

@@ -61,8 +61,8 @@ pub(in crate::raft::membership) fn handle_report(
     must_wait
 }
 
-/// Begins to remove a member that is gone for good. Refuses to if the member is alive, or if this
-/// node does not lead.
+/// Begins to remove a member that is gone for good. Refuses if the member is alive, or if this
+/// node does not lead with a quorum.
 pub(crate) fn remove_member(shared: &RaftShared, node: NodeId) -> proto::RemoveMemberReply {
     if !shared.leads_with_quorum() {
         return proto::RemoveMemberReply::default();

@@ -2,7 +2,7 @@
 //!
 //! Names are only for operators: the cluster decides nothing by them, and refuses no node because
 //! of its name. A node that lost its disk comes back with the same name and another id, while its
-//! former incarnation still counts as alive.
+//! old id still counts as alive.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -41,7 +41,7 @@ pub(in crate::raft::membership) async fn warn_of_duplicates(shared: &RaftShared)
     }
 }
 
-/// The nodes with the same name that the last check found, and those that were reported.
+/// Remembers which duplicates the last check found, and which were already logged.
 #[derive(Default)]
 struct DuplicateTracker {
     last: BTreeSet<NodeId>,

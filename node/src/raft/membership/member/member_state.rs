@@ -2,10 +2,10 @@
 //!
 //! | Status | Lease | Proposal queue | Next status |
 //! | --- | --- | --- | --- |
-//! | `Starting` | none, or held while the leader lets it wait | open with the lease | `Ready` |
+//! | `Starting` | none, or held while it must wait | open with the lease | `Ready`, `Down` |
 //! | `Ready` | held | open | `Fenced`, `Down` |
 //! | `Fenced` | none | refuses changes | `Ready`, `Down` |
-//! | `Down` | none | refuses changes | `Ready`, after a new registration |
+//! | `Down` | none, until a new registration gets one | open with the lease | `Ready` |
 //! | `Draining` | still renewed | open with the lease, until the drain closes it | none |
 //!
 //! `Draining` can follow every status. The task in `registration.rs` makes all other transitions.

@@ -13,7 +13,6 @@ pub(crate) struct OwnLease {
     /// The node must renew its lease before this time, or fence itself. In microseconds after
     /// `start`; 0: the lease has ended.
     until_micros: AtomicU64,
-    /// Index of the last entry in the leader's log at the last renewal.
     log_end: AtomicU64,
 }
 
@@ -32,7 +31,7 @@ impl OwnLease {
     }
 
     /// Index of the last entry in the leader's log at the last renewal. Nothing beyond it was
-    /// committed at that time.
+    /// committed at that time. `u64::MAX` before the first lease.
     pub(crate) fn log_end(&self) -> u64 {
         self.log_end.load(Ordering::Acquire)
     }

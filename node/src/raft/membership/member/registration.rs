@@ -48,8 +48,8 @@ pub(crate) async fn run_member_tasks(shared: &RaftShared, stop: CancellationToke
     }
 }
 
-/// Joins the cluster, registers, and renews the lease. Begins again whenever the cluster has
-/// declared this node dead.
+/// Joins the cluster, registers, and renews the lease. Begins again whenever the registration
+/// ends.
 async fn stay_registered(shared: &RaftShared, mut proposer: LeaderClient) {
     let mut has_been_ready = false;
     loop {
@@ -125,7 +125,7 @@ async fn register(shared: &RaftShared, proposer: &mut LeaderClient) -> Incarnati
     }
 }
 
-/// Renews the lease until this node has applied that its incarnation is dead. Sets the status to
+/// Renews the lease until `incarnation` is no longer `OwnRegistration::live`. Sets the status to
 /// ready when the leader allows it.
 async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_ready: &mut bool) {
     let mut registration = shared.outputs.registration.subscribe();

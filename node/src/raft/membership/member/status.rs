@@ -13,8 +13,8 @@ pub enum Status {
     /// The lease has run out, or is about to. The node must act as if the cluster had declared it
     /// dead.
     Fenced,
-    /// The cluster has declared this node dead, and the node no longer owns its sockets in the
-    /// replicated state.
+    /// The node has lost its registration, and registers again: the cluster has declared it dead,
+    /// or it may have missed changes. It must then reclaim its sockets.
     Down,
     Draining,
 }

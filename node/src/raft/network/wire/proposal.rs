@@ -138,7 +138,7 @@ fn decode_slice<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], WireError> {
     Ok(slice)
 }
 
-/// Decodes what [`encode_rooms`] writes. `None` for all other changes, for damaged messages, and
+/// Decodes the output of [`encode_rooms`]. `None` for all other changes, for damaged messages, and
 /// for messages that were encoded in another way.
 fn decode_rooms(bytes: &Bytes, mut change: &[u8]) -> Option<Change> {
     let (kind, WireType::LengthDelimited) = decode_key(&mut change).ok()? else { return None };

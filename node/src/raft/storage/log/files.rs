@@ -118,7 +118,7 @@ impl Drop for LogWriter {
     fn drop(&mut self) {
         if let Self::Syncing { steps, thread } = self {
             drop(steps.take());
-            // The next one to open the log must find all that was written.
+            // The log may be opened again at once, and must then have all writes.
             if let Some(thread) = thread.take() {
                 let _ = thread.join();
             }

@@ -11,8 +11,8 @@ pub(crate) enum LogGauge {
 }
 
 impl LogGauge {
-    /// The size in bytes of the entries from `start` to before `end`, as far as the log has them. 0
-    /// once the log is closed.
+    /// The size in bytes of the entries from `start` to before `end`, as far as the log has them.
+    /// A log on disk has 0 bytes once it is closed.
     pub(crate) fn bytes(&self, start: u64, end: u64) -> u64 {
         match self {
             Self::Disk(log) => log.bytes(start, end),

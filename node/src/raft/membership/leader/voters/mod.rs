@@ -1,9 +1,10 @@
 //! Decides which members vote, and when a starting node may become ready. It does no I/O, and time
 //! is an argument.
 //!
-//! Three or five nodes vote. The others are learners, which replace missing voters. A node's id
-//! belongs to its log, so a node that lost its data comes back with a new id. Its old id must then
-//! leave the voters, or that vote is missing in every majority:
+//! All founding members vote. The leader adds voters until there are three, or five if
+//! `cluster.bootstrap_expect` is at least five. The other members are learners, which replace
+//! missing voters. A node's id belongs to its log, so a node that lost its data comes back with a
+//! new id. Its old id must then leave the voters, or that vote is missing in every majority:
 //!
 //! - A voter is gone for good if it said so, or if it is silent and another node answers at its
 //!   address. It stops voting at once, and is removed.
@@ -30,7 +31,7 @@ pub(in crate::raft::membership) struct MemberHealth {
     pub(in crate::raft::membership) silent: Duration,
     /// The member has nearly all of the log.
     pub(in crate::raft::membership) caught_up: bool,
-    /// The cluster has declared the member dead.
+    /// The cluster has declared the member dead, or the member has not registered yet.
     pub(in crate::raft::membership) is_down: bool,
     /// The member said that it will not come back with this id.
     pub(in crate::raft::membership) leaves: bool,
@@ -74,8 +75,9 @@ impl VoterPlanner {
         (!removable.is_empty()).then_some(MembershipChange::RemoveLearners(removable))
     }
 
-    /// Whether a starting node may become ready. It must wait while another voter is missing,
-    /// because the operator may stop the next node as soon as this one is ready.
+    /// Whether a starting node may become ready. A voter never waits. A learner waits until it has
+    /// caught up, all voters answer, and the voters need no change. The reason: the operator may
+    /// stop the next node as soon as this one is ready.
     pub(in crate::raft::membership) fn may_become_ready(&self, node: NodeId) -> bool {
         if self.voters.contains(&node) {
             return true;
