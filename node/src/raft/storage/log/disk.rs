@@ -98,7 +98,7 @@ impl DiskLog {
 
     pub(super) async fn save_vote(&self, vote: Vote) -> io::Result<()> {
         let (sender, written) = oneshot::channel();
-        self.lock().save_vote(vote, WriteWaiter::Vote(sender))?;
+        self.lock().save_vote(vote, WriteWaiter::Caller(sender))?;
         written.await.map_err(|_| io::Error::other("the log's thread ended"))?
     }
 

@@ -37,7 +37,7 @@ pub(super) fn path_of(directory: &Path, number: u64) -> PathBuf {
 pub(super) enum WriteWaiter {
     Entries(IOFlushed<TypeConfig>),
     /// A caller that has written a vote, or that only waits for earlier writes.
-    Vote(oneshot::Sender<io::Result<()>>),
+    Caller(oneshot::Sender<io::Result<()>>),
     Nobody,
 }
 
@@ -46,7 +46,7 @@ impl WriteWaiter {
         match self {
             Self::Entries(callback) => callback.io_completed(result),
             // This fails only if the caller has stopped waiting.
-            Self::Vote(sender) => drop(sender.send(result)),
+            Self::Caller(sender) => drop(sender.send(result)),
             Self::Nobody => {}
         }
     }

@@ -30,7 +30,7 @@ impl SyncWaiter {
         {
             let log = self.0.upgrade().ok_or_else(|| io::Error::other("the log is closed"))?;
             let mut log = log.lock().expect("nothing panics while it holds the log");
-            log.notify_when_synced(WriteWaiter::Vote(sender))?;
+            log.notify_when_synced(WriteWaiter::Caller(sender))?;
         }
         written.await.map_err(|_| io::Error::other("the log's thread ended"))?
     }
