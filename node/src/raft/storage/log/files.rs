@@ -75,7 +75,7 @@ impl LogWriter {
         // If the queue is full, consensus waits for the disk.
         let (steps, receiver) = sync_channel(QUEUED_STEPS);
         let thread = std::thread::Builder::new().name("raft-log".to_owned());
-        let thread = thread.spawn(move || sync_all(files, &receiver))?;
+        let thread = thread.spawn(move || run_sync_thread(files, &receiver))?;
         Ok(Self::Syncing { steps: Some(steps), thread: Some(thread) })
     }
 
@@ -127,7 +127,7 @@ impl Drop for LogWriter {
 }
 
 /// Runs on the thread that syncs. It ends after the log is dropped and everything is written.
-fn sync_all(mut files: LogFiles, steps: &Receiver<WriteStep>) {
+fn run_sync_thread(mut files: LogFiles, steps: &Receiver<WriteStep>) {
     while let Ok(first) = steps.recv() {
         let mut waiting = Vec::new();
         let mut removed = Vec::new();
