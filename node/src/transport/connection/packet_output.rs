@@ -8,7 +8,8 @@ use crate::engineio::{CloseCause, Packet};
 use crate::transport::websocket::encoded;
 
 /// From this length on, a queue gets no heartbeat if it contains one already. Heartbeats bypass
-/// the limits of the outbox, and a client of revision 3 can ask for any number without reading them.
+/// the limits of the outbox, and a client of revision 3 can ask for any number without reading
+/// them.
 const LONG_QUEUE: usize = 16;
 
 impl ConnectionTask {

@@ -136,9 +136,9 @@ impl WebSocket {
     /// close its side. If the stream were dropped earlier, with unread bytes in it, the system
     /// would reset it, and the client could lose the last packets.
     ///
-    /// A client that has already closed its side waits for the end of the stream (RFC 6455, section
-    /// 7.1.1), so a plain TCP stream is dropped at once. Nothing is written if the stream has
-    /// failed, or after [`finish`](Self::finish).
+    /// A client that has already closed its side waits for the end of the stream (RFC 6455,
+    /// section 7.1.1), so a plain TCP stream is dropped at once. Nothing is written if the stream
+    /// has failed, or after [`finish`](Self::finish).
     pub(crate) async fn close(mut self, code: Option<CloseCode>, flush_by: Instant) {
         if self.client == ClientSide::Gone || self.is_finished {
             return;

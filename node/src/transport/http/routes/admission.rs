@@ -26,7 +26,8 @@ impl Transport {
         }
     }
 
-    /// Counts a new connection. If it would exceed a limit, returns that limit and counts nothing.
+    /// Counts a new connection. If it would exceed a limit, returns that limit. A connection that
+    /// the node's limit refuses still counts for its address.
     pub(super) fn check_connection_rate<B>(
         &self,
         request: &Request<B>,

@@ -16,10 +16,10 @@ use crate::transport::polling::{PollingCommand, empty};
 use crate::transport::{Transport, polling, websocket};
 
 /// The delay before the node refuses a request or another WebSocket of a connection that has
-/// already upgraded. The refusal takes another path than the packets on the connection's WebSocket,
-/// and must not overtake them at a load balancer or another node. Some clients, such as the
-/// official test suites, begin to listen on the WebSocket when they get the refusal, and would take
-/// an older packet for a new one.
+/// already upgraded. The refusal takes another path than the packets on the connection's
+/// WebSocket, and must not overtake them at a load balancer or another node. Some clients, such as
+/// the official test suites, begin to listen on the WebSocket when they get the refusal, and would
+/// take an older packet for a new one.
 const REFUSAL_DELAY: Duration = Duration::from_millis(100);
 
 impl Transport {
