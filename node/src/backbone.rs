@@ -86,7 +86,7 @@ impl Backbone {
                 (self.raft.cluster_id(), self.raft.incarnation())
             {
                 self.peers.register(cluster_id, incarnation);
-                // Other nodes refuse a node that has no cluster and no incarnation yet.
+                // Links start only now, because their hello names the cluster and the incarnation.
                 self.peers.set_named_members(&alive, name_of);
             }
             for lost in known.iter().filter(|member| !alive.contains(member)) {

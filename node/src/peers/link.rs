@@ -112,8 +112,8 @@ impl PeerLink {
         }
     }
 
-    /// Opens a stream, and sends queued messages until it ends. Returns `Err` if the peer did not
-    /// accept the stream.
+    /// Opens a stream, and sends queued messages until it ends. Returns why the stream ended, or
+    /// `Err` if the peer did not accept it.
     pub(super) async fn run_stream(
         self: &Arc<Self>,
         me: &LocalNode,

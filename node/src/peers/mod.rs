@@ -37,9 +37,10 @@ use crate::net::Dialer;
 use crate::state::{Incarnation, NodeId};
 
 /// The version of the messages in a stream. A node accepts its own version and all earlier ones.
-/// Version 0.1.0 accepts only version 1. A new kind of message needs no new version, because
+/// Flotilla 0.1.0 accepts only version 1. A new kind of message needs no new version, because
 /// nodes ignore the kinds that they do not know. But an unknown [`Question`] ends the stream, and
-/// the messages on their way are lost. So send a new one only from its feature level on.
+/// the messages on their way are lost. So send a new kind of question only when the cluster has
+/// reached its feature level.
 const VERSION: u32 = 1;
 
 /// How many frames of all peers together may wait for this node. Beyond that the node stops reading
@@ -101,7 +102,7 @@ struct PeersShared {
     links: ArcSwap<BTreeMap<NodeId, Arc<PeerLink>>>,
     /// Held while the links are replaced.
     changing: Mutex<()>,
-    /// Set when this node has been told of the other nodes for the first time.
+    /// Set by the first call of [`Peers::set_named_members`].
     peers_known: SetOnce<()>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
@@ -127,9 +128,9 @@ impl LocalNode {
 }
 
 impl Peers {
-    /// Creates the peers without any links. Calls of other nodes are refused until
-    /// [`register`](Self::register) is called. The receiver gets the messages of all peers, those
-    /// of each peer in the order in which it sent them.
+    /// Creates the peers without any links. This node refuses calls of other nodes until
+    /// [`register`](Self::register) is called. The receiver gets the messages of all peers. The
+    /// messages of one peer keep their order.
     pub fn new(
         config: PeersConfig,
         node: NodeId,
@@ -157,7 +158,7 @@ impl Peers {
         (Self(Arc::new(inner)), receiver)
     }
 
-    /// Sets this node's cluster and incarnation. Called each time the node registers.
+    /// Sets this node's cluster and incarnation. Call it again after each new registration.
     pub fn register(&self, cluster: u64, incarnation: Incarnation) {
         self.0.me.incarnation.store(incarnation, Ordering::Release);
         self.0.me.cluster.store(cluster, Ordering::Release);

@@ -30,12 +30,13 @@ pub enum Question {
     Details(Vec<SocketId>),
 }
 
-/// A direct or volatile emit.
+/// A direct or volatile emit. Notices (`adapter/node_messages/notices.rs`) have this form too.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Broadcast {
     pub namespace: Namespace,
-    /// The sender's applied log index. The receiver delivers the packet only after it has applied
-    /// the log up to this index.
+    /// The sender's applied log index. The receiver first applies the log up to this index, and
+    /// then delivers the packet. It stops waiting after a timeout, or when it has no lease
+    /// (`CatchUp` in `adapter/delivery.rs`).
     pub applied: u64,
     pub target: Target,
     pub payload: Payload,
@@ -57,7 +58,8 @@ pub struct Inbound {
 const OVERHEAD_BYTES: usize = 64;
 
 impl Message {
-    /// An upper bound of the size on the wire. The queue for a peer counts it too.
+    /// An upper bound of the size on the wire. The queue for a peer counts the message with this
+    /// size.
     pub(super) fn bytes(&self) -> usize {
         OVERHEAD_BYTES
             + match self {

@@ -107,9 +107,9 @@ impl PeersRpc for Service {
 
 /// The newest stream of each peer.
 ///
-/// When a peer opens a new stream, the older one may still contain messages. It is cancelled, and
-/// the new stream is read only after the older reader has stopped. So the messages of a peer stay
-/// in order.
+/// When a peer opens a new stream, the older one may still contain messages. This node cancels the
+/// older stream, and so loses its unread messages. It reads the new stream only after the older
+/// reader has stopped. So the messages of a peer stay in order.
 #[derive(Default)]
 struct IncomingStreams(Mutex<BTreeMap<NodeId, IncomingStream>>);
 

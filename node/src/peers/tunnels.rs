@@ -135,7 +135,8 @@ impl Tunnels {
         self.0.accepted.lock().await.recv().await
     }
 
-    /// Refuses new tunnels from other nodes, and drops those that wait.
+    /// Refuses new tunnels from other nodes, and drops the tunnels that wait for
+    /// [`accept`](Self::accept).
     pub async fn close(&self) {
         let mut accepted = self.0.accepted.lock().await;
         accepted.close();

@@ -1,5 +1,4 @@
-//! The table of nodes: registrations, incarnations, and the last change that the state applied of
-//! each node.
+//! The table of nodes: registrations, incarnations, and each node's last applied change.
 
 use std::sync::Arc;
 
@@ -15,10 +14,10 @@ pub struct Node {
     pub up: Arc<NodeUp>,
     pub incarnation: Incarnation,
     pub status: NodeStatus,
-    /// The sequence number of the last change that the state applied of this incarnation.
+    /// The sequence number of this incarnation's last applied change.
     pub last_seq: u64,
-    /// `last_seq` of the previous incarnation. A repeated registration gets it as its answer
-    /// again.
+    /// `last_seq` of the previous incarnation. The state needs it to give a repeated registration
+    /// the same answer.
     pub previous_seq: u64,
 }
 

@@ -15,7 +15,8 @@ use crate::state::recovery::claim_backlog::Backlog;
 /// concerns every node that has sockets in the namespace.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// The socket is in its rooms from here on, and its CONNECT is answered.
+    /// The socket is in its rooms from here on. Its owner answers the CONNECT now, unless the
+    /// socket was provisional.
     SocketUp {
         namespace: Namespace,
         owner: Owner,
@@ -57,7 +58,7 @@ pub enum Effect {
     /// A packet, and the node that proposed it.
     Packet(Box<Packet>, Owner),
     /// Another connection has claimed the socket. `owner` must close the connection that had the
-    /// socket until now.
+    /// socket until now. `claim` is the key of that earlier connection.
     SocketTaken {
         namespace: Namespace,
         owner: Owner,

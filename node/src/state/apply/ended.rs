@@ -1,8 +1,8 @@
 //! Ends incarnations, and removes the rows of their sockets in small steps.
 //!
-//! A node can die or restart with any number of sockets. The log entry that ends its incarnation
-//! only marks it, so this entry is as fast as any other. From then on, the state answers as if all
-//! its sockets were removed:
+//! A node can die or restart with any number of sockets. From feature level 2 on, the log entry
+//! that ends an incarnation only marks it, so this entry is as fast as any other. After that
+//! entry, the state answers as if all sockets of the incarnation were removed or detached:
 //!
 //! - Readers use [`owner_of`](State::owner_of), which knows the ended incarnations.
 //! - A change that concerns such a socket removes its row first
@@ -37,7 +37,7 @@ impl State {
         self.departures.remove_listener(owner);
     }
 
-    /// Removes all sockets of the incarnation at once, as feature level 1 requires.
+    /// Removes or detaches all sockets of the incarnation at once, as feature level 1 requires.
     fn drop_all(&mut self, ended: &EndedIncarnation) {
         let gone: Vec<SocketBits> = self.sockets.of_owner(ended.owner).collect();
         for id in gone {
@@ -45,7 +45,7 @@ impl State {
         }
     }
 
-    /// Removes up to `max_dropped` sockets of the incarnation that ended first.
+    /// Removes or detaches up to `max_dropped` sockets of the incarnation that ended first.
     pub(in crate::state) fn drop_ended_sockets(&mut self, max_dropped: u32) -> Outcome {
         let Some(ended) = self.ended.first() else { return Outcome::Applied };
         let gone: Vec<SocketBits> =

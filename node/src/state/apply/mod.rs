@@ -34,8 +34,9 @@ pub enum Verdict {
     /// The state applied the proposal. It skipped the first `skipped` changes because it had
     /// applied them before.
     Applied { skipped: usize },
-    /// The state applied nothing, because the proposer's incarnation is not alive. `alive` is the
-    /// incarnation of this node that is alive, if there is one.
+    /// The state applied nothing, because the proposer's incarnation is not alive, or because a
+    /// registration is not a single `NodeUp`. `alive` is the incarnation of this node that is
+    /// alive, if there is one.
     Refused { alive: Option<Incarnation> },
     /// The state applied nothing, because earlier changes of this proposer are missing. `expected`
     /// is the sequence number of the first missing one.

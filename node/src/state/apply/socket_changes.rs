@@ -55,8 +55,8 @@ impl State {
         effects: &mut Effects,
     ) -> Outcome {
         let id = socket.to_bits();
-        // The socket is detached, and this connection was its last one. The node was declared dead
-        // before it could report that the socket had left.
+        // A detached socket ends here too, if `claim` is its last connection. In that case the
+        // node was declared dead before it could report that the socket had left.
         let is_detached = self.sockets.get(&id).is_some_and(|row| row.scope.owner == Owner::NOBODY);
         if !(self.owns(context, &id) || is_detached) || self.claim_of(&id) != claim {
             return Outcome::UnknownSocket;
@@ -125,8 +125,8 @@ impl State {
     /// joins and leaves of an existing socket must use this function, because it also records them
     /// for recovery.
     ///
-    /// The effect names all requested rooms, also those that the socket had joined or left before.
-    /// The only exception is the room named after the socket's id.
+    /// The effect names all requested rooms, even if the socket had joined or left some of them
+    /// before. It omits only the room named after the socket's id.
     pub(super) fn apply_room_action(
         &mut self,
         context: ChangeContext,

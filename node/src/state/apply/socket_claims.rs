@@ -63,7 +63,8 @@ impl State {
         Outcome::Applied
     }
 
-    /// The `socket.data` that `claim` would take out of this state.
+    /// The `socket.data` that the state keeps for the socket of `claim`. None if the claim's `pid`
+    /// is wrong. A successful claim removes the data from the state.
     pub(crate) fn data_kept_for(&self, claim: &SocketClaim) -> Option<Arc<str>> {
         let id = claim.socket.to_bits();
         if self.sockets.get(&id)?.pid != claim.pid.to_bits() {

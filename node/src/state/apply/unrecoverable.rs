@@ -8,8 +8,8 @@ use crate::state::change::outcome::Outcome;
 use crate::state::change::{ChangeContext, Namespace, Owner};
 use crate::state::recovery::departures::Departure;
 
-/// One change removes this number of packets and this number of sockets at most. The leader then
-/// proposes another one.
+/// The maximum number of packets, and of sockets, that one `WindowExpired` removes. If more have
+/// expired, the leader proposes another one.
 const MAX_EXPIRED: usize = 10_000;
 
 impl State {

@@ -139,8 +139,8 @@ id! {
     SessionId
 }
 id! {
-    /// A socket's private id. Only the client knows it, and proves with it that it may recover the
-    /// socket.
+    /// A socket's private id. No other client knows it. With this id, a client proves that it may
+    /// recover the socket.
     Pid
 }
 

@@ -36,7 +36,7 @@ pub type Rooms = SmallVec<[ByteString; 1]>;
 ///
 /// The state applies each change of an incarnation once and in order. `first_seq` is the sequence
 /// number of the first change, and the others follow without a gap. The state refuses the whole
-/// proposal if the incarnation is not alive.
+/// proposal if the incarnation is not alive, or if changes before `first_seq` are missing.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Proposal {
     pub node: NodeId,
@@ -57,10 +57,10 @@ pub enum Change {
     NodeUp(Box<NodeUp>),
     /// The proposer stops taking new clients.
     NodeDraining,
-    /// The leader declares a node dead. Nothing happens if `incarnation` is not the node's current
-    /// one. Otherwise all its sockets end, or become detached if their clients can recover them.
-    /// From feature level 2 on, later [`DropEndedSockets`](Self::DropEndedSockets) changes remove
-    /// the rows.
+    /// The leader declares a node dead. Nothing happens if `incarnation` is not alive, or is the
+    /// proposer's own. Otherwise all its sockets end, or become detached if their clients can
+    /// recover them. From feature level 2 on, later [`DropEndedSockets`](Self::DropEndedSockets)
+    /// changes remove the rows.
     NodeDown {
         node: NodeId,
         incarnation: Incarnation,
@@ -101,8 +101,8 @@ pub enum Change {
         target: Box<Target>,
         close: bool,
     },
-    /// Replaces a session's value if its revision is still `expected`. 0 means that nobody has
-    /// written the session yet.
+    /// Replaces a session's value if its revision is still `expected`. A session without a row has
+    /// revision 0.
     SessionPut {
         session: SessionId,
         expected: u64,
@@ -139,8 +139,8 @@ pub enum Change {
     /// A client recovers its socket on the proposer's node. Or the proposer reclaims a socket: it
     /// was declared dead, has registered again, and the client is still connected.
     SocketClaim(Box<SocketClaim>),
-    /// The leader removes what is older than the namespace's recovery window: kept packets and
-    /// detached sockets.
+    /// The leader removes the kept packets and detached sockets that are older than the
+    /// namespace's recovery window.
     WindowExpired {
         namespace: Namespace,
     },
@@ -156,7 +156,8 @@ pub enum Change {
     RaiseFeatureLevel {
         level: FeatureLevel,
     },
-    /// The leader removes up to `max_dropped` rows of sockets whose incarnation has ended.
+    /// The leader removes up to `max_dropped` sockets of the incarnation that ended first. The
+    /// recoverable ones among them become detached instead.
     DropEndedSockets {
         max_dropped: u32,
     },
@@ -197,7 +198,8 @@ pub struct RecoveryTerms {
     /// How long a socket may be detached, and how long packets are kept for it.
     pub max_age_ms: u64,
     /// The size of all kept packets. Each packet counts as its texts and attachments plus
-    /// [`KEPT_PACKET_BYTES`](super::KEPT_PACKET_BYTES).
+    /// [`KEPT_PACKET_BYTES`](super::KEPT_PACKET_BYTES). The same limit applies separately to the
+    /// `socket.data` of all detached sockets.
     pub max_bytes: u64,
 }
 
@@ -231,7 +233,8 @@ pub struct Packet {
     pub namespace: Namespace,
     pub target: Target,
     pub payload: Payload,
-    /// The key by which the proposer collects acks. Every node sends its answers through the peers.
+    /// The key by which the proposer collects acks. The other nodes send their acks to the
+    /// proposer directly, not through the log.
     pub ack: Option<u64>,
     /// This packet alone is no reason to compress the response that contains it.
     pub uncompressed: bool,

@@ -8,8 +8,8 @@ use super::Incarnation;
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
     Applied,
-    /// The node is registered. `last_seq` is the last change that the state applied of its previous
-    /// incarnation, or 0. Later changes of that incarnation will never be applied.
+    /// The node is registered. `last_seq` is the last applied change of its previous incarnation,
+    /// or 0. Later changes of that incarnation will never be applied.
     Registered {
         incarnation: Incarnation,
         last_seq: u64,
@@ -37,7 +37,8 @@ pub enum Outcome {
     /// [`MAX_ROOMS`](crate::state::MAX_ROOMS) rooms. It has joined none of them.
     TooManyRooms,
     /// [`Change::SessionTouch`](super::Change::SessionTouch) or
-    /// [`Change::SessionDestroy`](super::Change::SessionDestroy): the session does not exist.
+    /// [`Change::SessionDestroy`](super::Change::SessionDestroy): the session does not exist. For
+    /// `SessionTouch`, an expired session counts as missing.
     UnknownSession,
     /// [`Change::SocketClaim`](super::Change::SocketClaim) came too late: packets that the socket
     /// missed are no longer kept, or can no longer be matched. The socket has ended.

@@ -54,12 +54,13 @@ impl<'a> SocketView<'a> {
 }
 
 impl State {
-    /// The log index of the last change applied.
+    /// The index of the last log entry that the state applied, with or without changes.
     pub fn index(&self) -> u64 {
         self.index
     }
 
-    /// The level that every member supports. Nodes may propose and send only what belongs to it.
+    /// The level that every member supports. Nodes may use only the changes and messages of this
+    /// level and of lower ones.
     pub fn feature_level(&self) -> FeatureLevel {
         self.feature_level
     }
@@ -96,7 +97,7 @@ impl State {
         self.sockets.count(|owner| owner.node == node && !self.is_ended(owner))
     }
 
-    /// None if nobody has written the session. It is an empty object of revision 0 then.
+    /// None if the session has no row. Such a session is an empty object of revision 0.
     pub fn session(&self, id: SessionId) -> Option<&Session> {
         self.sessions.get(&id.to_bits())
     }
@@ -126,7 +127,7 @@ impl State {
         self.sessions.iter().map(|(id, session)| (SessionId::from_bits(*id), session))
     }
 
-    /// Proposals for the leader: they end the sessions that expired and that no socket uses.
+    /// Changes for the leader to propose. They end the expired sessions that no socket uses.
     pub fn expired_sessions(&self, now_ms: u64) -> impl Iterator<Item = Change> {
         self.sessions.expired(now_ms).map(|(id, row)| Change::SessionExpired {
             session: SessionId::from_bits(*id),
@@ -140,8 +141,8 @@ impl State {
         self.sockets.namespaces()
     }
 
-    /// The rooms of a namespace, each with its name and number of members. The rooms named after a
-    /// socket's own id are left out.
+    /// The rooms of a namespace, each with its name and number of members. A socket does not count
+    /// as a member of the room named after its own id.
     pub fn rooms_of(&self, namespace: &str) -> impl Iterator<Item = (&str, usize)> {
         let rooms = self.sockets.rooms(namespace);
         rooms.map(|(name, room)| (name, self.members_len(room))).filter(|(_, len)| *len > 0)

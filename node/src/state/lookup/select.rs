@@ -34,9 +34,9 @@ impl State {
         sorted(nodes)
     }
 
-    /// The nodes that have sockets in the target's rooms. The function ignores `except` and the
-    /// filter, and the receiving nodes evaluate them. It runs for each direct emit, so it must be
-    /// fast.
+    /// The nodes that have sockets in the target's rooms, or in the namespace if the target has no
+    /// rooms. The function ignores `except` and the filter, and the receiving nodes evaluate them.
+    /// It runs for each direct emit, so it must be fast.
     pub fn nodes_of_target(&self, namespace: &str, target: &Target) -> NodeIds {
         if target.rooms.is_empty() {
             let owners = self.sockets.scopes(namespace).map(|scope| scope.owner);
@@ -111,7 +111,8 @@ impl State {
         Some(selected)
     }
 
-    /// Whether a socket in the target's rooms exists, is not excluded, and matches the filter.
+    /// Whether a socket has not ended with its incarnation, is not excluded, and matches the
+    /// filter. The caller checks the target's rooms.
     fn passes(&self, id: &SocketBits, row: &SocketRow, target: &Target) -> bool {
         let is_in = |room: &ByteString| {
             row.rooms.iter().any(|joined| **joined == **room) || is_own_room(id, room)

@@ -27,15 +27,16 @@ impl State {
         self.departures.listeners.contains(&owner)
     }
 
-    /// The node that runs its hook: the leader, or another node if the leader's application has no
-    /// hook. None while there is no leader; the next leader decides.
+    /// The node that must run the hook: the leader if its application has a hook, otherwise the
+    /// listener with the lowest id. None while there is no leader or no listener.
     pub fn hook_node(&self, leader: Option<NodeId>) -> Option<NodeId> {
         let nodes = || self.departures.listeners.iter().map(|owner| owner.node);
         let leader = leader?;
         if nodes().any(|node| node == leader) { Some(leader) } else { nodes().min() }
     }
 
-    /// A proposal for the leader: it removes the sockets that have been in the list for too long.
+    /// A change for the leader to propose. It removes the sockets that have been in the list for
+    /// too long.
     pub fn expired_departures(&self, now_ms: u64) -> Option<Change> {
         let is_old = |departed: &&Departed| departed.stamp_ms.saturating_add(KEPT_MS) <= now_ms;
         let old = self.departures.waiting().take_while(is_old).count() as u64;

@@ -58,7 +58,7 @@ pub(in crate::state) struct Departures {
     pub(super) first: u64,
     pub(super) waiting: Vector<Arc<Departed>>,
     /// The live incarnations whose applications have a hook. While there are none, the state adds
-    /// no sockets to the list.
+    /// only the sockets of incarnations that ended when there still was a listener.
     pub(super) listeners: OrdSet<Owner>,
 }
 

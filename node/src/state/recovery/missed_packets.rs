@@ -34,8 +34,8 @@ impl RecoveryWindow {
     }
 
     /// Whether an evicted packet after `from` may have been meant for the socket. The function
-    /// ignores session filters, and all exceptions but one socket. In these cases it may report a
-    /// gap although the socket missed nothing.
+    /// ignores session filters. Of a packet's `except` list it knows only the first socket id. So
+    /// it may report a gap although the socket missed nothing.
     pub(in crate::state) fn has_gap(
         &self,
         socket: &SocketBits,

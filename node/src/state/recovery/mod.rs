@@ -54,8 +54,8 @@ impl State {
         stats
     }
 
-    /// Proposals for the leader: they remove packets and detached sockets that are older than their
-    /// namespace's window.
+    /// Changes for the leader to propose. They remove packets and detached sockets that are older
+    /// than their namespace's window.
     pub fn expired_windows(&self, now_ms: u64) -> impl Iterator<Item = Change> {
         self.windows
             .iter()
@@ -87,9 +87,9 @@ impl State {
         !self.windows.is_empty() && self.windows.contains_key(namespace)
     }
 
-    /// Keeps a packet for clients that come back. It also matters to sockets that are still
-    /// connected: a client can miss packets before its node notices the loss. Packets that expect
-    /// an ack are never replayed.
+    /// Keeps a packet for clients that come back. The state keeps it even if all sockets are
+    /// connected, because a client can miss packets before its node notices the loss. Packets that
+    /// expect an ack are never replayed.
     pub(super) fn keep_packet(&mut self, context: ChangeContext, packet: &Packet) {
         if packet.ack.is_some() || self.windows.is_empty() {
             return;

@@ -5,8 +5,9 @@
 //! and session at the packet's log position. A packet therefore costs the same for any number
 //! of recipients.
 //!
-//! Packets are found by room (see [`PacketChannel`]). Each room remembers its last evicted packets.
-//! A client that missed none of them can come back, however many packets for other rooms are gone.
+//! Packets are found by room (see [`PacketChannel`]). Each room remembers its last evicted
+//! packets. A client can come back if it missed no evicted packet of its own rooms. Evicted
+//! packets of other rooms do not matter.
 
 use std::sync::Arc;
 
@@ -33,7 +34,8 @@ pub(in crate::state) struct RecoveryWindow {
     pub(super) all: PacketChannel,
     /// Packets to all sockets with a matching session.
     pub(super) filtered: PacketChannel,
-    /// Packets to rooms. The channel of a room exists while the room has members or kept packets.
+    /// Packets to rooms. A room gets its channel with its first packet, and keeps it while the
+    /// room has members or kept packets.
     pub(super) rooms: OrdMap<Arc<str>, PacketChannel>,
     exclusions: ExclusionIndex,
     sockets: OrdMap<SocketBits, Arc<SocketHistory>>,
@@ -49,7 +51,7 @@ pub(in crate::state) struct RecoveryWindow {
 /// The packets to one room, or to all sockets.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::state) struct PacketChannel {
-    /// The position of the channel's first packet.
+    /// The position of the first packet in a room's channel. The other channels do not set it.
     pub(in crate::state) since: LogPosition,
     /// The numbers of the packets that are still kept, ascending.
     pub(super) kept: Vector<u64>,
@@ -167,7 +169,7 @@ impl RecoveryWindow {
     }
 
     /// Marks a socket as detached. `node` is the node that had it. The window drops `data` if the
-    /// data of all detached sockets would exceed the limit for packets.
+    /// data of all detached sockets would exceed `terms.max_bytes`.
     pub(in crate::state) fn detach(
         &mut self,
         socket: &SocketBits,

@@ -40,8 +40,9 @@ pub(in crate::state) struct RoomInterval {
     pub(in crate::state) joined: LogPosition,
     /// [`LogPosition::END`] while the socket is in the room.
     pub(in crate::state) left: LogPosition,
-    /// The room's last packet before the socket left. The default position if there was none, or
-    /// while the socket is in the room.
+    /// The room's last packet before the socket left, as `RecoveryWindow::last_packet_in` finds
+    /// it: packets that exclude the socket do not count. The default position if there was none,
+    /// or while the socket is in the room.
     pub(in crate::state) last: LogPosition,
 }
 
@@ -104,8 +105,8 @@ impl SocketHistory {
         }
     }
 
-    /// Records that the socket left a room. Does nothing if it is not there. `last` is the position
-    /// of the room's last packet.
+    /// Records that the socket left a room. Does nothing if it is not there. `last` becomes
+    /// [`RoomInterval::last`].
     pub(in crate::state) fn leave(&mut self, room: &str, position: LogPosition, last: LogPosition) {
         let interval = self
             .intervals

@@ -2,8 +2,8 @@
 //!
 //! There are two kinds of sessions. The session of a connection ends with its last socket. A
 //! session with [`keep_ms`](Session::keep_ms) outlives its sockets, so that clients can come back
-//! to it. The first socket creates its row, or a [`SessionTouch`](super::Change::SessionTouch)
-//! before that.
+//! to it. Such a session gets its row with its first socket, or earlier with a
+//! [`SessionTouch`](super::Change::SessionTouch).
 //!
 //! Writes are compare-and-set operations on the session's revision. A node can compute the revision
 //! that its own write will produce ([`next_revision`]). It can therefore queue the next write at
@@ -77,7 +77,7 @@ pub fn next_revision(before: u64, mark: u64) -> u64 {
     let mut mixed = (before ^ mark).wrapping_add(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    // 0 is the revision of a session that nobody has written.
+    // 0 is the revision of a session without a row.
     (mixed ^ (mixed >> 31)).max(1)
 }
 
@@ -154,7 +154,7 @@ impl SessionTable {
         Some(row)
     }
 
-    /// The only function that adds or replaces rows. It updates both indexes.
+    /// The only function that adds or replaces rows. It updates `idle` and `index`.
     fn insert(&mut self, id: SessionBits, row: Session) {
         let is_idle = !self.in_use(&id);
         let (value, expires_ms) = (row.value.clone(), row.expires_ms);

@@ -111,7 +111,7 @@ fn decode_packet(packet: proto::KeptPacket) -> Result<KeptPacket, DecodeError> {
         filter: packet.filter.map(filter).transpose()?,
     };
     let payload = Payload { json: packet.json.into(), attachments: packet.attachments };
-    // `KeptPacket::new` copies the texts. Otherwise the whole snapshot would interval in memory.
+    // `KeptPacket::new` copies the texts. Otherwise the whole snapshot would stay in memory.
     Ok(KeptPacket::new(decode_position(packet.place), packet.stamp_ms, &target, &payload))
 }
 

@@ -52,8 +52,8 @@ pub(super) struct SocketTable {
 
 #[derive(Clone, Debug, Default, PartialEq)]
 struct NamespaceRow {
-    /// One scope for each node that has sockets in this namespace, with the number of these sockets.
-    /// Sorted by owner.
+    /// One scope for each owner that has sockets in this namespace, with the number of these
+    /// sockets. Sorted by owner.
     scopes: SmallVec<[(Arc<SocketScope>, u32); 3]>,
     rooms: RoomTable,
 }
@@ -232,8 +232,8 @@ impl SocketRow {
 }
 
 impl NamespaceRow {
-    /// Counts a new socket of `owner`. Returns the scope that all its sockets in this namespace
-    /// share.
+    /// Counts a new socket of `owner`. Returns the scope that the owner's sockets in this
+    /// namespace share.
     fn add_to_scope(&mut self, namespace: Namespace, owner: Owner) -> Arc<SocketScope> {
         match self.scopes.binary_search_by_key(&owner, |(scope, _)| scope.owner) {
             Ok(at) => {

@@ -18,8 +18,9 @@ use smallvec::SmallVec;
 use crate::state::change::id::SocketBits;
 use crate::state::change::{NodeId, Owner};
 
-/// The rooms of a namespace that have members. Rooms that are named after a socket's id are not
-/// stored here: the socket is their only member, and its row is enough.
+/// The rooms of a namespace that have members. A socket is always in the room named after its own
+/// id, so the table does not store this membership. It stores such a room only if other sockets
+/// join it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::state) struct RoomTable {
     rooms: OrdMap<Arc<str>, Arc<RoomRow>>,
