@@ -341,12 +341,12 @@ impl RecoveryWindow {
     /// while the socket exists.
     pub(in crate::state) fn forget_room(&mut self, room: &str, has_members: impl Fn(&str) -> bool) {
         let is_empty = self.rooms.get(room).is_some_and(|channel| channel.kept.is_empty());
-        if is_empty && !has_members(room) && !self.is_own_room(room) {
+        if is_empty && !has_members(room) && !self.has_socket_named(room) {
             self.rooms.remove(room);
         }
     }
 
-    fn is_own_room(&self, room: &str) -> bool {
+    fn has_socket_named(&self, room: &str) -> bool {
         room.parse::<SocketId>().is_ok_and(|id| self.sockets.contains_key(&id.to_bits()))
     }
 
