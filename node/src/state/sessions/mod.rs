@@ -51,7 +51,7 @@ pub struct Session {
 impl Session {
     /// Restarts the lifetime of the session. `by_socket` tells whether a socket uses the session,
     /// or used it until now.
-    fn used_at(&mut self, stamp_ms: u64, by_socket: bool) {
+    fn restart_lifetime(&mut self, stamp_ms: u64, by_socket: bool) {
         let kept_ms = match (self.keep_ms, by_socket) {
             (0, true) => SESSION_TTL_MS,
             (0, false) => SOCKETLESS_SESSION_TTL_MS,
@@ -113,7 +113,7 @@ impl SessionTable {
         let (expires_ms, keep_ms) =
             self.rows.get(&id).map_or((0, 0), |row| (row.expires_ms, row.keep_ms));
         let mut row = Session { value: Arc::new(value), revision, expires_ms, keep_ms };
-        row.used_at(stamp_ms, self.in_use(&id));
+        row.restart_lifetime(stamp_ms, self.in_use(&id));
         self.insert(id, row);
         Outcome::Written { revision }
     }
@@ -141,7 +141,7 @@ impl SessionTable {
         if keep_ms > 0 {
             row.keep_ms = keep_ms;
         }
-        row.used_at(stamp_ms, self.in_use(id));
+        row.restart_lifetime(stamp_ms, self.in_use(id));
         self.insert(*id, row);
         Outcome::Applied
     }
@@ -233,7 +233,7 @@ impl SessionTable {
         if self.rows.contains_key(id)
             && let Some(row) = self.rows.get_mut(id)
         {
-            row.used_at(stamp_ms, true);
+            row.restart_lifetime(stamp_ms, true);
         }
     }
 
