@@ -10,7 +10,7 @@ use tracing::warn;
 
 use super::routing::{Item, WorkerQueue, choose_worker};
 use super::{RoutedSocket, Router, Worker, WorkerId};
-use crate::apps::gateway::protocol::{ConnectionNumber, Note, RouterSlot, SocketNumber};
+use crate::apps::gateway::protocol::{AgentUpdate, ConnectionNumber, RouterSlot, SocketNumber};
 use crate::apps::gateway::{Gateway, ticks};
 use crate::metrics::worker_metrics::{MOVES_LOST, MOVES_RELEASED};
 
@@ -111,7 +111,7 @@ impl Router {
     pub(crate) fn drain_worker(&mut self, id: WorkerId) {
         let Some(worker) = self.workers.get_mut(&id) else { return };
         worker.queue.start_draining();
-        worker.push(None, Item::Note(Note::Drained.into()));
+        worker.push(None, Item::AgentUpdate(AgentUpdate::Drained.into()));
         self.report_workers();
     }
 
@@ -119,7 +119,7 @@ impl Router {
     pub(super) fn release_worker(&mut self, id: WorkerId) {
         MOVES_RELEASED.add(self.hand_over(id, HandoverCause::Released));
         if let Some(worker) = self.workers.get_mut(&id) {
-            worker.push(None, Item::Note(Note::Released.into()));
+            worker.push(None, Item::AgentUpdate(AgentUpdate::Released.into()));
         }
     }
 

@@ -7,14 +7,14 @@ use super::routing::{Item, Stage};
 use super::{RoutedSocket, Router, WorkerId, WorkerQuestion};
 use crate::apps::gateway::fast_map::FastMap;
 use crate::apps::gateway::protocol::{
-    ConnectionNumber, FrameBatch, Frames, Json, Note, OWN_SLOT, RouterSlot, SocketNumber,
+    AgentUpdate, ConnectionNumber, FrameBatch, Frames, Json, OWN_SLOT, RouterSlot, SocketNumber,
     names_for_worker,
 };
 use crate::server::Socket;
 
 /// A batch takes no more items at this size.
 const BATCH_BYTES: usize = 256 << 10;
-const BATCH_NOTES: usize = 1024;
+const BATCH_UPDATES: usize = 1024;
 
 impl Router {
     /// Takes the items that the worker may get now. Wakes the caller again if more are ready.
@@ -23,8 +23,8 @@ impl Router {
         let Some(worker) = self.workers.get_mut(&id) else { return batch };
         let slot = worker.queue.slot;
         while let Some((connection, item)) = worker.queue.pop_unsent(&self.config) {
-            if let Item::Note(note) = item {
-                batch.notes.push(*note);
+            if let Item::AgentUpdate(update) = item {
+                batch.updates.push(*update);
                 continue;
             }
             let before = batch.frames.count;
@@ -34,7 +34,7 @@ impl Router {
             if batch.frames.count > before {
                 worker.queue.push_sent(connection, item);
             }
-            if batch.frames.bytes() >= BATCH_BYTES || batch.notes.len() >= BATCH_NOTES {
+            if batch.frames.bytes() >= BATCH_BYTES || batch.updates.len() >= BATCH_UPDATES {
                 worker.wake.notify_one();
                 break;
             }
@@ -53,7 +53,7 @@ struct ItemWriter<'a> {
 
 impl ItemWriter<'_> {
     fn write(&mut self, connection: ConnectionNumber, item: &Item) {
-        let (FrameBatch { frames, notes }, slot) = (&mut *self.batch, self.slot);
+        let (FrameBatch { frames, updates }, slot) = (&mut *self.batch, self.slot);
         match item {
             Item::Event { socket, payload, ack, .. } => {
                 let (socket, args, count) =
@@ -64,12 +64,12 @@ impl ItemWriter<'_> {
             Item::Connect(socket, stage, _) => self.connect(*socket, connection, *stage),
             Item::Connected(socket) => {
                 frames.push("connected", format_args!("{}", socket.with_slot(slot)));
-                notes.push(Note::Connected(socket.with_slot(slot)));
+                updates.push(AgentUpdate::Connected(socket.with_slot(slot)));
             }
             Item::Error(socket, message) => {
                 frames.push("error", format_args!("{},{}", socket.with_slot(slot), Json(message)))
             }
-            &Item::Room(socket, ref room, is_member) => notes.push(Note::Room {
+            &Item::Room(socket, ref room, is_member) => updates.push(AgentUpdate::Room {
                 socket: socket.with_slot(slot),
                 room: room.clone(),
                 is_member,
@@ -78,7 +78,7 @@ impl ItemWriter<'_> {
                 let Some(routed) = self.sockets.get_mut(socket) else { return };
                 routed.has_stale_rooms = false;
                 if routed.socket.is_connected() {
-                    notes.push(Note::Rooms {
+                    updates.push(AgentUpdate::Rooms {
                         socket: socket.with_slot(slot),
                         rooms: rooms(&routed.socket),
                     });
@@ -89,17 +89,17 @@ impl ItemWriter<'_> {
                     "disconnected",
                     format_args!("{},{}", socket.with_slot(slot), Json(reason)),
                 );
-                notes.push(Note::Disconnected(socket.with_slot(slot)));
+                updates.push(AgentUpdate::Disconnected(socket.with_slot(slot)));
             }
             Item::Upgraded => frames.push("upgraded", format_args!("{connection},\"websocket\"")),
             Item::Closed(reason) => {
                 frames.push("closed", format_args!("{connection},{}", Json(reason)));
-                notes.push(Note::Closed(connection));
+                updates.push(AgentUpdate::Closed(connection));
             }
             Item::Question { number, question } => {
                 write_question(frames, number.map_or(0, |number| number + slot), question)
             }
-            Item::Announce(_) | Item::Note(_) => {}
+            Item::Announce(_) | Item::AgentUpdate(_) => {}
         }
     }
 
@@ -132,9 +132,15 @@ impl ItemWriter<'_> {
                 socket.data_text()
             ),
         );
-        self.batch.notes.push(Note::Socket { socket: number, connection, id, namespace, rooms });
+        self.batch.updates.push(AgentUpdate::Socket {
+            socket: number,
+            connection,
+            id,
+            namespace,
+            rooms,
+        });
         if stage != Stage::Asking {
-            self.batch.notes.push(Note::Connected(number));
+            self.batch.updates.push(AgentUpdate::Connected(number));
         }
     }
 }

@@ -102,14 +102,14 @@ impl Gateway {
     }
 
     fn send_frames(&self, channel: ChannelId, worker: &mut RemoteWorker) {
-        let FrameBatch { frames, notes } = self.router().next_batch(worker.id);
-        if frames.count == 0 && notes.is_empty() {
+        let FrameBatch { frames, updates } = self.router().next_batch(worker.id);
+        if frames.count == 0 && updates.is_empty() {
             return;
         }
         let content = NoticeContent::Frames {
             number: worker.frames.next_number(),
             count: frames.count,
-            notes,
+            updates,
         };
         let notice = Notice::new(channel, worker.replies.received(), content);
         let payload = notice.with(frames.text, frames.attachments).encode();

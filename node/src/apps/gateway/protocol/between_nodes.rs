@@ -6,7 +6,7 @@ use bytes::Bytes;
 use bytestring::ByteString;
 use serde::{Deserialize, Serialize};
 
-use super::{Note, RouterSlot, SocketNumber};
+use super::{AgentUpdate, RouterSlot, SocketNumber};
 use crate::socketio::Payload;
 use crate::state::{Incarnation, NodeId};
 
@@ -49,7 +49,8 @@ pub(crate) enum NoticeContent {
     Frames {
         number: u64,
         count: usize,
-        notes: Vec<Note>,
+        #[serde(rename = "notes")]
+        updates: Vec<AgentUpdate>,
     },
     /// From an agent: the text is a message with replies of the worker.
     Replies {

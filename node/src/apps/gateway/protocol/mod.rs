@@ -17,7 +17,7 @@ pub(super) use room_names::{name_for_worker, names_for_worker};
 pub(super) use router_numbers::{
     ConnectionNumber, OWN_SLOT, RouterSlot, SLOTS, SocketNumber, slot_of, without_slot,
 };
-pub(super) use to_worker::{FrameBatch, Frames, Json, Note};
+pub(super) use to_worker::{AgentUpdate, FrameBatch, Frames, Json};
 
 /// The version of `docs/worker-protocol.md`.
 pub(super) const VERSION: u32 = 1;

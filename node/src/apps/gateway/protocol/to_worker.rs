@@ -70,17 +70,17 @@ impl Frames {
     }
 }
 
-/// The frames of a router for a worker, and its notes for the agent.
+/// The frames of a router for a worker, and its updates for the agent.
 #[derive(Debug, Default)]
 pub(crate) struct FrameBatch {
     pub(crate) frames: Frames,
-    pub(crate) notes: Vec<Note>,
+    pub(crate) updates: Vec<AgentUpdate>,
 }
 
 /// A change that a router reports to an agent, which does not parse the router's frames. For
 /// rooms, `drained` and `released`, the router writes no frame: the agent does.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Note {
+pub(crate) enum AgentUpdate {
     Socket {
         socket: SocketNumber,
         connection: ConnectionNumber,

@@ -1,4 +1,4 @@
-//! The sockets of a worker as its agent knows them, from the notes of the routers.
+//! The sockets of a worker as its agent knows them, from the updates of the routers.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use super::{AgentPhase, WorkerAgent};
 use crate::adapter::Adapter;
 use crate::apps::gateway::Gateway;
 use crate::apps::gateway::protocol::{
-    Json, Note, RouterSlot, SocketAction, name_for_worker, names_for_worker,
+    AgentUpdate, Json, RouterSlot, SocketAction, name_for_worker, names_for_worker,
 };
 use crate::server::NamespaceGuard;
 use crate::state::{MAX_ROOMS, SocketId};
@@ -55,9 +55,9 @@ impl WorkerAgent {
         self.outgoing.count > before
     }
 
-    pub(super) fn handle_note(&mut self, slot: RouterSlot, note: Note) {
-        match note {
-            Note::Socket { socket, connection, id, namespace, rooms } => {
+    pub(super) fn handle_update(&mut self, slot: RouterSlot, update: AgentUpdate) {
+        match update {
+            AgentUpdate::Socket { socket, connection, id, namespace, rooms } => {
                 let Ok(id) = id.parse() else { return };
                 let namespace = self.gateway.use_namespace(&namespace);
                 let rooms =
@@ -77,23 +77,23 @@ impl WorkerAgent {
                     channel.connections.insert(connection);
                 }
             }
-            Note::Connected(number) => {
+            AgentUpdate::Connected(number) => {
                 let Some(socket) = self.sockets.get_mut(&number) else { return };
                 socket.is_connected = true;
                 for action in std::mem::take(&mut socket.deferred) {
                     self.act_on_socket(number, action);
                 }
             }
-            Note::Disconnected(number) => {
+            AgentUpdate::Disconnected(number) => {
                 let Some(socket) = self.sockets.remove(&number) else { return };
                 socket.deferred.iter().for_each(|action| self.skip(action));
             }
-            Note::Closed(connection) => {
+            AgentUpdate::Closed(connection) => {
                 if let Some(channel) = self.channels.get_mut(&slot) {
                     channel.connections.remove(&connection);
                 }
             }
-            Note::Room { socket, room, is_member } => {
+            AgentUpdate::Room { socket, room, is_member } => {
                 let Some(known) = self.sockets.get_mut(&socket) else { return };
                 let must_report = known.rooms.handle_report(&room, is_member);
                 if must_report && !self.has_capacity() {
@@ -105,14 +105,14 @@ impl WorkerAgent {
                     );
                 }
             }
-            Note::Rooms { socket, rooms } => {
+            AgentUpdate::Rooms { socket, rooms } => {
                 let Some(known) = self.sockets.get_mut(&socket) else { return };
                 known.rooms.replace(rooms);
                 self.stale_rooms.insert(socket);
             }
             // A late confirmation of `drain` must not count as one of `release`.
-            Note::Drained if matches!(self.phase, AgentPhase::Releasing(_)) => {}
-            Note::Drained | Note::Released => self.confirm_phase(slot),
+            AgentUpdate::Drained if matches!(self.phase, AgentPhase::Releasing(_)) => {}
+            AgentUpdate::Drained | AgentUpdate::Released => self.confirm_phase(slot),
         }
     }
 }

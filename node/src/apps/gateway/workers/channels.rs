@@ -186,10 +186,10 @@ impl WorkerAgent {
         while let Some(notice) =
             self.channels.get_mut(&slot).and_then(|channel| channel.frames.pop())
         {
-            let NoticeContent::Frames { count, notes, .. } = notice.content else { continue };
+            let NoticeContent::Frames { count, updates, .. } = notice.content else { continue };
             let mut frames = Frames::default();
             frames.append_parts(&notice.text, count, &notice.attachments);
-            self.handle_batch(slot, FrameBatch { frames, notes });
+            self.handle_batch(slot, FrameBatch { frames, updates });
         }
     }
 

@@ -144,12 +144,12 @@ impl WorkerAgent {
         self.handle_batch(OWN_SLOT, batch);
     }
 
-    fn handle_batch(&mut self, slot: RouterSlot, FrameBatch { frames, notes }: FrameBatch) {
+    fn handle_batch(&mut self, slot: RouterSlot, FrameBatch { frames, updates }: FrameBatch) {
         // Answers that came before these frames go first. No waker is needed, because the task
         // polls again before it sleeps.
         self.finish_steps(&mut Context::from_waker(Waker::noop()));
         self.queue(Some(slot), frames);
-        notes.into_iter().for_each(|note| self.handle_note(slot, note));
+        updates.into_iter().for_each(|update| self.handle_update(slot, update));
     }
 
     /// Records that a router has confirmed the phase, or is lost. After the last router, the

@@ -70,7 +70,7 @@ impl WorkerAgent {
             }
             Some(WorkerCommand::Reply(number, _)) => self.pass_on(number, frame),
             Some(WorkerCommand::Socket(number, ref action))
-                if self.note_if_early(number, action) =>
+                if self.record_if_early(number, action) =>
             {
                 self.pass_on(number.0, frame)
             }
@@ -100,8 +100,8 @@ impl WorkerAgent {
     }
 
     /// Whether the router must carry out an action, because the socket is not connected yet. If
-    /// so, notes its change of rooms.
-    fn note_if_early(&mut self, number: SocketNumber, action: &SocketAction) -> bool {
+    /// so, records its change of rooms.
+    fn record_if_early(&mut self, number: SocketNumber, action: &SocketAction) -> bool {
         let Some(socket) = self.sockets.get_mut(&number).filter(|socket| !socket.is_connected)
         else {
             return false;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use bytestring::ByteString;
 use tokio::time::Instant;
 
-use crate::apps::gateway::protocol::{Note, SocketNumber};
+use crate::apps::gateway::protocol::{AgentUpdate, SocketNumber};
 use crate::socketio::Payload;
 
 /// The `stage` of a `connect` frame.
@@ -46,7 +46,7 @@ pub(crate) enum Item {
         question: WorkerQuestion,
     },
     /// For the agent only.
-    Note(Box<Note>),
+    AgentUpdate(Box<AgentUpdate>),
 }
 
 /// A question to a worker, with the elements of its frame other than its number.

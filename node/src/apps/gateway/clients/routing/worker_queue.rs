@@ -15,7 +15,7 @@ const QUESTION_FACTOR: usize = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct WorkerId(pub(crate) u64);
 
-/// An item with its connection. Questions and notes have none.
+/// An item with its connection. Questions, `Drained` and `Released` have none.
 type QueuedItem = (Option<ConnectionNumber>, Item);
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
