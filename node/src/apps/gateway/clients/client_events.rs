@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytestring::ByteString;
 use tokio::time::Instant;
 
-use super::routing::{ConnectionQueue, Item, Progress, SocketProgress};
+use super::routing::{ConnectPhase, ConnectionQueue, Item, SocketProgress};
 use super::{RoutedConnection, RoutedSocket, Router, Unanswered, VerdictSender, claim_key};
 use crate::apps::gateway::protocol::{ConnectionNumber, SocketNumber};
 use crate::server::{Ack, Reason, Socket};
@@ -24,17 +24,17 @@ impl Router {
         socket: &Socket,
         middleware: Option<VerdictSender>,
     ) -> (SocketNumber, Option<ConnectionNumber>) {
-        let progress = match middleware {
-            Some(_) => Progress::Asking,
-            None if socket.recovered() => Progress::Served,
-            None => Progress::Connected,
+        let phase = match middleware {
+            Some(_) => ConnectPhase::Asking,
+            None if socket.recovered() => ConnectPhase::Served,
+            None => ConnectPhase::Connected,
         };
         let number = SocketNumber(self.next_number());
         let connection = self.add_to_connection(socket, number);
         let routed = RoutedSocket {
             socket: socket.clone(),
             connection,
-            progress: SocketProgress::new(progress),
+            progress: SocketProgress::new(phase),
             middleware,
             has_stale_rooms: false,
             unanswered: Unanswered::default(),
@@ -49,7 +49,7 @@ impl Router {
         self.push(connection, Item::Announce(number));
         // A recovered socket is added twice: for the middleware, and again when it is connected.
         // Only the second one replaces the previous socket with this id.
-        let only_asks_to_recover = socket.recovered() && progress == Progress::Asking;
+        let only_asks_to_recover = socket.recovered() && phase == ConnectPhase::Asking;
         if !only_asks_to_recover && let Some(previous) = self.by_id.insert(socket.id(), number) {
             self.inherit_events(previous, number);
         }

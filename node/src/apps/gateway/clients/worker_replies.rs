@@ -5,7 +5,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::debug;
 
-use super::routing::{Item, Progress};
+use super::routing::{ConnectPhase, Item};
 use super::{RoutedSocket, Router, WorkerId, WorkerQuestion};
 use crate::apps::gateway::protocol::{
     ConnectionNumber, SocketAction, SocketNumber, WorkerCommand, WorkerReply, without_slot,
@@ -102,7 +102,7 @@ impl Router {
     ) {
         let Some(routed) = self.socket_of(worker, number) else { return };
         match routed.progress.handle_verdict() {
-            Progress::Asking => {
+            ConnectPhase::Asking => {
                 // Refuse here and not in the middleware, because the worker's next frame may close
                 // the connection.
                 if let Err(error) = &verdict {
@@ -114,8 +114,8 @@ impl Router {
                 }
                 return;
             }
-            Progress::Decided => return,
-            Progress::Connected | Progress::Served => {}
+            ConnectPhase::Decided => return,
+            ConnectPhase::Connected | ConnectPhase::Served => {}
         }
         if let Err(error) = verdict
             && !routed.progress.has_ended()

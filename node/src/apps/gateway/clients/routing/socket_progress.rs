@@ -6,9 +6,9 @@ use super::Stage;
 /// be the cause, and must not crash all workers in turn.
 pub(crate) const MAX_LOST_WORKERS: u32 = 2;
 
-/// How far a socket has come, with any worker.
+/// How far a socket has come, with any worker. [`Stage`] is the value that a worker gets for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Progress {
+pub(crate) enum ConnectPhase {
     /// The node's middleware waits for the verdict of a worker.
     Asking,
     /// The middleware waits no longer, and the socket is not connected.
@@ -34,9 +34,9 @@ pub(crate) enum Announcement {
 }
 
 pub(crate) struct SocketProgress {
-    progress: Progress,
+    phase: ConnectPhase,
     announced: Announced,
-    /// Not a step of `progress`: an ended socket is still announced and served, so that a worker
+    /// Not a step of `phase`: an ended socket is still announced and served, so that a worker
     /// can handle its last events.
     has_ended: bool,
     /// How many workers were lost while they had to give their verdict.
@@ -44,8 +44,8 @@ pub(crate) struct SocketProgress {
 }
 
 impl SocketProgress {
-    pub(crate) fn new(progress: Progress) -> Self {
-        Self { progress, announced: Announced::NotYet, has_ended: false, lost_workers: 0 }
+    pub(crate) fn new(phase: ConnectPhase) -> Self {
+        Self { phase, announced: Announced::NotYet, has_ended: false, lost_workers: 0 }
     }
 
     pub(crate) fn is_announced(&self) -> bool {
@@ -58,44 +58,48 @@ impl SocketProgress {
 
     /// Whether the socket has ended before it was connected, and its worker does not know it.
     pub(crate) fn has_ended_unnoticed(&self) -> bool {
-        self.has_ended && self.progress == Progress::Decided && !self.is_announced()
+        self.has_ended && self.phase == ConnectPhase::Decided && !self.is_announced()
     }
 
     /// Returns the frame that the present worker needs, if it needs one.
     pub(crate) fn announce(&mut self) -> Option<Announcement> {
-        let (announced, stage) = match (self.announced, self.progress) {
-            (Announced::NotYet, Progress::Asking) => (Announced::AsAsking, Stage::Asking),
-            (Announced::NotYet, Progress::Connected) => (Announced::AsConnected, Stage::Connected),
-            (Announced::NotYet, Progress::Served) => (Announced::AsConnected, Stage::ServedBefore),
-            (Announced::AsAsking, Progress::Connected) => return Some(Announcement::Connected),
+        let (announced, stage) = match (self.announced, self.phase) {
+            (Announced::NotYet, ConnectPhase::Asking) => (Announced::AsAsking, Stage::Asking),
+            (Announced::NotYet, ConnectPhase::Connected) => {
+                (Announced::AsConnected, Stage::Connected)
+            }
+            (Announced::NotYet, ConnectPhase::Served) => {
+                (Announced::AsConnected, Stage::ServedBefore)
+            }
+            (Announced::AsAsking, ConnectPhase::Connected) => return Some(Announcement::Connected),
             _ => return None,
         };
         self.announced = announced;
         Some(Announcement::Connect(stage))
     }
 
-    /// The worker has sent `accept` or `refuse`. Returns the progress before that.
-    pub(crate) fn handle_verdict(&mut self) -> Progress {
-        let next = match self.progress {
-            Progress::Asking | Progress::Decided => Progress::Decided,
-            Progress::Connected | Progress::Served => Progress::Served,
+    /// The worker has sent `accept` or `refuse`. Returns the phase before that.
+    pub(crate) fn handle_verdict(&mut self) -> ConnectPhase {
+        let next = match self.phase {
+            ConnectPhase::Asking | ConnectPhase::Decided => ConnectPhase::Decided,
+            ConnectPhase::Connected | ConnectPhase::Served => ConnectPhase::Served,
         };
-        std::mem::replace(&mut self.progress, next)
+        std::mem::replace(&mut self.phase, next)
     }
 
     pub(crate) fn handle_connected(&mut self) {
-        self.progress = Progress::Connected;
+        self.phase = ConnectPhase::Connected;
     }
 
     /// The worker has handled the frame `connected`.
     pub(crate) fn handle_served(&mut self) {
-        self.progress = Progress::Served;
+        self.phase = ConnectPhase::Served;
     }
 
     pub(crate) fn handle_end(&mut self) {
         self.has_ended = true;
-        if self.progress == Progress::Asking {
-            self.progress = Progress::Decided;
+        if self.phase == ConnectPhase::Asking {
+            self.phase = ConnectPhase::Decided;
         }
     }
 
@@ -105,12 +109,12 @@ impl SocketProgress {
 
     /// Returns whether the client must now be refused: see [`MAX_LOST_WORKERS`].
     pub(crate) fn handle_worker_lost(&mut self) -> bool {
-        let was_deciding = self.is_announced() && self.progress == Progress::Asking;
+        let was_deciding = self.is_announced() && self.phase == ConnectPhase::Asking;
         self.announced = Announced::NotYet;
         self.lost_workers += u32::from(was_deciding);
         let must_refuse = was_deciding && self.lost_workers == MAX_LOST_WORKERS;
         if must_refuse {
-            self.progress = Progress::Decided;
+            self.phase = ConnectPhase::Decided;
         }
         must_refuse
     }
@@ -123,9 +127,9 @@ mod tests {
 
     #[test]
     fn next_worker_gets_the_stage_that_the_socket_has_reached() {
-        let mut socket = SocketProgress::new(Progress::Asking);
+        let mut socket = SocketProgress::new(ConnectPhase::Asking);
         assert_eq!(socket.announce(), Some(Connect(Stage::Asking)));
-        assert_eq!(socket.handle_verdict(), Progress::Asking);
+        assert_eq!(socket.handle_verdict(), ConnectPhase::Asking);
         socket.handle_connected();
         assert_eq!(socket.announce(), Some(Connected));
         assert!(!socket.handle_worker_lost());
@@ -138,7 +142,7 @@ mod tests {
 
     #[test]
     fn client_is_refused_after_two_workers_were_lost_while_they_decided() {
-        let mut socket = SocketProgress::new(Progress::Asking);
+        let mut socket = SocketProgress::new(ConnectPhase::Asking);
         socket.announce();
         socket.handle_worker_released();
         assert!(!socket.handle_worker_lost(), "this worker never got the socket");
@@ -151,8 +155,10 @@ mod tests {
 
     #[test]
     fn ended_socket_is_announced_only_if_it_was_connected() {
-        for (progress, was_connected) in [(Progress::Asking, false), (Progress::Connected, true)] {
-            let mut socket = SocketProgress::new(progress);
+        for (phase, was_connected) in
+            [(ConnectPhase::Asking, false), (ConnectPhase::Connected, true)]
+        {
+            let mut socket = SocketProgress::new(phase);
             socket.handle_end();
             assert_eq!(socket.has_ended_unnoticed(), !was_connected);
             assert_eq!(socket.announce().is_some(), was_connected);
