@@ -20,7 +20,7 @@ pub(crate) enum ConnectPhase {
 
 /// Which `connect` frame the present worker has got. Each change of workers resets this.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Announced {
+enum SentConnect {
     NotYet,
     AsAsking,
     AsConnected,
@@ -35,7 +35,7 @@ pub(crate) enum Announcement {
 
 pub(crate) struct SocketProgress {
     phase: ConnectPhase,
-    announced: Announced,
+    sent_connect: SentConnect,
     /// Not a step of `phase`: an ended socket is still announced and served, so that a worker
     /// can handle its last events.
     has_ended: bool,
@@ -45,11 +45,11 @@ pub(crate) struct SocketProgress {
 
 impl SocketProgress {
     pub(crate) fn new(phase: ConnectPhase) -> Self {
-        Self { phase, announced: Announced::NotYet, has_ended: false, lost_workers: 0 }
+        Self { phase, sent_connect: SentConnect::NotYet, has_ended: false, lost_workers: 0 }
     }
 
     pub(crate) fn is_announced(&self) -> bool {
-        self.announced != Announced::NotYet
+        self.sent_connect != SentConnect::NotYet
     }
 
     pub(crate) fn has_ended(&self) -> bool {
@@ -63,18 +63,18 @@ impl SocketProgress {
 
     /// Returns the frame that the present worker needs, if it needs one.
     pub(crate) fn announce(&mut self) -> Option<Announcement> {
-        let (announced, stage) = match (self.announced, self.phase) {
-            (Announced::NotYet, ConnectPhase::Asking) => (Announced::AsAsking, Stage::Asking),
-            (Announced::NotYet, ConnectPhase::Connected) => {
-                (Announced::AsConnected, Stage::Connected)
+        let (sent_connect, stage) = match (self.sent_connect, self.phase) {
+            (SentConnect::NotYet, ConnectPhase::Asking) => (SentConnect::AsAsking, Stage::Asking),
+            (SentConnect::NotYet, ConnectPhase::Connected) => {
+                (SentConnect::AsConnected, Stage::Connected)
             }
-            (Announced::NotYet, ConnectPhase::Served) => {
-                (Announced::AsConnected, Stage::ServedBefore)
+            (SentConnect::NotYet, ConnectPhase::Served) => {
+                (SentConnect::AsConnected, Stage::ServedBefore)
             }
-            (Announced::AsAsking, ConnectPhase::Connected) => return Some(Announcement::Connected),
+            (SentConnect::AsAsking, ConnectPhase::Connected) => return Some(Announcement::Connected),
             _ => return None,
         };
-        self.announced = announced;
+        self.sent_connect = sent_connect;
         Some(Announcement::Connect(stage))
     }
 
@@ -104,13 +104,13 @@ impl SocketProgress {
     }
 
     pub(crate) fn handle_worker_released(&mut self) {
-        self.announced = Announced::NotYet;
+        self.sent_connect = SentConnect::NotYet;
     }
 
     /// Returns whether the client must now be refused: see [`MAX_LOST_WORKERS`].
     pub(crate) fn handle_worker_lost(&mut self) -> bool {
         let was_deciding = self.is_announced() && self.phase == ConnectPhase::Asking;
-        self.announced = Announced::NotYet;
+        self.sent_connect = SentConnect::NotYet;
         self.lost_workers += u32::from(was_deciding);
         let must_refuse = was_deciding && self.lost_workers == MAX_LOST_WORKERS;
         if must_refuse {
