@@ -27,7 +27,7 @@ use super::protocol::{ConnectionNumber, SLOTS, SocketNumber};
 use crate::metrics::Gauges;
 use crate::server::{Conn, ConnectError, Socket};
 use crate::state::SocketId;
-use routing::{Announcement, ConnectionQueue, Item, SocketProgress, WorkerQueue};
+use routing::{ConnectionQueue, Item, NeededFrame, SocketProgress, WorkerQueue};
 use unanswered::Unanswered;
 
 pub(super) use remote_workers::RemoteWorkers;
@@ -183,10 +183,10 @@ impl Router {
 /// Turns an [`Item::Announce`] into the item that the present worker needs, if it needs one.
 fn announce(number: SocketNumber, routed: &mut RoutedSocket) -> Option<Item> {
     Some(match routed.progress.announce()? {
-        Announcement::Connect(stage) => {
+        NeededFrame::Connect(stage) => {
             Item::Connect(number, stage, handshake_bytes(&routed.socket))
         }
-        Announcement::Connected => Item::Connected(number),
+        NeededFrame::Connected => Item::Connected(number),
     })
 }
 

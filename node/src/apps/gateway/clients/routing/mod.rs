@@ -11,6 +11,6 @@ mod worker_queue;
 pub(super) use connection_queue::ConnectionQueue;
 pub(crate) use queue_item::WorkerQuestion;
 pub(super) use queue_item::{Item, Stage, payload_bytes};
-pub(super) use socket_progress::{Announcement, ConnectPhase, MAX_LOST_WORKERS, SocketProgress};
+pub(super) use socket_progress::{ConnectPhase, MAX_LOST_WORKERS, NeededFrame, SocketProgress};
 pub(crate) use worker_queue::WorkerId;
 pub(super) use worker_queue::{WorkerQueue, choose_worker};

@@ -28,7 +28,7 @@ enum SentConnect {
 
 /// The frame that brings a worker up to date about a socket.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Announcement {
+pub(crate) enum NeededFrame {
     Connect(Stage),
     Connected,
 }
@@ -62,7 +62,7 @@ impl SocketProgress {
     }
 
     /// Returns the frame that the present worker needs, if it needs one.
-    pub(crate) fn announce(&mut self) -> Option<Announcement> {
+    pub(crate) fn announce(&mut self) -> Option<NeededFrame> {
         let (sent_connect, stage) = match (self.sent_connect, self.phase) {
             (SentConnect::NotYet, ConnectPhase::Asking) => (SentConnect::AsAsking, Stage::Asking),
             (SentConnect::NotYet, ConnectPhase::Connected) => {
@@ -71,11 +71,11 @@ impl SocketProgress {
             (SentConnect::NotYet, ConnectPhase::Served) => {
                 (SentConnect::AsConnected, Stage::ServedBefore)
             }
-            (SentConnect::AsAsking, ConnectPhase::Connected) => return Some(Announcement::Connected),
+            (SentConnect::AsAsking, ConnectPhase::Connected) => return Some(NeededFrame::Connected),
             _ => return None,
         };
         self.sent_connect = sent_connect;
-        Some(Announcement::Connect(stage))
+        Some(NeededFrame::Connect(stage))
     }
 
     /// The worker has sent `accept` or `refuse`. Returns the phase before that.
@@ -122,7 +122,7 @@ impl SocketProgress {
 
 #[cfg(test)]
 mod tests {
-    use super::Announcement::{Connect, Connected};
+    use super::NeededFrame::{Connect, Connected};
     use super::*;
 
     #[test]
