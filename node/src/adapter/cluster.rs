@@ -199,8 +199,8 @@ impl Cluster {
         self.ack_collectors.handle_node_down(node);
     }
 
-    /// Proposes `end`, the change that ends a socket. If the queue refuses it, the node proposes it
-    /// again later.
+    /// Proposes `end`, the change that ends a socket. If the queue refuses it, [`PostponedEnds`]
+    /// decides whether the node proposes it again.
     pub(super) fn propose_socket_end(self: &Arc<Self>, end: Change, urgency: EndUrgency) {
         let (waiter, _receipt) = Receipt::pending();
         let (cluster, again) = (self.clone(), end.clone());

@@ -1,8 +1,9 @@
 //! The delivery task of a namespace: acts on committed changes in log order.
 //!
-//! The order guarantees that a packet meets exactly the rooms and sessions of its position in the
-//! log. The apply task hands over the effects in batches. For each packet, the delivery task
-//! encodes one frame and pushes it to the outbox of each matching socket.
+//! The order guarantees that a packet's target is matched against the rooms and sessions as they
+//! are at the packet's position in the log. The apply task hands over the effects in batches. For
+//! each packet, the delivery task encodes one frame and pushes it to the outbox of each matching
+//! socket.
 //!
 //! If this node proposed the change, the task answers its receipt after that. So an ack that a
 //! handler sends after `emit(…).await` follows the packet.
@@ -30,8 +31,8 @@ use crate::state::{Effect, LogPosition, NodeId, RoomAction};
 /// default lease, so it ends only the wait of a node that is far behind or is draining.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs until the node stops. Nothing here waits for a client, because the apply task waits for
-/// this one when its queue is full.
+/// Runs until the node stops or the adapter is retired. Nothing here waits for a client, because
+/// the apply task waits for this task when `applied` is full.
 pub(super) async fn run(
     adapter: Arc<Adapter>,
     mut applied: mpsc::Receiver<DeliveryBatch>,
@@ -58,14 +59,15 @@ pub(super) async fn run(
     }
 }
 
-/// Lets a direct packet wait for the joins and other changes that its sender had applied.
+/// Makes a direct packet wait for the joins and other changes that its sender had applied.
 ///
 /// Meanwhile all direct packets of other nodes to this namespace wait. Ack messages do not, because
 /// they do not pass through this task.
 #[derive(Default)]
 struct CatchUp {
-    /// The log index for which the last timeout happened. No packet waits until this node has
-    /// applied it, so a log that stands still costs one timeout, and not one for each packet.
+    /// The log index for which the last timeout happened. While this node has not applied that
+    /// index, packets do not wait at all. So a stalled log costs one timeout, and not one for each
+    /// packet.
     missed_index: u64,
 }
 

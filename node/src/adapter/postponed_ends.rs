@@ -15,7 +15,8 @@ impl PostponedEnds {
     #[must_use]
     pub(super) fn handle_failure(&mut self, end: Change, error: ProposeError) -> bool {
         match error {
-            // Both can happen while the node holds its lease, so no change of status may follow.
+            // Both can happen while the node holds its lease. So the retry cannot wait for a
+            // change of status, which might never come.
             ProposeError::NoQuorum | ProposeError::Overloaded => {
                 self.0.push(end);
                 self.0.len() == 1

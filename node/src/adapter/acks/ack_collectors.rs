@@ -1,4 +1,4 @@
-//! Waits for the acks of this node's emits.
+//! Waits for the acks of this node's emits, and for the answers to its questions.
 
 use std::ops::ControlFlow;
 use std::pin::Pin;
@@ -93,7 +93,8 @@ pub struct AnswersFuture {
 }
 
 impl AnswersFuture {
-    /// Takes the answers that have come since the last call. Breaks with the last ones.
+    /// Takes the answers that have come since the last call. Returns `Break` with the last answers
+    /// when no more can come.
     pub(crate) fn poll_more(
         &mut self,
         context: &mut Context<'_>,

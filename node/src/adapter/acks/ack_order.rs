@@ -5,7 +5,7 @@
 //! the packet has been delivered on this node, or is known to fail. An ack waits only for packets
 //! that may be for its own socket. If none are pending, it is sent at once.
 //!
-//! Acks also work without a quorum, so none waits for longer than [`MAX_WAIT`].
+//! Acks also work without a quorum, so an ack stops waiting after [`MAX_WAIT`].
 //!
 //! This file only decides. `pending_packets.rs` has the lock, and queues the released acks.
 
@@ -19,7 +19,8 @@ use tokio::time::Instant;
 
 use crate::state::{SocketId, Target};
 
-/// How long an ack waits at most. A commit usually takes a few milliseconds.
+/// An ack that has waited this long is sent at the next check (`CHECK_INTERVAL` in
+/// `namespace/handler_acks.rs`). A commit usually takes a few milliseconds.
 pub(super) const MAX_WAIT: Duration = Duration::from_secs(1);
 /// How many acks of a namespace wait at most. Further ones are sent at once.
 const MAX_WAITING: usize = 10_000;
@@ -126,8 +127,9 @@ impl<A> AckOrder<A> {
         to_rooms.chain([&self.to_all]).filter_map(newest).max()
     }
 
-    /// Removes a packet that was delivered, or failed. Acks whose socket has another, older packet
-    /// pending wait for that one. Returns the others, in the order in which to send them.
+    /// Removes a packet that was delivered, or failed. An ack of this packet keeps waiting if an
+    /// older packet for its socket is still pending. Returns the other acks, in the order in which
+    /// to send them.
     pub(super) fn end(
         &mut self,
         number: u64,
@@ -169,7 +171,8 @@ impl<A> AckOrder<A> {
     }
 }
 
-/// Packets usually end in their order, so this removes the first number and moves no others.
+/// Packets usually end in the order of their numbers. Then this removes the first number and moves
+/// no others.
 fn remove_sorted(numbers: &mut VecDeque<u64>, number: u64) {
     if let Ok(index) = numbers.binary_search(&number) {
         numbers.remove(index);

@@ -1,6 +1,7 @@
 //! Collects the acks that clients send for an emit.
 //!
-//! - Each socket remembers the acks that it has not sent yet ([`PendingAcks`]).
+//! - For each socket, its node remembers the acks that the client has not sent yet
+//!   ([`PendingAcks`]).
 //! - The emitting node has one [`AckCollector`] for each emit that expects acks.
 //! - Each node that gets the packet reports how many of its sockets matched, and passes on their
 //!   answers. If a socket ends, its node reports that no answer will come.
@@ -83,7 +84,8 @@ pub(super) struct AckCollector {
     answers: Vec<Payload>,
     /// Whether all nodes that will answer are known. Before that, the collector cannot be complete.
     asked: bool,
-    /// Whether a node could not be reached although it may have matching sockets.
+    /// Whether an answer is known to be missing: a node could not be reached, had no answer to a
+    /// question, or dropped an ack.
     is_partial: bool,
 }
 

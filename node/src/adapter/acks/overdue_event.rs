@@ -20,8 +20,9 @@ impl Recipient {
     /// only one at a time. If events always overlapped, the connection would find no moment to end,
     /// and their acks would be lost at the cut-off.
     ///
-    /// Older events and those of other sockets do not count. A client with the option `retries`
-    /// sends one event of a socket at a time, and would take a refusal for a confirmation.
+    /// Events that began before the connection was overdue do not count, and neither do the events
+    /// of other sockets. This protects a client with the option `retries`. It sends one event of a
+    /// socket at a time, and would mistake a refusal for a confirmation.
     pub(crate) fn admit_event(&self, ack_id: u64) -> bool {
         let (OverdueEvent(event), order) = (&self.overdue_event, Ordering::SeqCst);
         !self.outbox.is_overdue()

@@ -17,8 +17,8 @@ use crate::state::{SocketId, Target};
 pub(in crate::adapter) struct PendingPackets {
     /// The number of pending packets, to be read without the lock.
     count: AtomicUsize,
-    /// How many changes are pending that let other sockets join rooms. The rooms of a socket are
-    /// not known for certain until then.
+    /// How many `JoinMatching` changes of this node are pending. While there are any, a socket may
+    /// be about to join any room.
     joins: AtomicUsize,
     packets: Mutex<Packets>,
 }

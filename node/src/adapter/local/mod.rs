@@ -93,7 +93,8 @@ impl Local {
         self.take_recipient(recipient);
     }
 
-    /// The same as [`remove_recipient`](Self::remove_recipient). Returns the socket if it was here.
+    /// Like [`remove_recipient`](Self::remove_recipient), and returns the socket if it was
+    /// removed.
     pub(super) fn take_recipient(&self, recipient: &Recipient) -> Option<Arc<Recipient>> {
         // One lock for both steps, because the socket may be recovered between them.
         let mut shard = self.shard(&recipient.id);
@@ -110,7 +111,8 @@ impl Local {
         self.shards.iter().map(|shard| lock(shard).slots.len()).sum()
     }
 
-    /// The rooms in which a socket is for any kind of packet, without the room of its id.
+    /// The rooms of a socket, without the room of its id. Includes the rooms with a pending join
+    /// or leave.
     pub(super) fn rooms_of(&self, id: &SocketId) -> Vec<ByteString> {
         let shard = self.shard(id);
         let socket = shard.slots.get(id).and_then(|slot| shard.sockets[*slot as usize].as_ref());
@@ -143,7 +145,7 @@ impl Local {
 
     /// A [join or leave](Self::begin_room_call) has succeeded or failed. The membership from the
     /// log counts again, unless a later call is pending. Does nothing if another connection has
-    /// recovered the socket, because that one counts only its own calls.
+    /// recovered the socket, because the new connection counts only its own calls.
     pub(crate) fn end_room_call(&self, id: &SocketId, claim: ClaimKey, rooms: &[ByteString]) {
         let mut shard = self.shard(id);
         if shard.recipient(id).is_some_and(|now| now.claim == claim) {

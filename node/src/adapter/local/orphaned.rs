@@ -1,7 +1,8 @@
 //! Marks sockets that are still connected to this node but that the cluster no longer assigns to
 //! it.
 //!
-//! All sockets become orphaned when the cluster declares this node dead. See
+//! In a namespace with recovery, all sockets become orphaned when the cluster declares this node
+//! dead. The node marks them when it has registered again. See
 //! [`reclaim`](crate::adapter::recovery::reclaim) for how the node gets them back.
 
 use std::sync::Arc;
@@ -15,8 +16,8 @@ use crate::state::{ClaimKey, LogPosition, RoomAction, SessionValue, SocketId};
 
 impl Local {
     /// Marks all sockets as orphaned, so that replicated packets skip them. The sockets have
-    /// received their packets up to `position`. Those that were orphaned before keep their earlier
-    /// position.
+    /// received their packets up to `position`. A socket that is orphaned already keeps its
+    /// earlier position.
     pub(in crate::adapter) fn orphan_all(&self, position: LogPosition) {
         for shard in &self.shards {
             let mut shard = lock(shard);

@@ -11,8 +11,8 @@ use crate::adapter::packets::outbox::Outbox;
 use crate::socketio::Payload;
 use crate::state::{ClaimKey, NO_CLAIM, SessionId, SocketId};
 
-/// The server part's object for a socket. The adapter calls it, and other code finds it through the
-/// recipient.
+/// The server part's object for a socket. The adapter calls its methods. Other code gets it from
+/// [`Recipient::handler`].
 pub trait SocketHandler: Any + Send + Sync {
     /// An event was queued for the socket. Called only if
     /// `Adapter::set_outgoing_listeners` has turned it on.
@@ -22,9 +22,9 @@ pub trait SocketHandler: Any + Send + Sync {
     /// client is away. `None` if it is empty or too large.
     fn data(self: Arc<Self>) -> Option<String>;
 
-    /// The client has recovered its socket. `data` is what was kept while it was away. Called
-    /// before the socket is visible as connected, and also if the connection is lost during the
-    /// recovery.
+    /// The client has recovered its socket. `data` is the `socket.data` that the cluster kept
+    /// while the client was away. Called before the socket is visible as connected, and also if
+    /// the connection is lost during the recovery.
     fn restore(self: Arc<Self>, data: Option<&str>);
 }
 

@@ -243,7 +243,8 @@ impl Shard {
         }
     }
 
-    /// Visits each member of the part's rooms once, except those that `target` excludes.
+    /// Visits each member of the part's rooms once, if it passes the exclusions and the filter of
+    /// `target`.
     pub(super) fn visit_part(
         &mut self,
         part: &[ByteString],
@@ -274,14 +275,14 @@ pub(super) struct LocalSocket {
     pub(super) session: Option<Arc<SessionValue>>,
     pub(super) rooms: SmallVec<[ByteString; 1]>,
     visited: u64,
-    /// Used while parts are visited: in how many of the remaining parts the socket is.
+    /// Used by `Local::visit_parts`: how many more parts of the packet the socket will get.
     pub(super) parts: u32,
 }
 
 /// A dense map, which is fast to iterate and to remove from.
 type RoomMembers = IndexMap<u32, RoomMembership, FixedState>;
 
-/// Whether packets skip this socket, because it is orphaned.
+/// Whether a packet skips this socket. Only replicated packets skip an orphaned socket.
 fn is_skipped(orphaned: &HashMap<u32, LogPosition, FixedState>, slot: u32, plane: Plane) -> bool {
     plane == Plane::Replicated && orphaned.contains_key(&slot)
 }

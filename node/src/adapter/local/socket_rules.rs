@@ -54,10 +54,12 @@ pub(in crate::adapter) fn connect_step(
     }
 }
 
-/// Whether an uncommitted socket is proposed ahead of other changes when the lease is back.
+/// Whether the node proposes an uncommitted socket when it has its lease again, just before the
+/// fenced proposal queue opens.
 ///
-/// The connect task in `server/` proposes a socket that is not accepted yet, with its rooms. An
-/// accepted socket is no longer local if this node was declared dead: its connection is closing.
+/// Two kinds of sockets are left out. If a socket is not accepted yet, its connect task in
+/// `server/` proposes it, with its rooms. If an accepted socket is no longer local, this node was
+/// declared dead, and the connection is closing.
 pub(in crate::adapter) fn must_propose_while_fenced(phase: Phase, is_local: bool) -> bool {
     phase.is_accepted() && is_local
 }

@@ -32,7 +32,8 @@ impl Adapter {
             EndStep::WithdrawOrPropose => !self.withdraw_socket(recipient.id),
         };
         if must_propose {
-            // With recovery, the cluster must know at once that the socket has ended or is free.
+            // With recovery, the cluster must know at once that the socket has ended or is
+            // detached.
             let urgency =
                 if self.recovery.is_some() { EndUrgency::Urgent } else { EndUrgency::Deferrable };
             self.cluster.propose_socket_end(end, urgency);
@@ -45,7 +46,8 @@ impl Adapter {
         }
     }
 
-    /// Removes a deferred `SocketUp` from the proposal queue. Returns false if there is none.
+    /// Removes a deferred `SocketUp` from the proposal queue. Returns false if the queue does not
+    /// find it among its newest changes.
     fn withdraw_socket(&self, id: SocketId) -> bool {
         self.accepts_early() && self.cluster.raft.proposals().withdraw(id)
     }
@@ -63,8 +65,9 @@ impl Adapter {
         receipt
     }
 
-    /// A waiter that disconnects local sockets itself: all matching ones if the change fails, and
-    /// otherwise those that the cluster has not committed yet.
+    /// A waiter that disconnects local sockets itself. If the change fails, it disconnects all
+    /// matching sockets. Otherwise it disconnects the matching sockets that the cluster has not
+    /// committed yet.
     pub(super) fn disconnect_waiter(
         self: &Arc<Self>,
         target: &Target,

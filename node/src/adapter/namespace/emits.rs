@@ -1,9 +1,9 @@
-//! Sends an emit on its way: through the log, or directly to other nodes.
+//! Sends the packet of an emit through the log, or directly to other nodes.
 //!
-//! A direct emit goes to the local outboxes at once. It also goes to the nodes on which the
-//! replicated state has a matching socket, or to all live nodes while this node cannot prove that
-//! its view is fresh. The message carries the sender's applied index, and the receiver delivers it
-//! after it has applied everything up to there. `delivery.rs` limits this wait.
+//! A direct emit goes to the local outboxes at once. It also goes to the nodes that [may have a
+//! matching socket](Adapter::interested_peers). The message carries the sender's applied index,
+//! and the receiver delivers it after it has applied everything up to there. `delivery.rs` limits
+//! this wait.
 
 use std::sync::Arc;
 
@@ -133,8 +133,9 @@ impl Adapter {
         }
     }
 
-    /// The other nodes that have a matching socket. While this node cannot prove that its view is
-    /// fresh, or if the packet may be for a provisional socket, all other live nodes.
+    /// The other nodes on which the replicated state has a matching socket. Returns all other live
+    /// nodes if this node cannot prove that its view is fresh, or if the packet may be for a
+    /// provisional socket.
     pub(in crate::adapter) fn interested_peers(&self, target: &Target) -> Vec<NodeId> {
         let raft = &self.cluster.raft;
         // The order matters: a view that is loaded after the check is at least as new as the one

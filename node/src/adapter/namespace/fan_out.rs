@@ -69,8 +69,8 @@ impl Adapter {
         let Outgoing { position, target, payload, plane, flags, requester } = outgoing;
         let projected = if requester.is_none() { self.parts(target, payload) } else { None };
         let Some((parts, rest)) = projected else {
-            // A packet that expects an ack gets no offset: the client takes its last argument for
-            // the callback.
+            // A packet that expects an ack gets no offset: the client appends the callback to the
+            // arguments, and looks for an offset only in the last one.
             let stamped = requester.is_none().then(|| self.stamper().stamp(position, payload));
             let payload = stamped.as_deref().unwrap_or(payload);
             let listening = self.push_to_sockets(target, payload, plane, flags, requester);
@@ -112,8 +112,8 @@ impl Adapter {
     }
 
     /// Delivers the parts of a packet. Each part is encoded once. In a namespace with recovery it
-    /// may be encoded twice, with and without the mark of [`PartMarks`]. The sockets in `rest` get
-    /// the packet itself next.
+    /// may be encoded twice, because its offset says whether it [completes the packet](PartMarks).
+    /// The sockets in `rest` get the packet itself next.
     fn deliver_parts(
         &self,
         parts: Vec<Part>,

@@ -1,6 +1,7 @@
 //! Sends the acks of handlers, and tracks the proposed changes that they must follow.
 //!
-//! `acks/ack_order.rs` decides which ack waits for which packet.
+//! `acks/pending_packets.rs` does the work: it puts an ack into the outbox, at once or after the
+//! pending packets for the same socket.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -47,8 +48,8 @@ impl Adapter {
         self.propose_until_done(packet, PendingPacketGuard { adapter: self.clone(), number })
     }
 
-    /// Proposes a change that may add any socket to rooms. Until it is applied, an ack waits for
-    /// the pending packets to all rooms.
+    /// Proposes a change that may add any socket to rooms. Until it is applied or has failed, an
+    /// ack waits for pending packets whatever their rooms are.
     pub(in crate::adapter) fn propose_join_matching(self: &Arc<Self>, joins: Change) -> Receipt {
         self.pending_packets.begin_join();
         self.propose_until_done(joins, PendingJoinGuard(self.clone()))
@@ -62,8 +63,8 @@ impl Adapter {
         receipt
     }
 
-    /// Sends the ack of a handler, after all packets for the same client that this node emitted
-    /// before. `guard` is dropped once the ack is queued.
+    /// Sends the ack of a handler, after the packets for the same socket that this node emitted
+    /// before. `acks/ack_order.rs` limits this wait. `guard` is dropped once the ack is queued.
     pub fn push_ack(
         self: &Arc<Self>,
         recipient: &Arc<Recipient>,

@@ -1,7 +1,7 @@
 //! Proposes joins and leaves.
 //!
-//! A join counts for the direct packets of this node from its call on. When it is committed, the
-//! delivery task makes it count for replicated packets too, and then answers the receipt.
+//! On this node, a join counts for direct packets as soon as it is called. When it is committed,
+//! the delivery task makes it count for replicated packets too, and then answers the receipt.
 
 use std::sync::Arc;
 

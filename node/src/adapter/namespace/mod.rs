@@ -1,7 +1,8 @@
 //! The adapter of one namespace on one node. This file has its state. Its operations are in:
 //!
 //! - `new_sockets`, `joins`, `disconnects`: propose the changes of sockets.
-//! - `emits`: chooses the way of a packet. `without_log` is the shortcut of a single node.
+//! - `emits`: sends a packet through the log or directly. `without_log` is the shortcut of a
+//!   single node.
 //! - `fan_out`: puts a packet into the outboxes of this node.
 //! - `handler_acks`: queues the ack of a handler behind its emits.
 
@@ -53,7 +54,8 @@ pub(super) type InboundBroadcast = (NodeId, Broadcast, Reservation);
 /// 4. `connecting`
 /// 5. `pending_packets`
 /// 6. a shard of `local`
-/// 7. `members` of a projection, and then the locks of its projector
+/// 7. the member counts of a room watcher (`RoomEventWatcher` or `Projection`), and then the locks
+///    of a projector
 /// 8. an outbox, the pending acks of a socket, the ack collectors, the postponed ends, the replay
 ///    cache, the contents of the proposal queue, or `own` of a socket in `server/`, which
 ///    [`restore`](super::SocketHandler::restore) takes
@@ -144,8 +146,9 @@ impl Adapter {
         }
     }
 
-    /// Like [`current_or_create`](Self::current_or_create), but stays with a retired adapter that has no replacement.
-    /// Such an adapter has no sockets, and can still propose changes and send to other nodes.
+    /// Like [`current_or_create`](Self::current_or_create), but returns the retired adapter if it
+    /// has no replacement. Such an adapter has no sockets, and can still propose changes and send
+    /// to other nodes.
     pub(crate) fn current_or_retired<'a>(self: &'a Arc<Self>) -> Cow<'a, Arc<Self>> {
         if self.is_retired.load(Ordering::Acquire)
             && let Some(replacement) = self.cluster.find_adapter(&self.name)

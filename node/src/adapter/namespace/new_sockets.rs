@@ -3,18 +3,18 @@
 //! Usually the delivery task answers the CONNECT, when the [`SocketUp`](Change::SocketUp) of the
 //! socket is committed.
 //!
-//! In a namespace with direct delivery, most sockets are accepted *early*: this node answers the
-//! CONNECT at once, and the socket is [provisional](Phase::Provisional) until its `SocketUp` is
-//! committed.
+//! In a namespace with direct delivery and without recovery, most sockets are accepted *early*:
+//! this node answers the CONNECT at once, and the socket is [provisional](Phase::Provisional)
+//! until its `SocketUp` is committed. [`accept_time`] has the conditions.
 //!
 //! - The `SocketUp` is deferrable: the proposal queue sends it with the next urgent change, or
-//!   after 5 ms. So connections that begin at about the same time share one replication round. If a
-//!   connection ends before that, the queue drops the `SocketUp`, and the cluster never learns of
-//!   the socket. [`flush`](Adapter::flush) sends the `SocketUp` at once.
+//!   after 5 ms. So connections that begin at about the same time share one replication round. If
+//!   a connection ends before that, the queue usually drops the `SocketUp`, and the cluster never
+//!   learns of the socket. [`flush`](Adapter::flush) sends the `SocketUp` at once.
 //! - A provisional socket takes part in direct packets only.
-//! - Packets of other nodes reach it although those nodes do not know it, because they send every
-//!   packet that may be for such a socket [to all nodes](Adapter::may_match_uncommitted). They
-//!   also wait for acks from all nodes.
+//! - Other nodes do not know the socket, but their packets reach it. If a packet [may be for such
+//!   a socket](Adapter::may_match_uncommitted), its sender sends it to all nodes, and waits for
+//!   acks from all nodes.
 //! - When another node lets matching sockets join, leave or disconnect, this applies only to
 //!   sockets whose `SocketUp` is committed before that change.
 //! - If the node loses its quorum, the socket [continues](Adapter::accept_without_commit) without
@@ -45,8 +45,9 @@ use crate::state::{
     Change, NO_CLAIM, Rooms, SessionId, SessionValue, SocketId, SocketUp, State, Target,
 };
 
-/// The answer to the connect of a socket that has ended. The proposal queue answers a withdrawn
-/// `SocketUp` in the same way. The caller sees the cause in the phase, and tells no client.
+/// The error for an attempt to connect a socket that has ended. The proposal queue answers a
+/// withdrawn `SocketUp` in the same way. The caller sees the real cause in the phase, so no client
+/// gets this error.
 const SOCKET_ENDED: ProposeError = ProposeError::NoQuorum;
 
 /// The session of a new socket.
@@ -64,8 +65,9 @@ impl Adapter {
     /// Proposes a new socket to the cluster. When the change is committed, the delivery task queues
     /// the CONNECT and moves the socket to [`Phase::Connected`].
     ///
-    /// With [`DeliveryMode::Direct`], the CONNECT is queued at once if the proposal queue accepts
-    /// the change and the socket is one that other nodes cannot select by a room or a session.
+    /// With [`DeliveryMode::Direct`] and without recovery, the CONNECT may be queued at once. For
+    /// this, the socket must have no rooms and no session by which other nodes could select it,
+    /// and the proposal queue must accept the change.
     pub fn connect(&self, recipient: Arc<Recipient>, session: SessionId, rooms: Rooms) -> Receipt {
         let session = ConnectSession { id: session, keep: None, is_written: false };
         self.connect_with_session(recipient, session, rooms)
@@ -110,10 +112,8 @@ impl Adapter {
 
     /// Proposes the change that makes the delivery task connect a socket.
     ///
-    /// A socket may only be early if no other node can need to find it: it is in no room, and has
-    /// no session by which a filter could select it. Then it misses no packet: this node's own
-    /// packets find it, and other nodes send packets that may be for it [to all
-    /// nodes](Self::may_match_uncommitted).
+    /// With [`AcceptTime::Early`], this also answers the CONNECT at once, if the proposal queue
+    /// accepts the change. [`accept_time`] decides which sockets are accepted early.
     pub(in crate::adapter) fn propose_connecting(
         &self,
         socket: Connecting,
@@ -153,9 +153,9 @@ impl Adapter {
     }
 
     /// Lets a provisional socket continue without a commit, because the cluster cannot commit its
-    /// `SocketUp` now or the caller cannot wait. The socket then behaves like those that were
-    /// committed before the quorum was lost. Returns false if the socket was not accepted early, or
-    /// has ended.
+    /// `SocketUp` now or the caller cannot wait. The socket then behaves like a socket that was
+    /// committed before the quorum was lost. Returns false if the namespace accepts no sockets
+    /// early, if the CONNECT is not answered yet, or if the socket is ending.
     pub fn accept_without_commit(&self, recipient: &Recipient) -> bool {
         let phase = recipient.phase();
         if !self.accepts_early() {

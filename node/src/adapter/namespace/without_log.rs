@@ -32,9 +32,9 @@ impl Adapter {
     /// the delivery task:
     ///
     /// - packets of a namespace with recovery, which are kept for clients that come back;
-    /// - packets that outgoing listeners observe, because listeners run in the order of the
-    ///   packets;
-    /// - packets for which there may be a projector, because a projector can take long and must not
+    /// - packets of a namespace in which a socket has outgoing listeners, because listeners run in
+    ///   the order of the packets;
+    /// - packets of a namespace with a projector, because a projector can take long and must not
     ///   block the emitter.
     pub(in crate::adapter) fn deliver_without_log(&self, change: &Change) -> bool {
         let Change::Packet(packet) = change else { return false };

@@ -1,7 +1,7 @@
 //! Messages between nodes that are for no client.
 //!
 //! - `questions`, `asking`: questions to other nodes. Their answers are collected like acks.
-//! - `notices`: the acks of workers, on their way to the client's node.
+//! - `notices`: messages for the gateway of one node, such as the acks of workers.
 //! - `inbound_budget`: limits the memory of waiting questions, and of waiting direct packets.
 
 pub(super) mod asking;

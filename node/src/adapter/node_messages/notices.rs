@@ -1,8 +1,9 @@
-//! Notices: messages for the gateway of one node, which can keep their order among the packets
-//! of a namespace. The acks of a worker travel in them.
+//! Sends and receives *notices*: messages for the gateway of one node, such as the acks of a
+//! worker. A notice can keep its order among the packets of a namespace.
 //!
-//! A notice is a packet whose target excludes its own room. So it reaches no socket, also on a node
-//! of a version that knows no notices. Its text starts with an object, which no event does.
+//! A notice is a packet whose target names one room and also excludes that room. So it reaches no
+//! socket, even on a node whose version does not know notices. Its first element is an object,
+//! while an event begins with its name.
 
 use bytestring::ByteString;
 use smallvec::smallvec;
@@ -41,8 +42,8 @@ impl Cluster {
         self.notice_handler.get_or_init(|| Box::new(handler));
     }
 
-    /// Sends a notice to another node, at most once. With a namespace, the notice follows all its
-    /// packets that this node has applied or sent directly.
+    /// Sends a notice to another node, at most once. With `behind`, the notice follows all packets
+    /// of that namespace that this node has applied or sent directly.
     pub(crate) fn send_notice(&self, to: NodeId, behind: Option<Namespace>, payload: Payload) {
         let broadcast = Broadcast {
             namespace: behind.unwrap_or_else(|| ByteString::from_static(NO_NAMESPACE)),

@@ -47,10 +47,10 @@ impl Reply {
 
     fn answer(&mut self, payload: Option<Payload>) {
         if let Some(request) = self.request.take() {
-            // If this fails, the asking node stops waiting at its timeout, and returns the answers
-            // that it has.
             let answer = Message::Answer { request, payload };
             if self.peers.send(self.to, answer).is_err() {
+                // The answer may be too large, so an empty one is tried. If that fails too, the
+                // asking node stops waiting at its timeout.
                 let nothing = Message::Answer { request, payload: None };
                 let _ = self.peers.send(self.to, nothing);
             }

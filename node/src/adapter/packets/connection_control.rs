@@ -24,7 +24,7 @@ pub(super) struct ConnectionControl {
 /// which means that the connection may stay.
 #[derive(Clone, Copy)]
 enum DrainStage {
-    /// The connection ends after its next ack.
+    /// The connection ends after the next ack that leaves no event unanswered.
     AfterNextAck = 1,
     /// The connection ends as soon as its client waits for no ack.
     WhenAnswered,
@@ -57,8 +57,9 @@ impl Outbox {
         }
     }
 
-    /// Asks the connection to end after the next ack. This is the best moment for a client that
-    /// sends events at intervals, because it has probably not sent the next event yet.
+    /// Asks the connection to end after the next ack that leaves no event unanswered. This is the
+    /// best moment for a client that sends events at intervals, because it has probably not sent
+    /// the next event yet.
     pub fn end_after_ack(&self) {
         self.control.advance(DrainStage::AfterNextAck);
     }

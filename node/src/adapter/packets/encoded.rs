@@ -30,8 +30,7 @@ pub struct Encoded {
     pub(in crate::adapter) is_volatile: bool,
     /// This packet alone is no reason to compress the HTTP response that contains it.
     is_uncompressed: bool,
-    /// When the packet was encoded. `None` for a replay, whose delay would include the time for
-    /// which the client was away.
+    /// When the packet was encoded. `None` for a [replay](Self::into_replay).
     encoded_at: Option<Instant>,
 }
 

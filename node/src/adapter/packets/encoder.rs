@@ -1,7 +1,7 @@
 //! Encodes packets with the parser of this server.
 //!
 //! Between nodes, in the log and for handlers, a packet is a [`Payload`]: JSON text and
-//! attachments. Everything that is sent to clients passes through [`Encoder`], which encodes it
+//! attachments. Every Socket.IO packet for clients passes through [`Encoder`], which encodes it
 //! once for each packet and node. So only this type and the [`Decoder`] of a connection know which
 //! parser the server uses.
 

@@ -11,7 +11,7 @@ use super::encoded::{frame_len, pieces, write_frame_header};
 use crate::engineio::v3;
 use crate::engineio::v3::{Form, Piece};
 
-/// Empty for most packets, so it takes only one pointer.
+/// The forms are boxed, because most packets never need them.
 #[derive(Debug, Default)]
 pub(in crate::adapter) struct EngineIo3Forms(OnceLock<Box<Forms>>);
 

@@ -39,9 +39,9 @@ pub enum OutboxPolicy {
     /// The client is disconnected.
     #[default]
     Disconnect,
-    /// Volatile packets are dropped first. New ones are queued only while the outbox is less than
-    /// half full, and those that wait are dropped when it is full. If that is not enough, the
-    /// client is disconnected.
+    /// Volatile packets are dropped first. The outbox takes a new volatile packet only while it is
+    /// less than half full. When it is full, it drops the queued volatile packets. If that is not
+    /// enough, the client is disconnected.
     DropVolatile,
 }
 
@@ -275,7 +275,7 @@ impl Outbox {
         Poll::Pending
     }
 
-    /// Ready when there is a nudge or a reason to close, even if packets are queued. The
+    /// Ready when there is a nudge or a reason to close. Queued packets do not make it ready. The
     /// connection's task uses this while its transport accepts no bytes. Otherwise the same as
     /// [`poll_pending`](Self::poll_pending).
     pub fn poll_nudge(&self, context: &Context<'_>) -> Poll<()> {

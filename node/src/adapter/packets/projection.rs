@@ -1,7 +1,7 @@
 //! Replaces packets to certain rooms by other packets, when a node delivers them.
 //!
 //! The API dialect uses this: an emit to the subscribers of an event is one packet to one room, in
-//! the log and between nodes. What each subscriber gets depends on its query.
+//! the log and between nodes. Each subscriber then gets a packet that depends on its query.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -38,8 +38,8 @@ pub trait Projector: Send + Sync + 'static {
 #[derive(Clone, Debug)]
 pub struct Part {
     /// Identifies the part, and is the same on every node. Parts are delivered in the order of
-    /// their keys. A client that comes back after it has received only some parts names the last
-    /// one.
+    /// their keys. A client that comes back after it has received only some parts sends the key of
+    /// the last part in its offset.
     pub key: u32,
     /// The rooms whose members get this part. A socket in several of them gets it once.
     pub rooms: Rooms,

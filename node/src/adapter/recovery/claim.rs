@@ -34,7 +34,7 @@ impl Claim {
         // The client may have missed the remaining parts of this packet.
         let offset = if part.is_some() { position.before() } else { position };
         let partial_packet = part.map(|part| (position, part));
-        // 0 stands for the socket's first connection.
+        // The key must not be 0 (`NO_CLAIM`), which stands for the socket's first connection.
         Some(Self { socket, pid, offset, partial_packet, key: random::number().max(1) })
     }
 

@@ -23,7 +23,8 @@
 //! | Term | Here | In `state/recovery/` |
 //! | --- | --- | --- |
 //! | offset: the log position up to which a client has its packets | `offsets.rs` | |
-//! | window, stays | | `packets.rs`, `socket_history.rs` |
+//! | part: one of the packets that a projector makes of a packet | `part_marks.rs` | |
+//! | window, stays | | `packets.rs`, `window_packet.rs`, `socket_history.rs` |
 //! | detach | `recover_socket.rs` | `mod.rs` |
 //! | claim | `claim.rs`, `recover_socket.rs` | |
 //! | backlog, replay | `replay.rs`, `replay_cache.rs` | `claim_backlog.rs`, `missed_packets.rs` |
@@ -33,8 +34,8 @@
 //! Each claim has a random key, which then identifies the connection that has the socket
 //! (`Recipient::claim`). So a late change of an old connection cannot end a recovered socket.
 //!
-//! `namespace/` is built on `claim.rs` and `offsets.rs`. `replay.rs`, `recover_socket.rs` and
-//! `reclaim.rs` are built on `namespace/`.
+//! `namespace/` is built on `claim.rs`, `offsets.rs` and `part_marks.rs`. `replay.rs`,
+//! `recover_socket.rs` and `reclaim.rs` are built on `namespace/`.
 
 pub(super) mod claim;
 pub(super) mod offsets;
@@ -61,7 +62,8 @@ pub struct RecoveryConfig {
     /// How long a client may be away, and how long packets are kept for it.
     #[serde(with = "humantime_serde")]
     pub max_age: Duration,
-    /// Limit for the size of all kept packets. Each one counts as its text and 320 bytes.
+    /// Limit for the size of all kept packets. Each one counts as its texts and attachments, plus
+    /// 320 bytes.
     pub max_bytes: u64,
     /// Whether middleware is skipped for a client that recovers its socket.
     pub skip_middlewares: bool,
@@ -77,8 +79,8 @@ impl Default for RecoveryConfig {
 pub(super) struct Recovery {
     pub(super) config: RecoveryConfig,
     /// The log position up to which the delivery task has delivered. The delivery task holds the
-    /// lock while it handles a change. A direct packet holds it until it is queued, so that the
-    /// offset which it contains is correct.
+    /// lock while it handles a change. A thread that adds an offset to a direct packet holds the
+    /// lock until the packet is queued, so that the offset is still correct then.
     delivered: Mutex<LogPosition>,
     /// Whether a retry of `Adapter::reclaim_sockets` is scheduled.
     pub(super) is_retry_scheduled: AtomicBool,

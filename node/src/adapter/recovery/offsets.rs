@@ -1,4 +1,4 @@
-//! Adds an offset to each event, as its last argument. An event with its offset is *stamped*.
+//! Adds an offset to an event, as its last argument. An event with its offset is *stamped*.
 
 use std::borrow::Cow;
 use std::ops::Deref;
@@ -97,7 +97,7 @@ impl<'a> Stamper<'a> {
     }
 
     /// Stamps the packet at this position in the log, or (`None`) a direct packet. A direct packet
-    /// needs an offset only if it ends with a text, which the client would take for one.
+    /// needs an offset only if it ends with a text, which the client would mistake for an offset.
     pub(in crate::adapter) fn stamp(
         self,
         position: Option<LogPosition>,
@@ -117,7 +117,8 @@ impl<'a> Stamper<'a> {
         }
     }
 
-    /// Repeats the offset in the client's `auth`, so that its position does not change.
+    /// Stamps an event that is sent before the CONNECT, if it ends with a text. The event gets the
+    /// offset that the client has sent in `auth`, so that the client's position does not change.
     pub(super) fn stamp_early(&self, payload: Payload, auth: Option<&str>) -> Payload {
         if self.recovery.is_none() || !ends_in_text(&payload) {
             return payload;

@@ -5,7 +5,8 @@ use hashbrown::HashSet;
 
 use crate::state::SocketId;
 
-/// The offset of a part says whether more of the same packet follows. A recovery replays the rest.
+/// The offset of a part says whether more of the same packet follows. If the client loses its
+/// connection before it has the whole packet, the recovery replays the rest of the packet.
 pub(in crate::adapter) enum PartMarks {
     /// The namespace has no recovery. All recipients of a part then share one encoding.
     Unused,

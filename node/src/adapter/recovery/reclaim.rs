@@ -7,10 +7,10 @@
 //! nothing. In other namespaces, the node closes the connections.
 //!
 //! The node proposes its claims before anything that the application proposes under the new
-//! incarnation. So a join that is called then finds the socket owned by this node again, and an ack
-//! still follows the emits that its handler awaited. There is one exception: the node waits for the
-//! claims of a namespace for at most one renewal interval of the lease. If the namespace's delivery
-//! task is further behind, its claims come later.
+//! incarnation. So a join that is called then finds the socket owned by this node again, and an
+//! ack still follows the emits that its handler awaited. There is one exception: the node waits
+//! for the claims of a namespace for at most one renewal interval of the lease. If the namespace's
+//! delivery task needs longer, its claims come later.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -28,8 +28,8 @@ use crate::raft::{ChangeResult, ProposeError, Receipt};
 use crate::state::{Change, LogPosition, Outcome, Recovered, SocketClaim, State, Target};
 
 impl Adapter {
-    /// The node has registered with a new incarnation, at this position in the log. Marks the
-    /// sockets as orphaned, or closes them if the namespace has no recovery.
+    /// The node has registered with a new incarnation. The delivery task calls this in log order.
+    /// Marks the sockets as orphaned, or closes them if the namespace has no recovery.
     pub(in crate::adapter) fn handle_new_incarnation(&self) {
         if let Some(recovery) = &self.recovery {
             // The lock is held, because the offsets in direct packets change when there are

@@ -22,7 +22,8 @@ impl Adapter {
         Claim::parse(auth, self.stamper().cluster_id())
     }
 
-    /// Adds an offset to an event that middleware sends before the CONNECT.
+    /// Adds an offset to an event that middleware sends before the CONNECT, if the event needs
+    /// one.
     pub fn stamped_early(&self, payload: Payload, auth: Option<&str>) -> Payload {
         self.stamper().stamp_early(payload, auth)
     }
@@ -89,8 +90,8 @@ impl Adapter {
         }
     }
 
-    /// Another connection has claimed the socket. Closes the old connection, which is probably
-    /// broken already.
+    /// Another connection has claimed the socket. Closes the old connection, which `claim`
+    /// identifies. It is probably broken already.
     pub(in crate::adapter) fn handle_taken(&self, socket: &SocketId, claim: ClaimKey) {
         let Some(recipient) = self.local.get(socket) else { return };
         if recipient.claim == claim {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::adapter::packets::encoded::Encoded;
 use crate::state::LogPosition;
 
-/// The cache is cleared if it was not used for this time.
+/// The cache is checked at this interval, and cleared if it was not used since the last check.
 const IDLE: Duration = Duration::from_secs(10);
 
 /// The frames of replayed packets of one namespace, by the packets' positions in the log.
@@ -64,13 +64,13 @@ impl ReplayCache {
     }
 
     /// Whether the caller must start a task that runs [`clear_when_idle`](Self::clear_when_idle).
-    /// True only for the first caller after frames were added.
+    /// True if the cache has frames and no such task runs yet.
     pub(in crate::adapter) fn needs_expiry_task(&self) -> bool {
         let mut cached = self.cached();
         !cached.frames.is_empty() && !std::mem::replace(&mut cached.has_expiry_task, true)
     }
 
-    /// Clears the cache when it has not been used for 10 s.
+    /// Clears the cache when it has not been used for a whole [`IDLE`] interval.
     pub(in crate::adapter) async fn clear_when_idle(self: Arc<Self>) {
         let mut lookups = self.cached().lookups;
         loop {
