@@ -43,7 +43,7 @@ pub struct Body {
 impl Body {
     /// Checks that the text is a JSON array, and that each placeholder refers to one of the
     /// attachments. Several may refer to the same one, but there may be at most ten placeholders,
-    /// or as many as there are attachments.
+    /// or as many as there are attachments if that is more.
     pub fn parse(
         namespace: ByteString,
         id: Option<u64>,
@@ -101,7 +101,7 @@ pub(super) fn check_placeholders(text: &str, attachments: usize) -> Result<(), P
     if found.iter().any(|placeholder| placeholder.number >= attachments) {
         return Err(ProtocolError::IllegalPlaceholder);
     }
-    // With this limit, a shared attachment takes no more memory than ten of its size.
+    // With up to ten attachments, this limit allows at most ten copies of one attachment.
     let max_placeholders = attachments.max(usize::from(DEFAULT_MAX_ATTACHMENTS));
     if found.len() > max_placeholders {
         return Err(ProtocolError::TooManyAttachments);

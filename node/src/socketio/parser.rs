@@ -31,8 +31,8 @@ pub trait Parser: fmt::Debug + Send + Sync + 'static {
 /// `engine.max_payload_bytes`.
 pub trait Decoder: fmt::Debug + Send + 'static {
     /// Decodes one message. Returns a packet when it is complete, with all its attachments. After
-    /// an error the server closes the connection with the reason `forced close`, like the official
-    /// server.
+    /// an error the server closes the connection. For an error in the format the reason is `forced
+    /// close`, as in the official server.
     ///
     /// The number of attachments must be the one that was passed to
     /// [`Body::parse`](super::Body::parse).

@@ -12,8 +12,9 @@ use super::{ProtocolError, json};
 /// attachments (Socket.IO v5, "Packet encoding").
 ///
 /// The text is stored as it arrived. A payload that a node only forwards is not parsed, copied or
-/// changed. The text is always a valid JSON array within the depth limit, and its placeholders
-/// match the attachments.
+/// changed. The text of a client's event or ack is checked: it is a valid JSON array within the
+/// depth limit, and its placeholders match the attachments. For other packets to clients, such as
+/// CONNECT, the text is their data, or is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Payload {
     /// The complete array with its brackets: `["msg",{"a":1}]`.

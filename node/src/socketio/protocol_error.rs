@@ -19,7 +19,8 @@ pub enum ProtocolError {
     IllegalPlaceholder,
     #[error("illegal packet id")]
     IllegalId,
-    /// If the packet is a CONNECT, only that is refused, and the connection stays open.
+    /// The name is too long, or (msgpack) is missing or not a string. If the name in a CONNECT is
+    /// too long, the server refuses only that CONNECT, and the connection stays open.
     #[error("illegal namespace")]
     IllegalNamespace,
     /// The payload is not JSON, or its type does not match the packet type.

@@ -85,8 +85,10 @@ const MAX_NAMESPACE_BYTES: usize = 1024;
 /// With a parser other than the default one, only the size of a message limits their query.
 const MAX_QUERY_BYTES: usize = 8192;
 
-/// Parses one packet. The rules are exactly those of socket.io-parser 4.2.7. For example, any
-/// packet type may have an id, and an event or ack without a payload gets an empty array.
+/// Parses one packet. The rules are those of socket.io-parser 4.2.7. For example, any packet type
+/// may have an id, and an event or ack without a payload gets an empty array. In addition, this
+/// parser limits the length of the namespace's name, the depth of the JSON and the number of
+/// placeholders.
 pub fn parse(text: &ByteString, max_attachments: usize) -> Result<Packet, ProtocolError> {
     let (kind, rest) = split_kind(text)?;
     let (attachments, rest) = match kind {
@@ -157,9 +159,9 @@ fn split_namespace(text: &str) -> (ByteString, &str) {
     (name, rest)
 }
 
-/// Checks the length of a namespace's name. The parsers check it in all packets except CONNECT. The
-/// server answers a CONNECT to a name that is too long, so that the client does not reconnect and
-/// send it again.
+/// Checks the length of a namespace's name. The two built-in parsers check it in all packets
+/// except CONNECT. If the name in a CONNECT is too long, the server answers with an error and
+/// keeps the connection, so that the client does not reconnect and send it again.
 pub(super) fn check_namespace(name: &str) -> Result<(), ProtocolError> {
     // In v5 a question mark is an ordinary character. Only v4 treats the rest of the name as a
     // query.

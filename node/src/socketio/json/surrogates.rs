@@ -33,7 +33,7 @@ pub fn to_well_formed(json: &str) -> Cow<'_, str> {
     Cow::Owned(replaced)
 }
 
-/// Does the same for text with shared memory.
+/// Like [`to_well_formed`], for a `ByteString`.
 pub(in crate::socketio) fn into_well_formed(json: ByteString) -> ByteString {
     let replaced = match to_well_formed(&json) {
         Cow::Owned(text) => Some(text),

@@ -50,8 +50,8 @@ impl JsonText {
         Ok((json, self.attachments))
     }
 
-    /// The `auth` object of a CONNECT. Fails if it contains binary values. The official server
-    /// would pass them to the application, but our JSON has no form for them.
+    /// The data of a CONNECT or CONNECT_ERROR. Fails if it contains binary values. The official
+    /// server would pass them to the application, but our JSON has no form for them.
     pub(super) fn into_json_only(self) -> Result<ByteString, ProtocolError> {
         match self.into_json()? {
             (json, attachments) if attachments.is_empty() => Ok(json),
@@ -357,7 +357,7 @@ fn is_string(marker: Marker) -> bool {
     matches!(marker, Marker::FixStr(_) | Marker::Str8 | Marker::Str16 | Marker::Str32)
 }
 
-/// The number as an integer, if JavaScript represents it exactly (up to 2^53).
+/// The number as an integer, if JavaScript represents it exactly (up to 2^53 - 1).
 pub(super) fn as_integer(number: f64) -> Option<i64> {
     let is_integer = number.fract() == 0.0 && number.abs() <= MAX_SAFE_INTEGER;
     is_integer.then_some(number as i64)

@@ -11,8 +11,9 @@
 //!
 //! - Official clients close their connection if a packet has more than ten attachments. So further
 //!   objects stay objects.
-//! - Official clients also close it if a packet with attachments contains a placeholder for another
-//!   one. So all objects stay objects if the text contains something that looks like a placeholder.
+//! - Official clients also close their connection if a packet with attachments contains a
+//!   placeholder that refers to no attachment. So all objects stay objects if the text contains
+//!   something that looks like such a placeholder.
 
 use std::slice;
 

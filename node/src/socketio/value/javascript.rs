@@ -55,7 +55,7 @@ impl Formatter for JavaScript {
     }
 
     /// Writes the text of a `Raw`. If it contains binary objects, they must stay objects. A space
-    /// after the bracket hides them from `take_objects`.
+    /// after the opening brace hides them from `take_objects`.
     fn write_raw_fragment<W: Write + ?Sized>(
         &mut self,
         writer: &mut W,

@@ -21,8 +21,8 @@ use javascript::write_json;
 use shape::Shape;
 use value_context::{EncodedBinaries, decoding, encoding, without_context};
 
-/// Encodes an event, or an ack if there is no name. A tuple or an array stands for several
-/// arguments, `()` for none, and any other value for one.
+/// Encodes an event, or an ack if there is no name. A tuple or an array of fixed size stands for
+/// several arguments, and `()` for none. Any other value, also a `Vec` or a slice, stands for one.
 pub fn to_payload(
     event: Option<&str>,
     args: &(impl Serialize + ?Sized),
@@ -114,9 +114,10 @@ fn from_elements<'a, T: Deserialize<'a>>(
 
 /// Calls `read`, and once more if the first reading is incomplete.
 ///
-/// The first reading takes the values directly from `text`. It fails if a string contains an
-/// unpaired surrogate, and a [`Value`](serde_json::Value) contains placeholders instead of binary
-/// data. The second reading gets the attachments. It has neither fault, but it costs more.
+/// The first reading takes the values directly from `text`. It has two faults: it fails if a
+/// string contains an unpaired surrogate, and it leaves placeholders instead of binary data in a
+/// [`Value`](serde_json::Value). The second reading gets the attachments. It has neither fault,
+/// but it costs more.
 fn decode<'a, T>(
     payload: &'a Payload,
     text: &str,
@@ -131,7 +132,7 @@ fn decode<'a, T>(
         return first;
     }
     let (second, _) = decoding(payload, || read(Some(payload.attachments.as_slice())));
-    // The second reading cannot lend strings to the value.
+    // The second reading may fail for a type that borrows strings from the payload.
     if second.is_err() && first.is_ok() { first } else { second }
 }
 

@@ -91,7 +91,7 @@ impl Raw {
 }
 
 impl Payload {
-    /// Copies one element of this payload, with the attachments that it refers to, to send it
+    /// Returns one element of this payload, with the attachments that it refers to, to send it
     /// unchanged.
     pub fn raw(&self, element: &str) -> Raw {
         Raw::extract(self.slice(element), &self.attachments)
@@ -111,8 +111,8 @@ impl Serialize for RawContent<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Raw { json, attachments } = self.0;
         let Some(first) = attach(attachments) else {
-            // Only a number that is too large (`1e999`) cannot be read. It is infinite in
-            // JavaScript, whose `JSON.stringify` writes `null` for it.
+            // `to_value` fails only if the text contains a number that is too large (`1e999`). The
+            // whole value then becomes `null`. `JSON.stringify` writes `null` for such a number.
             return to_value(json, attachments).unwrap_or_default().serialize(serializer);
         };
         let renumbered;
