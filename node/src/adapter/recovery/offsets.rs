@@ -39,12 +39,12 @@ impl Deref for Stamped<'_> {
 
 /// Adds offsets to the parts of one packet. For a direct packet, it keeps `Recovery::delivered`
 /// locked until it is dropped.
-pub(in crate::adapter) struct Stamp<'a> {
+pub(in crate::adapter) struct PartStamper<'a> {
     stamper: Stamper<'a>,
     offset: Offset<'a>,
 }
 
-impl Stamp<'_> {
+impl PartStamper<'_> {
     /// `is_last`: after this part, the client has the whole packet.
     pub(in crate::adapter) fn of_part<'p>(
         &self,
@@ -87,13 +87,13 @@ impl<'a> Stamper<'a> {
     }
 
     /// For the parts of a packet at this position in the log, or (`None`) of a direct packet.
-    pub(in crate::adapter) fn for_parts(self, position: Option<LogPosition>) -> Stamp<'a> {
+    pub(in crate::adapter) fn for_parts(self, position: Option<LogPosition>) -> PartStamper<'a> {
         let offset = match (self.recovery, position) {
             (None, _) => Offset::Omitted,
             (Some(_), Some(position)) => Offset::Replicated(position),
             (Some(recovery), None) => Offset::Direct(recovery.delivered()),
         };
-        Stamp { stamper: self, offset }
+        PartStamper { stamper: self, offset }
     }
 
     /// Stamps the packet at this position in the log, or (`None`) a direct packet. A direct packet
