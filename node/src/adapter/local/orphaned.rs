@@ -47,7 +47,7 @@ impl Local {
     }
 
     /// An orphaned socket, if it belongs to the connection `claim`.
-    pub(in crate::adapter) fn orphaned_by(
+    pub(in crate::adapter) fn get_orphaned(
         &self,
         id: &SocketId,
         claim: ClaimKey,

@@ -140,8 +140,8 @@ fn replicated_packets_skip_orphaned_sockets() {
     let positions: BTreeMap<_, _> =
         local.orphaned().into_iter().map(|(recipient, at)| (recipient.id, at)).collect();
     assert_eq!(positions, BTreeMap::from([(a.id, first), (b.id, second)]));
-    assert!(local.orphaned_by(&a.id, 7).is_none(), "another connection");
-    assert!(local.orphaned_by(&a.id, 0).is_some());
+    assert!(local.get_orphaned(&a.id, 7).is_none(), "another connection");
+    assert!(local.get_orphaned(&a.id, 0).is_some());
     local.remove(&b.id);
 
     local.reclaim(&a.id, &["y".into(), "z".into()], session(json!({"n": 2})));

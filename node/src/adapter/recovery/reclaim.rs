@@ -128,7 +128,7 @@ impl Adapter {
     /// has missed.
     pub(in crate::adapter) fn complete_reclaim(&self, recovered: Recovered) -> OutgoingEvents {
         let Recovered { socket, claim, rooms, value, backlog, .. } = recovered;
-        let Some(recipient) = self.local.orphaned_by(&socket, claim) else {
+        let Some(recipient) = self.local.get_orphaned(&socket, claim) else {
             return OutgoingEvents::default();
         };
         metrics::RECOVERIES.renewed.add(1);
