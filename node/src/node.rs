@@ -111,7 +111,8 @@ impl Node {
 
         let tasks = TaskTracker::new();
         let (stop_accepting, stop_tasks) = (CancellationToken::new(), CancellationToken::new());
-        let backbone = start_backbone(&config, ports.cluster, node_tls, &tasks, &stop_tasks).await?;
+        let backbone =
+            start_backbone(&config, ports.cluster, node_tls, &tasks, &stop_tasks).await?;
 
         // Raft runs now. From here on, an error must stop the node before it is returned.
         let io = Io::new(backbone.cluster.clone(), server_settings(&config));

@@ -71,7 +71,9 @@ impl SocketProgress {
             (SentConnect::NotYet, ConnectPhase::Served) => {
                 (SentConnect::AsConnected, Stage::ServedBefore)
             }
-            (SentConnect::AsAsking, ConnectPhase::Connected) => return Some(NeededFrame::Connected),
+            (SentConnect::AsAsking, ConnectPhase::Connected) => {
+                return Some(NeededFrame::Connected);
+            }
             _ => return None,
         };
         self.sent_connect = sent_connect;
