@@ -21,7 +21,8 @@ impl FeatureLevel {
     ///
     /// Recovery is stricter too. The state remembers only some of the rooms that a socket has left.
     /// If a missed packet excludes a forgotten room, the claim fails. At level 1 the client would
-    /// get that packet.
+    /// get that packet. A room that is named after an ended socket keeps the record of its evicted
+    /// packets while it has other members. At level 1 these members could recover with a gap.
     pub const SECOND: Self = Self(2);
 
     /// The highest level that this version supports.

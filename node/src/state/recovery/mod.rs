@@ -23,10 +23,13 @@ pub(super) mod window_packet;
 use std::sync::Arc;
 
 use super::State;
-use super::change::id::{SessionBits, SocketBits};
+use super::change::feature_level::FeatureLevel;
+use super::change::id::{SessionBits, SocketBits, SocketId};
 use super::change::log_position::LogPosition;
 use super::change::session_value::SessionValue;
-use super::change::{Change, ChangeContext, Namespace, Owner, Packet, Rooms, SocketUp};
+use super::change::{
+    Change, ChangeContext, ClaimKey, NO_CLAIM, Namespace, Owner, Packet, Rooms, SocketUp,
+};
 use super::sockets::SocketRow;
 use packets::RecoveryWindow;
 use socket_history::SocketHistory;
@@ -142,8 +145,8 @@ impl State {
     }
 
     /// The key of the connection that has the socket: see [`SocketHistory::claim`].
-    pub(super) fn claim_of(&self, id: &SocketBits) -> u64 {
-        self.history(id).map_or(0, |history| history.claim)
+    pub(super) fn claim_of(&self, id: &SocketBits) -> ClaimKey {
+        self.history(id).map_or(NO_CLAIM, |history| history.claim)
     }
 
     /// Whether the client can recover the socket.
@@ -176,8 +179,14 @@ impl State {
         let Some(window) = window_of(&mut self.windows, &row, id) else { return Some(row) };
         window.remove(id);
         let sockets = &self.sockets;
+        let has_members = |room: &str| sockets.room(&row.scope.namespace, room).is_some();
+        // Other sockets may be in the room that is named after this one. Version 0.1.0 ignores
+        // them, and all nodes must compute the same state.
+        let counts_others = self.feature_level >= FeatureLevel::SECOND;
+        let own_room = SocketId::from_bits(*id);
+        window.forget_room(own_room.as_str(), |room| counts_others && has_members(room));
         for room in row.rooms.iter() {
-            window.forget_room(room, |room| sockets.room(&row.scope.namespace, room).is_some());
+            window.forget_room(room, has_members);
         }
         if window.is_unused() {
             self.windows.remove(&row.scope.namespace);

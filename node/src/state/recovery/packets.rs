@@ -164,8 +164,6 @@ impl RecoveryWindow {
             self.detached.remove(&(since, *socket));
             self.data_bytes -= data_len(&history);
         }
-        let own = SocketId::from_bits(*socket);
-        self.forget_room(own.as_str(), |_room| false);
     }
 
     /// Marks a socket as detached. `node` is the node that had it. The window drops `data` if the

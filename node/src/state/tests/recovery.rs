@@ -3,6 +3,7 @@
 
 mod excluded_rooms;
 mod reclaim;
+mod socket_rooms;
 
 use std::collections::BTreeMap;
 

@@ -1,0 +1,26 @@
+//! Rooms that are named after a socket, and that another socket has joined.
+
+use super::*;
+
+/// Socket 2 misses a packet to the room of socket 1. The window evicts it, and socket 1 ends.
+fn claim_after_the_named_socket_has_ended(level: FeatureLevel) -> Outcome {
+    let keeps_nothing = RecoveryTerms { max_bytes: 1, ..LARGE_WINDOW };
+    let room = socket(1);
+    let mut log = Log::at(level);
+    log.propose(1, up(1, keeps_nothing, &[]));
+    log.propose(1, up(2, keeps_nothing, &[room.as_str()]));
+    log.propose(1, detached(2, 0));
+    log.propose(2, packet(to(&[room.as_str()])));
+    log.propose(1, Change::SocketGone { socket: room, claim: 0 });
+    log.propose(2, claim(2, LogPosition::default(), 7)).outcome
+}
+
+#[test]
+fn gap_is_found_after_the_named_socket_has_ended() {
+    assert_eq!(claim_after_the_named_socket_has_ended(FeatureLevel::SECOND), Outcome::Lost);
+}
+
+#[test]
+fn first_level_has_the_result_of_the_released_version() {
+    assert_eq!(claim_after_the_named_socket_has_ended(FeatureLevel::FIRST), Outcome::Applied);
+}
