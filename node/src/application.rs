@@ -64,7 +64,8 @@ impl ControllerApplication {
         let node = node.await?;
         match registered.expect("a node that starts has registered its application") {
             Ok(server) => {
-                self.url = Some(url(node.addresses().listen));
+                self.url =
+                    Some(url(node.addresses().listen, self.config.listen_options.tls.is_some()));
                 self.running = Some((node, server));
                 Ok(())
             }
@@ -116,14 +117,15 @@ impl ControllerApplication {
 }
 
 /// If the node listens at all addresses, the URL has the loopback address.
-fn url(mut listen: SocketAddr) -> String {
+fn url(mut listen: SocketAddr, is_tls: bool) -> String {
     if listen.ip().is_unspecified() {
         listen.set_ip(match listen {
             SocketAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
             SocketAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
         });
     }
-    format!("http://{listen}")
+    let scheme = if is_tls { "https" } else { "http" };
+    format!("{scheme}://{listen}")
 }
 
 impl fmt::Debug for ControllerApplication {
@@ -138,7 +140,8 @@ mod tests {
 
     #[test]
     fn clients_can_connect_to_the_url() {
-        let url = |listen: &str| url(listen.parse().unwrap());
+        assert_eq!(url("127.0.0.1:443".parse().unwrap(), true), "https://127.0.0.1:443");
+        let url = |listen: &str| url(listen.parse().unwrap(), false);
         assert_eq!(url("127.0.0.2:3001"), "http://127.0.0.2:3001");
         assert_eq!(url("0.0.0.0:3001"), "http://127.0.0.1:3001");
         assert_eq!(url("[::]:3001"), "http://[::1]:3001");
