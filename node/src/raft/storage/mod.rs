@@ -35,9 +35,16 @@ pub struct MemoryDisk {
     snapshot: Arc<Mutex<Option<Snapshot>>>,
     identity: Arc<Mutex<Option<Identity>>>,
     planted: Planted,
+    /// False for the disk of a simulated machine.
+    is_real_node: bool,
 }
 
 impl MemoryDisk {
+    /// The data of a node with `durability = "memory"`.
+    pub(crate) fn of_real_node() -> Self {
+        Self { is_real_node: true, ..Self::default() }
+    }
+
     /// A disk on which log entries are durable only `sync_time` after they were written.
     pub fn slow(sync_time: Duration) -> Self {
         Self { log: MemoryLog::slow(sync_time), ..Self::default() }
@@ -106,7 +113,8 @@ impl Storage {
                 let snapshots = path.join(SNAPSHOT_DIRECTORY);
                 Snapshots::open(&snapshots).map_err(with_path(&snapshots))
             }
-            Self::Memory(disk) => Ok(Snapshots::Memory(disk.snapshot.clone())),
+            Self::Memory(disk) if disk.is_real_node => Ok(Snapshots::Memory(disk.snapshot.clone())),
+            Self::Memory(disk) => Ok(Snapshots::Simulated(disk.snapshot.clone())),
         }
     }
 
@@ -230,6 +238,13 @@ fn sync(path: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn node_without_a_disk_works_on_snapshots_in_another_thread() {
+        let snapshots = Storage::Memory(MemoryDisk::of_real_node()).open_snapshots().unwrap();
+        let thread = || std::thread::current().id();
+        assert_ne!(snapshots.run(thread).await.unwrap(), thread());
+    }
 
     fn storage(path: &Path, durability: Durability) -> Storage {
         Storage::Directory { path: path.to_owned(), durability }

@@ -23,8 +23,12 @@ use crate::state::{DecodeError, State};
 pub(crate) enum Snapshots {
     Directory(PathBuf),
     /// Only the newest snapshot.
-    Memory(Arc<Mutex<Option<Snapshot>>>),
+    Memory(NewestSnapshot),
+    /// Like `Memory`, on a simulated machine, which has only one thread.
+    Simulated(NewestSnapshot),
 }
+
+type NewestSnapshot = Arc<Mutex<Option<Snapshot>>>;
 
 /// How many files are kept: the newest snapshot, and the one before it, to investigate a fault.
 const FILES_KEPT: usize = 2;
@@ -61,7 +65,7 @@ impl Snapshots {
                 let directory = directory.clone();
                 blocking(move || write(&directory, &snapshot, origin)).await
             }
-            Self::Memory(newest) => {
+            Self::Memory(newest) | Self::Simulated(newest) => {
                 *newest.lock().expect("nothing panics while it holds a snapshot") = Some(snapshot);
                 Ok(())
             }
@@ -76,7 +80,7 @@ impl Snapshots {
                 let directory = directory.clone();
                 blocking(move || read_newest(&directory)).await
             }
-            Self::Memory(newest) => {
+            Self::Memory(newest) | Self::Simulated(newest) => {
                 Ok(newest.lock().expect("nothing panics while it holds a snapshot").clone())
             }
         }
@@ -90,16 +94,15 @@ impl Snapshots {
         Ok(newest.and_then(|name| name.split('-').next()?.parse().ok()))
     }
 
-    /// Runs `work`, which may take long, on another thread. With snapshots in memory, it runs in
-    /// the caller's task, because a simulation has only one thread. This also applies to
-    /// `durability = "memory"`.
+    /// Runs `work`, which may take long, on another thread. Only a simulation runs it in the
+    /// caller's task.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<T> {
         match self {
-            Self::Directory(_) => blocking(move || Ok(work())).await,
-            Self::Memory(_) => Ok(work()),
+            Self::Directory(_) | Self::Memory(_) => blocking(move || Ok(work())).await,
+            Self::Simulated(_) => Ok(work()),
         }
     }
 }

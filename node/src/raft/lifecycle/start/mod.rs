@@ -196,7 +196,7 @@ async fn run_until(stop: CancellationToken, task: impl Future<Output = ()>) {
 fn storage(options: &Options) -> Storage {
     match (&options.disk, options.raft.durability) {
         (Some(disk), _) => Storage::Memory(disk.clone()),
-        (None, Durability::Memory) => Storage::Memory(MemoryDisk::default()),
+        (None, Durability::Memory) => Storage::Memory(MemoryDisk::of_real_node()),
         (None, durability) => Storage::Directory { path: options.data_dir.clone(), durability },
     }
 }
