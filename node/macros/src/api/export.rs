@@ -73,7 +73,7 @@ impl Export {
         };
         let arguments: Vec<_> =
             (0..parameters.len()).map(|place| format_ident!("argument_{place}")).collect();
-        let names = parameters.iter().map(Parameter::told);
+        let names = parameters.iter().map(Parameter::argument_name);
         let taken = parameters.iter().map(Parameter::take);
         let keep = has_self.then(|| quote! { let exported = ::std::sync::Arc::clone(&exported); });
         let receiver = has_self.then(|| quote! { &exported, });
@@ -112,10 +112,10 @@ impl Export {
 
 impl Parameter {
     /// Generates an expression for the name that clients see. An injected parameter has none.
-    fn told(&self) -> TokenStream {
+    fn argument_name(&self) -> TokenStream {
         let (name, of) = (&self.name, &self.of);
         quote_spanned! { of.span() =>
-            (&&::flotilla::apps::api::api_macro::Parameter::<#of>::new()).told(#name)
+            (&&::flotilla::apps::api::api_macro::Parameter::<#of>::new()).argument_name(#name)
         }
     }
 

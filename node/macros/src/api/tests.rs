@@ -39,7 +39,7 @@ fn exports_are_added_by_their_names_and_the_rest_stays_as_it_is() {
     assert!(block.contains("HIDDEN") && block.contains("helper"), "{block}");
     let head = "impl < T : Clock > :: core :: convert :: From < MyApi < T > >";
     assert!(conversion.contains(head), "{conversion}");
-    for added in [r#"constant ("VALUE""#, r#""sayHello""#, r#"told ("type")"#] {
+    for added in [r#"constant ("VALUE""#, r#""sayHello""#, r#"argument_name ("type")"#] {
         assert!(conversion.contains(added), "{added}: {conversion}");
     }
     assert!(!conversion.contains("HIDDEN") && !conversion.contains("helper"), "{conversion}");

@@ -32,12 +32,12 @@ where
 }
 
 pub trait TakeInjected<T> {
-    fn told(&self, name: &'static str) -> Option<&'static str>;
+    fn argument_name(&self, name: &'static str) -> Option<&'static str>;
     fn take(&self, call: &Call<'_>, name: &str) -> Result<T, ApiError>;
 }
 
 impl<T: FromContext> TakeInjected<T> for &Parameter<T> {
-    fn told(&self, _: &'static str) -> Option<&'static str> {
+    fn argument_name(&self, _: &'static str) -> Option<&'static str> {
         None
     }
 
@@ -47,14 +47,14 @@ impl<T: FromContext> TakeInjected<T> for &Parameter<T> {
 }
 
 pub trait TakeSent<T> {
-    fn told(&self, name: &'static str) -> Option<&'static str>;
+    fn argument_name(&self, name: &'static str) -> Option<&'static str>;
     fn take(&self, call: &Call<'_>, name: &str) -> Result<T, ApiError>
     where
         T: Argument;
 }
 
 impl<T> TakeSent<T> for Parameter<T> {
-    fn told(&self, name: &'static str) -> Option<&'static str> {
+    fn argument_name(&self, name: &'static str) -> Option<&'static str> {
         Some(name)
     }
 
