@@ -66,14 +66,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Splice<S> {
     /// Ready when the owner has ended its side and the client has all bytes.
     fn poll_to_client(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
-            while !self.to_client.is_empty() {
-                let stream = Pin::new(&mut self.stream);
-                let written = ready!(stream.poll_write(context, &self.to_client))?;
-                if written == 0 {
-                    return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
-                }
-                self.to_client.advance(written);
-            }
+            ready!(poll_write_all(&mut self.stream, &mut self.to_client, context))?;
             self.to_client = ready!(self.tunnel.poll_receive(context))?;
             if self.to_client.is_empty() {
                 return Pin::new(&mut self.stream).poll_shutdown(context);
@@ -94,5 +87,36 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Splice<S> {
         let mut buffer = ReadBuf::new(&mut scratch);
         ready!(Pin::new(&mut self.stream).poll_read(context, &mut buffer))?;
         Poll::Ready(Ok(Bytes::copy_from_slice(buffer.filled())))
+    }
+}
+
+/// Writes `bytes` and flushes the stream. Without the flush, TLS would keep the last bytes in its
+/// buffer until the owner sends more.
+fn poll_write_all(
+    stream: &mut (impl AsyncWrite + Unpin),
+    bytes: &mut Bytes,
+    context: &mut Context<'_>,
+) -> Poll<io::Result<()>> {
+    while !bytes.is_empty() {
+        let written = ready!(Pin::new(&mut *stream).poll_write(context, bytes))?;
+        if written == 0 {
+            return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+        }
+        bytes.advance(written);
+    }
+    Pin::new(stream).poll_flush(context)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::BufWriter;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn no_bytes_stay_in_the_buffer_of_a_stream() {
+        let (mut stream, mut bytes) = (BufWriter::new(Vec::new()), Bytes::from("last"));
+        poll_fn(|context| poll_write_all(&mut stream, &mut bytes, context)).await.unwrap();
+        assert_eq!(stream.get_ref(), b"last");
     }
 }
