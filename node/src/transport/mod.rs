@@ -75,7 +75,8 @@ pub struct Transport {
     /// Set by [`limit_connections`](Self::limit_connections).
     connection_rates: OnceLock<Mutex<ConnectionRates>>,
     tasks: TaskTracker,
-    shutdown: CancellationToken,
+    /// Cancelled when the node closes its port for clients.
+    stop_accepting: CancellationToken,
 }
 
 impl Transport {
@@ -87,9 +88,9 @@ impl Transport {
         acceptor: Arc<dyn Accept>,
         pages: Pages,
         tasks: TaskTracker,
-        shutdown: CancellationToken,
+        stop_accepting: CancellationToken,
     ) -> Arc<Self> {
-        let connections = Arc::new(Connections::new(ShutdownPhases::new(&shutdown)));
+        let connections = Arc::new(Connections::new(ShutdownPhases::new(&stop_accepting)));
         let engine = acceptor.engine();
         engine.attach(&connections);
         Arc::new(Self {
@@ -106,7 +107,7 @@ impl Transport {
             keep_alive: OnceLock::new(),
             connection_rates: OnceLock::new(),
             tasks,
-            shutdown,
+            stop_accepting,
         })
     }
 

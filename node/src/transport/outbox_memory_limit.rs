@@ -24,7 +24,7 @@ impl Transport {
     pub async fn bound_outboxes(self: Arc<Self>, max_bytes: usize) {
         let mut ticks = tokio::time::interval(INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        while self.shutdown.run_until_cancelled(ticks.tick()).await.is_some() {
+        while self.stop_accepting.run_until_cancelled(ticks.tick()).await.is_some() {
             let Some(excess) = Encoded::bytes_in_memory().checked_sub(max_bytes) else { continue };
             let clients = disconnect_fullest(&self.connections, excess);
             if clients > 0 {

@@ -54,7 +54,7 @@ impl Transport {
         loop {
             let accepted = tokio::select! {
                 biased;
-                () = self.shutdown.cancelled() => break,
+                () = self.stop_accepting.cancelled() => break,
                 accepted = net::accept(&listener) => accepted,
             };
             match accepted {
@@ -117,7 +117,8 @@ impl Transport {
         address: SocketAddr,
         source: StreamSource,
     ) {
-        let (phases, shutdown) = (self.connections.phases.clone(), self.shutdown.clone());
+        let (phases, stop_accepting) =
+            (self.connections.phases.clone(), self.stop_accepting.clone());
         // A client that takes longer to send a request's head or to read a response would miss its
         // heartbeat, too.
         let timeout = self.config.ping_timeout;
@@ -145,7 +146,7 @@ impl Transport {
             .serve_connection(TokioIo::new(stream), service)
             .with_upgrades();
         let mut connection = std::pin::pin!(connection);
-        let result = match shutdown.run_until_cancelled(connection.as_mut()).await {
+        let result = match stop_accepting.run_until_cancelled(connection.as_mut()).await {
             Some(result) => Some(result),
             None => {
                 connection.as_mut().graceful_shutdown();

@@ -96,7 +96,7 @@ impl Transport {
         // A load balancer may send requests to a node that has just started. If this node did not
         // wait, clients would lose their connections to other nodes.
         let peers_known = tokio::time::timeout(PEERS_KNOWN_TIMEOUT, tunnels.peers_known());
-        let _ = self.shutdown.run_until_cancelled(peers_known).await;
+        let _ = self.stop_accepting.run_until_cancelled(peers_known).await;
         let is_upgrade = websocket::is_upgrade(request.headers());
         let answered = answered_counter(request.method(), is_upgrade);
         let tunnel = match tunnels.open(sid, address).await {
@@ -219,7 +219,7 @@ impl Transport {
 
     /// Waits until this node stops, and then ends a relayed request.
     async fn until_request_ends(&self, stop_notifier: &StopNotifier) {
-        self.shutdown.cancelled().await;
+        self.stop_accepting.cancelled().await;
         self.end_relay(stop_notifier).await;
     }
 

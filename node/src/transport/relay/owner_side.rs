@@ -22,7 +22,9 @@ impl Transport {
     }
 
     async fn serve_tunnels(self: Arc<Self>, tunnels: Tunnels) {
-        while let Some(Some(accepted)) = self.shutdown.run_until_cancelled(tunnels.accept()).await {
+        while let Some(Some(accepted)) =
+            self.stop_accepting.run_until_cancelled(tunnels.accept()).await
+        {
             let Accepted { mut tunnel, sid, client } = accepted;
             let transport = Arc::clone(&self);
             tunnel.on_stopping(move || transport.handle_relay_stopping(sid));
@@ -46,7 +48,7 @@ impl Transport {
         } else {
             debug!(%sid, "the node that relays this websocket is stopping");
             let ending = async move { end_relayed(&outbox).await };
-            self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(ending));
+            self.tasks.spawn(self.stop_accepting.clone().run_until_cancelled_owned(ending));
         }
     }
 }

@@ -21,7 +21,7 @@ const LAST_POLL_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub(crate) struct ShutdownPhases {
     draining: CancellationToken,
-    shutdown: CancellationToken,
+    stop_accepting: CancellationToken,
     cut_off: CancellationToken,
     /// The drain window: the time over which the disconnects are spread. If it is not set, all
     /// clients are disconnected at once.
@@ -29,11 +29,11 @@ pub(crate) struct ShutdownPhases {
 }
 
 impl ShutdownPhases {
-    /// Draining begins with `shutdown`, unless [`start_draining`](Self::start_draining) was called
+    /// Draining begins with `stop_accepting`, unless [`start_draining`](Self::start_draining) was called
     /// before.
-    pub(crate) fn new(shutdown: &CancellationToken) -> Self {
-        let (draining, cut_off) = (shutdown.child_token(), CancellationToken::new());
-        Self { draining, shutdown: shutdown.clone(), cut_off, window: Arc::default() }
+    pub(crate) fn new(stop_accepting: &CancellationToken) -> Self {
+        let (draining, cut_off) = (stop_accepting.child_token(), CancellationToken::new());
+        Self { draining, stop_accepting: stop_accepting.clone(), cut_off, window: Arc::default() }
     }
 
     pub(crate) fn start_draining(&self) {
@@ -56,7 +56,7 @@ impl ShutdownPhases {
             // Boxed, because each relayed stream has memory for this future.
             Box::pin(tokio::time::sleep(wait)).await;
         };
-        self.shutdown.run_until_cancelled(random_moment).await;
+        self.stop_accepting.run_until_cancelled(random_moment).await;
     }
 
     pub(crate) fn is_draining(&self) -> bool {
@@ -84,13 +84,13 @@ impl ShutdownPhases {
             biased;
             done = work => Some(done),
             () = missed => None,
-            () = self.shutdown.cancelled() => None,
+            () = self.stop_accepting.cancelled() => None,
         }
     }
 
     /// How long to wait for a client's next poll.
     pub(crate) fn last_poll_timeout(&self) -> Duration {
-        if self.shutdown.is_cancelled() { Duration::ZERO } else { LAST_POLL_TIMEOUT }
+        if self.stop_accepting.is_cancelled() { Duration::ZERO } else { LAST_POLL_TIMEOUT }
     }
 
     /// Runs `work` until the cut-off. If `work` can finish without waiting, it always does.
