@@ -39,8 +39,8 @@ pub trait Operations: Send + Sync + 'static {
     /// Called for each request for `/status`, and must be quick.
     fn report(&self) -> ClusterReport;
 
-    /// Removes a member that is gone for good, by its name or id. Returns the result, or the reason
-    /// why the member stays, as a sentence for operators.
+    /// Removes a member that is gone for good, by its name or id. Returns the result, or the
+    /// reason why the member stays, as a sentence for operators.
     fn remove(&self, member: String) -> BoxFuture<'static, Result<String, String>>;
 }
 

@@ -40,8 +40,8 @@ impl fmt::Debug for ApplicationError {
 }
 
 impl ControllerApplication {
-    /// Creates an application without starting it. Each start calls `register`, which registers the
-    /// controllers.
+    /// Creates an application without starting it. Each start calls `register`, which registers
+    /// the controllers.
     pub fn new(
         config: Arc<Config>,
         register: impl Fn(&SocketServer) -> Result<(), RouteError> + Send + Sync + 'static,

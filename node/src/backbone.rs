@@ -55,8 +55,8 @@ impl Backbone {
         Ok(backbone)
     }
 
-    /// Stops raft if the caller's runtime ends before `stop` is cancelled. Raft may have threads of
-    /// its own, and must not go on voting when this node has lost all its clients.
+    /// Stops raft if the caller's runtime ends before `stop` is cancelled. Raft may have threads
+    /// of its own, and must not go on voting when this node has lost all its clients.
     fn stop_with_runtime(&self) {
         let (mut end, stop) = (StopOnDrop(Arc::downgrade(&self.raft)), self.stop.clone());
         self.tasks.spawn(async move {

@@ -130,8 +130,8 @@ pub struct NodeConfig {
     /// The name of the node, in logs and for its peers.
     #[serde(deserialize_with = "text")]
     pub name: String,
-    /// The number of threads that serve clients, in addition to those of raft. By default it is one
-    /// less than the number of cores, and at least one.
+    /// The number of threads that serve clients, in addition to those of raft. By default it is
+    /// one less than the number of cores, and at least one.
     pub threads: Option<NonZeroUsize>,
     /// The scheduling policy of the node's threads.
     pub scheduling: Scheduling,
@@ -245,8 +245,8 @@ impl Default for OutboxConfig {
 }
 
 impl Config {
-    /// Loads the settings of this process. The sources are the defaults, the file, the environment,
-    /// and flags. A later one overrides an earlier one.
+    /// Loads the settings of this process. The sources are the defaults, the file, the
+    /// environment, and flags. A later one overrides an earlier one.
     pub fn load(args: &Args) -> Result<Self, ConfigError> {
         Self::from_sources(args, sources::environment()?)
     }

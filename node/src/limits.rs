@@ -13,16 +13,16 @@ pub(crate) use rates::{ConnectionRates, ExceededRate};
 pub use rates::{Rate, RateLimits, RateUsage};
 pub(crate) use warning_limit::{WarningLimit, shorten};
 
-/// Files that are reserved for the log, its snapshots, other nodes and operators. Clients never get
-/// them.
+/// Files that are reserved for the log, its snapshots, other nodes and operators. Clients never
+/// get them.
 const RESERVED_FILES: u64 = 256;
 
-/// Raises the soft limit of open files to the hard limit, because each client is an open file. Logs
-/// and returns the new limit, which is `None` if the number is unlimited.
+/// Raises the soft limit of open files to the hard limit, because each client is an open file.
+/// Logs and returns the new limit, which is `None` if the number is unlimited.
 ///
-/// The soft limit is 1024 on most systems, for the sake of programs that use `select`. This program
-/// does not. The binary calls this function at its start. A program that embeds a node decides for
-/// itself.
+/// The soft limit is 1024 on most systems, for the sake of programs that use `select`. This
+/// program does not. The binary calls this function at its start. A program that embeds a node
+/// decides for itself.
 pub fn raise_open_files() -> Option<u64> {
     let before = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: before.maximum, maximum: before.maximum };

@@ -88,8 +88,8 @@ fn run(args: &Args) -> Result<(), Failure> {
     let mut runtime = Builder::new_multi_thread();
     runtime.worker_threads(threads).thread_name("clients").enable_all();
     // A single thread runs its tasks in the order in which they became ready: first it reads for
-    // many connections, then it answers many. The code and data of each step are then more often in
-    // the CPU's caches. With several threads, this setting would make them wake one another for
+    // many connections, then it answers many. The code and data of each step are then more often
+    // in the CPU's caches. With several threads, this setting would make them wake one another for
     // each new task.
     #[cfg(tokio_unstable)]
     if threads == 1 {

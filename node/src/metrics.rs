@@ -179,8 +179,8 @@ pub struct Recoveries {
     /// The client stayed connected while the cluster had declared its node dead. The node has
     /// reclaimed the socket.
     pub renewed: Counter,
-    /// The socket, or packets that the client had missed, were no longer kept. The client got a new
-    /// socket.
+    /// The socket, or packets that the client had missed, were no longer kept. The client got a
+    /// new socket.
     pub refused: Counter,
     /// Packets that a client had missed, and got after its recovery.
     pub replayed: Counter,
@@ -213,7 +213,8 @@ pub static NODE_CONNECTIONS_REFUSED: NodeConnectionsRefused = NodeConnectionsRef
 pub struct NodeConnectionsRefused {
     /// The connection sent something other than HTTP/2.
     pub garbage: Counter,
-    /// The connection sent nothing in time, or was closed because too many others were silent, too.
+    /// The connection sent nothing in time, or was closed because too many others were silent,
+    /// too.
     pub silent: Counter,
     /// The other side does not encrypt, or has another secret or certificate.
     pub unauthenticated: Counter,

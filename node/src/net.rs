@@ -1,5 +1,5 @@
-//! Opens and accepts the byte streams between nodes, which gRPC uses: TCP with or without TLS, or a
-//! replacement that a test provides. Also binds all ports of a node, and has TLS for clients and
+//! Opens and accepts the byte streams between nodes, which gRPC uses: TCP with or without TLS, or
+//! a replacement that a test provides. Also binds all ports of a node, and has TLS for clients and
 //! workers.
 
 mod byte_stream;

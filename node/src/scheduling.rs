@@ -7,8 +7,8 @@ use serde::Deserialize;
 #[serde(rename_all = "lowercase")]
 pub enum Scheduling {
     /// Linux's `SCHED_BATCH`: a thread that wakes up does not interrupt the running one, and finds
-    /// more work when it runs later. This saves CPU time where several nodes share the cores of one
-    /// machine.
+    /// more work when it runs later. This saves CPU time where several nodes share the cores of
+    /// one machine.
     Batch,
     /// The policy with which the process was started.
     #[default]

@@ -166,11 +166,11 @@ fn folders_of_the_large_parts_have_at_most_ten_entries() {
 }
 
 #[test]
-fn comments_are_at_most_100_columns_wide() {
+fn comments_are_shorter_than_100_columns() {
     for (path, text) in sources("") {
         for (line, number) in text.lines().zip(1..) {
             let is_comment = line.trim_start().starts_with("//");
-            let is_short = line.chars().count() <= 100 || line.contains("://");
+            let is_short = line.chars().count() < 100 || line.contains("://");
             assert!(!is_comment || is_short, "{}:{number} is too wide", path.display());
         }
     }

@@ -120,8 +120,9 @@ impl Cluster {
         self.adapters.read().expect("nothing panics while it holds the adapters").get(name).cloned()
     }
 
-    /// Removes the adapter of a namespace that has no sockets on this node. Its delivery task ends.
-    /// Code that still holds the adapter gets the new one from [`Adapter::current_or_create`].
+    /// Removes the adapter of a namespace that has no sockets on this node. Its delivery task
+    /// ends. Code that still holds the adapter gets the new one from
+    /// [`Adapter::current_or_create`].
     pub fn retire(&self, adapter: &Arc<Adapter>) {
         let mut adapters =
             self.adapters.write().expect("nothing panics while it holds the adapters");

@@ -27,8 +27,8 @@ use crate::peers::Broadcast;
 use crate::raft::{Delivery, DeliveryBatch, DeliveryEvent, Status};
 use crate::state::{Effect, LogPosition, NodeId, RoomAction};
 
-/// How long a direct packet waits for the log at most. This is longer than an election and than the
-/// default lease, so it ends only the wait of a node that is far behind or is draining.
+/// How long a direct packet waits for the log at most. This is longer than an election and than
+/// the default lease, so it ends only the wait of a node that is far behind or is draining.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs until the node stops or the adapter is retired. Nothing here waits for a client, because
@@ -61,8 +61,8 @@ pub(super) async fn run(
 
 /// Makes a direct packet wait for the joins and other changes that its sender had applied.
 ///
-/// Meanwhile all direct packets of other nodes to this namespace wait. Ack messages do not, because
-/// they do not pass through this task.
+/// Meanwhile all direct packets of other nodes to this namespace wait. Ack messages do not,
+/// because they do not pass through this task.
 #[derive(Default)]
 struct CatchUp {
     /// The log index for which the last timeout happened. While this node has not applied that

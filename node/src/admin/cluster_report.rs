@@ -32,8 +32,8 @@ pub struct MemberReport {
     pub version: String,
     /// `leader`, `voter` or `learner`.
     pub role: String,
-    /// `alive`, `draining`, `unreachable` from the node that was asked, or `down`: declared dead by
-    /// the cluster.
+    /// `alive`, `draining`, `unreachable` from the node that was asked, or `down`: declared dead
+    /// by the cluster.
     pub state: String,
     /// The Socket.IO sockets of the member, in all namespaces.
     pub sockets: usize,

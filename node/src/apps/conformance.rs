@@ -1,7 +1,8 @@
 //! Built-in applications that behave like the test servers of the official conformance suites.
 //!
 //! The suites also expect the timing of those servers: `engine.ping_interval = "300ms"` and
-//! `engine.ping_timeout = "200ms"`. The Engine.IO suite needs `engine.path = "/engine.io"` as well.
+//! `engine.ping_timeout = "200ms"`. The Engine.IO suite needs `engine.path = "/engine.io"` as
+//! well.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Dialects in which applications can be written (`api`, `controllers`, `routes`), and the built-in
-//! applications (`gateway`, `relay`, `admin_ui`, `conformance`).
+//! Dialects in which applications can be written (`api`, `controllers`, `routes`), and the
+//! built-in applications (`gateway`, `relay`, `admin_ui`, `conformance`).
 //!
 //! The attribute macros of the dialects are in `node/macros`.
 

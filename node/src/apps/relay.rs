@@ -22,8 +22,8 @@ pub const CHAT_PAGE: &str =
 /// The arguments of an event, or the reason why they do not have the expected type.
 type Parsed<T> = Result<Data<T>, ExtractError>;
 
-/// Registers the relay in `/`, in `/relay-direct` with direct delivery, and in `/recoverable`. That
-/// namespace has recovery only if the node's settings enable it.
+/// Registers the relay in `/`, in `/relay-direct` with direct delivery, and in `/recoverable`.
+/// That namespace has recovery only if the node's settings enable it.
 pub fn register(io: &Io) {
     serve(&io.of("/"));
     serve(&io.of_mode("/relay-direct", DeliveryMode::Direct));
@@ -146,8 +146,8 @@ async fn answer(ack: Ack, done: Result<Agreed, ExtractError>) {
     }
     match done {
         Ok(agreed) if agreed.is_pending() => agreed.then(|done| send_result(ack, done)),
-        // Already complete. `await` still yields from time to time (tokio's cooperative budget), so
-        // that a client with many such events does not block other tasks.
+        // Already complete. `await` still yields from time to time (tokio's cooperative budget),
+        // so that a client with many such events does not block other tasks.
         Ok(agreed) => send_result(ack, agreed.await),
         Err(error) => refuse(ack, &error),
     }

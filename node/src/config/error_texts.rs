@@ -26,8 +26,8 @@ pub(super) fn is_secret(key: &str) -> bool {
     parts.next().is_none_or(|part| part == secret || part.parse::<usize>().is_ok())
 }
 
-/// Returns an argument of `--set` in a form that may be shown. If the value is secret, this is only
-/// the key.
+/// Returns an argument of `--set` in a form that may be shown. If the value is secret, this is
+/// only the key.
 pub(super) fn redacted_argument(argument: &str) -> &str {
     let is_of_key = |c: char| c.is_ascii_alphanumeric() || "._-/\"".contains(c);
     let key = argument.split(|c| !is_of_key(c)).next().unwrap_or_default();

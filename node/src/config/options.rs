@@ -1,8 +1,8 @@
 //! The keys of the sections `[listen]` and `[admin]` beyond the address.
 //!
 //! Programs for version 0.1.0 write `ListenConfig { address }` and `AdminConfig { address }`. They
-//! would not compile if these types had more fields. So the other keys have types of their own, and
-//! each section is read in two parts.
+//! would not compile if these types had more fields. So the other keys have types of their own,
+//! and each section is read in two parts.
 
 use std::time::Duration;
 

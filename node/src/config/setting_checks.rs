@@ -64,8 +64,8 @@ impl Config {
         self.find_invalid_setting().map_err(SettingProblem::set_by_application)
     }
 
-    /// Returns how streams are encrypted: those between nodes, and those of clients. `None` if they
-    /// are not. This reads the certificates.
+    /// Returns how streams are encrypted: those between nodes, and those of clients. `None` if
+    /// they are not. This reads the certificates.
     pub(crate) fn encryption(&self) -> Result<(Option<NodeTls>, Option<ClientTls>), ConfigError> {
         self.read_encryption().map_err(SettingProblem::set_by_application)
     }

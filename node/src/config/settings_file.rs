@@ -1,5 +1,5 @@
-//! Reads the settings file. People write it in all kinds of editors, and paste parts of it from web
-//! pages. So each error names the line and the fix.
+//! Reads the settings file. People write it in all kinds of editors, and paste parts of it from
+//! web pages. So each error names the line and the fix.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -105,9 +105,9 @@ impl Config {
         Ok((config, places))
     }
 
-    /// Loads the settings of a node for a command that sends requests to it. The command may run on
-    /// another machine, or for a user who cannot read the files of the node. So this does not check
-    /// whether the node could start.
+    /// Loads the settings of a node for a command that sends requests to it. The command may run
+    /// on another machine, or for a user who cannot read the files of the node. So this does not
+    /// check whether the node could start.
     pub fn load_for_command(args: &Args) -> Result<Self, ConfigError> {
         Ok(Self::merge(args, environment()?)?.0)
     }

@@ -42,15 +42,15 @@ pub struct EngineConfig {
     /// All CORS options of npm's `cors`. They take precedence over `cors_origins`.
     #[serde(deserialize_with = "switch")]
     pub cors: Option<CorsConfig>,
-    /// Whether to refuse all requests of web pages, WebSockets too, whose origin is neither allowed
-    /// by CORS nor that of the server.
+    /// Whether to refuse all requests of web pages, WebSockets too, whose origin is neither
+    /// allowed by CORS nor that of the server.
     pub check_origin: bool,
     #[serde(deserialize_with = "switch")]
     pub cookie: Option<CookieConfig>,
     #[serde(deserialize_with = "switch")]
     pub http_compression: Option<CompressionConfig>,
-    /// The proxies whose statements about their clients the server trusts: the address, and whether
-    /// the client uses TLS.
+    /// The proxies whose statements about their clients the server trusts: the address, and
+    /// whether the client uses TLS.
     pub trust_proxy: TrustProxy,
 }
 
@@ -85,8 +85,8 @@ pub struct InvalidSetting {
     pub reason: &'static str,
 }
 
-/// The upper limit for `max_payload_bytes`: 1 GiB. It leaves room for the overhead that is added to
-/// the size of a message.
+/// The upper limit for `max_payload_bytes`: 1 GiB. It leaves room for the overhead that is added
+/// to the size of a message.
 const MAX_PAYLOAD_BYTES: usize = 1 << 30;
 
 /// Whether a request can have this path (RFC 3986, section 3.3). Clients resolve `.` and `..`
@@ -163,7 +163,8 @@ impl EngineConfig {
     }
 }
 
-/// Reads a list, or a string with commas between the entries. Environment variables use the string.
+/// Reads a list, or a string with commas between the entries. Environment variables use the
+/// string.
 fn one_or_many<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "must be \"*\" or a list of origins")]

@@ -20,8 +20,8 @@ mod tests;
 ///
 /// After each call that takes `&mut self`, take all outputs with
 /// [`poll_output`](Self::poll_output). Then wait for the next input, but not longer than until
-/// [`deadline`](Self::deadline). Messages to the client do not pass through this type, because they
-/// do not change its state.
+/// [`deadline`](Self::deadline). Messages to the client do not pass through this type, because
+/// they do not change its state.
 #[derive(Debug)]
 pub struct Connection {
     state: ConnectionState,
@@ -57,8 +57,8 @@ struct PollingState {
 #[derive(Debug)]
 struct Upgrade {
     finish_by: Instant,
-    /// When to end the open poll next, so that the client can upgrade. Set when the client has sent
-    /// its probe.
+    /// When to end the open poll next, so that the client can upgrade. Set when the client has
+    /// sent its probe.
     noop_at: Option<Instant>,
     /// Whether the open poll arrived after this WebSocket.
     has_later_poll: bool,
@@ -73,15 +73,15 @@ const NOOP_INTERVAL: Duration = Duration::from_millis(100);
 pub enum Output {
     /// Pass this message to the connection handler.
     Message(Message),
-    /// Tell the connection handler that the client has answered a ping, or has sent one in revision
-    /// 3.
+    /// Tell the connection handler that the client has answered a ping, or has sent one in
+    /// revision 3.
     Heartbeat,
     /// Send a packet on the current transport. A noop answers the open poll.
     Send(Packet),
     /// Send a packet on the WebSocket that is being probed.
     SendProbe(Packet),
-    /// Use the probed WebSocket as the transport from now on. A poll that is still open arrived too
-    /// late.
+    /// Use the probed WebSocket as the transport from now on. A poll that is still open arrived
+    /// too late.
     Upgrade,
     /// Close the WebSocket that was being probed.
     CloseProbe,
@@ -96,8 +96,8 @@ pub enum Output {
 #[error("a request of this kind is already open")]
 pub struct Overlap;
 
-/// The connection does not accept a WebSocket, because it uses one already or another upgrade is in
-/// progress.
+/// The connection does not accept a WebSocket, because it uses one already or another upgrade is
+/// in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the connection is upgraded, or about to be")]
 pub struct UpgradeRefused;

@@ -23,8 +23,8 @@ impl From<Revision> for u8 {
 
 /// The encoding of packets on one transport.
 ///
-/// The revision never changes during a connection, but the encoding can change with an upgrade. For
-/// example, a client can need text for polling but accept binary frames on a WebSocket.
+/// The revision never changes during a connection, but the encoding can change with an upgrade.
+/// For example, a client can need text for polling but accept binary frames on a WebSocket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Encoding {
     #[default]

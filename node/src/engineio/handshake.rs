@@ -64,8 +64,8 @@ impl Request {
         EngineQuery::parse(query).sid.as_deref().and_then(Sid::parse)
     }
 
-    /// Parses and checks a request. The order of the checks is that of the official server, because
-    /// it decides which error a request with several faults gets.
+    /// Parses and checks a request. The order of the checks is that of the official server,
+    /// because it decides which error a request with several faults gets.
     ///
     /// `is_get` and `is_upgrade` describe the HTTP request with this `query`.
     pub fn parse(

@@ -63,8 +63,8 @@ pub enum SameSite {
     Unset,
 }
 
-/// Which web pages of other origins may read the responses to polling (CORS). The options are those
-/// of npm's `cors`.
+/// Which web pages of other origins may read the responses to polling (CORS). The options are
+/// those of npm's `cors`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct CorsConfig {

@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 pub enum TrustProxy {
     #[default]
     Nobody,
-    /// Trusts one hop: the direct peer, whatever its address. Only the address that this proxy adds
-    /// counts, not what it received from another proxy. Use this only if clients cannot reach the
-    /// node directly.
+    /// Trusts one hop: the direct peer, whatever its address. Only the address that this proxy
+    /// adds counts, not what it received from another proxy. Use this only if clients cannot reach
+    /// the node directly.
     Everybody,
     /// Proxies in these networks. There can be any number of them in a chain.
     Networks(Vec<IpNet>),
@@ -108,8 +108,8 @@ impl TrustProxy {
         client
     }
 
-    /// Whether the client behind a stream from `peer` uses TLS. For a trusted proxy, the last value
-    /// of `X-Forwarded-Proto` decides. Otherwise the stream itself decides.
+    /// Whether the client behind a stream from `peer` uses TLS. For a trusted proxy, the last
+    /// value of `X-Forwarded-Proto` decides. Otherwise the stream itself decides.
     pub fn is_secure(
         &self,
         peer: IpAddr,

@@ -4,8 +4,8 @@
 //!
 //! - Text: each packet has its length in UTF-16 units before it, as in `2:405:4a😀b`. Binary data
 //!   becomes base64: `6:b4AQID`.
-//! - Binary: each packet has a header. It consists of a kind (0 for text, 1 for binary), the length
-//!   in bytes with one byte for each decimal digit, and 0xff.
+//! - Binary: each packet has a header. It consists of a kind (0 for text, 1 for binary), the
+//!   length in bytes with one byte for each decimal digit, and 0xff.
 //!
 //! A client that accepts binary data gets the binary form if the payload has a binary message.
 //! Clients may send either form.
@@ -41,8 +41,8 @@ pub fn parse_bytes(bytes: &[u8]) -> Result<Packet, ParseError> {
     }
 }
 
-/// Parses the packets in a body. Packets before an invalid one are still returned; nothing after it
-/// is parsed.
+/// Parses the packets in a body. Packets before an invalid one are still returned; nothing after
+/// it is parsed.
 pub fn parse_payload(body: &[u8]) -> impl Iterator<Item = Result<Packet, ParseError>> {
     // The text form begins with a digit, never with these bytes.
     match body.first() {
@@ -109,8 +109,8 @@ fn split_text(text: &str) -> Result<(&str, &str), ParseError> {
     rest.split_at_checked(utf16_prefix(rest, len)?).ok_or(ParseError::Length)
 }
 
-/// The number of bytes in the first `units` UTF-16 units of a text. Fails if the boundary is within
-/// a character.
+/// The number of bytes in the first `units` UTF-16 units of a text. Fails if the boundary is
+/// within a character.
 fn utf16_prefix(text: &str, units: usize) -> Result<usize, ParseError> {
     let mut left = units;
     for (at, char) in text.char_indices() {

@@ -47,8 +47,8 @@ pub struct RateUsage {
 }
 
 impl RateUsage {
-    /// Counts a connection or event. Returns false, and does not count it, if this would exceed the
-    /// rate.
+    /// Counts a connection or event. Returns false, and does not count it, if this would exceed
+    /// the rate.
     pub fn admit(&mut self, rate: Rate, now: Instant) -> bool {
         let free_at = self.free_at.map_or(now, |free_at| free_at.max(now)) + rate.interval;
         let is_admitted = free_at <= now + BURST;

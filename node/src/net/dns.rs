@@ -1,5 +1,5 @@
-//! Resolves names that have several addresses: a node with IPv4 and IPv6, or one name for all nodes
-//! of a service.
+//! Resolves names that have several addresses: a node with IPv4 and IPv6, or one name for all
+//! nodes of a service.
 
 use std::io;
 use std::time::Duration;

@@ -13,8 +13,8 @@ use super::byte_stream::BoxedIo;
 use super::pending_connections::PendingConnections;
 use super::tls::NodeTls;
 
-/// The side that accepted the connection only has to free the resources of a peer that is gone, and
-/// can take its time. Each ping wakes both nodes, and each timer wakes this one.
+/// The side that accepted the connection only has to free the resources of a peer that is gone,
+/// and can take its time. Each ping wakes both nodes, and each timer wakes this one.
 const SERVER_PING_INTERVAL: Duration = Duration::from_secs(10);
 
 const SERVER_PING_TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,8 +31,9 @@ const MAX_PENDING_RESETS: usize = 10_000;
 /// Streams from other nodes.
 pub type Incoming = BoxStream<'static, io::Result<BoxedIo>>;
 
-/// Returns the TCP connections that `listener` accepts, without Nagle's delay. Each one is returned
-/// once it has sent the preface of HTTP/2. Connections that do not send it are closed and counted.
+/// Returns the TCP connections that `listener` accepts, without Nagle's delay. Each one is
+/// returned once it has sent the preface of HTTP/2. Connections that do not send it are closed and
+/// counted.
 pub fn tcp_incoming(listener: TcpListener) -> Incoming {
     incoming_with_tls(listener, None)
 }

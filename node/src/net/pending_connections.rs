@@ -1,5 +1,5 @@
-//! Accepts connections on the port for nodes, and holds each one back until it has sent the preface
-//! of HTTP/2. If nodes encrypt their streams, the handshake of TLS comes first.
+//! Accepts connections on the port for nodes, and holds each one back until it has sent the
+//! preface of HTTP/2. If nodes encrypt their streams, the handshake of TLS comes first.
 //!
 //! Anyone may connect to this port, so the number of pending connections and their time are
 //! limited.
@@ -34,8 +34,8 @@ const SETTINGS: u8 = 4;
 /// How long a connection may take until it has sent the preface. A node needs a few round trips.
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How many connections may be pending. One more closes the oldest of them, so that a node does not
-/// have to wait until silent connections time out.
+/// How many connections may be pending. One more closes the oldest of them, so that a node does
+/// not have to wait until silent connections time out.
 const MAX_PENDING: usize = 128;
 
 /// How many connections may be open. Each other node has about eight. Further ones wait to be
@@ -71,8 +71,9 @@ impl PendingConnections {
         }
     }
 
-    /// Returns the next connection that has sent the preface. Failed connections, or a lack of file
-    /// descriptors, must not end the server. So this function waits, and never returns an error.
+    /// Returns the next connection that has sent the preface. Failed connections, or a lack of
+    /// file descriptors, must not end the server. So this function waits, and never returns an
+    /// error.
     pub(super) async fn next(&mut self) -> BoxedIo {
         loop {
             tokio::select! {

@@ -10,10 +10,10 @@ use crate::errors::write_with_causes;
 /// How many connections may wait to be accepted. The system reduces this to its own maximum.
 const BACKLOG: u32 = i32::MAX as u32;
 
-/// Binds a port for clients, workers or operators. After an outage, thousands of clients connect in
-/// the same second. If the system's queue is full, a client waits until TCP tries again. So this
-/// queue is as long as the system allows (`net.core.somaxconn`). That of [`TcpListener::bind`]
-/// holds 128.
+/// Binds a port for clients, workers or operators. After an outage, thousands of clients connect
+/// in the same second. If the system's queue is full, a client waits until TCP tries again. So
+/// this queue is as long as the system allows (`net.core.somaxconn`). That of
+/// [`TcpListener::bind`] holds 128.
 pub fn listen(address: SocketAddr) -> Result<TcpListener, ListenError> {
     let bound = || {
         let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
@@ -25,8 +25,8 @@ pub fn listen(address: SocketAddr) -> Result<TcpListener, ListenError> {
     bound().map_err(|source| ListenError { address, source })
 }
 
-/// Binds the port for other nodes, and returns the bound address too. Unlike [`listen`], it accepts
-/// a host name, and has the default backlog.
+/// Binds the port for other nodes, and returns the bound address too. Unlike [`listen`], it
+/// accepts a host name, and has the default backlog.
 pub async fn bind_cluster_port(address: &str) -> io::Result<(SocketAddr, TcpListener)> {
     let listener = TcpListener::bind(address).await?;
     Ok((listener.local_addr()?, listener))
@@ -77,8 +77,8 @@ mod tests {
     use super::*;
     use crate::net::dns;
 
-    /// Nobody accepts connections in this test. The system drops attempts to connect when the queue
-    /// is full.
+    /// Nobody accepts connections in this test. The system drops attempts to connect when the
+    /// queue is full.
     #[tokio::test]
     async fn many_clients_fit_into_the_queue() {
         let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();

@@ -25,8 +25,8 @@ pub use tls_settings::{ClusterSecret, ClusterTls, ListenTls};
 /// 5.1). Neither HTTP/1.1 nor HTTP/2 begins with it.
 const HANDSHAKE_RECORD: u8 = 22;
 
-/// Waits for the first byte of a stream, and returns whether it belongs to TLS. The byte remains in
-/// the stream.
+/// Waits for the first byte of a stream, and returns whether it belongs to TLS. The byte remains
+/// in the stream.
 pub(crate) async fn begins_with_tls(stream: &TcpStream) -> io::Result<bool> {
     let mut first = [0];
     let len = stream.peek(&mut first).await?;

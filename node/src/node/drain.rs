@@ -14,8 +14,8 @@
 //! 3. The port stays open until the last polling client has left, because these clients come
 //!    through it.
 //! 4. If clients remain, the node refuses new changes, so that no ack waits for a commit. Later it
-//!    allows each socket only one unanswered event, and answers further ones with an error. Finally
-//!    it cuts the clients off. `drain_schedule.rs` has a table of these deadlines.
+//!    allows each socket only one unanswered event, and answers further ones with an error.
+//!    Finally it cuts the clients off. `drain_schedule.rs` has a table of these deadlines.
 
 use std::fmt;
 use std::pin::pin;
@@ -81,8 +81,8 @@ impl Node {
     ///
     /// This begins after `drain_delay`, in which `/readyz` is already 503. After half of
     /// `drain_timeout` (up to five eighths, if many clients leave), the node cuts off the clients
-    /// that are still connected. After nine tenths, it no longer waits for changes that the cluster
-    /// has not agreed on.
+    /// that are still connected. After nine tenths, it no longer waits for changes that the
+    /// cluster has not agreed on.
     ///
     /// If the future is dropped during the drain, the node stops at once, as in a crash.
     pub async fn drain(self) -> Result<(), DrainError> {

@@ -80,8 +80,9 @@ impl Signals {
 
 impl Node {
     /// Runs the node until SIGTERM, SIGINT (Ctrl-C), `POST /drain` on the admin port, or the
-    /// failure of a part that the node cannot work without. Then [drains](Self::drain) it. A second
-    /// signal ends the drain at once. The first one never does, even if the drain has begun.
+    /// failure of a part that the node cannot work without. Then [drains](Self::drain) it. A
+    /// second signal ends the drain at once. The first one never does, even if the drain has
+    /// begun.
     ///
     /// ```no_run
     /// # use flotilla::{config::Config, node::Node};
@@ -98,8 +99,8 @@ impl Node {
         }
     }
 
-    /// Like [`run`](Self::run), with `signals` that the caller created earlier, so that it can also
-    /// react to a signal while the node starts.
+    /// Like [`run`](Self::run), with `signals` that the caller created earlier, so that it can
+    /// also react to a signal while the node starts.
     pub async fn run_until(self, signals: Signals) -> Result<(), RunError> {
         let drain_ended = CancellationToken::new();
         // There is no HTTP server that has to end.

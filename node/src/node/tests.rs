@@ -268,7 +268,8 @@ async fn connection_that_the_application_closes_during_a_drain_takes_no_more_eve
     }
 }
 
-/// Closes the connection of a client that does not read, and expects the limit to free its packets.
+/// Closes the connection of a client that does not read, and expects the limit to free its
+/// packets.
 async fn expect_backlog_to_be_freed(node: &Node, socket: &Socket) {
     let packet = Encoded::engine_text(&"4".repeat(1 << 20));
     // More data than the buffers of a stream can hold.

@@ -97,8 +97,8 @@ impl PeerLink {
                     pause = FIRST_PAUSE;
                     has_warned = true;
                 }
-                // The first failures cause no warning, because a peer that has just started may not
-                // know yet that it is a member.
+                // The first failures cause no warning, because a peer that has just started may
+                // not know yet that it is a member.
                 Err(refused) if has_warned || pause < LONGEST_PAUSE => {
                     debug!(reason = refused.message(), "the peer is unreachable");
                 }
@@ -145,8 +145,8 @@ impl PeerLink {
     /// messages. Each frame contains all messages that wait at that moment, up to a maximum size.
     ///
     /// HTTP/2's flow control stops reading from the queue while the peer is slow, so the queue
-    /// fills. When the stream breaks, the messages that were taken from the queue but not delivered
-    /// are lost.
+    /// fills. When the stream breaks, the messages that were taken from the queue but not
+    /// delivered are lost.
     fn outgoing(
         self: Arc<Self>,
         hello: proto::Hello,

@@ -43,8 +43,8 @@ use crate::state::{Incarnation, NodeId};
 /// reached its feature level.
 const VERSION: u32 = 1;
 
-/// How many frames of all peers together may wait for this node. Beyond that the node stops reading
-/// the streams, and the peers' queues fill.
+/// How many frames of all peers together may wait for this node. Beyond that the node stops
+/// reading the streams, and the peers' queues fill.
 const INBOUND_FRAMES: usize = 64;
 
 /// The maximum size of a message. The sender refuses larger ones.
@@ -166,9 +166,9 @@ impl Peers {
 
     /// Keeps one link to each of these members, except this node, and stops all others.
     ///
-    /// A member with a new incarnation or address gets a new link. Messages that waited for the old
-    /// incarnation are dropped, because the new one does not know the sockets and requests that
-    /// they refer to.
+    /// A member with a new incarnation or address gets a new link. Messages that waited for the
+    /// old incarnation are dropped, because the new one does not know the sockets and requests
+    /// that they refer to.
     pub fn set_members(&self, members: &[Member]) {
         self.set_named_members(members, |_node| None);
     }

@@ -8,8 +8,8 @@ use crate::state::{FIELD_HEADER_BYTES, Namespace, NodeId, SocketId, Target};
 pub enum Message {
     /// A direct packet for the receiver's sockets that match its target.
     Broadcast(Broadcast),
-    /// How many sockets of the sender got the packet that has this request key, and are expected to
-    /// answer it.
+    /// How many sockets of the sender got the packet that has this request key, and are expected
+    /// to answer it.
     AckCount { request: u64, sockets: u32 },
     /// One of these sockets has answered, or (`None`) has ended without an answer.
     Ack { request: u64, payload: Option<Payload> },

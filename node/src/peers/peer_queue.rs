@@ -8,8 +8,8 @@ use tokio::sync::Notify;
 use super::peer_message::Message;
 use super::{PeersConfig, SendError};
 
-/// A frame takes no more messages once it has this size. So it can exceed the size by less than its
-/// last message.
+/// A frame takes no more messages once it has this size. So it can exceed the size by less than
+/// its last message.
 const MAX_FRAME_BYTES: usize = 1 << 20;
 
 /// A bounded queue with one reader. When it is full, it refuses messages. Messages between nodes

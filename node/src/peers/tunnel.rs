@@ -19,8 +19,8 @@ use crate::metrics::Counter;
 /// The maximum number of bytes that one write takes.
 const MAX_CHUNK_BYTES: usize = 32 << 10;
 
-/// How many chunks may wait to be sent. Beyond that, writes to the tunnel wait, as for a TCP stream
-/// with a slow reader.
+/// How many chunks may wait to be sent. Beyond that, writes to the tunnel wait, as for a TCP
+/// stream with a slow reader.
 const MAX_QUEUED_CHUNKS: usize = 4;
 
 /// One end of a tunnel.
@@ -101,8 +101,8 @@ impl Tunnel {
         }
     }
 
-    /// Sets what to do when the other end announces that its node is stopping. This is noticed only
-    /// while the tunnel is read.
+    /// Sets what to do when the other end announces that its node is stopping. This is noticed
+    /// only while the tunnel is read.
     pub fn on_stopping(&mut self, call: impl FnOnce() + Send + 'static) {
         self.on_stopping = Some(Box::new(call));
     }

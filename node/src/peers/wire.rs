@@ -40,8 +40,8 @@ pub(super) fn message_to_wire(message: Message) -> proto::Message {
     proto::Message { kind: Some(kind) }
 }
 
-/// Returns `None` for a kind of message that only later versions know. Senders do not depend on its
-/// arrival.
+/// Returns `None` for a kind of message that only later versions know. Senders do not depend on
+/// its arrival.
 pub(super) fn message_from_wire(message: proto::Message) -> Result<Option<Message>, WireError> {
     let Some(kind) = message.kind else { return Ok(None) };
     Ok(Some(match kind {

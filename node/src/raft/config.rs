@@ -57,8 +57,8 @@ impl Default for ClusterConfig {
 #[serde(deny_unknown_fields, default)]
 pub struct RaftConfig {
     pub durability: Durability,
-    /// Threads that only consensus uses. Zero: consensus shares the threads that serve clients. The
-    /// default is zero for a single-node cluster, else one.
+    /// Threads that only consensus uses. Zero: consensus shares the threads that serve clients.
+    /// The default is zero for a single-node cluster, else one.
     pub threads: Option<usize>,
     #[serde(with = "humantime_serde")]
     pub heartbeat_interval: Duration,
@@ -223,8 +223,8 @@ impl RaftConfig {
     /// The number of threads that only consensus uses; zero if it shares the caller's threads.
     /// `address` is the one by which other nodes know this node.
     pub fn own_threads(&self, cluster: &ClusterConfig, address: &str) -> usize {
-        // A single node has no heartbeats that a busy thread could delay, and it would cost as much
-        // to switch between threads as to commit a change.
+        // A single node has no heartbeats that a busy thread could delay, and it would cost as
+        // much to switch between threads as to commit a change.
         self.threads.unwrap_or_else(|| usize::from(!cluster.is_single_node(address)))
     }
 

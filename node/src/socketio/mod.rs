@@ -2,8 +2,8 @@
 //! connection.
 //!
 //! - [`Client`] decides what a client may send, and when.
-//! - [`Payload`] carries the arguments of an event or ack, as JSON text with attachments. Handlers,
-//!   the log and the other nodes all use this form.
+//! - [`Payload`] carries the arguments of an event or ack, as JSON text with attachments.
+//!   Handlers, the log and the other nodes all use this form.
 //! - [`codec`] is the default text form of packets. [`Parser`] is the interface for other formats,
 //!   such as [`Msgpack`].
 //! - `value/` converts payloads from and to Rust types, with serde.

@@ -101,8 +101,8 @@ pub(super) fn event_name(array: &str) -> Option<Cow<'_, str>> {
     }
 }
 
-/// Iterates over the elements of a payload's array. Each element is a slice of the text; nothing is
-/// parsed or allocated.
+/// Iterates over the elements of a payload's array. Each element is a slice of the text; nothing
+/// is parsed or allocated.
 #[derive(Clone, Debug)]
 pub struct Elements<'a> {
     /// The text from the next element, or the comma before it, up to the closing bracket.

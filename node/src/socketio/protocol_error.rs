@@ -2,8 +2,8 @@
 
 use crate::engineio::CloseReason;
 
-/// A violation of the Socket.IO protocol. The server closes the connection, unless the variant says
-/// otherwise.
+/// A violation of the Socket.IO protocol. The server closes the connection, unless the variant
+/// says otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum ProtocolError {
     #[error("unknown packet type")]

@@ -1,7 +1,7 @@
 //! The replicated state: nodes, sockets, rooms, sessions and the packets kept for recovery.
 //!
-//! It is a plain value without I/O, locks or clocks. Every node applies the same log entries to its
-//! copy, and gets the same state and the same effects.
+//! It is a plain value without I/O, locks or clocks. Every node applies the same log entries to
+//! its copy, and gets the same state and the same effects.
 //!
 //! Read the modules in this order. Each uses only earlier ones, also through methods of [`State`]:
 //!
@@ -70,12 +70,12 @@ use sockets::SocketTable;
 /// The replicated state after the log entry [`index`](Self::index).
 ///
 /// A clone is cheap to make, because it shares all rows with the original, so readers work on a
-/// clone. The writer pays for it: a row that changes while a clone exists is copied first, with the
-/// tree nodes above it. `Raft::view` also takes a lock, and waits while an entry is applied.
+/// clone. The writer pays for it: a row that changes while a clone exists is copied first, with
+/// the tree nodes above it. `Raft::view` also takes a lock, and waits while an entry is applied.
 ///
 /// Only [`apply`](Self::apply) and [`advance_to`](Self::advance_to) change the state. The result
-/// must be the same on every node, so the code iterates in the order of keys, never in the order of
-/// hashes.
+/// must be the same on every node, so the code iterates in the order of keys, never in the order
+/// of hashes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct State {
     index: u64,

@@ -115,7 +115,7 @@ pub struct Handshake {
     pub url: Box<str>,
     /// Names in lower case, in the order received.
     pub headers: Box<[(Box<str>, Box<str>)]>,
-    /// What middleware has added to the request: Engine.IO's middleware, or that of the application
-    /// in which the node is embedded.
+    /// What middleware has added to the request: Engine.IO's middleware, or that of the
+    /// application in which the node is embedded.
     pub extensions: Extensions,
 }

@@ -109,8 +109,8 @@ impl AnswersFuture {
         last.map(|last| ControlFlow::Break(last.unwrap_or_default()))
     }
 
-    /// Waits until all recipients have answered, but not longer than `timeout`. Returns the answers
-    /// that have come.
+    /// Waits until all recipients have answered, but not longer than `timeout`. Returns the
+    /// answers that have come.
     pub async fn answers(mut self, timeout: Duration) -> Answers {
         if let Ok(answers) = tokio::time::timeout(timeout, &mut self.answers).await {
             return answers.unwrap_or_default();

@@ -82,7 +82,8 @@ pub struct Answers {
 pub(super) struct AckCollector {
     nodes: SmallVec<[NodeAcks; 3]>,
     answers: Vec<Payload>,
-    /// Whether all nodes that will answer are known. Before that, the collector cannot be complete.
+    /// Whether all nodes that will answer are known. Before that, the collector cannot be
+    /// complete.
     asked: bool,
     /// Whether an answer is known to be missing: a node could not be reached, had no answer to a
     /// question, or dropped an ack.

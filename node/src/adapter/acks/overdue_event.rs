@@ -17,8 +17,8 @@ fn mark_of(ack_id: u64) -> u32 {
 
 impl Recipient {
     /// Whether an event with ack may be handled. Each socket of an overdue connection can begin
-    /// only one at a time. If events always overlapped, the connection would find no moment to end,
-    /// and their acks would be lost at the cut-off.
+    /// only one at a time. If events always overlapped, the connection would find no moment to
+    /// end, and their acks would be lost at the cut-off.
     ///
     /// Events that began before the connection was overdue do not count, and neither do the events
     /// of other sockets. This protects a client with the option `retries`. It sends one event of a

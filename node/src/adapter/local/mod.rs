@@ -1,8 +1,8 @@
 //! Stores the sockets and rooms of one namespace on this node, and finds the sockets that match a
 //! target.
 //!
-//! This file takes the locks. The rules are in `room_membership.rs` and `shard.rs`. The life of one
-//! socket is in `phase.rs` and `socket_rules.rs`.
+//! This file takes the locks. The rules are in `room_membership.rs` and `shard.rs`. The life of
+//! one socket is in `phase.rs` and `socket_rules.rs`.
 
 pub(super) mod connecting;
 pub(super) mod orphaned;
@@ -63,8 +63,8 @@ impl Local {
         self
     }
 
-    /// Adds a socket that is in `rooms`. Calls `on_insert` under the shard's lock, so that whatever
-    /// the client does next finds the socket here.
+    /// Adds a socket that is in `rooms`. Calls `on_insert` under the shard's lock, so that
+    /// whatever the client does next finds the socket here.
     pub fn insert(
         &self,
         recipient: Arc<Recipient>,

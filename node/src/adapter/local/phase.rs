@@ -4,14 +4,14 @@
 //! | --- | --- | --- |
 //! | `Connecting` | the client's CONNECT | runs the middleware, and proposes the socket |
 //! | `Provisional` | an early accept (`new_sockets.rs`) | holds the client's events |
-//! | `Connected` | the commit, or `accept_without_commit` | runs connect handlers and held events |
+//! | `Connected` | the commit, or `accept_without_commit` | runs connect handlers, held events |
 //! | `Rejected` | middleware, or a bad session | forgets the socket |
 //! | `NotRecovered` | the cluster refuses a claim | starts again with a new socket |
 //! | `Disconnected`, `Closed` | the application, on any node | runs the disconnect handlers |
 //! | `Gone` | the end of the socket, for any reason | has nothing left to do |
 //!
-//! Any task may move a socket forward, and phases may be skipped. The connection's task acts on the
-//! new phase in `server/connection/socket_phases.rs`, and passes it on to the protocol core.
+//! Any task may move a socket forward, and phases may be skipped. The connection's task acts on
+//! the new phase in `server/connection/socket_phases.rs`, and passes it on to the protocol core.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -25,7 +25,8 @@ pub enum Phase {
     /// in direct packets.
     Provisional = 1,
     /// The CONNECT has been queued, and handlers may run. This does not prove that the `SocketUp`
-    /// is committed: see [`accept_without_commit`](crate::adapter::Adapter::accept_without_commit).
+    /// is committed: see
+    /// [`accept_without_commit`](crate::adapter::Adapter::accept_without_commit).
     Connected = 2,
     /// The application has disconnected the socket. The DISCONNECT has been queued, and the
     /// connection cleans up.

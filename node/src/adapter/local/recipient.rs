@@ -117,8 +117,8 @@ impl Recipient {
         is_new
     }
 
-    /// The socket gets a packet with this ack id. Returns the requester of an older ack that had to
-    /// be dropped.
+    /// The socket gets a packet with this ack id. Returns the requester of an older ack that had
+    /// to be dropped.
     pub(in crate::adapter) fn add_pending_ack(
         &self,
         id: u64,
@@ -127,7 +127,8 @@ impl Recipient {
         self.pending_acks().add(id, requester)
     }
 
-    /// The client answers the packet with this ack id. Returns who waits for the answer, if anyone.
+    /// The client answers the packet with this ack id. Returns who waits for the answer, if
+    /// anyone.
     pub(in crate::adapter) fn take_pending_ack(&self, id: u64) -> Option<Requester> {
         self.pending_acks().take(id)
     }

@@ -1,8 +1,8 @@
 //! Decides whether one socket counts as a member of one room.
 //!
 //! Each member of a room has two memberships. When the application calls join, direct packets of
-//! this node see the membership at once. Replicated packets see it only from the join's position in
-//! the log on, because the delivery task applies joins and leaves in log order. So a replicated
+//! this node see the membership at once. Replicated packets see it only from the join's position
+//! in the log on, because the delivery task applies joins and leaves in log order. So a replicated
 //! packet reaches exactly the members at its own position.
 
 use crate::state::RoomAction;
@@ -22,8 +22,8 @@ pub enum Plane {
 pub(super) struct RoomMembership {
     pub(super) replicated: bool,
     pub(super) direct: bool,
-    /// How many join and leave calls of this node have no answer yet. While there are any, the last
-    /// call decides for direct packets.
+    /// How many join and leave calls of this node have no answer yet. While there are any, the
+    /// last call decides for direct packets.
     pending: u16,
 }
 

@@ -113,8 +113,8 @@ impl Shard {
         }
     }
 
-    /// Changes a socket's membership in one room. Creates or removes the membership and the room as
-    /// necessary.
+    /// Changes a socket's membership in one room. Creates or removes the membership and the room
+    /// as necessary.
     pub(super) fn change(
         &mut self,
         slot: u32,

@@ -105,7 +105,8 @@ impl Adapter {
         }
     }
 
-    /// Disconnects a socket of one connection. Does nothing if another connection has recovered it.
+    /// Disconnects a socket of one connection. Does nothing if another connection has recovered
+    /// it.
     pub fn disconnect_recipient(&self, recipient: &Recipient) {
         if let Some(recipient) = self.local.take_recipient(recipient) {
             self.send_disconnect(&recipient, Phase::Disconnected);

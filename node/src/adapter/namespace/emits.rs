@@ -119,8 +119,8 @@ impl Adapter {
     /// Determines which nodes must report acks for a packet of this node. Called at the packet's
     /// position in the log.
     ///
-    /// The emit does not wait for a socket that matched at this position but has ended since, or is
-    /// no longer on one of these nodes.
+    /// The emit does not wait for a socket that matched at this position but has ended since, or
+    /// is no longer on one of these nodes.
     pub(in crate::adapter) fn expect_acks(&self, target: &Target, key: u64) {
         let peers = self.interested_peers(target);
         let asked = peers.iter().copied().chain([self.node_id()]);

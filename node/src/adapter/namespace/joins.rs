@@ -64,8 +64,8 @@ impl Adapter {
         self.watch_rooms_and_drops(listener, || {});
     }
 
-    /// Like `watch_rooms`. If the listener was so slow that events were dropped, calls `on_dropped`
-    /// once it has caught up.
+    /// Like `watch_rooms`. If the listener was so slow that events were dropped, calls
+    /// `on_dropped` once it has caught up.
     pub(crate) fn watch_rooms_and_drops(
         &self,
         listener: impl Fn(RoomEvent) + Send + Sync + 'static,

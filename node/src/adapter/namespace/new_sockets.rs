@@ -62,8 +62,8 @@ pub struct ConnectSession {
 }
 
 impl Adapter {
-    /// Proposes a new socket to the cluster. When the change is committed, the delivery task queues
-    /// the CONNECT and moves the socket to [`Phase::Connected`].
+    /// Proposes a new socket to the cluster. When the change is committed, the delivery task
+    /// queues the CONNECT and moves the socket to [`Phase::Connected`].
     ///
     /// With [`DeliveryMode::Direct`] and without recovery, the CONNECT may be queued at once. For
     /// this, the socket must have no rooms and no session by which other nodes could select it,
@@ -120,8 +120,8 @@ impl Adapter {
         change: Change,
         accept: AcceptTime,
     ) -> Receipt {
-        // The lock is held during the proposal, so that the end of the connection is handled either
-        // before or after all of this.
+        // The lock is held during the proposal, so that the end of the connection is handled
+        // either before or after all of this.
         let mut connecting = self.connecting();
         let key = (socket.recipient.id, socket.recipient.claim);
         let is_proposed = connecting.contains_key(&key);
@@ -215,8 +215,8 @@ impl Adapter {
         rooms: &[ByteString],
         session: Option<Arc<SessionValue>>,
     ) {
-        // The lock is held, so that the end of the connection is handled either before or after all
-        // of this.
+        // The lock is held, so that the end of the connection is handled either before or after
+        // all of this.
         let mut connecting = self.connecting();
         // If the connection has ended, the socket's end is proposed already.
         let Some(socket) = connecting.remove(&(*id, NO_CLAIM)) else { return };

@@ -2,8 +2,8 @@
 //!
 //! A single node needs no agreement on the order of packets. Without the log, a message to one
 //! client takes about half the time (45 instead of 90 microseconds), because it does not pass
-//! through the proposal queue, the log and the apply task. The packet is delivered in the emitter's
-//! thread, even if it has many recipients.
+//! through the proposal queue, the log and the apply task. The packet is delivered in the
+//! emitter's thread, even if it has many recipients.
 //!
 //! The guarantees are those of the log:
 //!
@@ -25,8 +25,8 @@ use crate::adapter::packets::emit_flags::EmitFlags;
 use crate::state::Change;
 
 impl Adapter {
-    /// Delivers a packet now, if it does not need the log. Returns false if the caller must propose
-    /// it.
+    /// Delivers a packet now, if it does not need the log. Returns false if the caller must
+    /// propose it.
     ///
     /// Some packets always need the log, because they need a position in it or must be handled by
     /// the delivery task:

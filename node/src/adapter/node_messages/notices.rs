@@ -58,8 +58,8 @@ impl Cluster {
         let _ = self.peers.send(to, Message::Broadcast(broadcast));
     }
 
-    /// Sends a notice through the log. A node that has the namespace handles the notice between the
-    /// changes that were proposed before and after it.
+    /// Sends a notice through the log. A node that has the namespace handles the notice between
+    /// the changes that were proposed before and after it.
     pub(crate) fn propose_notice(
         &self,
         to: NodeId,

@@ -146,9 +146,9 @@ impl Encoded {
         self
     }
 
-    /// Marks a packet as a replay of one that its recipients missed. Has no effect if the packet is
-    /// shared already. The delay of a replay is not measured, because the last recipient may get it
-    /// long after it was encoded.
+    /// Marks a packet as a replay of one that its recipients missed. Has no effect if the packet
+    /// is shared already. The delay of a replay is not measured, because the last recipient may
+    /// get it long after it was encoded.
     pub fn into_replay(mut self: Arc<Self>) -> Arc<Self> {
         if let Some(packet) = Arc::get_mut(&mut self) {
             packet.encoded_at = None;

@@ -24,8 +24,8 @@ struct Forms {
 }
 
 impl EngineIo3Forms {
-    /// Binary frames with the packet type before the content. Here and below, `frames` are those of
-    /// Engine.IO 4.
+    /// Binary frames with the packet type before the content. Here and below, `frames` are those
+    /// of Engine.IO 4.
     pub(in crate::adapter) fn bytes_frames(&self, frames: &[u8]) -> &[u8] {
         self.forms().bytes_frames.get_or_init(|| {
             frames_of(frames, |bytes, out| {

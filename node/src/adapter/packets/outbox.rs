@@ -215,7 +215,8 @@ impl Outbox {
         self.queue(inner, packet)
     }
 
-    /// Closes the connection after the queued packets have been sent. Only the first reason counts.
+    /// Closes the connection after the queued packets have been sent. Only the first reason
+    /// counts.
     pub fn close(&self, reason: CloseReason) {
         self.close_because(ServerCause::Unspecified(reason));
     }
@@ -230,7 +231,8 @@ impl Outbox {
     }
 
     /// Closes the connection and drops its queued packets, because all outboxes together are too
-    /// large. A connection that is closing already keeps its reason, but gives up its last packets.
+    /// large. A connection that is closing already keeps its reason, but gives up its last
+    /// packets.
     pub fn close_slow_consumer(&self) {
         close_slow_consumer(self.lock(), ServerCause::TotalOutboxBytes);
     }

@@ -16,8 +16,8 @@ use crate::state::{Rooms, SocketId};
 /// Replaces packets to certain rooms by *parts*, each of them for the members of other rooms.
 ///
 /// Each node calls it when it delivers a packet. So an emit remains one packet in the log and
-/// between nodes, while each socket's packet depends on the names of the other rooms that it is in.
-/// Packets that expect an ack are never replaced.
+/// between nodes, while each socket's packet depends on the names of the other rooms that it is
+/// in. Packets that expect an ack are never replaced.
 pub trait Projector: Send + Sync + 'static {
     /// A room of this node got its first member (`is_there`) or lost its last one. Membership for
     /// direct packets and for replicated packets both count.
@@ -29,8 +29,8 @@ pub trait Projector: Send + Sync + 'static {
     fn project(&self, room: &str, payload: &Payload) -> Vec<Part>;
 
     /// The parts that replace a packet to `room`, for one socket that missed the packet. `rooms`
-    /// are the rooms that the socket was in at the packet's position in the log. The caller ignores
-    /// [`Part::rooms`].
+    /// are the rooms that the socket was in at the packet's position in the log. The caller
+    /// ignores [`Part::rooms`].
     fn project_for(&self, room: &str, payload: &Payload, rooms: &[&str]) -> Vec<Part>;
 }
 

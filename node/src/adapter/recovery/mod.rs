@@ -17,8 +17,8 @@
 //! A node can be declared dead while its clients are still connected. Its sockets are then
 //! *orphaned*, and the node *reclaims* them: it proposes the claims itself.
 //!
-//! This folder has the half that acts on connections. The replicated half, which does no I/O, is in
-//! `state/recovery/`. `state/apply/socket_claims.rs` applies claims and reclaims.
+//! This folder has the half that acts on connections. The replicated half, which does no I/O, is
+//! in `state/recovery/`. `state/apply/socket_claims.rs` applies claims and reclaims.
 //!
 //! | Term | Here | In `state/recovery/` |
 //! | --- | --- | --- |

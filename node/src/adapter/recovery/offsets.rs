@@ -134,9 +134,9 @@ impl<'a> Stamper<'a> {
         with_text_argument(payload, &offset_text(self.cluster_id(), position))
     }
 
-    /// Adds the current offset to a direct packet. While there are orphaned sockets, `delivered` is
-    /// not correct for all recipients. Then the additional argument is `null`, which clients do not
-    /// take for an offset.
+    /// Adds the current offset to a direct packet. While there are orphaned sockets, `delivered`
+    /// is not correct for all recipients. Then the additional argument is `null`, which clients do
+    /// not take for an offset.
     fn with_delivered_offset(&self, payload: &Payload, delivered: LogPosition) -> Payload {
         if self.local.has_orphaned() {
             with_argument(payload, "null")

@@ -94,7 +94,8 @@ impl Adapter {
         match answer {
             Ok(Outcome::UnknownSocket | Outcome::Lost) => self.close_lost(recipient),
             Err(ProposeError::NoQuorum | ProposeError::Overloaded) => self.schedule_reclaim_retry(),
-            // After a timeout, the claim may still be committed, or this incarnation has ended too.
+            // After a timeout, the claim may still be committed, or this incarnation has ended
+            // too.
             Ok(_) | Err(ProposeError::Timeout | ProposeError::Draining) => {}
         }
     }

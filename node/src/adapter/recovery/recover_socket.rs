@@ -28,8 +28,8 @@ impl Adapter {
         self.stamper().stamp_early(payload, auth)
     }
 
-    /// The node that has the claimed socket, according to this node's view. `None` if the socket is
-    /// detached or does not belong to the client.
+    /// The node that has the claimed socket, according to this node's view. `None` if the socket
+    /// is detached or does not belong to the client.
     pub fn owner_of(&self, claim: &Claim) -> Option<NodeId> {
         let view = self.view();
         let socket = view.socket(claim.socket)?;
@@ -101,11 +101,11 @@ impl Adapter {
         }
     }
 
-    /// Connects a recovered socket: queues the missed packets, then the CONNECT. The client expects
-    /// this order, which is that of the official server.
+    /// Connects a recovered socket: queues the missed packets, then the CONNECT. The client
+    /// expects this order, which is that of the official server.
     pub(in crate::adapter) fn complete_recovery(&self, recovered: Recovered) -> OutgoingEvents {
-        // The lock is held, so that the end of the connection is handled either before or after all
-        // of this.
+        // The lock is held, so that the end of the connection is handled either before or after
+        // all of this.
         let mut connecting = self.connecting();
         let Some(socket) = connecting.remove(&(recovered.socket, recovered.claim)) else {
             drop(connecting);

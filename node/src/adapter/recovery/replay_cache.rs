@@ -1,8 +1,8 @@
 //! Caches the frames of packets that clients missed.
 //!
-//! When a node dies, its clients come back at about the same time, and most of them missed the same
-//! packets. Without the cache, 1,000 clients that missed 200 packets of 1 kB take more than twice
-//! the CPU time, and the node more than twice the memory.
+//! When a node dies, its clients come back at about the same time, and most of them missed the
+//! same packets. Without the cache, 1,000 clients that missed 200 packets of 1 kB take more than
+//! twice the CPU time, and the node more than twice the memory.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};

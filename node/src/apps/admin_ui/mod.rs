@@ -1,5 +1,5 @@
-//! The built-in application `admin`: the server side of `@socket.io/admin-ui`, Socket.IO's official
-//! page to look into a server.
+//! The built-in application `admin`: the server side of `@socket.io/admin-ui`, Socket.IO's
+//! official page to look into a server.
 //!
 //! Admins connect to the namespace [`NAMESPACE`] of any node, and see the clients of all nodes:
 //!

@@ -15,8 +15,8 @@ use crate::socketio::to_json;
 /// The time between two events. The page takes a node for unhealthy after 10 s without one.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// After a longer pause, the counts since the last event are dropped. The page would attribute them
-/// all to one moment.
+/// After a longer pause, the counts since the last event are dropped. The page would attribute
+/// them all to one moment.
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 
 /// Measures this node.

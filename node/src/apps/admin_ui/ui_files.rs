@@ -88,9 +88,9 @@ fn content_type(name: &str) -> Option<&'static str> {
     })
 }
 
-/// Adds two elements to the head of the page. The first makes its links work without a slash at the
-/// end of the URL. The second fills the login form with the address of this node, unless the admin
-/// has used the form before. The page reads these values from `localStorage`.
+/// Adds two elements to the head of the page. The first makes its links work without a slash at
+/// the end of the URL. The second fills the login form with the address of this node, unless the
+/// admin has used the form before. The page reads these values from `localStorage`.
 fn with_defaults(page: &[u8], engine_path: &str, parser: &ParserChoice) -> String {
     let parser = if matches!(parser, ParserChoice::Msgpack) { "msgpack" } else { "default" };
     let defaults = json!({"path": engine_path, "parser": parser});

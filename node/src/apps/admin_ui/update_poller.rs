@@ -53,8 +53,8 @@ impl UpdatePoller {
         }
     }
 
-    /// Asks all nodes once. Without cursors, asks for all sockets. Returns the new cursors, or none
-    /// if something is missing.
+    /// Asks all nodes once. Without cursors, asks for all sockets. Returns the new cursors, or
+    /// none if something is missing.
     async fn poll_nodes(&self, cursors: Vec<JournalCursor>) -> Vec<JournalCursor> {
         let request = UpdateRequest { wants_sockets: cursors.is_empty(), cursors };
         let mut updates = ask_others::<NodeUpdate>(&self.admins, GET_UPDATE, &request).await;

@@ -145,8 +145,8 @@ async fn run(hooks: &HookList<SocketHook>, socket: &Socket) {
     }
 }
 
-/// The reason why a client is refused. The client gets the same text as from api.io's server, whose
-/// handler can reject with an `Error`, a string or nothing.
+/// The reason why a client is refused. The client gets the same text as from api.io's server,
+/// whose handler can reject with an `Error`, a string or nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// A JavaScript `Error`. Clients of Socket.IO 2 get `Error: ` and the message, other clients
@@ -212,7 +212,8 @@ impl Api {
         self.0.hooks.add_connection(hook)
     }
 
-    /// Like [`on_disconnection`](Self::on_disconnection), but returns an id for [`off`](Self::off).
+    /// Like [`on_disconnection`](Self::on_disconnection), but returns an id for
+    /// [`off`](Self::off).
     pub fn add_disconnection_hook<F, Fut>(&self, hook: F) -> HookId
     where
         F: Fn(Socket) -> Fut + Send + Sync + 'static,
@@ -238,8 +239,8 @@ impl Api {
         self
     }
 
-    /// Adds a hook that runs once for each client that leaves. The client's session still exists at
-    /// this time.
+    /// Adds a hook that runs once for each client that leaves. The client's session still exists
+    /// at this time.
     pub fn on_disconnection<F, Fut>(&self, hook: F) -> &Self
     where
         F: Fn(Socket) -> Fut + Send + Sync + 'static,

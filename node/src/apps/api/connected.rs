@@ -210,8 +210,9 @@ impl Connected {
         context: &Context<'_>,
         payload: &Payload,
     ) -> Result<Answer, ApiError> {
-        // A client may call only functions that were exported when it connected. They may have been
-        // replaced or removed since, so the function itself comes from the current definitions.
+        // A client may call only functions that were exported when it connected. They may have
+        // been replaced or removed since, so the function itself comes from the current
+        // definitions.
         self.definitions.function(name)?;
         self.api.0.definitions.load().function(name)?.call(context, payload)
     }

@@ -145,8 +145,8 @@ impl Exported {
         Self { names: names.into(), caller: Arc::new(caller) }
     }
 
-    /// Calls the function with the arguments of an event. A panic of the function is returned as an
-    /// error.
+    /// Calls the function with the arguments of an event. A panic of the function is returned as
+    /// an error.
     pub(super) fn call(
         &self,
         context: &Context<'_>,

@@ -185,8 +185,8 @@ impl Definitions {
         self.json = to_json(&self.namespaces).expect("definitions are JSON");
     }
 
-    /// Returns the name under which the function or constant of an event is registered: `myApi` for
-    /// the event `myApi.sum`.
+    /// Returns the name under which the function or constant of an event is registered: `myApi`
+    /// for the event `myApi.sum`.
     pub(super) fn name_of(&self, event: &str) -> Option<&str> {
         let is_of = |(name, items): &(&String, &Value)| {
             let item = event.strip_prefix(&***name).and_then(|rest| rest.strip_prefix('.'));

@@ -110,8 +110,8 @@ pub use flotilla_macros::api;
 #[derive(Clone)]
 pub struct Api(Arc<ApiState>);
 
-/// A client of this dialect for web pages. The node serves it beside the client of Socket.IO, which
-/// the page has to load first.
+/// A client of this dialect for web pages. The node serves it beside the client of Socket.IO,
+/// which the page has to load first.
 pub const PAGE_CLIENT: &str = include_str!("page_client.js");
 
 struct ApiState {
@@ -287,7 +287,8 @@ impl ApiHandle {
     }
 
     /// Like [`emit`](Self::emit), but only for clients whose session matches `filter`. `filter` is
-    /// an object of scalars. A session matches if it has all these keys with strictly equal values.
+    /// an object of scalars. A session matches if it has all these keys with strictly equal
+    /// values.
     pub fn emit_filtered(
         &self,
         event: &str,

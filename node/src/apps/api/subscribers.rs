@@ -1,11 +1,11 @@
 //! Converts an emitted event to the packets that the subscribers of this node get.
 //!
 //! In the log and between nodes, an emit is one packet to the room of the event. A subscriber gets
-//! it under the name with which it subscribed, and only if its query matches. So each node replaces
-//! the packet when it delivers it: [`Subscribers`] is the [`Projector`] of the rooms that begin
-//! with `api:`. It knows the subscription rooms that have members on this node, and evaluates the
-//! queries in their names. The result is one packet for each name on the wire, such as
-//! `myApi.event` and `myApi.event#1`, with the rooms of the subscriptions that match.
+//! it under the name with which it subscribed, and only if its query matches. So each node
+//! replaces the packet when it delivers it: [`Subscribers`] is the [`Projector`] of the rooms that
+//! begin with `api:`. It knows the subscription rooms that have members on this node, and
+//! evaluates the queries in their names. The result is one packet for each name on the wire, such
+//! as `myApi.event` and `myApi.event#1`, with the rooms of the subscriptions that match.
 //!
 //! When a client reconnects with recovery, the packets that it missed are made in the same way,
 //! from the rooms in which its socket was when each packet was emitted.
@@ -35,8 +35,8 @@ pub(super) struct Subscribers {
     has_warned: AtomicBool,
 }
 
-/// The steps that all queries together may use for one emit. This is half a second at worst, during
-/// which the namespace delivers nothing else. After that, each further query gets
+/// The steps that all queries together may use for one emit. This is half a second at worst,
+/// during which the namespace delivers nothing else. After that, each further query gets
 /// [`MIN_QUERY_WORK`].
 const EMIT_WORK: usize = 1 << 24;
 

@@ -81,7 +81,8 @@ pub(super) fn event_of(room: &str) -> Option<&str> {
     Some(event.split_once(SEPARATOR).map_or(event, |(event, _)| event))
 }
 
-/// One subscription of a client to an event. On the wire, its name is `event` followed by `suffix`.
+/// One subscription of a client to an event. On the wire, its name is `event` followed by
+/// `suffix`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct EventSubscription {
     pub(super) event: String,
@@ -92,9 +93,9 @@ pub(super) struct EventSubscription {
 }
 
 impl EventSubscription {
-    /// Parses the arguments of `_subscribeToEvent`. The last `#` in `name` separates the event from
-    /// the id. As in api.io, the query is ignored if there is no id, or if JavaScript treats the
-    /// query as false.
+    /// Parses the arguments of `_subscribeToEvent`. The last `#` in `name` separates the event
+    /// from the id. As in api.io, the query is ignored if there is no id, or if JavaScript treats
+    /// the query as false.
     fn parse(
         name: &str,
         query: &Value,
@@ -250,8 +251,8 @@ impl Subscriptions {
         let Some(at) = at.filter(|at| times <= self.0[*at].times) else {
             return Undone::default();
         };
-        // The client has made the same subscription again in the meantime. That one takes the place
-        // of the failed one, so the socket needs the rooms of the failed one.
+        // The client has made the same subscription again in the meantime. That one takes the
+        // place of the failed one, so the socket needs the rooms of the failed one.
         let join = if times < self.0[at].times { RoomNames::from(rooms) } else { RoomNames::new() };
         Undone { leave: self.take(at), join }
     }

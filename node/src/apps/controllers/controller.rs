@@ -17,8 +17,8 @@ pub trait Controller: Send + Sync + Sized + 'static {
     /// The type's name, for logs and errors.
     const NAME: &'static str;
 
-    /// The namespace of the attribute. [`SocketServer::route`](super::SocketServer::route) can bind
-    /// the controller to another one.
+    /// The namespace of the attribute. [`SocketServer::route`](super::SocketServer::route) can
+    /// bind the controller to another one.
     fn namespace() -> Matcher {
         Matcher::from("/")
     }

@@ -1,8 +1,8 @@
 //! Support for the code that `#[controller]` generates. Applications do not use it directly.
 //!
-//! The type of a parameter decides whether the server injects it or the client sends it. The return
-//! type of a handler decides how its ack is made. `apps/by_type.rs` explains how the compiler
-//! chooses.
+//! The type of a parameter decides whether the server injects it or the client sends it. The
+//! return type of a handler decides how its ack is made. `apps/by_type.rs` explains how the
+//! compiler chooses.
 
 use std::any::type_name;
 use std::fmt::Display;

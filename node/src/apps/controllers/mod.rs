@@ -1,8 +1,8 @@
 //! The controllers dialect, modelled on LoopBack's `@loopback/socketio`: a controller is a type
 //! that is bound to a namespace, with one instance for each socket.
 //!
-//! The attribute [`controller`] makes a type a [`Controller`]. A [`SocketServer`] binds controllers
-//! to the namespaces of a node.
+//! The attribute [`controller`] makes a type a [`Controller`]. A [`SocketServer`] binds
+//! controllers to the namespaces of a node.
 //! [`ControllerApplication`](crate::application::ControllerApplication) is a node with such a
 //! server. `docs/dialects/controllers.md` describes this dialect.
 
@@ -77,6 +77,6 @@ pub use server::{RouteError, Routed, SocketServer};
 /// - Without `#[create]`, the type must implement `Default`.
 /// - Connect handlers run one after the other, in the order of the methods. The events of the
 ///   socket wait until the last one has finished.
-/// - If the type of a parameter can be [injected](Inject), the server supplies the value. The other
-///   parameters take the client's arguments, in their order.
+/// - If the type of a parameter can be [injected](Inject), the server supplies the value. The
+///   other parameters take the client's arguments, in their order.
 pub use flotilla_macros::controller;

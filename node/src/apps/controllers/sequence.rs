@@ -18,8 +18,9 @@ use crate::metrics;
 use crate::server::{EmitError, SharedAck, Socket};
 use crate::socketio::{Payload, Raw, to_payload};
 
-/// The steps of each call of a handler, for events and disconnects. An application can replace them
-/// for all controllers of a server with [`SocketServer::sequence`](super::SocketServer::sequence).
+/// The steps of each call of a handler, for events and disconnects. An application can replace
+/// them for all controllers of a server with
+/// [`SocketServer::sequence`](super::SocketServer::sequence).
 ///
 /// Each step has a default. For example, a sequence that logs each call overrides `invoke`:
 ///

@@ -133,8 +133,8 @@ impl SocketServer {
         }
     }
 
-    /// Binds every type of the program that has the attribute `#[controller]`. Skips generic types,
-    /// and types that [`controller`](Self::controller) has already bound.
+    /// Binds every type of the program that has the attribute `#[controller]`. Skips generic
+    /// types, and types that [`controller`](Self::controller) has already bound.
     ///
     /// Returns the names of the types that it has bound. Types are bound in the order of their
     /// names.
@@ -189,16 +189,16 @@ impl SocketServer {
         self
     }
 
-    /// Sets how long `#[create]` and the connect handlers of a socket may take together. After this
-    /// time the socket is disconnected. The default is 30 seconds.
+    /// Sets how long `#[create]` and the connect handlers of a socket may take together. After
+    /// this time the socket is disconnected. The default is 30 seconds.
     pub fn connect_limit(&self, limit: Duration) -> &Self {
         self.shared.values().connect_limit = Some(limit);
         self
     }
 
     /// Sets how many events of a socket, and how many bytes of them together, may wait for its
-    /// connect handlers. The defaults are 256 events and 1 MiB. Further events are refused, with an
-    /// error in their ack.
+    /// connect handlers. The defaults are 256 events and 1 MiB. Further events are refused, with
+    /// an error in their ack.
     pub fn waiting(&self, events: usize, bytes: usize) -> &Self {
         self.shared.values().waiting_limits = WaitingLimits { events, bytes };
         self

@@ -79,7 +79,8 @@ pub(crate) struct NodeDetails {
 }
 
 impl Gateway {
-    /// Serves `/` and all namespaces that nobody has registered, and accepts workers at `listener`.
+    /// Serves `/` and all namespaces that nobody has registered, and accepts workers at
+    /// `listener`.
     pub(crate) fn start(
         io: &Io,
         config: GatewayConfig,

@@ -21,8 +21,8 @@ impl Routes {
     /// Runs a route for an HTTP request. Returns the response that the route makes with
     /// [`respond`](super::RequestIo::respond).
     ///
-    /// The route gets the JSON of the body as its data, or `{}` if there is no body. Its session is
-    /// the one in the extensions of the request.
+    /// The route gets the JSON of the body as its data, or `{}` if there is no body. Its session
+    /// is the one in the extensions of the request.
     ///
     /// These responses have the body `{"error": {"message"}}`:
     ///

@@ -33,8 +33,8 @@ impl Default for HttpLimits {
 }
 
 /// The named parts of the path of an HTTP request. A [`ForwardLayer`](super::ForwardLayer) puts
-/// them into the extensions of the request. Do the same before you call [`Routes::forward`], if the
-/// route needs them.
+/// them into the extensions of the request. Do the same before you call [`Routes::forward`], if
+/// the route needs them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Params(Vec<(String, String)>);
 

@@ -102,8 +102,8 @@ impl Routes {
         Ok(self)
     }
 
-    /// Adds the handler for events with this name. It looks the route up for each event, so a route
-    /// that is replaced later takes effect at once.
+    /// Adds the handler for events with this name. It looks the route up for each event, so a
+    /// route that is replaced later takes effect at once.
     fn bind(&self, name: &str) {
         let state = self.state.clone();
         let route: Arc<str> = name.into();
@@ -123,8 +123,8 @@ impl Routes {
     }
 
     /// Adds middleware, which decides whether a client may connect: express.io's `app.io.use`.
-    /// Middleware runs in the order in which it was added, and can use the session of the socket. A
-    /// refused client gets the message of the error.
+    /// Middleware runs in the order in which it was added, and can use the session of the socket.
+    /// A refused client gets the message of the error.
     pub fn with<F, Fut>(&self, middleware: F) -> &Self
     where
         F: Fn(Socket) -> Fut + Send + Sync + 'static,

@@ -24,8 +24,8 @@ use crate::state::SessionId;
 
 static WARNINGS: WarningLimit = WarningLimit::new();
 
-/// The argument of a route. It has the client's data, session and headers; [`io`](Self::io) has the
-/// actions for the request.
+/// The argument of a route. It has the client's data, session and headers; [`io`](Self::io) has
+/// the actions for the request.
 ///
 /// A request is cheap to clone. You can keep it after the route has returned, for example to
 /// respond later.
@@ -101,8 +101,8 @@ impl Request {
         Self { inner: Arc::new(inner), route, forwards: 0 }
     }
 
-    /// Decodes the first argument of the event, or the body of the HTTP request. A missing argument
-    /// counts as `null`.
+    /// Decodes the first argument of the event, or the body of the HTTP request. A missing
+    /// argument counts as `null`.
     ///
     /// Clients get the text of the error. It names the property that does not fit.
     pub fn data<T: DeserializeOwned>(&self) -> Result<T, RouteError> {
@@ -131,7 +131,8 @@ impl Request {
         }
     }
 
-    /// Returns the name of the running route. After a forward, this is the name of the other route.
+    /// Returns the name of the running route. After a forward, this is the name of the other
+    /// route.
     pub fn route_name(&self) -> &str {
         &self.route
     }
@@ -260,8 +261,8 @@ impl Request {
                 debug!(sid, socket, %route, error = %message, "request does not fit its route");
             }
             RouteError::Panicked => error!(socket, %route, "route panicked"),
-            // Most of these errors are messages of the application for its clients. The node cannot
-            // know how severe they are.
+            // Most of these errors are messages of the application for its clients. The node
+            // cannot know how severe they are.
             _ if WARNINGS.admit(&self.route) => {
                 warn!(socket, %route, error = %message, "route failed");
             }

@@ -9,7 +9,8 @@ use serde::Serialize;
 use crate::errors::write_with_causes;
 use crate::server::{EmitError, SessionError};
 
-/// The number of times that a request may be forwarded. It stops routes that forward to each other.
+/// The number of times that a request may be forwarded. It stops routes that forward to each
+/// other.
 pub(super) const MAX_FORWARDS: u8 = 16;
 
 /// The reason why a request failed. If a route returns an error and has not answered yet, the
@@ -43,7 +44,8 @@ pub enum RouteError {
     Emit(#[from] EmitError),
     #[error(transparent)]
     Session(#[from] SessionError),
-    /// The route panicked. The client does not get the panic message; the node writes it to stderr.
+    /// The route panicked. The client does not get the panic message; the node writes it to
+    /// stderr.
     #[error("internal error")]
     Panicked,
     /// An error of the application. The client gets its text.

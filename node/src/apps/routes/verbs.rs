@@ -167,8 +167,8 @@ impl std::fmt::Debug for Room {
     }
 }
 
-/// The result of an action, which was started when its method was called. Await it to learn whether
-/// the action succeeded.
+/// The result of an action, which was started when its method was called. Await it to learn
+/// whether the action succeeded.
 #[derive(Debug)]
 pub struct Receipt(Result<Agreed, Option<RouteError>>);
 

@@ -24,8 +24,8 @@ pub(super) enum Heartbeat {
     AwaitingPing {
         ping_by: Instant,
     },
-    /// The server does not read from the client. It still sends heartbeats, so that the client does
-    /// not time out.
+    /// The server does not read from the client. It still sends heartbeats, so that the client
+    /// does not time out.
     Paused {
         heartbeat_at: Instant,
         revision: Revision,
@@ -84,8 +84,8 @@ impl Heartbeat {
         }
     }
 
-    /// In each revision, one side sends the pings and the other side the pongs. A client that sends
-    /// the wrong one speaks the other revision. Must not be called during a pause.
+    /// In each revision, one side sends the pings and the other side the pongs. A client that
+    /// sends the wrong one speaks the other revision. Must not be called during a pause.
     pub(super) fn handle_ping_or_pong(
         &mut self,
         packet: &Packet,

@@ -89,8 +89,8 @@ impl LinkConfigs {
     }
 
     fn new(mut client: ClientConfig, mut server: ServerConfig) -> Self {
-        // A resumed session would skip the check of the other side, whose secret or certificate may
-        // have been replaced since.
+        // A resumed session would skip the check of the other side, whose secret or certificate
+        // may have been replaced since.
         client.resumption = Resumption::disabled();
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;

@@ -1,7 +1,7 @@
 //! Turns the texts of `cluster.secret` into keys with which nodes recognise each other.
 //!
-//! Each secret gives one Ed25519 key pair, which is the same on all nodes. In the handshake of TLS,
-//! both sides present the public key in place of a certificate (RFC 7250), and sign with the
+//! Each secret gives one Ed25519 key pair, which is the same on all nodes. In the handshake of
+//! TLS, both sides present the public key in place of a certificate (RFC 7250), and sign with the
 //! private one. Each side accepts only the keys of its own secrets.
 //!
 //! A node has two secrets while one of them is replaced. So each side also tells the other which

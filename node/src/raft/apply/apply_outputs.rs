@@ -104,7 +104,8 @@ impl ApplyOutputs {
         self.boot.store(boot, Ordering::Release);
     }
 
-    /// Returns the deliveries of a namespace from now on. A second subscription replaces the first.
+    /// Returns the deliveries of a namespace from now on. A second subscription replaces the
+    /// first.
     pub(crate) fn subscribe(
         &self,
         namespace: Namespace,

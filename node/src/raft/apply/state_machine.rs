@@ -22,8 +22,8 @@ use crate::raft::storage::snapshot_files::{Snapshots, decode_state};
 use crate::state;
 use crate::state::{Change, LogPosition, Owner, State, Verdict};
 
-/// How many entries are applied, at most, before their effects are handed over. Each batch reserves
-/// memory for this many entries.
+/// How many entries are applied, at most, before their effects are handed over. Each batch
+/// reserves memory for this many entries.
 const MAX_BATCH: usize = 32;
 
 /// Changes the replicated state, and knows the last entry that was applied. openraft's apply task
@@ -93,8 +93,8 @@ impl StateMachine {
         Ok(result)
     }
 
-    /// Applies a proposal. A proposal that cannot be read stops the node: a newer version wrote it,
-    /// or it is damaged. If the node skipped it, its state would differ from that of the other
+    /// Applies a proposal. A proposal that cannot be read stops the node: a newer version wrote
+    /// it, or it is damaged. If the node skipped it, its state would differ from that of the other
     /// nodes.
     fn apply_proposal(
         &mut self,

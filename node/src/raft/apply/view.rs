@@ -2,8 +2,8 @@
 //!
 //! The state is behind a lock, which is held while one entry is applied. Readers get a copy that
 //! shares all rows with the state. So a reader waits for one entry at most: some microseconds, or
-//! milliseconds for an entry of 4096 changes. An entry that may concern all sockets is applied to a
-//! copy, and no reader waits for it.
+//! milliseconds for an entry of 4096 changes. An entry that may concern all sockets is applied to
+//! a copy, and no reader waits for it.
 
 use std::mem;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -38,8 +38,8 @@ impl View {
         Self { inner: Mutex::new(StateAndCopy { state, copy: None }), index, agreed_level }
     }
 
-    /// The current state. Waits at most for the entry that is being applied, and never for one that
-    /// takes long.
+    /// The current state. Waits at most for the entry that is being applied, and never for one
+    /// that takes long.
     pub(crate) fn load(&self) -> Arc<State> {
         let inner = &mut *self.lock();
         inner.copy.get_or_insert_with(|| Arc::new(inner.state.clone())).clone()

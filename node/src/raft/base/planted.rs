@@ -55,8 +55,8 @@ impl Planted {
         }
     }
 
-    /// Makes a repeated proposal look new, for [`NoDedup`](PlantedBug::NoDedup). `last_seq` returns
-    /// the last sequence number of a node that was applied.
+    /// Makes a repeated proposal look new, for [`NoDedup`](PlantedBug::NoDedup). `last_seq`
+    /// returns the last sequence number of a node that was applied.
     pub(in crate::raft) fn renumber(
         self,
         proposal: &mut Proposal,

@@ -42,8 +42,8 @@ pub enum ProposeError {
     /// The change will never be applied. The causes:
     ///
     /// - The queue has reached `raft.max_queued_changes` or `raft.max_queued_bytes`.
-    /// - The change alone exceeds 16 MiB or `raft.max_queued_bytes`, so a retry fails too. The node
-    ///   logs a warning for the first such change.
+    /// - The change alone exceeds 16 MiB or `raft.max_queued_bytes`, so a retry fails too. The
+    ///   node logs a warning for the first such change.
     #[error("overloaded")]
     Overloaded,
 }

@@ -2,9 +2,10 @@
 //! nodes wait for it.
 //!
 //! The node announces that it drains, and transfers leadership. It then refuses new changes, and
-//! waits until the results of the open ones are known. If its data is only in memory, it also gives
-//! up its vote. Finally it tells the leader that it ends, so that the leader declares it dead at
-//! once. Each step has a time limit, and ends early if too few voters are left to commit anything.
+//! waits until the results of the open ones are known. If its data is only in memory, it also
+//! gives up its vote. Finally it tells the leader that it ends, so that the leader declares it
+//! dead at once. Each step has a time limit, and ends early if too few voters are left to commit
+//! anything.
 
 use std::time::Duration;
 

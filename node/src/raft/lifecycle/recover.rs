@@ -29,9 +29,9 @@ pub struct RecoveredCluster {
     pub before: PathBuf,
 }
 
-/// Makes a new cluster of one node from the data of the stopped node in `data_dir`. The new cluster
-/// has all that this node knew of the old one, even entries that it did not know to be committed.
-/// The node is its only member. Others join it with empty data directories.
+/// Makes a new cluster of one node from the data of the stopped node in `data_dir`. The new
+/// cluster has all that this node knew of the old one, even entries that it did not know to be
+/// committed. The node is its only member. Others join it with empty data directories.
 ///
 /// Changes that a majority agreed on without this node are lost. Nodes of the old cluster must
 /// never run again with their data: both clusters would serve clients.
@@ -79,8 +79,8 @@ async fn write_new_cluster(directory: &Path, data: &NodeData) -> io::Result<()> 
     storage.store_identity(&identity)
 }
 
-/// Moves the old data away and the new data to its place. The identity comes last, because the node
-/// does not start without it.
+/// Moves the old data away and the new data to its place. The identity comes last, because the
+/// node does not start without it.
 fn replace(data_dir: &Path, new: &Path, before: &Path) -> io::Result<()> {
     fs::create_dir(before)?;
     let parts = [Identity::FILE, LOG_DIRECTORY, SNAPSHOT_DIRECTORY];

@@ -132,7 +132,8 @@ async fn find_or_form_cluster(
 /// Whether this node may take the step now.
 ///
 /// If a seed is a DNS name, and the node has found only itself, it waits before it forms a
-/// single-node cluster. Other nodes may be starting, and the name may not have their addresses yet.
+/// single-node cluster. Other nodes may be starting, and the name may not have their addresses
+/// yet.
 fn may_take_step(
     shared: &RaftShared,
     step: &FormingStep,

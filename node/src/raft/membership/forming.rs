@@ -1,8 +1,9 @@
 //! Decides when a cluster forms, and of which nodes. It does no I/O: `bootstrap` does.
 //!
-//! Nodes with empty disks tell each other which nodes they see. Once enough nodes see the same set,
-//! the node with the lowest id becomes the founder. It takes the first nodes of the set, by id, and
-//! asks each for a pledge to the new cluster. It starts the cluster when it has all pledges.
+//! Nodes with empty disks tell each other which nodes they see. Once enough nodes see the same
+//! set, the node with the lowest id becomes the founder. It takes the first nodes of the set, by
+//! id, and asks each for a pledge to the new cluster. It starts the cluster when it has all
+//! pledges.
 //!
 //! No node becomes a founding member of two clusters, because a cluster needs the pledges of all
 //! its members, and a node gives only one. A node keeps its pledge on disk, and releases it only

@@ -61,8 +61,8 @@ pub(in crate::raft) async fn watch_leader(
             break;
         }
     }
-    // Consensus has ended on this node, so it knows no leader any more. Keep the sender: tasks that
-    // wait for a leader would return from a closed channel at once, again and again.
+    // Consensus has ended on this node, so it knows no leader any more. Keep the sender: tasks
+    // that wait for a leader would return from a closed channel at once, again and again.
     single_node.set_only_member(false);
     known_leader.send_replace(KnownLeader::default());
     std::future::pending().await

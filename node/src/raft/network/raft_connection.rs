@@ -120,8 +120,8 @@ impl RaftConnection {
         self.client_pool.client(self.target, &self.address, kind).map_err(|e| unreachable(&e))
     }
 
-    /// Asks for a vote, or for a pre-vote. Votes use the connection of the heartbeats, because both
-    /// must arrive while entries pile up.
+    /// Asks for a vote, or for a pre-vote. Votes use the connection of the heartbeats, because
+    /// both must arrive while entries pile up.
     async fn ask_vote(
         &self,
         request: VoteRequest<TypeConfig>,
@@ -264,8 +264,9 @@ where
     Ok(Box::pin(results))
 }
 
-/// Waits for a reply. While no reply is due, this waits without a limit. While one is due, it waits
-/// at most twice [`REPLY_TIMEOUT`]: a stream that is half dead would block replication for ever.
+/// Waits for a reply. While no reply is due, this waits without a limit. While one is due, it
+/// waits at most twice [`REPLY_TIMEOUT`]: a stream that is half dead would block replication for
+/// ever.
 async fn next_result(
     replies: &mut tonic::Streaming<proto::AppendReply>,
     sent: &AtomicU64,

@@ -7,8 +7,8 @@
 //!   Clients that were answered together usually send their next changes together, too. Without
 //!   this rule, a join costs at least a quarter more.
 //! - **On the leader, small batches are `raft.gather_interval` apart.** Without this rule, a
-//!   message to a client or a room costs a third to a half more. Longer intervals save no more, and
-//!   lower the throughput.
+//!   message to a client or a room costs a third to a half more. Longer intervals save no more,
+//!   and lower the throughput.
 
 use std::time::Duration;
 

@@ -1,8 +1,9 @@
 //! The batching stage: delays proposals so that they share a replication round.
 //!
 //! Every node has one `Batcher`. The node's own changes pass it, and on the leader also the
-//! proposals of the other nodes. It holds no data: it lets all callers continue at the same moment,
-//! so that openraft finds their proposals together. `batch_timing.rs` decides on that moment.
+//! proposals of the other nodes. It holds no data: it lets all callers continue at the same
+//! moment, so that openraft finds their proposals together. `batch_timing.rs` decides on that
+//! moment.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -68,8 +69,9 @@ impl Batcher {
         self.lock().expect_again(Proposer::OWN, changes, Instant::now());
     }
 
-    /// Waits until the batch leaves. `arrived` resolves when all changes of the proposer are there.
-    /// Each caller can release the batch, so none depends on another that has stopped waiting.
+    /// Waits until the batch leaves. `arrived` resolves when all changes of the proposer are
+    /// there. Each caller can release the batch, so none depends on another that has stopped
+    /// waiting.
     async fn wait(&self, proposer: Proposer, to: Destination, arrived: impl Future<Output = ()>) {
         let (window, released) = {
             let mut next = self.lock();

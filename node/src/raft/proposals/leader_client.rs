@@ -54,8 +54,8 @@ pub(crate) trait Propose: Send + 'static {
     /// Makes one attempt to propose `changes` changes, until `until` at the latest.
     ///
     /// A remote leader replies only to a proposal that was not applied. After a success the future
-    /// stays pending until `until`, so the caller must also watch this node's log. If the future is
-    /// dropped, the outcome is unknown. `is_repeat`: an earlier attempt may have reached a log.
+    /// stays pending until `until`, so the caller must also watch this node's log. If the future
+    /// is dropped, the outcome is unknown. `is_repeat`: an earlier attempt may have reached a log.
     fn propose(
         &mut self,
         proposal: Bytes,
@@ -132,8 +132,8 @@ impl LeaderClient {
         leader: NodeId,
         member: &MemberInfo,
     ) -> Result<ProposalStream, AttemptError> {
-        // Capacity for the proposal in flight, and for some whose attempt was dropped. If the queue
-        // is full, the attempt fails with `Unknown`, and the next one opens a new stream.
+        // Capacity for the proposal in flight, and for some whose attempt was dropped. If the
+        // queue is full, the attempt fails with `Unknown`, and the next one opens a new stream.
         let (requests, receiver) = mpsc::channel(16);
         let opened = async {
             let mut client =

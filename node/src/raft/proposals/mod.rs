@@ -1,12 +1,12 @@
 //! Proposes this node's changes to the leader.
 //!
 //! `ProposalQueue` accepts changes. `ProposeTask` takes all changes that are queued, and encodes
-//! them once, as one proposal. The leader, the log and the followers pass these bytes on unchanged.
-//! One proposal is in flight at a time; changes that arrive meanwhile form the next one. The
-//! `Batcher` briefly delays a proposal, so that more changes share its replication round.
+//! them once, as one proposal. The leader, the log and the followers pass these bytes on
+//! unchanged. One proposal is in flight at a time; changes that arrive meanwhile form the next
+//! one. The `Batcher` briefly delays a proposal, so that more changes share its replication round.
 //!
-//! A node learns from its own log that a proposal was applied. The leader answers another node only
-//! if a proposal was not applied.
+//! A node learns from its own log that a proposal was applied. The leader answers another node
+//! only if a proposal was not applied.
 
 pub(super) mod batch_timing;
 pub(super) mod batcher;

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// Whether this node is the only member of the raft group.
 #[derive(Debug, Default)]
 pub(crate) struct SingleNode {
-    /// This node leads, and the group has no other member, not even a learner. The value comes from
-    /// openraft's metrics, which are a moment late.
+    /// This node leads, and the group has no other member, not even a learner. The value comes
+    /// from openraft's metrics, which are a moment late.
     is_only_member: AtomicBool,
     /// This process has admitted another node, or was about to. No other process can do that while
     /// this node is the only member. The value stays true until the process ends.

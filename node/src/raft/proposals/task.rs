@@ -134,7 +134,8 @@ impl<P: Propose> ProposeTask<P> {
         }
     }
 
-    /// Gives the changes their sequence numbers, registers their waiters, and encodes the proposal.
+    /// Gives the changes their sequence numbers, registers their waiters, and encodes the
+    /// proposal.
     fn number_batch(&mut self, incarnation: Incarnation, batch: Vec<QueuedChange>) -> InFlight {
         if self.incarnation != incarnation {
             self.incarnation = incarnation;

@@ -1,7 +1,7 @@
 //! Stores what must survive the process: in a directory, or in the memory of a simulated machine.
 //!
-//! A node writes in this order, so that after a crash it can tell a log that was lost from one that
-//! the crash cut short:
+//! A node writes in this order, so that after a crash it can tell a log that was lost from one
+//! that the crash cut short:
 //!
 //! - The first file of the log is durable before the identity names a cluster.
 //! - A log entry is durable before the identity says `joined`.
@@ -130,9 +130,9 @@ impl Storage {
 
     /// Loads the identity, or creates and stores a new one. This may delete the log.
     ///
-    /// If the machine was restarted and the log was not synced, the end of the log may be lost, and
-    /// votes with it. The node must not take part under its old id then. It deletes its data and
-    /// starts with a new id.
+    /// If the machine was restarted and the log was not synced, the end of the log may be lost,
+    /// and votes with it. The node must not take part under its old id then. It deletes its data
+    /// and starts with a new id.
     pub(crate) fn load_or_reset_identity(&self) -> io::Result<Identity> {
         let (path, durability) = match self {
             Self::Directory { path, durability } => (path, *durability),

@@ -28,7 +28,8 @@ pub struct GoneSocket {
 impl GoneSocket {
     /// The node of the socket died, or its process was restarted.
     pub const NODE_DOWN: &'static str = "node down";
-    /// The client did not come back in time, or the packets that it had missed were no longer kept.
+    /// The client did not come back in time, or the packets that it had missed were no longer
+    /// kept.
     pub const WINDOW_ENDED: &'static str = "recovery window ended";
     /// An application disconnected the socket while the client was away.
     pub const DISCONNECTED: &'static str = Reason::SERVER;

@@ -18,7 +18,8 @@ pub struct Settings {
     /// Whether this node removes a dynamic namespace when its last socket on this node has left
     /// (`cleanupEmptyChildNamespaces` in Socket.IO).
     pub cleanup_empty_child_namespaces: bool,
-    /// The connection state recovery of namespaces, by name. Takes precedence over the application.
+    /// The connection state recovery of namespaces, by name. Takes precedence over the
+    /// application.
     pub recovery: HashMap<String, RecoveryConfig>,
     pub session: SessionConfig,
     /// Whether clients of Engine.IO 3 can connect (`allowEIO3` in Socket.IO).

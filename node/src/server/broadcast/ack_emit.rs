@@ -80,8 +80,8 @@ impl AckEmit {
         }
     }
 
-    /// Waits for the answer of a single recipient, and decodes it. A tuple takes several arguments,
-    /// any other type takes the first.
+    /// Waits for the answer of a single recipient, and decodes it. A tuple takes several
+    /// arguments, any other type takes the first.
     pub async fn answer<T: DeserializeOwned>(self) -> Result<T, AckError> {
         let answers = self.answers().await?;
         let answer = answers.first().ok_or(AckError::Gone)?;

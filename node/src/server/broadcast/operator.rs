@@ -102,8 +102,8 @@ impl Operator {
     /// cluster.
     ///
     /// This is faster, and works without a quorum. The event can get lost, and has no order
-    /// relative to the events of other senders. In a namespace with direct delivery, all emits work
-    /// this way.
+    /// relative to the events of other senders. In a namespace with direct delivery, all emits
+    /// work this way.
     pub fn direct(mut self) -> Self {
         self.flags.direct = true;
         self
@@ -137,8 +137,8 @@ impl Operator {
     /// arguments, `()` is none, and any other value is one. A reference counts as its value.
     ///
     /// A replicated emit resolves when the cluster has committed it. A [direct](Self::direct) emit
-    /// has no commit, and resolves at once. Neither means that the clients have received the event:
-    /// use [`emit_with_ack`](Self::emit_with_ack) for that.
+    /// has no commit, and resolves at once. Neither means that the clients have received the
+    /// event: use [`emit_with_ack`](Self::emit_with_ack) for that.
     pub fn emit(self, event: &str, args: impl Serialize) -> Agreed {
         match self.payload(event, &args) {
             Ok(payload) => self.emit_payload(payload),

@@ -1,5 +1,5 @@
-//! The outcome of calls such as `emit`, `join` and `leave`: a future that the application can await
-//! or drop.
+//! The outcome of calls such as `emit`, `join` and `leave`: a future that the application can
+//! await or drop.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -11,8 +11,8 @@ use crate::state::Outcome;
 
 /// Why an emit, a join or a similar call failed.
 ///
-/// After [`Timeout`](Self::Timeout), the cluster may still apply the change. After any other error,
-/// it never does.
+/// After [`Timeout`](Self::Timeout), the cluster may still apply the change. After any other
+/// error, it never does.
 #[derive(Debug, thiserror::Error)]
 pub enum EmitError {
     /// There is no majority of voting nodes, or this node cannot reach it.
@@ -79,7 +79,8 @@ impl From<ProposeError> for EmitError {
 /// value.
 ///
 /// Resolves when the cluster has committed the change and this node has applied it. An emitted
-/// packet is then in the queue of each recipient on this node. For a direct emit, resolves at once.
+/// packet is then in the queue of each recipient on this node. For a direct emit, resolves at
+/// once.
 #[derive(Debug)]
 pub struct Agreed(AgreedState);
 

@@ -54,8 +54,8 @@ impl RemoteSocket {
         self.itself().timeout(timeout)
     }
 
-    /// Makes the socket join the rooms. The result is `Ok` also if the socket has ended, or has too
-    /// many rooms to join these.
+    /// Makes the socket join the rooms. The result is `Ok` also if the socket has ended, or has
+    /// too many rooms to join these.
     pub fn join(&self, rooms: impl IntoRooms) -> Agreed {
         self.itself().sockets_join(rooms)
     }

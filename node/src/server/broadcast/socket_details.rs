@@ -96,7 +96,8 @@ pub(in crate::server) fn local_details(adapter: &Adapter, sockets: &[SocketId]) 
 }
 
 impl Operator {
-    /// Returns the selected sockets with their handshake and [`data`](crate::server::Socket::data).
+    /// Returns the selected sockets with their handshake and
+    /// [`data`](crate::server::Socket::data).
     ///
     /// Only the node of a socket knows these details, so this call asks the other nodes. Resolves
     /// when all nodes have answered or the [timeout](Self::timeout) has ended. The details of a

@@ -48,7 +48,8 @@ pub(in crate::server) async fn connect(
 }
 
 /// Gives the socket the session that `token` names. Without a token, or if that session does not
-/// exist, the socket keeps the session of its connection. Returns false if the client was rejected.
+/// exist, the socket keeps the session of its connection. Returns false if the client was
+/// rejected.
 async fn choose_session(socket: &Socket, token: Result<Option<String>, NoSession>) -> bool {
     let io = socket.io();
     let found = match (token, io.sessions()) {
@@ -81,8 +82,8 @@ async fn choose_session(socket: &Socket, token: Result<Option<String>, NoSession
     true
 }
 
-/// Looks up a session. Repeats this while there is no quorum and the client `is_waiting`, for up to
-/// [`QUORUM_TIMEOUT`].
+/// Looks up a session. Repeats this while there is no quorum and the client `is_waiting`, for up
+/// to [`QUORUM_TIMEOUT`].
 async fn find_with_retries<T, F>(
     find: impl Fn() -> F,
     is_waiting: impl Fn() -> bool,

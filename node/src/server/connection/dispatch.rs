@@ -23,8 +23,8 @@ use crate::server::socket::companions;
 use crate::server::socket::interceptors::Interceptors;
 use crate::socketio::Payload;
 
-/// Handles one event. As with the official server, the catch-all listeners also get the events that
-/// the middleware then rejects.
+/// Handles one event. As with the official server, the catch-all listeners also get the events
+/// that the middleware then rejects.
 pub(in crate::server) fn event(
     socket: &Socket,
     name: &str,

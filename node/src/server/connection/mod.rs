@@ -260,8 +260,8 @@ impl ConnectionHandler for ConnectionSockets {
     }
 }
 
-/// Whether a client may recover its sockets after its connection ended for this reason. Same as the
-/// official server, which does not have the reason `SlowConsumer`.
+/// Whether a client may recover its sockets after its connection ended for this reason. Same as
+/// the official server, which does not have the reason `SlowConsumer`.
 fn is_recoverable(reason: CloseReason) -> bool {
     match reason {
         CloseReason::ForcedClose

@@ -103,8 +103,8 @@ impl ConnectionSockets {
         self.core.handle_rejected(name);
     }
 
-    /// Connects the client to an existing namespace. Its `auth` may claim an old socket (connection
-    /// state recovery).
+    /// Connects the client to an existing namespace. Its `auth` may claim an old socket
+    /// (connection state recovery).
     fn connect_to(
         &mut self,
         namespace: Arc<NamespaceInner>,

@@ -41,8 +41,8 @@ impl ConnectionSockets {
         any_accepted
     }
 
-    /// Handles the phase of one socket, if it is new. Returns whether the CONNECT of the socket was
-    /// accepted.
+    /// Handles the phase of one socket, if it is new. Returns whether the CONNECT of the socket
+    /// was accepted.
     fn handle_phase(&mut self, namespace: &str) -> bool {
         let Some(entry) = self.sockets.get_mut(namespace) else { return false };
         let Some(step) = entry.next_step() else { return false };
@@ -88,8 +88,8 @@ impl ConnectionSockets {
         false
     }
 
-    /// Handles new phases before a message for `namespace`, because a message can follow the answer
-    /// to the CONNECT before this task has handled the new phase.
+    /// Handles new phases before a message for `namespace`, because a message can follow the
+    /// answer to the CONNECT before this task has handled the new phase.
     ///
     /// One POST can bring tens of thousands of messages, and each may change a phase. If there are
     /// many sockets, this call checks only the socket in `namespace`. The others are handled when
@@ -142,8 +142,8 @@ impl ConnectionSockets {
         self.end_socket_with(namespace, reason, Adapter::leave_namespace);
     }
 
-    /// Runs the `disconnecting` handlers, takes the socket out of its rooms by calling `leave`, and
-    /// then runs the `disconnect` handlers.
+    /// Runs the `disconnecting` handlers, takes the socket out of its rooms by calling `leave`,
+    /// and then runs the `disconnect` handlers.
     pub(super) fn end_socket_with(
         &mut self,
         namespace: &str,
@@ -205,8 +205,8 @@ impl ConnectionSockets {
         }
     }
 
-    /// Calls [`accept_provisional`](Self::accept_provisional) if the namespace has handlers for the
-    /// connect or the disconnect of a socket.
+    /// Calls [`accept_provisional`](Self::accept_provisional) if the namespace has handlers for
+    /// the connect or the disconnect of a socket.
     pub(super) fn accept_if_observed(&mut self, namespace: &str) {
         let is_observed =
             |entry: &SocketEntry| entry.socket.namespace_inner().has_lifecycle_handlers();

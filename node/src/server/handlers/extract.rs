@@ -14,8 +14,8 @@ use crate::socketio::{Payload, from_event};
 
 /// A type that a handler can take as an argument.
 ///
-/// Implement this trait to use types of your own. Handlers can also take `Result<T, ExtractError>`,
-/// to handle invalid arguments themselves.
+/// Implement this trait to use types of your own. Handlers can also take
+/// `Result<T, ExtractError>`, to handle invalid arguments themselves.
 #[diagnostic::on_unimplemented(
     message = "a handler cannot take `{Self}`",
     label = "this handler has an argument of the type `{Self}`",

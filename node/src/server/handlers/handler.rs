@@ -17,8 +17,8 @@ use crate::server::base::event_values::ExtractError;
 use crate::server::objects::handler_call::{BoxHandler, Context, HandlerFuture};
 use crate::state::SocketId;
 
-/// A handler: an async function with up to six arguments that implement [`FromContext`]. It returns
-/// a [`HandlerResult`].
+/// A handler: an async function with up to six arguments that implement [`FromContext`]. It
+/// returns a [`HandlerResult`].
 #[diagnostic::on_unimplemented(
     message = "a handler has to be an `async` function with up to six arguments",
     label = "this cannot handle an event",
@@ -127,8 +127,8 @@ pub(crate) fn run_in_place(mut future: HandlerFuture, cluster: &Cluster, socket:
     let poll = || future.as_mut().poll(&mut context);
     match catch_unwind(AssertUnwindSafe(poll)) {
         Ok(Poll::Ready(())) => {}
-        // The first poll had no waker. The new task polls the future again at once, which registers
-        // one.
+        // The first poll had no waker. The new task polls the future again at once, which
+        // registers one.
         Ok(Poll::Pending) => cluster.spawn(async move {
             if AssertUnwindSafe(future).catch_unwind().await.is_err() {
                 log_panic(socket);

@@ -1,5 +1,5 @@
-//! Reports events whose arguments do not fit the types of their handler: in the log, and to clients
-//! that wait for an ack.
+//! Reports events whose arguments do not fit the types of their handler: in the log, and to
+//! clients that wait for an ack.
 
 use tracing::{debug, warn};
 

@@ -28,8 +28,8 @@ const MAX_CONCURRENT_HOOKS: usize = 64;
 /// at most this many sockets.
 const BATCH: usize = 1_024;
 
-/// How long the hook may take for one socket. After that, it is cancelled, and the socket counts as
-/// done.
+/// How long the hook may take for one socket. After that, it is cancelled, and the socket counts
+/// as done.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The pause before a failed proposal is repeated.
@@ -43,8 +43,8 @@ impl Io {
     /// that node dies, another node continues, and the hook may run twice for up to 1,024 sockets.
     /// The hook has one minute for each socket.
     ///
-    /// The cluster keeps up to 100,000 such sockets, each for up to an hour, until the hook has run
-    /// for them. A later hook of the same node replaces this one.
+    /// The cluster keeps up to 100,000 such sockets, each for up to an hour, until the hook has
+    /// run for them. A later hook of the same node replaces this one.
     pub fn on_socket_gone<F, Fut>(&self, hook: F)
     where
         F: Fn(GoneSocket) -> Fut + Send + Sync + 'static,
@@ -80,8 +80,8 @@ async fn run_hook_task(io: Io) {
             tokio::time::sleep(RETRY).await;
             continue;
         }
-        // The responsible node can change with the leader and with the live nodes. And if this node
-        // has registered again, it has a new incarnation, for which it must announce its hook
+        // The responsible node can change with the leader and with the live nodes. And if this
+        // node has registered again, it has a new incarnation, for which it must announce its hook
         // again.
         tokio::select! {
             Ok(()) = departures.changed() => {}
@@ -112,7 +112,8 @@ async fn handle_departed(io: &Io) -> bool {
     let raft = io.cluster().raft();
     loop {
         if *raft.status().borrow() == Status::Fenced {
-            // A fenced node cannot propose the batch as done, so the hooks would run a second time.
+            // A fenced node cannot propose the batch as done, so the hooks would run a second
+            // time.
             return true;
         }
         let view = io.cluster().view();

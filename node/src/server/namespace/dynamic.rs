@@ -161,7 +161,8 @@ impl ParentNamespace {
         self
     }
 
-    /// Adds middleware to all children that are created from now on: see [`NamespaceHandle::with`].
+    /// Adds middleware to all children that are created from now on: see
+    /// [`NamespaceHandle::with`].
     pub fn with<F, Fut>(&self, middleware: F) -> &Self
     where
         F: Fn(Socket) -> Fut + Send + Sync + 'static,

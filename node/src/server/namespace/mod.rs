@@ -31,7 +31,8 @@ impl NamespaceHandle {
     }
 
     /// Adds a handler that runs for each client that has connected to the namespace (the event
-    /// `connection` in Socket.IO). It starts before the handlers for the first event of the client.
+    /// `connection` in Socket.IO). It starts before the handlers for the first event of the
+    /// client.
     pub fn on_connect<Args>(&self, handler: impl Handler<Args>) -> &Self {
         self.0.registry().on_connect(handler);
         self
@@ -51,14 +52,16 @@ impl NamespaceHandle {
     /// Adds a handler for an event of all clients.
     ///
     /// All handlers for an event run: first those of the namespace, in the order of registration,
-    /// then those of the [socket](Socket::on). If several handlers answer the event, only the first
-    /// answer is sent. The handlers for one client start in the order in which its events arrived.
+    /// then those of the [socket](Socket::on). If several handlers answer the event, only the
+    /// first answer is sent. The handlers for one client start in the order in which its events
+    /// arrived.
     pub fn on<Args>(&self, event: &str, handler: impl Handler<Args>) -> &Self {
         self.0.registry().on(event, handler);
         self
     }
 
-    /// Adds a handler that runs only for the next event of this name, from any client of this node.
+    /// Adds a handler that runs only for the next event of this name, from any client of this
+    /// node.
     pub fn once<Args>(&self, event: &str, handler: impl Handler<Args>) -> ListenerId {
         self.0.registry().once(event, handler)
     }
@@ -86,8 +89,8 @@ impl NamespaceHandle {
         self
     }
 
-    /// Returns the handlers of the namespace for an event, in the order in which they run. Does not
-    /// include the handlers of single sockets.
+    /// Returns the handlers of the namespace for an event, in the order in which they run. Does
+    /// not include the handlers of single sockets.
     pub fn listeners(&self, event: &str) -> Vec<ListenerId> {
         self.0.handlers().events.ids(event)
     }

@@ -18,8 +18,8 @@ use crate::server::objects::socket_object::Socket;
 use crate::state::{SocketId, Target};
 
 impl NamespaceHandle {
-    /// Returns the sockets of the namespace that are connected to this node. For the sockets of all
-    /// nodes, use [`fetch_sockets`](Self::fetch_sockets).
+    /// Returns the sockets of the namespace that are connected to this node. For the sockets of
+    /// all nodes, use [`fetch_sockets`](Self::fetch_sockets).
     pub fn sockets(&self) -> Vec<Socket> {
         let all = self.0.adapter.current_or_retired().local_recipients(&Target::default());
         all.iter()
@@ -137,8 +137,9 @@ impl NamespaceHandle {
 
     /// Sends an event to the application on every other live node (`serverSideEmit` in Socket.IO).
     ///
-    /// Each node gets the event at most once, and after the earlier events of this node. Returns an
-    /// error if the name of the event is reserved, or if the arguments cannot be written as JSON.
+    /// Each node gets the event at most once, and after the earlier events of this node. Returns
+    /// an error if the name of the event is reserved, or if the arguments cannot be written as
+    /// JSON.
     pub fn server_side_emit(&self, event: &str, args: impl Serialize) -> Result<(), EmitError> {
         server_side::emit(&self.0.adapter, event, &args)
     }

@@ -16,8 +16,8 @@ use crate::server::base::parent_rule::Rule;
 use crate::server::objects::namespace_object::{NamespaceHandle, NamespaceInner, ParentInner};
 use crate::server::objects::server_object::{Io, NewNamespace};
 
-/// Keeps a dynamic namespace alive for one socket, from before its middleware runs until the socket
-/// has left. The last guard removes the namespace when it is dropped.
+/// Keeps a dynamic namespace alive for one socket, from before its middleware runs until the
+/// socket has left. The last guard removes the namespace when it is dropped.
 pub(crate) struct NamespaceGuard {
     io: Io,
     namespace: Arc<NamespaceInner>,
@@ -44,8 +44,8 @@ impl Io {
         self.of_mode(name, DeliveryMode::default())
     }
 
-    /// Like [`of`](Self::of), but a new namespace has the delivery mode `mode`. The settings of the
-    /// node and the mode of a parent take precedence.
+    /// Like [`of`](Self::of), but a new namespace has the delivery mode `mode`. The settings of
+    /// the node and the mode of a parent take precedence.
     pub fn of_mode(&self, name: &str, mode: DeliveryMode) -> NamespaceHandle {
         self.open(name, mode, None)
     }
@@ -86,8 +86,8 @@ impl Io {
     /// the name of the namespace and the `auth` option of the client (`null` if the client has not
     /// set it).
     ///
-    /// The function runs for each client that connects to a namespace which does not exist. When it
-    /// returns true, the server creates the namespace.
+    /// The function runs for each client that connects to a namespace which does not exist. When
+    /// it returns true, the server creates the namespace.
     pub fn of_when<F, Fut>(&self, allows: F) -> ParentNamespace
     where
         F: Fn(String, Value) -> Fut + Send + Sync + 'static,
@@ -217,8 +217,8 @@ impl Io {
         (inner, guard)
     }
 
-    /// Returns a guard for one more socket, if the namespace is to be removed with its last socket.
-    /// The caller must hold the lock of the namespaces.
+    /// Returns a guard for one more socket, if the namespace is to be removed with its last
+    /// socket. The caller must hold the lock of the namespaces.
     fn guard_namespace(&self, namespace: &Arc<NamespaceInner>) -> Option<NamespaceGuard> {
         let is_removable =
             self.0.settings.cleanup_empty_child_namespaces && namespace.parent.is_some();

@@ -139,8 +139,8 @@ impl Socket {
         self.0.io.clone()
     }
 
-    /// Decodes the `auth` option of the client (`socket.handshake.auth` in Socket.IO). It is `null`
-    /// if the client has not set it.
+    /// Decodes the `auth` option of the client (`socket.handshake.auth` in Socket.IO). It is
+    /// `null` if the client has not set it.
     pub fn auth<T: DeserializeOwned>(&self) -> Result<T, serde_json::Error> {
         serde_json::from_str(self.0.auth.as_deref().unwrap_or("null"))
     }

@@ -18,8 +18,8 @@ use crate::transport::EitherBody;
 /// A [tower](https://docs.rs/tower) layer that adds the [`Session`] of the client to the extensions
 /// of each request. The sockets of the client have the same session.
 ///
-/// The layer needs `cookie` among the [sources](crate::server::SessionConfig::sources). Without it,
-/// requests pass unchanged.
+/// The layer needs `cookie` among the [sources](crate::server::SessionConfig::sources). Without
+/// it, requests pass unchanged.
 ///
 /// | Request | Response |
 /// | --- | --- |

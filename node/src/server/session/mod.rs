@@ -135,8 +135,8 @@ impl Session {
     /// `session.sources`, creates a new session that does not exist yet, and fails with
     /// [`SessionError::Over`] for a session that has ended.
     ///
-    /// With this setting, you can call this method often: it writes a log entry only if the session
-    /// was unused for a tenth of `session.max_age`.
+    /// With this setting, you can call this method often: it writes a log entry only if the
+    /// session was unused for a tenth of `session.max_age`.
     pub fn touch(&self) -> SessionUpdate {
         let raft = self.io.cluster().raft();
         let view = raft.view();
@@ -180,8 +180,8 @@ impl Session {
     /// Ends this session, and returns a new, empty one for the client. Call this when a user logs
     /// in or out, because others may know the old token.
     ///
-    /// In an HTTP request, the response sets the new cookie. Over a socket, send the client the new
-    /// [token](Self::token): it uses the new session when it connects again.
+    /// In an HTTP request, the response sets the new cookie. Over a socket, send the client the
+    /// new [token](Self::token): it uses the new session when it connects again.
     ///
     /// If the session has been regenerated before, this call replaces its latest successor.
     pub fn regenerate(
@@ -262,7 +262,8 @@ impl std::fmt::Debug for Session {
     }
 }
 
-/// The outcome of a call that changes a session. The call takes effect even if you drop this value.
+/// The outcome of a call that changes a session. The call takes effect even if you drop this
+/// value.
 ///
 /// Resolves when the cluster has committed the change and this node has applied it.
 #[derive(Debug)]

@@ -27,8 +27,8 @@ impl Sessions {
         let raft = io.cluster().raft();
         let touch = |keep_ms| Change::SessionTouch { session: id, keep_ms };
         if raft.view().kept_session(id, raft.now_ms()).is_none() {
-            // Another node may have created the session a moment ago. A touch goes through the log,
-            // so its outcome says whether the session exists.
+            // Another node may have created the session a moment ago. A touch goes through the
+            // log, so its outcome says whether the session exists.
             let touched = raft.proposals().propose(touch(0)).await?;
             if touched != Outcome::Applied {
                 return Ok(None);

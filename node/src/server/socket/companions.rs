@@ -165,8 +165,8 @@ impl SharedAck {
         }
     }
 
-    /// Sets the answer for the case that no companion has a handler for the event, and nothing else
-    /// handles it.
+    /// Sets the answer for the case that no companion has a handler for the event, and nothing
+    /// else handles it.
     pub(crate) fn set_unhandled_answer(&self, answer: Payload) {
         self.state().unhandled_answer.get_or_insert(answer);
     }

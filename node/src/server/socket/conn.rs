@@ -22,8 +22,8 @@ use crate::transport::Handshake;
 /// The Engine.IO connection of a client. All sockets of the client share it, one for each
 /// namespace.
 ///
-/// Handlers that you add here run until the connection ends, even if the socket that added them has
-/// left its namespace.
+/// Handlers that you add here run until the connection ends, even if the socket that added them
+/// has left its namespace.
 #[derive(Clone, Debug)]
 pub struct Conn(Socket);
 
@@ -70,9 +70,9 @@ impl Conn {
         self.0.recipient().outbox.size()
     }
 
-    /// Closes the connection after the queued packets have been sent. All sockets of the connection
-    /// disconnect with the reason `forced close`. The client gets no DISCONNECT packet: it sees a
-    /// lost connection, and may reconnect.
+    /// Closes the connection after the queued packets have been sent. All sockets of the
+    /// connection disconnect with the reason `forced close`. The client gets no DISCONNECT packet:
+    /// it sees a lost connection, and may reconnect.
     pub fn close(&self) {
         self.0.recipient().outbox.close_because(ServerCause::ConnClosed);
     }
@@ -99,8 +99,8 @@ impl Conn {
         self.listen(handler, |handlers| &mut handlers.heartbeat);
     }
 
-    /// Adds a handler that runs when the connection has ended, after the disconnect handlers of its
-    /// sockets. The handler can take a [`Reason`](crate::server::Reason).
+    /// Adds a handler that runs when the connection has ended, after the disconnect handlers of
+    /// its sockets. The handler can take a [`Reason`](crate::server::Reason).
     pub fn on_close<Args>(&self, handler: impl Handler<Args>) {
         self.listen(handler, |handlers| &mut handlers.close);
     }

@@ -15,9 +15,9 @@ use crate::socketio::Payload;
 impl Socket {
     /// Adds middleware for the events of this client (`socket.use` in Socket.IO).
     ///
-    /// The middleware runs for each event, before the handlers, in the order of registration. If it
-    /// returns an error, the handlers do not run, and the [`on_error`](Self::on_error) handlers get
-    /// the error.
+    /// The middleware runs for each event, before the handlers, in the order of registration. If
+    /// it returns an error, the handlers do not run, and the [`on_error`](Self::on_error) handlers
+    /// get the error.
     pub fn with<F, Fut>(&self, middleware: F)
     where
         F: Fn(Event) -> Fut + Send + Sync + 'static,
@@ -27,8 +27,8 @@ impl Socket {
         self.add_handler(|own| own.middleware.push(middleware));
     }
 
-    /// Adds a catch-all listener. It runs for every event of this client, before the middleware and
-    /// the handlers.
+    /// Adds a catch-all listener. It runs for every event of this client, before the middleware
+    /// and the handlers.
     pub fn on_any<Args>(&self, handler: impl Handler<Args>) -> ListenerId {
         let handler = boxed(handler);
         self.add_handler(|own| own.incoming.append(handler))
@@ -71,8 +71,8 @@ impl Socket {
         id
     }
 
-    /// Removes a listener that [`on_any_outgoing`](Self::on_any_outgoing) has added, or all of them
-    /// (`None`).
+    /// Removes a listener that [`on_any_outgoing`](Self::on_any_outgoing) has added, or all of
+    /// them (`None`).
     pub fn off_any_outgoing(&self, listener: impl Into<Option<ListenerId>>) {
         self.remove_handlers(|own| own.outgoing.remove(listener.into()));
         self.update_outgoing_flag();

@@ -16,8 +16,8 @@ use crate::server::broadcast::remote_sockets::RemoteSocket;
 use crate::server::broadcast::socket_details;
 use crate::server::objects::socket_object::{PreviousSocket, Socket};
 
-/// The longest data, as JSON text, that is kept while a client is away. Each node keeps a copy, and
-/// so does the log.
+/// The longest data, as JSON text, that is kept while a client is away. Each node keeps a copy,
+/// and so does the log.
 const MAX_DATA_BYTES: usize = 16 << 10;
 
 /// How long a recovery waits for the data from the old owner. A live node answers much earlier.

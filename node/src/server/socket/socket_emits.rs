@@ -19,8 +19,8 @@ impl Socket {
     /// Sends an event to this client. A tuple or an array of fixed length is several arguments,
     /// `()` is none, and any other value is one. A reference counts as its value.
     ///
-    /// In middleware, the client gets the event before it is connected. `Ok` does not mean that the
-    /// client has received the event: use [`emit_with_ack`](Self::emit_with_ack) for that.
+    /// In middleware, the client gets the event before it is connected. `Ok` does not mean that
+    /// the client has received the event: use [`emit_with_ack`](Self::emit_with_ack) for that.
     pub fn emit(&self, event: &str, args: impl Serialize) -> Agreed {
         match to_payload(Some(event), &args) {
             Ok(payload) => self.emit_payload(payload),

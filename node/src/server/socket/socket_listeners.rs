@@ -69,20 +69,21 @@ impl Socket {
         });
     }
 
-    /// Returns the handlers that this socket has for an event, in the order in which they run. Does
-    /// not include the handlers of the namespace.
+    /// Returns the handlers that this socket has for an event, in the order in which they run.
+    /// Does not include the handlers of the namespace.
     pub fn listeners(&self, event: &str) -> Vec<ListenerId> {
         self.own().map(|own| own.events.ids(event)).unwrap_or_default()
     }
 
-    /// Returns the names of the events for which this socket has handlers, sorted. Does not include
-    /// the handlers of the namespace.
+    /// Returns the names of the events for which this socket has handlers, sorted. Does not
+    /// include the handlers of the namespace.
     pub fn event_names(&self) -> Vec<String> {
         self.own().map(|own| own.events.names()).unwrap_or_default()
     }
 
-    /// Adds a handler that runs when middleware rejects an event of this socket, or when the client
-    /// sends an invalid packet. The handler can take an [`EventError`](crate::server::EventError).
+    /// Adds a handler that runs when middleware rejects an event of this socket, or when the
+    /// client sends an invalid packet. The handler can take an
+    /// [`EventError`](crate::server::EventError).
     pub fn on_error<Args>(&self, handler: impl Handler<Args>) -> ListenerId {
         let handler = boxed(handler);
         self.add_handler(|own| own.error.append(handler))

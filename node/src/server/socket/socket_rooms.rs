@@ -12,10 +12,10 @@ use crate::state::{MAX_ROOMS, Rooms};
 impl Socket {
     /// Joins one or several rooms.
     ///
-    /// When the result is `Ok`, replicated emits to the room from any node reach the socket. Direct
-    /// emits of this node reach it as soon as this method has been called, and those of another
-    /// node once that node has applied the join. In middleware, the join takes effect when the
-    /// client connects.
+    /// When the result is `Ok`, replicated emits to the room from any node reach the socket.
+    /// Direct emits of this node reach it as soon as this method has been called, and those of
+    /// another node once that node has applied the join. In middleware, the join takes effect when
+    /// the client connects.
     ///
     /// A socket can be in 4,096 rooms. Further joins fail with [`EmitError::TooManyRooms`].
     pub fn join(&self, rooms: impl IntoRooms) -> Agreed {
@@ -43,8 +43,8 @@ impl Socket {
         }
     }
 
-    /// Changes the rooms that are collected while middleware runs. Returns `None` if the socket has
-    /// been proposed already.
+    /// Changes the rooms that are collected while middleware runs. Returns `None` if the socket
+    /// has been proposed already.
     fn change_middleware_rooms<R>(
         &self,
         change: impl FnOnce(&mut CollectedRooms) -> R,

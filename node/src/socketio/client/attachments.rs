@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use crate::socketio::{Packet, ProtocolError};
 
-/// The packet that waits for its attachments, if there is one. It is boxed because every connection
-/// has this field, and it is rarely used.
+/// The packet that waits for its attachments, if there is one. It is boxed because every
+/// connection has this field, and it is rarely used.
 #[derive(Debug, Default)]
 pub(super) struct Attachments(Option<Box<Incomplete>>);
 

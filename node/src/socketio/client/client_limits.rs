@@ -22,10 +22,10 @@ pub struct Limits {
 }
 
 impl Default for Limits {
-    /// The number of attachments is the limit of the official parser. Their total size is ten times
-    /// the default of `engine.max_payload_bytes`. An idle connection takes 5 KiB with one socket,
-    /// so a client in all these namespaces takes less than 50 MiB. Dynamic namespaces take more,
-    /// and have a lower limit in `server/connection/`.
+    /// The number of attachments is the limit of the official parser. Their total size is ten
+    /// times the default of `engine.max_payload_bytes`. An idle connection takes 5 KiB with one
+    /// socket, so a client in all these namespaces takes less than 50 MiB. Dynamic namespaces take
+    /// more, and have a lower limit in `server/connection/`.
     fn default() -> Self {
         Self {
             max_attachments: DEFAULT_MAX_ATTACHMENTS,

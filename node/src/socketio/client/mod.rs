@@ -114,8 +114,8 @@ pub enum Output {
 }
 
 impl Client {
-    /// `connect_by` is the time at which the connection ends if the client has not connected to any
-    /// namespace.
+    /// `connect_by` is the time at which the connection ends if the client has not connected to
+    /// any namespace.
     pub fn new(connect_by: Instant, limits: Limits) -> Self {
         Self::for_revision(Revision::V4, connect_by, limits)
     }
@@ -204,9 +204,9 @@ impl Client {
         }
     }
 
-    /// Whether the server may accept the CONNECT to `namespace`, which was the last output. If not,
-    /// answer with [`handle_rejected`](Self::handle_rejected). The connection stays open, because
-    /// its client would only reconnect and ask for the same namespaces again.
+    /// Whether the server may accept the CONNECT to `namespace`, which was the last output. If
+    /// not, answer with [`handle_rejected`](Self::handle_rejected). The connection stays open,
+    /// because its client would only reconnect and ask for the same namespaces again.
     pub fn check_limits(&self, namespace: &str) -> Result<(), ProtocolError> {
         codec::check_namespace(namespace)?;
         if self.is_connect_too_long {

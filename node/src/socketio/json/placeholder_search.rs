@@ -67,8 +67,8 @@ pub(in crate::socketio) fn placeholders(text: &str) -> Result<Placeholders, Prot
             }
         }
     }
-    // An inner placeholder is found before the outer one, but the outer one's number may come first
-    // in the text.
+    // An inner placeholder is found before the outer one, but the outer one's number may come
+    // first in the text.
     found.sort_by_key(|placeholder| placeholder.at.start);
     Ok(found)
 }

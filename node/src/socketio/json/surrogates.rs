@@ -54,7 +54,8 @@ fn find_unpaired(json: &str) -> Option<usize> {
         at += match (code_unit(json, at), code_unit(json, at + ESCAPE_LEN)) {
             (Some(0xd800..=0xdbff), Some(0xdc00..=0xdfff)) => 2 * ESCAPE_LEN,
             (Some(0xd800..=0xdfff), _) => return Some(at),
-            // Another escape: skips the backslash and the next character, which may be a backslash.
+            // Another escape: skips the backslash and the next character, which may be a
+            // backslash.
             _ => 2,
         };
     }

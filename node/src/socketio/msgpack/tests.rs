@@ -357,8 +357,8 @@ proptest! {
         let (packet, payload) = decode(encode(Kind::Ack, Some(3), &text, &attachments)).unwrap();
         let is_ack = matches!(packet, Packet::Ack(Body { id: Some(3), .. }));
         prop_assert!(is_ack);
-        // Both sides are parsed from text, because `serde_json` reads some floats with a wrong last
-        // digit.
+        // Both sides are parsed from text, because `serde_json` reads some floats with a wrong
+        // last digit.
         let [read, sent] = [&payload.json, &*text].map(|text| serde_json::from_str(text).unwrap());
         prop_assert_eq!(normalized(&read), normalized(&sent));
         prop_assert_eq!(&payload.attachments, &attachments);

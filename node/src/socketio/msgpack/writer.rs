@@ -92,8 +92,8 @@ fn containers(text: &str, placeholders: &Placeholders) -> Vec<ContainerInfo> {
 struct MsgpackWriter(Vec<u8>);
 
 impl MsgpackWriter {
-    /// Writes a JSON value token by token. Text that was not checked gives an undefined result, but
-    /// does not panic.
+    /// Writes a JSON value token by token. Text that was not checked gives an undefined result,
+    /// but does not panic.
     fn value(&mut self, text: &str, attachments: &[Bytes]) {
         // Without attachments an object that looks like a placeholder is an object.
         let placeholders = if attachments.is_empty() {

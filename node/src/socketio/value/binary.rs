@@ -1,8 +1,8 @@
 //! [`Binary`]: bytes at any place in a value, and the *binary objects* that stand for bytes where
 //! there are no attachments.
 //!
-//! In a payload, bytes are attachments, and the JSON text has placeholders for them. Other JSON has
-//! no attachments. There, `Binary` is an object with one reserved key and the bytes as base64:
+//! In a payload, bytes are attachments, and the JSON text has placeholders for them. Other JSON
+//! has no attachments. There, `Binary` is an object with one reserved key and the bytes as base64:
 //! `{"_flotilla_binary":"aGk="}`. If a payload with attachments is decoded to a [`Value`], the
 //! value contains such objects. When the value is sent, they become attachments again.
 //!

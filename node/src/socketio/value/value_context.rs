@@ -54,8 +54,8 @@ pub(super) fn encoding<E>(encode: impl FnOnce() -> Result<(), E>) -> Result<Enco
     }
 }
 
-/// Calls `decode`, which reads values from the text of `payload`. Also returns true if at least one
-/// attachment was not read by a `Binary` or a `Raw`.
+/// Calls `decode`, which reads values from the text of `payload`. Also returns true if at least
+/// one attachment was not read by a `Binary` or a `Raw`.
 pub(super) fn decoding<R>(payload: &Payload, decode: impl FnOnce() -> R) -> (R, bool) {
     let is_taken = vec![false; payload.attachments.len()];
     let _guard =

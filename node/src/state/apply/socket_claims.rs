@@ -12,8 +12,8 @@ use crate::state::recovery::claim_backlog::Backlog;
 use crate::state::recovery::departures::Departure;
 
 impl State {
-    /// A client claims its socket. The socket moves to the proposer, even if another node still has
-    /// it.
+    /// A client claims its socket. The socket moves to the proposer, even if another node still
+    /// has it.
     ///
     /// If packets that the socket missed are no longer kept, the socket ends: the client would not
     /// notice the gap. A [reclaim](SocketClaim::renews) never takes a socket from another

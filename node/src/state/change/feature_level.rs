@@ -4,10 +4,10 @@ use std::fmt;
 
 /// A number that grows with each version that adds a change, a message or a format.
 ///
-/// The cluster has one common level ([`State::feature_level`](crate::state::State::feature_level)).
-/// It starts at [`FIRST`](Self::FIRST). The leader raises it when all members support a higher one.
-/// Nodes use the features of a level only after that. `docs/upgrading.md` explains how to add a
-/// level.
+/// The cluster has one common level
+/// ([`State::feature_level`](crate::state::State::feature_level)). It starts at
+/// [`FIRST`](Self::FIRST). The leader raises it when all members support a higher one. Nodes use
+/// the features of a level only after that. `docs/upgrading.md` explains how to add a level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FeatureLevel(u32);
 
@@ -15,14 +15,15 @@ impl FeatureLevel {
     /// Version 0.1.0, which does not know feature levels.
     pub const FIRST: Self = Self(1);
 
-    /// Adds [`Change::RaiseFeatureLevel`](crate::state::Change::RaiseFeatureLevel) and snapshots of
-    /// format 5. The end of an incarnation only marks it, and
+    /// Adds [`Change::RaiseFeatureLevel`](crate::state::Change::RaiseFeatureLevel) and snapshots
+    /// of format 5. The end of an incarnation only marks it, and
     /// [`Change::DropEndedSockets`](crate::state::Change::DropEndedSockets) removes its sockets.
     ///
-    /// Recovery is stricter too. The state remembers only some of the rooms that a socket has left.
-    /// If a missed packet excludes a forgotten room, the claim fails. At level 1 the client would
-    /// get that packet. A room that is named after an ended socket keeps the record of its evicted
-    /// packets while it has other members. At level 1 these members could recover with a gap.
+    /// Recovery is stricter too. The state remembers only some of the rooms that a socket has
+    /// left. If a missed packet excludes a forgotten room, the claim fails. At level 1 the client
+    /// would get that packet. A room that is named after an ended socket keeps the record of its
+    /// evicted packets while it has other members. At level 1 these members could recover with a
+    /// gap.
     pub const SECOND: Self = Self(2);
 
     /// The highest level that this version supports.

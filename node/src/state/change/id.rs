@@ -130,8 +130,8 @@ macro_rules! id {
 }
 
 id! {
-    /// A socket's public id. It does not contain the node's id, because the socket keeps it after a
-    /// recovery on another node.
+    /// A socket's public id. It does not contain the node's id, because the socket keeps it after
+    /// a recovery on another node.
     SocketId
 }
 id! {

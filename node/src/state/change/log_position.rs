@@ -20,8 +20,8 @@ impl LogPosition {
         }
     }
 
-    /// The position of the change `seq` in the entry `index`. `first_seq` is the sequence number of
-    /// the entry's first change.
+    /// The position of the change `seq` in the entry `index`. `first_seq` is the sequence number
+    /// of the entry's first change.
     pub fn of(index: u64, first_seq: u64, seq: u64) -> Self {
         let position = seq.saturating_sub(first_seq).try_into().unwrap_or(u32::MAX);
         Self { index, position }

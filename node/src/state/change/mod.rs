@@ -106,12 +106,13 @@ pub enum Change {
     SessionPut {
         session: SessionId,
         expected: u64,
-        /// A random number from the proposer. It makes the new revision unique: no other write that
-        /// builds on `expected` produces the same one.
+        /// A random number from the proposer. It makes the new revision unique: no other write
+        /// that builds on `expected` produces the same one.
         salt: u64,
         value: ByteString,
     },
-    /// The leader ends an expired session that no socket uses, if its revision is still `revision`.
+    /// The leader ends an expired session that no socket uses, if its revision is still
+    /// `revision`.
     SessionExpired {
         session: SessionId,
         revision: u64,
@@ -128,8 +129,8 @@ pub enum Change {
     },
     /// A packet of a replicated namespace. All nodes deliver packets in the order of the log.
     Packet(Box<Packet>),
-    /// A recoverable socket of the proposer lost its connection. The socket is now detached: it has
-    /// no owner, and its client can recover it on any node. `claim` has the same meaning as in
+    /// A recoverable socket of the proposer lost its connection. The socket is now detached: it
+    /// has no owner, and its client can recover it on any node. `claim` has the same meaning as in
     /// [`Change::SocketGone`]. `data` is `socket.data` as a JSON object.
     SocketDetached {
         socket: SocketId,

@@ -7,8 +7,8 @@ use bytestring::ByteString;
 use serde_json::{Map, Value};
 use smallvec::SmallVec;
 
-/// Selects sockets of one namespace. A socket matches if it is in at least one of `rooms` (an empty
-/// list means all sockets), in none of `except`, and its session matches `filter`.
+/// Selects sockets of one namespace. A socket matches if it is in at least one of `rooms` (an
+/// empty list means all sockets), in none of `except`, and its session matches `filter`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Target {
     pub rooms: SmallVec<[ByteString; 1]>,
@@ -42,8 +42,8 @@ const MAX_SCALAR_BYTES: usize = 24;
 const TEXT_BYTES: usize = 4;
 
 /// A JSON object of scalars. A session matches if it has every key with a strictly equal value,
-/// like JavaScript's `filter[key] === session[key]`. Numbers are compared as JavaScript numbers, so
-/// 1 equals 1.0.
+/// like JavaScript's `filter[key] === session[key]`. Numbers are compared as JavaScript numbers,
+/// so 1 equals 1.0.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SessionFilter(Vec<(String, Value)>);
 

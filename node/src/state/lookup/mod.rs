@@ -46,8 +46,8 @@ impl<'a> SocketView<'a> {
         self.owner() == Owner::NOBODY
     }
 
-    /// The rooms in the order in which the socket joined them, without the room named after its own
-    /// id.
+    /// The rooms in the order in which the socket joined them, without the room named after its
+    /// own id.
     pub fn rooms(&self) -> impl Iterator<Item = &'a str> + use<'a> {
         self.row.rooms.iter().map(|room| &**room)
     }
@@ -74,8 +74,8 @@ impl State {
         self.owner_of(id, row).map(|owner| SocketView { id: *id, row, owner })
     }
 
-    /// The owner of a socket, for readers. It is [`Owner::NOBODY`] if the incarnation has ended but
-    /// the client can recover the socket. None if the socket ended with its incarnation.
+    /// The owner of a socket, for readers. It is [`Owner::NOBODY`] if the incarnation has ended
+    /// but the client can recover the socket. None if the socket ended with its incarnation.
     pub(super) fn owner_of(&self, id: &SocketBits, row: &SocketRow) -> Option<Owner> {
         if !self.is_ended(row.scope.owner) {
             return Some(row.scope.owner);

@@ -26,8 +26,8 @@ impl State {
         selected.filter(is_connected).map(SocketId::from_bits).collect()
     }
 
-    /// The nodes that have members of a room. After a restart, a node without members can be in the
-    /// list until its old rows are removed.
+    /// The nodes that have members of a room. After a restart, a node without members can be in
+    /// the list until its old rows are removed.
     pub fn nodes_of_room(&self, namespace: &str, room: &str) -> NodeIds {
         let mut nodes = NodeIds::new();
         self.add_nodes_of_room(namespace, room, &mut nodes);

@@ -6,8 +6,8 @@
 //!
 //! One node runs its hook for each of these sockets, and then confirms it with
 //! [`DepartedTold`](crate::state::Change::DepartedTold). The list of unconfirmed sockets is
-//! replicated, so another node continues if this one dies. The hook can then run twice for the last
-//! sockets.
+//! replicated, so another node continues if this one dies. The hook can then run twice for the
+//! last sockets.
 
 use std::sync::Arc;
 

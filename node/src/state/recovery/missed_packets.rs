@@ -17,8 +17,8 @@ const MAX_EXCLUDING: usize = 64;
 
 impl RecoveryWindow {
     /// The position of the last packet to a room that does not exclude `socket`. The packet may be
-    /// kept or evicted. After [`MAX_EXCLUDING`] packets that exclude the socket, the function gives
-    /// up and returns the room's last packet.
+    /// kept or evicted. After [`MAX_EXCLUDING`] packets that exclude the socket, the function
+    /// gives up and returns the room's last packet.
     pub(in crate::state) fn last_packet_in(&self, room: &str, socket: &SocketBits) -> LogPosition {
         let Some(channel) = self.rooms.get(room) else { return LogPosition::default() };
         let mut latest = channel.kept.iter().rev().map(|number| self.packet(*number));

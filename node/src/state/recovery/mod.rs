@@ -2,8 +2,8 @@
 //!
 //! 1. The state records the rooms and the session of each recoverable socket ([`socket_history`]),
 //!    and keeps the packets of its namespace with their targets ([`packets`]).
-//! 2. When the connection is lost, the socket becomes *detached*: it has no owner, but stays in its
-//!    rooms.
+//! 2. When the connection is lost, the socket becomes *detached*: it has no owner, but stays in
+//!    its rooms.
 //! 3. The client comes back to any node, which proposes a claim. At the claim's position in the
 //!    log, the state finds the packets that the socket has missed. The result does not depend on
 //!    the node that proposes the claim.

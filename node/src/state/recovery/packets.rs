@@ -60,8 +60,8 @@ pub(in crate::state) struct PacketChannel {
 
 /// The positions of the last evicted packets of a channel.
 ///
-/// A socket that emits to everybody except itself has not missed its own packets. Two positions are
-/// enough to tell this for every socket: `last_for_excluded` for the socket that the packet at
+/// A socket that emits to everybody except itself has not missed its own packets. Two positions
+/// are enough to tell this for every socket: `last_for_excluded` for the socket that the packet at
 /// `last` excludes, and `last` for all others.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(in crate::state) struct Evicted {
@@ -191,8 +191,8 @@ impl RecoveryWindow {
         self.detached.insert((now, *socket));
     }
 
-    /// Marks a socket as connected again, by the connection `claim`. Returns the data that was kept
-    /// while the socket was detached.
+    /// Marks a socket as connected again, by the connection `claim`. Returns the data that was
+    /// kept while the socket was detached.
     pub(in crate::state) fn attach(
         &mut self,
         socket: &SocketBits,

@@ -15,8 +15,8 @@ use crate::state::change::target::SessionFilter;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SessionKeys(Arc<[Box<str>]>);
 
-/// An indexed key, by its index in [`SessionKeys`], with one scalar value. The index maps it to all
-/// sessions with this value.
+/// An indexed key, by its index in [`SessionKeys`], with one scalar value. The index maps it to
+/// all sessions with this value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IndexEntry {
     key: u16,
@@ -27,8 +27,8 @@ pub struct IndexEntry {
 enum Scalar {
     Null,
     Bool(bool),
-    /// The bits of a JavaScript number. Filters do not distinguish 1 and 1.0, so both have the same
-    /// bits here.
+    /// The bits of a JavaScript number. Filters do not distinguish 1 and 1.0, so both have the
+    /// same bits here.
     Number(u64),
     Text(Box<str>),
 }

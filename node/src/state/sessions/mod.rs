@@ -5,10 +5,10 @@
 //! to it. Such a session gets its row with its first socket, or earlier with a
 //! [`SessionTouch`](super::Change::SessionTouch).
 //!
-//! Writes are compare-and-set operations on the session's revision. A node can compute the revision
-//! that its own write will produce ([`next_revision`]). It can therefore queue the next write at
-//! once. If another node's write comes first, the state refuses all writes that build on the lost
-//! revision.
+//! Writes are compare-and-set operations on the session's revision. A node can compute the
+//! revision that its own write will produce ([`next_revision`]). It can therefore queue the next
+//! write at once. If another node's write comes first, the state refuses all writes that build on
+//! the lost revision.
 
 pub(super) mod key_index;
 

@@ -79,8 +79,8 @@ impl State {
         }
     }
 
-    /// A newer kind of change gets a counter only after the first such change was applied. Versions
-    /// with and without this kind therefore write the same bytes.
+    /// A newer kind of change gets a counter only after the first such change was applied.
+    /// Versions with and without this kind therefore write the same bytes.
     fn counted_kinds(&self) -> usize {
         let used = self.applied.iter().rposition(|count| *count > 0).map_or(0, |last| last + 1);
         used.max(Change::KINDS_OF_FIRST_LEVEL)

@@ -16,8 +16,8 @@ use joined_rooms::JoinedRooms;
 use owner_index::OwnerIndex;
 use rooms::{RoomRow, RoomTable};
 
-/// The row of one socket. Every node stores the rows of all sockets, so rows must be small. Ids are
-/// stored as bits, and equal values are shared between rows.
+/// The row of one socket. Every node stores the rows of all sockets, so rows must be small. Ids
+/// are stored as bits, and equal values are shared between rows.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct SocketRow {
     pub(super) pid: [u8; 15],
@@ -137,8 +137,8 @@ impl SocketTable {
         Ok(row.scope.clone())
     }
 
-    /// Removes a socket from rooms. Ignores rooms that it is not in. `owner` and the result are the
-    /// same as for [`try_join`](Self::try_join).
+    /// Removes a socket from rooms. Ignores rooms that it is not in. `owner` and the result are
+    /// the same as for [`try_join`](Self::try_join).
     pub(super) fn leave(
         &mut self,
         id: &SocketBits,

@@ -414,8 +414,8 @@ fn session_is_written_if_its_revision_is_the_expected_one() {
     assert_eq!(again.outcome, Outcome::Written { revision: next_revision(revision, 1) });
 }
 
-/// A node has queued two writes, and the second one builds on the first. Another node's write comes
-/// before both.
+/// A node has queued two writes, and the second one builds on the first. Another node's write
+/// comes before both.
 #[test]
 fn write_fails_if_the_write_before_it_failed() {
     let mut log = Log::new();
@@ -507,8 +507,8 @@ fn session_of_a_connection_without_a_socket_ends_within_a_minute() {
     log.propose_at(2, end, expired[0].clone());
     assert_eq!(log.state.sessions_len(), 0);
 
-    // The socket for which middleware wrote the session finds it. The session survives the death of
-    // the socket's node as usual.
+    // The socket for which middleware wrote the session finds it. The session survives the death
+    // of the socket's node as usual.
     log.propose_at(1, 1000, put(2, 0, r#"{"early":1}"#));
     log.propose_at(1, 2000, socket_up(2, "/", &[]));
     assert_eq!(log.state.expired_sessions(u64::MAX).count(), 0, "a socket uses it");

@@ -1,5 +1,5 @@
-//! Connection state recovery: first each rule by example, then all rules against a model. The model
-//! delivers every packet to every socket at once.
+//! Connection state recovery: first each rule by example, then all rules against a model. The
+//! model delivers every packet to every socket at once.
 
 mod excluded_rooms;
 mod reclaim;

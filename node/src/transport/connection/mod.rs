@@ -1,7 +1,7 @@
 //! The task that owns one connection.
 //!
-//! Other tasks push packets to the outbox. A push wakes this task only if the outbox was empty. The
-//! task then writes all pending packets in one call:
+//! Other tasks push packets to the outbox. A push wakes this task only if the outbox was empty.
+//! The task then writes all pending packets in one call:
 //!
 //! - If a packet is for many clients, the task first lets other tasks run, which often push more
 //!   packets.
@@ -105,8 +105,8 @@ impl ConnectionTask {
         }
     }
 
-    /// Runs the connection until it has ended. `read_ahead` holds the bytes that were read from the
-    /// stream before this task owned it.
+    /// Runs the connection until it has ended. `read_ahead` holds the bytes that were read from
+    /// the stream before this task owned it.
     ///
     /// `self` and the future of `end` are boxed. A future stores its arguments twice, and reserves
     /// memory for its largest `await`, which each idle connection would pay for.

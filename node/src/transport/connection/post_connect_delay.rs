@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Some clients, such as those of the official test suites, wait for one packet and only then begin
-/// to wait for the next. They lose the second packet if both arrive in the same read. Without a
-/// delay, this nearly always happens to a packet that the application sends on `connection`. The
-/// official server sends such a packet a moment later.
+/// Some clients, such as those of the official test suites, wait for one packet and only then
+/// begin to wait for the next. They lose the second packet if both arrive in the same read.
+/// Without a delay, this nearly always happens to a packet that the application sends on
+/// `connection`. The official server sends such a packet a moment later.
 const DELAY: Duration = Duration::from_millis(1);
 
 /// Holds back the packets behind the answer until the client sends something or [`DELAY`] has

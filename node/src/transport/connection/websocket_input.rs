@@ -95,7 +95,8 @@ impl ConnectionTask {
         }
     }
 
-    /// The stream has ended or failed. Applications see no difference, as with the official server.
+    /// The stream has ended or failed. Applications see no difference, as with the official
+    /// server.
     pub(super) fn handle_stream_lost(&mut self, error: Option<&io::Error>) {
         if let Some(error) = error {
             debug!(sid = %self.registration.sid(), %error, "websocket read failed");

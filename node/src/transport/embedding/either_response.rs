@@ -12,7 +12,8 @@ pub type EitherBody<R> = Either<Full<Bytes>, R>;
 type LayerResponse<R, E> = BoxFuture<'static, Result<Response<EitherBody<R>>, E>>;
 type ServiceResponse<F, R> = MapOk<F, fn(Response<R>) -> Response<EitherBody<R>>>;
 
-/// The response of the layer, or of the service behind it. The future of that service is not boxed.
+/// The response of the layer, or of the service behind it. The future of that service is not
+/// boxed.
 pub type EitherFuture<F, R, E> = future::Either<LayerResponse<R, E>, ServiceResponse<F, R>>;
 
 /// Lets the layer answer.

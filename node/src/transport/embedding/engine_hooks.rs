@@ -149,8 +149,8 @@ impl Engine {
         self.register(|hooks| hooks.middleware.push(middleware.clone()))
     }
 
-    /// Decides which handshakes are accepted, like the option `allowRequest`. A later call replaces
-    /// an earlier one.
+    /// Decides which handshakes are accepted, like the option `allowRequest`. A later call
+    /// replaces an earlier one.
     pub fn allow_request<F, Fut>(&self, allow: F) -> &Self
     where
         F: Fn(Parts) -> Fut + Send + Sync + 'static,
@@ -262,7 +262,8 @@ impl Engine {
 
     /// Gives access to the connections, for [`clients_count`](Self::clients_count).
     pub(crate) fn attach(&self, connections: &Arc<Connections>) {
-        // This fails if the connections are already set, but an application has only one transport.
+        // This fails if the connections are already set, but an application has only one
+        // transport.
         let _ = self.connections.set(Arc::clone(connections));
     }
 }

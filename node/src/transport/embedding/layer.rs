@@ -44,9 +44,9 @@ impl EngineLayer {
         Self { transport, address, secure: Arc::new(|_extensions| false) }
     }
 
-    /// Sets how to find a client's address in the extensions of its request. With axum, the address
-    /// is in `ConnectInfo<SocketAddr>`. By default it is a `SocketAddr` in the extensions, or
-    /// unspecified if there is none.
+    /// Sets how to find a client's address in the extensions of its request. With axum, the
+    /// address is in `ConnectInfo<SocketAddr>`. By default it is a `SocketAddr` in the extensions,
+    /// or unspecified if there is none.
     pub fn with_address(
         mut self,
         find: impl Fn(&Extensions) -> Option<SocketAddr> + Send + Sync + 'static,

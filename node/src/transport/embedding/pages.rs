@@ -20,8 +20,8 @@ struct Page {
     status: StatusCode,
     body: Bytes,
     content_type: HeaderValue,
-    /// The version of the page. With it, clients may keep a copy, and ask whether the copy is still
-    /// current.
+    /// The version of the page. With it, clients may keep a copy, and ask whether the copy is
+    /// still current.
     etag: Option<HeaderValue>,
     /// Created when a client first asks for it.
     gzip: OnceLock<Bytes>,
@@ -105,8 +105,8 @@ impl Pages {
         !BUILT_IN.is_empty()
     }
 
-    /// Serves the bundles of the program itself below `path`. If it has none, browsers that ask for
-    /// one get 404, and the reason.
+    /// Serves the bundles of the program itself below `path`. If it has none, browsers that ask
+    /// for one get 404, and the reason.
     pub fn with_built_in_client(self, path: &str) -> io::Result<Self> {
         if !Self::has_built_in_client() {
             return Ok(self.without_client(path));

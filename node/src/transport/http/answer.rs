@@ -1,4 +1,5 @@
-//! Completes the responses of Engine.IO: compression, headers, and the answers to refused requests.
+//! Completes the responses of Engine.IO: compression, headers, and the answers to refused
+//! requests.
 
 use std::net::SocketAddr;
 

@@ -60,8 +60,8 @@ impl Transport {
             match accepted {
                 Ok((stream, address)) => {
                     is_failing = false;
-                    // The system assigns the lowest free descriptor, which shows how many files are
-                    // open.
+                    // The system assigns the lowest free descriptor, which shows how many files
+                    // are open.
                     let file = u64::from(stream.as_raw_fd().unsigned_abs());
                     let was_full = std::mem::replace(&mut is_full, file >= max_files);
                     if is_full {

@@ -1,5 +1,5 @@
-//! HTTP long-polling: a client gets packets in responses to GET, and sends packets in the bodies of
-//! POST.
+//! HTTP long-polling: a client gets packets in responses to GET, and sends packets in the bodies
+//! of POST.
 //!
 //! Such a GET is called a *poll*. A function whose name begins with `poll` is not about HTTP: it
 //! checks for readiness or output without waiting, as usual in Rust (`poll_event`, `poll_read`).
@@ -102,8 +102,8 @@ pub(crate) enum PollingEvent {
     /// The body of the open POST, or why there is none.
     PostBody(Result<Bytes, CloseCause>),
     PollAborted,
-    /// The announced WebSocket has come, with the bytes that its client has already sent. `None` if
-    /// the client went away.
+    /// The announced WebSocket has come, with the bytes that its client has already sent. `None`
+    /// if the client went away.
     NewProbe(Option<Bytes>),
 }
 

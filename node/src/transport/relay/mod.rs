@@ -4,8 +4,8 @@
 //! in them. The owner serves the relayed stream like one of its own, with the same timeouts,
 //! limits, errors and headers (`owner_side.rs`).
 //!
-//! 1. The sid of a request names the owner. A request is not relayed if it has no sid, if this node
-//!    is the owner, or if another node has relayed it already.
+//! 1. The sid of a request names the owner. A request is not relayed if it has no sid, if this
+//!    node is the owner, or if another node has relayed it already.
 //! 2. This node opens a tunnel to the owner (`peers/tunnels.rs`): one gRPC call for each
 //!    request, on an HTTP/2 connection beside the link between the nodes. If the owner does not
 //!    answer within a second, this node answers as for an unknown sid.
@@ -59,8 +59,8 @@ pub(super) enum Relayed {
 #[derive(Clone, Copy)]
 pub(super) struct RelayedByNode;
 
-/// How long requests for other nodes' connections wait on a node that has just started and does not
-/// know the other nodes yet.
+/// How long requests for other nodes' connections wait on a node that has just started and does
+/// not know the other nodes yet.
 const PEERS_KNOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long relayed streams may continue once this node stops.
@@ -135,8 +135,8 @@ impl Transport {
         (sid.owner() != self.node && !is_relayed).then_some((tunnels, sid))
     }
 
-    /// Sends the request to the owner, as a client would. If this future is dropped, the owner sees
-    /// that the client has gone away.
+    /// Sends the request to the owner, as a client would. If this future is dropped, the owner
+    /// sees that the client has gone away.
     async fn ask_owner(
         self: &Arc<Self>,
         tunnel: Tunnel,
@@ -202,8 +202,8 @@ impl Transport {
         };
         let (stream, from_client) = websocket::into_stream(client);
         let (tunnel, from_owner) = into_tunnel(owner);
-        // The owner must be the first to give up on a client that does not read, because it reports
-        // the reason. It does so when a pong is missing, at the latest.
+        // The owner must be the first to give up on a client that does not read, because it
+        // reports the reason. It does so when a pong is missing, at the latest.
         let EngineConfig { ping_interval, ping_timeout, .. } = *self.config;
         let stream = HttpStream::new(stream, ping_interval + 2 * ping_timeout);
         let splice = Splice::new(stream, from_client, tunnel, from_owner);

@@ -29,8 +29,8 @@ pub(crate) struct ShutdownPhases {
 }
 
 impl ShutdownPhases {
-    /// Draining begins with `stop_accepting`, unless [`start_draining`](Self::start_draining) was called
-    /// before.
+    /// Draining begins with `stop_accepting`, unless [`start_draining`](Self::start_draining) was
+    /// called before.
     pub(crate) fn new(stop_accepting: &CancellationToken) -> Self {
         let (draining, cut_off) = (stop_accepting.child_token(), CancellationToken::new());
         Self { draining, stop_accepting: stop_accepting.clone(), cut_off, window: Arc::default() }
@@ -74,7 +74,8 @@ impl ShutdownPhases {
     }
 
     /// Runs `work`, which waits for requests of a polling client. Once the node drains, `work` has
-    /// only [`last_poll_timeout`](Self::last_poll_timeout) left. When the port closes, `work` ends.
+    /// only [`last_poll_timeout`](Self::last_poll_timeout) left. When the port closes, `work`
+    /// ends.
     pub(crate) async fn until_polling_ends<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let missed = async {
             self.draining.cancelled().await;

@@ -66,8 +66,8 @@ impl Transport {
 
     /// Asks all clients to leave, evenly spread over `window`. Returns when all have been asked.
     ///
-    /// Each connection is asked to end directly after its next ack. [`ACK_WAIT`] later, it is asked
-    /// to end as soon as no ack is due. Relayed WebSockets end by themselves in this time.
+    /// Each connection is asked to end directly after its next ack. [`ACK_WAIT`] later, it is
+    /// asked to end as soon as no ack is due. Relayed WebSockets end by themselves in this time.
     pub async fn leave_within(&self, window: Duration) {
         self.connections.phases.start_draining_over(window);
         let outboxes = self.connections.outboxes();

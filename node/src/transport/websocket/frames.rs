@@ -81,8 +81,8 @@ impl FrameReader {
     }
 
     /// Returns the next message in `input`, and removes its bytes from there. Returns `None` when
-    /// `input` is used up. Call this function until then, because each call frees the buffer of the
-    /// previous result.
+    /// `input` is used up. Call this function until then, because each call frees the buffer of
+    /// the previous result.
     pub(crate) fn next<'frame, 'input: 'frame>(
         &'frame mut self,
         input: &mut &'input mut [u8],

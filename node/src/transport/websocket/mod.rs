@@ -218,7 +218,8 @@ pub(crate) fn is_upgrade(headers: &HeaderMap) -> bool {
         && has_token(headers, header::UPGRADE, "websocket")
 }
 
-/// The response to a valid handshake (RFC 6455, section 4.2). `None` if the handshake is not valid.
+/// The response to a valid handshake (RFC 6455, section 4.2). `None` if the handshake is not
+/// valid.
 pub(crate) fn accept<B>(request: &Request<B>) -> Option<Response<Full<Bytes>>> {
     let headers = request.headers();
     let key = headers.get(header::SEC_WEBSOCKET_KEY)?;
@@ -386,7 +387,8 @@ mod tests {
         assert!(!is(&[("connection", "close")]));
     }
 
-    /// Returns the stream below a server of hyper or, if `is_auto`, of hyper-util, which axum uses.
+    /// Returns the stream below a server of hyper or, if `is_auto`, of hyper-util, which axum
+    /// uses.
     async fn upgraded(is_auto: bool) -> Stream {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -419,8 +421,8 @@ mod tests {
         upgraded.recv().await.unwrap()
     }
 
-    /// Closes a WebSocket whose client does nothing more. Returns how long this takes, and what the
-    /// client reads.
+    /// Closes a WebSocket whose client does nothing more. Returns how long this takes, and what
+    /// the client reads.
     async fn closing(mark: impl FnOnce(&mut WebSocket)) -> (Duration, Vec<u8>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();

@@ -1,4 +1,5 @@
-//! Tests of sockets in a direct namespace, which are accepted before their `SocketUp` is committed.
+//! Tests of sockets in a direct namespace, which are accepted before their `SocketUp` is
+//! committed.
 
 use serde_json::json;
 

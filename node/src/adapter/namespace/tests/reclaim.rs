@@ -45,8 +45,8 @@ async fn emit(adapter: &Arc<Adapter>, name: &str) {
     adapter.emit(room("r"), event(name), EmitFlags::default()).await.unwrap();
 }
 
-/// Imitates what the log contains when a node is declared dead and registers again: nobody owns its
-/// sockets, and its next packets belong to another incarnation.
+/// Imitates what the log contains when a node is declared dead and registers again: nobody owns
+/// its sockets, and its next packets belong to another incarnation.
 async fn declare_dead(adapter: &Arc<Adapter>, socket: &Recipient) {
     adapter.handle_new_incarnation();
     let detached = Change::SocketDetached { socket: socket.id, claim: socket.claim, data: None };

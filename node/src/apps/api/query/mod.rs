@@ -55,8 +55,8 @@ enum EqOperand {
     Null,
     EmptyArray,
     Scalar(Value),
-    /// An object, or an array with elements. JavaScript compares them by identity, so they equal no
-    /// value.
+    /// An object, or an array with elements. JavaScript compares them by identity, so they equal
+    /// no value.
     Nothing,
 }
 
@@ -102,8 +102,8 @@ impl Query {
 }
 
 impl Condition {
-    /// Returns whether a value matches. The result is meaningless once `work` has no steps left. It
-    /// is `true` then, so that every search through elements ends at once.
+    /// Returns whether a value matches. The result is meaningless once `work` has no steps left.
+    /// It is `true` then, so that every search through elements ends at once.
     fn matches(&self, value: Option<&Value>, work: &Work) -> bool {
         if !work.spend(1) {
             return true;
@@ -173,8 +173,8 @@ impl Comparison {
     }
 }
 
-/// Returns whether a value meets a condition. For an array with elements, one of them must meet it.
-/// Most operators work this way.
+/// Returns whether a value meets a condition. For an array with elements, one of them must meet
+/// it. Most operators work this way.
 fn any_of(value: Option<&Value>, work: &Work, is_met: impl Fn(Option<&Value>) -> bool) -> bool {
     match value {
         Some(Value::Array(elements)) if !elements.is_empty() => {
@@ -191,7 +191,8 @@ fn is_in(choices: &[Choice], value: Option<&Value>, work: &Work) -> bool {
     };
     match value {
         Some(Value::Array(elements)) => elements.iter().any(is_choice),
-        // An object is identical to no other value, and sift does not match it against the queries.
+        // An object is identical to no other value, and sift does not match it against the
+        // queries.
         Some(Value::Object(_)) => false,
         Some(Value::Null)
             if choices.iter().any(|choice| js::text(&choice.value, work) == "null") =>

@@ -53,8 +53,8 @@ pub(super) fn parse(query: &Value, limits: &QueryLimits) -> Result<Query, QueryE
     Ok(Query { root, regexes: parser.regexes })
 }
 
-/// Returns an error if the JSON text of a query is too long. Counts the bytes without storing them,
-/// so that refusing a huge query does not copy it.
+/// Returns an error if the JSON text of a query is too long. Counts the bytes without storing
+/// them, so that refusing a huge query does not copy it.
 pub(super) fn check_length(query: &Value, limits: &QueryLimits) -> Result<(), QueryError> {
     let is_short = fits(query, limits.max_bytes);
     if is_short { Ok(()) } else { Err(QueryError::TooLong(limits.max_bytes)) }

@@ -1,4 +1,5 @@
-//! Translates JavaScript's regular expressions for the crate `regex`, which matches in linear time.
+//! Translates JavaScript's regular expressions for the crate `regex`, which matches in linear
+//! time.
 //!
 //! The crate has no look-around and no backreferences. An expression with one of them is refused,
 //! with an error that names it. These differences from JavaScript remain:

@@ -19,11 +19,12 @@ pub(in crate::apps::controllers) struct EventMatcher {
     is_universal: Vec<bool>,
 }
 
-/// Returns names that have nothing in common except a letter or a digit. A pattern that matches all
-/// of them, such as `.+`, counts as one that matches every event.
+/// Returns names that have nothing in common except a letter or a digit. A pattern that matches
+/// all of them, such as `.+`, counts as one that matches every event.
 ///
-/// A pattern may exclude names by a character at their start, at their end or anywhere, or by their
-/// length. So each printable character occurs in each of these places, and there is a long name.
+/// A pattern may exclude names by a character at their start, at their end or anywhere, or by
+/// their length. So each printable character occurs in each of these places, and there is a long
+/// name.
 fn unrelated_names() -> impl Iterator<Item = String> {
     let printable = ' '..='~';
     let long = printable.clone().collect::<String>().repeat(10);

@@ -3,10 +3,10 @@
 //!
 //! An instance is a companion of its socket. The connection of the socket calls it, in order, when
 //! the socket connects, for each event (after the handlers of the server API), and when the socket
-//! leaves. The instance runs the connect handlers and queues the events that arrive in the meantime
-//! (`waiting.rs`). It finds the handlers of an event (`event_matcher.rs`) and passes each of them
-//! to the server's sequence (`sequence.rs`). All handlers of one event share its ack: the first
-//! answer is sent.
+//! leaves. The instance runs the connect handlers and queues the events that arrive in the
+//! meantime (`waiting.rs`). It finds the handlers of an event (`event_matcher.rs`) and passes each
+//! of them to the server's sequence (`sequence.rs`). All handlers of one event share its ack: the
+//! first answer is sent.
 
 pub(super) mod event_matcher;
 mod waiting;

@@ -1,4 +1,5 @@
-//! A bounded queue for the events that a client sends while the connect handlers of its socket run.
+//! A bounded queue for the events that a client sends while the connect handlers of its socket
+//! run.
 
 use std::collections::VecDeque;
 

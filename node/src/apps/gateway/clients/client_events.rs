@@ -65,8 +65,8 @@ impl Router {
             sockets: Vec::new(),
             queue: ConnectionQueue::default(),
         });
-        // The server runs no disconnect handler for a socket that leaves before it is connected. So
-        // the router may still have an earlier socket in this namespace, and must end it here.
+        // The server runs no disconnect handler for a socket that leaves before it is connected.
+        // So the router may still have an earlier socket in this namespace, and must end it here.
         let is_replaced = |other: &SocketNumber| {
             self.sockets.get(other).is_some_and(|other| {
                 !other.progress.has_ended()

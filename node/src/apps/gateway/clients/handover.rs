@@ -115,7 +115,8 @@ impl Router {
         self.report_workers();
     }
 
-    /// Hands over the connections of a worker that can still answer the events that it has handled.
+    /// Hands over the connections of a worker that can still answer the events that it has
+    /// handled.
     pub(super) fn release_worker(&mut self, id: WorkerId) {
         MOVES_RELEASED.add(self.hand_over(id, HandoverCause::Released));
         if let Some(worker) = self.workers.get_mut(&id) {

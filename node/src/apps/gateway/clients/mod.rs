@@ -1,8 +1,8 @@
 //! The router: gives each connection of this node to a worker.
 //!
 //! Everything that happens to a connection is an [`Item`]. A connection holds its items until it
-//! has a worker. Then each item stays in the worker's queue until the worker has handled it. If the
-//! worker leaves, its items return to their connections.
+//! has a worker. Then each item stays in the worker's queue until the worker has handled it. If
+//! the worker leaves, its items return to their connections.
 //!
 //! `routing/` makes the decisions. The [`Router`] applies them to sockets, and wakes the agents.
 

@@ -15,8 +15,8 @@ use crate::server::{ConnectError, Socket};
 use crate::socketio::Payload;
 
 impl Router {
-    /// Handles a command that an agent has passed on. Only `done` calls `now`, so that an ack costs
-    /// no clock read.
+    /// Handles a command that an agent has passed on. Only `done` calls `now`, so that an ack
+    /// costs no clock read.
     pub(crate) fn handle_command(
         &mut self,
         worker: WorkerId,

@@ -1,5 +1,5 @@
-//! Makes a channel reliable and ordered. Its notices can get lost when the stream between two nodes
-//! breaks, and can overtake one another because some go through the log.
+//! Makes a channel reliable and ordered. Its notices can get lost when the stream between two
+//! nodes breaks, and can overtake one another because some go through the log.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -21,7 +21,8 @@ use crate::apps::gateway::{Gateway, lock, ticks};
 use crate::fairness::yield_to_ready;
 use crate::state::NodeId;
 
-/// How many notices may wait for an agent. Further ones are dropped, and their routers repeat them.
+/// How many notices may wait for an agent. Further ones are dropped, and their routers repeat
+/// them.
 const QUEUED_NOTICES: usize = 4096;
 
 /// How many answers may wait for an agent. The tasks with further ones wait.
@@ -155,8 +156,8 @@ impl WorkerAgent {
             && (self.pending.is_empty() || proposed_bytes() < MAX_PROPOSED_BYTES)
     }
 
-    /// Completes the worker's actions, so that those of the next worker follow them. Then tells all
-    /// routers that the worker is gone, until they confirm it or are lost.
+    /// Completes the worker's actions, so that those of the next worker follow them. Then tells
+    /// all routers that the worker is gone, until they confirm it or are lost.
     async fn finish(&mut self, mut inputs: AgentInputs) {
         inputs.answers.close();
         self.gateway.router().drain_worker(self.worker);

@@ -52,8 +52,8 @@ pub(super) struct RouterChannel {
 }
 
 impl RouterChannel {
-    /// Orders the next reply behind the packets of a namespace. A notice has only one namespace, so
-    /// the replies for another namespace are sent first.
+    /// Orders the next reply behind the packets of a namespace. A notice has only one namespace,
+    /// so the replies for another namespace are sent first.
     pub(super) fn set_namespace(&mut self, adapter: &Adapter, pending: &mut PendingChanges) {
         if self.namespace.as_ref().is_some_and(|(name, _)| name != adapter.name()) {
             self.flush(adapter.cluster(), pending);

@@ -60,8 +60,8 @@ struct WorkerAgent {
     origins: VecDeque<(Option<RouterSlot>, usize)>,
     /// The tasks in `asks.rs` send their frames for the worker through clones of this.
     answers: mpsc::Sender<Frames>,
-    /// The awaited answers to `send` frames. The agent polls them before it queues a batch, so that
-    /// a client's later events cannot overtake its answer.
+    /// The awaited answers to `send` frames. The agent polls them before it queues a batch, so
+    /// that a client's later events cannot overtake its answer.
     sends: FuturesUnordered<BoxFuture<'static, Frames>>,
     /// The number in the last `workers` frame.
     worker_count: usize,

@@ -160,8 +160,8 @@ impl WorkerAgent {
         }
     }
 
-    /// Answers a client of this node. The adapter keeps an ack behind emits, but not behind changes
-    /// of rooms. While such a change is pending, the ack follows it through the log.
+    /// Answers a client of this node. The adapter keeps an ack behind emits, but not behind
+    /// changes of rooms. While such a change is pending, the ack follows it through the log.
     fn ack_local_client(&mut self, socket: SocketNumber, ack: u64, answer: Payload) {
         let channel = self.channel_id(OWN_SLOT);
         let Some(known) = self.sockets.get_mut(&socket) else { return };

@@ -109,7 +109,8 @@ impl WorkerStream {
             (Message::Text(text), None) => {
                 let text =
                     ByteString::try_from(Bytes::from(text)).map_err(|_| StreamEnd::Malformed)?;
-                // Each attachment has a placeholder, so the length of the text bounds their number.
+                // Each attachment has a placeholder, so the length of the text bounds their
+                // number.
                 let expected = attachment_count(&text).filter(|count| *count < text.len());
                 let expected = expected.ok_or(StreamEnd::Malformed)?;
                 self.partial = Some(WorkerMessage {

@@ -1,7 +1,8 @@
 //! Chooses election timeouts that leave a slow disk enough time to store votes.
 //!
 //! A vote counts only once it is on disk. So each node measures its disk at the start: it stores
-//! its present vote again. If that is slow, its election timeouts are longer than the settings say.
+//! its present vote again. If that is slow, its election timeouts are longer than the settings
+//! say.
 
 use std::io;
 use std::time::Duration;
@@ -24,8 +25,8 @@ const SYNCS_PER_ELECTION: u32 = 4;
 /// timeouts.
 const MAX_SYNC_TIME: Duration = Duration::from_millis(500);
 
-/// A follower that hears nothing from a leader starts an election after a random time between these
-/// two.
+/// A follower that hears nothing from a leader starts an election after a random time between
+/// these two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ElectionTimeouts {
     pub(crate) min: Duration,

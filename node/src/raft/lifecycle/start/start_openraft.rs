@@ -65,8 +65,8 @@ pub(in crate::raft) async fn start_consensus(
 /// Checks that the log has not lost entries that it had when this node took a snapshot of them. A
 /// crash cannot cause this, because the entries are on disk before the snapshot.
 ///
-/// A snapshot that a leader sent may be ahead of the log, if the node crashed before it removed the
-/// old entries.
+/// A snapshot that a leader sent may be ahead of the log, if the node crashed before it removed
+/// the old entries.
 pub(in crate::raft) fn check_log_covers_snapshot(
     log: &LogStore,
     snapshots: &Snapshots,
@@ -90,8 +90,8 @@ fn openraft_config(
         cluster_name: "flotilla".to_owned(),
         heartbeat_interval: millis(settings.heartbeat_interval),
         // A follower gets no heartbeat if it has acknowledged entries that were sent within this
-        // time. So two heartbeats are at most 1.7 intervals apart, with openraft's tick. A follower
-        // waits for at least two intervals before it starts an election.
+        // time. So two heartbeats are at most 1.7 intervals apart, with openraft's tick. A
+        // follower waits for at least two intervals before it starts an election.
         heartbeat_min_interval: Some(millis(settings.heartbeat_interval) / 2),
         election_timeout_min: millis(elections.min),
         election_timeout_max: election_max,

@@ -11,8 +11,8 @@ use crate::state::{Incarnation, NodeId, Owner};
 /// A follower that lacks at most this many entries has nearly all of the log.
 const MAX_LAG: u64 = 250;
 
-/// What the nodes have reported to this leader. A new leader starts without this, because the nodes
-/// repeat their reports.
+/// What the nodes have reported to this leader. A new leader starts without this, because the
+/// nodes repeat their reports.
 #[derive(Debug, Default)]
 pub(crate) struct LeaderNotes {
     /// When this node became the leader; None while it does not lead.

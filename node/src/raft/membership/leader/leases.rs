@@ -8,8 +8,8 @@ use tokio::time::Instant;
 
 use crate::state::{Incarnation, NodeId, Owner};
 
-/// The leases that the leader has granted. They are only in memory. A new leader starts with a full
-/// lease for every node, so it never cuts short a lease that its predecessor granted.
+/// The leases that the leader has granted. They are only in memory. A new leader starts with a
+/// full lease for every node, so it never cuts short a lease that its predecessor granted.
 #[derive(Debug)]
 pub(crate) struct Leases {
     lease: Duration,

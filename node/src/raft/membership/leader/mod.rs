@@ -30,7 +30,8 @@ use voters_task::maintain_membership;
 /// How often the leader looks for leases that have run out.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How often the leader ends expired sessions. Until then they use memory, but nobody can use them.
+/// How often the leader ends expired sessions. Until then they use memory, but nobody can use
+/// them.
 const SESSIONS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often the leader removes expired recovery data. Clients may recover for up to this much

@@ -33,8 +33,8 @@ use crate::state::{Change, Incarnation, NodeUp, Proposal};
 /// registration by its boot number.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Pause before the next renewal, if the last one brought no lease, or if this node waits to become
-/// ready.
+/// Pause before the next renewal, if the last one brought no lease, or if this node waits to
+/// become ready.
 const RENEW_PAUSE: Duration = Duration::from_millis(50);
 
 pub(crate) async fn run_member_tasks(shared: &RaftShared, stop: CancellationToken) {

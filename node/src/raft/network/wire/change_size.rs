@@ -10,8 +10,8 @@ const CHANGE_BYTES: usize = 96;
 /// The maximum size of the recovery terms of a new socket.
 const TERMS_BYTES: usize = 24;
 
-/// An upper bound of the bytes that a change adds to a proposal. It must never be too low: an entry
-/// that does not fit into a message stops replication.
+/// An upper bound of the bytes that a change adds to a proposal. It must never be too low: an
+/// entry that does not fit into a message stops replication.
 pub(crate) fn max_change_wire_bytes(change: &Change) -> usize {
     CHANGE_BYTES + variable_bytes(change)
 }

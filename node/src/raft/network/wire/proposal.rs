@@ -13,7 +13,8 @@ use super::WireError;
 use super::change::{change_from_wire, change_to_wire, socket_id, text};
 use crate::state::{Change, Proposal, Rooms, SocketId};
 
-/// The numbers of the fields that this file writes and reads without their messages (`raft.proto`).
+/// The numbers of the fields that this file writes and reads without their messages
+/// (`raft.proto`).
 mod field {
     pub(super) const NODE: u32 = 1;
     pub(super) const INCARNATION: u32 = 2;
@@ -78,8 +79,8 @@ fn encode_rooms(kind: u32, socket: &SocketId, rooms: &[ByteString], out: &mut Ve
 
 /// Decodes a proposal. Texts and attachments are slices of `bytes`.
 ///
-/// Unknown fields are skipped. An unknown change is an error: if a node skipped it, its state would
-/// differ from that of the other nodes.
+/// Unknown fields are skipped. An unknown change is an error: if a node skipped it, its state
+/// would differ from that of the other nodes.
 pub(crate) fn decode_proposal(bytes: &Bytes) -> Result<Proposal, WireError> {
     let [mut node, mut incarnation, mut first_seq, mut stamp_ms] = [0; 4];
     let mut changes = Vec::with_capacity(bytes.len() / USUAL_CHANGE_BYTES + 1);

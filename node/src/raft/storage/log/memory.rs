@@ -159,8 +159,8 @@ impl MemoryLog {
         disk.synced_count + disk.unsynced.len()
     }
 
-    /// Syncs as long as somebody waits for it. Entries that are appended during a sync wait for the
-    /// next one.
+    /// Syncs as long as somebody waits for it. Entries that are appended during a sync wait for
+    /// the next one.
     async fn sync(self) {
         loop {
             let (sync_time, written, waiting) = {

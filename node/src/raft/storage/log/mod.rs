@@ -33,12 +33,12 @@ pub(crate) enum LogStore {
 }
 
 impl LogStore {
-    /// Opens the log in `directory`, and creates it if there is none. With `Fsync`, an entry counts
-    /// as stored once it is synced to disk, otherwise once the operating system has it.
+    /// Opens the log in `directory`, and creates it if there is none. With `Fsync`, an entry
+    /// counts as stored once it is synced to disk, otherwise once the operating system has it.
     ///
     /// A record that was cut off at the end is dropped, because nobody was told that it is stored.
-    /// Any other damage is an error of kind `InvalidData`. If another process has the log open, the
-    /// error is of kind `WouldBlock`.
+    /// Any other damage is an error of kind `InvalidData`. If another process has the log open,
+    /// the error is of kind `WouldBlock`.
     pub(crate) fn open(directory: &Path, durability: Durability) -> io::Result<Self> {
         DiskLog::open(directory, durability).map(Self::Disk)
     }

@@ -14,8 +14,8 @@ use crate::raft::network::wire::{membership_from_wire, membership_to_wire};
 /// The content of a record.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Record {
-    /// Everything except the entries. Each file begins with this record, so that older files can be
-    /// deleted.
+    /// Everything except the entries. Each file begins with this record, so that older files can
+    /// be deleted.
     State(LogState),
     Entry(Entry),
     /// The entries after this one were removed. `None`: all entries.
@@ -34,8 +34,8 @@ pub(super) struct LogState {
     pub(super) vote: Option<Vote>,
 }
 
-/// The size of a record's head: the length of the record, the checksum of these four bytes, and the
-/// checksum of the record.
+/// The size of a record's head: the length of the record, the checksum of these four bytes, and
+/// the checksum of the record.
 ///
 /// The length has its own checksum. Otherwise a damaged length would look like a record that was
 /// cut off, and all records after it would be dropped unnoticed.

@@ -12,7 +12,8 @@ use crate::engineio::{CookieConfig, InvalidSetting, SameSite};
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct SessionConfig {
-    /// Where clients present their session. The first source that names an existing session counts.
+    /// Where clients present their session. The first source that names an existing session
+    /// counts.
     pub sources: Vec<SessionSource>,
     pub cookie: SessionCookieConfig,
     /// The keys for signatures. The first one signs, all of them verify. So you can replace a key

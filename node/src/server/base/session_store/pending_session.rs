@@ -2,8 +2,8 @@
 //!
 //! A write names the revision of the session on which it is based. The state refuses the write if
 //! the session has another revision by then. A node can compute the revision that its own write
-//! will create ([`next_revision`]). So it proposes the next write at once, based on the one before,
-//! without waiting.
+//! will create ([`next_revision`]). So it proposes the next write at once, based on the one
+//! before, without waiting.
 //!
 //! If a write of another node is committed in between, all later writes of this node are refused.
 //! The node then repeats them, in their order, on the new object. If a write fails with a final
@@ -75,8 +75,8 @@ impl Write {
         Self { edit, session_ref, receipt: None, expected: 0, tries: 0, done }
     }
 
-    /// Applies the write to an object with this revision. The revision is 0 if the session does not
-    /// exist.
+    /// Applies the write to an object with this revision. The revision is 0 if the session does
+    /// not exist.
     pub(super) fn apply(
         &mut self,
         object: &Object,
@@ -105,7 +105,8 @@ impl Write {
         Ok(NewValue { object, text })
     }
 
-    /// Reports the result. Returns the edit, for a caller that must drop it [later](FinishedEdits).
+    /// Reports the result. Returns the edit, for a caller that must drop it
+    /// [later](FinishedEdits).
     pub(super) fn finish(self, result: Result<(), SessionError>) -> Edit {
         if let (Ok(()), Some(session_ref)) = (&result, &self.session_ref) {
             session_ref.set_created();
@@ -179,7 +180,8 @@ impl PendingSession {
     ) -> bool {
         let Some(mut first) = self.writes.pop_front() else { return false };
         match answer {
-            // The revision matched, so the state could not parse the text: it is nested too deeply.
+            // The revision matched, so the state could not parse the text: it is nested too
+            // deeply.
             Ok(Outcome::Conflict { revision, .. }) if revision == first.expected => {
                 finished.push(first.finish(Err(SessionError::TooDeep)));
             }
@@ -197,8 +199,8 @@ impl PendingSession {
             }
             Err(error) => {
                 finished.push(first.finish(Err(error.into())));
-                // The write may still be applied. The next ones are based on it, and get answers of
-                // their own.
+                // The write may still be applied. The next ones are based on it, and get answers
+                // of their own.
                 if !error.is_final() {
                     return false;
                 }

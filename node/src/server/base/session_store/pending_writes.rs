@@ -170,7 +170,8 @@ impl PendingWrites {
     }
 }
 
-/// Returns the committed revision and object of a session, as far as this node has applied the log.
+/// Returns the committed revision and object of a session, as far as this node has applied the
+/// log.
 fn committed(cluster: &Cluster, id: SessionId) -> (u64, Object) {
     let view = cluster.view();
     let row = view.session(id);

@@ -7,8 +7,8 @@
 //! an HTTP request with its handler ([`SessionLayer`](crate::server::SessionLayer)).
 //!
 //! A new session is only an id at first. The cluster creates it with the first change that needs
-//! it: the `SocketUp` of the first socket, or a `SessionTouch` before the first write or before the
-//! response that sets the cookie.
+//! it: the `SocketUp` of the first socket, or a `SessionTouch` before the first write or before
+//! the response that sets the cookie.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -144,8 +144,8 @@ impl Sessions {
         Self { cookie: config.cookie.attributes(), signer, config }
     }
 
-    /// Returns a new session with a random id. It costs nothing until a socket uses it, or until it
-    /// is written.
+    /// Returns a new session with a random id. It costs nothing until a socket uses it, or until
+    /// it is written.
     pub(in crate::server) fn new_session(&self) -> Arc<SessionRef> {
         Arc::new(SessionRef::new(SessionId::random(), self.config.max_age, true))
     }

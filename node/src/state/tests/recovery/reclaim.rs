@@ -1,4 +1,5 @@
-//! Reclaims: a node that was declared dead gets back the sockets whose clients are still connected.
+//! Reclaims: a node that was declared dead gets back the sockets whose clients are still
+//! connected.
 
 use super::*;
 

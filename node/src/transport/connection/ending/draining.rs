@@ -3,11 +3,11 @@
 //! A connection that is asked to end works as before until no ack is due and there is nothing to
 //! read or write. Then the client learns of the end:
 //!
-//! - A polling client gets the close packet in a payload without other packets. If no poll is open,
-//!   the node waits for the next one (`polling/last_poll.rs`): two seconds, unless its port is
-//!   closed already.
-//! - A WebSocket gets a close frame. The node still handles what the client sent before it saw that
-//!   frame.
+//! - A polling client gets the close packet in a payload without other packets. If no poll is
+//!   open, the node waits for the next one (`polling/last_poll.rs`): two seconds, unless its port
+//!   is closed already.
+//! - A WebSocket gets a close frame. The node still handles what the client sent before it saw
+//!   that frame.
 //! - A client that may recover its sockets is an exception: its sockets are detached before the
 //!   close frame is written, so that another node finds them free. What the client sends at that
 //!   moment is lost.

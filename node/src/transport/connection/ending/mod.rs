@@ -118,15 +118,15 @@ async fn flush_polling(
                     return;
                 }
             }
-            // A poll that had to be awaited gets a noop before the close packet, as with the official
-            // server.
+            // A poll that had to be awaited gets a noop before the close packet, as with the
+            // official server.
             LastPollStep::Close => return queued.push_back(encoded(&Packet::Noop)),
         }
     }
 }
 
-/// Waits for a poll. The client may also post, because it does not know yet that the connection has
-/// ended.
+/// Waits for a poll. The client may also post, because it does not know yet that the connection
+/// has ended.
 async fn next_http_poll(polling: &mut Polling) {
     while !polling.has_poll() {
         match poll_fn(|context| polling.poll_event(context, true)).await {

@@ -18,8 +18,8 @@ use crate::transport::Transport;
 const NEEDS_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\n\
     Connection: close\r\n\r\nThis port needs TLS: use https:// or wss://\n";
 
-/// How much is read of a request without TLS. If some of it remained unread, the system would reset
-/// the stream, and the client could lose the answer.
+/// How much is read of a request without TLS. If some of it remained unread, the system would
+/// reset the stream, and the client could lose the answer.
 const MAX_PLAIN_BYTES: usize = 16 * 1024;
 
 impl Transport {

@@ -70,8 +70,8 @@ impl FrameWriter {
         }
     }
 
-    /// Writes all pending packets. Returns `WouldBlock` if the stream takes no more bytes. The next
-    /// call continues there.
+    /// Writes all pending packets. Returns `WouldBlock` if the stream takes no more bytes. The
+    /// next call continues there.
     ///
     /// `try_write` gets one or more slices, and returns how many bytes the stream has taken.
     pub(crate) fn write(

@@ -14,8 +14,8 @@ enum Assignment {
     /// The connection has no worker.
     #[default]
     Waiting,
-    /// The worker got a socket that is already connected. Items are held until its verdict, because
-    /// the socket has no listeners before that.
+    /// The worker got a socket that is already connected. Items are held until its verdict,
+    /// because the socket has no listeners before that.
     Adopting {
         worker: WorkerId,
         socket: SocketNumber,

@@ -44,8 +44,8 @@ pub(crate) struct WorkerQueue {
     sent_bytes: usize,
 }
 
-/// Prefers the workers of this node, and then the worker with the fewest connections. A full worker
-/// is never chosen, so that its queue stays bounded.
+/// Prefers the workers of this node, and then the worker with the fewest connections. A full
+/// worker is never chosen, so that its queue stays bounded.
 pub(crate) fn choose_worker<'a>(
     workers: impl Iterator<Item = (WorkerId, &'a WorkerQueue)>,
     config: &GatewayConfig,
@@ -108,8 +108,8 @@ impl WorkerQueue {
         self.unsent.push_back((connection, item));
     }
 
-    /// Takes the next item, unless the sent ones have reached a limit. If the item becomes a frame,
-    /// the caller must pass it to [`push_sent`](Self::push_sent).
+    /// Takes the next item, unless the sent ones have reached a limit. If the item becomes a
+    /// frame, the caller must pass it to [`push_sent`](Self::push_sent).
     pub(crate) fn pop_unsent(&mut self, config: &GatewayConfig) -> Option<QueuedItem> {
         let may_send = self.sent.len() < config.max_pending_frames
             && self.sent_bytes < config.max_pending_bytes;

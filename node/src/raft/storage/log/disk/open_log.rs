@@ -39,8 +39,8 @@ pub(super) struct OpenLog {
     pub(super) state: LogState,
     /// One row for each entry that is not purged.
     pub(super) rows: VecDeque<EntryRow>,
-    /// How many rows have their entries in memory, which are always the last ones, and the bytes of
-    /// these entries.
+    /// How many rows have their entries in memory, which are always the last ones, and the bytes
+    /// of these entries.
     pub(super) cached: usize,
     cached_bytes: usize,
     /// The numbers of the files, oldest first. The last file is open.
