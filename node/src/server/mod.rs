@@ -66,7 +66,7 @@ pub use handlers::handler::{Handler, HandlerArgs, HandlerFn};
 pub use handlers::handler_result::HandlerResult;
 pub use namespace::dynamic::{InvalidPattern, ParentNamespace};
 pub(crate) use namespace::namespace_table::NamespaceGuard;
-pub use objects::handler_call::{Answered, Context, Event, Occasion, ServerEvent};
+pub use objects::handler_call::{AckOnce, Context, Event, Occasion, ServerEvent};
 pub use objects::namespace_object::NamespaceHandle;
 pub use objects::server_object::Io;
 pub use objects::socket_object::Socket;
@@ -78,3 +78,7 @@ pub use crate::adapter::{Part, Projector, RoomEvent};
 pub use crate::transport::{
     ConnectionError, Engine, ErrorContext, Exchange, Forbidden, Halt, Handshake,
 };
+
+/// The name in version 0.1.0.
+#[doc(hidden)]
+pub use objects::handler_call::AckOnce as Answered;

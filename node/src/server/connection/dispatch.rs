@@ -3,7 +3,7 @@
 //!
 //! The handlers run in this order: those of the namespace, those of the socket, the companions,
 //! and the fallbacks if nothing else handles the event. If several of them can answer the event,
-//! they share an [`Answered`] flag, and only the first answer is sent. The error of a handler is
+//! they share an [`AckOnce`] flag, and only the first answer is sent. The error of a handler is
 //! the answer if there is no other.
 //!
 //! In a namespace of the gateway, an event without a handler goes to the *sink* instead of the
@@ -15,9 +15,7 @@ use crate::metrics;
 use crate::server::base::event_values::EventError;
 use crate::server::handlers::ack::{Ack, AckGuard};
 use crate::server::handlers::handler;
-use crate::server::objects::handler_call::{
-    Answered, BoxEventMiddleware, Context, Event, Occasion,
-};
+use crate::server::objects::handler_call::{AckOnce, BoxEventMiddleware, Context, Event, Occasion};
 use crate::server::objects::socket_object::Socket;
 use crate::server::socket::companions;
 use crate::server::socket::interceptors::Interceptors;
@@ -35,8 +33,8 @@ pub(in crate::server) fn event(
         let occasion = Occasion::Event { name, payload, ack_id, answered: None };
         return handle(name, &Context { socket, occasion });
     };
-    let answered = ack_id.filter(|_| !incoming.is_empty()).map(|_| Answered::default());
-    let observed = answered.as_ref().map(Answered::for_observers);
+    let answered = ack_id.filter(|_| !incoming.is_empty()).map(|_| AckOnce::default());
+    let observed = answered.as_ref().map(AckOnce::for_observers);
     let occasion = Occasion::Event { name, payload, ack_id, answered: observed.as_ref() };
     for listener in &incoming {
         handler::run(listener, &Context { socket, occasion }, socket.cluster());
@@ -80,7 +78,7 @@ fn handle(name: &str, context: &Context<'_>) {
     }
     let fallbacks = if is_handled { 0 } else { handlers.fallbacks.iter().count() };
     let handler_count = shared.len() + own.len() + fallbacks + handlers.companions.len();
-    let answered = (handler_count > 1).then(Answered::default);
+    let answered = (handler_count > 1).then(AckOnce::default);
     let context = match &answered {
         Some(answered) => &context.answered_once(answered),
         // The usual case, which allocates nothing.
@@ -109,7 +107,7 @@ async fn handle_if_allowed(
     middleware: Vec<BoxEventMiddleware>,
     event: Event,
     ack_id: Option<u64>,
-    answered: Option<Answered>,
+    answered: Option<AckOnce>,
     payload: Payload,
 ) {
     let _guard = AckGuard::new(event.socket().clone(), ack_id);

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::server::base::event_values::Args;
 use crate::server::broadcast::receipts::EmitError;
-use crate::server::objects::handler_call::{Answered, Occasion};
+use crate::server::objects::handler_call::{AckOnce, Occasion};
 use crate::server::objects::socket_object::Socket;
 use crate::socketio::codec::Kind;
 use crate::socketio::{Payload, to_payload};
@@ -46,11 +46,11 @@ impl Drop for AckGuard {
 pub struct Ack {
     guard: AckGuard,
     id: Option<u64>,
-    answered: Option<Answered>,
+    answered: Option<AckOnce>,
 }
 
 impl Ack {
-    pub(crate) fn new(socket: Socket, id: Option<u64>, answered: Option<Answered>) -> Self {
+    pub(crate) fn new(socket: Socket, id: Option<u64>, answered: Option<AckOnce>) -> Self {
         Self { guard: AckGuard::new(socket, id), id, answered }
     }
 
@@ -134,7 +134,7 @@ impl Socket {
 #[derive(Debug)]
 pub(in crate::server) struct ErrorAck {
     id: u64,
-    answered: Answered,
+    answered: AckOnce,
 }
 
 impl ErrorAck {
@@ -146,7 +146,7 @@ impl ErrorAck {
     }
 
     /// The handler must share this flag, because it may send an ack and then return an error.
-    pub(in crate::server) fn answered(&self) -> &Answered {
+    pub(in crate::server) fn answered(&self) -> &AckOnce {
         &self.answered
     }
 
@@ -164,7 +164,7 @@ mod tests {
     #[test]
     fn only_errors_of_handlers_are_acks_and_only_if_the_client_waits() {
         let payload = Payload::event("order", "", Vec::new());
-        let handlers = Answered::default();
+        let handlers = AckOnce::default();
         let observers = handlers.for_observers();
         let error_ack = |ack_id, answered| {
             ErrorAck::of(&Occasion::Event { name: "order", payload: &payload, ack_id, answered })

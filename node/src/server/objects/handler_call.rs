@@ -47,7 +47,7 @@ pub struct Context<'a> {
 impl<'a> Context<'a> {
     /// Returns a context for several handlers that share the flag `shared`, so that only the first
     /// answer is sent.
-    pub(in crate::server) fn answered_once(mut self, shared: &'a Answered) -> Self {
+    pub(in crate::server) fn answered_once(mut self, shared: &'a AckOnce) -> Self {
         if let Occasion::Event { answered, .. } = &mut self.occasion {
             answered.get_or_insert(shared);
         }
@@ -65,7 +65,7 @@ pub enum Occasion<'a> {
         /// Set if the client asked for an ack.
         ack_id: Option<u64>,
         /// Set if several handlers can answer the event. It lets only the first answer through.
-        answered: Option<&'a Answered>,
+        answered: Option<&'a AckOnce>,
     },
     /// Also for `disconnecting`, and for the end of the connection.
     Disconnect {
@@ -96,13 +96,13 @@ impl Occasion<'_> {
 /// A flag that lets only the first ack of an event through, if several handlers can answer the
 /// event. It does not contain the answer. Clones share the flag.
 #[derive(Clone, Debug, Default)]
-pub struct Answered {
+pub struct AckOnce {
     record: Arc<AnswerRecord>,
     /// Whether this clone is for catch-all listeners.
     is_observer: bool,
 }
 
-impl Answered {
+impl AckOnce {
     /// Returns a clone for catch-all listeners. They may answer, but the node only logs their
     /// errors.
     pub(in crate::server) fn for_observers(&self) -> Self {
