@@ -18,6 +18,8 @@ struct ProposalWaiters {
     first_seq: u64,
     /// One element for each change. `None` if the change has no receipt, or its waiter is taken.
     waiters: Vec<Option<Waiter>>,
+    /// How many changes are not applied yet.
+    unapplied: usize,
 }
 
 impl InFlightWaiters {
@@ -29,31 +31,32 @@ impl InFlightWaiters {
         first_seq: u64,
         waiters: Vec<Option<Waiter>>,
     ) {
-        let next = ProposalWaiters { incarnation, first_seq, waiters };
+        let next = ProposalWaiters { incarnation, first_seq, unapplied: waiters.len(), waiters };
         let previous = mem::replace(&mut *self.lock(), next);
         debug_assert!(previous.waiters.iter().all(Option::is_none), "a proposal left waiters");
     }
 
-    /// Takes the waiter of an applied change, if it has one.
+    /// Takes the waiter of an applied change, if it has one. Changes are applied in order.
     pub(crate) fn take(&self, incarnation: Incarnation, seq: u64) -> Option<Waiter> {
         let mut proposal = self.lock();
         if proposal.incarnation != incarnation {
             return None;
         }
         let index = usize::try_from(seq.checked_sub(proposal.first_seq)?).ok()?;
-        proposal.waiters.get_mut(index)?.take()
+        let waiter = proposal.waiters.get_mut(index)?.take();
+        proposal.unapplied = proposal.waiters.len() - (index + 1);
+        waiter
     }
 
     /// Answers all remaining waiters with the error for `cause`.
     pub(crate) fn fail_all(&self, cause: FailureCause) {
         // A waiter may run code of its caller at once, so the lock is released first.
-        let waiters = mem::take(&mut self.lock().waiters);
-        let waiters: Vec<Waiter> = waiters.into_iter().flatten().collect();
-        if waiters.is_empty() {
+        let ProposalWaiters { waiters, unapplied, .. } = mem::take(&mut *self.lock());
+        if unapplied == 0 {
             return;
         }
-        let error = cause.report_proposal(waiters.len());
-        for waiter in waiters {
+        let error = cause.report_proposal(unapplied);
+        for waiter in waiters.into_iter().flatten() {
             waiter.answer(Err(error));
         }
     }

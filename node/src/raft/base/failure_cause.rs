@@ -95,8 +95,14 @@ impl FailureCause {
     /// An alert pages the operator when the count rises. So the count leaves out the causes that
     /// occur in a healthy cluster.
     fn counts_as_refused(self) -> bool {
-        let is_routine = matches!(self, Self::Starting | Self::Draining | Self::Withdrawn);
-        self.error().is_final() && !is_routine
+        matches!(
+            self,
+            Self::Fenced
+                | Self::DeclaredDead
+                | Self::ExpiredInQueue
+                | Self::NoLeader
+                | Self::QueueFull
+        )
     }
 }
 
@@ -109,7 +115,9 @@ mod tests {
         for cause in [Fenced, DeclaredDead, ExpiredInQueue, NoLeader, QueueFull] {
             assert!(cause.counts_as_refused(), "{cause:?}");
         }
-        for cause in [Starting, Draining, Withdrawn, NotAppliedInTime, ConsensusStopped] {
+        let too_large = TooLarge { bytes: 2, max_bytes: 1 };
+        for cause in [Starting, Draining, Withdrawn, too_large, NotAppliedInTime, ConsensusStopped]
+        {
             assert!(!cause.counts_as_refused(), "{cause:?}");
         }
     }

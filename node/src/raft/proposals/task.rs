@@ -168,8 +168,8 @@ impl<P: Propose> ProposeTask<P> {
             ProposalEnd::NotSent => self.outputs.waiters.fail_all(FailureCause::NoLeader),
             ProposalEnd::IncarnationEnded => {
                 debug!(incarnation = batch.incarnation, "the proposal's incarnation has ended");
-                // The waiters were answered when the incarnation ended, but not those of a batch
-                // that was numbered at that moment.
+                // The apply task fails the waiters when the incarnation ends. If this task stored
+                // them just after that, they are still there.
                 self.outputs.waiters.fail_all(FailureCause::RegistersAgain);
             }
         }

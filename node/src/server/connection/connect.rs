@@ -1,8 +1,11 @@
 //! Connects a client to a namespace: finds its session, runs the middleware, and registers the
 //! socket with the cluster.
 //!
-//! Without a quorum, a CONNECT waits for up to 3 s. Then the node closes the connection, so that
-//! the client tries another node. A provisional socket, whose CONNECT has been answered already,
+//! Without a quorum, the node retries the session lookup and the registration for 3 s each. An
+//! attempt that has begun may take longer. Then the node closes the connection, so that the client
+//! tries another node.
+//!
+//! A provisional socket, whose CONNECT has been answered already,
 //! stays connected instead: the node proposes it again five times a second until the cluster
 //! commits it. Until then, the socket cannot join rooms.
 
