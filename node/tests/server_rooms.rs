@@ -233,3 +233,38 @@ async fn room_that_a_join_names_twice_counts_once_towards_the_limit() {
     node.io().sockets_join(["b", "b"]).await.unwrap();
     assert_eq!(node.io().to("b").all_sockets(), [socket.id()]);
 }
+
+#[tokio::test]
+async fn calls_for_one_socket_spare_other_members_of_the_room_of_its_id() {
+    let node = start_both().await;
+    for name in NAMESPACES {
+        let namespace = node.io().of(name);
+        let mut clients = three(&node, name).await;
+        let socket_of = |client: &Client| {
+            namespace
+                .sockets()
+                .into_iter()
+                .find(|socket| socket.id().as_str() == client.id)
+                .unwrap()
+        };
+        let [target, intruder] = [&clients[0], &clients[1]].map(socket_of);
+        intruder.join(target.id()).await.unwrap();
+        // A socket cannot escape its own calls by the name that marks them.
+        target.join("flotilla:by-id").await.unwrap();
+        let is_alone = || target.itself().all_sockets() == [target.id()];
+        until("feature level 2, which selects by id", async || is_alone().then_some(())).await;
+        let remote = target.itself().fetch_sockets().pop().unwrap();
+
+        target.emit("msg", &"own").await.unwrap();
+        remote.emit("msg", &"remote").await.unwrap();
+        namespace.to(target.id()).except("flotilla:by-id").emit("msg", &"room").await.unwrap();
+        expect(&mut clients, &namespace, [&["own", "remote", "room"], &["room"], &[]]).await;
+
+        remote.join("x").await.unwrap();
+        namespace.to("a").except("b").local().sockets_join("y").await.unwrap();
+        assert_eq!(namespace.to(["x", "y"]).all_sockets(), [target.id()]);
+        target.disconnect(false).await.unwrap();
+        clients[0].expect(&format!("1{name},")).await;
+        assert!(intruder.is_connected());
+    }
+}

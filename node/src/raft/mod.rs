@@ -40,7 +40,7 @@ use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
 use tracing::{error, warn};
 
-use crate::state::{Change, Incarnation, Namespace, NodeId, State};
+use crate::state::{Change, FeatureLevel, Incarnation, Namespace, NodeId, State};
 use base::failure_cause::FailureCause;
 use lifecycle::service::RaftService;
 use lifecycle::start::threads::OwnThreads;
@@ -123,6 +123,11 @@ impl Raft {
     /// Reads the state without a copy of it. No entry can be applied while `read` runs.
     pub(crate) fn read_state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
         self.shared.view.read_state(read)
+    }
+
+    /// The cluster's feature level, as far as this node has applied the log. It never falls.
+    pub fn feature_level(&self) -> FeatureLevel {
+        self.shared.view.agreed_level().get()
     }
 
     /// The log index up to which changes are applied. A [`view`](Self::view) that is loaded later

@@ -233,6 +233,9 @@ impl Shard {
             {
                 visit_socket(socket, slot);
             }
+            if target.is_by_id() {
+                continue;
+            }
             for (slot, membership) in rooms.get(room).into_iter().flatten() {
                 if membership.counts(plane)
                     && let Some(socket) = &mut sockets[*slot as usize]
@@ -302,7 +305,7 @@ fn passes_filters(
                 .and_then(|members| members.get(&slot))
                 .is_some_and(|membership| membership.counts(plane))
     };
-    if target.except.iter().any(is_in) {
+    if target.excluded_rooms().iter().any(is_in) {
         return false;
     }
     let Some(filter) = &target.filter else { return true };

@@ -14,7 +14,7 @@ use super::remote_sockets::RemoteSocket;
 use crate::adapter::{Adapter, EmitFlags};
 use crate::raft::Receipt;
 use crate::socketio::{Payload, to_payload};
-use crate::state::{Rooms, SessionFilter, SocketId, SocketView, Target};
+use crate::state::{FeatureLevel, Rooms, SessionFilter, SocketId, SocketView, Target};
 
 /// Names that cannot be used for events (`RESERVED_EVENTS` in Socket.IO). Clients emit events with
 /// these names to their own listeners.
@@ -62,8 +62,14 @@ impl Operator {
         }
     }
 
+    /// An operator for one socket, without the other members of the room that has its id as name.
+    pub(crate) fn for_socket(adapter: Arc<Adapter>, id: SocketId) -> Self {
+        Self { target: Target::by_id(id.into_rooms()), ..Self::new(adapter) }
+    }
+
     /// Selects only sockets that are in at least one of these rooms. Further calls add rooms.
     pub fn to(mut self, rooms: impl IntoRooms) -> Self {
+        self.target.include_members();
         self.target.rooms.extend(rooms.into_rooms());
         self
     }
@@ -75,14 +81,15 @@ impl Operator {
 
     /// Excludes sockets that are in at least one of these rooms.
     pub fn except(mut self, rooms: impl IntoRooms) -> Self {
-        self.target.except.extend(rooms.into_rooms());
+        self.target.exclude(rooms.into_rooms());
         self
     }
 
     /// Selects only sockets whose session has every key of `filter` with an equal value.
     ///
     /// `filter` is an object of strings, numbers, booleans and `null`. With any other filter, the
-    /// following call fails with [`EmitError::Filter`]. `null` does not match a missing key.
+    /// following call fails with [`EmitError::Filter`]. `null` does not match a missing key. A
+    /// second call replaces the filter.
     pub fn session(mut self, filter: impl Serialize) -> Self {
         let value = serde_json::to_value(filter).unwrap_or_default();
         match SessionFilter::try_from(value) {
@@ -253,20 +260,20 @@ impl Operator {
         if let Some(error) = &self.invalid {
             return Agreed::refused(EmitError::Filter(error.clone()));
         }
-        if !self.flags.local {
-            return propose(self.target.clone()).into();
+        let mut target = if self.flags.local {
+            // A target cannot name a node. So it names each socket of this node.
+            let sockets = self.adapter.current_or_retired().local_sockets(&self.target);
+            let ids: Rooms = sockets.iter().map(|id| ByteString::from(id.as_str())).collect();
+            if ids.is_empty() {
+                return Receipt::done().into();
+            }
+            Target::by_id(ids)
+        } else {
+            self.target.clone()
+        };
+        if self.adapter.cluster().raft().feature_level() < FeatureLevel::SECOND {
+            target.include_members();
         }
-        // A target cannot name a node. So it names each socket of this node by the room of its id.
-        let rooms: Rooms = self
-            .adapter
-            .current_or_retired()
-            .local_sockets(&self.target)
-            .iter()
-            .map(|id| ByteString::from(id.as_str()))
-            .collect();
-        if rooms.is_empty() {
-            return Receipt::done().into();
-        }
-        propose(Target { rooms, ..Target::default() }).into()
+        propose(target).into()
     }
 }

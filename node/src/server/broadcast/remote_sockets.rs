@@ -36,7 +36,7 @@ impl RemoteSocket {
 
     /// Returns an operator for this socket alone, for example `socket.itself().volatile()`.
     pub fn itself(&self) -> Operator {
-        Operator::new(self.adapter.clone()).to(self.id)
+        Operator::for_socket(self.adapter.clone(), self.id)
     }
 
     /// Sends an event to this client: see [`Operator::emit`].

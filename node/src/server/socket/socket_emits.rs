@@ -42,7 +42,7 @@ impl Socket {
             self.call_outgoing(&payload);
             return Receipt::done().into();
         }
-        let target = Target { rooms: self.id().into_rooms(), ..Target::default() };
+        let target = Target::by_id(self.id().into_rooms());
         self.adapter().emit(target, payload, Default::default()).into()
     }
 
@@ -58,7 +58,7 @@ impl Socket {
 
     /// Returns an operator for this socket alone, for example `socket.itself().direct()`.
     pub fn itself(&self) -> Operator {
-        Operator::new(self.adapter().clone()).to(self.id())
+        Operator::for_socket(self.adapter().clone(), self.id())
     }
 
     /// Returns an operator for this socket whose events may be lost: see [`Operator::volatile`].
@@ -105,7 +105,8 @@ impl Socket {
     /// Disconnects the client from the namespace, after the events that were emitted before. If
     /// `close` is true, also closes the connection.
     ///
-    /// If the cluster has no quorum, this call fails, but it still disconnects the client.
+    /// If the cluster has no quorum, this call fails, but it still disconnects the client. In
+    /// middleware the call has no effect: return an error there to reject the client.
     pub fn disconnect(&self, close: bool) -> Agreed {
         self.itself().disconnect_sockets(close)
     }

@@ -24,6 +24,8 @@ impl FeatureLevel {
     /// would get that packet. A room that is named after an ended socket keeps the record of its
     /// evicted packets while it has other members. At level 1 these members could recover with a
     /// gap.
+    ///
+    /// Joins, leaves and disconnects can select sockets by id (`Target::by_id`).
     pub const SECOND: Self = Self(2);
 
     /// The highest level that this version supports.

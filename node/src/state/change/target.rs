@@ -5,7 +5,7 @@
 
 use bytestring::ByteString;
 use serde_json::{Map, Value};
-use smallvec::SmallVec;
+use smallvec::{SmallVec, smallvec};
 
 /// Selects sockets of one namespace. A socket matches if it is in at least one of `rooms` (an
 /// empty list means all sockets), in none of `except`, and its session matches `filter`.
@@ -16,7 +16,40 @@ pub struct Target {
     pub filter: Option<SessionFilter>,
 }
 
+/// As the first element of `except`, this name makes a target select [by id](Target::by_id). It is
+/// a name instead of a field, so that packets keep their format. Version 0.1.0 takes it for an
+/// empty room, and selects all members of the rooms.
+const BY_ID: &str = "flotilla:by-id";
+
 impl Target {
+    /// Selects the sockets with these ids. Unlike a target with the same `rooms`, it leaves out
+    /// other sockets that have joined these rooms.
+    pub(crate) fn by_id(ids: SmallVec<[ByteString; 1]>) -> Self {
+        Self { rooms: ids, except: smallvec![ByteString::from_static(BY_ID)], filter: None }
+    }
+
+    pub(crate) fn is_by_id(&self) -> bool {
+        self.except.first().is_some_and(|first| first == BY_ID)
+    }
+
+    /// Makes a target that selects by id select all members of its rooms.
+    pub(crate) fn include_members(&mut self) {
+        if self.is_by_id() {
+            self.except.remove(0);
+        }
+    }
+
+    /// Leaves out the members of these rooms. Ignores the reserved name that marks a target as
+    /// [by id](Self::by_id), because clients may choose the names.
+    pub(crate) fn exclude(&mut self, rooms: impl IntoIterator<Item = ByteString>) {
+        self.except.extend(rooms.into_iter().filter(|room| room != BY_ID));
+    }
+
+    /// The rooms whose members the target leaves out.
+    pub(crate) fn excluded_rooms(&self) -> &[ByteString] {
+        &self.except[usize::from(self.is_by_id())..]
+    }
+
     /// An upper bound of the size on the wire.
     pub(crate) fn max_wire_bytes(&self) -> usize {
         let rooms = self.rooms.iter().chain(&self.except).map(|room| room.len());

@@ -5,6 +5,7 @@ use serde_json::{Map, Value};
 use smallvec::SmallVec;
 
 use crate::state::State;
+use crate::state::change::feature_level::FeatureLevel;
 use crate::state::change::id::{SocketBits, SocketId};
 use crate::state::change::target::Target;
 use crate::state::change::{NodeId, Owner};
@@ -45,7 +46,11 @@ impl State {
         }
         let mut nodes = NodeIds::new();
         for room in &target.rooms {
-            self.add_nodes_of_room(namespace, room, &mut nodes);
+            if self.selects_by_id(target) {
+                nodes.extend(self.node_of_socket(namespace, room));
+            } else {
+                self.add_nodes_of_room(namespace, room, &mut nodes);
+            }
         }
         sorted(nodes)
     }
@@ -55,8 +60,13 @@ impl State {
             let is_live = |node: &NodeId| self.ended.is_empty() || self.alive(*node).is_some();
             nodes.extend(room.nodes().filter(is_live));
         }
-        let own = self.own_room(namespace, room);
-        nodes.extend(own.and_then(|(id, row)| self.owner_of(&id, row)).map(|owner| owner.node));
+        nodes.extend(self.node_of_socket(namespace, room));
+    }
+
+    /// The node of the socket whose id is the room's name.
+    fn node_of_socket(&self, namespace: &str, room: &str) -> Option<NodeId> {
+        let (id, row) = self.own_room(namespace, room)?;
+        self.owner_of(&id, row).map(|owner| owner.node)
     }
 
     /// The socket whose id is the room's name.
@@ -81,7 +91,9 @@ impl State {
         }
         let mut selected: Vec<SocketBits> = Vec::new();
         for room in &target.rooms {
-            if let Some(room) = self.sockets.room(namespace, room) {
+            if !self.selects_by_id(target)
+                && let Some(room) = self.sockets.room(namespace, room)
+            {
                 selected.extend(room.members());
             }
             selected.extend(self.own_room(namespace, room).map(|(id, _row)| id));
@@ -93,6 +105,11 @@ impl State {
                 .retain(|id| self.sockets.get(id).is_some_and(|row| self.passes(id, row, target)));
         }
         selected
+    }
+
+    /// Version 0.1.0 does not know such targets, and all nodes must select the same sockets.
+    fn selects_by_id(&self, target: &Target) -> bool {
+        self.feature_level >= FeatureLevel::SECOND && target.is_by_id()
     }
 
     /// Selects the sockets of a target without rooms by the session index. None if the filter uses
@@ -117,8 +134,10 @@ impl State {
         let is_in = |room: &ByteString| {
             row.rooms.iter().any(|joined| **joined == **room) || is_own_room(id, room)
         };
+        let except =
+            if self.selects_by_id(target) { target.excluded_rooms() } else { &target.except };
         self.owner_of(id, row).is_some()
-            && !target.except.iter().any(is_in)
+            && !except.iter().any(is_in)
             && target.filter.as_ref().is_none_or(|filter| match self.sessions.get(&row.session) {
                 Some(session) => filter.matches(&session.value.object),
                 None => filter.matches(&EMPTY),

@@ -102,8 +102,11 @@ fn is_match(
     let was_in = |room: &bytestring::ByteString| {
         is_own_room(socket, room) || history.was_in(room, *position)
     };
-    (target.rooms.is_empty() || target.rooms.iter().any(was_in))
-        && !target.except.iter().any(was_in)
+    let is_selected_by = |room: &bytestring::ByteString| {
+        if target.is_by_id() { is_own_room(socket, room) } else { was_in(room) }
+    };
+    (target.rooms.is_empty() || target.rooms.iter().any(is_selected_by))
+        && !target.excluded_rooms().iter().any(was_in)
         && target.filter.as_ref().is_none_or(|filter| {
             match history.session_at(*position, session) {
                 Some(session) => filter.matches(&session.object),

@@ -50,7 +50,7 @@ impl WorkerAgent {
                 self.pending.last_room_change = self.track_action(receipt.into(), None);
             }
             action => self.act(
-                Operator::new(adapter.clone()).to(id),
+                Operator::for_socket(adapter.clone(), id),
                 namespace,
                 action,
                 ActionTarget::Socket,
