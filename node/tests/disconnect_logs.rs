@@ -180,10 +180,13 @@ async fn target_for_disconnects_has_one_line_for_each_connection_with_its_addres
     let address = node.node.addresses().listen;
     let client = Roamer::open(address).await;
     client.connect([address; 2]).await;
+    let sockets = format!("sockets={}", node.io().of("/").sockets()[0].id());
     client.post(address, "1").await;
     let text = until("the line", async || Some(log.text()).filter(|text| !text.is_empty())).await;
     assert_eq!(text.lines().count(), 1, "{text}");
-    for field in ["reason=transport close", "address=127.0.0.1:", "transport=polling", "age="] {
+    for field in
+        [&sockets, "reason=transport close", "address=127.0.0.1:", "transport=polling", "age="]
+    {
         assert!(text.contains(field), "no {field} in {text}");
     }
 }

@@ -4,6 +4,10 @@ use std::{fmt, io};
 
 use super::ParseError;
 
+/// The log target of the lines that explain a close. Operators keep it on without other debug
+/// lines, so a line must not have the `sid` of a connection that stays open.
+pub(crate) const DISCONNECTS_TARGET: &str = "flotilla::disconnects";
+
 /// Why a connection ended. `Display` writes the reason as the official server does, and
 /// applications see this text. `docs/disconnects.md` lists all causes of each reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -18,7 +18,7 @@ mod sid;
 pub mod v3;
 
 pub use close_reason::CloseReason;
-pub(crate) use close_reason::{CloseCause, ServerCause};
+pub(crate) use close_reason::{CloseCause, DISCONNECTS_TARGET, ServerCause};
 pub use config::{EngineConfig, InvalidSetting};
 pub use connection::{Connection, Output, Overlap, UpgradeRefused};
 pub use encoding::{Encoding, Revision};

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use crate::adapter::Outbox;
 use crate::engineio::{CloseReason, Message, TransportKind};
+use crate::state::SocketId;
 
 use super::embedding::engine_hooks::{Engine, Forbidden};
 
@@ -46,6 +47,10 @@ pub trait ConnectionHandler: Send + 'static {
     /// has the client's address and the age of the connection.
     fn handshake(&self) -> Option<&Handshake> {
         None
+    }
+    /// The sockets of the connection, for the log line about the close.
+    fn socket_ids(&self) -> Vec<SocketId> {
+        Vec::new()
     }
     /// The connection has ended. This is the last call.
     fn handle_close(&mut self, reason: CloseReason);

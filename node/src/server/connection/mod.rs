@@ -30,10 +30,10 @@ use super::namespace::namespace_table::NamespaceGuard;
 use super::objects::server_object::Io;
 use super::objects::socket_object::{SharedConnection, Socket};
 use crate::adapter::{Adapter, Outbox};
-use crate::engineio::{CloseReason, Message, ServerCause, TransportKind};
+use crate::engineio::{CloseReason, DISCONNECTS_TARGET, Message, ServerCause, TransportKind};
 use crate::limits::RateUsage;
 use crate::socketio::{InNamespace, NamespaceMap, Output, Payload};
-use crate::state::SessionId;
+use crate::state::{SessionId, SocketId};
 use crate::transport::{ConnectionHandler, Handshake};
 use crate::{metrics, socketio};
 
@@ -144,7 +144,8 @@ impl ConnectionSockets {
                 }
                 Output::Close(error) => {
                     metrics::protocol_error(error.as_str());
-                    debug!(sid = %self.shared.handshake.sid, %error, "client broke the protocol");
+                    let sid = &self.shared.handshake.sid;
+                    debug!(target: DISCONNECTS_TARGET, %sid, %error, "client broke the protocol");
                     let reason = CloseReason::from(error);
                     if reason == CloseReason::ForcedClose {
                         self.report_error(&EventError::new(error.to_string()));
@@ -244,6 +245,10 @@ impl ConnectionHandler for ConnectionSockets {
 
     fn handshake(&self) -> Option<&Handshake> {
         Some(&self.shared.handshake)
+    }
+
+    fn socket_ids(&self) -> Vec<SocketId> {
+        self.sockets.iter().map(|entry| entry.socket.id()).collect()
     }
 
     fn handle_close(&mut self, reason: CloseReason) {

@@ -5,12 +5,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::Instant;
 use tracing::{Level, event};
 
-use crate::engineio::CloseCause;
+use crate::engineio::{CloseCause, DISCONNECTS_TARGET};
+use crate::state::SocketId;
 use crate::transport::connection::ConnectionTask;
 use crate::transport::connection_handler::Handshake;
 
-/// Only this line has this target, so that operators can keep it on without the other debug lines.
-const TARGET: &str = "flotilla::disconnects";
+/// A connection can have thousands of sockets. The line names this many.
+const MAX_SOCKETS: usize = 8;
 
 impl ConnectionTask {
     pub(super) fn log_close(&self, cause: CloseCause) {
@@ -18,11 +19,12 @@ impl ConnectionTask {
         macro_rules! log_at {
             ($level:expr) => {
                 event!(
-                    target: TARGET,
+                    target: DISCONNECTS_TARGET,
                     $level,
                     sid = %self.registration.sid(),
                     reason = %cause.reason(),
                     %cause,
+                    sockets = %self.logged_sockets(),
                     address = self.handler.handshake().map(|handshake| display(handshake.address)),
                     transport = %self.transport.kind().as_str(),
                     age = self.handler.handshake().map(|handshake| debug(age(handshake))),
@@ -35,6 +37,12 @@ impl ConnectionTask {
         } else {
             log_at!(Level::DEBUG);
         }
+    }
+
+    fn logged_sockets(&self) -> String {
+        let sockets = self.handler.socket_ids();
+        let ids: Vec<_> = sockets.iter().take(MAX_SOCKETS).map(SocketId::as_str).collect();
+        ids.join(",")
     }
 }
 
