@@ -17,6 +17,7 @@ use std::future::poll_fn;
 use tokio::time::{Instant, timeout_at};
 
 use super::FLUSH_TIMEOUT;
+use super::end_rules::OpenWork;
 use crate::engineio::ServerCause;
 use crate::transport::connection::wake::Wake;
 use crate::transport::connection::{ActiveTransport, ConnectionTask};
@@ -28,18 +29,20 @@ use crate::transport::websocket::CLOSE_TIMEOUT;
 impl ConnectionTask {
     /// Whether the connection can end now, provided that there is nothing to read or to write.
     pub(in crate::transport::connection) fn may_end(&self) -> bool {
-        self.outbox.is_asked_to_end()
-            && self.outbox.is_all_answered()
-            && !self.handler.holds_messages()
-            && self.post_connect_delay.deadline().is_none()
-            && match &self.transport {
-                ActiveTransport::Polling(polling) => !polling.has_post() && polling.probe.is_none(),
-                ActiveTransport::WebSocket(websocket) => {
-                    // The stream of a paused client may hold events that were not read yet.
-                    let awaits_resume = self.outbox.is_input_paused() && !self.outbox.is_overdue();
-                    !websocket.is_stalled() && !awaits_resume
-                }
-            }
+        self.outbox.is_asked_to_end() && self.open_work().allows_end()
+    }
+
+    fn open_work(&self) -> OpenWork {
+        let is_transport_busy = match &self.transport {
+            ActiveTransport::Polling(polling) => polling.has_post() || polling.probe.is_some(),
+            ActiveTransport::WebSocket(websocket) => websocket.is_stalled(),
+        };
+        OpenWork {
+            has_unanswered: !self.outbox.is_all_answered() || self.handler.holds_messages(),
+            is_transferring: is_transport_busy || self.post_connect_delay.deadline().is_some(),
+            has_unread_input: self.is_websocket() && self.outbox.is_input_paused(),
+            is_overdue: self.outbox.is_overdue(),
+        }
     }
 
     /// Why the connection was asked to end.

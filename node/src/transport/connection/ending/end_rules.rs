@@ -59,6 +59,26 @@ impl EndMode {
     }
 }
 
+/// What a connection that was asked to end may still be busy with.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct OpenWork {
+    /// The client waits for an ack, or the handler holds one of its messages.
+    pub(super) has_unanswered: bool,
+    /// Packets are held back, a POST is open, or an upgrade is in progress.
+    pub(super) is_transferring: bool,
+    /// The node has stopped reading the WebSocket, which may hold further events.
+    pub(super) has_unread_input: bool,
+    /// The node will soon cut the connection off.
+    pub(super) is_overdue: bool,
+}
+
+impl OpenWork {
+    /// Whether the connection can end now. An overdue one no longer waits for unread input.
+    pub(super) fn allows_end(self) -> bool {
+        !self.has_unanswered && !self.is_transferring && (self.is_overdue || !self.has_unread_input)
+    }
+}
+
 /// The code in the close frame to the client. The official server sends one only to answer a close
 /// frame or an invalid frame.
 pub(super) fn close_code(cause: CloseCause) -> Option<CloseCode> {
@@ -95,6 +115,16 @@ mod tests {
         let ending = ConnectionStage::Open.after(CloseCause::NoPong, EndMode::Abort);
         assert_eq!(fail(ending), ConnectionStage::Ending(CloseCause::NoPong, EndMode::Abort));
         assert!(!fail(ConnectionStage::LastInput).takes_input());
+    }
+
+    #[test]
+    fn overdue_connection_waits_for_acks_but_not_for_unread_input() {
+        let paused = OpenWork { has_unread_input: true, ..OpenWork::default() };
+        assert!(!paused.allows_end());
+        let overdue = OpenWork { is_overdue: true, ..paused };
+        assert!(overdue.allows_end());
+        assert!(!OpenWork { has_unanswered: true, ..overdue }.allows_end());
+        assert!(!OpenWork { is_transferring: true, ..overdue }.allows_end());
     }
 
     #[test]
