@@ -9,25 +9,20 @@ use tracing::warn;
 use super::WorkerId;
 use crate::apps::gateway::fast_map::FastMap;
 use crate::apps::gateway::protocol::{
-    ChannelId, FrameBatch, InOrder, Notice, NoticeContent, TICK, TICKS_UNTIL_LOST, Unconfirmed,
-    parse_message,
+    ChannelId, ChannelLoss, FrameBatch, InOrder, Liveness, Notice, NoticeContent, TICK,
+    Unconfirmed, parse_message,
 };
 use crate::apps::gateway::{Gateway, lock, ticks};
 use crate::fairness::yield_to_ready;
 use crate::socketio::Payload;
-use crate::state::Incarnation;
 
 pub(crate) type RemoteWorkers = FastMap<ChannelId, RemoteWorker>;
 
 pub(crate) struct RemoteWorker {
     id: WorkerId,
-    /// The incarnation of the worker's node.
-    incarnation: Incarnation,
+    liveness: Liveness,
     frames: Unconfirmed<Payload>,
     replies: InOrder<Notice>,
-    silent_ticks: u32,
-    /// Whether the worker's node was dead at the last tick.
-    was_dead: bool,
 }
 
 impl Gateway {
@@ -43,11 +38,11 @@ impl Gateway {
             let (frames, replies) = (Unconfirmed::new(), InOrder::new());
             workers.insert(
                 channel,
-                RemoteWorker { id, incarnation, frames, replies, silent_ticks: 0, was_dead: false },
+                RemoteWorker { id, liveness: Liveness::of_agent(incarnation), frames, replies },
             );
             return self.io.cluster().spawn(self.clone().run_channel(channel, wake));
         };
-        worker.silent_ticks = 0;
+        worker.liveness.handle_notice();
         worker.frames.confirm(notice.received);
         let mut has_ended = matches!(notice.content, NoticeContent::Closed);
         if let NoticeContent::Replies { number, .. } = notice.content {
@@ -93,9 +88,9 @@ impl Gateway {
             let Some(worker) = workers.get_mut(&channel) else { return };
             if !is_tick {
                 self.send_frames(channel, worker);
-            } else if !self.check_channel(channel, worker) {
+            } else if let Some(cause) = self.check_channel(channel, worker) {
                 let peer_name = self.peer_name(channel.node);
-                warn!(peer = channel.node, peer_name, "lost the node of a worker");
+                warn!(peer = channel.node, peer_name, %cause, "lost the node of a worker");
                 return self.close_channel(&mut workers, channel);
             }
         }
@@ -117,13 +112,11 @@ impl Gateway {
         self.io.cluster().send_notice(channel.node, None, payload);
     }
 
-    /// Sends a heartbeat, and repeats lost frames. Returns false if the worker is lost.
+    /// Sends a heartbeat, and repeats lost frames. Returns the cause if the worker is lost.
     ///
-    /// A broken stream between the nodes does not make the worker lost: the log may still bring
-    /// actions of the worker, with the `done` for their events. No action is committed after the
-    /// worker's node is declared dead. The delivery tasks then get one more tick to deliver the
-    /// last actions.
-    fn check_channel(&self, channel: ChannelId, worker: &mut RemoteWorker) -> bool {
+    /// A broken stream between the nodes does not make the worker lost at once: the log may still
+    /// bring actions of the worker, with the `done` for their events.
+    fn check_channel(&self, channel: ChannelId, worker: &mut RemoteWorker) -> Option<ChannelLoss> {
         let cluster = self.io.cluster();
         let is_reachable = cluster.is_connected_to(channel.node);
         self.router().set_reachable(worker.id, is_reachable);
@@ -134,9 +127,6 @@ impl Gateway {
             }
         }
         let alive = cluster.raft().read_state(|state| state.alive(channel.node));
-        let is_dead = alive != Some(worker.incarnation);
-        let was_dead = std::mem::replace(&mut worker.was_dead, is_dead);
-        worker.silent_ticks += 1;
-        !(is_dead && was_dead) && worker.silent_ticks < TICKS_UNTIL_LOST
+        worker.liveness.handle_tick(alive)
     }
 }

@@ -13,9 +13,6 @@ use crate::state::{Incarnation, NodeId};
 /// How often each end of a channel sends a heartbeat.
 pub(crate) const TICK: Duration = Duration::from_millis(500);
 
-/// A channel ends after this many ticks without a notice, even if both nodes are live members.
-pub(crate) const TICKS_UNTIL_LOST: u32 = 40;
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct ChannelId {
     /// The node of the agent.

@@ -2,16 +2,18 @@
 
 mod between_nodes;
 mod from_worker;
+mod liveness;
 mod resending;
 mod room_names;
 mod router_numbers;
 mod to_worker;
 
-pub(super) use between_nodes::{ChannelId, Notice, NoticeContent, TICK, TICKS_UNTIL_LOST};
+pub(super) use between_nodes::{ChannelId, Notice, NoticeContent, TICK};
 pub(super) use from_worker::{
     Hello, Selection, SocketAction, WorkerCommand, WorkerFrame, WorkerReply, attachment_count,
     parse_message,
 };
+pub(super) use liveness::{ChannelLoss, Liveness};
 pub(super) use resending::{InOrder, Unconfirmed};
 pub(super) use room_names::{name_for_worker, names_for_worker};
 pub(super) use router_numbers::{

@@ -1,39 +1,41 @@
 //! The agent's end of a channel: passes the worker's replies to the router of another node.
 //!
-//! While none of the worker's changes is pending, replies go over the stream between the nodes.
-//! Otherwise they go through the log, in the same entry as the changes. This has two results:
+//! | Situation | The replies go | Reason |
+//! | --- | --- | --- |
+//! | no change of the worker is pending | over the stream | they can overtake nothing |
+//! | changes are pending | through the log, in their entry | see below |
+//! | the same, with direct delivery | over the stream, after them | direct emits use it too |
+//! | a replicated emit or a disconnect follows | through the log | it must not overtake them |
+//!
+//! Replies in the log have two results:
 //!
 //! - An ack reaches its client exactly between the emits before and after it.
 //! - If this node dies, the other node has the `done` of an event if and only if the cluster has
 //!   its changes. So the next worker gets exactly the events whose changes were not committed.
-//!
-//! There are two exceptions. Before a replicated emit or a disconnect, unconfirmed replies go
-//! through the log even if no change is pending. And acks in a namespace with direct delivery wait
-//! for the pending changes, and then go over the stream: see [`RouterChannel::flush`].
 
 use std::collections::BTreeSet;
 use std::mem::take;
 
 use tokio::sync::oneshot;
+use tracing::warn;
 
 use super::pending_changes::{Confirmation, PendingChanges, PendingStep};
 use super::{AgentPhase, WorkerAgent};
 use crate::adapter::{Adapter, Cluster, EmitFlags};
 use crate::apps::gateway::protocol::{
-    ChannelId, ConnectionNumber, FrameBatch, Frames, InOrder, Notice, NoticeContent, RouterSlot,
-    SLOTS, TICKS_UNTIL_LOST, Unconfirmed,
+    ChannelId, ConnectionNumber, FrameBatch, Frames, InOrder, Liveness, Notice, NoticeContent,
+    RouterSlot, SLOTS, Unconfirmed,
 };
 use crate::socketio::Payload;
-use crate::state::{Incarnation, Namespace, NodeId};
+use crate::state::{Namespace, NodeId};
 
 pub(super) struct RouterChannel {
     id: ChannelId,
     /// The node of the router.
     node: NodeId,
-    incarnation: Incarnation,
+    liveness: Liveness,
     /// Whether the router has answered the offer.
     pub(super) is_open: bool,
-    silent_ticks: u32,
     /// The router's connections that the worker serves.
     pub(super) connections: BTreeSet<ConnectionNumber>,
     frames: InOrder<Notice>,
@@ -175,7 +177,8 @@ impl WorkerAgent {
         else {
             return self.gateway.refuse_notice(from, &notice);
         };
-        (channel.is_open, channel.silent_ticks) = (true, 0);
+        channel.is_open = true;
+        channel.liveness.handle_notice();
         channel.notices.confirm(notice.received);
         channel.confirmations.retain(|(number, _)| *number >= notice.received);
         match notice.content {
@@ -201,9 +204,13 @@ impl WorkerAgent {
         let cluster = self.gateway.io.cluster();
         let mut lost = Vec::new();
         for (slot, channel) in &mut self.channels {
-            channel.silent_ticks += u32::from(channel.is_open);
             let alive = cluster.raft().read_state(|state| state.alive(channel.node));
-            if alive != Some(channel.incarnation) || channel.silent_ticks >= TICKS_UNTIL_LOST {
+            if let Some(cause) = channel.liveness.handle_tick(alive) {
+                let (peer, connections) = (channel.node, channel.connections.len());
+                if connections > 0 {
+                    let peer_name = self.gateway.peer_name(peer);
+                    warn!(peer, peer_name, connections, %cause, "a worker lost the clients of a node");
+                }
                 lost.push(*slot);
                 continue;
             }
@@ -238,9 +245,8 @@ impl WorkerAgent {
             let channel = RouterChannel {
                 id: self.channel_id(slot),
                 node,
-                incarnation,
+                liveness: Liveness::of_router(incarnation),
                 is_open: false,
-                silent_ticks: 0,
                 connections: BTreeSet::new(),
                 frames: InOrder::new(),
                 replies: Frames::default(),

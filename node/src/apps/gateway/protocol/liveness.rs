@@ -1,0 +1,78 @@
+//! Decides when one end of a channel gives the other end up. It does no I/O.
+
+use crate::state::Incarnation;
+
+/// A channel ends after this many ticks without a notice, even if both nodes are live members.
+const TICKS_UNTIL_LOST: u32 = 40;
+
+/// Why the other end of a channel is lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ChannelLoss {
+    #[error("the node has stopped, or was declared dead")]
+    NodeEnded,
+    #[error("the node has sent no notice for 20 s")]
+    Silent,
+}
+
+/// What one end of a channel knows about the node at the other end.
+pub(crate) struct Liveness {
+    incarnation: Incarnation,
+    /// `None` until the first notice has come. Silence does not count before that.
+    silent_ticks: Option<u32>,
+    /// For how many ticks in a row the incarnation was not alive.
+    ended_ticks: u32,
+    /// How many such ticks the channel survives.
+    grace_ticks: u32,
+}
+
+impl Liveness {
+    /// For an agent that offers its worker to a router.
+    pub(crate) fn of_router(incarnation: Incarnation) -> Self {
+        Self { incarnation, silent_ticks: None, ended_ticks: 0, grace_ticks: 0 }
+    }
+
+    /// For a router that has got an offer. The log may bring replies of the worker until its node
+    /// is declared dead. The delivery tasks then get one more tick to deliver the last ones.
+    pub(crate) fn of_agent(incarnation: Incarnation) -> Self {
+        Self { incarnation, silent_ticks: Some(0), ended_ticks: 0, grace_ticks: 1 }
+    }
+
+    pub(crate) fn handle_notice(&mut self) {
+        self.silent_ticks = Some(0);
+    }
+
+    /// `alive` is the live incarnation of the other node, as this node's state has it.
+    pub(crate) fn handle_tick(&mut self, alive: Option<Incarnation>) -> Option<ChannelLoss> {
+        self.silent_ticks = self.silent_ticks.map(|ticks| ticks + 1);
+        self.ended_ticks = if alive == Some(self.incarnation) { 0 } else { self.ended_ticks + 1 };
+        if self.ended_ticks > self.grace_ticks {
+            Some(ChannelLoss::NodeEnded)
+        } else {
+            (self.silent_ticks >= Some(TICKS_UNTIL_LOST)).then_some(ChannelLoss::Silent)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn router_waits_one_tick_longer_for_an_ended_node_than_an_agent() {
+        assert_eq!(Liveness::of_router(7).handle_tick(Some(8)), Some(ChannelLoss::NodeEnded));
+        let mut agent = Liveness::of_agent(7);
+        let losses = [None, Some(7), None, None].map(|alive| agent.handle_tick(alive));
+        assert_eq!(losses, [None, None, None, Some(ChannelLoss::NodeEnded)]);
+    }
+
+    #[test]
+    fn silence_counts_from_the_last_notice_and_not_before_the_first() {
+        let mut router = Liveness::of_router(7);
+        assert!((0..2 * TICKS_UNTIL_LOST).all(|_| router.handle_tick(Some(7)).is_none()));
+        for _ in 0..2 {
+            router.handle_notice();
+            assert!((1..TICKS_UNTIL_LOST).all(|_| router.handle_tick(Some(7)).is_none()));
+        }
+        assert_eq!(router.handle_tick(Some(7)), Some(ChannelLoss::Silent));
+    }
+}
