@@ -23,8 +23,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tracing::{debug, info, warn};
+use tracing::{debug, info};
 
+use crate::net::Acceptor;
 use crate::telemetry::Exporter;
 use access::AccessDenied;
 
@@ -63,9 +64,6 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The longest body of a request. It is the name or the id of a node.
 const MAX_BODY_BYTES: usize = 256;
-
-/// How long to wait after a failed accept, for example when there are no free file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 impl Admin {
     /// `ready` returns the reason if the node does not serve clients. It is called for each
@@ -116,27 +114,19 @@ impl Admin {
         shutdown: CancellationToken,
     ) {
         let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+        let mut acceptor = Acceptor::new(listener, "admin");
         loop {
             let permit =
                 permits.clone().acquire_owned().await.expect("the semaphore is never closed");
-            let accepted = tokio::select! {
+            let (stream, address) = tokio::select! {
                 () = shutdown.cancelled() => return,
-                accepted = listener.accept() => accepted,
+                accepted = acceptor.accept() => accepted,
             };
-            match accepted {
-                Ok((stream, address)) => {
-                    let from = address.ip();
-                    let connection = self.clone().serve_connection(stream, from, shutdown.clone());
-                    tasks.spawn(async move {
-                        connection.await;
-                        drop(permit);
-                    });
-                }
-                Err(error) => {
-                    warn!(%error, "cannot accept a connection on the admin port");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
-                }
-            }
+            let connection = self.clone().serve_connection(stream, address.ip(), shutdown.clone());
+            tasks.spawn(async move {
+                connection.await;
+                drop(permit);
+            });
         }
     }
 

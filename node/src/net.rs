@@ -14,8 +14,8 @@ pub use byte_stream::{BoxedIo, ByteStream};
 pub use dialer::{Dialer, InvalidAddress};
 pub(crate) use grpc_server::incoming_with_tls;
 pub use grpc_server::{Incoming, serve, tcp_incoming};
+pub(crate) use tcp_listener::{Acceptor, listen_advice};
 pub use tcp_listener::{ListenError, bind_cluster_port, listen};
-pub(crate) use tcp_listener::{accept, listen_advice};
 pub(crate) use tls::{ClientTls, FileError, NodeTls, begins_with_tls, read_secrets};
 pub use tls::{ClusterSecret, ClusterTls, ListenTls};
 

@@ -17,10 +17,10 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
-use tracing::{debug, warn};
+use tracing::debug;
 
-use super::BoxedIo;
 use super::tls::{NodeTls, begins_with_tls};
+use super::{Acceptor, BoxedIo};
 use crate::metrics::NODE_CONNECTIONS_REFUSED;
 
 /// The first bytes of the preface with which a client begins every HTTP/2 connection (RFC 9113,
@@ -42,15 +42,12 @@ const MAX_PENDING: usize = 128;
 /// accepted.
 const MAX_CONNECTIONS: usize = 512;
 
-/// How long to wait after a failed accept, for example when there are no free file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-
 type Permit = OwnedSemaphorePermit;
 type Checked = (u64, Result<Option<BoxedIo>, Aborted>);
 
 /// Accepts connections, and returns those that have sent the preface.
 pub(super) struct PendingConnections {
-    listener: TcpListener,
+    acceptor: Acceptor,
     tls: Option<NodeTls>,
     permits: Arc<Semaphore>,
     waiting: FuturesUnordered<BoxFuture<'static, Checked>>,
@@ -62,7 +59,7 @@ pub(super) struct PendingConnections {
 impl PendingConnections {
     pub(super) fn new(listener: TcpListener, tls: Option<NodeTls>) -> Self {
         Self {
-            listener,
+            acceptor: Acceptor::new(listener, "nodes"),
             tls,
             permits: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
             waiting: FuturesUnordered::new(),
@@ -88,7 +85,7 @@ impl PendingConnections {
                         }
                     }
                 }
-                (stream, peer, permit) = accept(&self.listener, &self.permits) => {
+                (stream, peer, permit) = accept(&mut self.acceptor, &self.permits) => {
                     self.watch(stream, peer, permit);
                 }
             }
@@ -113,22 +110,12 @@ impl PendingConnections {
 
 /// Waits for a free permit, then accepts a connection. Cancel-safe.
 async fn accept(
-    listener: &TcpListener,
+    acceptor: &mut Acceptor,
     permits: &Arc<Semaphore>,
 ) -> (TcpStream, SocketAddr, Permit) {
     let permit = permits.clone().acquire_owned().await.expect("the semaphore is never closed");
-    let mut is_failing = false;
-    loop {
-        match super::accept(listener).await {
-            Ok((stream, peer)) => return (stream, peer, permit),
-            Err(error) => {
-                if !std::mem::replace(&mut is_failing, true) {
-                    warn!(%error, "could not accept a node's connection");
-                }
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-            }
-        }
-    }
+    let (stream, peer) = acceptor.accept().await;
+    (stream, peer, permit)
 }
 
 /// Waits for the preface. Returns `None` if it does not come, if something else comes, or if the

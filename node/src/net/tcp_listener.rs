@@ -1,14 +1,21 @@
 //! Binds TCP ports, and accepts their connections.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 use std::{fmt, io};
 
+use futures_util::FutureExt as _;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tracing::warn;
 
 use crate::errors::write_with_causes;
 
 /// How many connections may wait to be accepted. The system reduces this to its own maximum.
 const BACKLOG: u32 = i32::MAX as u32;
+
+/// The pause after a failed accept. If no file descriptor is left, it takes a while until one is
+/// free again.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Binds a port for clients, workers or operators. After an outage, thousands of clients connect
 /// in the same second. If the system's queue is full, a client waits until TCP tries again. So
@@ -32,9 +39,46 @@ pub async fn bind_cluster_port(address: &str) -> io::Result<(SocketAddr, TcpList
     Ok((listener.local_addr()?, listener))
 }
 
+/// Accepts the connections of one port, and survives failures to accept.
+pub(crate) struct Acceptor {
+    listener: TcpListener,
+    /// Who connects to the port, for the log.
+    port: &'static str,
+    is_failing: bool,
+}
+
+impl Acceptor {
+    pub(crate) fn new(listener: TcpListener, port: &'static str) -> Self {
+        Self { listener, port, is_failing: false }
+    }
+
+    /// Waits for the next connection. Warns only of the first failure in a row. Cancel-safe.
+    pub(crate) async fn accept(&mut self) -> (TcpStream, SocketAddr) {
+        loop {
+            match accept(&self.listener).await {
+                Ok(accepted) => {
+                    self.is_failing = false;
+                    return accepted;
+                }
+                Err(error) => {
+                    if !std::mem::replace(&mut self.is_failing, true) {
+                        warn!(port = self.port, %error, "could not accept a connection");
+                    }
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    /// Returns a connection that the system has accepted already.
+    pub(crate) fn accept_waiting(&self) -> Option<(TcpStream, SocketAddr)> {
+        accept(&self.listener).now_or_never()?.ok()
+    }
+}
+
 /// Accepts the next stream and disables Nagle's delay, because packets are small and must be sent
 /// at once. Cancel-safe.
-pub(crate) async fn accept(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
+async fn accept(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
     let (stream, address) = listener.accept().await?;
     // This fails if the stream has already ended. The first read then reports it.
     let _ = stream.set_nodelay(true);

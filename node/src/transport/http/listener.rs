@@ -4,9 +4,7 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use http::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -19,11 +17,11 @@ use super::body::RequestBody;
 use super::stream::http_stream::HttpStream;
 use super::stream::idle_timer::{IdleTimer, KEEP_ALIVE};
 use super::stream::{Stream, StreamSource};
-use crate::net::ClientTls;
+use crate::net::{Acceptor, ClientTls};
 use crate::transport::Transport;
 use crate::transport::embedding::layer::Secure;
 use crate::transport::relay::RelayedByNode;
-use crate::{limits, metrics, net};
+use crate::{limits, metrics};
 
 /// The number of header fields in a request, as for Node.js. By default hyper refuses more than
 /// 100, and some proxies add many.
@@ -32,9 +30,6 @@ const MAX_HEADERS: usize = 2000;
 /// 16 KiB, and does not count the four bytes of separators in each field. By default hyper would
 /// use up to 400 KiB.
 const MAX_BUFFER_BYTES: usize = 24 * 1024;
-/// How long to wait after a failed accept. If the system has no file descriptors left, it takes a
-/// while until some are free again.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl Transport {
     /// Serves clients until shutdown. Then the open connections end, each in its own task.
@@ -50,46 +45,35 @@ impl Transport {
     ) {
         let max_files = limits::max_files_with_clients();
         // Only changes are logged, because thousands of streams may come in a second.
-        let (mut is_full, mut is_failing) = (false, false);
+        let mut is_full = false;
+        let mut acceptor = Acceptor::new(listener, "clients");
         loop {
-            let accepted = tokio::select! {
+            let (stream, address) = tokio::select! {
                 biased;
                 () = self.stop_accepting.cancelled() => break,
-                accepted = net::accept(&listener) => accepted,
+                accepted = acceptor.accept() => accepted,
             };
-            match accepted {
-                Ok((stream, address)) => {
-                    is_failing = false;
-                    // The system assigns the lowest free descriptor, which shows how many files
-                    // are open.
-                    let file = u64::from(stream.as_raw_fd().unsigned_abs());
-                    let was_full = std::mem::replace(&mut is_full, file >= max_files);
-                    if is_full {
-                        metrics::STREAMS_REFUSED.add(1);
-                        if !was_full {
-                            warn!(file, "too many open files, new clients are refused");
-                        }
-                        continue;
-                    }
-                    self.spawn_stream(stream, address, tls.as_ref());
+            // The system assigns the lowest free descriptor, which shows how many files are open.
+            let file = u64::from(stream.as_raw_fd().unsigned_abs());
+            let was_full = std::mem::replace(&mut is_full, file >= max_files);
+            if is_full {
+                metrics::STREAMS_REFUSED.add(1);
+                if !was_full {
+                    warn!(file, "too many open files, new clients are refused");
                 }
-                Err(error) => {
-                    if !std::mem::replace(&mut is_failing, true) {
-                        warn!(%error, "failed to accept a TCP connection on the client port");
-                    }
-                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-                }
+                continue;
             }
+            self.spawn_stream(stream, address, tls.as_ref());
         }
         // The system has already accepted these connections. It would reset them, and their
         // requests would be lost.
-        while let Some(Ok((stream, address))) = net::accept(&listener).now_or_never() {
+        while let Some((stream, address)) = acceptor.accept_waiting() {
             self.spawn_stream(stream, address, tls.as_ref());
         }
         // A normal drain (`node/drain.rs`) has asked the clients to leave already. If the shutdown
         // comes without that step, they are asked here. The port closes first, so that they cannot
         // connect to it again.
-        drop(listener);
+        drop(acceptor);
         self.drain_all();
     }
 

@@ -39,9 +39,6 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// that silent streams cannot keep workers out.
 const MAX_OPENING: usize = 256;
 
-/// The pause after a failed accept, for example with too many open files.
-const ACCEPT_RETRY: Duration = Duration::from_secs(1);
-
 /// The WebSocket library clears this much before each read. Its default is eight times as large.
 const READ_BUFFER_BYTES: usize = 16 << 10;
 
@@ -52,15 +49,9 @@ impl Gateway {
         // One sender for each stream without a hello. Dropping the sender closes its stream.
         let mut opening = VecDeque::<oneshot::Sender<()>>::new();
         let warnings = Arc::<Mutex<RateUsage>>::default();
+        let mut acceptor = net::Acceptor::new(listener, "workers");
         loop {
-            let (stream, address) = match net::accept(&listener).await {
-                Ok(accepted) => accepted,
-                Err(error) => {
-                    warn!(%error, "cannot accept a worker");
-                    tokio::time::sleep(ACCEPT_RETRY).await;
-                    continue;
-                }
-            };
+            let (stream, address) = acceptor.accept().await;
             opening.retain(|stream| !stream.is_closed());
             if opening.len() == MAX_OPENING {
                 opening.pop_front();
