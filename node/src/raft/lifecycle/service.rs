@@ -10,10 +10,11 @@ use openraft::raft::StreamAppendResult;
 use proto::propose_reply::Result as Reply;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
-use tracing::debug;
+use tracing::{debug, warn};
 
 use super::heartbeats;
 use super::snapshot_chunks::{collect_chunks, next_chunk};
+use crate::limits::WarningLimit;
 use crate::raft::apply::state_machine::Consensus;
 use crate::raft::base::types::{LogId, Snapshot, TypeConfig};
 use crate::raft::membership;
@@ -85,19 +86,27 @@ impl RaftService {
         let shared = Arc::downgrade(&self.shared);
         let mut node = None;
         tokio_stream::StreamExt::map_while(requests, move |request| {
-            let decoded = request.and_then(|request| {
-                node = node.or_else(|| sender_of(&request));
-                Ok(from_wire(request)?)
-            });
-            if let Err(status) = &decoded {
-                let name = node.and_then(|node| shared.upgrade()?.name_of(node));
-                debug!(node, name, %status, "a node's stream broke, or had a malformed message");
+            let name_of = |node: Option<NodeId>| shared.upgrade()?.name_of(node?);
+            let request = request
+                .inspect_err(
+                    |status| debug!(node, name = name_of(node), %status, "a node's stream broke"),
+                )
+                .ok()?;
+            node = node.or_else(|| sender_of(&request));
+            let decoded = from_wire(request);
+            if let Err(error) = &decoded
+                && MALFORMED_WARNINGS.admit(&node.unwrap_or_default().to_string())
+            {
+                warn!(node, name = name_of(node), %error, "a node sent a malformed message");
             }
             decoded.ok()
         })
         .fuse()
     }
 }
+
+/// A node opens a new stream at once, and may repeat its malformed message.
+static MALFORMED_WARNINGS: WarningLimit = WarningLimit::new();
 
 type Replies<T> = BoxStream<'static, Result<T, Status>>;
 
