@@ -23,12 +23,13 @@ use super::nodes::{EndedIncarnation, Node, NodeStatus};
 use super::sessions::Session;
 use super::sockets::SocketScope;
 
-/// The snapshot format of this version. It grows when older versions would misread a snapshot. The
-/// feature level decides which format a node writes, so that every member can read it.
-const FORMAT: u32 = 5;
+/// The format that a node writes at each feature level, so that every member can read it. A new
+/// level does not compile without its entry. The number grows when older versions would misread a
+/// snapshot.
+const FORMAT_OF_LEVEL: [u32; FeatureLevel::LATEST.number() as usize] = [4, 5];
 
-/// The format that version 0.1.0 writes and reads.
-const FORMAT_OF_FIRST_LEVEL: u32 = 4;
+/// The newest format that this version reads.
+const FORMAT: u32 = FORMAT_OF_LEVEL[FORMAT_OF_LEVEL.len() - 1];
 
 /// The oldest format that this version reads. Format 2 added recovery, 3 sessions that outlive
 /// their sockets, 4 departed sockets, and 5 the feature level and ended incarnations.
@@ -73,10 +74,8 @@ impl State {
     }
 
     fn format(&self) -> u32 {
-        match self.feature_level {
-            FeatureLevel::FIRST => FORMAT_OF_FIRST_LEVEL,
-            _ => FORMAT,
-        }
+        let index = self.feature_level.number() as usize - 1;
+        FORMAT_OF_LEVEL.get(index).copied().unwrap_or(FORMAT)
     }
 
     /// A newer kind of change gets a counter only after the first such change was applied.

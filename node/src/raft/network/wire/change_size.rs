@@ -108,7 +108,16 @@ mod tests {
                 (claim.namespace, claim.offset, claim.key) = (text, LogPosition::END, u64::MAX)
             }
             Change::WindowExpired { namespace } => *namespace = text,
-            _ => {}
+            Change::NodeDraining
+            | Change::NodeDown { .. }
+            | Change::SocketGone { .. }
+            | Change::SessionExpired { .. }
+            | Change::SessionTouch { .. }
+            | Change::SessionDestroy { .. }
+            | Change::HearDeparted
+            | Change::DepartedTold { .. }
+            | Change::RaiseFeatureLevel { .. }
+            | Change::DropEndedSockets { .. } => {}
         }
     }
 
