@@ -29,6 +29,17 @@ impl Plane {
     pub const Agreed: Self = Self::Replicated;
 }
 
+#[cfg(feature = "planted-bugs")]
+#[allow(non_upper_case_globals, reason = "they were variants")]
+impl crate::raft::PlantedBug {
+    #[deprecated(note = "use PlantedBug::ReplaySkipsFirst")]
+    pub const SeamLeftOut: Self = Self::ReplaySkipsFirst;
+    #[deprecated(note = "use PlantedBug::ReplayRepeatsLast")]
+    pub const SeamRepeated: Self = Self::ReplayRepeatsLast;
+    #[deprecated(note = "use PlantedBug::OldConnectionStays")]
+    pub const NoYield: Self = Self::OldConnectionStays;
+}
+
 impl Adapter {
     #[deprecated(note = "use current_or_create")]
     pub fn current(self: &Arc<Self>) -> Arc<Self> {

@@ -166,17 +166,17 @@ fn missing_fence_is_found() {
 #[test]
 fn replay_without_the_packet_at_the_seam_is_found() {
     let shows = |v: &Violation| matches!(v, Violation::Lost { .. } | Violation::Gap { .. });
-    assert_is_found_within(5, "seam-left-out", shows);
+    assert_is_found_within(5, "replay-skips-first", shows);
 }
 
 #[test]
 fn replay_with_the_packet_before_the_seam_is_found() {
-    assert_is_found_within(5, "seam-repeated", |v| matches!(v, Violation::Doubled { .. }));
+    assert_is_found_within(5, "replay-repeats-last", |v| matches!(v, Violation::Doubled { .. }));
 }
 
 #[test]
 fn owner_that_does_not_yield_is_found() {
-    assert_is_found_within(5, "no-yield", |v| matches!(v, Violation::Shared { .. }));
+    assert_is_found_within(5, "old-connection-stays", |v| matches!(v, Violation::Shared { .. }));
 }
 
 #[test]

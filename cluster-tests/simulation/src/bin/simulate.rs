@@ -38,9 +38,9 @@ enum Bug {
     NoDedup,
     NoFence,
     DeliveryBeforeCommit,
-    SeamLeftOut,
-    SeamRepeated,
-    NoYield,
+    ReplaySkipsFirst,
+    ReplayRepeatsLast,
+    OldConnectionStays,
     PledgeReadLate,
 }
 
@@ -50,9 +50,9 @@ impl From<Bug> for PlantedBug {
             Bug::NoDedup => Self::NoDedup,
             Bug::NoFence => Self::NoFence,
             Bug::DeliveryBeforeCommit => Self::DeliveryBeforeCommit,
-            Bug::SeamLeftOut => Self::SeamLeftOut,
-            Bug::SeamRepeated => Self::SeamRepeated,
-            Bug::NoYield => Self::NoYield,
+            Bug::ReplaySkipsFirst => Self::ReplaySkipsFirst,
+            Bug::ReplayRepeatsLast => Self::ReplayRepeatsLast,
+            Bug::OldConnectionStays => Self::OldConnectionStays,
             Bug::PledgeReadLate => Self::PledgeReadLate,
         }
     }

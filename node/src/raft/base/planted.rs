@@ -18,11 +18,11 @@ pub enum PlantedBug {
     /// A node delivers its own packets when it proposes them, not when they are committed.
     DeliveryBeforeCommit,
     /// A recovered client does not get the first packet that it missed.
-    SeamLeftOut,
+    ReplaySkipsFirst,
     /// A recovered client gets the last packet again that it already has.
-    SeamRepeated,
+    ReplayRepeatsLast,
     /// The old connection of a socket continues after another connection has claimed the socket.
-    NoYield,
+    OldConnectionStays,
     /// A node reads its own pledge after it has asked the peers, not before.
     PledgeReadLate,
 }
@@ -44,13 +44,13 @@ impl Planted {
 
     /// Whether the delivery task must not get this effect, for
     /// [`DeliveryBeforeCommit`](PlantedBug::DeliveryBeforeCommit) and
-    /// [`NoYield`](PlantedBug::NoYield).
+    /// [`OldConnectionStays`](PlantedBug::OldConnectionStays).
     pub(in crate::raft) fn hides(self, effect: &Effect, me: NodeId) -> bool {
         match effect {
             Effect::Packet(_, origin) => {
                 self.has(PlantedBug::DeliveryBeforeCommit) && origin.node == me
             }
-            Effect::SocketTaken { .. } => self.has(PlantedBug::NoYield),
+            Effect::SocketTaken { .. } => self.has(PlantedBug::OldConnectionStays),
             _ => false,
         }
     }
@@ -70,10 +70,10 @@ impl Planted {
     }
 
     /// Changes the first packet that a recovered client gets, for
-    /// [`SeamLeftOut`](PlantedBug::SeamLeftOut) and [`SeamRepeated`](PlantedBug::SeamRepeated).
+    /// [`ReplaySkipsFirst`](PlantedBug::ReplaySkipsFirst) and [`ReplayRepeatsLast`](PlantedBug::ReplayRepeatsLast).
     pub(in crate::raft) fn shift_backlog(self, effects: &mut Effects) {
         let (skips, repeats) =
-            (self.has(PlantedBug::SeamLeftOut), self.has(PlantedBug::SeamRepeated));
+            (self.has(PlantedBug::ReplaySkipsFirst), self.has(PlantedBug::ReplayRepeatsLast));
         if !skips && !repeats {
             return;
         }
