@@ -13,7 +13,7 @@ use crate::adapter::{
 use crate::net::{Dialer, InvalidAddress};
 use crate::peers::{StopNotifier, Tunnel, Tunnels};
 use crate::raft::config::ClusterConfig;
-use crate::raft::{ProposalQueue, ProposeError, Raft, RaftStats, Receipt, Waiter};
+use crate::raft::{ChangeResult, ProposalQueue, ProposeError, Raft, RaftStats, Receipt, Waiter};
 use crate::socketio::Client;
 use crate::state::{Change, NodeId, Outcome, Owner, RoomAction, SocketId, State, WindowStats};
 
@@ -252,6 +252,13 @@ impl Receipt {
     #[deprecated(note = "use on_answer")]
     pub fn act(self, callback: impl FnOnce(Result<Outcome, ProposeError>) + Send + 'static) {
         self.on_answer(callback);
+    }
+}
+
+impl Waiter {
+    #[deprecated(note = "use before_answer")]
+    pub fn then(self, on_outcome: impl FnOnce(&ChangeResult) + Send + 'static) -> Self {
+        self.before_answer(on_outcome)
     }
 }
 

@@ -205,7 +205,7 @@ impl Cluster {
     pub(super) fn propose_socket_end(self: &Arc<Self>, end: Change, urgency: EndUrgency) {
         let (waiter, _receipt) = Receipt::pending();
         let (cluster, again) = (self.clone(), end.clone());
-        let waiter = waiter.then(move |answer| {
+        let waiter = waiter.before_answer(move |answer| {
             if let Err(error) = answer {
                 cluster.handle_failed_end(again, *error);
             }

@@ -78,7 +78,7 @@ impl Adapter {
         // The answer may take seconds. Sockets that connect or join meanwhile stay connected.
         let matching = self.local.matching(target, Plane::Direct);
         let uncommitted = self.uncommitted_sockets(target);
-        let waiter = waiter.then(move |answer| {
+        let waiter = waiter.before_answer(move |answer| {
             // After a timeout the change may still be committed, but only once there is a quorum.
             if answer.is_err() {
                 for id in matching {

@@ -58,7 +58,7 @@ impl Adapter {
     /// Proposes a change, and drops `pending` once the change is done or has failed.
     fn propose_until_done(&self, change: Change, pending: impl Send + 'static) -> Receipt {
         let (waiter, receipt) = Receipt::pending();
-        let waiter = waiter.then(move |_answer| drop(pending));
+        let waiter = waiter.before_answer(move |_answer| drop(pending));
         self.cluster.raft.proposals().propose_with(change, waiter);
         receipt
     }

@@ -29,7 +29,7 @@ impl Adapter {
         let claim = self.local.begin_room_call(&socket, &rooms, action);
         let (waiter, receipt) = Receipt::pending();
         let (adapter, called_rooms) = (self.clone(), rooms.clone());
-        let waiter = waiter.then(move |_answer| {
+        let waiter = waiter.before_answer(move |_answer| {
             if let Some(claim) = claim {
                 adapter.local.end_room_call(&socket, claim, &called_rooms);
             }

@@ -78,7 +78,8 @@ impl Adapter {
         };
         let (waiter, _receipt) = Receipt::pending();
         let (adapter, orphaned) = (self.clone(), recipient.clone());
-        let waiter = waiter.then(move |answer| adapter.handle_reclaim_answer(&orphaned, answer));
+        let waiter =
+            waiter.before_answer(move |answer| adapter.handle_reclaim_answer(&orphaned, answer));
         // The lock is held. So either the phase shows that the connection has ended, or its end is
         // proposed after the claim.
         let _connecting = self.connecting();

@@ -234,7 +234,7 @@ pub struct Waiter {
 impl Waiter {
     /// Calls `on_outcome` with the answer, before the receipt is answered. A waiter has only one
     /// such callback: a second call replaces the first, which then never runs.
-    pub fn then(self, on_outcome: impl FnOnce(&ChangeResult) + Send + 'static) -> Self {
+    pub fn before_answer(self, on_outcome: impl FnOnce(&ChangeResult) + Send + 'static) -> Self {
         Self { on_outcome: Some(Box::new(on_outcome)), ..self }
     }
 
@@ -242,7 +242,7 @@ impl Waiter {
     /// answered.
     pub(crate) fn split(self, count: usize) -> impl Iterator<Item = Self> {
         std::iter::repeat_n(Arc::new(Mutex::new(self)), count).map(|whole| {
-            Receipt::pending().0.then(move |answer| {
+            Receipt::pending().0.before_answer(move |answer| {
                 if let Some(whole) = Arc::into_inner(whole) {
                     whole.into_inner().expect("it is never locked").answer(answer.clone());
                 }
@@ -295,7 +295,7 @@ mod tests {
         receipt.on_answer(note("before"));
         assert!(done.lock().unwrap().is_empty());
         let settled = note("settled");
-        waiter.then(move |answer| settled(answer.clone())).answer(Ok(Outcome::Applied));
+        waiter.before_answer(move |answer| settled(answer.clone())).answer(Ok(Outcome::Applied));
         let (waiter, receipt) = Receipt::pending();
         waiter.answer(Ok(Outcome::UnknownSocket));
         receipt.on_answer(note("after"));

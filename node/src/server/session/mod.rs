@@ -244,7 +244,7 @@ impl Session {
     ) -> SessionUpdate {
         let (done, updated) = oneshot::channel();
         let (waiter, _receipt) = Receipt::pending();
-        let waiter = waiter.then(move |answer| {
+        let waiter = waiter.before_answer(move |answer| {
             // The application may have dropped the update.
             let _ = done.send(match answer {
                 Ok(outcome) => to_result(outcome),
