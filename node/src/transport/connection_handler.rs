@@ -62,8 +62,13 @@ pub trait Accept: Send + Sync + 'static {
     /// limits and calls [`admit`](Self::admit).
     fn ready(&self) -> Result<(), Refusal>;
     fn accept(&self, handshake: Arc<Handshake>, outbox: Arc<Outbox>) -> Box<dyn ConnectionHandler>;
-    /// Whether the transport must call [`admit`](Self::admit) for the next handshake. False does
-    /// not refuse the handshake: it skips the check, which saves a copy of the request.
+    /// Whether the transport must call [`admit`](Self::admit) for the next handshake. Without the
+    /// check, it saves a copy of the request.
+    fn checks_handshakes(&self) -> bool {
+        self.admits()
+    }
+    /// The name of `checks_handshakes` in version 0.1.0, which a program may still implement.
+    #[doc(hidden)]
     fn admits(&self) -> bool {
         false
     }

@@ -91,8 +91,12 @@ impl Accept for Io {
         Arc::clone(&self.0.engine)
     }
 
-    fn admits(&self) -> bool {
+    fn checks_handshakes(&self) -> bool {
         self.sessions().is_some()
+    }
+
+    fn admits(&self) -> bool {
+        self.checks_handshakes()
     }
 
     fn admit(&self, request: Parts) -> BoxFuture<'static, Result<Admitted, Denied>> {

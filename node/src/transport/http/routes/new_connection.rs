@@ -54,8 +54,7 @@ impl Transport {
             request.extensions_mut().extend(extensions);
         }
         let mut headers = HeaderMap::new();
-        let checks_handshakes = self.acceptor.admits();
-        if checks_handshakes {
+        if self.acceptor.checks_handshakes() {
             match self.acceptor.admit(head(&request)).await {
                 Ok(admitted) => {
                     request.extensions_mut().extend(admitted.extensions);
