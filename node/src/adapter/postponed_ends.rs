@@ -6,7 +6,8 @@ use crate::state::Change;
 /// Changes that end or detach a socket, and that were refused. While there are any, a retry is
 /// scheduled.
 ///
-/// There is at most one for each socket. A node whose changes are refused commits no new sockets.
+/// The list is bounded by the number of sockets: each has at most one end, and this node commits
+/// no new sockets while its changes are refused.
 #[derive(Debug, Default)]
 pub(super) struct PostponedEnds(Vec<Change>);
 

@@ -39,8 +39,8 @@ impl Health {
             () = backbone.cluster.failed() => "delivery: a namespace's task panicked".to_owned(),
         };
         self.0.send_replace(Some(reason.into()));
-        // A connection keeps its first cause, so this comes before `close`, which keeps new
-        // clients out.
+        // Close the connections first, so that their cause is `NodeFailed` and not `ServerClosed`.
+        // `close` then keeps new clients out.
         transport.close_all_because(ServerCause::NodeFailed);
         io.close().await;
     }

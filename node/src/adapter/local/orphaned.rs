@@ -33,7 +33,7 @@ impl Local {
         self.orphaned.load(Ordering::Relaxed) > 0
     }
 
-    /// All orphaned sockets, each with the log position up to which it has its packets.
+    /// All orphaned sockets, each with the log position up to which it has received all packets.
     pub(in crate::adapter) fn orphaned(&self) -> Vec<(Arc<Recipient>, LogPosition)> {
         let mut orphaned = Vec::new();
         for shard in &self.shards {

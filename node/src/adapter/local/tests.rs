@@ -135,7 +135,7 @@ fn replicated_packets_skip_orphaned_sockets() {
     assert_eq!(parts, [b.id]);
     assert_eq!(met(&local, &to(&["x"]), Plane::Direct).len(), 2);
 
-    // An orphaned socket has its packets up to the position at which it became orphaned.
+    // An orphaned socket has received all packets up to the position at which it became orphaned.
     local.orphan_all(second);
     let positions: BTreeMap<_, _> =
         local.orphaned().into_iter().map(|(recipient, at)| (recipient.id, at)).collect();

@@ -22,7 +22,7 @@
 //!
 //! | Term | Here | In `state/recovery/` |
 //! | --- | --- | --- |
-//! | offset: the log position up to which a client has its packets | `offsets.rs` | |
+//! | offset: the log position up to which a client has received all packets | `offsets.rs` | |
 //! | part: one of the packets that a projector makes of a packet | `part_marks.rs` | |
 //! | window, stays | | `packets.rs`, `window_packet.rs`, `socket_history.rs` |
 //! | detach | `recover_socket.rs` | `mod.rs` |

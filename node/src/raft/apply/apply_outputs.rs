@@ -17,7 +17,7 @@ use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::planted::Planted;
 use crate::raft::base::receipt::Receipt;
 use crate::state::{
-    Change, Effect, Incarnation, LogPosition, Namespace, NodeId, NodeStatus, Outcome, Owner, State,
+    Change, Effect, Incarnation, LogPosition, Namespace, NodeId, NodeStatus, Owner, State,
 };
 
 /// How many batches may wait for the delivery task of a namespace. If there are more, the apply
@@ -206,9 +206,8 @@ impl ApplyOutputs {
         let mut asked = Vec::new();
         for (_, queue) in self.queues() {
             let (waiter, receipt) = Receipt::pending();
-            let waiter = Some((waiter, Outcome::Applied));
             // A task that has ended has no sockets.
-            if queue.send(vec![Delivery { news: DeliveryEvent::Opening, waiter }]).await.is_ok() {
+            if queue.send(vec![Delivery::awaited(DeliveryEvent::Opening, waiter)]).await.is_ok() {
                 asked.push(receipt);
             }
         }

@@ -29,6 +29,11 @@ impl Delivery {
     pub(super) fn of(event: DeliveryEvent) -> Self {
         Self { news: event, waiter: None }
     }
+
+    /// A delivery whose `waiter` is answered when the task has acted on it.
+    pub(super) fn awaited(event: DeliveryEvent, waiter: Waiter) -> Self {
+        Self { news: event, waiter: Some((waiter, Outcome::Applied)) }
+    }
 }
 
 #[derive(Debug)]
@@ -38,8 +43,8 @@ pub enum DeliveryEvent {
     /// This process has a new incarnation from here on. For the cluster, none of its open sockets
     /// belongs to it any more.
     Registered,
-    /// This process is about to accept proposals again. The changes for its open sockets come
-    /// first.
+    /// The proposal queue is about to open. The task must first propose the changes that give this
+    /// node its connected sockets back.
     Opening,
 }
 

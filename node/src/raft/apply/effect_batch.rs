@@ -126,8 +126,8 @@ impl EffectBatch {
         if owner.node == outputs.me && view.read_state(is_own) {
             self.registration = OwnRegistration { live: Some(owner.incarnation), last_seq: 0 };
             self.registration_changed = true;
-            // This message keeps its order among the packets: earlier ones were for another
-            // incarnation.
+            // `Registered` is queued in log order, so that the delivery task knows which packets
+            // belong to the new incarnation.
             for (namespace, _) in outputs.queues() {
                 self.push(&namespace, Delivery::of(DeliveryEvent::Registered));
             }

@@ -70,7 +70,8 @@ impl Planted {
     }
 
     /// Changes the first packet that a recovered client gets, for
-    /// [`ReplaySkipsFirst`](PlantedBug::ReplaySkipsFirst) and [`ReplayRepeatsLast`](PlantedBug::ReplayRepeatsLast).
+    /// [`ReplaySkipsFirst`](PlantedBug::ReplaySkipsFirst) and
+    /// [`ReplayRepeatsLast`](PlantedBug::ReplayRepeatsLast).
     pub(in crate::raft) fn shift_backlog(self, effects: &mut Effects) {
         let (skips, repeats) =
             (self.has(PlantedBug::ReplaySkipsFirst), self.has(PlantedBug::ReplayRepeatsLast));

@@ -72,7 +72,7 @@ pub struct Receipt(ReceiptState);
 #[derive(Debug)]
 enum ReceiptState {
     Answered(ChangeResult),
-    /// The operation was complete when this was created.
+    /// Complete, but awaiting it may yield: see [`Receipt::done_yielding`].
     DoneYielding,
     Pending(Arc<AnswerSlot>),
 }

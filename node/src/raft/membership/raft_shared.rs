@@ -27,6 +27,15 @@ use crate::raft::storage::identity::Identity;
 use crate::raft::storage::log::SyncWaiter;
 use crate::state::{FeatureLevel, NodeId};
 
+/// The settings and handles that all tasks of consensus use. Each part that changes guards itself.
+///
+/// A task that needs several locks takes them in this order:
+///
+/// 1. `identity`, or `membership_change` of `leader_state`. These may be held across an `await`.
+/// 2. one of `leases`, `known_levels` and `notes` of `leader_state`
+/// 3. `view`, which is held only inside its own methods
+///
+/// The proposal queue has its own two locks, and takes `group` before `contents`.
 pub(crate) struct RaftShared {
     pub(crate) me: NodeId,
     /// The name and address of this node, as other nodes see them.

@@ -100,6 +100,7 @@ struct HeartbeatStream {
 
 impl HeartbeatStream {
     async fn open(client: Result<NodeClient, RpcError>) -> Result<Self, RpcError> {
+        // One heartbeat is in flight at a time. A full queue counts as a broken stream.
         let (requests, receiver) = mpsc::channel(1);
         let call = client?.heartbeat(ReceiverStream::new(receiver)).await;
         let replies = call.map_err(|status| unreachable(&status))?.into_inner();

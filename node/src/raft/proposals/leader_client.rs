@@ -65,8 +65,11 @@ pub(crate) trait Propose: Send + 'static {
     ) -> impl Future<Output = Result<ProposalResult, AttemptError>> + Send;
 }
 
-/// Pauses before a failure is reported, so that a caller that repeats the attempt does not spin.
+/// The pause before a failure is reported while no leader can be reached. Without it, a caller
+/// that repeats the attempt would spin.
 const NO_LEADER_PAUSE: Duration = Duration::from_millis(50);
+
+/// The same after a refusal. It is shorter, because the next leader is usually known soon.
 const REFUSED_PAUSE: Duration = Duration::from_millis(15);
 
 /// Proposes through this node's own log if it leads, otherwise over a stream to the leader.

@@ -1,7 +1,7 @@
 //! The three phases of a node that stops.
 //!
 //! 1. *Draining*: connections are asked to end. Clients still get their queued packets.
-//! 2. *Shutdown*: the port is closed, so no new requests arrive.
+//! 2. *Port closed*: no new requests arrive. The token `stop_accepting` begins this phase.
 //! 3. *Cut-off*: the node no longer waits for clients that do not read or do not finish a request.
 
 pub(super) mod pacing;

@@ -108,8 +108,8 @@ impl WorkerAgent {
         }
     }
 
-    /// Writes to the worker, and carries out its next message. Ready after a message. Also ready when
-    /// `has_capacity` has changed, because the caller must then evaluate its `select!` again.
+    /// Writes to the worker, and carries out its next message. Ready after a message. Also ready
+    /// when `has_capacity` has changed, because the caller must then evaluate its `select!` again.
     fn poll_worker(
         &mut self,
         context: &mut Context<'_>,

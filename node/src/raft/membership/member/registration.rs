@@ -110,8 +110,7 @@ async fn register(shared: &RaftShared, proposer: &mut LeaderClient) -> Incarnati
         let until = Instant::now() + REGISTER_TIMEOUT;
         let attempt = async {
             if proposer.propose(bytes.clone(), 1, false, until).await.is_ok() {
-                // The leader has applied the registration. Wait until this node has applied it,
-                // too.
+                // The leader has answered, so a repeat would not help. Wait for this node's log.
                 tokio::time::sleep_until(until).await;
             }
         };
