@@ -218,6 +218,8 @@ impl<P: Propose> ProposeTask<P> {
                 }
                 result = &mut attempt => return ControlFlow::Continue(result),
                 () = sleep_until(next_expiry) => {}
+                // Only such an attempt can last beyond the deadline of a change that comes now.
+                () = self.queue.filled.notified(), if progress == SendProgress::Overdue => {}
             }
         }
     }

@@ -351,6 +351,16 @@ async fn sent_change_is_unknown_at_its_deadline_and_still_applied_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn change_behind_an_overdue_proposal_is_refused_at_its_deadline() {
+    let timeout = Duration::from_millis(100);
+    let bench = bench_with(&[], Leader::Hangs, QueueLimits { timeout, ..limits() });
+    assert_eq!(bench.proposals.propose(change(0)).await, Err(ProposeError::Timeout));
+    let start = Instant::now();
+    assert_eq!(bench.proposals.propose(change(1)).await, Err(ProposeError::NoQuorum));
+    assert_eq!(start.elapsed(), timeout, "the clock is simulated");
+}
+
+#[tokio::test(start_paused = true)]
 async fn node_that_lags_behind_the_leader_answers_when_it_has_applied() {
     let bench = bench(&[], Leader::Commits);
     bench.world().lagging = true;
