@@ -94,12 +94,12 @@ impl<P: Propose> ProposeTask<P> {
         let stopped = stop.cancelled_owned();
         tokio::pin!(stopped);
         loop {
-            let batch = tokio::select! {
-                batch = self.next_batch() => batch,
+            let proposal = tokio::select! {
+                proposal = self.next_proposal() => proposal,
                 () = &mut stopped => break,
             };
             tokio::select! {
-                () = self.propose_batch(batch) => {}
+                () = self.propose_and_finish(proposal) => {}
                 () = &mut stopped => break,
             }
         }
@@ -108,7 +108,7 @@ impl<P: Propose> ProposeTask<P> {
 
     /// Waits until this node is registered and changes are queued. Returns these as a numbered
     /// proposal.
-    async fn next_batch(&mut self) -> InFlight {
+    async fn next_proposal(&mut self) -> InFlight {
         loop {
             let next_expiry = self.queue.expire(Instant::now());
             let deferred_until = self.queue.deferred_until(Instant::now());
@@ -118,9 +118,9 @@ impl<P: Propose> ProposeTask<P> {
                 }
                 let live = self.registration.borrow_and_update().live;
                 if let Some(incarnation) = live {
-                    let batch = self.queue.take();
-                    if !batch.is_empty() {
-                        return self.number_batch(incarnation, batch);
+                    let queued = self.queue.take();
+                    if !queued.is_empty() {
+                        return self.number_changes(incarnation, queued);
                     }
                 } else {
                     self.queue.mark_idle_if_empty();
@@ -136,16 +136,16 @@ impl<P: Propose> ProposeTask<P> {
 
     /// Gives the changes their sequence numbers, registers their waiters, and encodes the
     /// proposal.
-    fn number_batch(&mut self, incarnation: Incarnation, batch: Vec<QueuedChange>) -> InFlight {
+    fn number_changes(&mut self, incarnation: Incarnation, queued: Vec<QueuedChange>) -> InFlight {
         if self.incarnation != incarnation {
             self.incarnation = incarnation;
             self.next_seq = 1;
         }
         let first_seq = self.next_seq;
-        let last_seq = first_seq + batch.len() as u64 - 1;
-        let deadline = batch.last().expect("a batch has changes").deadline;
+        let last_seq = first_seq + queued.len() as u64 - 1;
+        let deadline = queued.last().expect("a proposal has changes").deadline;
         let (changes, waiters): (Vec<_>, Vec<_>) =
-            batch.into_iter().map(|queued| (queued.change, queued.waiter)).unzip();
+            queued.into_iter().map(|each| (each.change, each.waiter)).unzip();
         self.outputs.waiters.set(incarnation, first_seq, waiters);
         if self.outputs.planted.has(PlantedBug::DeliveryBeforeCommit) {
             self.outputs.deliver_before_commit(Owner { node: self.me, incarnation }, &changes);
@@ -158,16 +158,16 @@ impl<P: Propose> ProposeTask<P> {
         InFlight { incarnation, last_seq, bytes, changes, deadline, started }
     }
 
-    async fn propose_batch(&mut self, batch: InFlight) {
-        match self.propose_until_known(&batch).await {
+    async fn propose_and_finish(&mut self, proposal: InFlight) {
+        match self.propose_until_known(&proposal).await {
             ProposalEnd::Applied => {
-                self.next_seq = batch.last_seq + 1;
-                self.batcher.note_answered(batch.changes);
-                metrics::PROPOSAL_DURATION.record_all([batch.started.elapsed()].into_iter());
+                self.next_seq = proposal.last_seq + 1;
+                self.batcher.note_answered(proposal.changes);
+                metrics::PROPOSAL_DURATION.record_all([proposal.started.elapsed()].into_iter());
             }
             ProposalEnd::NotSent => self.outputs.waiters.fail_all(FailureCause::NoLeader),
             ProposalEnd::IncarnationEnded => {
-                debug!(incarnation = batch.incarnation, "the proposal's incarnation has ended");
+                debug!(incarnation = proposal.incarnation, "the proposal's incarnation has ended");
                 // The apply task fails the waiters when the incarnation ends. If this task stored
                 // them just after that, they are still there.
                 self.outputs.waiters.fail_all(FailureCause::RegistersAgain);
@@ -176,18 +176,18 @@ impl<P: Propose> ProposeTask<P> {
     }
 
     /// Proposes the same bytes until the outcome is known.
-    async fn propose_until_known(&mut self, batch: &InFlight) -> ProposalEnd {
+    async fn propose_until_known(&mut self, proposal: &InFlight) -> ProposalEnd {
         let mut progress = SendProgress::Unsent;
         loop {
-            let result = match self.attempt(batch, progress).await {
+            let result = match self.attempt(proposal, progress).await {
                 ControlFlow::Break(end) => return end,
                 ControlFlow::Continue(result) => result,
             };
             let error = match result {
-                Ok(result) => return self.wait_for_own_log(batch, result).await,
+                Ok(result) => return self.wait_for_own_log(proposal, result).await,
                 Err(error) => error,
             };
-            match progress.note_failure(error, Instant::now() >= batch.deadline) {
+            match progress.note_failure(error, Instant::now() >= proposal.deadline) {
                 AfterFailure::Repeat => {}
                 AfterFailure::TimeOutAndRepeat => {
                     self.outputs.waiters.fail_all(FailureCause::NotAppliedInTime);
@@ -200,20 +200,21 @@ impl<P: Propose> ProposeTask<P> {
     /// Makes one attempt. It ends early if this node's own log already shows the outcome.
     async fn attempt(
         &mut self,
-        batch: &InFlight,
+        proposal: &InFlight,
         progress: SendProgress,
     ) -> ControlFlow<ProposalEnd, Result<ProposalResult, AttemptError>> {
         let latest = Instant::now() + ATTEMPT_TIMEOUT;
         let until =
-            if progress == SendProgress::Overdue { latest } else { latest.min(batch.deadline) };
+            if progress == SendProgress::Overdue { latest } else { latest.min(proposal.deadline) };
         let is_repeat = progress != SendProgress::Unsent;
-        let attempt = self.leader.propose(batch.bytes.clone(), batch.changes, is_repeat, until);
+        let attempt =
+            self.leader.propose(proposal.bytes.clone(), proposal.changes, is_repeat, until);
         tokio::pin!(attempt);
         loop {
             let next_expiry = self.queue.expire(Instant::now());
             tokio::select! {
                 biased;
-                end = outcome_in_log(&mut self.registration, batch) => {
+                end = outcome_in_log(&mut self.registration, proposal) => {
                     return ControlFlow::Break(end);
                 }
                 result = &mut attempt => return ControlFlow::Continue(result),
@@ -228,12 +229,20 @@ impl<P: Propose> ProposeTask<P> {
     ///
     /// The state refuses a proposal if its incarnation has ended, or if its sequence numbers leave
     /// a gap. After a gap, the log shows no outcome, and this node registers again.
-    async fn wait_for_own_log(&mut self, batch: &InFlight, result: ProposalResult) -> ProposalEnd {
+    async fn wait_for_own_log(
+        &mut self,
+        proposal: &InFlight,
+        result: ProposalResult,
+    ) -> ProposalEnd {
         if result.refused {
-            warn!(incarnation = batch.incarnation, "the cluster refused a proposal of this node");
+            warn!(
+                incarnation = proposal.incarnation,
+                "the cluster refused a proposal of this node"
+            );
         }
-        let until = batch.deadline.max(Instant::now() + ATTEMPT_TIMEOUT);
-        match tokio::time::timeout_at(until, outcome_in_log(&mut self.registration, batch)).await {
+        let until = proposal.deadline.max(Instant::now() + ATTEMPT_TIMEOUT);
+        match tokio::time::timeout_at(until, outcome_in_log(&mut self.registration, proposal)).await
+        {
             Ok(end) => end,
             Err(_elapsed) => {
                 self.outputs.register_again();
@@ -246,13 +255,14 @@ impl<P: Propose> ProposeTask<P> {
 /// Resolves once this node's own log shows the outcome of the proposal.
 async fn outcome_in_log(
     registration: &mut watch::Receiver<OwnRegistration>,
-    batch: &InFlight,
+    proposal: &InFlight,
 ) -> ProposalEnd {
     let known = |registration: &OwnRegistration| {
-        registration.live != Some(batch.incarnation) || registration.last_seq >= batch.last_seq
+        registration.live != Some(proposal.incarnation)
+            || registration.last_seq >= proposal.last_seq
     };
     match registration.wait_for(known).await {
-        Ok(registration) if registration.live == Some(batch.incarnation) => ProposalEnd::Applied,
+        Ok(registration) if registration.live == Some(proposal.incarnation) => ProposalEnd::Applied,
         // An error is impossible: the `ProposeTask` holds the sender.
         Ok(_) | Err(_) => ProposalEnd::IncarnationEnded,
     }
