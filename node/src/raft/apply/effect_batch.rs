@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 use super::apply_outputs::ApplyOutputs;
 use super::delivery_batch::{Delivery, DeliveryEvent};
 use super::own_registration::OwnRegistration;
-use super::view::View;
+use super::view::SharedState;
 use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::receipt::Waiter;
 use crate::state::{Applied, Effect, Incarnation, LogPosition, Namespace, Outcome, Owner, State};
@@ -41,7 +41,7 @@ impl EffectBatch {
     pub(crate) fn add(
         &mut self,
         outputs: &ApplyOutputs,
-        view: &View,
+        view: &SharedState,
         position: LogPosition,
         proposer: Owner,
         applied: Applied,
@@ -91,7 +91,7 @@ impl EffectBatch {
     fn receiving_namespace(
         &mut self,
         outputs: &ApplyOutputs,
-        view: &View,
+        view: &SharedState,
         effect: &Effect,
     ) -> Option<Namespace> {
         let (namespace, owner) = match effect {
@@ -120,7 +120,7 @@ impl EffectBatch {
         own.then(|| namespace.clone())
     }
 
-    fn node_up(&mut self, outputs: &ApplyOutputs, view: &View, owner: Owner) {
+    fn node_up(&mut self, outputs: &ApplyOutputs, view: &SharedState, owner: Owner) {
         self.peers_changed = true;
         let is_own = |state: &State| outputs.own_incarnation(state) == Some(owner.incarnation);
         if owner.node == outputs.me && view.read_state(is_own) {
@@ -154,7 +154,7 @@ impl EffectBatch {
     }
 
     /// Hands over the whole batch. Waits while a queue is full.
-    pub(crate) async fn deliver(self, outputs: &ApplyOutputs, view: &View) {
+    pub(crate) async fn deliver(self, outputs: &ApplyOutputs, view: &SharedState) {
         if self.is_declared_dead {
             outputs.waiters.fail_all(FailureCause::DeclaredDead);
         }

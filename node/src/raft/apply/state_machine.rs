@@ -12,7 +12,7 @@ use tracing::{error, info};
 use super::apply_outputs::ApplyOutputs;
 use super::compaction::SnapshotSize;
 use super::effect_batch::EffectBatch;
-use super::view::View;
+use super::view::SharedState;
 use crate::raft::base::types::{
     Entry, LogId, ProposalResult, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
 };
@@ -31,7 +31,7 @@ const MAX_BATCH: usize = 32;
 #[derive(Debug)]
 pub(crate) struct StateMachine {
     /// Only the state machine changes it.
-    view: Arc<View>,
+    view: Arc<SharedState>,
     applied: Option<LogId>,
     membership: StoredMembership,
     outputs: Arc<ApplyOutputs>,
@@ -46,7 +46,11 @@ pub(crate) struct StateMachine {
 }
 
 impl StateMachine {
-    pub(crate) fn new(view: Arc<View>, outputs: Arc<ApplyOutputs>, snapshots: Snapshots) -> Self {
+    pub(crate) fn new(
+        view: Arc<SharedState>,
+        outputs: Arc<ApplyOutputs>,
+        snapshots: Snapshots,
+    ) -> Self {
         Self {
             view,
             applied: None,

@@ -18,7 +18,7 @@ use crate::state::State;
 /// exists, each row that changes must be copied first, with the nodes of the tree above it. So
 /// there is a copy only after somebody has read the state, and only until the next change.
 #[derive(Debug)]
-pub(crate) struct View {
+pub(crate) struct SharedState {
     inner: Mutex<StateAndCopy>,
     /// The log index up to which changes are applied.
     index: AtomicU64,
@@ -31,7 +31,7 @@ struct StateAndCopy {
     copy: Option<Arc<State>>,
 }
 
-impl View {
+impl SharedState {
     pub(crate) fn new(state: State) -> Self {
         let index = AtomicU64::new(state.index());
         let agreed_level = AgreedLevel::new(state.feature_level());
@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn copy_is_shared_until_the_state_changes() {
-        let view = View::new(State::default());
+        let view = SharedState::new(State::default());
         let (before, again) = (view.load(), view.load());
         assert!(Arc::ptr_eq(&before, &again));
         view.change(|state| state.advance_to(7));
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn change_of_a_copy_is_seen_when_it_is_complete() {
-        let view = View::new(State::default());
+        let view = SharedState::new(State::default());
         let seen = view.change_copy(|state| {
             state.advance_to(3);
             (view.load().index(), view.index())
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn change_drops_the_copy() {
-        let view = View::new(State::default());
+        let view = SharedState::new(State::default());
         let copy = Arc::downgrade(&view.load());
         assert_eq!(copy.strong_count(), 1, "kept for the next reader");
         view.change(|state| state.advance_to(1));

@@ -13,7 +13,7 @@ use tracing::error;
 use super::{LeaderState, MemberState};
 use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::state_machine::Consensus;
-use crate::raft::apply::view::View;
+use crate::raft::apply::view::SharedState;
 use crate::raft::base::cluster_clock::ClusterClock;
 use crate::raft::base::types::MemberInfo;
 use crate::raft::config::{ClusterConfig, RaftConfig};
@@ -57,7 +57,7 @@ pub(crate) struct RaftShared {
     /// While this node leads, it batches the proposals of all nodes, its own included.
     pub(crate) batcher: Arc<Batcher>,
     pub(crate) outputs: Arc<ApplyOutputs>,
-    pub(crate) view: Arc<View>,
+    pub(crate) view: Arc<SharedState>,
     pub(crate) known_leader: watch::Receiver<KnownLeader>,
     pub(crate) single_node: Arc<SingleNode>,
     pub(crate) proposals: ProposalQueue,

@@ -17,7 +17,7 @@ use tracing::info;
 use crate::raft::Raft;
 use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::compaction::Compaction;
-use crate::raft::apply::view::View;
+use crate::raft::apply::view::SharedState;
 use crate::raft::base::cluster_clock::ClusterClock;
 use crate::raft::base::types::MemberInfo;
 use crate::raft::config::{Durability, RaftConfig};
@@ -88,8 +88,9 @@ async fn build(
     info!(node = identity.node, cluster = identity.cluster, "starting consensus");
     let planted = options.disk.as_ref().map(MemoryDisk::planted_bug).unwrap_or_default();
     let outputs = Arc::new(ApplyOutputs::new(identity.node).with_planted_bug(planted));
-    let view =
-        Arc::new(View::new(State::default().with_session_keys(options.session_keys.clone())));
+    let view = Arc::new(SharedState::new(
+        State::default().with_session_keys(options.session_keys.clone()),
+    ));
     let agreed_level = view.agreed_level().clone();
     let client_pool = Arc::new(ClientPool::new(
         identity.node,

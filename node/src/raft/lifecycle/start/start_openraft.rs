@@ -12,7 +12,7 @@ use super::start_options::{Options, RaftStartError};
 use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::compaction::Compaction;
 use crate::raft::apply::state_machine::{Consensus, StateMachine};
-use crate::raft::apply::view::View;
+use crate::raft::apply::view::SharedState;
 use crate::raft::config::RaftConfig;
 use crate::raft::network::raft_connection::ConnectionFactory;
 use crate::raft::storage::Storage;
@@ -36,7 +36,7 @@ pub(in crate::raft) async fn start_consensus(
     identity: &Identity,
     network: ConnectionFactory,
     outputs: &Arc<ApplyOutputs>,
-    view: &Arc<View>,
+    view: &Arc<SharedState>,
 ) -> Result<StartedConsensus, RaftStartError> {
     let storage_error = |error| RaftStartError::storage(options.data_dir.clone(), error);
     let mut log = storage.open_log_of(identity).map_err(storage_error)?;

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::state_machine::StateMachine;
-use crate::raft::apply::view::View;
+use crate::raft::apply::view::SharedState;
 use crate::raft::base::types::TypeConfig;
 use crate::raft::config::Durability;
 use crate::raft::storage::log::LogStore;
@@ -20,7 +20,7 @@ struct OnDisk(Durability);
 struct InMemory;
 
 fn open(storage: &Storage) -> (LogStore, StateMachine) {
-    let view = Arc::new(View::new(State::default()));
+    let view = Arc::new(SharedState::new(State::default()));
     let snapshots = storage.open_snapshots().unwrap();
     let machine = StateMachine::new(view, Arc::new(ApplyOutputs::new(0)), snapshots);
     (storage.open_log().unwrap(), machine)
