@@ -69,7 +69,7 @@ pub(crate) trait Propose: Send + 'static {
 /// that repeats the attempt would spin.
 const NO_LEADER_PAUSE: Duration = Duration::from_millis(50);
 
-/// The same after a refusal. It is shorter, because the next leader is usually known soon.
+/// The pause before a refusal or a broken stream is reported. It is shorter, because the next leader is usually known soon.
 const REFUSED_PAUSE: Duration = Duration::from_millis(15);
 
 /// Proposes through this node's own log if it leads, otherwise over a stream to the leader.
@@ -78,8 +78,9 @@ pub(crate) struct LeaderClient {
     consensus: Consensus,
     known_leader: watch::Receiver<KnownLeader>,
     stream: Option<ProposalStream>,
-    /// The current attempt may have reached a log.
-    sent: bool,
+    /// Whether the current attempt may have reached a log. It is a field, because it must outlive
+    /// an attempt that is cancelled.
+    may_be_in_log: bool,
 }
 
 /// A stream to one leader. The leader replies only to proposals that were not applied.
@@ -97,7 +98,7 @@ impl LeaderClient {
         consensus: Consensus,
         known_leader: watch::Receiver<KnownLeader>,
     ) -> Self {
-        Self { client_pool, consensus, known_leader, stream: None, sent: false }
+        Self { client_pool, consensus, known_leader, stream: None, may_be_in_log: false }
     }
 
     async fn propose_to(
@@ -124,7 +125,7 @@ impl LeaderClient {
     }
 
     fn note_sent(&mut self, is_repeat: bool) {
-        self.sent = true;
+        self.may_be_in_log = true;
         if is_repeat {
             metrics::PROPOSALS_REPEATED.add(1);
         }
@@ -229,7 +230,7 @@ impl Propose for LeaderClient {
                 std::future::pending().await
             }
         };
-        self.sent = false;
+        self.may_be_in_log = false;
         let request = proto::ProposeRequest { proposal, changes };
         let result = tokio::select! {
             result = self.propose_to(leader, &member, request, is_repeat) => Some(result),
@@ -238,7 +239,7 @@ impl Propose for LeaderClient {
         };
         result.unwrap_or_else(|| {
             self.stream = None;
-            Err(if self.sent { AttemptError::Unknown } else { AttemptError::NotSent })
+            Err(if self.may_be_in_log { AttemptError::Unknown } else { AttemptError::NotSent })
         })
     }
 }
