@@ -28,6 +28,25 @@ struct GrantedLease {
     down_proposed: Option<Instant>,
 }
 
+/// What the leader knows when a node asks for a lease.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LeaderKnowledge {
+    pub(super) me: NodeId,
+    /// A quorum has confirmed this leader so recently that no other node can lead.
+    pub(super) has_quorum: bool,
+    pub(super) applied_index: u64,
+    /// The live incarnation of the node that asks.
+    pub(super) alive: Option<Incarnation>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LeaseDecision {
+    Grant,
+    Dead,
+    /// This node cannot promise anything now.
+    AskAgain,
+}
+
 impl Leases {
     pub(crate) fn new(lease: Duration) -> Self {
         Self { lease, leading_since: None, checked_at: None, rows: BTreeMap::new() }
@@ -49,9 +68,30 @@ impl Leases {
         self.leading_since.is_some()
     }
 
+    /// Decides about a request for a lease, and records a lease that it grants.
+    pub(super) fn decide(
+        &mut self,
+        owner: Owner,
+        leader: LeaderKnowledge,
+        now: Instant,
+    ) -> LeaseDecision {
+        // An incarnation is the log index of its registration.
+        let has_applied_registration = leader.applied_index >= owner.incarnation;
+        // Without a quorum, there may already be another leader, which does not know of this lease.
+        if !leader.has_quorum || !has_applied_registration {
+            LeaseDecision::AskAgain
+        } else if leader.alive != Some(owner.incarnation) {
+            LeaseDecision::Dead
+        } else if owner.node == leader.me || self.renew(owner, now) {
+            LeaseDecision::Grant
+        } else {
+            LeaseDecision::AskAgain
+        }
+    }
+
     /// Renews the lease of `owner`, which must be alive. Returns false if this node does not lead,
     /// or has already proposed to declare `owner` dead.
-    pub(crate) fn renew(&mut self, owner: Owner, now: Instant) -> bool {
+    fn renew(&mut self, owner: Owner, now: Instant) -> bool {
         if self.leading_since.is_none() {
             return false;
         }
@@ -214,5 +254,25 @@ mod tests {
         let again = Owner { incarnation: 20, ..B };
         assert!(leases.expire([again].into_iter(), due).is_empty());
         assert!(leases.renew(again, due));
+    }
+
+    #[test]
+    fn lease_needs_a_quorum_and_a_live_incarnation() {
+        use LeaseDecision::{AskAgain, Dead, Grant};
+        let (now, owner) = (Instant::now(), Owner { node: 2, incarnation: 10 });
+        let leader =
+            LeaderKnowledge { me: 1, has_quorum: true, applied_index: 10, alive: Some(10) };
+        let mut leases = Leases::new(Duration::from_secs(3));
+        assert_eq!(leases.decide(owner, leader, now), AskAgain, "the leases have not started");
+        assert_eq!(leases.decide(owner, LeaderKnowledge { me: 2, ..leader }, now), Grant);
+        leases.start_leading(now);
+        for (knowledge, decision) in [
+            (leader, Grant),
+            (LeaderKnowledge { has_quorum: false, ..leader }, AskAgain),
+            (LeaderKnowledge { applied_index: 9, alive: None, ..leader }, AskAgain),
+            (LeaderKnowledge { alive: None, ..leader }, Dead),
+        ] {
+            assert_eq!(leases.decide(owner, knowledge, now), decision, "{knowledge:?}");
+        }
     }
 }

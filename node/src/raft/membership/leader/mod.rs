@@ -24,6 +24,7 @@ use super::raft_shared::RaftShared;
 use crate::raft::base::runtime::every;
 use crate::state::{Change, FeatureLevel, NodeStatus, Owner};
 use drop_ended::drop_ended_sockets;
+use leases::{LeaderKnowledge, LeaseDecision};
 use raise_level::raise_feature_level;
 use voters_task::maintain_membership;
 
@@ -61,26 +62,18 @@ pub(crate) fn renew(shared: &RaftShared, request: &proto::RenewRequest) -> proto
 }
 
 fn renew_lease(shared: &RaftShared, owner: Owner) -> proto::Lease {
-    // Without a quorum, there may already be another leader, which does not know of this lease.
-    if !shared.leads_with_quorum() {
-        return proto::Lease::NotLeader;
-    }
+    let has_quorum = shared.leads_with_quorum();
     let view = shared.view.load();
-    // An incarnation is the log index of a registration. This node has not applied that entry yet.
-    if view.index() < owner.incarnation {
-        return proto::Lease::NotLeader;
-    }
-    if view.alive(owner.node) != Some(owner.incarnation) {
-        return proto::Lease::Dead;
-    }
-    if owner.node == shared.me {
-        return proto::Lease::Granted;
-    }
-    let mut leases = shared.leader_state.leases();
-    if leases.renew(owner, Instant::now()) {
-        proto::Lease::Granted
-    } else {
-        proto::Lease::NotLeader
+    let knowledge = LeaderKnowledge {
+        me: shared.me,
+        has_quorum,
+        applied_index: view.index(),
+        alive: view.alive(owner.node),
+    };
+    match shared.leader_state.leases().decide(owner, knowledge, Instant::now()) {
+        LeaseDecision::Grant => proto::Lease::Granted,
+        LeaseDecision::Dead => proto::Lease::Dead,
+        LeaseDecision::AskAgain => proto::Lease::NotLeader,
     }
 }
 
