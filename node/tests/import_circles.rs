@@ -10,17 +10,11 @@ use crate::architecture::{code, is_test, sources};
 
 const MAX_CIRCLE: usize = 4;
 
-/// The reading order that `server/mod.rs` gives.
-const SERVER_ORDER: [&str; 9] = [
-    "base",
-    "objects",
-    "broadcast",
-    "session",
-    "handlers",
-    "socket",
-    "namespace",
-    "io",
-    "connection",
+/// The reading orders that the `mod.rs` of these parts give.
+const READING_ORDERS: [(&str, &str); 3] = [
+    ("server", "base objects broadcast session handlers socket namespace io connection"),
+    ("raft", "config base network storage apply proposals membership lifecycle"),
+    ("state", "change nodes sockets sessions recovery lookup apply snapshot"),
 ];
 
 /// The path of a module or an item, without `crate`.
@@ -155,15 +149,17 @@ fn only_a_few_files_import_each_other_in_a_circle() {
 }
 
 #[test]
-fn folders_of_the_server_import_only_earlier_ones() {
-    let step = |module: &ItemPath| {
-        let folder = module.get(1).filter(|_| module[0] == "server")?;
-        Some(SERVER_ORDER.iter().position(|known| known == folder).expect("a known folder"))
-    };
+fn folders_import_only_earlier_ones_of_their_part() {
     let modules = Modules::of_node();
-    for (module, imports) in modules.0.iter().filter(|(module, _)| step(module).is_some()) {
-        for used in imports.values().filter_map(|import| modules.defining(&import.path)) {
-            assert!(step(used) <= step(module), "{module:?} imports {used:?}");
+    for (part, order) in READING_ORDERS {
+        let step = |module: &ItemPath| {
+            let folder = module.get(1).filter(|_| module[0] == part)?;
+            Some(order.split(' ').position(|known| known == folder).expect("a known folder"))
+        };
+        for (module, imports) in modules.0.iter().filter(|(module, _)| step(module).is_some()) {
+            for used in imports.values().filter_map(|import| modules.defining(&import.path)) {
+                assert!(step(used) <= step(module), "{module:?} imports {used:?}");
+            }
         }
     }
 }

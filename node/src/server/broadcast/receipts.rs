@@ -167,7 +167,15 @@ fn result(answer: ChangeResult) -> Result<(), EmitError> {
     match answer {
         Ok(Outcome::UnknownSocket) => Err(EmitError::Gone),
         Ok(Outcome::TooManyRooms) => Err(EmitError::TooManyRooms),
-        Ok(_) => Ok(()),
+        Ok(Outcome::Applied) => Ok(()),
+        // Only registrations, sessions and claims have these outcomes.
+        Ok(
+            Outcome::Registered { .. }
+            | Outcome::Written { .. }
+            | Outcome::Conflict { .. }
+            | Outcome::UnknownSession
+            | Outcome::Lost,
+        ) => Ok(()),
         Err(error) => Err(error.into()),
     }
 }
