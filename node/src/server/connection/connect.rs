@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use tracing::{debug, error};
 
 use crate::adapter::{Claim, ConnectSession, Encoded, Phase};
-use crate::engineio::{Revision, ServerCause};
+use crate::engineio::{DISCONNECTS_TARGET, Revision, ServerCause};
 use crate::metrics;
 use crate::raft::{ProposeError, Receipt};
 use crate::server::base::connect_error::ConnectError;
@@ -69,7 +69,7 @@ async fn choose_session(socket: &Socket, token: Result<Option<String>, NoSession
         Err(NoSession::Unavailable(error)) => {
             metrics::CONNECTS_REFUSED.unavailable.add(1);
             let sid = &socket.handshake().sid;
-            debug!(%sid, socket = %socket.id(), %error, "session could not be looked up");
+            debug!(target: DISCONNECTS_TARGET, %sid, socket = %socket.id(), %error, "session could not be looked up");
             socket.recipient().outbox.close_because(ServerCause::SessionUnavailable);
             return false;
         }
@@ -192,7 +192,7 @@ fn propose_socket(socket: &Socket, claim: Option<&Claim>, rooms: &Rooms) -> Rece
 fn close_unregistered(socket: &Socket, error: ProposeError) {
     metrics::CONNECTS_REFUSED.unavailable.add(1);
     let sid = &socket.handshake().sid;
-    debug!(%sid, socket = %socket.id(), %error, "socket could not be registered");
+    debug!(target: DISCONNECTS_TARGET, %sid, socket = %socket.id(), %error, "socket could not be registered");
     socket.recipient().outbox.close_because(ServerCause::SocketNotCommitted);
 }
 

@@ -12,7 +12,7 @@ use tracing::debug;
 use super::phase_steps::{Handled, PhaseStep};
 use super::{ConnectionSockets, SocketEntry};
 use crate::adapter::{Adapter, Recipient};
-use crate::engineio::ServerCause;
+use crate::engineio::{DISCONNECTS_TARGET, ServerCause};
 use crate::server::base::event_values::Reason;
 use crate::server::handlers::handler;
 use crate::server::objects::handler_call::{Context, Occasion};
@@ -80,6 +80,9 @@ impl ConnectionSockets {
                 self.core.handle_server_disconnect(namespace);
                 self.end_socket(namespace, Reason::SERVER);
                 if close_connection {
+                    // The line about the close cannot name this socket, which has ended by then.
+                    let (sid, socket) = (&self.shared.handshake.sid, socket.id());
+                    debug!(target: DISCONNECTS_TARGET, %sid, %socket, "closing the connection of a socket");
                     self.disconnect_all();
                     self.outbox.close_because(ServerCause::Disconnected);
                 }
