@@ -136,7 +136,7 @@ impl Tunnels {
     }
 
     /// Refuses new tunnels from other nodes, and drops the tunnels that wait for
-    /// [`accept`](Self::accept).
+    /// [`accept`](Self::accept). Drop a pending `accept` first, because this call waits for it.
     pub async fn close(&self) {
         let mut accepted = self.0.accepted.lock().await;
         accepted.close();

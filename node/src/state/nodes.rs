@@ -52,8 +52,8 @@ pub(super) struct RegistrationResult {
 
 /// One row for each node id that has ever registered.
 ///
-/// Rows are never removed. A node that was declared dead may return at any time, and learns from
-/// `last_seq` which of its changes were applied. A row takes a few hundred bytes with its texts.
+/// Rows are never removed: that would need a new kind of change, and a row takes only a few
+/// hundred bytes with its texts.
 /// Only a node that starts without data has a new id, and so adds a row.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct NodeTable {

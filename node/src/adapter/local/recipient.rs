@@ -11,8 +11,8 @@ use crate::adapter::packets::outbox::Outbox;
 use crate::socketio::Payload;
 use crate::state::{ClaimKey, NO_CLAIM, SessionId, SocketId};
 
-/// The server part's object for a socket. The adapter calls its methods. Other code gets it from
-/// [`Recipient::handler`].
+/// The `SocketInner` of `server/` for a socket. The adapter calls its methods. Other code gets it
+/// from [`Recipient::handler`].
 pub trait SocketHandler: Any + Send + Sync {
     /// An event was queued for the socket. Called only if
     /// `Adapter::set_outgoing_listeners` has turned it on.
@@ -76,12 +76,12 @@ impl Recipient {
         let _ = self.session.set(session);
     }
 
-    /// Sets the server part's object. Only the first call has an effect.
+    /// Sets the `SocketInner` of `server/`. Only the first call has an effect.
     pub fn set_handler(&self, handler: Weak<dyn SocketHandler>) {
         let _ = self.handler.set(handler);
     }
 
-    /// The server part's object, while it exists.
+    /// The `SocketInner` of `server/`, while it exists.
     pub fn handler(&self) -> Option<Arc<dyn SocketHandler>> {
         self.handler.get()?.upgrade()
     }

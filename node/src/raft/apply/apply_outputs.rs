@@ -21,7 +21,8 @@ use crate::state::{
 };
 
 /// How many batches may wait for the delivery task of a namespace. If there are more, the apply
-/// task waits. This never takes long, because a delivery task never waits for a client.
+/// task waits. A delivery task never waits for a client, so only a slow listener or projector of
+/// the application can make this take long.
 const QUEUED_BATCHES: usize = 256;
 
 /// The queue to the delivery task of a namespace.

@@ -69,7 +69,8 @@ pub(crate) trait Propose: Send + 'static {
 /// that repeats the attempt would spin.
 const NO_LEADER_PAUSE: Duration = Duration::from_millis(50);
 
-/// The pause before a refusal or a broken stream is reported. It is shorter, because the next leader is usually known soon.
+/// The pause before a refusal or a broken stream is reported. It is shorter, because the next
+/// leader is usually known soon.
 const REFUSED_PAUSE: Duration = Duration::from_millis(15);
 
 /// Proposes through this node's own log if it leads, otherwise over a stream to the leader.

@@ -129,7 +129,8 @@ impl ConnectionSockets {
                 Output::Connect { namespace, auth } => self.handle_connect(namespace, auth),
                 Output::Event { namespace, id, payload } => {
                     // The core releases an event of a provisional socket only if a DISCONNECT
-                    // follows. For all other events, this call does nothing.
+                    // follows. The socket is then accepted first, so that its handlers get the
+                    // event.
                     self.accept_provisional(&namespace);
                     self.handle_event(&namespace, id, &payload)
                 }

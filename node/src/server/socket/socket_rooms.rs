@@ -28,7 +28,8 @@ impl Socket {
     }
 
     /// Leaves one or several rooms. When the result is `Ok`, emits to the room do not reach the
-    /// socket any more. In middleware, a recovered socket leaves only after it has connected.
+    /// socket any more. In middleware, a recovered socket leaves only after it has connected,
+    /// and `Ok` does not tell whether that succeeds.
     pub fn leave(&self, rooms: impl IntoRooms) -> Agreed {
         let rooms = self.without_own_room(rooms);
         let remove = |collected: &mut CollectedRooms| {
@@ -43,8 +44,8 @@ impl Socket {
         }
     }
 
-    /// Changes the rooms that are collected while middleware runs. Returns `None` if the socket
-    /// has been proposed already.
+    /// Changes the rooms that are collected while middleware runs. Returns `None` once they are
+    /// taken, or the socket is no longer connecting.
     fn change_middleware_rooms<R>(
         &self,
         change: impl FnOnce(&mut CollectedRooms) -> R,
@@ -76,7 +77,8 @@ impl Socket {
         rooms
     }
 
-    /// Proposes the joins and leaves of middleware for a socket that has been recovered.
+    /// Proposes the joins and leaves of middleware for a socket that has been recovered. Nobody
+    /// learns if they fail.
     pub(in crate::server) fn propose_middleware_rooms(&self) {
         let CollectedRooms { joined, mut left } = self.take_middleware_rooms();
         left.retain(|room| !joined.contains(room));

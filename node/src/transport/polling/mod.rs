@@ -197,8 +197,7 @@ impl Polling {
 
     pub(crate) fn answer_post(&mut self, answer: PostAnswer) {
         if let Some(post) = self.post.take() {
-            // This fails if the client has gone away. The connection notices that when the next
-            // poll does not come.
+            // This fails if the client has gone away. The heartbeat then ends the connection.
             let _ = post.answer.send(answer);
         }
     }

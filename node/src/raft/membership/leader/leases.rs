@@ -77,7 +77,8 @@ impl Leases {
     ) -> LeaseDecision {
         // An incarnation is the log index of its registration.
         let has_applied_registration = leader.applied_index >= owner.incarnation;
-        // Without a quorum, there may already be another leader, which does not know of this lease.
+        // Without a quorum, there may already be another leader, which does not know of this
+        // lease.
         if !leader.has_quorum || !has_applied_registration {
             LeaseDecision::AskAgain
         } else if leader.alive != Some(owner.incarnation) {

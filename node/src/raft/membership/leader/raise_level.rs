@@ -32,7 +32,7 @@ pub(in crate::raft::membership) async fn raise_feature_level(shared: &RaftShared
         match try_raise(shared).await {
             Ok(()) => {}
             // After the first check, some members may not have reported their levels yet. So log
-            // this only if it stays.
+            // the lagging members only if two checks in a row find the same ones.
             Err(lagging) if lagging != previous => previous = lagging,
             Err(lagging) if lagging != logged => {
                 let view = shared.view.load();
