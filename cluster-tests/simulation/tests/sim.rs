@@ -164,18 +164,18 @@ fn missing_fence_is_found() {
 }
 
 #[test]
-fn replay_without_the_packet_at_the_seam_is_found() {
+fn replay_that_skips_a_packet_is_found() {
     let shows = |v: &Violation| matches!(v, Violation::Lost { .. } | Violation::Gap { .. });
     assert_is_found_within(5, "replay-skips-first", shows);
 }
 
 #[test]
-fn replay_with_the_packet_before_the_seam_is_found() {
+fn replay_that_repeats_a_packet_is_found() {
     assert_is_found_within(5, "replay-repeats-last", |v| matches!(v, Violation::Doubled { .. }));
 }
 
 #[test]
-fn owner_that_does_not_yield_is_found() {
+fn old_connection_that_stays_is_found() {
     assert_is_found_within(5, "old-connection-stays", |v| matches!(v, Violation::Shared { .. }));
 }
 

@@ -23,17 +23,17 @@ struct ProposalWaiters {
 }
 
 impl InFlightWaiters {
-    /// Stores the waiters of the next proposal. All waiters of the previous one must be taken or
-    /// answered.
+    /// Stores the waiters of the next proposal. The previous proposal has none left, unless the
+    /// state has applied it under other numbers, as with a planted bug. They then get `Timeout`.
     pub(crate) fn set(
         &self,
         incarnation: Incarnation,
         first_seq: u64,
         waiters: Vec<Option<Waiter>>,
     ) {
-        let next = ProposalWaiters { incarnation, first_seq, unapplied: waiters.len(), waiters };
-        let previous = mem::replace(&mut *self.lock(), next);
-        debug_assert!(previous.waiters.iter().all(Option::is_none), "a proposal left waiters");
+        self.fail_all(FailureCause::NotAppliedInTime);
+        *self.lock() =
+            ProposalWaiters { incarnation, first_seq, unapplied: waiters.len(), waiters };
     }
 
     /// Takes the waiter of an applied change, if it has one. Changes are applied in order.
@@ -89,6 +89,14 @@ mod tests {
         }
         assert!(in_flight.take(7, 3).is_some());
         assert!(in_flight.take(7, 3).is_none());
+    }
+
+    #[tokio::test]
+    async fn waiters_that_the_previous_proposal_left_get_a_timeout() {
+        let in_flight = InFlightWaiters::default();
+        let [left, _] = send_two(&in_flight, 1);
+        let _next = send_two(&in_flight, 3);
+        assert_eq!(left.await, Err(ProposeError::Timeout));
     }
 
     #[tokio::test]
