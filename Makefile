@@ -10,6 +10,10 @@ SHELL := bash
 NODES ?= 3
 PORT ?= 3001
 DELIVERY ?= replicated
+# The seconds until a killed node is started again; 0 leaves it dead.
+RESTART ?= 8
+# The build that `make cluster`, `make run` and the examples run: `quick` compiles fast, `release` runs fast.
+PROFILE ?= quick
 # Options of `make bench`, `make compare` and `make fuzz-test`.
 BENCH_ARGS ?=
 COMPARE_ARGS ?=
@@ -22,16 +26,18 @@ PY := cluster-tests/py
 PY_INSTALLED := $(PY)/.venv/installed
 WORKERS_INSTALLED := workers/node_modules/.package-lock.json
 WORKERS_PY_INSTALLED := workers/.venv/installed
-CLIENT_DIR := $(JS)/node_modules/socket.io-client/dist
-ADMIN_UI_DIR := $(JS)/node_modules/@socket.io/admin-ui/ui/dist
+WEB := node/web
+WEB_INSTALLED := $(WEB)/node_modules/.package-lock.json
+CLIENT_DIR := $(WEB)/node_modules/socket.io-client/dist
+ADMIN_UI_DIR := $(WEB)/node_modules/@socket.io/admin-ui/ui/dist
 CHROMIUM ?= /usr/bin/chromium
 export CHROMIUM
 HAPROXY ?= /usr/sbin/haproxy
 export HAPROXY
 
 FLOTILLA := target/release/flotilla
-CLUSTER := target/release/cluster --nodes $(NODES) --delivery $(DELIVERY) --flotilla $(FLOTILLA) \
-	--client-dir $(CLIENT_DIR) --config deploy/local.toml
+CLUSTER = target/$(PROFILE)/cluster --nodes $(NODES) --port $(PORT) --config deploy/local.toml --dir target/$@ \
+	--restart-after $(RESTART) $(if $(filter quick,$(PROFILE)),--slow-build)
 
 # The suites run the test build, which has debug assertions.
 BUILT := target/debug
@@ -50,10 +56,10 @@ CALM := FLOTILLA_CLUSTER__LEASE=20s FLOTILLA_RAFT__PROPOSE_TIMEOUT=20s
 help: ## Lists these commands.
 	@awk -F ':.*## ' '/^[a-z-]+%?:.*## / { sub("%", "NAME", $$1); sub(":.*", "", $$1); printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-setup: $(JS_INSTALLED) $(PY_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) $(CHROMIUM) $(HAPROXY) ## Installs what the tests need: npm and Python packages, Chromium, HAProxy.
+setup: $(WEB_INSTALLED) $(JS_INSTALLED) $(PY_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) $(CHROMIUM) $(HAPROXY) ## Installs what the tests need: npm and Python packages, Chromium, HAProxy.
 
-$(JS_INSTALLED): $(JS)/package.json $(JS)/package-lock.json
-	npm --prefix $(JS) ci --no-audit --no-fund
+$(WEB_INSTALLED) $(JS_INSTALLED): %/node_modules/.package-lock.json: %/package.json %/package-lock.json
+	npm --prefix $* ci --no-audit --no-fund
 	@touch $@
 
 $(WORKERS_INSTALLED): workers/package.json workers/package-lock.json workers/node/package.json
@@ -81,19 +87,34 @@ debian = { [ "$$(id -u)" = 0 ] || { echo "the tests need: apt-get install $(1)" 
 	apt-get update -qq
 	DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends haproxy
 
-# The binary embeds the browser client and the admin UI, if npm has installed them.
-build: $(if $(shell command -v npm),$(JS_INSTALLED)) ## Builds the node and the tools, optimised.
-	$(if $(shell command -v npm),FLOTILLA_CLIENT_DIR=$(CURDIR)/$(CLIENT_DIR) FLOTILLA_ADMIN_UI_DIR=$(CURDIR)/$(ADMIN_UI_DIR)) \
-		cargo build --release --package flotilla --package cluster-tests --bins
+# Builds the node and the tools. The node embeds the browser client and the admin UI, if npm has installed them.
+BUILD = if [ -f $(WEB_INSTALLED) ]; then export FLOTILLA_CLIENT_DIR="$(CURDIR)/$(CLIENT_DIR)" FLOTILLA_ADMIN_UI_DIR="$(CURDIR)/$(ADMIN_UI_DIR)"; fi; \
+	cargo build --locked --package flotilla --package cluster-tests
+WEB_IF_NPM := $(if $(shell command -v npm),$(WEB_INSTALLED))
 
-cluster: build $(JS_INSTALLED) ## Starts a local cluster until Ctrl-C; NODES=3 PORT=3001 DELIVERY=replicated.
-	@exec $(CLUSTER) --port $(PORT) --dir target/cluster
+build: $(WEB_IF_NPM) ## Builds the node and the tools, optimised.
+	@$(BUILD) --release --bins
 
-run: build ## Starts one node in the foreground, with deploy/single.toml.
-	@exec $(FLOTILLA) --config deploy/single.toml --data-dir target/single
-
-dist: build ## Packs the node for other machines: target/dist/*.deb and *.tar.gz.
+dist: $(WEB_IF_NPM) ## Packs the node for other machines: target/dist/*.deb and *.tar.gz.
+	@$(BUILD) --release --bin flotilla
 	deploy/dist.sh $(FLOTILLA)
+
+# The quick build leaves out jemalloc, and all of cluster-tests but the runner.
+LOCAL_BUILD = $(BUILD) --profile $(PROFILE) $(if $(filter quick,$(PROFILE)),--no-default-features) --bin cluster
+
+# A cluster also runs without these files. The runner and the page then say what is missing.
+.PHONY: web-if-possible local-build
+web-if-possible:
+	@$(if $(WEB_IF_NPM),$(MAKE) --no-print-directory --silent $(WEB_INSTALLED) || echo "npm has failed; building without the files for browsers",true)
+
+local-build: web-if-possible
+	@$(LOCAL_BUILD) --bin flotilla
+
+cluster: local-build ## Starts a local cluster with the demo until Ctrl-C; NODES=3 PORT=3001 DELIVERY=replicated RESTART=8 PROFILE=quick.
+	@exec $(CLUSTER) --flotilla target/$(PROFILE)/flotilla --delivery $(DELIVERY) --admin-ui
+
+run: local-build ## Starts one node in the foreground, with deploy/single.toml.
+	@exec target/$(PROFILE)/flotilla --config deploy/single.toml --data-dir target/single
 
 check: format js-check workers-check ## Format and lints; a warning is an error.
 	cargo clippy --workspace --all-targets --locked -- -D warnings
@@ -103,7 +124,7 @@ format:
 
 .PHONY: js-check
 js-check: $(WORKERS_INSTALLED)
-	workers/node_modules/.bin/eslint --config workers/eslint.config.mjs --max-warnings 0 $(JS) cluster-tests/compare node/src
+	workers/node_modules/.bin/eslint --config workers/eslint.config.mjs --max-warnings 0 $(JS) cluster-tests/compare cluster-tests/released node/src
 	cd workers && node_modules/.bin/tsc --project tsconfig.page.json
 
 # The parts of `make test`. WAITING_PARTS mostly wait for timers and clients, so BUSY_PARTS run in parallel with them.
@@ -129,7 +150,7 @@ test-build: ## Builds the Rust tests.
 # The examples that have a web page and a test suite.
 EXAMPLES := api controllers routes mixed
 
-programs: ## Builds the programs that the suites run.
+programs: $(WEB_INSTALLED) ## Builds the programs that the suites run.
 	cargo build --locked --workspace --bins --examples
 	@rm -rf $(PROGRAMS) && mkdir -p $(PROGRAMS)
 	@cd $(BUILT) && find . examples -maxdepth 1 -type f -executable ! -name '*-*' -exec cp --link --parents -t $(CURDIR)/$(PROGRAMS) {} +
@@ -151,7 +172,7 @@ doc-test: ## The code blocks of the documentation.
 released-build:
 	env -u RUSTC_WORKSPACE_WRAPPER cluster-tests/released/programs.sh --no-run
 
-released-test: ## The last release's examples and the programs in its docs, built against this version.
+released-test: programs ## The releases' examples, tests, public paths and the programs in their docs, built against this version.
 	env -u RUSTC_WORKSPACE_WRAPPER cluster-tests/released/programs.sh
 
 started-test: $(JS_INSTALLED) $(CHROMIUM) ## docs/getting-started.md, as a newcomer follows it.
@@ -216,7 +237,8 @@ matrix-test: programs rust-client $(JS_INSTALLED) $(PY_INSTALLED) $(CHROMIUM) ##
 balancer-test: programs $(JS_INSTALLED) $(HAPROXY) ## The client suites through HAProxy, with round-robin by connection and by request.
 	$(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent balancer
 
-browser-test: programs $(JS_INSTALLED) $(CHROMIUM) ## The chat page and the admin UI in Chromium; UPDATE_SCREENSHOT=1 renews docs/chat.png.
+browser-test: programs $(JS_INSTALLED) $(CHROMIUM) ## The demo page and the admin UI in Chromium; UPDATE_SCREENSHOT=1 renews docs/demo.png.
+	PROGRAMS=$(CURDIR)/$(PROGRAMS) npm --prefix $(JS) run --silent demo
 	$(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent browser
 	FLOTILLA_APPS=relay,admin FLOTILLA_ADMIN_UI__PASSWORD=password-of-the-test FLOTILLA_ADMIN_UI__DIR=$(CURDIR)/$(ADMIN_UI_DIR) \
 		$(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent admin
@@ -236,19 +258,20 @@ dialects-test: programs $(JS_INSTALLED) $(CHROMIUM) ## Applications in each dial
 .PHONY: workers-check workers-test example-node
 workers-check: $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## Format, lints and types of the workers for Node.js and Python.
 	cd workers && npm run --silent check
-	cd workers && .venv/bin/ruff check --config ruff.toml . ../cluster-tests/compare
-	cd workers && .venv/bin/ruff format --check --config ruff.toml . ../cluster-tests/compare
-	cd workers && .venv/bin/mypy --strict python
+	cd workers && .venv/bin/ruff check --config ruff.toml . ../cluster-tests/compare ../cluster-tests/released
+	cd workers && .venv/bin/ruff format --check --config ruff.toml . ../cluster-tests/compare ../cluster-tests/released
+	cd workers && .venv/bin/mypy --strict python ../cluster-tests/released/write_api.py
 
 workers-test: programs workers-check $(CHROMIUM) ## Workers for Node.js and Python on real clusters, under load and with restarts.
 	@command -v openssl > /dev/null || $(call debian,openssl)
 	cd workers && FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla npm test --silent
 
-example-node: programs $(WORKERS_INSTALLED) ## Runs a Node.js chat as two processes on three nodes until Ctrl-C.
-	@PORT=$(PORT) exec node workers/example/run.mjs
+example-node: local-build $(WORKERS_INSTALLED) ## Runs a Node.js chat as two processes on three nodes until Ctrl-C.
+	@PORT=$(PORT) FLOTILLA_BIN="$(CURDIR)/target/$(PROFILE)/flotilla" exec node workers/example/run.mjs
 
-example-%: programs $(JS_INSTALLED) ## Runs an example of node/examples on three nodes until Ctrl-C: make example-routes.
-	@exec env $(call DIALECT,examples/$*) --port $(PORT)
+example-%: web-if-possible ## Runs an example of node/examples on three nodes until Ctrl-C: make example-routes.
+	@$(LOCAL_BUILD) --example $*
+	@FLOTILLA_APPS='[]' exec $(CLUSTER) --flotilla target/$(PROFILE)/examples/$*
 
 # Fuzzing uses no sanitizer: there is no unsafe code to check, and the stable compiler is then enough. The fuzzer writes
 # new inputs to the first corpus folder, outside the sources. The second folder holds selected inputs.

@@ -4,8 +4,8 @@
 
 FROM node:22-bookworm-slim AS client
 WORKDIR /client
-COPY cluster-tests/js/package.json cluster-tests/js/package-lock.json ./
-RUN npm ci --omit=dev --ignore-scripts --no-audit --no-fund
+COPY node/web/package.json node/web/package-lock.json node/web/.npmrc ./
+RUN npm ci
 
 FROM rust:1.95-bookworm AS build
 WORKDIR /flotilla
@@ -13,11 +13,10 @@ COPY --from=client /client/node_modules/socket.io-client/dist /client
 COPY --from=client /client/node_modules/@socket.io/admin-ui/ui/dist /admin-ui
 ENV FLOTILLA_CLIENT_DIR=/client FLOTILLA_ADMIN_UI_DIR=/admin-ui
 COPY . .
-# Without the line numbers for backtraces, the program is much smaller.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/flotilla/target \
     cargo build --release --locked --package flotilla --bin flotilla \
-    && strip --strip-debug -o /usr/local/bin/flotilla target/release/flotilla
+    && strip -o /usr/local/bin/flotilla target/release/flotilla
 
 # The same release of Debian as above: the program uses the C library of the system.
 FROM debian:bookworm-slim

@@ -23,7 +23,7 @@ pack() {
 
 name=flotilla-$version-linux-$machine
 folder=$work/$name
-install -D -m 755 "$program" "$folder/flotilla"
+install -D -m 755 --strip "$program" "$folder/flotilla"
 install -m 644 "$root/LICENSE" "$folder/"
 mkdir "$folder/deploy"
 install -m 644 "$root"/deploy/{single.toml,node.toml,flotilla.service,alerts.yml} "$folder/deploy/"
@@ -32,7 +32,7 @@ cp -R "$root/docs" "$folder/docs"
 cat > "$folder/README.md" <<END
 # Flotilla $version
 
-Start a single node, and open its chat page, <http://127.0.0.1:3001/>:
+Start a single node, and open its demo page, <http://127.0.0.1:3001/>:
 
     ./flotilla --config deploy/single.toml
 
@@ -52,7 +52,7 @@ glibc=$(LC_ALL=C grep -aoE 'GLIBC_2\.[0-9]+' "$program" | sort -uV | tail -n 1) 
 package=$work/package
 unit=$package/usr/lib/systemd/system/flotilla.service
 doc=$package/usr/share/doc/flotilla
-install -D -m 755 "$program" "$package/usr/bin/flotilla"
+install -D -m 755 "$folder/flotilla" "$package/usr/bin/flotilla"
 install -D -m 644 "$root/deploy/node.toml" "$package/etc/flotilla.toml"
 install -D -m 644 "$root/deploy/flotilla.service" "$unit"
 sed -i 's|^ExecStart=/usr/local/bin/|ExecStart=/usr/bin/|' "$unit"

@@ -4,11 +4,14 @@
 //! The client and the load generator do not use the server's codecs. If both ends shared a codec, a
 //! mistake in it would go unnoticed.
 
+#[cfg(feature = "suites")]
 pub mod bench;
 pub mod client;
 pub mod cluster;
+#[cfg(feature = "suites")]
 pub mod dialects;
 pub mod follow;
+#[cfg(feature = "suites")]
 pub mod host;
 pub mod http;
 pub mod limits;
@@ -16,10 +19,13 @@ pub mod metrics;
 pub mod nodes_file;
 pub mod ports;
 pub mod process;
+#[cfg(feature = "suites")]
 pub mod properties;
 pub mod proxy;
 pub mod random;
+#[cfg(feature = "suites")]
 pub mod released;
 pub mod settings;
+#[cfg(feature = "suites")]
 pub mod traffic;
 pub mod wait;

@@ -37,7 +37,13 @@ async fn pack(directory: &Path, packer: &str) -> PathBuf {
     directory.join("dist")
 }
 
-/// Starts a single node with `command`, and checks that it serves the chat page and a client.
+async fn assert_stripped(directory: &Path, program: &str) {
+    let sections = shell(directory, &format!("readelf --sections --wide {program}")).await;
+    assert!(sections.contains(".text"), "{sections}");
+    assert!(!sections.contains(".symtab") && !sections.contains(".debug_info"), "{sections}");
+}
+
+/// Starts a single node with `command`, and checks that it serves the demo page and a client.
 async fn serves_the_chat(directory: &Path, command: &str) {
     let [listen, admin, cluster] = std::array::from_fn(|_| ports::free_address());
     let script = format!(
@@ -56,7 +62,7 @@ async fn serves_the_chat(directory: &Path, command: &str) {
 
     let url = format!("http://{listen}");
     let page = http::get(&format!("{url}/")).await.unwrap();
-    assert!(page.body.contains("Flotilla chat"), "{}", page.body);
+    assert!(page.body.contains("<title>Flotilla demo</title>"), "{}", page.body);
     let client = Client::connect(&url).await.unwrap();
     assert_eq!(client.call("echo", &[json!("hello")]).await.unwrap(), [json!("hello")]);
     client.disconnect().await;
@@ -78,6 +84,7 @@ async fn archive_runs_where_it_is_unpacked() {
     for file in ["LICENSE", "README.md", "deploy/alerts.yml", "docs/deploy.md"] {
         assert!(folder.join(file).is_file(), "{file}");
     }
+    assert_stripped(&folder, "flotilla").await;
     serves_the_chat(&folder, "./flotilla --config deploy/single.toml").await;
 }
 
@@ -108,6 +115,7 @@ async fn debian_package_has_a_program_a_unit_and_settings_that_fit() {
             sed -i \"s|=/usr/bin/|=$PWD/usr/bin/|\" $unit
             systemd-analyze verify ./$unit";
         shell(&root, verify).await;
+        assert_stripped(&root, "usr/bin/flotilla").await;
         let single = "usr/bin/flotilla --config usr/share/doc/flotilla/single.toml";
         serves_the_chat(&root, single).await;
     }

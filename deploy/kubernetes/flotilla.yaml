@@ -102,7 +102,7 @@ spec:
               app.kubernetes.io/instance: flotilla
       containers:
         - name: flotilla
-          image: flotilla:0.1.1
+          image: flotilla:0.1.2
           imagePullPolicy: IfNotPresent
           ports:
             - name: clients

@@ -39,6 +39,14 @@ impl Builder {
         self
     }
 
+    /// Adds a built-in application to those that the settings name.
+    pub fn app(self, name: &str) -> Self {
+        let named = self.base.get("apps").and_then(toml::Value::as_array);
+        let mut apps = named.cloned().unwrap_or_default();
+        apps.push(name.into());
+        self.setting(&["apps"], apps)
+    }
+
     /// When a write of the log counts as stored: `fsync`, `os` or `memory`.
     pub fn durability(self, durability: &str) -> Self {
         self.setting(&["raft", "durability"], durability)

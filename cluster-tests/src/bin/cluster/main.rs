@@ -2,8 +2,11 @@
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command's progress and report")]
 
+mod instructions;
+
 use std::collections::HashMap;
-use std::io;
+use std::io::{self, Read as _};
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
@@ -51,6 +54,15 @@ struct Arguments {
     /// The directory for configs, logs, data and nodes.json; with --exec, temporary by default.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
+    /// Switches the admin UI on, with a random password.
+    #[arg(long)]
+    admin_ui: bool,
+    /// Starts a node again this many seconds after it was killed or stopped; 0 never does.
+    #[arg(long, value_name = "SECONDS", default_value_t = 0, conflicts_with = "exec")]
+    restart_after: u16,
+    /// Says that the program is not optimised.
+    #[arg(long)]
+    slow_build: bool,
     /// Starts with the data that an earlier run left.
     #[arg(long)]
     keep: bool,
@@ -91,13 +103,14 @@ async fn run(arguments: &Arguments) -> io::Result<ExitCode> {
         (None, Some(temporary)) => temporary.path().to_owned(),
         (None, None) => PathBuf::from("target/cluster"),
     };
-    let cluster = prepare(arguments, &directory)?;
+    let password = arguments.admin_ui.then(random_password).transpose()?;
+    let cluster = prepare(arguments, &directory, password.as_deref())?;
     let mut watched = Watched::start(cluster);
     // A terminal's Ctrl-C also reaches the command, which may exit before we see the signal.
     let (code, asked) = tokio::select! {
         biased;
         () = stop.wait() => (ExitCode::SUCCESS, true),
-        code = watched.serve(arguments, &directory) => (code?, false),
+        code = watched.serve(arguments, &directory, password.as_deref()) => (code?, false),
     };
     let impatience = async {
         if !asked {
@@ -116,7 +129,17 @@ async fn run(arguments: &Arguments) -> io::Result<ExitCode> {
     Ok(code)
 }
 
-fn prepare(arguments: &Arguments, directory: &Path) -> io::Result<Cluster> {
+fn random_password() -> io::Result<String> {
+    let mut bytes = [0; 8];
+    std::fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+    Ok(format!("{:016x}", u64::from_ne_bytes(bytes)))
+}
+
+fn prepare(
+    arguments: &Arguments,
+    directory: &Path,
+    admin_password: Option<&str>,
+) -> io::Result<Cluster> {
     std::fs::create_dir_all(directory)?;
     // The nodes' commands need absolute paths, because tools restart nodes from any directory.
     let directory = directory.canonicalize()?;
@@ -130,6 +153,9 @@ fn prepare(arguments: &Arguments, directory: &Path) -> io::Result<Cluster> {
         };
         let text = std::fs::read_to_string(config).map_err(|error| named(&error))?;
         builder = builder.base(text.parse().map_err(|error: toml::de::Error| named(&error))?);
+    }
+    if let Some(password) = admin_password {
+        builder = builder.app("admin").setting(&["admin_ui", "password"], password);
     }
     if let Some(delivery) = arguments.delivery {
         let delivery = match delivery {
@@ -179,7 +205,12 @@ impl Watched {
     }
 
     // Returns when the command has ended or the cluster cannot start; else it serves for ever.
-    async fn serve(&mut self, arguments: &Arguments, directory: &Path) -> io::Result<ExitCode> {
+    async fn serve(
+        &mut self,
+        arguments: &Arguments,
+        directory: &Path,
+        admin_password: Option<&str>,
+    ) -> io::Result<ExitCode> {
         if let Err(reason) = self.wait_ready().await {
             self.report();
             eprintln!("no cluster: {reason}");
@@ -187,13 +218,11 @@ impl Watched {
         }
         let list = directory.join("nodes.json").canonicalize();
         let list = list.unwrap_or_else(|_new| directory.join("nodes.json"));
-        nodes_file::write(&list, &self.cluster.entries())?;
-        println!("{}", addresses(&self.cluster.entries(), &list));
+        let nodes = self.cluster.entries();
+        nodes_file::write(&list, &nodes)?;
+        println!("{}", instructions::text(arguments, &nodes, &list, admin_password).await);
         if arguments.exec.is_empty() {
-            println!("Ctrl-C stops all nodes.");
-            loop {
-                self.look().await;
-            }
+            return self.supervise(arguments.restart_after, nodes, &list).await;
         }
         let mut command = tokio::process::Command::new(&arguments.exec[0]);
         command.args(&arguments.exec[1..]).env("FLOTILLA_NODES", std::path::absolute(&list)?);
@@ -202,6 +231,42 @@ impl Watched {
             tokio::select! {
                 status = child.wait() => return Ok(exit_code(status?)),
                 _deaths = self.look() => {}
+            }
+        }
+    }
+
+    /// Reports on the nodes, and starts those again that were killed or stopped. Returns only an
+    /// error.
+    async fn supervise(
+        &mut self,
+        restart_after: u16,
+        mut nodes: Vec<NodeEntry>,
+        list: &Path,
+    ) -> io::Result<ExitCode> {
+        let mut restarts: HashMap<String, Instant> = HashMap::new();
+        loop {
+            for (id, status) in self.look().await {
+                if has_failed(status) || restart_after == 0 {
+                    println!(
+                        "{id} stays down. To start it: {}",
+                        self.cluster.command(&id).join(" ")
+                    );
+                } else {
+                    println!("{id} starts again in {restart_after} s");
+                    restarts.insert(id, Instant::now() + Duration::from_secs(restart_after.into()));
+                }
+            }
+            for NodeEntry { id, pid, .. } in &mut nodes {
+                if restarts.get(id).is_some_and(|due| *due <= Instant::now()) {
+                    restarts.remove(id);
+                    self.cluster.start_node(id);
+                    *pid = self.cluster.process(id).pid();
+                    let started =
+                        format!("{id} was started again. To try a failure: kill -9 {pid}");
+                    nodes_file::write(list, &nodes)?;
+                    println!("{started}");
+                    break;
+                }
             }
         }
     }
@@ -227,7 +292,7 @@ impl Watched {
             if waiting == 0 {
                 return Ok(());
             }
-            if self.look().await > 0 {
+            if !self.look().await.is_empty() {
                 return Err("a node ended while it started".to_owned());
             }
             if Instant::now() > deadline {
@@ -236,13 +301,13 @@ impl Watched {
         }
     }
 
-    // Sleeps briefly, reports new log lines and exits, and returns how many nodes died.
-    async fn look(&mut self) -> usize {
+    // Sleeps briefly, reports new log lines and exits, and returns the nodes that ended.
+    async fn look(&mut self) -> Vec<(String, ExitStatus)> {
         tokio::time::sleep(LOOK_EVERY).await;
         self.report()
     }
 
-    fn report(&mut self) -> usize {
+    fn report(&mut self) -> Vec<(String, ExitStatus)> {
         for (id, follower) in &mut self.followers {
             for line in follower.news() {
                 eprintln!("{id} | {line}");
@@ -250,36 +315,26 @@ impl Watched {
         }
         let ended = self.cluster.take_ended();
         for (id, status) in &ended {
+            if !has_failed(*status) {
+                println!("{id} ended ({status})");
+                continue;
+            }
             eprintln!("{id} ended ({status}); its last words:");
             for line in process::log_tail(&self.cluster.log(id), TAIL_LINES).lines() {
                 eprintln!("{id} |   {line}");
             }
         }
-        ended.len()
+        ended
     }
 }
 
-fn addresses(entries: &[NodeEntry], list: &Path) -> String {
-    let count = match entries.len() {
-        1 => "One node is ready.".to_owned(),
-        several => format!("{several} nodes are one cluster."),
-    };
-    let mut text =
-        format!("\n{count}\n\n  {:<6}{:<32}{:<32}peers\n", "node", "clients, chat page", "admin");
-    for NodeEntry { id, url, admin, grpc, .. } in entries {
-        text.push_str(&format!("  {id:<6}{url:<32}{admin:<32}{grpc}\n"));
-    }
-    let gateways: Vec<&str> = entries.iter().filter_map(|node| node.gateway.as_deref()).collect();
-    if !gateways.is_empty() {
-        text.push_str(&format!("\nFor workers: FLOTILLA_URL={}", gateways.join(",")));
-    }
-    text.push_str(&format!("\nFor tools: {}; logs and data lie beside it.", list.display()));
-    text
+/// Whether a node has ended by a fault of its own, and not because somebody stopped or killed it.
+fn has_failed(status: ExitStatus) -> bool {
+    !status.success() && status.signal() != Some(rustix::process::Signal::KILL.as_raw())
 }
 
 // A command killed by a signal has no exit code. Use 128 plus the signal's number, as shells do.
 fn exit_code(status: ExitStatus) -> ExitCode {
-    use std::os::unix::process::ExitStatusExt;
     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
     ExitCode::from(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1))
 }

@@ -1,0 +1,65 @@
+//! The text that tells a user where the nodes are, and what to try with them.
+
+use std::path::Path;
+
+use cluster_tests::http;
+use cluster_tests::nodes_file::NodeEntry;
+
+use crate::Arguments;
+
+pub(crate) async fn text(
+    arguments: &Arguments,
+    nodes: &[NodeEntry],
+    list: &Path,
+    admin_password: Option<&str>,
+) -> String {
+    let mut lines = vec![String::new()];
+    lines.push(match nodes.len() {
+        1 => "One node is ready.\n".to_owned(),
+        several => format!("{several} nodes are one cluster.\n"),
+    });
+    lines.push(format!("  {:<6}{:<25}{:<33}to try a failure", "node", "clients", "metrics"));
+    for NodeEntry { id, url, admin, pid, .. } in nodes {
+        let metrics = format!("{admin}/metrics");
+        lines.push(format!("  {id:<6}{url:<25}{metrics:<33}kill -9 {pid}"));
+    }
+    lines.push(String::new());
+    let gateways: Vec<&str> = nodes.iter().filter_map(|node| node.gateway.as_deref()).collect();
+    if !gateways.is_empty() {
+        lines.push(format!("For workers: FLOTILLA_URL={}", gateways.join(",")));
+    }
+    lines.push(format!("For tools: {}; logs and data lie beside it.", list.display()));
+    if arguments.exec.is_empty() {
+        lines.extend(next_steps(arguments, &nodes[0].url, admin_password).await);
+    }
+    lines.join("\n")
+}
+
+async fn next_steps(arguments: &Arguments, url: &str, admin_password: Option<&str>) -> Vec<String> {
+    let mut lines = Vec::new();
+    if arguments.slow_build {
+        lines.push(
+            "This build is not optimised, and several times slower. To measure: make cluster PROFILE=release"
+                .to_owned(),
+        );
+    }
+    let client = http::get(&format!("{url}/socket.io/socket.io.js")).await;
+    if client.is_ok_and(|answer| !answer.status.is_success()) {
+        lines.push(
+            "The page lacks the Socket.IO client, and the admin UI its files: the build takes them from npm.\n\
+             Install npm, and run the same command again. Clients of your own can connect already."
+                .to_owned(),
+        );
+    }
+    lines.push(format!("\n  Open      {url}/"));
+    if let Some(password) = admin_password {
+        lines.push(format!("  Admin UI  {url}/admin/   username: admin   password: {password}"));
+    }
+    lines.push(match arguments.restart_after {
+        0 => "\nA killed node stays dead. Ctrl-C stops all nodes.".to_owned(),
+        seconds => {
+            format!("\nA killed node starts again after {seconds} s. Ctrl-C stops all nodes.")
+        }
+    });
+    lines
+}
