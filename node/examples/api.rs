@@ -10,9 +10,8 @@ use std::sync::Arc;
 
 use clap::Parser as _;
 use flotilla::apps::api::{Api, ApiHandle, RegisterError, api};
-use flotilla::config::{Args, Config};
-use flotilla::node::Node;
-use flotilla::server::{EmitError, Io, Session, SessionError, Socket};
+use flotilla::config::Args;
+use flotilla::prelude::*;
 use flotilla::telemetry;
 use serde_json::{Value, json};
 

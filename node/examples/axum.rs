@@ -18,9 +18,8 @@ use axum::middleware::{Next, from_fn};
 use axum::response::Response;
 use axum::routing::get;
 use clap::Parser as _;
-use flotilla::config::{Args, Config};
-use flotilla::node::Node;
-use flotilla::server::{Ack, Io, Socket};
+use flotilla::config::Args;
+use flotilla::prelude::*;
 use flotilla::telemetry;
 use tokio::net::TcpListener;
 

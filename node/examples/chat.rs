@@ -13,9 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Parser as _;
-use flotilla::config::{Args, Config};
-use flotilla::node::Node;
-use flotilla::server::{Ack, AckError, Auth, ConnectError, Data, Io, Reason, Socket};
+use flotilla::config::Args;
+use flotilla::prelude::*;
 use flotilla::telemetry;
 use serde::Deserialize;
 use serde_json::{Value, json};

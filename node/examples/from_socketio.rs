@@ -5,10 +5,8 @@ use std::error::Error;
 use std::sync::Arc;
 
 use clap::Parser as _;
-use flotilla::config::{Args, Config};
-use flotilla::engineio::{CookieConfig, CorsConfig, EngineConfig, Origins};
-use flotilla::node::Node;
-use flotilla::server::{Ack, ConnectError, Data, Io, Reason, Socket};
+use flotilla::config::{Args, CookieConfig, CorsConfig, EngineConfig, Origins};
+use flotilla::prelude::*;
 use http::HeaderValue;
 use serde_json::Value;
 

@@ -8,9 +8,8 @@ use axum::Router;
 use axum::extract::{Path, State};
 use axum::routing::{get, post};
 use clap::Parser as _;
-use flotilla::config::{Args, Config};
-use flotilla::node::Node;
-use flotilla::server::{Ack, ConnectError, Data, Io, Socket};
+use flotilla::config::Args;
+use flotilla::prelude::*;
 use serde::Deserialize;
 use tokio::net::TcpListener;
 

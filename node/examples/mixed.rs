@@ -20,9 +20,8 @@ use clap::Parser as _;
 use flotilla::apps::api::{Api, ApiError, ApiHandle, api};
 use flotilla::apps::controllers::{self, SocketServer, controller};
 use flotilla::apps::routes::{Group, Request, RouteError, Routes, Table};
-use flotilla::config::{Args, Config};
-use flotilla::node::Node;
-use flotilla::server::{Ack, Io, NamespaceHandle, Socket};
+use flotilla::config::Args;
+use flotilla::prelude::*;
 use flotilla::telemetry;
 use serde_json::{Map, Value};
 

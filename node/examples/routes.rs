@@ -15,9 +15,9 @@ use axum::response::Html;
 use axum::routing::{any, get};
 use clap::Parser as _;
 use flotilla::apps::routes::{Group, InvalidRoute, Request, RouteError, Routes, Table};
-use flotilla::config::{Args, Config};
-use flotilla::node::Node;
-use flotilla::server::{Io, Secret, SessionSource};
+use flotilla::config::Args;
+use flotilla::prelude::*;
+use flotilla::server::{Secret, SessionSource};
 use flotilla::telemetry;
 use serde_json::{Value, json};
 

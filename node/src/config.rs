@@ -24,15 +24,22 @@ use std::time::Duration;
 
 use serde::{Deserialize, Deserializer};
 
-use crate::adapter::{DeliveryMode, OutboxLimits, OutboxPolicy, RecoveryConfig};
-use crate::apps::admin_ui::AdminUiConfig;
-use crate::apps::gateway::GatewayConfig;
-use crate::engineio::EngineConfig;
-use crate::limits::RateLimits;
-use crate::raft::config::{ClusterConfig, RaftConfig};
-use crate::scheduling::Scheduling;
-use crate::server::SessionConfig;
-use crate::socketio::ParserChoice;
+use crate::adapter::OutboxLimits;
+
+pub use crate::adapter::{DeliveryMode, OutboxPolicy, RecoveryConfig};
+pub use crate::admin::AdminToken;
+pub use crate::apps::admin_ui::{AdminUiConfig, AdminUiMode};
+pub use crate::apps::gateway::GatewayConfig;
+pub use crate::engineio::{
+    CompressionConfig, CookieConfig, CookiePriority, CorsConfig, EngineConfig, Origins, SameSite,
+    TransportKind, TrustProxy,
+};
+pub use crate::limits::RateLimits;
+pub use crate::net::{ClusterSecret, ClusterTls, ListenTls};
+pub use crate::raft::config::{ClusterConfig, Durability, RaftConfig};
+pub use crate::scheduling::Scheduling;
+pub use crate::server::SessionConfig;
+pub use crate::socketio::ParserChoice;
 
 pub use args::{Args, AskedNode, Command};
 pub use log_config::{LogConfig, LogFormat};

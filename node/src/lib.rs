@@ -1,34 +1,65 @@
 //! Flotilla is a clustered Socket.IO server. One binary, started three times, is a cluster.
 //!
-//! [`transport`] receives the packets of clients, [`engineio`] and [`socketio`] decode them, and
-//! [`server`] passes them to the application. Packets that the application emits go through
-//! [`adapter`] to the outboxes of the sockets. They reach other nodes in one of two ways: through
-//! [`raft`], which gives replicated packets, joins and sessions the same order on all nodes, or
-//! through [`peers`], directly to the nodes that have a recipient. [`node`] connects the parts.
+//! ```no_run
+//! use flotilla::prelude::*;
 //!
-//! To embed a node, start at [`node::Node`]. To write an application, start at [`server::Io`].
-//! `docs/ARCHITECTURE.md` gives an overview of the parts.
+//! fn chat(io: &Io) {
+//!     io.of("/").on("say", async |io: Io, Data(text): Data<String>| {
+//!         io.emit("said", &text); // to the clients of all nodes
+//!     });
+//! }
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let node = Node::start_with(Config::default().into(), chat).await?;
+//!     Ok(node.run().await?)
+//! }
+//! ```
+//!
+//! | To | Start at |
+//! | --- | --- |
+//! | write an application | [`server::Io`], or a dialect in [`apps`] |
+//! | run it, or put it into your own HTTP server | [`node::Node`] |
+//! | change settings | [`config::Config`] |
+//!
+//! Paths that this documentation does not show are internals. `docs/ARCHITECTURE.md` explains
+//! them.
 
-pub mod adapter;
-pub mod admin;
 pub mod application;
 pub mod apps;
-pub mod backbone;
 pub mod config;
-pub mod engineio;
-mod errors;
-mod fairness;
 pub mod limits;
-pub mod metrics;
 pub mod net;
 pub mod node;
-mod old_names;
-pub mod peers;
-pub mod raft;
-pub mod random;
+pub mod prelude;
 pub mod scheduling;
 pub mod server;
 pub mod socketio;
-pub mod state;
 pub mod telemetry;
+
+// Internals that the releases have offered. They stay public, so that programs keep compiling.
+#[doc(hidden)]
+pub mod adapter;
+#[doc(hidden)]
+pub mod admin;
+#[doc(hidden)]
+pub mod backbone;
+#[doc(hidden)]
+pub mod engineio;
+#[doc(hidden)]
+pub mod metrics;
+#[doc(hidden)]
+pub mod peers;
+#[doc(hidden)]
+pub mod raft;
+#[doc(hidden)]
+pub mod random;
+#[doc(hidden)]
+pub mod state;
+#[doc(hidden)]
 pub mod transport;
+
+mod errors;
+mod fairness;
+mod interim_log;
+mod old_names;

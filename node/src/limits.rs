@@ -9,8 +9,10 @@ use std::os::fd::{AsFd as _, AsRawFd as _};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::{info, warn};
 
+pub use rates::RateLimits;
 pub(crate) use rates::{ConnectionRates, ExceededRate};
-pub use rates::{Rate, RateLimits, RateUsage};
+#[doc(hidden)]
+pub use rates::{Rate, RateUsage};
 pub(crate) use warning_limit::{WarningLimit, shorten};
 
 /// Files that are reserved for the log, its snapshots, other nodes and operators. Clients never

@@ -10,12 +10,17 @@ mod pending_connections;
 mod tcp_listener;
 mod tls;
 
+#[doc(hidden)]
 pub use byte_stream::{BoxedIo, ByteStream};
+#[doc(hidden)]
 pub use dialer::{Dialer, InvalidAddress};
 pub(crate) use grpc_server::incoming_with_tls;
+#[doc(hidden)]
 pub use grpc_server::{Incoming, serve, tcp_incoming};
+#[doc(hidden)]
+pub use tcp_listener::bind_cluster_port;
 pub(crate) use tcp_listener::{Acceptor, listen_advice};
-pub use tcp_listener::{ListenError, bind_cluster_port, listen};
+pub use tcp_listener::{ListenError, listen};
 pub(crate) use tls::{ClientTls, FileError, NodeTls, begins_with_tls, read_secrets};
 pub use tls::{ClusterSecret, ClusterTls, ListenTls};
 

@@ -33,12 +33,13 @@ use crate::raft::{Options, Status, Threads};
 use crate::server::{Io, SessionLayer, Settings};
 use crate::state::SessionKeys;
 use crate::telemetry::{Exporter, start_log_of_node};
-use crate::transport::{EngineLayer, Transport};
+use crate::transport::Transport;
 use admin_view::AdminView;
 use health::Health;
 use operations::NodeOperations;
 use ports::{Port, Ports, warn_of_open_admin_port, warn_of_plain_links};
 
+pub use crate::transport::EngineLayer;
 pub use drain::DrainError;
 pub use ports::Addresses;
 pub use run::{Drained, RunError, Signals};
@@ -75,14 +76,14 @@ impl Node {
     /// application's namespaces and handlers before the first client can connect.
     ///
     /// If the program has no subscriber of `tracing`, the node starts the log as the section
-    /// `[log]` of its settings says. A program with its own subscriber must set it before this
-    /// call, because `tracing` accepts only one.
+    /// `[log]` of its settings says. A subscriber that the program sets before
+    /// [`run`](Self::run) takes over.
     pub async fn start_with(
         config: Arc<Config>,
         register: impl FnOnce(&Io),
     ) -> Result<Self, StartError> {
         config.check()?;
-        start_log_of_node(&config.log);
+        start_log_of_node(&config.log).await;
         let clients = Port::bind("listen.address", config.listen.address)?;
         Self::start_parts(Some(clients), config, register).await
     }
@@ -95,7 +96,7 @@ impl Node {
         register: impl FnOnce(&Io),
     ) -> Result<Self, StartError> {
         config.check()?;
-        start_log_of_node(&config.log);
+        start_log_of_node(&config.log).await;
         Self::start_parts(None, config, register).await
     }
 
@@ -117,7 +118,7 @@ impl Node {
         // Raft runs now. From here on, an error must stop the node before it is returned.
         let io = Io::new(backbone.cluster.clone(), server_settings(&config));
         register(&io);
-        built_in_apps::register(&io, &config);
+        built_in_apps::register(&io, &config, &addresses);
 
         let OutboxConfig { max_bytes, max_packets, policy, .. } = config.outbox;
         let transport = Transport::new(

@@ -29,7 +29,6 @@ impl Plane {
     pub const Agreed: Self = Self::Replicated;
 }
 
-#[cfg(feature = "planted-bugs")]
 #[allow(non_upper_case_globals, reason = "they were variants")]
 impl crate::raft::PlantedBug {
     #[deprecated(note = "use PlantedBug::ReplaySkipsFirst")]

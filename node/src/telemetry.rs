@@ -5,14 +5,15 @@ use std::sync::OnceLock;
 
 use metrics::{Key, KeyName, Label, Metadata, Recorder, Unit};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
-use tracing::subscriber::NoSubscriber;
-use tracing::{Subscriber, info};
+use tokio::runtime::Handle;
+use tracing::Subscriber;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::ParseError;
 use tracing_subscriber::fmt::MakeWriter;
 
 use crate::config::{LogConfig, LogFormat};
 use crate::errors::write_with_causes;
+use crate::interim_log;
 use crate::metrics::{self as ours, Delays, Gauges, Sample};
 
 /// Why the log cannot start.
@@ -35,32 +36,33 @@ static STARTED_BY_NODE: OnceLock<LogConfig> = OnceLock::new();
 
 /// Starts the log of the whole process, which goes to standard error.
 ///
-/// A node calls this function when it starts, unless the program has a logger. So a program needs
-/// it only to log before it starts a node.
+/// A node starts the log too, unless the program has a logger. So a program needs this function
+/// only to log before it starts a node, or from its own threads without [`Node::run`].
+///
+/// [`Node::run`]: crate::node::Node::run
 pub fn start_log(config: &LogConfig) -> Result<(), LogError> {
-    if STARTED_BY_NODE.get() == Some(config) {
+    if STARTED_BY_NODE.get() == Some(config) && interim_log::make_global() {
         return Ok(());
     }
     let subscriber = subscriber(config, std::io::stderr)?;
     Ok(tracing::subscriber::set_global_default(subscriber)?)
 }
 
-/// Starts the log for a node, unless the program has a logger already.
-///
-/// A program that sets its own logger later fails, because a process can have only one. But if the
-/// node waited for that logger, the log would lack the first lines. Many of these lines are
-/// written only once.
-pub(crate) fn start_log_of_node(config: &LogConfig) {
-    let has_logger = tracing::dispatcher::get_default(|logger| !logger.is::<NoSubscriber>());
+/// Starts the log for a node, unless the program has a logger already. The program may still set
+/// its own logger later.
+pub(crate) async fn start_log_of_node(config: &LogConfig) {
     // Unit tests start nodes too. Their log would hide the results.
-    if has_logger || cfg!(test) {
+    if cfg!(test) {
         return;
     }
-    // This fails if another node has started the log in the meantime.
-    if start_log(config).is_ok() {
-        STARTED_BY_NODE.get_or_init(|| config.clone());
-        info!("log started by the node; a program sets its own logger before it starts a node");
+    if !interim_log::thread_has_logger()
+        && let Ok(subscriber) = subscriber(config, std::io::stderr)
+        && STARTED_BY_NODE.set(config.clone()).is_ok()
+    {
+        interim_log::start(subscriber);
     }
+    interim_log::use_on_this_thread();
+    interim_log::use_on_runtime(&Handle::current()).await;
 }
 
 fn subscriber<W>(
@@ -84,6 +86,7 @@ where
 /// The hot path counts in statics of its own, and each scrape copies them to the recorder. The
 /// recorder is not installed for the whole process, because several nodes can run in one process,
 /// each with its own exporter.
+#[doc(hidden)]
 pub struct Exporter {
     recorder: PrometheusRecorder,
     gauges: Box<dyn Fn() -> Gauges + Send + Sync>,

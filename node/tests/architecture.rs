@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Top to bottom; a part may use those below it.
-const PARTS: [&str; 22] = [
+const PARTS: [&str; 23] = [
     "application",
     "node",
     "admin",
@@ -27,6 +27,7 @@ const PARTS: [&str; 22] = [
     "metrics",
     "random",
     "fairness",
+    "interim_log",
     "errors",
 ];
 
@@ -215,5 +216,29 @@ fn every_file_of_tests_belongs_to_a_program() {
                 path.display()
             );
         }
+    }
+}
+
+/// New programs must not learn paths of internals.
+#[test]
+fn guides_and_examples_name_no_hidden_module() {
+    let node = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let library = fs::read_to_string(node.join("src/lib.rs")).unwrap();
+    let hidden = library.split("#[doc(hidden)]\npub mod ").skip(1);
+    let hidden: Vec<&str> = hidden.filter_map(|rest| rest.split(';').next()).collect();
+    assert!(hidden.contains(&"raft"), "{hidden:?}");
+    // A log target is a path too, but `=` and a level follow it.
+    let path = format!(r"flotilla::({})(::\w+)*::[{{*\w]+[^=:\w]", hidden.join("|"));
+    let path = regex::Regex::new(&path).unwrap();
+    let mut files = vec![node.join("../README.md")];
+    crate::links::pages(&node.join("../docs"), &mut files);
+    let examples = fs::read_dir(node.join("examples")).unwrap().map(|entry| entry.unwrap().path());
+    // The two benchmarks measure internals.
+    files.extend(
+        examples.filter(|file| file.is_file() && !file.to_string_lossy().ends_with("_bench.rs")),
+    );
+    for file in files {
+        let text = fs::read_to_string(&file).unwrap();
+        assert!(path.find(&text).is_none(), "{}: {:?}", file.display(), path.find(&text));
     }
 }

@@ -31,6 +31,7 @@ mod import_circles;
 mod isolation;
 mod limits;
 mod links;
+mod logger;
 mod main_namespace;
 mod open_files;
 mod parsers;

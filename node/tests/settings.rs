@@ -1,19 +1,17 @@
-//! Tests how the binary and applications report wrong settings, and that they have one log.
+//! Tests how the binary and applications report wrong settings.
 
 use std::ffi::OsStr;
 use std::fs;
-use std::net::{SocketAddr, TcpListener};
+use std::net::TcpListener;
 use std::os::unix::ffi::OsStrExt;
 use std::process::{Command, Output};
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::common::capture_log;
-use flotilla::config::{AdminConfig, Config, ListenConfig, LogConfig, NodeConfig};
+use flotilla::config::{Config, ListenConfig};
 use flotilla::net;
 use flotilla::node::Node;
-use flotilla::raft::config::{ClusterConfig, Durability, RaftConfig};
-use flotilla::telemetry;
 
 /// Runs the binary without the environment variables of this process.
 fn flotilla(args: &[&str], variables: &[(&str, &str)]) -> Output {
@@ -134,83 +132,4 @@ async fn errors_that_main_returns_are_written_for_people() {
     let config = Config { drain_timeout: Duration::ZERO, ..Config::default() };
     let message = "the application: drain_timeout: must be more than zero";
     assert_eq!(format!("{:?}", config.check().unwrap_err()), message);
-}
-
-/// Starts two nodes, one after the other.
-async fn run_two_nodes() {
-    let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
-    for name in ["n1", "n2"] {
-        let data = tempfile::tempdir().unwrap();
-        let config = Config {
-            data_dir: data.path().to_owned(),
-            node: NodeConfig { name: name.to_owned(), ..NodeConfig::default() },
-            listen: ListenConfig { address: any_port },
-            admin: AdminConfig { address: any_port },
-            cluster: ClusterConfig { address: any_port.to_string(), ..ClusterConfig::default() },
-            raft: RaftConfig { durability: Durability::Memory, ..RaftConfig::default() },
-            ..Config::default()
-        };
-        let node = Node::start_with(Arc::new(config), |_io| {}).await.unwrap();
-        node.ready().await;
-        node.drain().await.unwrap();
-    }
-}
-
-#[tokio::test]
-#[ignore = "it needs a process of its own: `log_of` runs it"]
-async fn program_without_a_logger() {
-    run_two_nodes().await;
-    // A program may start the log late.
-    telemetry::start_log(&LogConfig::default()).unwrap();
-}
-
-#[tokio::test]
-#[ignore = "it needs a process of its own: `log_of` runs it"]
-async fn program_that_starts_the_log() {
-    telemetry::start_log(&LogConfig::default()).unwrap();
-    run_two_nodes().await;
-}
-
-#[tokio::test]
-#[ignore = "it needs a process of its own: `log_of` runs it"]
-async fn program_with_its_own_logger() {
-    tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).init();
-    run_two_nodes().await;
-}
-
-#[tokio::test]
-#[ignore = "it needs a process of its own: `log_of` runs it"]
-async fn program_with_a_late_logger() {
-    run_two_nodes().await;
-    tracing_subscriber::fmt().with_writer(std::io::stderr).try_init().unwrap_err();
-}
-
-/// Runs one of the programs above, and returns what it writes to standard error.
-fn log_of(program: &str) -> String {
-    let name = format!("settings::{program}");
-    let output = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", &name, "--ignored", "--nocapture"])
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8(output.stderr).unwrap()
-}
-
-#[test]
-fn every_program_with_a_node_has_one_log() {
-    // If the node starts the log, the log says what a program with its own logger has to do.
-    for (program, is_started_by_node) in [
-        ("program_without_a_logger", true),
-        ("program_that_starts_the_log", false),
-        ("program_with_its_own_logger", false),
-        ("program_with_a_late_logger", true),
-    ] {
-        let log = log_of(program);
-        let advice = "a program sets its own logger before it starts a node";
-        assert_eq!(log.contains(advice), is_started_by_node, "{program}: {log}");
-        for name in ["n1", "n2"] {
-            let line = format!("node is up name={name} ");
-            assert_eq!(log.matches(&line).count(), 1, "{program}: {log}");
-        }
-    }
 }

@@ -21,8 +21,9 @@ async fn handler_may_return_the_outcome_of_its_last_call() {
             .on("shout", async |io: Io, Data(room): Data<String>| io.to(&room).emit("shout", 1))
             .on("whisper", async |socket: Socket| socket.emit("whisper", 2).await)
             .on("touch", async |session: Session| session.touch())
-            // Without `::<()>`, the compiler cannot choose the type of the result.
-            .on("never", async || std::future::pending::<()>().await)
+            // Nothing but the default decides the type of these results.
+            .on("never", async || std::future::pending().await)
+            .on("never either", |_socket: Socket| std::future::pending())
             .on("ping", async |ack: Ack| ack.send(&()));
     })
     .await;

@@ -2,8 +2,7 @@
 
 use std::net::SocketAddr;
 
-use flotilla::node::Node;
-use flotilla::server::{Ack, AckError, Io, ServerEvent};
+use flotilla::prelude::*;
 use flotilla::socketio::from_ack;
 
 /// Answers the event `nodes` with the listen address of this node, and a list of the listen

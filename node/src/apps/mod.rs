@@ -6,6 +6,7 @@
 pub mod admin_ui;
 pub mod api;
 mod by_type;
+#[doc(hidden)]
 pub mod conformance;
 pub mod controllers;
 pub mod gateway;

@@ -16,6 +16,7 @@ use tracing::{info, warn};
 
 use super::{DrainError, Node};
 use crate::errors::write_with_causes;
+use crate::interim_log;
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
@@ -152,6 +153,7 @@ impl Node {
         server: BoxFuture<'static, Result<(), BoxError>>,
         drain_ended: CancellationToken,
     ) -> Result<(), RunError> {
+        interim_log::make_global();
         let mut server = server.fuse();
         let mut had_signal = false;
         let end = tokio::select! {

@@ -52,7 +52,6 @@ pub use apply::apply_outputs::Peer;
 pub use apply::delivery_batch::{BatchGuard, UnhandledBatches};
 pub use apply::delivery_batch::{Delivery, DeliveryBatch, DeliveryEvent};
 pub use base::cluster_clock::Clock;
-#[cfg(feature = "planted-bugs")]
 pub use base::planted::PlantedBug;
 pub use base::receipt::{ChangeResult, ProposeError, Receipt, Waiter};
 pub use lifecycle::inspect::{inspect, last_entry};

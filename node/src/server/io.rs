@@ -12,6 +12,7 @@ use crate::adapter::Cluster;
 impl Io {
     /// Creates a server. [`Node`](crate::node::Node) makes this call: applications get the server
     /// from the node.
+    #[doc(hidden)]
     pub fn new(cluster: Arc<Cluster>, settings: Settings) -> Self {
         let questions = cluster.questions();
         let io = Self::without_tasks(cluster, settings);

@@ -50,6 +50,7 @@ pub use base::event_values::{Args, EventError, ExtractError, Reason};
 pub use base::gone_socket::GoneSocket;
 pub use base::handshake_details::HandshakeDetails;
 pub use base::listeners::ListenerId;
+#[doc(hidden)]
 pub use base::server_settings::Settings;
 pub use base::session_store::config::{Secret, SessionConfig, SessionCookieConfig, SessionSource};
 pub use base::session_store::session_results::{Reading, SessionError};
@@ -74,7 +75,10 @@ pub use session::{Session, SessionLayer, SessionService, SessionUpdate};
 pub(crate) use socket::companions::{Companion, SharedAck};
 pub use socket::conn::Conn;
 
-pub use crate::adapter::{Part, Projector, RoomEvent};
+pub use crate::adapter::{OutboxSize, Part, Projector, RoomEvent};
+pub use crate::engineio::RequestError;
+pub use crate::raft::ProposeError;
+pub use crate::state::{FilterError, NodeId, Rooms, SessionId, SocketId};
 pub use crate::transport::{
     ConnectionError, Engine, ErrorContext, Exchange, Forbidden, Halt, Handshake,
 };

@@ -10,6 +10,7 @@
 //! - `json/` works on JSON text without parsing it into values.
 
 mod client;
+#[doc(hidden)]
 pub mod codec;
 mod json;
 mod msgpack;
@@ -19,9 +20,12 @@ mod payload;
 mod protocol_error;
 mod value;
 
+#[doc(hidden)]
 pub use client::client_limits::Limits;
+#[doc(hidden)]
 pub use client::message_decoding::Received;
 pub(crate) use client::namespace_map::{InNamespace, NamespaceMap};
+#[doc(hidden)]
 pub use client::{Client, Output};
 pub use json::MAX_DEPTH;
 pub use json::surrogates::to_well_formed;

@@ -32,6 +32,7 @@ use tokio::time::Instant;
 use tracing::debug;
 
 pub use config::{AdminUiConfig, AdminUiMode};
+#[doc(hidden)]
 pub use ui_files::add_pages;
 
 use crate::adapter::DeliveryMode;

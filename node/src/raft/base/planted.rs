@@ -6,10 +6,6 @@ use crate::state::{Effect, Effects, NodeId, Proposal};
 /// A rule that a node breaks on purpose. Only a simulated node can have such a bug
 /// (`MemoryDisk::with_planted_bug`): no setting enables one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(
-    not(feature = "planted-bugs"),
-    allow(unreachable_pub, reason = "only the simulation can name it")
-)]
 pub enum PlantedBug {
     /// The nodes apply a proposal again when it is repeated.
     NoDedup,
@@ -29,17 +25,11 @@ pub enum PlantedBug {
 
 /// The bug of this node, if there is one.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Planted(#[cfg(feature = "planted-bugs")] pub(in crate::raft) Option<PlantedBug>);
+pub(crate) struct Planted(pub(in crate::raft) Option<PlantedBug>);
 
 impl Planted {
-    #[cfg(feature = "planted-bugs")]
     pub(crate) fn has(self, bug: PlantedBug) -> bool {
-        self.0 == Some(bug)
-    }
-
-    #[cfg(not(feature = "planted-bugs"))]
-    pub(crate) fn has(self, _bug: PlantedBug) -> bool {
-        false
+        cfg!(feature = "planted-bugs") && self.0 == Some(bug)
     }
 
     /// Whether the delivery task must not get this effect, for

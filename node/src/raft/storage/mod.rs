@@ -17,15 +17,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fs, io};
 
-use super::base::planted::Planted;
+use super::base::planted::{Planted, PlantedBug};
 use super::base::types::Snapshot;
 use super::config::Durability;
 use identity::{DataState, Identity, machine_boot};
 use log::{LogStore, MemoryLog};
 use snapshot_files::Snapshots;
-
-#[cfg(feature = "planted-bugs")]
-use super::base::planted::PlantedBug;
 
 /// The data of a node that has no disk: with `durability = "memory"`, and on a simulated machine,
 /// where it survives the process. Clones share the data.
@@ -50,8 +47,8 @@ impl MemoryDisk {
         Self { log: MemoryLog::slow(sync_time), ..Self::default() }
     }
 
-    /// Gives a bug to the process that uses this disk.
-    #[cfg(feature = "planted-bugs")]
+    /// Gives a bug to the process that uses this disk. Without the feature `planted-bugs`, the
+    /// bug has no effect.
     pub fn with_planted_bug(self, planted: Option<PlantedBug>) -> Self {
         Self { planted: Planted(planted), ..self }
     }

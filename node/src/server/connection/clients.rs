@@ -24,6 +24,7 @@ const CLOSE_POLL: Duration = Duration::from_millis(20);
 impl Io {
     /// Connects the server with its transport, which is created later. Only the first call has an
     /// effect. [`Node`](crate::node::Node) makes this call: applications do not need it.
+    #[doc(hidden)]
     pub fn set_transport(&self, transport: &Arc<Transport>) {
         let _ = self.0.transport.set(Arc::downgrade(transport));
     }

@@ -9,7 +9,7 @@ use futures_util::FutureExt as _;
 use tracing::error;
 
 use super::extract::FromContext;
-use super::handler_result::HandlerResult;
+use super::handler_result::{HandlerResult, UnitByDefault};
 use super::unfit_events;
 use crate::adapter::Cluster;
 use crate::metrics;
@@ -34,7 +34,7 @@ pub trait Handler<Args>: Send + Sync + 'static {
 impl<F, Args> Handler<Args> for F
 where
     F: HandlerFn<Args> + Send + Sync + 'static,
-    F::Returned: Future<Output: HandlerResult> + Send + 'static,
+    F::Returned: Future<Output: HandlerResult> + UnitByDefault + Send + 'static,
     Args: HandlerArgs,
 {
     fn call(&self, context: &Context<'_>) -> Result<HandlerFuture, ExtractError> {

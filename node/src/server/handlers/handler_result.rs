@@ -117,6 +117,30 @@ impl ErrorReport {
     }
 }
 
+/// Every future has this trait. It makes the compiler choose `()` if nothing else decides the
+/// output, as in a handler that ends with `std::future::pending().await`.
+///
+/// A trait object has the trait that it is named after, and the compiler tries that before the
+/// general implementation. This fits `()` and an open type, which becomes `()`. The bound is here
+/// and not on `Handler`, so that the compiler looks at it only when it knows the future.
+#[expect(unnameable_types, reason = "no program has to name a trait that all futures have")]
+pub trait UnitByDefault {}
+
+impl<Fut: Future> UnitByDefault for Fut where
+    dyn OutputHint<(), Any = ()>: OutputHint<Fut::Output, Any = ()>
+{
+}
+
+#[expect(unnameable_types, reason = "only `UnitByDefault` uses it")]
+pub trait OutputHint<Output> {
+    /// The compiler prefers the trait object only when it resolves an associated type.
+    type Any;
+}
+
+impl<T: ?Sized, Output> OutputHint<Output> for T {
+    type Any = ();
+}
+
 /// The type `!`. Stable Rust can name it only as the return type of a function.
 type Never = <fn() -> ! as Returning>::Returned;
 

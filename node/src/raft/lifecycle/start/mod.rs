@@ -53,6 +53,9 @@ async fn start(options: Options) -> Result<Raft, RaftStartError> {
         }
     };
     let handle = own_threads.as_ref().map_or_else(Handle::current, |own| own.handle().clone());
+    if own_threads.is_some() {
+        crate::interim_log::use_on_runtime(&handle).await;
+    }
     // openraft spawns its tasks on the runtime on which it is created.
     let tasks = TaskTracker::new();
     let stop = CancellationToken::new();
