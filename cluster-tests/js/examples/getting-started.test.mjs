@@ -71,7 +71,7 @@ function manifest(generated, dependencies) {
   const workspace = read("Cargo.toml");
   return [
     generated.replace(/\[dependencies\]\s*$/, () => local),
-    `[target.'cfg(unix)'.dependencies]\n${shared.replace("../../../../node", () => `${ROOT}node`)}`,
+    `[target.'cfg(unix)'.dependencies]\n${shared.replace("ROOT/", () => ROOT)}`,
     workspace.slice(workspace.indexOf("[profile.")),
   ].join("\n");
 }

@@ -1,6 +1,8 @@
 //! The built-in application `relay`: clients can join rooms, send messages and change their
 //! sessions. With it, you can try and measure a cluster without writing code.
 
+pub(crate) mod demo;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -15,9 +17,15 @@ use crate::server::{
 use crate::socketio::Raw;
 use crate::state::SessionId;
 
-/// The page at `/`: a chat that uses the relay's events.
-pub const CHAT_PAGE: &str =
-    concat!(include_str!("relay/head.html"), include_str!("relay/chat.html"));
+/// The page at `/`: the demo. On a node without the built-in application, it is a plain chat that
+/// needs only [`serve`] in the namespace `/`.
+pub const CHAT_PAGE: &str = concat!(
+    include_str!("relay/head.html"),
+    include_str!("relay/demo.html"),
+    "<script>\n",
+    include_str!("relay/demo_page.js"),
+    "</script>\n</html>\n",
+);
 
 /// The arguments of an event, or the reason why they do not have the expected type.
 type Parsed<T> = Result<Data<T>, ExtractError>;

@@ -14,9 +14,10 @@ use crate::server::Io;
 use crate::transport::{Accept, Pages};
 
 /// Registers the namespaces and handlers of the built-in applications.
-pub(super) fn register(io: &Io, config: &Config) {
+pub(super) fn register(io: &Io, config: &Config, addresses: &Addresses) {
     if config.apps.contains(&App::Relay) {
         relay::register(io);
+        relay::demo::register(io, addresses.listen);
     }
     if config.apps.contains(&App::Conformance) {
         conformance::register(io);
@@ -40,7 +41,7 @@ pub(super) fn pages(config: &Config) -> Result<Pages, StartError> {
     let mut pages = Pages::new();
     if config.apps.contains(&App::Relay) {
         if config.socketio.client_dir.is_none() && !Pages::has_built_in_client() {
-            warn!("the chat page has no client script: socketio.client_dir is not set");
+            warn!("the demo page has no client script: socketio.client_dir is not set");
         }
         pages = pages.with_page("/", "text/html; charset=utf-8", relay::CHAT_PAGE);
     }

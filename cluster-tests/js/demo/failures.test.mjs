@@ -1,0 +1,225 @@
+// The demo as `make cluster` starts it, in Chromium, while nodes are killed. PROGRAMS is the folder with `cluster` and `flotilla`.
+
+import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { createServer } from "node:net";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { describe, test } from "node:test";
+import { fileURLToPath } from "node:url";
+import { message, say, visit } from "../lib/demo-page.mjs";
+import { openBrowser } from "../lib/pages.mjs";
+import { until } from "../lib/until.mjs";
+
+const path = (relative) => fileURLToPath(new URL(`../../../${relative}`, import.meta.url));
+const PROGRAMS = process.env.PROGRAMS ?? path("target/programs");
+const IS_SCREENSHOT = process.env.UPDATE_SCREENSHOT === "1";
+const WITH_CLIENT = ["--client-dir", path("node/web/node_modules/socket.io-client/dist")];
+
+function isFree(port) {
+  const server = createServer();
+  return new Promise((resolve) => {
+    server.once("error", () => resolve(false));
+    server.listen(port, "127.0.0.1", () => server.close(() => resolve(true)));
+  });
+}
+
+/** A first port for the runner: it takes three ports there, 1000 above and 2000 above. */
+async function firstPort() {
+  for (;;) {
+    const port = 12_000 + Math.floor(Math.random() * 17_000);
+    const ports = [0, 1, 2, 1000, 1001, 1002, 2000, 2001, 2002].map((above) => port + above);
+    if ((await Promise.all(ports.map(isFree))).every(Boolean)) return port;
+  }
+}
+
+async function startDemo(t, ...flags) {
+  const directory = mkdtempSync(join(tmpdir(), "flotilla-demo-"));
+  const port = IS_SCREENSHOT ? 3001 : await firstPort();
+  const args = ["--dir", directory, "--port", port, "--config", path("deploy/local.toml"), "--admin-ui", ...flags];
+  const runner = spawn(join(PROGRAMS, "cluster"), args.map(String), { stdio: ["ignore", "pipe", "pipe"] });
+  const ended = once(runner, "close");
+  t.after(async () => {
+    runner.kill("SIGINT");
+    await ended;
+    rmSync(directory, { recursive: true });
+  });
+  const demo = {
+    output: "",
+    printed: (pattern) => until(`the runner to print ${pattern}`, () => pattern.exec(demo.output), () => demo.output),
+    nodes: () => JSON.parse(readFileSync(join(directory, "nodes.json"), "utf8")),
+    /** Sends a signal to the process that the runner has named last for a node. */
+    signal(id, signal) {
+      const lines = [...demo.output.matchAll(new RegExp(`^ *${id} .*kill -9 (\\d+)$`, "gm"))];
+      process.kill(Number(lines.at(-1)[1]), signal);
+    },
+  };
+  for (const stream of [runner.stdout, runner.stderr]) stream.on("data", (text) => (demo.output += text));
+  await demo.printed(/Ctrl-C stops/);
+  return demo;
+}
+
+const nodeOf = (page, mark) => page.locator(`.tile.${mark}`).getAttribute("data-node");
+const socketOf = (page) => page.locator("#state.up").textContent();
+const count = async (page, name) => Number(await page.locator(`#${name}`).textContent());
+
+async function receivesTicks(page, more = 20) {
+  const goal = (await count(page, "received")) + more;
+  await until(`${more} more ticks`, async () => (await count(page, "received")) >= goal);
+}
+
+async function missedNothing(page) {
+  await receivesTicks(page);
+  assert.match(await page.locator("#ticker").textContent(), /^received \d+, missed 0, doubled 0$/);
+}
+
+describe("the demo", () => {
+  const open = openBrowser();
+
+  for (const role of ["follower", "leader"]) {
+    test(`a page goes on with its socket when its node, a ${role}, is killed and stays dead`, async (t) => {
+      const demo = await startDemo(t, ...WITH_CLIENT);
+      const [, address] = await demo.printed(/Open +(\S+)/);
+      const first = await visit(await open(t), address, { name: "First", room: "elsewhere" });
+      const doomed = await first.locator(`.tile.${role}`).first().getAttribute("data-node");
+      await first.close();
+      const [own, second, third] = demo.nodes().sort((a, b) => (b.id === doomed) - (a.id === doomed));
+      const context = await open(t);
+      const ann = await visit(context, own.url, { name: "Ann", room: "harbour", team: "red" });
+      const bob = await visit(context, second.url, { name: "Bob", room: "harbour", team: "blue" });
+      const cat = await visit(context, third.url, { name: "Cat", room: "deck", team: "red" });
+      const dan = await visit(context, third.url, { name: "Dan", room: "harbour", team: "blue" });
+      const eve = await visit(context, second.url, { name: "Eve", room: "deck", team: "red" });
+      const pages = [ann, bob, cat, dan, eve];
+
+      /** Returns the names of the pages that show a message. A later one to everybody marks its place in the order. */
+      async function recipients(text) {
+        const mark = `after ${text.length}`;
+        await say(bob, "room", mark);
+        await say(cat, "room", mark);
+        await Promise.all(pages.map((page) => message(page, mark).waitFor()));
+        const shown = await Promise.all(pages.map((page) => message(page, text).count()));
+        return pages.flatMap((page, index) => Array(shown[index]).fill(page.name));
+      }
+
+      await say(ann, "red", "Red on three nodes");
+      await message(ann, "Red on three nodes").waitFor();
+      assert.deepEqual(await recipients("Red on three nodes"), ["Ann", "Cat", "Eve"]);
+
+      await receivesTicks(ann, 10);
+      assert.equal(await nodeOf(ann, "own"), doomed);
+      const socket = await socketOf(ann);
+      // The page is held back until messages have been sent without it.
+      const debug = await context.newCDPSession(ann);
+      await debug.send("Debugger.enable");
+      await debug.send("Debugger.pause");
+      demo.signal(doomed, "SIGKILL");
+      await bob.locator(`.tile.down[data-node=${doomed}]`).waitFor();
+      await receivesTicks(bob);
+      await say(bob, "room", "Are you still there?");
+      await message(dan, "Are you still there?").waitFor();
+      await say(cat, "red", "Team red, meet on deck.");
+      await message(eve, "Team red, meet on deck.").waitFor();
+      await say(dan, "user", "This is only for you.", "Ann");
+      await message(dan, "This is only for you.").waitFor();
+      await debug.send("Debugger.disable");
+
+      await ann.locator("#events li", { hasText: "with the same socket" }).waitFor();
+      assert.equal(await socketOf(ann), socket);
+      assert.notEqual(await nodeOf(ann, "own"), doomed);
+      assert.equal(await nodeOf(ann, "down"), doomed);
+      assert.notEqual(await nodeOf(ann, "leader"), doomed);
+      assert.ok((await ann.locator("#ticks .replayed").count()) >= 20);
+      await say(ann, "room", "Yes, and I missed nothing.");
+      await message(bob, "Yes, and I missed nothing.").waitFor();
+      for (const page of pages) await missedNothing(page);
+
+      assert.deepEqual(await recipients("Are you still there?"), ["Ann", "Bob", "Dan"]);
+      assert.deepEqual(await recipients("Team red, meet on deck."), ["Ann", "Cat", "Eve"]);
+      assert.deepEqual(await recipients("This is only for you."), ["Ann", "Dan"]);
+      await demo.printed(new RegExp(`${doomed} stays down`));
+      assert.deepEqual(pages.flatMap((page) => page.errors), []);
+    });
+  }
+
+  if (IS_SCREENSHOT) {
+    test("the picture of the README shows a page after the death of its node", async (t) => {
+      const demo = await startDemo(t, ...WITH_CLIENT);
+      const context = await open(t, { viewport: { width: 1088, height: 640 }, deviceScaleFactor: 1.5 });
+      const [first, second, third] = demo.nodes();
+      const bob = await visit(context, second.url, { name: "Bob", team: "blue" });
+      const cat = await visit(context, third.url, { name: "Cat", room: "deck" });
+      const ann = await visit(context, first.url, { name: "Ann" });
+      await say(ann, "room", "I am going to kill my node.");
+      await receivesTicks(ann, 80);
+      demo.signal(first.id, "SIGKILL");
+      await say(bob, "room", "Are you still there?");
+      await message(ann, "Are you still there?").waitFor();
+      await receivesTicks(ann, 8);
+      await say(ann, "room", "Yes, and I missed nothing.");
+      await say(cat, "red", "Meet me on deck.");
+      await say(bob, "user", "Only you get this one.", "Ann");
+      await missedNothing(ann);
+      await ann.screenshot({ path: path("docs/demo.png") });
+    });
+  }
+
+  test("the runner starts killed nodes again, and a page outlives each node in turn", async (t) => {
+    const demo = await startDemo(t, ...WITH_CLIENT, "--restart-after", 2);
+    const page = await visit(await open(t, { viewport: { width: 360, height: 740 } }), demo.nodes()[0].url, { name: "Ann" });
+    const socket = await socketOf(page);
+    for (const signal of ["SIGKILL", "SIGTERM", "SIGKILL"]) {
+      await receivesTicks(page);
+      const own = await nodeOf(page, "own");
+      const { pid, admin } = demo.nodes().find(({ id }) => id === own);
+      demo.output = demo.output.replaceAll("was started again", "came back");
+      demo.signal(own, signal);
+      const [, newPid] = await demo.printed(new RegExp(`${own} was started again.*kill -9 (\\d+)`));
+      assert.notEqual(Number(newPid), pid);
+      assert.equal(demo.nodes().find(({ id }) => id === own).pid, Number(newPid));
+      await until(`${own} to be ready`, () => fetch(`${admin}/readyz`).then(({ ok }) => ok, () => false));
+      await page.locator(`.tile[data-node=${own}]:not(.down)`).waitFor();
+      await missedNothing(page);
+      assert.equal(await socketOf(page), socket);
+    }
+    const overflow = await page.evaluate(() => document.documentElement.scrollWidth - window.innerWidth);
+    assert.equal(overflow, 0, "the page fits a phone");
+  });
+
+  test("a page leaves a node that stands still", async (t) => {
+    const demo = await startDemo(t, ...WITH_CLIENT);
+    const page = await visit(await open(t), demo.nodes()[0].url, { name: "Ann" });
+    await receivesTicks(page);
+    demo.signal("n1", "SIGSTOP");
+    try {
+      await page.locator("#events li", { hasText: "with the same socket" }).waitFor();
+      await missedNothing(page);
+    } finally {
+      demo.signal("n1", "SIGKILL");
+    }
+  });
+
+  test("the login that the runner prints opens the admin UI's namespace", async (t) => {
+    const demo = await startDemo(t, ...WITH_CLIENT);
+    const [, address, username, password] = await demo.printed(/Admin UI +(\S+) +username: (\S+) +password: (\S+)/);
+    const page = await visit(await open(t), new URL("/", address).href, { name: "Ann" });
+    const logIn = (auth) =>
+      new Promise((resolve) => {
+        const socket = window.io("/admin", { auth, forceNew: true });
+        socket.on("connect", () => resolve(true)).on("connect_error", () => resolve(false));
+      });
+    assert.equal(await page.evaluate(logIn, { username, password }), true);
+    assert.equal(await page.evaluate(logIn, { username, password: "another password" }), false);
+  });
+
+  test("without the client of npm the cluster runs, and runner and page say what is missing", async (t) => {
+    const demo = await startDemo(t, "--slow-build");
+    assert.match(demo.output, /The page lacks the Socket.IO client[^]*Install npm/);
+    assert.match(demo.output, /not optimised.*make cluster PROFILE=release/);
+    const page = await (await open(t)).newPage();
+    await page.goto(demo.nodes()[0].url);
+    await page.getByRole("alert").filter({ hasText: "Install npm" }).waitFor();
+  });
+});

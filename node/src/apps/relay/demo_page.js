@@ -1,0 +1,293 @@
+// The script of the demo page. `demo.rs` is the other side. All that users have typed is inserted as text, never as HTML.
+
+/**
+ * @typedef {{node: string, address: string, series: number, number: number}} Tick
+ * @typedef {{name: string, up: boolean, leader: boolean, own: boolean}} Member
+ * @typedef {{from: string, text: string, node: string, to?: string, id?: string}} Message
+ * @typedef {{name: string, room: string, team: string}} Identity
+ */
+
+(() => {
+  "use strict";
+
+  const NAMESPACE = "/relay-demo";
+  /** A node that does not answer for this long has failed, even if its connection is still open. */
+  const SILENCE_MS = 3000;
+  const ASK_NODES_EVERY_MS = 400;
+  const SHOWN_TICKS = 160;
+
+  const $ = (/** @type {string} */ id) => /** @type {HTMLInputElement} */ (document.getElementById(id));
+  const randomText = () => Math.random().toString(36).slice(2);
+
+  /** @param {string} tag @param {string} className @param {(string | Node)[]} children */
+  function element(tag, className, ...children) {
+    const made = document.createElement(tag);
+    made.className = className;
+    made.append(...children);
+    return made;
+  }
+
+  /** @type {typeof import("socket.io-client").io | undefined} */
+  const io = Reflect.get(window, "io");
+  if (!io) {
+    $("problem").hidden = false;
+    $("cluster").hidden = $("chat").hidden = true;
+    $("state").textContent = "no client";
+    return;
+  }
+
+  // The connection. The official client knows one address, so without a load balancer the page has to choose the next.
+
+  /** The address for clients of each node, by its name. */
+  const addresses = /** @type {Map<string, string>} */ (new Map());
+  let host = location.host;
+  let socket = io(NAMESPACE, { transports: ["websocket", "polling"], tryAllTransports: true, reconnection: false, timeout: SILENCE_MS });
+  let hasDemo = true;
+  /** When the connection was lost, until the page knows at which node it has arrived. */
+  let lostAt = /** @type {number | undefined} */ (undefined);
+  let retry = /** @type {ReturnType<typeof setTimeout> | undefined} */ (undefined);
+
+  /** @param {number} pause */
+  function tryNextNode(pause) {
+    showState();
+    clearTimeout(retry);
+    retry = setTimeout(() => {
+      const hosts = [...new Set([location.host, ...addresses.values()])];
+      host = hosts[(hosts.indexOf(host) + 1) % hosts.length];
+      Reflect.set(socket.io, "uri", `${location.protocol}//${host}`);
+      // The same socket presents its id and its last offset to the next node.
+      socket.connect();
+    }, pause);
+  }
+
+  function listen() {
+    socket.on("connect", () => {
+      showState();
+      if (!socket.recovered || !joined) {
+        joined = undefined;
+        void enter();
+      }
+      if (hasDemo) void watchNodes();
+    });
+    socket.on("disconnect", (reason) => {
+      lostAt ??= performance.now();
+      showMembers(members.map((member) => (member.own ? { ...member, up: false, leader: false, own: false } : member)));
+      tryNextNode(0);
+      // The page's own address may be a load balancer, so it comes first, unless the page has just given up on it.
+      if (String(reason) !== "forced close") host = "";
+    });
+    socket.on("connect_error", (error) => {
+      if (error.message === "Invalid namespace" && hasDemo && addresses.size === 0) becomePlainChat();
+      else tryNextNode(300);
+    });
+    socket.on("tick", countTick);
+    socket.on("msg", (data) => {
+      // Any client can send any data to a room. Show only messages with the fields that this page sends.
+      const { from, text, node, to = "" } = Object(data);
+      if ([from, text, node, to].every((part) => typeof part === "string")) showMessage(data);
+    });
+  }
+
+  /** For a program that serves this page with the relay's events alone. */
+  function becomePlainChat() {
+    hasDemo = false;
+    for (const part of [$("cluster"), ...document.querySelectorAll(".teams")]) part.toggleAttribute("hidden", true);
+    socket = socket.io.socket("/");
+    listen();
+    socket.connect();
+  }
+
+  function showState() {
+    $("node").textContent = host;
+    $("state").className = socket.connected ? "up" : "";
+    $("state").textContent = socket.connected ? `socket ${socket.id}` : "looking for a node";
+  }
+
+  /**
+   * Each event of the relay is acked with its result or with an error.
+   * @param {string} event @param {unknown[]} args
+   */
+  async function ask(event, ...args) {
+    const answer = await socket.timeout(15_000).emitWithAck(event, ...args);
+    if (answer?.error) throw new Error(answer.message ?? answer.error);
+    return answer;
+  }
+
+  // The nodes.
+
+  let members = /** @type {Member[]} */ ([]);
+
+  async function watchNodes() {
+    const { engine } = socket.io;
+    while (engine.readyState === "open") {
+      try {
+        showMembers(await socket.timeout(SILENCE_MS).emitWithAck("nodes"));
+      } catch {
+        engine.close();
+        return;
+      }
+      await new Promise((resolve) => setTimeout(resolve, ASK_NODES_EVERY_MS));
+    }
+  }
+
+  /** @param {Member[]} seen */
+  function showMembers(seen) {
+    // A node that has lost its data is a member twice for a while. The one that is up counts.
+    const byName = new Map([...seen].sort((a, b) => Number(a.up) - Number(b.up)).map((member) => [member.name, member]));
+    const before = new Map(members.map((member) => [member.name, member]));
+    members = [...byName.values()].sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
+    for (const { name, up, leader, own } of members) {
+      const old = before.get(name);
+      if (old && old.up !== up) report(`${name} is ${up ? "back" : "down"}.`);
+      if (leader && !old?.leader) report(`${name} leads the cluster.`);
+      if (own && !old?.own) reportArrival(name);
+    }
+    const lacksQuorum = socket.connected && members.filter(({ up }) => up).length * 2 <= members.length;
+    if (lacksQuorum && !lackedQuorum) report("Most nodes are down. Messages need a majority of the voting nodes.");
+    lackedQuorum = lacksQuorum;
+    $("nodes").replaceChildren(...members.map(tile));
+  }
+
+  let lackedQuorum = false;
+
+  /** @param {Member} member */
+  function tile({ name, up, leader, own }) {
+    const role = !up ? "down" : leader ? "leader" : "follower";
+    const made = element("div", `tile ${role}${own ? " own" : ""}`, element("b", "", name));
+    const last = lastTicks.get(name);
+    made.append(
+      element("span", "role", leader ? "★ leader" : role),
+      element("span", "", last ? `tick ${last.number}` : ""),
+      element("span", "mark", own ? "this page" : ""),
+    );
+    made.dataset.node = name;
+    return made;
+  }
+
+  /** @param {string} node */
+  function reportArrival(node) {
+    if (lostAt === undefined) return report(`This page is connected to ${node}.`);
+    const moved = `This page went on at ${node} after ${((performance.now() - lostAt) / 1000).toFixed(1)} s`;
+    report(socket.recovered ? `${moved}, with the same socket.` : `${moved}, with a new socket: the old one had ended.`);
+    lostAt = undefined;
+  }
+
+  /** @param {string} text */
+  function report(text) {
+    $("events").prepend(element("li", "", element("time", "", new Date().toLocaleTimeString("en-GB")), text));
+    $("events").children[50]?.remove();
+  }
+
+  // The ticker.
+
+  const counts = { received: 0, missed: 0, doubled: 0 };
+  /** The latest tick of each node. */
+  const lastTicks = /** @type {Map<string, Tick>} */ (new Map());
+  /** The highest number of each series. */
+  const highest = /** @type {Map<number, number>} */ (new Map());
+
+  /** @param {Tick} tick */
+  function countTick(tick) {
+    // A node's first series may have begun before this page came. The page must see later ones from their start.
+    const last = highest.get(tick.series) ?? (lastTicks.has(tick.node) ? 0 : tick.number - 1);
+    const gap = Math.max(tick.number - last - 1, 0);
+    counts.received += 1;
+    counts.missed += gap;
+    counts.doubled += tick.number <= last ? 1 : 0;
+    highest.set(tick.series, Math.max(last, tick.number));
+    lastTicks.set(tick.node, tick);
+    addresses.set(tick.node, tick.address);
+
+    for (const [name, count] of Object.entries(counts)) {
+      $(name).textContent = String(count);
+      $(name).className = name !== "received" && count > 0 ? "wrong" : "";
+    }
+    for (let left = Math.min(gap, SHOWN_TICKS); left > 0; left--) $("ticks").append(element("i", "missed"));
+    // The cluster replays ticks before it answers the page's first question.
+    $("ticks").append(element("i", lostAt === undefined ? "" : "replayed"));
+    while ($("ticks").children.length > SHOWN_TICKS) $("ticks").firstElementChild?.remove();
+  }
+
+  // The chat.
+
+  /** What the cluster knows about this user. */
+  let joined = /** @type {Identity | undefined} */ (undefined);
+  /** The ids of own messages that have neither come back nor been acknowledged. */
+  const unshown = /** @type {Set<string | undefined>} */ (new Set());
+
+  async function enter() {
+    const [name, room, team] = ["name", "room", "team"].map((id) => $(id).value.trim());
+    try {
+      if (joined && joined.room !== room) await ask("leave", joined.room);
+      await Promise.all([ask("login", name), hasDemo && ask("team", team), ask("join", room)]);
+      joined = { name, room, team };
+      sessionStorage.setItem("name", name);
+      sessionStorage.setItem("team", team);
+      const others = (await ask("who", room)).length - 1;
+      note(`You are ${name} in ${room}, with ${others} other${others === 1 ? "" : "s"}.${hasDemo ? ` Your team is ${team}.` : ""}`);
+    } catch (error) {
+      note(`Could not join ${room}: ${/** @type {Error} */ (error).message}`);
+    }
+  }
+
+  /** @param {string} text @param {Identity} sender */
+  async function say(text, { name, room }) {
+    const [choice, user] = [$("to").value, $("user").value.trim()];
+    /** @type {Message} */
+    const message = { from: name, text, node: members.find(({ own }) => own)?.name ?? host, id: randomText() };
+    unshown.add(message.id);
+    try {
+      if (choice === "room") {
+        await ask("room", room, message);
+      } else {
+        message.to = choice === "user" ? user : `team ${choice}`;
+        // A session filter selects the recipients on all nodes.
+        await ask("tell", choice === "user" ? { username: user } : { team: choice }, message);
+      }
+      // The sender need not be among the recipients.
+      if (unshown.has(message.id)) showMessage(message);
+    } catch (error) {
+      if (unshown.delete(message.id)) note(`Not confirmed (${/** @type {Error} */ (error).message}): ${text}`);
+    }
+  }
+
+  /** @param {Message} message */
+  function showMessage({ from, text, node, to, id }) {
+    unshown.delete(id);
+    const team = /^team (red|blue)$/.exec(to ?? "")?.[1] ?? "";
+    const recipient = to ? element("em", team, `to ${to}`) : "";
+    append(element("li", "", element("b", "", from), recipient, text, element("small", "", `via\u00a0${node}`)));
+  }
+
+  const note = (/** @type {string} */ text) => append(element("li", "note", text));
+
+  /** @param {HTMLElement} line */
+  function append(line) {
+    const list = $("messages");
+    const wasAtEnd = list.scrollHeight - list.scrollTop - list.clientHeight < 40;
+    list.append(line);
+    while (list.children.length > 500) list.firstElementChild?.remove();
+    if (wasAtEnd) list.scrollTop = list.scrollHeight;
+  }
+
+  $("name").value = sessionStorage.getItem("name") ?? `guest-${randomText().slice(0, 4)}`;
+  $("room").value = new URLSearchParams(location.search).get("room") ?? "lobby";
+  $("team").value = sessionStorage.getItem("team") ?? "red";
+  $("team").addEventListener("change", enter);
+  $("who").addEventListener("submit", (event) => {
+    event.preventDefault();
+    void enter();
+  });
+  $("to").addEventListener("change", () => {
+    $("user").required = $("to").value === "user";
+    $("user").hidden = !$("user").required;
+  });
+  $("say").addEventListener("submit", (event) => {
+    event.preventDefault();
+    const text = $("text").value.trim();
+    if (!text || !joined) return;
+    $("text").value = "";
+    void say(text, joined);
+  });
+  listen();
+})();
