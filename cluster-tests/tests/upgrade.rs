@@ -1,19 +1,17 @@
-//! Tests a rolling upgrade from the last release, and a partial rollback, under load. No
+//! Tests a rolling upgrade from each release, and a partial rollback, under load. No
 //! acknowledged change may be lost, and clients that reconnect must miss no message.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use cluster_tests::cluster::Cluster;
-use cluster_tests::{released, traffic, wait};
+use cluster_tests::released::{Release, V0_1_0, V0_1_1};
+use cluster_tests::{traffic, wait};
 use flotilla::raft::state::FeatureLevel;
 use serde_json::Value;
 use tokio::task::LocalSet;
 
 use crate::load::{LoadedCluster, with_recovery};
-
-/// The feature level of the release.
-const RELEASED_LEVEL: u32 = 1;
 
 struct Upgrade(LoadedCluster);
 
@@ -53,12 +51,17 @@ impl Upgrade {
 }
 
 #[tokio::test]
-async fn cluster_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-    LocalSet::new().run_until(story()).await;
+async fn cluster_of_0_1_0_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
+    LocalSet::new().run_until(story(V0_1_0)).await;
 }
 
-async fn story() {
-    let released = released::binary();
+#[tokio::test]
+async fn cluster_of_0_1_1_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
+    LocalSet::new().run_until(story(V0_1_1)).await;
+}
+
+async fn story(release: Release) {
+    let released = release.binary();
     let mut cluster = with_recovery(Cluster::builder(3))
         // Snapshots of each version are read by the other.
         .setting(&["raft", "snapshot_interval"], 100)
@@ -71,6 +74,7 @@ async fn story() {
     cluster.wait_all_ready().await;
 
     let mut upgrade = Upgrade(LoadedCluster::new(cluster).await);
+    upgrade.expect_level(release.level).await;
     upgrade.0.work().await;
     upgrade.replace("n1", None).await;
     upgrade.replace("n2", None).await;
@@ -80,7 +84,7 @@ async fn story() {
     upgrade.replace("n3", None).await;
     upgrade.replace("n2", None).await;
     let level = upgrade.0.cluster.metrics("n2").await.unwrap().sum("flotilla_feature_level");
-    assert_eq!(level, f64::from(RELEASED_LEVEL), "one node has the old version");
+    assert_eq!(level, f64::from(release.level), "one node has the old version");
     upgrade.replace("n1", None).await;
     upgrade.expect_level(FeatureLevel::LATEST.number()).await;
     upgrade.0.assert_nothing_lost().await;
@@ -117,8 +121,17 @@ fn copy_directory(from: &Path, to: &Path) {
 }
 
 #[tokio::test]
-async fn data_of_the_release_opens_whole() {
-    let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("released/c4527106");
+async fn data_of_0_1_0_opens_whole() {
+    data_opens_whole(V0_1_0).await;
+}
+
+#[tokio::test]
+async fn data_of_0_1_1_opens_whole() {
+    data_opens_whole(V0_1_1).await;
+}
+
+async fn data_opens_whole(release: Release) {
+    let kept = release.folder();
     let mut cluster = Cluster::builder(1).prepare().unwrap();
     copy_directory(&kept.join("data"), cluster.data_dir("n1"));
     let then: Value = serde_json::from_slice(&fs::read(kept.join("state.json")).unwrap()).unwrap();

@@ -92,6 +92,11 @@ export class Cluster {
   nodes = [];
   #processes = [];
 
+  /** `programs` has the program of each node, where that is not `FLOTILLA`. */
+  constructor(programs = []) {
+    this.programs = programs;
+  }
+
   /** Starts one node or three, and waits until all of them vote. */
   async start(count, settings = {}) {
     const first = await this.#addNode(settings);
@@ -105,7 +110,8 @@ export class Cluster {
     const name = `n${this.nodes.length + 1}`;
     const all = { ...SETTINGS, "node.name": name, data_dir: join(this.directory, name), ...settings };
     const args = Object.entries(all).flatMap(([key, value]) => ["--set", `${key}=${value}`]);
-    const node = new Node(FLOTILLA, args, { FLOTILLA_GATEWAY__KEYS: `["${this.key}"]` });
+    const program = this.programs[this.nodes.length] ?? FLOTILLA;
+    const node = new Node(program, args, { FLOTILLA_GATEWAY__KEYS: `["${this.key}"]` });
     this.nodes.push(node);
     this.#processes.push(node);
     return node.started(all.data_dir);
