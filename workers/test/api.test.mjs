@@ -179,3 +179,32 @@ test("allowRequest decides on every node", async (t) => {
     assert.deepEqual([refusal.status, (await refusal.json()).message], [403, "no ticket"]);
   }
 });
+
+test("fetchSockets in a disconnect handler leaves out the sockets that have just gone", async (t) => {
+  const [{ io, socket }] = await twoWorkers(t);
+  const fetched = [];
+  for (const node of nodes) {
+    const clients = await Promise.all(Array.from({ length: 8 }, () => connect(t, node.url)));
+    await until("the sockets", async () => (await io.fetchSockets()).length === clients.length + 2);
+    for (const leaving of io.of("/").sockets.values()) {
+      leaving.on("disconnect", () => fetched.push(io.fetchSockets().catch((error) => [error])));
+    }
+    for (const client of clients) client.disconnect();
+    await until("their end", async () => (await io.fetchSockets()).length === 2);
+  }
+  assert.ok(fetched.length > 0);
+  for (const sockets of await Promise.all(fetched))
+    assert.ok(
+      sockets.some(({ id }) => id === socket.id),
+      `${sockets}`,
+    );
+});
+
+test("another worker sees socket.data that was changed through a kept reference", async (t) => {
+  const [one, other] = await twoWorkers(t);
+  const user = (one.socket.data.user = { status: "online" });
+  const status = async () => (await other.io.in(one.socket.id).fetchSockets())[0].data.user?.status;
+  await until("the first status", async () => (await status()) === "online");
+  user.status = "away";
+  await until("the second status", async () => (await status()) === "away");
+});

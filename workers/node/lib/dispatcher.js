@@ -7,6 +7,10 @@ const { SocketHandle, Stage } = require("./handle");
 const { Link } = require("./link");
 const { warn } = require("./options");
 
+/** The sweep takes at most `SWEEP_MS` of each interval: under one percent of the time. */
+const SWEEP_INTERVAL_MS = 250;
+const SWEEP_MS = 2;
+
 /** How long clients wait at a handover for running handlers, so that the next worker gets their `socket.data`. */
 const RELEASE_WAIT_MS = 500;
 /** How long a node may take to answer `drain` and `release`. */
@@ -34,6 +38,10 @@ class Dispatcher {
   #connections = new Map();
   /** @type {Promise<void> | undefined} */
   #handover;
+  /** @type {Iterator<SocketHandle> | undefined} where the last `#sweep` has stopped */
+  #unswept;
+  /** @type {NodeJS.Timeout | undefined} */
+  #sweeps;
   #worker;
 
   /**
@@ -61,6 +69,7 @@ class Dispatcher {
   #otherFrames = {
     welcome: ([, welcome]) => {
       this.state = "serving";
+      this.#sweeps ??= setInterval(() => this.#sweep(), SWEEP_INTERVAL_MS).unref();
       this.link.configure(welcome);
       this.#worker.linked(this.url, welcome);
     },
@@ -132,6 +141,17 @@ class Dispatcher {
     this.touched.clear();
   }
 
+  /** Saves changes of `data` that were made through a kept reference, and so have touched no socket. */
+  #sweep() {
+    const deadline = performance.now() + SWEEP_MS;
+    this.#unswept ??= this.handles.values();
+    while (this.#unswept && performance.now() < deadline) {
+      const { done, value } = this.#unswept.next();
+      if (done) this.#unswept = undefined;
+      else if (value.isDataUsed) value.saveData();
+    }
+  }
+
   /** Closes the connections of new sockets in the middleware. Their clients connect again by themselves. */
   dropUndecided() {
     for (const handle of this.handles.values()) {
@@ -181,6 +201,7 @@ class Dispatcher {
 
   /** Cleans up after the link has closed. If the link broke, the clients of its node count as disconnected. */
   end() {
+    clearInterval(this.#sweeps);
     this.questions.abandonAll();
     const isSeamless = this.#worker.options.handover === "seamless";
     for (const [c, connection] of this.#connections) {

@@ -32,7 +32,7 @@ class SocketHandle {
   #data;
   #savedData;
   /** Whether the application has ever used `data`. Until then it cannot change. */
-  #isDataUsed = false;
+  isDataUsed = false;
 
   /**
    * @param {import("./dispatcher").Dispatcher} dispatcher
@@ -169,20 +169,20 @@ class SocketHandle {
   }
 
   get data() {
-    this.#isDataUsed = true;
+    this.isDataUsed = true;
     this.touch();
     return this.#data;
   }
 
   set data(data) {
-    this.#isDataUsed = true;
+    this.isDataUsed = true;
     this.touch();
     this.#data = data;
   }
 
   /** Notes that `data` may have changed. */
   touch() {
-    if (!this.#isDataUsed) return;
+    if (!this.isDataUsed) return;
     this.dispatcher.touched.add(this);
     this.link.scheduleFlush();
   }

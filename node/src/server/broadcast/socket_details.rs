@@ -1,15 +1,16 @@
 //! Asks other nodes for the details of their sockets: the handshake and the data.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::operator::Operator;
 use super::remote_sockets::RemoteSocket;
-use crate::adapter::Adapter;
+use crate::adapter::{Adapter, Answers};
 use crate::peers::Question;
 use crate::server::base::handshake_details::HandshakeDetails;
 use crate::server::objects::socket_object::Socket;
@@ -27,8 +28,8 @@ pub struct SocketDetails {
 /// Sockets with their details.
 #[derive(Clone)]
 pub struct FetchedSockets {
-    /// The details are `None` if the socket has disconnected, or if its node could not be reached
-    /// or did not answer in time.
+    /// The details are `None` if the node of the socket could not be reached or did not answer in
+    /// time. A socket that has disconnected meanwhile is left out.
     pub sockets: Vec<(RemoteSocket, Option<SocketDetails>)>,
     /// Whether all sockets have their details.
     pub is_complete: bool,
@@ -49,20 +50,30 @@ pub(in crate::server) async fn fetch_details(
         by_owner.entry(socket.node).or_default().push(socket.id);
     }
     let own = by_owner.remove(&me).unwrap_or_default();
-    let asked = by_owner.into_iter().flat_map(|(node, ids)| {
-        let chunks: Vec<_> = ids.chunks(MAX_SOCKETS_PER_QUESTION).map(<[_]>::to_vec).collect();
-        chunks.into_iter().map(move |ids| (node, Question::Details(ids)))
+    let asked = by_owner.into_iter().map(|(node, ids)| {
+        let chunks = ids.chunks(MAX_SOCKETS_PER_QUESTION);
+        let questions = chunks.map(|ids| (node, Question::Details(ids.to_vec())));
+        let answers = adapter.cluster().ask_nodes(adapter.name(), questions.collect());
+        async move { (node, answers.answers(timeout).await) }
     });
-    let collector = adapter.cluster().ask_nodes(adapter.name(), asked.collect());
+    let asked = join_all(asked);
     let mut rows = if own.is_empty() {
         Vec::new()
     } else {
         local_details(&adapter.current_or_retired(), &own)
     };
-    for answer in collector.answers(timeout).await.answers {
-        // A node of a later version may answer in a format that this one cannot read. Its sockets
-        // then have no details.
-        rows.extend(from_ack::<Vec<DetailsRow>>(&answer).unwrap_or_default());
+    let mut silent = HashSet::new();
+    for (node, Answers { answers, mut is_complete }) in asked.await {
+        for answer in answers {
+            match from_ack::<Vec<DetailsRow>>(&answer) {
+                Ok(more) => rows.extend(more),
+                // A node of a later version may answer in a format that this one cannot read.
+                Err(_) => is_complete = false,
+            }
+        }
+        if !is_complete {
+            silent.insert(node);
+        }
     }
     let mut details: HashMap<String, SocketDetails> = rows
         .into_iter()
@@ -70,9 +81,9 @@ pub(in crate::server) async fn fetch_details(
         .collect();
     let sockets: Vec<_> = sockets
         .into_iter()
-        .map(|socket| {
+        .filter_map(|socket| {
             let details = details.remove(socket.id.as_str());
-            (socket, details)
+            (details.is_some() || silent.contains(&socket.node)).then_some((socket, details))
         })
         .collect();
     let is_complete = sockets.iter().all(|(_, details)| details.is_some());

@@ -82,9 +82,12 @@ pub(crate) async fn answer_questions(io: Io, mut questions: mpsc::Receiver<Inbou
         match (question, io.namespace(&namespace)) {
             // This node does not have the namespace. Dropping the reply says that there is no
             // answer.
-            (Question::Details(_) | Question::ServerEvent(_), None) => {}
-            (Question::Details(sockets), Some(namespace)) => {
-                let details = socket_details::local_details(&namespace.adapter, &sockets);
+            (Question::ServerEvent(_), None) => {}
+            (Question::Details(sockets), namespace) => {
+                // A dynamic namespace may have been removed with the last of these sockets.
+                let details = namespace.map_or_else(Vec::new, |namespace| {
+                    socket_details::local_details(&namespace.adapter, &sockets)
+                });
                 if let Ok(payload) = to_payload(None, &(details,)) {
                     reply.send(payload);
                 }

@@ -142,7 +142,7 @@ fn answered(ask: u64, is_complete: bool) -> Frames {
     Frames::one("answered", format_args!("{ask},{is_complete}"))
 }
 
-/// `None` if the socket has just ended, or its node has not answered.
+/// `None` if the node of the socket has not answered.
 fn describe((socket, details): (RemoteSocket, Option<SocketDetails>)) -> Option<Value> {
     let SocketDetails { handshake, data } = details?;
     let mut rooms = names_for_worker(&socket.rooms);
