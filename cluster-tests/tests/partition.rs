@@ -2,6 +2,7 @@
 
 use cluster_tests::cluster::Cluster;
 use cluster_tests::properties::{self, stretch};
+use cluster_tests::proxy::Flow;
 use cluster_tests::traffic::{self, Sent, Talker, heard};
 use cluster_tests::wait;
 
@@ -45,4 +46,27 @@ async fn cut_off_a_leader(durability: &str) {
     properties::assert_kept(&sent, &[heard("ann", &ann), whole.clone()]);
     // Bob's connection may have been closed. The messages up to that point must have no gap.
     stretch::check(&heard("bob", &bob), &whole).unwrap_or_else(|gap| panic!("{gap}"));
+}
+
+#[tokio::test]
+async fn a_node_that_gets_no_entries_turns_unready_and_lets_its_clients_go() {
+    let mut cluster = Cluster::builder(3).proxied().start().await;
+    let (leader, deaf) = cluster.roles().await;
+    let bob = cluster.client(&deaf, "/").await;
+    let ann = Talker::start("ann", cluster.client(&leader, "/").await);
+    ann.progress(20).await;
+
+    for other in cluster.ids().iter().filter(|id| **id != deaf) {
+        cluster.links().requests(other, &deaf, Flow::Drop);
+    }
+    bob.closed().await;
+    let reason = cluster.ready(&deaf).await.unwrap_err();
+    assert!(reason.contains("no log entries arrive"), "{reason}");
+    ann.progress(20).await;
+
+    cluster.links().heal();
+    cluster.wait_all_ready().await;
+    let cat = cluster.client(&deaf, "/").await;
+    let (ann, _sent) = ann.stop().await;
+    traffic::last_word(&ann, &[&ann, &cat]).await;
 }

@@ -28,6 +28,7 @@ mod reclaim;
 mod recovery;
 mod relay;
 mod rolling_restart;
+mod scale_down;
 mod sessions;
 mod slow_reader;
 mod start_order;

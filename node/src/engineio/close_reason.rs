@@ -174,6 +174,8 @@ pub(crate) enum ServerCause {
     ServerClosed,
     #[error("consensus or delivery failed on this node")]
     NodeFailed,
+    #[error("this node gets no log entries")]
+    LogStuck,
     #[error("the application stopped its API")]
     ApiStopped,
     #[error("a socket was lost while this node counted as dead")]
@@ -217,6 +219,7 @@ impl ServerCause {
             | Self::RelayDrained
             | Self::CutOff
             | Self::NodeFailed
+            | Self::LogStuck
             | Self::ServerClosed
             | Self::ApiStopped
             | Self::SocketLost => CloseReason::ServerShutdown,

@@ -72,6 +72,11 @@ impl AdminView {
         if self.drain_requested.is_cancelled() {
             return Err("draining".to_owned());
         }
+        if *self.backbone.raft.is_log_stuck().borrow() {
+            return Err("no log entries arrive: check that the other nodes can connect to \
+                cluster.advertise or cluster.address of this node"
+                .to_owned());
+        }
         status_reason(self.backbone.raft.current_status())?;
         if self.has_client_port && !limits::have_room_for_clients() {
             return Err("too many open files: no more clients fit".to_owned());

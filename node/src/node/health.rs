@@ -1,6 +1,7 @@
 //! Watches the parts that a node cannot work without, and closes all clients when one of them
 //! fails.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use tokio::sync::watch;
@@ -37,6 +38,7 @@ impl Health {
         let reason = tokio::select! {
             reason = backbone.raft.failed() => format!("consensus: {reason}"),
             () = backbone.cluster.failed() => "delivery: a namespace's task panicked".to_owned(),
+            never = close_clients_of_stuck_log(&backbone, &transport) => match never {},
         };
         self.0.send_replace(Some(reason.into()));
         // Close the connections first, so that their cause is `NodeFailed` and not `ServerClosed`.
@@ -44,4 +46,16 @@ impl Health {
         transport.close_all_because(ServerCause::NodeFailed);
         io.close().await;
     }
+}
+
+/// The clients of a node that gets no log entries would hear nothing. The other nodes can serve
+/// them, unlike after a loss of the quorum.
+async fn close_clients_of_stuck_log(backbone: &Backbone, transport: &Transport) -> Infallible {
+    let mut is_stuck = backbone.raft.is_log_stuck();
+    while is_stuck.changed().await.is_ok() {
+        if *is_stuck.borrow_and_update() {
+            transport.close_all_because(ServerCause::LogStuck);
+        }
+    }
+    std::future::pending().await
 }

@@ -161,7 +161,7 @@ fn quorum_problem(members: &[MemberReport]) -> Option<String> {
     let is_reachable = |member: &&&MemberReport| ![DOWN, UNREACHABLE].contains(&&*member.state);
     let (all, reachable) = (voters.len(), voters.iter().filter(is_reachable).count());
     if reachable == all {
-        None
+        (all == 2).then(|| "there are only 2 voters: if one stops, the quorum is lost".to_owned())
     } else if reachable * 2 <= all {
         Some(format!("there is no quorum: {reachable} of {all} voters are reachable"))
     } else if (reachable - 1) * 2 <= all {
@@ -195,6 +195,15 @@ mod tests {
         let mut members = vec![member("n1", 1, LEADER, "alive"), member("n2", 2, "voter", "alive")];
         members.push(member("n3", 3, "voter", "draining"));
         assert_eq!(problems_of(members), [""; 0]);
+    }
+
+    #[test]
+    fn two_voters_are_reported_although_both_answer() {
+        let members = vec![member("n1", 1, LEADER, "alive"), member("n2", 2, "voter", "alive")];
+        assert_eq!(
+            problems_of(members),
+            ["there are only 2 voters: if one stops, the quorum is lost"]
+        );
     }
 
     #[test]

@@ -208,6 +208,11 @@ impl Raft {
         self.shared.member_state.status_at(Instant::now())
     }
 
+    /// Whether the cluster works, but its log entries do not reach this node.
+    pub(crate) fn is_log_stuck(&self) -> watch::Receiver<bool> {
+        self.shared.member_state.is_log_stuck.subscribe()
+    }
+
     /// Whether this node may choose the receivers of a direct packet by its [`view`](Self::view).
     /// Otherwise it must send the packet to every live node.
     ///

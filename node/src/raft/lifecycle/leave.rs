@@ -2,10 +2,10 @@
 //! nodes wait for it.
 //!
 //! The node announces that it drains, and transfers leadership. It then refuses new changes, and
-//! waits until the results of the open ones are known. If its data is only in memory, it also
-//! gives up its vote. Finally it tells the leader that it ends, so that the leader declares it
-//! dead at once. Each step has a time limit, and ends early if too few voters are left to commit
-//! anything.
+//! waits until the results of the open ones are known. It gives its vote to a learner, if there is
+//! one. If its data is only in memory, it gives up its vote in any case. Finally it tells the
+//! leader that it ends, so that the leader declares it dead at once. Each step has a time limit,
+//! and ends early if too few voters are left to commit anything.
 
 use std::time::Duration;
 
@@ -21,6 +21,10 @@ use crate::state::{Change, NodeId, NodeStatus};
 
 /// How long a draining node waits for each step that needs other nodes.
 const DRAIN_STEP: Duration = Duration::from_secs(2);
+
+/// How long a draining voter waits for a learner to take its vote. A leader of a released version
+/// never arranges that.
+const VOTE_HANDOVER: Duration = Duration::from_secs(4);
 
 /// Time between two checks whether this node still votes.
 const VOTE_PAUSE: Duration = Duration::from_millis(50);
@@ -54,6 +58,9 @@ impl Raft {
         let limit = self.shared.settings.propose_timeout + DRAIN_STEP;
         if self.unless_quorum_lost(limit, self.shared.proposals.drain()).await.is_none() {
             warn!("stopping with proposed changes whose outcome is unknown");
+        }
+        if self.unless_quorum_lost(VOTE_HANDOVER, self.wait_for_successor()).await.is_none() {
+            warn!("no learner has taken over the vote of this node");
         }
         if self.unless_quorum_lost(DRAIN_STEP, self.give_up_vote()).await.is_none() {
             warn!("could not leave the voters; this node's vote is lost with its in-memory log");
@@ -111,6 +118,26 @@ impl Raft {
                 info!(leader = known.id(), name, "leadership handed over");
             }
             Some(Err(_)) | None => warn!("leadership could not be handed over"),
+        }
+    }
+
+    /// Waits while this node votes although a learner could take its place. The leader makes that
+    /// change. Without it, two voters that stop together would end the quorum.
+    async fn wait_for_successor(&self) {
+        // A node without a disk asks for its removal instead. The only voter keeps its vote.
+        let is_in_memory = self.shared.settings.durability == Durability::Memory;
+        if is_in_memory || self.voters().len() == 1 {
+            return;
+        }
+        loop {
+            let (members, view) = (self.members(), self.view());
+            let stays = |node| view.node(node).is_some_and(|row| row.status == NodeStatus::Alive);
+            let votes = members.iter().any(|member| member.node == self.shared.me && member.votes);
+            if !votes || !members.iter().any(|member| !member.votes && stays(member.node)) {
+                return;
+            }
+            self.transfer_leadership().await;
+            tokio::time::sleep(VOTE_PAUSE).await;
         }
     }
 

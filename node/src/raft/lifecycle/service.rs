@@ -199,6 +199,7 @@ impl Raft for RaftService {
         request: Request<Streaming<proto::SnapshotChunk>>,
     ) -> Result<Response<proto::SnapshotReply>, Status> {
         self.admit(&request)?;
+        let _transfer = self.shared.member_state.snapshot_transfers.clone();
         let mut chunks = request.into_inner();
         let first = next_chunk(&mut chunks).await?.and_then(|chunk| chunk.head);
         let head = first.ok_or(WireError::Missing("snapshot head"))?;

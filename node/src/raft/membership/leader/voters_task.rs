@@ -15,7 +15,7 @@ use super::voters::{MemberHealth, MembershipChange, VoterPlanner};
 use crate::raft::base::runtime::every;
 use crate::raft::base::types::{MemberInfo, TypeConfig};
 use crate::raft::membership::raft_shared::RaftShared;
-use crate::state::{Change, NodeId, Owner, State};
+use crate::state::{Change, NodeId, NodeStatus, Owner, State};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -55,7 +55,7 @@ pub(in crate::raft::membership) fn handle_report(
             false
         }
     };
-    if must_wait {
+    if must_wait || drains(&shared.view.load(), owner.node) {
         shared.leader_state.membership_review.notify_one();
     }
     must_wait
@@ -75,6 +75,10 @@ pub(crate) fn remove_member(shared: &RaftShared, node: NodeId) -> proto::RemoveM
         shared.leader_state.membership_review.notify_one();
     }
     proto::RemoveMemberReply { accepted: !is_alive, is_alive }
+}
+
+fn drains(view: &State, node: NodeId) -> bool {
+    view.node(node).is_some_and(|row| row.status == NodeStatus::Draining)
 }
 
 /// Whether the node votes in the committed membership or in the latest one.
@@ -178,6 +182,7 @@ fn current_membership(shared: &RaftShared) -> Option<CurrentMembership> {
             },
             caught_up: *node == shared.me || has_caught_up(&metrics, *node, &notes),
             is_down: owner.is_none(),
+            drains: drains(&view, *node),
             leaves: notes.leaves(*node),
             waiting: owner.and_then(|owner| notes.waiting_for(owner, now)),
         }

@@ -54,6 +54,28 @@ impl RenewalStep {
     }
 }
 
+/// After this many renewals without a new entry, the log of a node that lacks entries is stuck.
+/// That is 5 s with the default lease. It is no time, because a node may have stood still.
+const STUCK_RENEWALS: u32 = 10;
+
+/// Notices that the leader grants leases, but that its entries do not arrive.
+#[derive(Default)]
+pub(super) struct LogProgress {
+    own_end: u64,
+    renewals_behind: u32,
+}
+
+impl LogProgress {
+    /// Notes a renewal, and returns whether the log is stuck. A log that grows is never stuck,
+    /// however far it is behind.
+    pub(super) fn is_stuck_after(&mut self, own_end: u64, leader_end: u64) -> bool {
+        let is_waiting = own_end == self.own_end && own_end < leader_end;
+        self.renewals_behind = if is_waiting { self.renewals_behind + 1 } else { 0 };
+        self.own_end = own_end;
+        self.renewals_behind >= STUCK_RENEWALS
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -81,6 +103,15 @@ mod tests {
         for failure in failures() {
             assert!(matches!(RenewalStep::after(failure, true, false), RenewalStep::Fence(_)));
         }
+    }
+
+    #[test]
+    fn only_a_log_that_is_behind_and_does_not_grow_is_stuck() {
+        let mut progress = LogProgress::default();
+        assert!((1..100).all(|own_end| !progress.is_stuck_after(own_end, 9000)));
+        assert!((1..100).all(|_| !progress.is_stuck_after(100, 100)));
+        assert!((1..STUCK_RENEWALS).all(|_| !progress.is_stuck_after(100, 101)));
+        assert!(progress.is_stuck_after(100, 101));
     }
 
     #[test]

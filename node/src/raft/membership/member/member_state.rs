@@ -10,6 +10,7 @@
 //!
 //! `Draining` can follow every status. The task in `registration.rs` makes all other transitions.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -25,11 +26,22 @@ pub(crate) struct MemberState {
     status: StatusCell,
     lease: OwnLease,
     proposals: ProposalQueue,
+    /// Whether the node is fenced because the entries of a working cluster do not reach it.
+    pub(crate) is_log_stuck: watch::Sender<bool>,
+    /// Each transfer of a snapshot to this node holds a clone.
+    pub(crate) snapshot_transfers: Arc<()>,
 }
 
 impl MemberState {
     pub(crate) fn new(lease: Duration, proposals: ProposalQueue) -> Self {
-        Self { status: StatusCell::starting(), lease: OwnLease::new(lease), proposals }
+        let is_log_stuck = watch::Sender::new(false);
+        Self {
+            status: StatusCell::starting(),
+            lease: OwnLease::new(lease),
+            proposals,
+            is_log_stuck,
+            snapshot_transfers: Arc::default(),
+        }
     }
 
     pub(crate) fn status(&self) -> Status {

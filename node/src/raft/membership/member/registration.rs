@@ -12,12 +12,13 @@ use std::io;
 use std::time::Duration;
 
 use flotilla_proto::raft as proto;
+use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use super::duplicate_names::warn_of_duplicates;
-use super::lease_renewal::{RenewalError, RenewalStep};
+use super::lease_renewal::{LogProgress, RenewalError, RenewalStep};
 use super::status::Status;
 use crate::raft::base::planted::PlantedBug;
 use crate::raft::membership::bootstrap::{become_member, rejoin_if_removed};
@@ -130,6 +131,7 @@ async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_read
     let mut registration = shared.outputs.registration.subscribe();
     let lease = shared.member_state.lease();
     let mut next = Instant::now();
+    let mut progress = LogProgress::default();
     loop {
         tokio::select! {
             biased;
@@ -142,6 +144,12 @@ async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_read
         let now = Instant::now();
         next = now + RENEW_PAUSE;
         match RenewalStep::after(reply, *has_been_ready, lease.is_held(now)) {
+            RenewalStep::Extend { log_end, is_ready: true }
+                if !is_receiving_snapshot(shared)
+                    && progress.is_stuck_after(own_log_end(shared), log_end) =>
+            {
+                wait_for_entries(shared).await;
+            }
             RenewalStep::Extend { log_end, is_ready } => {
                 shared.member_state.extend_lease(requested_at, log_end, &shared.outputs).await;
                 if is_ready {
@@ -160,6 +168,29 @@ async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_read
             }
         }
     }
+}
+
+/// The log does not grow meanwhile. A transfer that stalls ends by a timeout of its own.
+fn is_receiving_snapshot(shared: &RaftShared) -> bool {
+    std::sync::Arc::strong_count(&shared.member_state.snapshot_transfers) > 1
+}
+
+fn own_log_end(shared: &RaftShared) -> u64 {
+    shared.consensus.metrics().borrow_watched().last_log_index.unwrap_or(0)
+}
+
+/// Gives up the lease until entries arrive again. So the leader declares this node dead, and its
+/// sockets leave their rooms.
+async fn wait_for_entries(shared: &RaftShared) {
+    let (address, stuck_at) = (&shared.member.address, own_log_end(shared));
+    warn!(address, "this node gets no log entries; check that the other nodes can connect to it");
+    shared.member_state.fence(Status::Fenced);
+    shared.member_state.is_log_stuck.send_replace(true);
+    while own_log_end(shared) == stuck_at {
+        tokio::time::sleep(RENEW_PAUSE).await;
+    }
+    shared.member_state.is_log_stuck.send_replace(false);
+    info!("this node gets log entries again");
 }
 
 /// Sends one request for a lease. Gives up after one renewal interval, or earlier if the present

@@ -8,6 +8,7 @@
 //!
 //! - A voter is gone for good if it said so, or if it is silent and another node answers at its
 //!   address. It stops voting at once, and is removed.
+//! - A voter that drains is replaced at once by a learner that stays.
 //! - A voter that is down is replaced at once by a node that starts.
 //! - A voter that is silent for `raft.replace_voter_after` is replaced by any learner.
 
@@ -33,6 +34,8 @@ pub(in crate::raft::membership) struct MemberHealth {
     pub(in crate::raft::membership) caught_up: bool,
     /// The cluster has declared the member dead, or the member has not registered yet.
     pub(in crate::raft::membership) is_down: bool,
+    /// The member is shutting down. Nobody knows whether it comes back.
+    pub(in crate::raft::membership) drains: bool,
     /// The member said that it will not come back with this id.
     pub(in crate::raft::membership) leaves: bool,
     /// How long the member has been waiting to become ready for the first time; None if it is not.
@@ -102,6 +105,7 @@ impl VoterPlanner {
                 member.caught_up
                     && member.silent < CONTACT_TIMEOUT
                     && !member.is_down
+                    && !member.drains
                     && !member.leaves
             })
             .collect();
@@ -140,7 +144,9 @@ impl VoterPlanner {
         let replacement = replacement?;
         let may_return = self.voting().find(|voter| {
             let is_down = voter.is_down && voter.silent >= CONTACT_TIMEOUT;
-            voter.silent > self.replace_after || (is_down && replacement.waiting.is_some())
+            voter.silent > self.replace_after
+                || (is_down && replacement.waiting.is_some())
+                || (voter.drains && voter.node != self.me)
         });
         may_return.map(|voter| voter.node)
     }

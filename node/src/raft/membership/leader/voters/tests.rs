@@ -19,6 +19,7 @@ fn serving(node: NodeId) -> MemberHealth {
         silent: Duration::from_millis(50),
         caught_up: true,
         is_down: false,
+        drains: false,
         leaves: false,
         waiting: None,
     }
@@ -58,6 +59,21 @@ fn learners_are_promoted_to_an_odd_number() {
     let members: Vec<_> = (1..=3).map(serving).collect();
     assert_eq!(planner(&[1], members.clone()).next_change(), vote(&[1, 2, 3]));
     assert_eq!(planner(&[1, 2], members).next_change(), vote(&[1, 2, 3]));
+}
+
+#[test]
+fn voter_that_drains_is_replaced_by_a_learner_that_stays() {
+    let next = |voters: &[NodeId], draining: &[NodeId]| {
+        let member = |node| MemberHealth { drains: draining.contains(&node), ..serving(node) };
+        planner(voters, (1..=5).map(member).collect()).next_change()
+    };
+    assert_eq!(next(&[1, 2, 3], &[2, 3]), vote(&[1, 3, 4]));
+    assert_eq!(next(&[1, 3, 4], &[2, 3]), vote(&[1, 4, 5]));
+    assert_eq!(next(&[1, 2, 3], &[3, 4]), vote(&[1, 2, 5]));
+    assert_eq!(next(&[1, 2, 3], &[3, 4, 5]), None, "without a successor it keeps its vote");
+    assert_eq!(next(&[1, 2, 3], &[1]), None, "the leader hands over leadership first");
+    let single = planner(&[1], vec![MemberHealth { drains: true, ..serving(1) }, serving(2)]);
+    assert_eq!(single.next_change(), None, "two voters would be worse than one");
 }
 
 #[test]
@@ -184,6 +200,7 @@ impl Model {
             let since = |at: Duration| self.now - at.max(leads_since);
             let silent = process.ended.map_or(Duration::ZERO, since);
             MemberHealth {
+                drains: false,
                 node: *node,
                 address: process.address.clone(),
                 silent,
