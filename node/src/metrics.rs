@@ -11,6 +11,7 @@ use std::sync::{Mutex, MutexGuard};
 
 pub use gauges::{Gauges, RAFT_ROLES};
 pub use instruments::{Counter, Delays};
+pub(crate) use refused::CLIENT_LIMITS;
 pub use refused::{
     CONNECTS_REFUSED, ConnectsRefused, HANDSHAKES_REFUSED, HandshakesRefused, RATE_LIMITED,
     RateLimited,

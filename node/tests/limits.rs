@@ -1,14 +1,19 @@
 //! Tests the limits for clients that connect or send too fast, and for idle HTTP connections.
 
 use std::num::NonZeroUsize;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use flotilla::config::Config;
 use flotilla::engineio::EngineConfig;
 use flotilla::metrics;
-use flotilla::server::{Ack, Args, Io};
+use flotilla::server::{Ack, Args, Data, EmitError, Io, Socket};
+use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 use crate::common::roaming::{self, Answer};
 use crate::common::{TestNode, start_with, until};
@@ -133,4 +138,139 @@ async fn idle_stream_is_closed_after_the_time_that_is_set() {
     request(&mut idle).await;
     until_closed(&mut idle).await;
     node.stop().await;
+}
+
+#[tokio::test]
+async fn events_that_piled_up_while_the_node_did_not_read_are_within_the_rate() {
+    let node = start(|config| config.limits.event_rate = NonZeroUsize::new(10)).await;
+    let mut client = node.connect().await;
+    assert_eq!(client.call(&json!(["echo", 0])).await, 0);
+    let conn = node.io().of("/").sockets()[0].conn();
+    conn.pause(true);
+    let started = Instant::now();
+    for id in 1..=20 {
+        // Eight events in a second.
+        tokio::time::sleep_until(started + Duration::from_millis(125 * id)).await;
+        client.send(&format!(r#"2{id}["echo",{id}]"#)).await;
+    }
+    conn.pause(false);
+    for id in 1..=20 {
+        client.expect(&format!("3{id}[{id}]")).await;
+    }
+}
+
+fn client_limits(reason: &str) -> u64 {
+    let is_meant = |sample: &metrics::Sample<u64>| {
+        sample.name == "flotilla_client_limits_total"
+            && sample.label.as_ref().is_some_and(|label| label.1 == reason)
+    };
+    metrics::counters().into_iter().find(is_meant).unwrap().value
+}
+
+/// The handlers of the event `wait` wait until the gate opens.
+struct Gate {
+    open: Semaphore,
+    started: AtomicUsize,
+}
+
+async fn start_with_gate() -> (TestNode, Arc<Gate>) {
+    let gate = Arc::new(Gate { open: Semaphore::new(0), started: AtomicUsize::new(0) });
+    let (node, shared) = (start(|_| {}).await, gate.clone());
+    node.io().of("/").on("wait", move |ack: Ack| {
+        let gate = shared.clone();
+        async move {
+            gate.started.fetch_add(1, Ordering::SeqCst);
+            drop(gate.open.acquire().await);
+            ack.send(())
+        }
+    });
+    (node, gate)
+}
+
+#[tokio::test]
+async fn client_with_many_waiting_handlers_is_not_read_and_loses_nothing() {
+    const EVENTS: usize = 20_000;
+    let (node, gate) = start_with_gate().await;
+    let (mut client, mut other) = (node.connect().await, node.connect().await);
+    let pauses = client_limits("handlers_paused");
+    let flood = async {
+        for id in 0..EVENTS {
+            client.send(&format!(r#"2{id}["wait"]"#)).await;
+        }
+        for _ in 0..EVENTS {
+            assert!(client.text().await.ends_with("[]"));
+        }
+    };
+    let observe = async {
+        until("the pause", async || {
+            let is_paused = client_limits("handlers_paused") > pauses;
+            (is_paused && gate.started.load(Ordering::SeqCst) >= 2048).then_some(())
+        })
+        .await;
+        for number in 0..200 {
+            assert_eq!(other.call(&json!(["echo", number])).await, number);
+        }
+        // What one read has brought is still handled.
+        assert!(gate.started.load(Ordering::SeqCst) < EVENTS / 2);
+        gate.open.close();
+    };
+    tokio::join!(flood, observe);
+}
+
+#[tokio::test]
+async fn client_that_owes_an_ack_is_read_and_its_surplus_events_are_refused() {
+    const ADMITTED: usize = 8 * 2048;
+    let (node, gate) = start_with_gate().await;
+    let mut client = node.connect().await;
+    let socket = until("the socket", async || node.io().of("/").sockets().pop()).await;
+    let asked = socket.timeout(Duration::MAX).emit_with_ack("there?", ());
+    let question = client.text().await;
+    for id in 0..=ADMITTED {
+        client.send(&format!(r#"2{id}["wait"]"#)).await;
+    }
+    let refusal = r#"[{"error":{"message":"too many events wait for their handlers"}}]"#;
+    client.expect(&format!("3{ADMITTED}{refusal}")).await;
+    client.send(&question.replacen('2', "3", 1)).await;
+    assert_eq!(asked.answer::<String>().await.unwrap(), "there?");
+    assert_eq!(gate.started.load(Ordering::SeqCst), ADMITTED);
+}
+
+#[tokio::test]
+async fn client_that_is_not_read_can_still_be_asked_for_an_ack() {
+    let (node, gate) = start_with_gate().await;
+    let mut client = node.connect().await;
+    for _ in 0..2048 {
+        client.send(r#"2["wait"]"#).await;
+    }
+    until("the limit", async || (gate.started.load(Ordering::SeqCst) == 2048).then_some(())).await;
+    let asked = node.io().of("/").sockets()[0].timeout(crate::common::PATIENCE);
+    let asked = asked.emit_with_ack("there?", ());
+    client.answer(r#"["there?"]"#, "[true]").await;
+    assert!(asked.answer::<bool>().await.unwrap());
+}
+
+#[tokio::test]
+async fn room_with_a_long_name_is_refused_in_every_kind_of_join() {
+    let (longest, too_long) = ("x".repeat(4096), "x".repeat(4097));
+    let node = start(|_| {}).await;
+    let (namespace, name) = (node.io().of("/"), too_long.clone());
+    namespace.with(move |socket: Socket| {
+        let joined = socket.join(&name);
+        async move {
+            assert!(matches!(joined.await, Err(EmitError::TooManyRooms)));
+            Ok(())
+        }
+    });
+    namespace.on("join", async |socket: Socket, Data(room): Data<String>, ack: Ack| {
+        ack.send(socket.join(room).await.is_ok())
+    });
+    let mut client = node.connect().await;
+    assert_eq!(client.call(&json!(["join", longest])).await, true);
+    assert_eq!(client.call(&json!(["join", too_long])).await, false);
+    assert!(matches!(namespace.sockets_join(&too_long).await, Err(EmitError::TooManyRooms)));
+    let [remote] = &namespace.fetch_sockets()[..] else { panic!("one socket") };
+    assert!(matches!(remote.join(&too_long).await, Err(EmitError::TooManyRooms)));
+    namespace.sockets()[0].leave(&too_long).await.unwrap();
+    assert_eq!(remote.rooms, [longest]);
+    assert!(client_limits("room_name") >= 4);
 }

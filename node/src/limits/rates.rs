@@ -44,23 +44,41 @@ impl Rate {
 pub struct RateUsage {
     /// When the full burst is available again.
     free_at: Option<Instant>,
+    /// Allowance beyond the burst, in microseconds: see [`Self::allow_for`].
+    kept_micros: u32,
 }
 
 impl RateUsage {
     /// Counts a connection or event. Returns false, and does not count it, if this would exceed
     /// the rate.
     pub fn admit(&mut self, rate: Rate, now: Instant) -> bool {
-        let free_at = self.free_at.map_or(now, |free_at| free_at.max(now)) + rate.interval;
-        let is_admitted = free_at <= now + BURST;
-        if is_admitted {
-            self.free_at = Some(free_at);
+        if self.free_at.is_some_and(|free_at| free_at + BURST < now) {
+            self.kept_micros = 0;
         }
-        is_admitted
+        let free_at = self.free_at.map_or(now, |free_at| free_at.max(now)) + rate.interval;
+        if free_at <= now + BURST {
+            self.free_at = Some(free_at);
+            return true;
+        }
+        let left = self.kept_micros.checked_sub(micros(rate.interval).max(1));
+        self.kept_micros = left.unwrap_or(0);
+        left.is_some()
+    }
+
+    /// Adds the allowance of a time in which the node has not read the client: the events that it
+    /// has sent meanwhile arrive all at once. The addition ends when the client has calmed down.
+    pub(crate) fn allow_for(&mut self, pause: Duration, now: Instant) {
+        self.kept_micros = self.kept_micros.saturating_add(micros(pause));
+        self.free_at = self.free_at.max(Some(now));
     }
 
     fn is_free(&self, now: Instant) -> bool {
         self.free_at.is_none_or(|free_at| free_at <= now)
     }
+}
+
+fn micros(duration: Duration) -> u32 {
+    u32::try_from(duration.as_micros()).unwrap_or(u32::MAX)
 }
 
 /// Which limit a new connection would exceed.
@@ -156,6 +174,16 @@ mod tests {
         assert_eq!(count_admitted(&mut usage, rate, start + Duration::from_millis(99)), 0);
         assert_eq!(count_admitted(&mut usage, rate, start + Duration::from_millis(300)), 3);
         assert_eq!(count_admitted(&mut usage, rate, start + Duration::from_secs(60)), 10);
+    }
+
+    #[test]
+    fn allowance_of_a_pause_is_added_for_a_short_time() {
+        let (start, mut usage) = (Instant::now(), RateUsage::default());
+        let (rate, pause) = (Rate::per_second(number(10).unwrap()), Duration::from_secs(12));
+        usage.allow_for(pause, start);
+        assert_eq!(count_admitted(&mut usage, rate, start), 10 + 120);
+        usage.allow_for(pause, start + pause);
+        assert_eq!(count_admitted(&mut usage, rate, start + pause * 2), 10);
     }
 
     #[test]

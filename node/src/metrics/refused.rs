@@ -66,6 +66,19 @@ impl RateLimited {
     }
 }
 
+/// How often a client has reached a limit that protects the other clients.
+pub(crate) static CLIENT_LIMITS: ClientLimits = ClientLimits {
+    pauses: Counter::new(),
+    events_refused: Counter::new(),
+    long_room_names: Counter::new(),
+};
+
+pub(crate) struct ClientLimits {
+    pub(crate) pauses: Counter,
+    pub(crate) events_refused: Counter,
+    pub(crate) long_room_names: Counter,
+}
+
 /// Samples of all counters in this file.
 pub(super) fn samples() -> impl Iterator<Item = Sample<u64>> {
     let HandshakesRefused { draining, no_quorum } = &HANDSHAKES_REFUSED;
@@ -81,7 +94,15 @@ pub(super) fn samples() -> impl Iterator<Item = Sample<u64>> {
     ];
     let help = "Clients that were not let into a namespace.";
     let connects = connects.map(|row| sample("flotilla_connects_refused_total", help, row));
-    handshakes.into_iter().chain(connects).chain(rate_limited())
+    let ClientLimits { pauses, events_refused, long_room_names } = &CLIENT_LIMITS;
+    let limits = [
+        ("handlers_paused", pauses),
+        ("handlers_refused", events_refused),
+        ("room_name", long_room_names),
+    ];
+    let help = "Times that a client reached a limit that protects the other clients.";
+    let limits = limits.map(|row| sample("flotilla_client_limits_total", help, row));
+    handshakes.into_iter().chain(connects).chain(rate_limited()).chain(limits)
 }
 
 fn rate_limited() -> impl Iterator<Item = Sample<u64>> {

@@ -60,6 +60,10 @@ impl PendingAcks {
         Some(requester)
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(super) fn into_requesters(self) -> impl Iterator<Item = Requester> {
         self.0.into_iter().map(|(_, requester)| requester)
     }

@@ -138,6 +138,11 @@ impl Recipient {
         std::mem::take(&mut *self.pending_acks()).into_requesters()
     }
 
+    /// Whether the client has not answered an emit yet.
+    pub(crate) fn owes_acks(&self) -> bool {
+        !self.pending_acks().is_empty()
+    }
+
     fn pending_acks(&self) -> MutexGuard<'_, PendingAcks> {
         self.pending_acks.lock().expect("nothing panics while it holds the pending acks")
     }

@@ -5,18 +5,58 @@
 
 use std::sync::Arc;
 
+use bytestring::ByteString;
+use tracing::warn;
+
 use super::Adapter;
 use crate::adapter::local::room_events::{RoomEvent, RoomEventWatcher};
+use crate::limits::WarningLimit;
+use crate::metrics;
 use crate::raft::Receipt;
-use crate::state::{Change, RoomAction, Rooms, SocketId, Target};
+use crate::state::{Change, Outcome, RoomAction, Rooms, SocketId, Target};
+
+/// Every node stores the name of each room, and clients often choose it.
+const MAX_ROOM_NAME_BYTES: usize = 4096;
+
+static WARNINGS: WarningLimit = WarningLimit::new();
+
+/// The outcome of a join that `Adapter::admits_room_names` has refused.
+fn refused_join() -> Receipt {
+    let (waiter, receipt) = Receipt::pending();
+    waiter.answer(Ok(Outcome::TooManyRooms));
+    receipt
+}
 
 impl Adapter {
+    /// Whether sockets may join rooms with these names. Reports a refusal.
+    pub(crate) fn admits_room_names(&self, rooms: &[ByteString]) -> bool {
+        let Some(room) = rooms.iter().find(|room| room.len() > MAX_ROOM_NAME_BYTES) else {
+            return true;
+        };
+        metrics::CLIENT_LIMITS.long_room_names.add(1);
+        if WARNINGS.admit("room name") {
+            let (namespace, bytes, max_bytes) = (&self.name, room.len(), MAX_ROOM_NAME_BYTES);
+            warn!(%namespace, bytes, max_bytes, "join refused, because a room name is too long");
+        }
+        false
+    }
+
+    /// Whether a leave of this room has to be replicated. A name that is too long has members only
+    /// if a node of a release has let them in.
+    pub(crate) fn may_have_members(&self, room: &str) -> bool {
+        room.len() <= MAX_ROOM_NAME_BYTES || !self.view().nodes_of_room(&self.name, room).is_empty()
+    }
+
     /// Proposes a join. The receipt resolves once this node has applied it.
     pub fn join(self: &Arc<Self>, socket: SocketId, rooms: Rooms) -> Receipt {
+        if !self.admits_room_names(&rooms) {
+            return refused_join();
+        }
         self.propose_rooms(socket, rooms, RoomAction::Join)
     }
 
-    pub fn leave(self: &Arc<Self>, socket: SocketId, rooms: Rooms) -> Receipt {
+    pub fn leave(self: &Arc<Self>, socket: SocketId, mut rooms: Rooms) -> Receipt {
+        rooms.retain(|room| self.may_have_members(room));
         self.propose_rooms(socket, rooms, RoomAction::Leave)
     }
 
@@ -43,6 +83,9 @@ impl Adapter {
     }
 
     pub fn join_matching(self: &Arc<Self>, target: Target, rooms: Rooms) -> Receipt {
+        if !self.admits_room_names(&rooms) {
+            return refused_join();
+        }
         self.propose_join_matching(Change::JoinMatching {
             namespace: self.name.clone(),
             target: target.into(),
@@ -50,7 +93,8 @@ impl Adapter {
         })
     }
 
-    pub fn leave_matching(&self, target: Target, rooms: Rooms) -> Receipt {
+    pub fn leave_matching(&self, target: Target, mut rooms: Rooms) -> Receipt {
+        rooms.retain(|room| self.may_have_members(room));
         self.propose(Change::LeaveMatching {
             namespace: self.name.clone(),
             target: target.into(),

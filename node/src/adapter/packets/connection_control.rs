@@ -3,6 +3,10 @@
 //! They are part of the [`Outbox`], because all these tasks share the outbox already.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::outbox::Outbox;
 use crate::engineio::TransportKind;
@@ -13,11 +17,41 @@ pub(super) struct ConnectionControl {
     is_websocket: AtomicBool,
     /// The application writes this, and the connection's task follows it.
     is_input_paused: AtomicBool,
+    /// The same, for a client with too many waiting handlers. Only the connection's task writes
+    /// it.
+    is_input_held: AtomicBool,
+    pauses: Mutex<Option<Box<Pauses>>>,
+    /// The handlers of this client's events that wait, and the size of these events.
+    waiting_handlers: AtomicU32,
+    waiting_kib: AtomicU32,
     phase_changes: AtomicU32,
     /// How many acks the client waits for.
     acks_due: AtomicU32,
     /// A [`DrainStage`].
     drain_stage: AtomicU8,
+}
+
+/// For how long the client was not read. Most connections never have a pause.
+#[derive(Debug, Default)]
+struct Pauses {
+    since: Option<Instant>,
+    ended: Duration,
+}
+
+/// A handler that waits: see [`Outbox::count_waiting_handler`].
+pub(crate) struct WaitingHandler {
+    outbox: Arc<Outbox>,
+    kib: u32,
+}
+
+impl Drop for WaitingHandler {
+    fn drop(&mut self) {
+        self.outbox.control.waiting_handlers.fetch_sub(1, Ordering::SeqCst);
+        self.outbox.control.waiting_kib.fetch_sub(self.kib, Ordering::SeqCst);
+        if self.outbox.is_input_held() {
+            self.outbox.nudge();
+        }
+    }
 }
 
 /// How urgently a stopping node wants a connection to end. The stage only moves forward, from 0,
@@ -91,13 +125,60 @@ impl Outbox {
 
     /// Tells the connection's task to stop reading from its client, or to continue.
     pub(crate) fn pause_input(&self, is_paused: bool) {
-        if self.control.is_input_paused.swap(is_paused, Ordering::AcqRel) && !is_paused {
-            self.nudge();
+        if self.control.is_input_paused.swap(is_paused, Ordering::AcqRel) != is_paused {
+            self.time_pause();
+            if !is_paused {
+                self.nudge();
+            }
         }
     }
 
+    /// Like [`pause_input`](Self::pause_input), but independent of what the application asks for.
+    pub(crate) fn hold_input(&self, is_held: bool) {
+        self.control.is_input_held.store(is_held, Ordering::SeqCst);
+        self.time_pause();
+    }
+
+    fn time_pause(&self) {
+        let mut pauses = self.pauses();
+        let pauses = pauses.get_or_insert_default();
+        if self.is_input_paused() {
+            pauses.since.get_or_insert_with(Instant::now);
+        } else if let Some(since) = pauses.since.take() {
+            pauses.ended += since.elapsed();
+        }
+    }
+
+    fn pauses(&self) -> MutexGuard<'_, Option<Box<Pauses>>> {
+        self.control.pauses.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn is_input_held(&self) -> bool {
+        self.control.is_input_held.load(Ordering::SeqCst)
+    }
+
+    /// The length of the pauses that have ended since the last call, if there were any.
+    pub(crate) fn take_pause(&self) -> Option<Duration> {
+        let ended = std::mem::take(&mut self.pauses().as_mut()?.ended);
+        (!ended.is_zero()).then_some(ended)
+    }
+
+    /// Counts a handler as waiting, until the result is dropped.
+    pub(crate) fn count_waiting_handler(self: &Arc<Self>, event_bytes: usize) -> WaitingHandler {
+        let kib = u32::try_from(event_bytes >> 10).unwrap_or(u32::MAX);
+        self.control.waiting_handlers.fetch_add(1, Ordering::SeqCst);
+        self.control.waiting_kib.fetch_add(kib, Ordering::SeqCst);
+        WaitingHandler { outbox: self.clone(), kib }
+    }
+
+    /// The number of waiting handlers, and the size of their events in KiB.
+    pub(crate) fn waiting_handlers(&self) -> (u32, u32) {
+        let ConnectionControl { waiting_handlers, waiting_kib, .. } = &self.control;
+        (waiting_handlers.load(Ordering::SeqCst), waiting_kib.load(Ordering::SeqCst))
+    }
+
     pub(crate) fn is_input_paused(&self) -> bool {
-        self.control.is_input_paused.load(Ordering::Acquire)
+        self.control.is_input_paused.load(Ordering::Acquire) || self.is_input_held()
     }
 
     /// How often a socket of this connection has changed its [phase](crate::adapter::Phase). The

@@ -33,7 +33,7 @@ pub enum EmitError {
     /// The socket has disconnected.
     #[error("socket is gone")]
     Gone,
-    /// The socket would be in more than 4,096 rooms.
+    /// The socket would be in more than 4,096 rooms, or a name has more than 4,096 bytes.
     #[error("too many rooms")]
     TooManyRooms,
     /// The name of the event is reserved, for example `connect` or `disconnect`.

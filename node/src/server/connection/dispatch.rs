@@ -45,15 +45,25 @@ pub(in crate::server) fn event(
     }
     let event = Event::new(socket.clone(), name, payload, ack_id.is_some());
     let checked = handle_if_allowed(middleware, event, ack_id, answered, payload.clone());
-    handler::run_in_place(Box::pin(checked), socket.cluster(), Some(socket.id()));
+    handler::run_for_event(Box::pin(checked), socket, Some(payload));
 }
 
 /// Refuses an event, because its socket has sent more events than `limits.event_rate` allows. If
 /// the client waits for an ack, the answer is an error.
 pub(in crate::server) fn refuse_rate_limited(socket: &Socket, ack_id: Option<u64>) {
     metrics::RATE_LIMITED.events.add(1);
+    answer_with_error(socket, ack_id, "too many events (limits.event_rate)");
+}
+
+/// Refuses an event, because too many handlers of its connection wait.
+pub(super) fn refuse_overloading(socket: &Socket, ack_id: Option<u64>) {
+    metrics::CLIENT_LIMITS.events_refused.add(1);
+    answer_with_error(socket, ack_id, "too many events wait for their handlers");
+}
+
+fn answer_with_error(socket: &Socket, ack_id: Option<u64>, message: &str) {
     if ack_id.is_some() {
-        let error = json!({"error": {"message": "too many events (limits.event_rate)"}});
+        let error = json!({"error": {"message": message}});
         Ack::new(socket.clone(), ack_id, None).send(error).expect("text is JSON");
     }
 }

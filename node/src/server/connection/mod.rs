@@ -7,6 +7,7 @@
 //! - `phase_steps`: decides which step follows from a new phase of the socket
 //! - `socket_phases`: takes these steps, and runs the connect and disconnect handlers
 //! - `dispatch`: runs the handlers of an event
+//! - `waiting_handlers`: decides when a client has so many waiting handlers that it is not read
 
 pub(super) mod clients;
 pub(super) mod connect;
@@ -14,6 +15,7 @@ pub(super) mod dispatch;
 mod new_socket;
 mod phase_steps;
 mod socket_phases;
+mod waiting_handlers;
 
 use std::sync::Arc;
 
@@ -23,6 +25,7 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use self::phase_steps::{Handled, PhaseStep};
+use self::waiting_handlers::{HOLD_CHECK, HandlerLoad, Overload};
 use super::base::event_values::{EventError, Reason};
 use super::base::session_store::sessions::FoundSession;
 use super::namespace::dynamic::ParentSearch;
@@ -58,6 +61,7 @@ pub(crate) struct ConnectionSockets {
     is_sid_used: bool,
     /// CONNECTs that wait until a parent of dynamic namespaces allows their name. Usually empty.
     parent_searches: Vec<ParentSearch>,
+    overload: Option<Box<Overload>>,
 }
 
 struct SocketEntry {
@@ -117,6 +121,7 @@ impl ConnectionSockets {
             phase_changes: 0,
             is_sid_used: false,
             parent_searches: Vec::new(),
+            overload: None,
         };
         connection.handle_outputs();
         connection
@@ -158,6 +163,12 @@ impl ConnectionSockets {
     }
 
     fn handle_event(&mut self, namespace: &str, ack_id: Option<u64>, payload: &Payload) {
+        if self.io.event_rate().is_some()
+            && let Some(pause) = self.outbox.take_pause()
+        {
+            let now = Instant::now();
+            self.sockets.iter_mut().for_each(|entry| entry.events.allow_for(pause, now));
+        }
         let Some(entry) = self.sockets.get_mut(namespace) else { return };
         if !entry.socket.is_connected() {
             return;
@@ -173,8 +184,24 @@ impl ConnectionSockets {
         {
             return dispatch::refuse_rate_limited(&entry.socket, ack_id);
         }
+        if HandlerLoad::of(&self.outbox).refuses_events(self.outbox.is_input_held()) {
+            return dispatch::refuse_overloading(&entry.socket, ack_id);
+        }
         let Some(name) = payload.event_name() else { return };
         dispatch::event(&entry.socket, &name, ack_id, payload);
+        self.update_hold();
+    }
+
+    /// Stops reading from a client with too many waiting handlers, or continues.
+    fn update_hold(&mut self) {
+        let was_held = self.outbox.is_input_held();
+        let owes_acks = || self.sockets.iter().any(|entry| entry.socket.recipient().owes_acks());
+        let must_hold =
+            HandlerLoad::of(&self.outbox).must_hold(&mut self.overload, Instant::now, owes_acks);
+        if must_hold != was_held {
+            self.outbox.hold_input(must_hold);
+            metrics::CLIENT_LIMITS.pauses.add(u64::from(must_hold));
+        }
     }
 
     fn report_error(&self, error: &EventError) {
@@ -216,16 +243,19 @@ impl ConnectionHandler for ConnectionSockets {
         // The protocol core releases the events that the client sent before its socket was
         // accepted.
         self.handle_outputs();
+        self.update_hold();
         any_accepted
     }
 
     fn handle_deadline(&mut self, now: Instant) {
         self.core.handle_deadline(now);
         self.handle_outputs();
+        self.update_hold();
     }
 
     fn deadline(&self) -> Option<Instant> {
-        self.core.deadline()
+        let hold_check = self.outbox.is_input_held().then(|| Instant::now() + HOLD_CHECK);
+        self.core.deadline().into_iter().chain(hold_check).min()
     }
 
     fn handle_upgrade(&mut self, transport: TransportKind) {

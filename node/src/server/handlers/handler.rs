@@ -14,7 +14,9 @@ use super::unfit_events;
 use crate::adapter::Cluster;
 use crate::metrics;
 use crate::server::base::event_values::ExtractError;
-use crate::server::objects::handler_call::{BoxHandler, Context, HandlerFuture};
+use crate::server::objects::handler_call::{BoxHandler, Context, HandlerFuture, Occasion};
+use crate::server::objects::socket_object::Socket;
+use crate::socketio::Payload;
 use crate::state::SocketId;
 
 /// A handler: an async function with up to six arguments that implement [`FromContext`]. It
@@ -100,7 +102,10 @@ pub(crate) fn boxed<Args>(handler: impl Handler<Args>) -> BoxHandler {
 pub(crate) fn run(handler: &BoxHandler, context: &Context<'_>, cluster: &Cluster) {
     let called = catch_unwind(AssertUnwindSafe(|| handler(context)));
     match called {
-        Ok(Ok(future)) => run_in_place(future, cluster, Some(context.socket.id())),
+        Ok(Ok(future)) => match context.occasion {
+            Occasion::Event { payload, .. } => run_for_event(future, context.socket, Some(payload)),
+            _ => run_in_place(future, cluster, Some(context.socket.id())),
+        },
         Ok(Err(error)) => {
             metrics::EVENTS_REFUSED.add(1);
             unfit_events::report(context, &error);
@@ -119,21 +124,43 @@ pub(crate) fn call_in_place(call: impl FnOnce() -> HandlerFuture, cluster: &Clus
 
 /// Polls the future once in the task of the caller. If it has not finished then, it continues in a
 /// task of its own. If it panics, the log names `socket`.
-///
-/// The number of these tasks has no limit: a client can start one with each event. The setting
-/// `limits.event_rate` limits how fast a socket starts them.
-pub(crate) fn run_in_place(mut future: HandlerFuture, cluster: &Cluster, socket: Option<SocketId>) {
+pub(crate) fn run_in_place(future: HandlerFuture, cluster: &Cluster, socket: Option<SocketId>) {
+    poll_then_spawn(future, cluster, socket, || ());
+}
+
+/// Like [`run_in_place`], for work that a client has caused. While the work waits, it counts
+/// towards the limits of `connection/waiting_handlers.rs`.
+pub(crate) fn run_for_event(future: HandlerFuture, socket: &Socket, event: Option<&Payload>) {
+    poll_then_spawn(future, socket.cluster(), Some(socket.id()), || {
+        let bytes = event.map_or(0, |event| {
+            event.json.len() + event.attachments.iter().map(|part| part.len()).sum::<usize>()
+        });
+        socket.recipient().outbox.count_waiting_handler(bytes)
+    });
+}
+
+/// If the future needs a task, that task keeps the result of `guard` until it ends.
+fn poll_then_spawn<Guard: Send + 'static>(
+    mut future: HandlerFuture,
+    cluster: &Cluster,
+    socket: Option<SocketId>,
+    guard: impl FnOnce() -> Guard,
+) {
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     let poll = || future.as_mut().poll(&mut context);
     match catch_unwind(AssertUnwindSafe(poll)) {
         Ok(Poll::Ready(())) => {}
         // The first poll had no waker. The new task polls the future again at once, which
         // registers one.
-        Ok(Poll::Pending) => cluster.spawn(async move {
-            if AssertUnwindSafe(future).catch_unwind().await.is_err() {
-                log_panic(socket);
-            }
-        }),
+        Ok(Poll::Pending) => {
+            let guard = guard();
+            cluster.spawn(async move {
+                if AssertUnwindSafe(future).catch_unwind().await.is_err() {
+                    log_panic(socket);
+                }
+                drop(guard);
+            });
+        }
         Err(_) => log_panic(socket),
     }
 }

@@ -39,7 +39,7 @@ impl Socket {
     /// Polls `future` once in the task of the caller. If it has not finished then, it continues in
     /// a task of its own.
     pub(crate) fn run_in_place(&self, future: HandlerFuture) {
-        handler::run_in_place(future, self.cluster(), Some(self.id()));
+        handler::run_for_event(future, self, None);
     }
 }
 

@@ -17,9 +17,13 @@ impl Socket {
     /// another node once that node has applied the join. In middleware, the join takes effect when
     /// the client connects.
     ///
-    /// A socket can be in 4,096 rooms. Further joins fail with [`EmitError::TooManyRooms`].
+    /// A socket can be in 4,096 rooms, with names of up to 4,096 bytes. Other joins fail with
+    /// [`EmitError::TooManyRooms`].
     pub fn join(&self, rooms: impl IntoRooms) -> Agreed {
         let rooms = without_duplicates(self.without_own_room(rooms));
+        if !self.adapter().admits_room_names(&rooms) {
+            return Agreed::refused(EmitError::TooManyRooms);
+        }
         match self.change_middleware_rooms(|collected| add_rooms(&mut collected.joined, &rooms)) {
             Some(Ok(())) => Receipt::done().into(),
             Some(Err(error)) => Agreed::refused(error),

@@ -83,6 +83,10 @@ impl<T: InNamespace> NamespaceMap<T> {
     pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
         self.first.iter().chain(self.others.iter().flat_map(|others| others.values()))
     }
+
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.first.iter_mut().chain(self.others.iter_mut().flat_map(|others| others.values_mut()))
+    }
 }
 
 #[cfg(test)]

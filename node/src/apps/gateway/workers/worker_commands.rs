@@ -55,7 +55,17 @@ impl WorkerAgent {
         }
     }
 
-    fn run_frame(&mut self, frame: WorkerFrame) {
+    fn run_frame(&mut self, mut frame: WorkerFrame) {
+        // The agent keeps the names of a socket's rooms, too.
+        if let Some(WorkerCommand::Socket(number, SocketAction::Rooms { rooms, joins })) =
+            &mut frame.command
+            && let Some(socket) = self.sockets.get(number)
+        {
+            if *joins && !socket.namespace.adapter.admits_room_names(rooms) {
+                return self.warn("a join has failed, because the name of a room is too long");
+            }
+            rooms.retain(|room| socket.namespace.adapter.may_have_members(room));
+        }
         let max_data_bytes = self.gateway.config.max_data_bytes;
         match frame.command {
             Some(WorkerCommand::Reply(socket, WorkerReply::Ack(answer, ack)))
