@@ -86,7 +86,9 @@ async fn operator_sees_a_node_die_removes_it_and_gets_it_back() {
     operator.status_when(&follower, "that it is down", is_down).await;
     let (answer, was_removed) = operator.run(&follower, &["remove", &gone]).await;
     assert!(was_removed, "{answer}");
-    operator.status_when(&leader, "that all is well without it", is_well).await;
+    let has_two_voters =
+        |status: &Value| matches!(&problems(status)[..], [only] if only.contains("only 2 voters"));
+    operator.status_when(&leader, "that two voters are left", has_two_voters).await;
     assert_eq!(state(&operator.status(&follower).await, &gone), None);
 
     cluster.restart(&gone).await;

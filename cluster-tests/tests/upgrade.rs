@@ -74,7 +74,10 @@ async fn story(release: Release) {
     cluster.wait_all_ready().await;
 
     let mut upgrade = Upgrade(LoadedCluster::new(cluster).await);
-    upgrade.expect_level(release.level).await;
+    // 0.1.0 has no metric for its level.
+    if release.level > 1 {
+        upgrade.expect_level(release.level).await;
+    }
     upgrade.0.work().await;
     upgrade.replace("n1", None).await;
     upgrade.replace("n2", None).await;
