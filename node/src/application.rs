@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use crate::apps::controllers::{RouteError, SocketServer};
-use crate::config::Config;
+use crate::config::{Config, FullConfig};
 use crate::errors::write_with_causes;
 use crate::node::{DrainError, Node, RunError, StartError};
 
@@ -16,7 +16,7 @@ type Register = dyn Fn(&SocketServer) -> Result<(), RouteError> + Send + Sync;
 /// Dropping it does not stop the node. [`stop`](Self::stop) does, and so does [`run`](Self::run)
 /// when the node is asked to stop.
 pub struct ControllerApplication {
-    config: Arc<Config>,
+    config: FullConfig,
     register: Box<Register>,
     running: Option<(Node, SocketServer)>,
     url: Option<String>,
@@ -46,6 +46,14 @@ impl ControllerApplication {
         config: Arc<Config>,
         register: impl Fn(&SocketServer) -> Result<(), RouteError> + Send + Sync + 'static,
     ) -> Self {
+        Self::new_full(config.into(), register)
+    }
+
+    /// Like [`new`](Self::new), with the settings of push and tokens.
+    pub fn new_full(
+        config: FullConfig,
+        register: impl Fn(&SocketServer) -> Result<(), RouteError> + Send + Sync + 'static,
+    ) -> Self {
         Self { config, register: Box::new(register), running: None, url: None }
     }
 
@@ -57,15 +65,17 @@ impl ControllerApplication {
         }
         let mut registered = None;
         let register = &self.register;
-        let node = Node::start_with(self.config.clone(), |io| {
+        let node = Node::start_full(self.config.clone(), |io| {
             let server = SocketServer::new(io);
             registered = Some(register(&server).map(|()| server));
         });
         let node = node.await?;
         match registered.expect("a node that starts has registered its application") {
             Ok(server) => {
-                self.url =
-                    Some(url(node.addresses().listen, self.config.listen_options.tls.is_some()));
+                self.url = Some(url(
+                    node.addresses().listen,
+                    self.config.base.listen_options.tls.is_some(),
+                ));
                 self.running = Some((node, server));
                 Ok(())
             }

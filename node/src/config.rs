@@ -8,7 +8,9 @@
 //! and to docs/settings.md, or a test fails.
 
 mod args;
+mod config_error;
 mod error_texts;
+mod full_config;
 mod log_config;
 mod options;
 mod setting_checks;
@@ -29,7 +31,9 @@ use crate::adapter::OutboxLimits;
 pub use crate::adapter::{DeliveryMode, OutboxPolicy, RecoveryConfig};
 pub use crate::admin::AdminToken;
 pub use crate::apps::admin_ui::{AdminUiConfig, AdminUiMode};
-pub use crate::apps::gateway::GatewayConfig;
+pub use crate::apps::gateway::{GatewayConfig, Placement};
+pub use crate::apps::push::{PushConfig, PushKey, Scope};
+pub use crate::auth::{AuthConfig, TokenSecret};
 pub use crate::engineio::{
     CompressionConfig, CookieConfig, CookiePriority, CorsConfig, EngineConfig, Origins, SameSite,
     TransportKind, TrustProxy,
@@ -42,11 +46,13 @@ pub use crate::server::SessionConfig;
 pub use crate::socketio::ParserChoice;
 
 pub use args::{Args, AskedNode, Command};
+pub use config_error::ConfigError;
+pub use full_config::FullConfig;
 pub use log_config::{LogConfig, LogFormat};
 pub use options::{AdminOptions, ListenOptions};
-pub use sources::ConfigError;
 
-/// The settings of a node. They are fixed when it starts.
+/// The settings of a node. They are fixed when it starts. [`FullConfig`] adds push, tokens and
+/// placement.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
@@ -254,6 +260,8 @@ impl Default for OutboxConfig {
 impl Config {
     /// Loads the settings of this process. The sources are the defaults, the file, the
     /// environment, and flags. A later one overrides an earlier one.
+    ///
+    /// Fails if a key is set that only a [`FullConfig`] has.
     pub fn load(args: &Args) -> Result<Self, ConfigError> {
         Self::from_sources(args, sources::environment()?)
     }

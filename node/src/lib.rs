@@ -59,6 +59,7 @@ pub mod state;
 #[doc(hidden)]
 pub mod transport;
 
+mod auth;
 mod errors;
 mod fairness;
 mod interim_log;

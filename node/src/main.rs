@@ -1,15 +1,15 @@
 //! Reads the settings, and runs the node until it ends.
 
 mod commands;
+mod push_command;
 
 use std::error::Error;
 use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
-use std::sync::Arc;
 
-use clap::Parser;
-use flotilla::config::{Args, Command, Config, ConfigError};
+use clap::{CommandFactory as _, FromArgMatches as _, Subcommand};
+use flotilla::config::{Args, Command, ConfigError, FullConfig};
 use flotilla::node::{Node, Signals};
 use flotilla::scheduling::schedule;
 use flotilla::{limits, raft, random, telemetry};
@@ -23,24 +23,49 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 type Failure = Box<dyn Error>;
 
+// The commands that the closed enum `Command` lacks. A doc comment would become the program's help
+// text.
+#[derive(Subcommand)]
+enum ProgramCommand {
+    /// Call the HTTP API of a node: emit to clients, list them, or sign a token
+    Push(push_command::PushCall),
+    /// Print a new key for a backend or a worker, and its hash for push.keys or gateway.keys
+    Key,
+}
+
 fn main() -> ExitCode {
-    let args = Args::parse();
-    let result = match &args.command {
+    let matches = ProgramCommand::augment_subcommands(Args::command()).get_matches();
+    let result = if matches.subcommand_name().is_some_and(ProgramCommand::has_subcommand) {
+        ProgramCommand::from_arg_matches(&matches).map(run_command)
+    } else {
+        Args::from_arg_matches(&matches).map(|args| run_args(&args))
+    };
+    match result.unwrap_or_else(|usage| usage.exit()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) => {
+            report(&*failure);
+            ExitCode::from(if failure.is::<ConfigError>() { 2 } else { 1 })
+        }
+    }
+}
+
+fn run_command(command: ProgramCommand) -> Result<(), Failure> {
+    match command {
+        ProgramCommand::Push(call) => push_command::push(call),
+        ProgramCommand::Key => push_command::key(),
+    }
+}
+
+fn run_args(args: &Args) -> Result<(), Failure> {
+    match &args.command {
         Some(Command::Inspect { data_dir }) => inspect(data_dir),
         Some(Command::Recover { data_dir }) => recover(data_dir),
         Some(Command::Secret) => secret(),
         Some(Command::Status { node, json }) => commands::status(node, *json),
         Some(Command::Drain { node }) => commands::drain(node),
         Some(Command::Remove { member, node }) => commands::remove(node, member),
-        None if args.check_config => check_config(&args),
-        None => run(&args),
-    };
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => {
-            report(&*failure);
-            ExitCode::from(if failure.is::<ConfigError>() { 2 } else { 1 })
-        }
+        None if args.check_config => check_config(args),
+        None => run(args),
     }
 }
 
@@ -68,23 +93,30 @@ fn recover(data_dir: &Path) -> Result<(), Failure> {
 }
 
 fn secret() -> Result<(), Failure> {
+    Ok(writeln!(io::stdout(), "{}", random_digits())?)
+}
+
+fn random_digits() -> String {
     let mut bytes = [0; 32];
     random::fill(&mut bytes);
-    let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    Ok(writeln!(io::stdout(), "{digits}")?)
+    hex(&bytes)
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn check_config(args: &Args) -> Result<(), Failure> {
-    Config::load(args)?;
+    FullConfig::load(args)?;
     Ok(writeln!(io::stdout(), "the settings are right")?)
 }
 
 fn run(args: &Args) -> Result<(), Failure> {
-    let config = Config::load(args)?;
-    telemetry::start_log(&config.log)?;
+    let config = FullConfig::load(args)?;
+    telemetry::start_log(&config.base.log)?;
     limits::raise_open_files();
-    schedule(config.node.scheduling);
-    let threads = config.node.threads();
+    schedule(config.base.node.scheduling);
+    let threads = config.base.node.threads();
     let mut runtime = Builder::new_multi_thread();
     runtime.worker_threads(threads).thread_name("clients").enable_all();
     // A single thread runs its tasks in the order in which they became ready: first it reads for
@@ -98,10 +130,10 @@ fn run(args: &Args) -> Result<(), Failure> {
     runtime.build()?.block_on(serve(config))
 }
 
-async fn serve(config: Config) -> Result<(), Failure> {
+async fn serve(config: FullConfig) -> Result<(), Failure> {
     let mut signals = Signals::new()?;
     let node = tokio::select! {
-        started = Node::start(Arc::new(config)) => started?,
+        started = Node::start_full(config, |_io| {}) => started?,
         () = signals.received() => return Ok(()),
     };
     Ok(node.run_until(signals).await?)

@@ -2,6 +2,7 @@
 
 mod gauges;
 mod instruments;
+pub(crate) mod push_metrics;
 mod refused;
 mod samples;
 pub(crate) mod worker_metrics;

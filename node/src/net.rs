@@ -6,6 +6,7 @@ mod byte_stream;
 mod dialer;
 mod dns;
 mod grpc_server;
+mod http_client;
 mod pending_connections;
 mod tcp_listener;
 mod tls;
@@ -17,6 +18,8 @@ pub use dialer::{Dialer, InvalidAddress};
 pub(crate) use grpc_server::incoming_with_tls;
 #[doc(hidden)]
 pub use grpc_server::{Incoming, serve, tcp_incoming};
+#[doc(hidden)]
+pub use http_client::send_request;
 #[doc(hidden)]
 pub use tcp_listener::bind_cluster_port;
 pub(crate) use tcp_listener::{Acceptor, listen_advice};

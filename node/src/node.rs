@@ -24,8 +24,10 @@ use tracing::{info, warn};
 use crate::adapter::{Encoder, OutboxLimits};
 use crate::admin::Admin;
 use crate::apps::gateway::Gateway;
+use crate::apps::push::PushPort;
+use crate::auth::USER_KEY;
 use crate::backbone::Backbone;
-use crate::config::{Config, OutboxConfig};
+use crate::config::{App, Config, FullConfig, OutboxConfig};
 use crate::limits::Rate;
 use crate::net;
 use crate::net::{ClientTls, Dialer, NodeTls};
@@ -54,6 +56,7 @@ pub struct Node {
     backbone: Backbone,
     transport: Arc<Transport>,
     gateway: Option<Arc<Gateway>>,
+    push_address: Option<SocketAddr>,
     tasks: TaskTracker,
     /// Closes the port for clients, and stops accepting relayed streams.
     stop_accepting: CancellationToken,
@@ -82,9 +85,17 @@ impl Node {
         config: Arc<Config>,
         register: impl FnOnce(&Io),
     ) -> Result<Self, StartError> {
+        Self::start_full(config.into(), register).await
+    }
+
+    /// Like [`start_with`](Self::start_with), with the settings of push, tokens and placement.
+    pub async fn start_full(
+        config: FullConfig,
+        register: impl FnOnce(&Io),
+    ) -> Result<Self, StartError> {
         config.check()?;
-        start_log_of_node(&config.log).await;
-        let clients = Port::bind("listen.address", config.listen.address)?;
+        start_log_of_node(&config.base.log).await;
+        let clients = Port::bind("listen.address", config.base.listen.address)?;
         Self::start_parts(Some(clients), config, register).await
     }
 
@@ -95,17 +106,28 @@ impl Node {
         config: Arc<Config>,
         register: impl FnOnce(&Io),
     ) -> Result<Self, StartError> {
+        Self::embed_full(config.into(), register).await
+    }
+
+    /// Like [`embed`](Self::embed), with the settings of push, tokens and placement.
+    pub async fn embed_full(
+        config: FullConfig,
+        register: impl FnOnce(&Io),
+    ) -> Result<Self, StartError> {
         config.check()?;
-        start_log_of_node(&config.log).await;
+        start_log_of_node(&config.base.log).await;
         Self::start_parts(None, config, register).await
     }
 
     async fn start_parts(
         clients: Option<Port>,
-        config: Arc<Config>,
+        full: FullConfig,
         register: impl FnOnce(&Io),
     ) -> Result<Self, StartError> {
+        let config = Arc::new(with_user_index(&full));
         let ports = Ports::bind(&config, clients).await?;
+        let push =
+            full.push.address.map(|address| Port::bind("push.address", address)).transpose()?;
         let addresses = ports.addresses(&config);
         let (node_tls, client_tls) = config.encryption()?;
         let pages = built_in_apps::pages(&config)?;
@@ -117,7 +139,9 @@ impl Node {
 
         // Raft runs now. From here on, an error must stop the node before it is returned.
         let io = Io::new(backbone.cluster.clone(), server_settings(&config));
+        io.limit_sessions(full.max_session_total_bytes);
         register(&io);
+        built_in_apps::require_tokens(&io, &full);
         built_in_apps::register(&io, &config, &addresses);
 
         let OutboxConfig { max_bytes, max_packets, policy, .. } = config.outbox;
@@ -132,11 +156,12 @@ impl Node {
         );
         io.set_transport(&transport);
         let gateway = ports.workers.map(|port| {
-            built_in_apps::start_gateway(&io, &config, port, &addresses, client_tls.clone())
+            built_in_apps::start_gateway(&io, &full, port, &addresses, client_tls.clone())
         });
 
         let node = Self {
             gateway,
+            push_address: push.as_ref().map(|port| port.address),
             addresses,
             io,
             backbone,
@@ -155,6 +180,15 @@ impl Node {
         }
         node.watch_health();
         let has_client_port = ports.clients.is_some();
+        if let Some(port) = push {
+            let keep_alive = node.config.listen_options.keep_alive;
+            let push = PushPort::new(&node.io, full.push, client_tls.clone(), keep_alive);
+            node.tasks.spawn(push.serve(
+                port.listener,
+                node.tasks.clone(),
+                node.stop_tasks.clone(),
+            ));
+        }
         node.serve_clients(ports.clients, client_tls);
         node.serve_admin(ports.admin, has_client_port);
         Ok(node)
@@ -187,7 +221,8 @@ impl Node {
     }
 
     fn publish_addresses(&self) -> Result<(), StartError> {
-        self.addresses.write(&self.config.data_dir, self.gateway_address())?;
+        let optional = [("gateway", self.gateway_address()), ("push", self.push_address)];
+        self.addresses.write(&self.config.data_dir, optional)?;
         let Addresses { name, listen, admin, cluster, .. } = &self.addresses;
         info!(%name, %listen, %admin, %cluster, "node is up");
         Ok(())
@@ -217,6 +252,11 @@ impl Node {
     /// The address for workers, if the node runs the application `gateway`.
     pub fn gateway_address(&self) -> Option<SocketAddr> {
         self.gateway.as_deref().map(Gateway::address)
+    }
+
+    /// The address for callers of push, if `push.address` is set.
+    pub fn push_address(&self) -> Option<SocketAddr> {
+        self.push_address
     }
 
     /// The number of client streams that this node relays to the owners of their connections, plus
@@ -264,6 +304,17 @@ impl Node {
         let admin = admin.with_health(move || healthy.health()).with_operations(operations);
         Arc::new(admin.with_token(self.config.admin_options.token.clone()))
     }
+}
+
+/// Tokens, push and workers address clients by `user`. So this key then always has an index.
+fn with_user_index(full: &FullConfig) -> Config {
+    let mut config = full.base.clone();
+    let is_used =
+        full.auth.is_on() || full.push.address.is_some() || config.apps.contains(&App::Gateway);
+    if is_used && !config.session.index.iter().any(|key| key == USER_KEY) {
+        config.session.index.insert(0, USER_KEY.to_owned());
+    }
+    config
 }
 
 async fn start_backbone(

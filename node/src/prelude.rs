@@ -3,7 +3,7 @@
 //! [`Args`] is the arguments of an event here. For the flags of a program, import
 //! [`config::Args`](crate::config::Args) by name.
 
-pub use crate::config::{Config, DeliveryMode, RecoveryConfig};
+pub use crate::config::{Config, DeliveryMode, FullConfig, RecoveryConfig};
 pub use crate::node::Node;
 pub use crate::server::{
     Ack, AckError, Args, Auth, ConnectError, Data, EmitError, EventName, ExtractError, Io,

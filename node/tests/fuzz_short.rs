@@ -108,6 +108,11 @@ fn engineio_codec_takes_any_input() {
 }
 
 #[test]
+fn push_takes_any_body() {
+    fuzz("push", targets::push, ITERATIONS);
+}
+
+#[test]
 fn subscribers_may_ask_any_query() {
     fuzz("query", targets::query, QUERY_ITERATIONS);
 }

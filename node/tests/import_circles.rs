@@ -14,7 +14,7 @@ const MAX_CIRCLE: usize = 4;
 const READING_ORDERS: [(&str, &str); 3] = [
     ("server", "base objects broadcast session handlers socket namespace io connection"),
     ("raft", "config base network storage apply proposals membership lifecycle"),
-    ("state", "change nodes sockets sessions recovery lookup apply snapshot"),
+    ("state", "change nodes sockets sessions once_keys workers recovery lookup apply snapshot"),
 ];
 
 /// The path of a module or an item, without `crate`.

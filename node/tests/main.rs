@@ -37,6 +37,7 @@ mod open_files;
 mod parsers;
 mod polling;
 mod proxies;
+mod push;
 mod recovery;
 mod relay;
 mod relay_application;

@@ -23,8 +23,13 @@ pub(super) struct Connect {
 /// Parses consecutive unmasked text frames into the packets of one namespace.
 ///
 /// Panics on anything that a server must not send here.
-pub(super) fn parse(mut frames: &[u8], namespace: &str) -> Vec<Packet> {
-    let mut packets = Vec::new();
+pub(super) fn parse(frames: &[u8], namespace: &str) -> Vec<Packet> {
+    texts(frames).into_iter().map(|text| packet(text, namespace)).collect()
+}
+
+/// The texts of consecutive unmasked text frames.
+pub(super) fn texts(mut frames: &[u8]) -> Vec<&str> {
+    let mut texts = Vec::new();
     while !frames.is_empty() {
         assert_eq!(frames[0], 0x81, "a final text frame");
         let (start, len) = match frames[1] {
@@ -33,10 +38,10 @@ pub(super) fn parse(mut frames: &[u8], namespace: &str) -> Vec<Packet> {
         };
         assert!(len < 1 << 15, "a short, unmasked frame");
         let text = std::str::from_utf8(&frames[start..start + len]).expect("text is UTF-8");
-        packets.push(packet(text, namespace));
+        texts.push(text);
         frames = &frames[start + len..];
     }
-    packets
+    texts
 }
 
 fn packet(text: &str, namespace: &str) -> Packet {

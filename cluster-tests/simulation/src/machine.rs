@@ -151,6 +151,11 @@ impl Machine {
         (self.number == 0 && is_first).then_some(1)
     }
 
+    /// Makes the first process act as the current version, too.
+    pub(super) fn skip_released_version(&self) {
+        self.processes.fetch_add(1, Ordering::Relaxed);
+    }
+
     fn options(&self) -> Options {
         let skew_ms = self.skew_ms;
         let clock = move || {

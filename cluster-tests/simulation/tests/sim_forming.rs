@@ -1,4 +1,4 @@
-//! Simulations without clients: a cluster forms, and survives rolling restarts.
+//! Short simulations: a cluster forms, survives rolling restarts, and serves workers.
 //!
 //! `FLOTILLA_SIM_SEED=7 cargo test -p simulation --test sim_forming` replays one seed.
 
@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
 use serde::de::DeserializeOwned;
-use simulation::{Formed, Restarted, Violation};
+use simulation::{Formed, Restarted, Served, Violation};
 
 /// Each takes a fifth of a second.
 const SEEDS: RangeInclusive<u64> = 1..=80;
@@ -94,6 +94,24 @@ fn cluster_survives_restarts_at_the_pace_of_readiness() {
     }
     let is_varied = drains > 40 && kills > 40 && lost_disks > 80;
     assert!(is_varied || seeds() != SEEDS, "{drains} drains, {kills} kills, {lost_disks} disks");
+}
+
+#[test]
+fn event_has_its_emit_and_its_ack_whenever_an_outage_ends() {
+    let (mut acks, mut moves) = (0, 0);
+    for seed in seeds().take(36) {
+        let served: Served = simulate("--workers", seed, &[]);
+        assert!(served.violations.is_empty(), "replay with FLOTILLA_SIM_SEED={seed}: {served:#?}");
+        acks += served.acks;
+        moves += usize::from(served.links > 2);
+    }
+    assert!((acks > 20_000 && moves > 5) || seeds() != SEEDS, "{acks} acks, {moves} moves");
+}
+
+#[test]
+fn seed_repeats_its_run_with_workers() {
+    let run = || simulate::<Served>("--workers", *seeds().start(), &[]);
+    assert_eq!(run(), run());
 }
 
 #[test]

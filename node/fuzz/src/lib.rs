@@ -16,6 +16,16 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+/// The first byte chooses a call of push. Any body is parsed without panic, and only JSON is
+/// accepted.
+pub fn push(input: &[u8]) {
+    let Some((&name, body)) = input.split_first() else { return };
+    if flotilla::apps::push::parse_for_fuzzer(name, body) {
+        let body = body.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(body);
+        serde_json::from_slice::<&RawValue>(body).expect("an accepted body is JSON");
+    }
+}
+
 /// One packet's text is parsed without panic, and what was parsed survives being written.
 pub fn socketio(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else { return };

@@ -25,7 +25,7 @@ use super::packets::encoder::Encoder;
 use super::postponed_ends::PostponedEnds;
 use super::recovery::RecoveryConfig;
 use crate::peers::{Broadcast, Inbound, Message, Peers};
-use crate::raft::{ProposeError, Raft, Receipt, Status};
+use crate::raft::{ProposeError, Raft, Receipt, Status, UnhandledBatches};
 use crate::socketio::Payload;
 use crate::state::{Change, Namespace, NodeId, State};
 
@@ -114,6 +114,13 @@ impl Cluster {
         });
         adapters.insert(name.clone(), adapter.clone());
         adapter
+    }
+
+    /// An adapter for a namespace that this node does not have. It has no delivery task, and
+    /// serves only for direct packets to other nodes.
+    pub(crate) fn adapter_without_sockets(self: &Arc<Self>, name: Namespace) -> Arc<Adapter> {
+        let (inbound, unhandled) = (mpsc::channel(1).0, UnhandledBatches::default());
+        Adapter::new(self.clone(), name, DeliveryMode::Direct, None, inbound, unhandled)
     }
 
     pub(super) fn find_adapter(&self, name: &Namespace) -> Option<Arc<Adapter>> {

@@ -155,7 +155,12 @@ fn handle_effect(adapter: &Arc<Adapter>, position: LogPosition, effect: Effect) 
             adapter.local.commit_rooms(&socket, &rooms, RoomAction::Leave)
         }
         Effect::Disconnect { socket, close, .. } => adapter.disconnect_local(&socket, close),
-        Effect::SessionChanged { socket, value, .. } => adapter.local.set_session(&socket, value),
+        Effect::SessionChanged { socket, value, .. } => {
+            adapter.local.set_session(&socket, value);
+            if let Some(listener) = adapter.session_listener.get() {
+                listener(socket);
+            }
+        }
         Effect::Packet(packet, origin) => {
             if adapter.cluster.handle_notice(origin.node, &packet.target, &packet.payload) {
                 return OutgoingEvents::default();

@@ -1,5 +1,5 @@
 //! Dialects in which applications can be written (`api`, `controllers`, `routes`), and the
-//! built-in applications (`gateway`, `relay`, `admin_ui`, `conformance`).
+//! built-in applications (`gateway`, `push`, `relay`, `admin_ui`, `conformance`).
 //!
 //! The attribute macros of the dialects are in `node/macros`.
 
@@ -10,5 +10,8 @@ mod by_type;
 pub mod conformance;
 pub mod controllers;
 pub mod gateway;
+mod keys;
+#[doc(hidden)]
+pub mod push;
 pub mod relay;
 pub mod routes;

@@ -7,11 +7,13 @@ use figment::error::{Actual, Kind};
 use super::options;
 
 /// The sections with secrets, and the key of each that holds them.
-const SECRETS: [(&str, &str); 5] = [
+const SECRETS: [(&str, &str); 7] = [
     ("admin", "token"),
     ("admin_ui", "password"),
+    ("auth", "secrets"),
     ("cluster", "secret"),
     ("gateway", "keys"),
+    ("push", "keys"),
     ("session", "secrets"),
 ];
 
@@ -43,7 +45,8 @@ pub(super) fn problem(key: &str, kind: &Kind) -> String {
             format!("unknown key; there are {}", keys.join(", "))
         }
         Kind::UnknownVariant(found, expected) => {
-            format!("{found:?} is none of {}", expected.join(", "))
+            let push = if key.starts_with("apps") { ", push" } else { "" };
+            format!("{found:?} is none of {}{push}", expected.join(", "))
         }
         Kind::InvalidType(found, expected) | Kind::InvalidValue(found, expected) => {
             let found = if is_secret(key) { "this".into() } else { describe(found) };

@@ -1,4 +1,5 @@
-//! The keys of the sections `[listen]` and `[admin]` beyond the address.
+//! The keys of the sections `[listen]` and `[admin]` beyond the address. Also takes the keys of
+//! `full_config.rs` out of the settings.
 //!
 //! Programs for version 0.1.0 write `ListenConfig { address }` and `AdminConfig { address }`. They
 //! would not compile if these types had more fields. So the other keys have types of their own,
@@ -13,8 +14,15 @@ use crate::admin::AdminToken;
 use crate::net::ListenTls;
 use crate::transport::KEEP_ALIVE;
 
-/// The keys that [`take`] takes out of each section.
-const KEYS: [(&str, &[&str]); 2] = [("listen", &["keep_alive", "tls"]), ("admin", &["token"])];
+/// Keys by their section. The section `""` is the top level.
+type Keys = [(&'static str, &'static [&'static str])];
+
+/// The keys of [`SectionOptions`].
+pub(super) const OPTION_KEYS: &Keys = &[("listen", &["keep_alive", "tls"]), ("admin", &["token"])];
+
+/// The keys that only a `FullConfig` has.
+pub(super) const NEWER_KEYS: &Keys =
+    &[("", &["push", "auth"]), ("gateway", &["placement"]), ("session", &["max_total_bytes"])];
 
 /// The settings of the client port, beyond its address.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -49,12 +57,14 @@ pub(super) struct SectionOptions {
     pub(super) admin: AdminOptions,
 }
 
-/// Removes the keys of [`SectionOptions`] from the settings, and returns them.
-pub(super) fn take(settings: &mut Value) -> Value {
+/// Removes these keys from the settings, and returns them.
+pub(super) fn take(settings: &mut Value, keys: &Keys) -> Value {
     let mut taken = Dict::new();
     if let Value::Dict(_, sections) = settings {
-        for (section, keys) in KEYS {
-            if let Some(Value::Dict(_, entries)) = sections.get_mut(section) {
+        for &(section, keys) in keys {
+            if section.is_empty() {
+                taken.extend(keys.iter().filter_map(|key| sections.remove_entry(*key)));
+            } else if let Some(Value::Dict(_, entries)) = sections.get_mut(section) {
                 let found = keys.iter().filter_map(|key| entries.remove_entry(*key));
                 taken.insert(section.to_owned(), Value::from(found.collect::<Dict>()));
             }
@@ -63,7 +73,17 @@ pub(super) fn take(settings: &mut Value) -> Value {
     Value::from(taken)
 }
 
+/// Removes `push` from `apps`, which `App` cannot have. Returns whether it was there.
+pub(super) fn take_push_app(settings: &mut Value) -> bool {
+    let Value::Dict(_, sections) = settings else { return false };
+    let Some(Value::Array(_, apps)) = sections.get_mut("apps") else { return false };
+    let is_push =
+        |app: &mut Value| app.as_str().is_some_and(|app| app.trim().eq_ignore_ascii_case("push"));
+    apps.extract_if(.., is_push).count() > 0
+}
+
 /// The keys that [`take`] removes from a section, for the error about an unknown key.
 pub(super) fn keys_of(section: &str) -> &'static [&'static str] {
-    KEYS.iter().find(|(name, _)| *name == section).map_or(&[], |(_, keys)| *keys)
+    let mut all = OPTION_KEYS.iter().chain(NEWER_KEYS);
+    all.find(|(name, _)| *name == section).map_or(&[], |(_, keys)| *keys)
 }

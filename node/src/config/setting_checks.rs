@@ -3,7 +3,7 @@
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-use super::sources::ConfigError;
+use super::ConfigError;
 use super::{App, Config, NamespaceConfig};
 use crate::adapter::DeliveryMode;
 use crate::admin::AdminToken;
@@ -24,7 +24,7 @@ impl From<FileError> for SettingProblem {
 }
 
 impl SettingProblem {
-    fn set_by_application(self) -> ConfigError {
+    pub(super) fn set_by_application(self) -> ConfigError {
         let place = "the application".to_owned();
         ConfigError::Setting { place, key: self.key, problem: self.problem }
     }
@@ -44,7 +44,7 @@ const MAX_RATE: usize = 1_000_000;
 /// More threads than any machine has cores.
 const MAX_THREADS: usize = 1024;
 
-fn require(holds: bool, key: &str, problem: &str) -> Result<(), SettingProblem> {
+pub(super) fn require(holds: bool, key: &str, problem: &str) -> Result<(), SettingProblem> {
     if holds {
         Ok(())
     } else {

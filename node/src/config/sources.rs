@@ -1,39 +1,17 @@
 //! Merges the sources of settings, and remembers where each key was set.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::io;
-use std::path::PathBuf;
 
 use figment::Figment;
 use figment::error::Kind;
 use figment::providers::{Format, Toml};
 use figment::value::Value;
 
+use super::full_config::FullConfig;
 use super::options::{self, SectionOptions};
+use super::setting_checks::SettingProblem;
 use super::settings_file::SettingsFile;
-use super::{Args, Config, error_texts, spelling};
-use crate::errors::write_with_causes;
-
-/// A wrong setting: which one it is, where it was set, and what is wrong.
-#[derive(thiserror::Error)]
-pub enum ConfigError {
-    #[error("{}: cannot be read", .path.display())]
-    Unreadable { path: PathBuf, source: io::Error },
-    /// The file is not TOML in UTF-8. The problem begins with the number of the line.
-    #[error("{}:{problem}", .path.display())]
-    Syntax { path: PathBuf, problem: String },
-    #[error("--set {argument}: must be SECTION.KEY=VALUE")]
-    NotAnAssignment { argument: String },
-    #[error("{place}: {key}: {problem}")]
-    Setting { key: String, place: String, problem: String },
-}
-
-impl fmt::Debug for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_with_causes(self, f)
-    }
-}
+use super::{Args, Config, ConfigError, error_texts, spelling};
 
 const PREFIX: &str = "FLOTILLA_";
 
@@ -43,8 +21,12 @@ const PREFIX: &str = "FLOTILLA_";
 const TOP_LEVEL: [&str; 5] = ["apps", "data_dir", "drain_delay", "drain_rate", "drain_timeout"];
 
 /// Keys whose values are lists. In the environment and in flags, commas separate the items.
-const LISTS: [&str; 9] = [
+const LISTS: [&str; 13] = [
     "apps",
+    "auth.namespaces",
+    "auth.secrets",
+    "auth.session_claims",
+    "push.keys",
     "cluster.secret",
     "cluster.seeds",
     "engine.cors_origins",
@@ -67,12 +49,33 @@ impl Config {
         args: &Args,
         environment: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self, ConfigError> {
+        let (config, places) = FullConfig::merge(args, environment)?;
+        // A node that ignored `[auth]` would let everybody in.
+        if let Some(key) = config.newer_key() {
+            let problem = "this program does not read this setting; it must call FullConfig::load and Node::start_full";
+            return Err(
+                places.error(SettingProblem { key: key.to_owned(), problem: problem.to_owned() })
+            );
+        }
+        config.base.find_invalid_setting().map_err(|invalid| places.error(invalid))?;
+        Ok(config.base)
+    }
+
+    /// Loads the settings of a node for a command that sends requests to it. The command may run
+    /// on another machine, or for a user who cannot read the files of the node. So this does not
+    /// check whether the node could start.
+    pub fn load_for_command(args: &Args) -> Result<Self, ConfigError> {
+        Ok(FullConfig::load_for_command(args)?.base)
+    }
+}
+
+impl FullConfig {
+    pub(super) fn from_sources(
+        args: &Args,
+        environment: impl IntoIterator<Item = (String, String)>,
+    ) -> Result<Self, ConfigError> {
         let (config, places) = Self::merge(args, environment)?;
-        config.find_invalid_setting().map_err(|invalid| ConfigError::Setting {
-            place: places.of(&invalid.key),
-            key: invalid.key,
-            problem: invalid.problem,
-        })?;
+        config.find_invalid_setting().map_err(|invalid| places.error(invalid))?;
         Ok(config)
     }
 
@@ -96,18 +99,20 @@ impl Config {
             places.overrides.insert(key, place);
         }
         let mut settings: Value = figment.extract().map_err(|error| places.explain(&error))?;
-        let options = options::take(&mut settings);
-        let mut config: Self = spelling::read(settings).map_err(|error| places.explain(&error))?;
+        let options = options::take(&mut settings, options::OPTION_KEYS);
+        let newer = options::take(&mut settings, options::NEWER_KEYS);
+        let has_push_app = options::take_push_app(&mut settings);
+        let mut config: Config =
+            spelling::read(settings).map_err(|error| places.explain(&error))?;
         let options: SectionOptions =
             spelling::read(options).map_err(|error| places.explain(&error))?;
         config.listen_options = options.listen;
         config.admin_options = options.admin;
-        Ok((config, places))
+        let newer = spelling::read(newer).map_err(|error| places.explain(&error))?;
+        Ok((Self::new(config, has_push_app, newer), places))
     }
 
-    /// Loads the settings of a node for a command that sends requests to it. The command may run
-    /// on another machine, or for a user who cannot read the files of the node. So this does not
-    /// check whether the node could start.
+    /// Like [`Config::load_for_command`].
     pub fn load_for_command(args: &Args) -> Result<Self, ConfigError> {
         Ok(Self::merge(args, environment()?)?.0)
     }
@@ -182,8 +187,8 @@ fn value(key: &str, text: &str) -> Value {
         let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
         return Value::from(items.map(Value::from).collect::<Vec<_>>());
     }
-    if ["admin.token", "admin_ui.password"].contains(&key) {
-        // A token or password may consist of digits, or begin like a list.
+    if ["admin.token", "admin_ui.password", "auth.issuer", "auth.audience"].contains(&key) {
+        // Such a text may consist of digits, or begin like a list.
         return Value::from(text);
     }
     match text.trim().to_ascii_lowercase().as_str() {
@@ -219,6 +224,10 @@ impl Places {
             return place.clone();
         }
         "default".to_owned()
+    }
+
+    fn error(&self, SettingProblem { key, problem }: SettingProblem) -> ConfigError {
+        ConfigError::Setting { place: self.of(&key), key, problem }
     }
 
     fn explain(&self, error: &figment::Error) -> ConfigError {

@@ -28,7 +28,7 @@ pub(super) fn read<T: DeserializeOwned>(mut settings: Value) -> Result<T, Box<Er
     }
 }
 
-/// Removes spaces around texts, except in `session.secrets` and `admin_ui.password`. Makes numbers
+/// Removes spaces around texts, except in `secrets` and `admin_ui.password`. Makes numbers
 /// signed, as in a TOML file: figment would accept an unsigned number as the index of an enum
 /// variant.
 fn normalize(value: &mut Value) {

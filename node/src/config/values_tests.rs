@@ -3,17 +3,17 @@
 
 use std::fs;
 
-use super::sources::ConfigError;
-use super::{Args, Config};
+use super::ConfigError;
+use super::{Args, Config, FullConfig};
 
 /// Reads settings from the text of a file.
-fn load(text: &str) -> Result<Config, String> {
+fn load(text: &str) -> Result<FullConfig, String> {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("node.toml");
     fs::write(&path, text).unwrap();
     let args = Args { config: Some(path.clone()), ..Args::default() };
     let said = |error: ConfigError| error.to_string().replace(&*path.to_string_lossy(), "file");
-    Config::from_sources(&args, []).map_err(said)
+    FullConfig::from_sources(&args, []).map_err(said)
 }
 
 /// Returns the error for a wrong value of a key.
@@ -97,12 +97,16 @@ const NUMBERS: &[&str] = &[
     "raft.snapshot_interval",
     "raft.threads",
     "session.max_bytes",
+    "session.max_total_bytes",
+    "push.max_body_bytes",
+    "push.max_connections",
 ];
 /// Keys that allow only a few words.
 const WORDS: &[&str] = &[
     "admin_ui.mode",
     "engine.cookie.priority",
     "engine.cookie.same_site",
+    "gateway.placement",
     "log.format",
     "namespaces.\"/\".delivery",
     "node.scheduling",
@@ -111,10 +115,19 @@ const WORDS: &[&str] = &[
     "session.cookie.same_site",
     "socketio.parser",
 ];
-const ADDRESSES: &[&str] =
-    &["admin.address", "cluster.address", "cluster.advertise", "gateway.address", "listen.address"];
+const ADDRESSES: &[&str] = &[
+    "admin.address",
+    "cluster.address",
+    "cluster.advertise",
+    "gateway.address",
+    "listen.address",
+    "push.address",
+];
 const TEXTS: &[&str] = &[
     "admin.token",
+    "auth.audience",
+    "auth.issuer",
+    "auth.jwks",
     "cluster.tls.ca",
     "cluster.tls.certificate",
     "cluster.tls.key",
@@ -138,6 +151,10 @@ const TEXTS: &[&str] = &[
 ];
 const LISTS: &[&str] = &[
     "apps",
+    "auth.namespaces",
+    "auth.secrets",
+    "auth.session_claims",
+    "push.keys",
     "cluster.seeds",
     "engine.cors.allowed_headers",
     "engine.cors.exposed_headers",
@@ -151,6 +168,8 @@ const LISTS: &[&str] = &[
 const SECTIONS: &[&str] = &[
     "admin",
     "admin_ui",
+    "auth",
+    "push",
     "gateway",
     "cluster",
     "engine",
@@ -260,7 +279,7 @@ fn error_names_the_expected_value() {
         (
             "apps",
             "[\"chess\"]",
-            "\"chess\" is none of relay, admin, conformance, engine-echo, gateway",
+            "\"chess\" is none of relay, admin, conformance, engine-echo, gateway, push",
         ),
         ("engine.cookie", "7", "7 is not true, false or a table"),
         ("raft", "\"on\"", "\"on\" is not a table of settings"),
@@ -294,6 +313,20 @@ const UNUSABLE: &[(&str, &str, &str)] = &[
     ("gateway.keys", "['short']", "at least 16"),
     ("gateway.keys", "['sha256:0123456789abcdef']", "64 hexadecimal"),
     ("gateway.max_pending_frames", "0", "more than zero"),
+    ("gateway.placement", "'single'", "needs the application gateway"),
+    ("gateway.placement", "'query:'", "query:NAME"),
+    ("apps", "['push']", "needs auth.namespaces"),
+    ("push.address", "'0.0.0.0:7001'", "`flotilla key` makes a key"),
+    ("push.keys", "['short']", "at least 16"),
+    ("push.keys", "[{key = '0123456789abcdef', scopes = ['write']}]", "emit, manage, read, token"),
+    ("push.keys", "[{key = '0123456789abcdef', namespaces = ['chat']}]", "with a slash"),
+    ("push.max_body_bytes", "0", "from 1024"),
+    ("auth.namespaces", "['/']", "needs auth.secrets or auth.jwks"),
+    ("auth.secrets", "['short']", "at least 32"),
+    ("auth.secrets", "['0123456789abcdef0123456789abcdef']", "no client would need a token"),
+    ("auth.jwks", "'/nowhere.json'", "https://, or a file"),
+    ("auth.jwks", "'https://example.com/keys'", "is needed with auth.jwks"),
+    ("session.max_total_bytes", "1", "at least 1048576"),
     ("cluster.address", "\"http://10.0.0.1:5001\"", "host:port"),
     ("cluster.address", "\"::1:5001\"", "host:port"),
     ("cluster.address", "\"10.0.0.1:99999\"", "host:port"),
@@ -398,6 +431,15 @@ fn errors_never_contain_secrets() {
         "admin_ui.password = 7274",
         "gateway.keys = ['hunter7274']",
         "admin_ui = 'hunter7274'",
+        "push.keys = 'hunter7274'",
+        "push.keys = ['hunter7274']",
+        "push.keys = [{ key = 7274 }]",
+        "push.keys = [{ key = 'hunter7274', scopes = 7 }]",
+        "push = 'hunter7274'",
+        "auth.secrets = 'hunter7274'",
+        "auth.secrets = ['hunter7274']",
+        "auth.secrets = [7274]",
+        "auth = 'hunter7274'",
         "admin.token = 'hunter7274'",
         "[admin]\ntoken = 'hunter7274'\naddress = 7\n",
     ];

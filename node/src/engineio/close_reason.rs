@@ -32,6 +32,7 @@ pub enum CloseReason {
     /// - Another connection recovered the socket.
     /// - The session of a new socket could not be looked up.
     /// - The cluster did not commit a new socket.
+    /// - The client's token has expired, or could not be checked.
     /// - The handler of the connection panicked.
     ForcedServerClose,
     /// This node or the node that relays the WebSocket stops, the application closed the server
@@ -190,6 +191,10 @@ pub(crate) enum ServerCause {
     SessionUnavailable,
     #[error("the cluster did not commit a new socket")]
     SocketNotCommitted,
+    #[error("the client's token has expired")]
+    TokenExpired,
+    #[error("the keys of auth.jwks were unavailable")]
+    TokenKeysUnavailable,
     /// The reason depends on the error, which the server logs in a line of its own.
     #[error("the client broke a rule or a limit of Socket.IO")]
     ProtocolError(CloseReason),
@@ -227,6 +232,8 @@ impl ServerCause {
             Self::Disconnected
             | Self::SocketRecovered
             | Self::SessionUnavailable
+            | Self::TokenExpired
+            | Self::TokenKeysUnavailable
             | Self::SocketNotCommitted => CloseReason::ForcedServerClose,
             Self::ProtocolError(reason) | Self::Unspecified(reason) => reason,
         }

@@ -71,12 +71,16 @@ pub(crate) static CLIENT_LIMITS: ClientLimits = ClientLimits {
     pauses: Counter::new(),
     events_refused: Counter::new(),
     long_room_names: Counter::new(),
+    large_sessions: Counter::new(),
+    all_sessions: Counter::new(),
 };
 
 pub(crate) struct ClientLimits {
     pub(crate) pauses: Counter,
     pub(crate) events_refused: Counter,
     pub(crate) long_room_names: Counter,
+    pub(crate) large_sessions: Counter,
+    pub(crate) all_sessions: Counter,
 }
 
 /// Samples of all counters in this file.
@@ -94,11 +98,14 @@ pub(super) fn samples() -> impl Iterator<Item = Sample<u64>> {
     ];
     let help = "Clients that were not let into a namespace.";
     let connects = connects.map(|row| sample("flotilla_connects_refused_total", help, row));
-    let ClientLimits { pauses, events_refused, long_room_names } = &CLIENT_LIMITS;
+    let ClientLimits { pauses, events_refused, long_room_names, large_sessions, all_sessions } =
+        &CLIENT_LIMITS;
     let limits = [
         ("handlers_paused", pauses),
         ("handlers_refused", events_refused),
         ("room_name", long_room_names),
+        ("session_bytes", large_sessions),
+        ("session_total_bytes", all_sessions),
     ];
     let help = "Times that a client reached a limit that protects the other clients.";
     let limits = limits.map(|row| sample("flotilla_client_limits_total", help, row));

@@ -9,8 +9,8 @@ use super::{
     PEER_MESSAGES_RECEIVED, PEER_MESSAGES_REFUSED, PEER_MESSAGES_SENT, PEER_SENT_BYTES,
     PROPOSAL_DURATION, PROPOSALS_REFUSED, PROPOSALS_REPEATED, PROTOCOL_ERRORS, QUERIES_GIVEN_UP,
     RECEIVED_BYTES, RECOVERIES, RELAY_FAILURES, RELAYED_REQUESTS, RELAYED_TO_CLIENT_BYTES,
-    RELAYED_TO_OWNER_BYTES, SENT_BYTES, STREAMS_REFUSED, lock_closed, lock_errors, refused,
-    worker_metrics,
+    RELAYED_TO_OWNER_BYTES, SENT_BYTES, STREAMS_REFUSED, lock_closed, lock_errors, push_metrics,
+    refused, worker_metrics,
 };
 
 /// One value of a metric, as a scrape shows it.
@@ -128,6 +128,7 @@ pub fn counters() -> Vec<Sample<u64>> {
     samples.extend(node_connections_refused());
     samples.extend(refused::samples());
     samples.extend(worker_metrics::samples());
+    samples.extend(push_metrics::samples());
     samples.extend(protocol_errors());
     samples
 }

@@ -10,6 +10,7 @@ pub(crate) static MOVES_RELEASED: Counter = Counter::new();
 pub(crate) static MOVES_LOST: Counter = Counter::new();
 pub(crate) static LINKS_REFUSED: Counter = Counter::new();
 pub(crate) static FRAMES_REFUSED: Counter = Counter::new();
+pub(crate) static ACKS_WITHHELD: Counter = Counter::new();
 
 pub(crate) fn histogram() -> (&'static str, &'static str, &'static Delays) {
     (
@@ -19,7 +20,7 @@ pub(crate) fn histogram() -> (&'static str, &'static str, &'static Delays) {
     )
 }
 
-pub(super) fn samples() -> [Sample<u64>; 4] {
+pub(super) fn samples() -> [Sample<u64>; 5] {
     let count = |name, help, counter: &Counter| Sample {
         name,
         unit: Unit::Count,
@@ -39,6 +40,11 @@ pub(super) fn samples() -> [Sample<u64>; 4] {
             "flotilla_worker_frames_refused_total",
             "Frames of workers that were invalid, or could not be carried out.",
             &FRAMES_REFUSED,
+        ),
+        count(
+            "flotilla_worker_acks_withheld_total",
+            "Acks of workers that were not sent, because emits or joins before them had failed.",
+            &ACKS_WITHHELD,
         ),
     ]
 }

@@ -1,14 +1,17 @@
 //! Sets up the built-in applications that the setting `apps` names, and the static pages.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use serde_json::{Value, json};
 use tracing::warn;
 
 use super::ports::{Addresses, Port};
 use super::start_error::StartError;
 use crate::apps::gateway::{Gateway, NodeDetails};
-use crate::apps::{admin_ui, api, conformance, relay};
-use crate::config::{App, Config};
+use crate::apps::{admin_ui, api, conformance, push, relay};
+use crate::auth::Tokens;
+use crate::config::{App, Config, FullConfig, ParserChoice};
 use crate::net::ClientTls;
 use crate::server::Io;
 use crate::transport::{Accept, Pages};
@@ -25,6 +28,19 @@ pub(super) fn register(io: &Io, config: &Config, addresses: &Addresses) {
     if config.apps.contains(&App::Admin) {
         admin_ui::register(io, &config.admin_ui, &config.node.name);
     }
+}
+
+/// Makes the namespaces of `auth.namespaces` ask for a token. The application `push` serves them.
+pub(super) fn require_tokens(io: &Io, config: &FullConfig) {
+    if !config.auth.is_on() {
+        return;
+    }
+    let tokens = Arc::new(Tokens::new(config.auth.clone()));
+    io.require_tokens(tokens.clone());
+    if config.has_push_app {
+        push::serve_clients(io, &tokens);
+    }
+    io.cluster().spawn(async move { tokens.keep_keys().await });
 }
 
 /// Returns the server that gets new connections: Socket.IO, unless `engine-echo` replaces it.
@@ -66,7 +82,7 @@ pub(super) fn pages(config: &Config) -> Result<Pages, StartError> {
 /// Starts the gateway, which accepts workers at `port`.
 pub(super) fn start_gateway(
     io: &Io,
-    config: &Config,
+    FullConfig { base: config, placement, .. }: &FullConfig,
     port: Port,
     addresses: &Addresses,
     tls: Option<ClientTls>,
@@ -77,6 +93,51 @@ pub(super) fn start_gateway(
         client_port: addresses.listen.port(),
         client_path: config.engine.path.clone(),
         tls,
+        lease: config.cluster.lease,
+        placement: placement.clone(),
+        settings: settings_for_workers(config),
     };
-    Gateway::start(io, config.gateway.clone(), details, port.listener)
+    let gateway = Gateway::start(io, config.gateway.clone(), details);
+    io.cluster().spawn(gateway.clone().accept_workers(port.listener));
+    gateway
+}
+
+/// The settings that Socket.IO has as options of its server. Durations are in milliseconds.
+fn settings_for_workers(config: &Config) -> Value {
+    let Config { engine, socketio, .. } = config;
+    let millis = |duration: Duration| duration.as_millis() as u64;
+    let with_max_age = |mut table: Value, max_age: Option<Duration>| {
+        table["max_age"] = json!(max_age.map(millis));
+        table
+    };
+    let cors = engine.cross_origin().map(|cors| with_max_age(json!(cors), cors.max_age));
+    let cookie = engine.cookie.as_ref().map(|cookie| with_max_age(json!(cookie), cookie.max_age));
+    let or_off = |table: Option<Value>| table.unwrap_or(Value::Bool(false));
+    let mut settings = json!({
+        "engine.add_trailing_slash": engine.add_trailing_slash,
+        "engine.allow_eio3": engine.allow_eio3,
+        "engine.allow_upgrades": engine.allow_upgrades,
+        "engine.cookie": or_off(cookie),
+        "engine.cors": or_off(cors),
+        "engine.http_compression": or_off(engine.http_compression.map(|table| json!(table))),
+        "engine.max_payload_bytes": engine.max_payload_bytes,
+        "engine.ping_interval": millis(engine.ping_interval),
+        "engine.ping_timeout": millis(engine.ping_timeout),
+        "engine.transports": engine.transports,
+        "engine.upgrade_timeout": millis(engine.upgrade_timeout),
+        "socketio.cleanup_empty_child_namespaces": socketio.cleanup_empty_child_namespaces,
+        "socketio.connect_timeout": millis(socketio.connect_timeout),
+        "socketio.parser": match socketio.parser {
+            ParserChoice::Default => "default",
+            ParserChoice::Msgpack => "msgpack",
+            ParserChoice::Custom(_) => "custom",
+        },
+        "socketio.serve_client": socketio.serve_client,
+    });
+    for (name, namespace) in &config.namespaces {
+        if let Some(recovery) = namespace.recovery {
+            settings[format!("namespaces.{}.recovery", json!(name))] = json!({"max_age": millis(recovery.max_age), "skip_middlewares": recovery.skip_middlewares});
+        }
+    }
+    settings
 }

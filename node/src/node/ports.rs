@@ -88,14 +88,16 @@ impl Addresses {
     pub(super) fn write(
         &self,
         data_dir: &Path,
-        gateway: Option<SocketAddr>,
+        optional: [(&str, Option<SocketAddr>); 2],
     ) -> Result<(), StartError> {
         let path = data_dir.join("addresses.json");
         let created = std::fs::create_dir_all(data_dir);
         let partial = data_dir.join("addresses.json.partial");
         let mut addresses = serde_json::json!(self);
-        if let Some(address) = gateway {
-            addresses["gateway"] = address.to_string().into();
+        for (name, address) in optional {
+            if let Some(address) = address {
+                addresses[name] = address.to_string().into();
+            }
         }
         let json = serde_json::to_vec_pretty(&addresses).expect("addresses are plain values");
         created

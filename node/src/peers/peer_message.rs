@@ -30,7 +30,7 @@ pub enum Question {
     Details(Vec<SocketId>),
 }
 
-/// A direct or volatile emit. Notices (`adapter/node_messages/notices.rs`) have this form too.
+/// A direct or volatile emit. Inside a process, notices (`state/change/notice.rs`) have this form.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Broadcast {
     pub namespace: Namespace,

@@ -7,11 +7,21 @@ use proto::ask::Question as AskQuestion;
 use proto::message::Kind;
 
 use super::peer_message::{Broadcast, Message, Question};
-use crate::raft::network::wire::{WireError, target_from_wire, target_to_wire};
+use crate::raft::network::wire::{
+    WireError, notice_from_wire, notice_to_wire, target_from_wire, target_to_wire,
+};
 use crate::socketio::Payload;
-use crate::state::SocketId;
+use crate::state::{AddressedNotice, Packet, SocketId};
 
 pub(super) fn message_to_wire(message: Message) -> proto::Message {
+    if let Message::Broadcast(Broadcast { namespace, applied, target, payload, .. }) = &message
+        && let Some(encoded) = AddressedNotice::message_of(payload)
+        && let Some(to) = target.notice_receiver(payload)
+    {
+        let notice = AddressedNotice { to, namespace: namespace.clone(), message: encoded.clone() };
+        let notice = proto::Notice { notice: Some(notice_to_wire(&notice)), applied: *applied };
+        return proto::Message { kind: Some(Kind::Notice(notice)) };
+    }
     let kind = match message {
         Message::Broadcast(broadcast) => Kind::Broadcast(proto::Broadcast {
             namespace: broadcast.namespace.into_bytes(),
@@ -54,6 +64,20 @@ pub(super) fn message_from_wire(message: proto::Message) -> Result<Option<Messag
             ack: broadcast.ack,
             uncompressed: broadcast.uncompressed,
         }),
+        Kind::Notice(proto::Notice { notice, applied }) => {
+            let notice = notice_from_wire(notice.ok_or(WireError::Missing("notice"))?)?;
+            let Packet { namespace, target, payload, ack, uncompressed } = notice.into_packet();
+            let volatile = false;
+            Message::Broadcast(Broadcast {
+                namespace,
+                applied,
+                target,
+                payload,
+                volatile,
+                ack,
+                uncompressed,
+            })
+        }
         Kind::AckCount(proto::AckCount { request, sockets }) => {
             Message::AckCount { request, sockets }
         }
@@ -158,6 +182,21 @@ mod tests {
             let decoded = proto::Message::decode(bytes).unwrap();
             assert_eq!(message_from_wire(decoded), Ok(Some(message)));
         }
+    }
+
+    #[test]
+    fn notice_travels_as_a_message_of_its_own() {
+        let notice = Message::Broadcast(Broadcast {
+            target: Target::of_notice(7),
+            payload: AddressedNotice::payload(Bytes::from_static(&[0, 255])),
+            volatile: false,
+            ack: None,
+            uncompressed: false,
+            ..broadcast()
+        });
+        let encoded = message_to_wire(notice.clone());
+        assert!(matches!(encoded.kind, Some(Kind::Notice(_))));
+        assert_eq!(message_from_wire(encoded), Ok(Some(notice)));
     }
 
     #[test]

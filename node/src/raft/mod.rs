@@ -62,6 +62,7 @@ pub use membership::leader_watch::LeaderWatch;
 pub use membership::member::role::Role;
 pub use membership::member::status::Status;
 pub use membership::operator_commands::{GroupMember, RemoveError};
+pub(crate) use proposals::Persistence;
 pub use proposals::ProposalQueue;
 pub use storage::MemoryDisk;
 

@@ -6,7 +6,7 @@
 //! Read the modules in this order. Each uses only earlier ones, also through methods of [`State`]:
 //!
 //! 1. `change`: the changes that nodes propose, their outcomes, and the feature levels
-//! 2. `nodes`, `sockets`, `sessions`: the tables
+//! 2. `nodes`, `sockets`, `sessions`, `once_keys`, `workers`: the tables
 //! 3. `recovery`: detached sockets, and the packets that they miss
 //! 4. `lookup`: read access, and the sockets that a target matches
 //! 5. `apply`: applies a proposal to the tables, and returns its effects
@@ -16,19 +16,25 @@ mod apply;
 mod change;
 mod lookup;
 mod nodes;
+mod once_keys;
 mod recovery;
 mod sessions;
 mod snapshot;
 mod sockets;
 #[cfg(test)]
 mod tests;
+mod workers;
 
 pub use apply::effect::{Effect, Effects, Recovered};
 pub(crate) use apply::socket_changes::RoomAction;
 pub use apply::{Applied, Verdict};
 pub use change::feature_level::FeatureLevel;
 pub use change::id::{InvalidId, Pid, SessionId, SocketId};
+pub(crate) use change::log_change::{
+    LogChange, LogProposal, OVER_LIMIT, Once, OnceVerdict, SessionEdit, SessionMerge, WorkerStep,
+};
 pub use change::log_position::LogPosition;
+pub(crate) use change::notice::AddressedNotice;
 pub use change::outcome::Outcome;
 pub use change::session_value::SessionValue;
 pub(crate) use change::target::FIELD_HEADER_BYTES;
@@ -48,6 +54,7 @@ pub use sessions::key_index::{IndexEntry, SessionKeys};
 pub use sessions::{SESSION_TTL_MS, SOCKETLESS_SESSION_TTL_MS, Session, next_revision};
 pub use snapshot::DecodeError;
 pub use sockets::MAX_ROOMS;
+pub(crate) use workers::bucket_of;
 
 // The names of version 0.1.0.
 #[doc(hidden)]
@@ -62,10 +69,12 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use nodes::{EndedIncarnation, NodeTable};
+use once_keys::OnceKeys;
 use recovery::departures::Departures;
 use recovery::packets::RecoveryWindow;
 use sessions::SessionTable;
 use sockets::SocketTable;
+use workers::WorkerTable;
 
 /// The replicated state after the log entry [`index`](Self::index).
 ///
@@ -88,7 +97,9 @@ pub struct State {
     sessions: SessionTable,
     windows: Windows,
     departures: Departures,
-    applied: [u64; Change::KINDS.len()],
+    once_keys: OnceKeys,
+    workers: WorkerTable,
+    applied: [u64; LogChange::KIND_COUNT],
 }
 
 /// The recovery windows of the namespaces that have recoverable sockets.

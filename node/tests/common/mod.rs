@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use flotilla::config::{AdminConfig, Config, ListenConfig, LogConfig, NodeConfig};
+use flotilla::config::{AdminConfig, Config, FullConfig, ListenConfig, LogConfig, NodeConfig};
 use flotilla::node::Node;
 use flotilla::raft::config::{ClusterConfig, Durability, RaftConfig};
 use flotilla::server::Io;
@@ -64,10 +64,19 @@ pub(crate) async fn start_with(
     change: impl FnOnce(&mut Config),
     register: impl FnOnce(&Io),
 ) -> TestNode {
+    start_full(name, seeds, |config| change(&mut config.base), register).await
+}
+
+pub(crate) async fn start_full(
+    name: &str,
+    seeds: Vec<String>,
+    change: impl FnOnce(&mut FullConfig),
+    register: impl FnOnce(&Io),
+) -> TestNode {
     capture_log();
     let data = tempfile::tempdir().unwrap();
     let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
-    let mut config = Config {
+    let config = Config {
         data_dir: data.path().to_owned(),
         node: NodeConfig { name: name.to_owned(), ..NodeConfig::default() },
         listen: ListenConfig { address: any_port },
@@ -86,8 +95,9 @@ pub(crate) async fn start_with(
         },
         ..Config::default()
     };
+    let mut config = FullConfig::from(config);
     change(&mut config);
-    let node = Node::start_with(Arc::new(config), register).await.unwrap();
+    let node = Node::start_full(config, register).await.unwrap();
     tokio::time::timeout(PATIENCE, node.ready()).await.expect("the node should become ready");
     TestNode { node, _data: data }
 }

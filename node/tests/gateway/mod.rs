@@ -4,7 +4,9 @@ mod admission;
 mod effects;
 mod handover;
 mod pausing;
+mod placement;
 mod raw_worker;
+mod sessions;
 
 use flotilla::adapter::DeliveryMode;
 use flotilla::config::{App, Config, NamespaceConfig};
@@ -13,13 +15,17 @@ use crate::common::{PATIENCE, TestNode, roaming, start_with, until};
 
 const KEY: &str = "the-key-of-the-tests";
 
+fn with_gateway(config: &mut Config) {
+    config.apps = vec![App::Gateway];
+    config.gateway.address.set_port(0);
+    config.gateway.keys = vec![KEY.into()];
+    config.gateway.no_worker_timeout = PATIENCE;
+    config.gateway.worker_timeout = PATIENCE * 4;
+}
+
 async fn start_node(name: &str, seeds: Vec<String>, change: impl FnOnce(&mut Config)) -> TestNode {
     let change = |config: &mut Config| {
-        config.apps = vec![App::Gateway];
-        config.gateway.address.set_port(0);
-        config.gateway.keys = vec![KEY.into()];
-        config.gateway.no_worker_timeout = PATIENCE;
-        config.gateway.worker_timeout = PATIENCE * 4;
+        with_gateway(config);
         change(config);
     };
     start_with(name, seeds, change, |_io| {}).await

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
-use simulation::{At, Forming, PlantedBug, Report, Run, restart_all};
+use simulation::{At, Forming, PlantedBug, Report, Run, restart_all, serve_clients};
 
 /// Simulates a cluster with faults, and prints the result as one line of JSON.
 #[derive(Debug, Parser)]
@@ -25,6 +25,9 @@ struct Arguments {
     /// Simulates only a rolling restart of all machines, without clients.
     #[arg(long, conflicts_with_all = ["trouble_seconds", "history", "forming", "bug"])]
     restarts: bool,
+    /// Simulates the gateway with workers, while a machine is cut off for about a lease.
+    #[arg(long, conflicts_with_all = ["trouble_seconds", "history", "forming", "restarts", "bug"])]
+    workers: bool,
     /// A deliberate bug to enable in the nodes.
     #[arg(long)]
     bug: Option<Bug>,
@@ -67,6 +70,10 @@ fn main() -> io::Result<()> {
     }
     if arguments.restarts {
         println!("{}", serde_json::to_string(&restart_all(seed))?);
+        return Ok(());
+    }
+    if arguments.workers {
+        println!("{}", serde_json::to_string(&serve_clients(seed))?);
         return Ok(());
     }
     let run = Run { seed, trouble: Duration::from_secs(arguments.trouble_seconds), bug };

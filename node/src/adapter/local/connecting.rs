@@ -4,9 +4,22 @@ use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
+use sha2::{Digest as _, Sha256};
 
 use super::recipient::Recipient;
 use crate::state::{ClaimKey, LogPosition, Pid, SessionId, SocketId};
+
+/// A hash of what a client must prove again to recover its socket, such as the claims of a token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PidBinding(pub(crate) [u8; 16]);
+
+/// The `pid` that the replicated state has for a client's `pid`. With a binding it is a hash of
+/// both, so that a claim with another binding finds no socket.
+pub(in crate::adapter) fn stored_pid(pid: Pid, binding: Option<PidBinding>) -> Pid {
+    let Some(PidBinding(binding)) = binding else { return pid };
+    let hash = Sha256::new().chain_update(pid.as_bytes()).chain_update(binding).finalize();
+    Pid::from_bits(*hash.first_chunk().expect("the hash has 32 bytes"))
+}
 
 /// A socket that the delivery task has not connected yet.
 pub(in crate::adapter) struct Connecting {

@@ -16,7 +16,7 @@ use crate::raft::Receipt;
 use crate::state::{Change, Outcome, RoomAction, Rooms, SocketId, Target};
 
 /// Every node stores the name of each room, and clients often choose it.
-const MAX_ROOM_NAME_BYTES: usize = 4096;
+pub(crate) const MAX_ROOM_NAME_BYTES: usize = 4096;
 
 static WARNINGS: WarningLimit = WarningLimit::new();
 

@@ -16,7 +16,7 @@ pub(super) mod without_log;
 
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use arc_swap::ArcSwap;
 use tokio::sync::mpsc;
@@ -76,6 +76,8 @@ pub struct Adapter {
     sockets_with_listeners: AtomicUsize,
     /// Projectors, which replace packets to certain rooms by other packets. Usually none.
     pub(super) projections: ArcSwap<Vec<Arc<Projection>>>,
+    /// Called in the delivery task with each local socket whose session has changed.
+    pub(super) session_listener: OnceLock<Box<dyn Fn(SocketId) + Send + Sync>>,
     pub(super) is_retired: AtomicBool,
     pub(super) inbound: mpsc::Sender<InboundBroadcast>,
     pub(super) unhandled: UnhandledBatches,
@@ -107,6 +109,7 @@ impl Adapter {
             pending_packets: PendingPackets::default(),
             sockets_with_listeners: AtomicUsize::new(0),
             projections: ArcSwap::default(),
+            session_listener: OnceLock::new(),
             is_retired: AtomicBool::new(false),
             inbound,
             unhandled,
@@ -168,6 +171,12 @@ impl Adapter {
             (true, false) => self.sockets_with_listeners.fetch_sub(1, Ordering::Relaxed),
             (false, false) | (true, true) => return,
         };
+    }
+
+    /// Sets the function that learns which sockets have a changed session. It must not wait. Only
+    /// the first call has an effect.
+    pub(crate) fn on_session_change(&self, listener: impl Fn(SocketId) + Send + Sync + 'static) {
+        self.session_listener.get_or_init(|| Box::new(listener));
     }
 
     pub fn node_id(&self) -> NodeId {

@@ -26,7 +26,7 @@ use std::time::Duration;
 use bytestring::ByteString;
 
 use super::Adapter;
-use crate::adapter::local::connecting::Connecting;
+use crate::adapter::local::connecting::{Connecting, PidBinding, stored_pid};
 use crate::adapter::local::phase::Phase;
 use crate::adapter::local::recipient::Recipient;
 use crate::adapter::local::socket_rules::{
@@ -81,6 +81,17 @@ impl Adapter {
         session: ConnectSession,
         rooms: Rooms,
     ) -> Receipt {
+        self.connect_bound(recipient, session, rooms, None)
+    }
+
+    /// The same. Only a claim with the same `binding` can recover the socket.
+    pub(crate) fn connect_bound(
+        &self,
+        recipient: Arc<Recipient>,
+        session: ConnectSession,
+        rooms: Rooms,
+        binding: Option<PidBinding>,
+    ) -> Receipt {
         let has_session = || {
             session.keep.is_some()
                 || session.is_written
@@ -88,7 +99,7 @@ impl Adapter {
         };
         let accept = accept_time(self.accepts_early(), !rooms.is_empty(), has_session);
         let connecting = Connecting::new(recipient, session.id);
-        let up = self.socket_up(&connecting, session.id, session.keep, rooms);
+        let up = self.socket_up(&connecting, session.id, session.keep, rooms, binding);
         self.propose_connecting(connecting, up, accept)
     }
 
@@ -98,10 +109,11 @@ impl Adapter {
         session: SessionId,
         keep: Option<Duration>,
         rooms: Rooms,
+        binding: Option<PidBinding>,
     ) -> Change {
         Change::SocketUp(Box::new(SocketUp {
             socket: socket.recipient.id,
-            pid: socket.pid,
+            pid: stored_pid(socket.pid, binding),
             namespace: self.name.clone(),
             session,
             keep_session_ms: keep.map_or(0, |keep| keep.as_millis() as u64),
@@ -184,7 +196,7 @@ impl Adapter {
             // The connect task may have proposed this socket too. A second `SocketUp` changes
             // nothing.
             let (waiter, _receipt) = Receipt::pending();
-            let up = self.socket_up(connecting, session, None, Rooms::new());
+            let up = self.socket_up(connecting, session, None, Rooms::new(), None);
             self.cluster.raft.proposals().propose_while_fenced(up, waiter);
         }
     }

@@ -1,40 +1,18 @@
 //! Sends and receives *notices*: messages for the gateway of one node, such as the acks of a
 //! worker. A notice can keep its order among the packets of a namespace.
 //!
-//! A notice is a packet whose target names one room and also excludes that room. So it reaches no
-//! socket, even on a node whose version does not know notices. Its first element is an object,
-//! while an event begins with its name.
+//! `state/change/notice.rs` describes the two forms of its payload.
 
 use bytestring::ByteString;
-use smallvec::smallvec;
 
 use crate::adapter::cluster::Cluster;
 use crate::peers::{Broadcast, Message};
 use crate::raft::Receipt;
 use crate::socketio::Payload;
-use crate::state::{Change, Namespace, NodeId, Packet, Target};
-
-const ROOM: &str = "flotilla:notice";
+use crate::state::{AddressedNotice, Change, LogChange, Namespace, NodeId, Packet, Target};
 
 /// No namespace has a comma in its name. So a notice with this name waits for no delivery task.
 const NO_NAMESPACE: &str = ",";
-
-fn target(to: NodeId) -> Target {
-    let room = ByteString::from_static(ROOM);
-    Target {
-        rooms: smallvec![room.clone()],
-        except: smallvec![room, to.to_string().into()],
-        ..Target::default()
-    }
-}
-
-/// The node that a notice is for. `None` for any other packet.
-fn receiver(target: &Target, payload: &Payload) -> Option<NodeId> {
-    match &target.except[..] {
-        [room, node] if *room == ROOM && payload.json.starts_with("[{") => node.parse().ok(),
-        _ => None,
-    }
-}
 
 impl Cluster {
     /// Sets the function that gets the notices for this node. Only the first call has an effect.
@@ -48,7 +26,7 @@ impl Cluster {
         let broadcast = Broadcast {
             namespace: behind.unwrap_or_else(|| ByteString::from_static(NO_NAMESPACE)),
             applied: self.raft.applied_index(),
-            target: target(to),
+            target: Target::of_notice(to),
             payload,
             volatile: false,
             ack: None,
@@ -66,9 +44,17 @@ impl Cluster {
         namespace: Namespace,
         payload: Payload,
     ) -> Receipt {
-        let packet =
-            Packet { namespace, target: target(to), payload, ack: None, uncompressed: false };
-        self.raft.proposals().propose(Change::Packet(Box::new(packet)))
+        let change = match AddressedNotice::message_of(&payload).cloned() {
+            Some(message) => {
+                LogChange::Notice(Box::new(AddressedNotice { to, namespace, message }))
+            }
+            None => {
+                let target = Target::of_notice(to);
+                let packet = Packet { namespace, target, payload, ack: None, uncompressed: false };
+                Change::Packet(Box::new(packet)).into()
+            }
+        };
+        self.raft.proposals().propose_logged(change)
     }
 
     /// Returns false if the packet is not a notice.
@@ -78,23 +64,12 @@ impl Cluster {
         target: &Target,
         payload: &Payload,
     ) -> bool {
-        let Some(to) = receiver(target, payload) else { return false };
+        let Some(to) = target.notice_receiver(payload) else { return false };
         if to == self.raft.node_id()
             && let Some(handler) = self.notice_handler.get()
         {
             handler(from, payload);
         }
         true
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn event_is_no_notice_whatever_its_target() {
-        assert_eq!(receiver(&target(7), &Payload::ack("{}", Vec::new())), Some(7));
-        assert_eq!(receiver(&target(7), &Payload::event("{", "{}", Vec::new())), None);
     }
 }

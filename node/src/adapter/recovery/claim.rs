@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use serde::Deserialize;
 
+use crate::adapter::local::connecting::{PidBinding, stored_pid};
 use crate::random;
 use crate::state::{ClaimKey, LogPosition, Pid, SocketId};
 
@@ -20,6 +21,7 @@ pub struct Claim {
     pub(super) partial_packet: Option<(LogPosition, u32)>,
     /// Identifies the client's new connection.
     pub key: ClaimKey,
+    pub(crate) binding: Option<PidBinding>,
 }
 
 impl Claim {
@@ -35,7 +37,18 @@ impl Claim {
         let offset = if part.is_some() { position.before() } else { position };
         let partial_packet = part.map(|part| (position, part));
         // The key must not be 0 (`NO_CLAIM`), which stands for the socket's first connection.
-        Some(Self { socket, pid, offset, partial_packet, key: random::number().max(1) })
+        Some(Self {
+            socket,
+            pid,
+            offset,
+            partial_packet,
+            key: random::number().max(1),
+            binding: None,
+        })
+    }
+
+    pub(super) fn stored_pid(&self) -> Pid {
+        stored_pid(self.pid, self.binding)
     }
 
     /// The offset that the client has sent.

@@ -33,7 +33,8 @@ impl Adapter {
     pub fn owner_of(&self, claim: &Claim) -> Option<NodeId> {
         let view = self.view();
         let socket = view.socket(claim.socket)?;
-        let is_owned_by_client = socket.pid() == claim.pid && *socket.namespace() == self.name;
+        let is_owned_by_client =
+            socket.pid() == claim.stored_pid() && *socket.namespace() == self.name;
         (is_owned_by_client && !socket.is_detached()).then(|| socket.owner().node)
     }
 
@@ -42,7 +43,7 @@ impl Adapter {
     pub fn claim(&self, recipient: Arc<Recipient>, claim: &Claim) -> Receipt {
         let change = SocketClaim {
             socket: claim.socket,
-            pid: claim.pid,
+            pid: claim.stored_pid(),
             namespace: self.name.clone(),
             offset: claim.offset,
             key: claim.key,

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde::Deserialize;
-use sha2::{Digest as _, Sha256};
 
+use crate::apps::keys;
 use crate::engineio::InvalidSetting;
 use crate::server::Secret;
 
@@ -44,8 +44,6 @@ pub struct GatewayConfig {
     pub max_data_bytes: usize,
 }
 
-const HASH_PREFIX: &[u8] = b"sha256:";
-const MIN_KEY_BYTES: usize = 16;
 const LONGEST_WAIT: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The replies in one message of a worker must fit into one message between nodes.
@@ -99,23 +97,15 @@ impl GatewayConfig {
         let is_local = self.address.ip().to_canonical().is_loopback();
         let problem = "needs gateway.keys unless it is loopback; `flotilla secret` prints a key";
         require(is_local || !self.keys.is_empty(), "address", problem)?;
-        for key in self.keys.iter().map(Secret::as_bytes) {
-            let is_usable = key.len() >= MIN_KEY_BYTES && key.iter().all(u8::is_ascii_graphic);
-            require(is_usable, "keys", "a key has at least 16 characters of ASCII, no spaces")?;
-            let is_hash = |hash: &[u8]| hash.len() == 64 && hash.iter().all(u8::is_ascii_hexdigit);
-            let problem = "sha256: must be followed by 64 hexadecimal digits";
-            require(key.strip_prefix(HASH_PREFIX).is_none_or(is_hash), "keys", problem)?;
+        for key in &self.keys {
+            keys::read(key.as_bytes()).map_err(|reason| InvalidSetting { key: "keys", reason })?;
         }
         Ok(())
     }
 
-    /// Compares hashes, so that the time of the comparison tells nothing about a key.
     pub(super) fn has_key(&self, offered: &[u8]) -> bool {
-        let offered = hash(offered);
-        self.keys.iter().map(Secret::as_bytes).any(|key| match key.strip_prefix(HASH_PREFIX) {
-            Some(known) => known.eq_ignore_ascii_case(offered.as_bytes()),
-            None => hash(key) == offered,
-        })
+        let offered = Ok(keys::hash(offered));
+        self.keys.iter().any(|key| keys::read(key.as_bytes()) == offered)
     }
 
     /// The time between two pings to a worker.
@@ -129,10 +119,6 @@ pub(super) const PINGS_UNTIL_LOST: u32 = 4;
 
 fn require(holds: bool, key: &'static str, reason: &'static str) -> Result<(), InvalidSetting> {
     if holds { Ok(()) } else { Err(InvalidSetting { key, reason }) }
-}
-
-fn hash(key: &[u8]) -> String {
-    Sha256::digest(key).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

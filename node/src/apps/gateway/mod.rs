@@ -22,14 +22,18 @@
 mod clients;
 mod config;
 mod fast_map;
+mod placement;
 mod protocol;
+#[cfg(feature = "planted-bugs")]
+#[doc(hidden)]
+pub mod simulated;
 mod workers;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
-use tokio::net::TcpListener;
+use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::time::{Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
@@ -39,12 +43,13 @@ use crate::metrics::Gauges;
 use crate::net::ClientTls;
 use crate::server::{Io, ParentNamespace};
 use crate::socketio::Payload;
-use crate::state::NodeId;
+use crate::state::{FeatureLevel, NodeId};
 use clients::{RemoteWorkers, Router};
 use fast_map::FastMap;
 use protocol::{ChannelId, Notice, NoticeContent};
 
 pub use config::GatewayConfig;
+pub use placement::Placement;
 
 /// How often a node that stops checks whether its workers have left.
 const FINISH_POLL: Duration = Duration::from_millis(10);
@@ -76,22 +81,23 @@ pub(crate) struct NodeDetails {
     pub(crate) client_port: u16,
     pub(crate) client_path: String,
     pub(crate) tls: Option<ClientTls>,
+    /// The setting `cluster.lease`.
+    pub(crate) lease: Duration,
+    pub(crate) placement: Option<Placement>,
+    /// The settings that workers compare with their own options.
+    pub(crate) settings: Value,
 }
 
 impl Gateway {
-    /// Serves `/` and all namespaces that nobody has registered, and accepts workers at
-    /// `listener`.
-    pub(crate) fn start(
-        io: &Io,
-        config: GatewayConfig,
-        node: NodeDetails,
-        listener: TcpListener,
-    ) -> Arc<Self> {
+    /// Serves `/` and all namespaces that nobody has registered. The caller must run
+    /// [`accept_workers`](Self::accept_workers).
+    pub(crate) fn start(io: &Io, config: GatewayConfig, node: NodeDetails) -> Arc<Self> {
+        io.prefix_id_rooms();
         let config = Arc::new(config);
         let gateway = Arc::new_cyclic(|gateway: &Weak<Self>| Self {
             io: io.clone(),
             parent: clients::add_parent(io, gateway.clone()),
-            router: Mutex::new(Router::new(config.clone())),
+            router: Mutex::new(Router::new(config.clone(), node.placement.clone())),
             config,
             node,
             remote_workers: Mutex::default(),
@@ -105,7 +111,9 @@ impl Gateway {
                 gateway.handle_notice(from, payload);
             }
         });
-        io.cluster().spawn(gateway.clone().accept_workers(listener));
+        if gateway.node.placement.is_some() {
+            io.cluster().spawn(gateway.clone().place_connections());
+        }
         io.cluster().spawn(gateway.clone().watch_adoptions());
         gateway
     }
@@ -147,7 +155,7 @@ impl Gateway {
         };
         if let NoticeContent::Ack { socket, ack } = notice.content {
             let answer = Payload { json: notice.text, attachments: notice.attachments };
-            return self.router().answer_now(socket, ack, &answer);
+            return self.router().answer(socket, ack, &answer);
         }
         // A channel's id has the node of its agent. A notice from another node is from a router.
         if notice.channel.node == from {
@@ -172,8 +180,16 @@ impl Gateway {
     fn notify(&self, to: NodeId, channel: ChannelId, received: u64, content: NoticeContent) {
         let cluster = self.io.cluster();
         if cluster.is_connected_to(to) {
-            cluster.send_notice(to, None, Notice::new(channel, received, content).encode());
+            cluster.send_notice(
+                to,
+                None,
+                Notice::new(channel, received, content).encode(self.level()),
+            );
         }
+    }
+
+    fn level(&self) -> FeatureLevel {
+        self.io.cluster().raft().feature_level()
     }
 
     /// The name of another node, for log lines.

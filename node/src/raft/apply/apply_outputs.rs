@@ -17,7 +17,8 @@ use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::planted::Planted;
 use crate::raft::base::receipt::Receipt;
 use crate::state::{
-    Change, Effect, Incarnation, LogPosition, Namespace, NodeId, NodeStatus, Owner, State,
+    Change, Effect, Incarnation, LogChange, LogPosition, Namespace, NodeId, NodeStatus, Owner,
+    State,
 };
 
 /// How many batches may wait for the delivery task of a namespace. If there are more, the apply
@@ -182,9 +183,9 @@ impl ApplyOutputs {
     }
 
     /// Only for `PlantedBug::DeliveryBeforeCommit`.
-    pub(crate) fn deliver_before_commit(&self, origin: Owner, changes: &[Change]) {
+    pub(crate) fn deliver_before_commit(&self, origin: Owner, changes: &[LogChange]) {
         for change in changes {
-            let Change::Packet(packet) = change else { continue };
+            let LogChange::Released(Change::Packet(packet)) = change else { continue };
             let Some(queue) = self.queue(&packet.namespace) else { continue };
             let effect = Effect::Packet(packet.clone(), origin);
             // A full queue drops the packet, which is acceptable for a planted bug.

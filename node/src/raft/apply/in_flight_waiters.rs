@@ -48,6 +48,23 @@ impl InFlightWaiters {
         waiter
     }
 
+    /// Answers the waiters with `Timeout`, except those of persistent changes.
+    pub(crate) fn time_out(&self) {
+        let mut proposal = self.lock();
+        if !proposal.waiters.iter().flatten().any(|waiter| waiter.is_persistent) {
+            drop(proposal);
+            return self.fail_all(FailureCause::NotAppliedInTime);
+        }
+        let waiters = proposal.waiters.iter_mut();
+        let late: Vec<_> =
+            waiters.filter_map(|slot| slot.take_if(|waiter| !waiter.is_persistent)).collect();
+        drop(proposal);
+        if !late.is_empty() {
+            let error = FailureCause::NotAppliedInTime.report_proposal(late.len());
+            late.into_iter().for_each(|waiter| waiter.answer(Err(error)));
+        }
+    }
+
     /// Answers all remaining waiters with the error for `cause`.
     pub(crate) fn fail_all(&self, cause: FailureCause) {
         // A waiter may run code of its caller at once, so the lock is released first.

@@ -20,7 +20,7 @@ use crate::raft::network::wire::decode_proposal;
 use crate::raft::storage::log::SyncWaiter;
 use crate::raft::storage::snapshot_files::{Snapshots, decode_state};
 use crate::state;
-use crate::state::{Change, LogPosition, Owner, State, Verdict};
+use crate::state::{Change, LogChange, LogPosition, Owner, State, Verdict};
 
 /// How many entries are applied, at most, before their effects are handed over. Each batch
 /// reserves memory for this many entries.
@@ -112,11 +112,15 @@ impl StateMachine {
         self.outputs.planted.renumber(&mut proposal, last_seq);
         let first_seq = proposal.first_seq;
         let proposer = Owner { node: proposal.node, incarnation: proposal.incarnation };
-        if proposal.changes.iter().any(|change| matches!(change, Change::NodeDraining)) {
+        if proposal
+            .changes
+            .iter()
+            .any(|change| matches!(change, LogChange::Released(Change::NodeDraining)))
+        {
             batch.note_changed_peers();
         }
-        let is_wide = proposal.changes.iter().any(Change::is_wide);
-        let apply = |state: &mut State| state.apply(index, proposal, &mut self.changes);
+        let is_wide = proposal.changes.iter().any(LogChange::is_wide);
+        let apply = |state: &mut State| state.apply_logged(index, proposal, &mut self.changes);
         let verdict = if is_wide { self.view.change_copy(apply) } else { self.view.change(apply) };
         match verdict {
             Verdict::Applied { .. } => {}
@@ -149,7 +153,7 @@ pub(crate) fn replay(state: &mut State, entries: Vec<Entry>) -> io::Result<()> {
         match entry.payload {
             EntryPayload::Normal(data) => {
                 let proposal = decode_proposal(&data.0)?;
-                state.apply(entry.log_id.index, proposal, &mut changes);
+                state.apply_logged(entry.log_id.index, proposal, &mut changes);
                 changes.clear();
             }
             EntryPayload::Blank | EntryPayload::Membership(_) => {

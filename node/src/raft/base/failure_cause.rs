@@ -6,7 +6,7 @@ use tracing::{debug, error, warn};
 
 use super::receipt::ProposeError;
 use crate::metrics;
-use crate::state::{Change, FeatureLevel};
+use crate::state::{FeatureLevel, LogChange};
 
 /// The exact cause behind a [`ProposeError`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,8 +46,8 @@ static TOO_LARGE_LOGGED: Once = Once::new();
 
 impl FailureCause {
     /// Logs and counts a change that was never sent. Returns the error for its caller.
-    pub(crate) fn report_change(self, change: &Change) -> ProposeError {
-        let kind = Change::KINDS[change.kind()];
+    pub(crate) fn report_change(self, change: &LogChange) -> ProposeError {
+        let kind = change.kind_name();
         debug!(kind, cause = ?self, "refused a change");
         match self {
             Self::LevelTooLow { needed, level } => {

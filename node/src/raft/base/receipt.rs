@@ -98,7 +98,11 @@ impl Receipt {
     pub fn pending() -> (Waiter, Self) {
         let slot = Arc::new(AnswerSlot::default());
         (
-            Waiter { sender: AnswerSender(Some(slot.clone())), on_outcome: None },
+            Waiter {
+                sender: AnswerSender(Some(slot.clone())),
+                on_outcome: None,
+                is_persistent: false,
+            },
             Self(ReceiptState::Pending(slot)),
         )
     }
@@ -106,6 +110,15 @@ impl Receipt {
     /// Whether there is no answer yet.
     pub fn is_pending(&self) -> bool {
         matches!(&self.0, ReceiptState::Pending(slot) if !matches!(*slot.lock(), SlotState::Answered(_)))
+    }
+
+    /// Whether the answer is there, and is an error.
+    pub(crate) fn has_failed(&self) -> bool {
+        match &self.0 {
+            ReceiptState::Answered(answer) => answer.is_err(),
+            ReceiptState::DoneYielding => false,
+            ReceiptState::Pending(slot) => matches!(*slot.lock(), SlotState::Answered(Err(_))),
+        }
     }
 
     /// Calls `callback` with the answer, instead of awaiting it: at once if the answer is there,
@@ -229,6 +242,8 @@ type OnOutcome = Box<dyn FnOnce(&ChangeResult) + Send>;
 pub struct Waiter {
     sender: AnswerSender,
     on_outcome: Option<OnOutcome>,
+    /// The waiter gets no `Timeout` while its change is still proposed.
+    pub(in crate::raft) is_persistent: bool,
 }
 
 impl Waiter {

@@ -21,11 +21,11 @@ use std::sync::Arc;
 
 use super::base::agreed_level::AgreedLevel;
 use super::base::receipt::{ProposeError, Receipt, Waiter};
-use crate::state::{Change, SocketId};
-use queue::ChangeQueue;
+use crate::state::{Change, LogChange, SocketId};
+use queue::{ChangeQueue, PersistenceScope};
 use queue_contents::{AcceptPolicy, Urgency};
 
-pub(crate) use queue_contents::QueueLimits;
+pub(crate) use queue_contents::{Persistence, QueueLimits};
 
 pub(crate) use task::ProposeTask;
 
@@ -56,23 +56,43 @@ impl ProposalQueue {
         receipt
     }
 
+    /// Like [`propose`](Self::propose), for a change of any feature level.
+    pub(crate) fn propose_logged(&self, change: LogChange) -> Receipt {
+        let (waiter, receipt) = Receipt::pending();
+        self.push(change, waiter, AcceptPolicy::IfOpen, Urgency::Now);
+        receipt
+    }
+
+    /// Proposes changes that enter the log in one entry, or not at all. Returns a receipt for each.
+    pub(crate) fn propose_all(
+        &self,
+        changes: Vec<LogChange>,
+    ) -> Result<Vec<Receipt>, ProposeError> {
+        self.queue.push_all(changes)
+    }
+
     /// Proposes a change, and answers `waiter` with the outcome, even if the queue refuses the
     /// change.
     pub fn propose_with(&self, change: Change, waiter: Waiter) {
-        self.push(change, waiter, AcceptPolicy::IfOpen, Urgency::Now);
+        self.push(change.into(), waiter, AcceptPolicy::IfOpen, Urgency::Now);
     }
 
     /// Proposes a deferrable change: it waits up to 5 ms for other changes and shares their
     /// proposal. It keeps its place in the order.
     pub fn propose_deferrable(&self, change: Change, waiter: Waiter) {
-        self.push(change, waiter, AcceptPolicy::IfOpen, Urgency::Deferrable);
+        self.push(change.into(), waiter, AcceptPolicy::IfOpen, Urgency::Deferrable);
     }
 
     /// Like [`propose_deferrable`](Self::propose_deferrable), but returns the error if the queue
     /// refuses the change.
     pub fn try_propose_deferrable(&self, change: Change) -> Result<Receipt, ProposeError> {
         let (waiter, receipt) = Receipt::pending();
-        match self.queue.push(change, Some(waiter), AcceptPolicy::IfOpen, Urgency::Deferrable) {
+        match self.queue.push(
+            change.into(),
+            Some(waiter),
+            AcceptPolicy::IfOpen,
+            Urgency::Deferrable,
+        ) {
             Ok(()) => Ok(receipt),
             Err((error, _waiter)) => Err(error),
         }
@@ -82,12 +102,12 @@ impl ProposalQueue {
     /// after the queue has opened again. A node that was declared dead uses this to reclaim its
     /// sockets.
     pub fn propose_while_fenced(&self, change: Change, waiter: Waiter) {
-        self.push(change, waiter, AcceptPolicy::EvenIfFenced, Urgency::Now);
+        self.push(change.into(), waiter, AcceptPolicy::EvenIfFenced, Urgency::Now);
     }
 
     /// Proposes a change without a receipt. The result only says whether the queue accepted it.
     pub fn propose_without_receipt(&self, change: Change) -> Result<(), ProposeError> {
-        let pushed = self.queue.push(change, None, AcceptPolicy::IfOpen, Urgency::Now);
+        let pushed = self.queue.push(change.into(), None, AcceptPolicy::IfOpen, Urgency::Now);
         pushed.map_err(|(error, _waiter)| error)
     }
 
@@ -103,10 +123,14 @@ impl ProposalQueue {
         self.queue.withdraw(socket)
     }
 
-    /// Puts the changes that `propose` proposes into one log entry, unless the entry gets full. No
-    /// entry is made meanwhile, so `propose` must be short.
-    pub(crate) fn in_one_entry<R>(&self, propose: impl FnOnce() -> R) -> R {
-        let _group = self.queue.group();
+    /// Makes the changes that `propose` proposes persistent, and puts them into one log entry,
+    /// unless the entry gets full. No entry is made meanwhile, so `propose` must be short.
+    pub(crate) fn in_one_entry<R>(
+        &self,
+        persistence: Persistence,
+        propose: impl FnOnce() -> R,
+    ) -> R {
+        let _scope = (self.queue.group(), PersistenceScope::enter(persistence));
         propose()
     }
 
@@ -119,8 +143,8 @@ impl ProposalQueue {
         self.queue.is_fenced()
     }
 
-    /// If the queue is open, refuses all queued and new changes with `NoQuorum`. Changes that were
-    /// already sent are not affected.
+    /// If the queue is open, refuses all queued and new changes with `NoQuorum`. Persistent
+    /// changes, and those that were already sent, are not affected.
     pub(crate) fn fence(&self) {
         self.queue.fence();
     }
@@ -151,7 +175,7 @@ impl ProposalQueue {
         self.queue.size()
     }
 
-    fn push(&self, change: Change, waiter: Waiter, accept: AcceptPolicy, urgency: Urgency) {
+    fn push(&self, change: LogChange, waiter: Waiter, accept: AcceptPolicy, urgency: Urgency) {
         if let Err((error, Some(waiter))) = self.queue.push(change, Some(waiter), accept, urgency) {
             waiter.answer(Err(error));
         }

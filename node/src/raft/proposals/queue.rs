@@ -1,18 +1,40 @@
 //! The queue of changes that wait to be proposed.
 
+use std::cell::Cell;
 use std::sync::{Mutex, MutexGuard};
 
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::queue_contents::{
-    AcceptPolicy, Admission, QueueContents, QueueLimits, QueuedChange, Urgency,
+    AcceptPolicy, Admission, Persistence, QueueContents, QueueLimits, QueuedChange, Urgency,
 };
 use crate::raft::base::agreed_level::AgreedLevel;
 use crate::raft::base::failure_cause::FailureCause;
-use crate::raft::base::receipt::{ProposeError, Waiter};
-use crate::raft::network::wire::max_change_wire_bytes;
-use crate::state::{Change, SocketId};
+use crate::raft::base::receipt::{ProposeError, Receipt, Waiter};
+use crate::raft::network::wire::{max_change_wire_bytes, max_released_wire_bytes};
+use crate::state::{Change, LogChange, SocketId};
+
+thread_local! {
+    /// Applies to all changes that this thread proposes. Those of a worker pass through the server
+    /// and the adapter, whose released functions cannot take it as an argument.
+    static PERSISTENCE: Cell<Option<Persistence>> = const { Cell::new(None) };
+}
+
+/// Makes the changes of this thread persistent, until it is dropped.
+pub(super) struct PersistenceScope(Option<Persistence>);
+
+impl PersistenceScope {
+    pub(super) fn enter(persistence: Persistence) -> Self {
+        Self(PERSISTENCE.replace(Some(persistence)))
+    }
+}
+
+impl Drop for PersistenceScope {
+    fn drop(&mut self) {
+        PERSISTENCE.set(self.0);
+    }
+}
 
 /// Changes in the order of their arrival. Callers that propose share it with the `ProposeTask`.
 #[derive(Debug)]
@@ -45,30 +67,76 @@ impl ChangeQueue {
     /// Adds a change. If the queue refuses it, the waiter is returned with the error.
     pub(super) fn push(
         &self,
-        change: Change,
-        waiter: Option<Waiter>,
-        accept: AcceptPolicy,
+        change: LogChange,
+        mut waiter: Option<Waiter>,
+        mut accept: AcceptPolicy,
         urgency: Urgency,
     ) -> Result<(), (ProposeError, Option<Waiter>)> {
-        let (needed, level) = (change.since(), self.agreed_level.get());
-        if needed > level {
-            return Err((
-                FailureCause::LevelTooLow { needed, level }.report_change(&change),
-                waiter,
-            ));
+        if let Err(error) = self.check_level(&change) {
+            return Err((error, waiter));
         }
+        let persistence = PERSISTENCE.get();
+        if persistence.is_some_and(|persistence| persistence.passes_fence) {
+            accept = AcceptPolicy::EvenIfFenced;
+        }
+        if let Some(waiter) = &mut waiter {
+            waiter.is_persistent = persistence.is_some();
+        }
+        let persists_for = persistence.map(|persistence| persistence.incarnation);
         let bytes = max_change_wire_bytes(&change);
         let now = Instant::now();
         let deadline = now + self.limits.timeout;
         let mut queue = self.lock();
-        if let Err(cause) = queue.admit(bytes, accept, &self.limits) {
+        if let Err(cause) = queue.admit((1, bytes), accept, &self.limits) {
             drop(queue);
             return Err((cause.report_change(&change), waiter));
         }
-        let must_wake = queue.add(QueuedChange { change, bytes, waiter, deadline }, urgency, now);
+        let queued =
+            QueuedChange { change, bytes, waiter, deadline, persists_for, is_joined: false };
+        let must_wake = queue.add(queued, urgency, now);
         drop(queue);
         if must_wake {
             self.filled.notify_one();
+        }
+        Ok(())
+    }
+
+    /// See [`ProposalQueue::propose_all`](super::ProposalQueue::propose_all).
+    pub(super) fn push_all(&self, changes: Vec<LogChange>) -> Result<Vec<Receipt>, ProposeError> {
+        changes.iter().try_for_each(|change| self.check_level(change))?;
+        let (now, count) = (Instant::now(), changes.len());
+        let deadline = now + self.limits.timeout;
+        let queue_one = |(number, change)| {
+            let (bytes, (waiter, receipt)) = (max_change_wire_bytes(&change), Receipt::pending());
+            let (waiter, is_joined) = (Some(waiter), number < count);
+            (
+                QueuedChange { change, bytes, waiter, deadline, persists_for: None, is_joined },
+                receipt,
+            )
+        };
+        let (all, receipts): (Vec<_>, Vec<_>) = (1..).zip(changes).map(queue_one).unzip();
+        let Some(first) = all.first() else { return Ok(receipts) };
+        let bytes = all.iter().map(|queued| queued.bytes).sum();
+        let mut queue = self.lock();
+        if let Err(cause) = queue.admit((count, bytes), AcceptPolicy::IfOpen, &self.limits) {
+            drop(queue);
+            return Err(cause.report_change(&first.change));
+        }
+        let mut must_wake = false;
+        for queued in all {
+            must_wake |= queue.add(queued, Urgency::Now, now);
+        }
+        drop(queue);
+        if must_wake {
+            self.filled.notify_one();
+        }
+        Ok(receipts)
+    }
+
+    fn check_level(&self, change: &LogChange) -> Result<(), ProposeError> {
+        let (needed, level) = (change.since(), self.agreed_level.get());
+        if needed > level {
+            return Err(FailureCause::LevelTooLow { needed, level }.report_change(change));
         }
         Ok(())
     }
@@ -96,7 +164,7 @@ impl ChangeQueue {
         matches!(self.lock().admission(), Admission::Starting | Admission::Fenced)
     }
 
-    /// If the queue is open, refuses all queued and new changes with `NoQuorum`.
+    /// If the queue is open, refuses queued and new changes with `NoQuorum`, unless they persist.
     pub(super) fn fence(&self) {
         let refused = self.lock().fence();
         for queued in refused {
@@ -131,7 +199,7 @@ impl ChangeQueue {
         queue.admission() == Admission::Open
             && queue.is_empty()
             && *self.idle.borrow()
-            && max_change_wire_bytes(change) <= self.limits.max_change_bytes()
+            && max_released_wire_bytes(change) <= self.limits.max_change_bytes()
     }
 
     /// The number of queued changes, and their size in bytes.
@@ -201,7 +269,7 @@ impl ChangeQueue {
     }
 }
 
-fn refuse(queued: QueuedChange, cause: FailureCause) {
+pub(super) fn refuse(queued: QueuedChange, cause: FailureCause) {
     let error = cause.report_change(&queued.change);
     if let Some(waiter) = queued.waiter {
         waiter.answer(Err(error));

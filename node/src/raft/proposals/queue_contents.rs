@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::receipt::Waiter;
-use crate::state::{Change, SocketId};
+use crate::state::{Change, Incarnation, LogChange, SocketId};
 
 /// The queue refuses larger changes. A log entry must fit into a message to a follower
 /// (`MAX_MESSAGE_BYTES`), together with other entries. Otherwise replication stops at that entry.
@@ -17,7 +17,7 @@ pub(super) const MAX_CHANGE_BYTES: usize = 16 << 20;
 /// How long a deferrable change stays queued, at most, if no urgent change follows it.
 pub(super) const MAX_DEFERRAL: Duration = Duration::from_millis(5);
 
-/// Limits for one log entry. A change that is larger gets an entry of its own.
+/// Limits for one log entry. A larger change, or larger joined ones, get an entry of their own.
 const MAX_BATCH_CHANGES: usize = 4096;
 const MAX_BATCH_BYTES: usize = 900 << 10;
 
@@ -41,10 +41,24 @@ impl QueueLimits {
 
 #[derive(Debug)]
 pub(super) struct QueuedChange {
-    pub(super) change: Change,
+    pub(super) change: LogChange,
     pub(super) bytes: usize,
     pub(super) waiter: Option<Waiter>,
     pub(super) deadline: Instant,
+    /// Set for a [persistent](Persistence) change.
+    pub(super) persists_for: Option<Incarnation>,
+    /// The next change must be in the same log entry.
+    pub(super) is_joined: bool,
+}
+
+/// Makes changes *persistent*, for a caller that cannot pass a failure on. Such a change has no
+/// timeout, and stays in the queue while the node has no lease. Once the queue has accepted it, it
+/// fails only if its incarnation ends. So no later change of the caller is applied without it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Persistence {
+    pub(crate) incarnation: Incarnation,
+    /// Whether the queue accepts the change while the node has no lease.
+    pub(crate) passes_fence: bool,
 }
 
 /// Whether a change may wait for others.
@@ -112,7 +126,10 @@ impl QueueContents {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.changes.front().map(|queued| queued.deadline)
+        self.changes
+            .iter()
+            .find(|queued| queued.persists_for.is_none())
+            .map(|queued| queued.deadline)
     }
 
     /// Until when the changes may wait, if all of them are deferrable.
@@ -130,10 +147,10 @@ impl QueueContents {
         self.awaited_count = count;
     }
 
-    /// Checks whether a change of this size may be added.
+    /// Checks whether this number of changes, with this size together, may be added.
     pub(super) fn admit(
         &self,
-        bytes: usize,
+        (count, bytes): (usize, usize),
         accept: AcceptPolicy,
         limits: &QueueLimits,
     ) -> Result<(), FailureCause> {
@@ -147,7 +164,8 @@ impl QueueContents {
         if bytes > max_bytes {
             return Err(FailureCause::TooLarge { bytes, max_bytes });
         }
-        let is_full = self.changes.len() >= limits.changes || self.bytes + bytes > limits.bytes;
+        let is_full =
+            self.changes.len() + count > limits.changes || self.bytes + bytes > limits.bytes;
         if is_full { Err(FailureCause::QueueFull) } else { Ok(()) }
     }
 
@@ -175,15 +193,14 @@ impl QueueContents {
         self.admission = Admission::Closed;
     }
 
-    /// Makes an open queue refuse changes. Returns the changes that it had.
-    pub(super) fn fence(&mut self) -> VecDeque<QueuedChange> {
+    /// Makes an open queue refuse changes. Returns the changes that it had, except persistent ones.
+    pub(super) fn fence(&mut self) -> Vec<QueuedChange> {
         if self.admission != Admission::Open {
-            return VecDeque::new();
+            return Vec::new();
         }
         self.admission = Admission::Fenced;
-        self.bytes = 0;
         self.deferred_until = None;
-        std::mem::take(&mut self.changes)
+        self.take_unless_persistent(self.changes.len())
     }
 
     /// Removes the `SocketUp` of `socket`, if it is still deferred and among the newest changes.
@@ -192,7 +209,7 @@ impl QueueContents {
         // Without a leader, thousands of changes may be queued.
         let first = self.changes.len().saturating_sub(MAX_WITHDRAW_SCAN);
         let found = self.changes.range(first..).rposition(
-            |queued| matches!(&queued.change, Change::SocketUp(up) if up.socket == socket),
+            |queued| matches!(&queued.change, LogChange::Released(Change::SocketUp(up)) if up.socket == socket),
         )?;
         let queued = self.changes.remove(first + found)?;
         self.bytes -= queued.bytes;
@@ -201,19 +218,33 @@ impl QueueContents {
 
     /// Removes the changes whose deadline has passed.
     pub(super) fn take_expired(&mut self, now: Instant) -> Vec<QueuedChange> {
-        self.take_first(self.changes.iter().take_while(|queued| queued.deadline <= now).count())
+        let count = self.changes.iter().take_while(|queued| queued.deadline <= now).count();
+        self.take_unless_persistent(count)
+    }
+
+    /// Removes those of the first `count` changes that are not persistent.
+    fn take_unless_persistent(&mut self, count: usize) -> Vec<QueuedChange> {
+        let (kept, taken): (Vec<_>, _) =
+            self.take_first(count).into_iter().partition(|queued| queued.persists_for.is_some());
+        for queued in kept.into_iter().rev() {
+            self.bytes += queued.bytes;
+            self.changes.push_front(queued);
+        }
+        taken
     }
 
     /// Removes the changes of the next log entry.
     pub(super) fn take_batch(&mut self) -> Vec<QueuedChange> {
         let mut bytes = 0;
         let mut count = 0;
-        for queued in &self.changes {
+        for (number, queued) in (1..).zip(&self.changes) {
             bytes += queued.bytes;
-            if count == MAX_BATCH_CHANGES || (count > 0 && bytes > MAX_BATCH_BYTES) {
+            if count > 0 && (number > MAX_BATCH_CHANGES || bytes > MAX_BATCH_BYTES) {
                 break;
             }
-            count += 1;
+            if !queued.is_joined {
+                count = number;
+            }
         }
         self.deferred_until = None;
         self.take_first(count)
@@ -235,23 +266,29 @@ mod tests {
 
     fn add(queue: &mut QueueContents, urgency: Urgency) -> bool {
         let now = Instant::now();
-        let change =
-            QueuedChange { change: Change::NodeDraining, bytes: 10, waiter: None, deadline: now };
+        let change = QueuedChange {
+            change: Change::NodeDraining.into(),
+            bytes: 10,
+            waiter: None,
+            deadline: now,
+            persists_for: None,
+            is_joined: false,
+        };
         queue.add(change, urgency, now)
     }
 
     #[test]
     fn change_may_pass_a_fence_but_not_a_drain() {
         let mut queue = QueueContents::starting();
-        assert_eq!(queue.admit(1, IfOpen, &LIMITS), Err(FailureCause::Starting));
-        assert_eq!(queue.admit(1, EvenIfFenced, &LIMITS), Ok(()));
+        assert_eq!(queue.admit((1, 1), IfOpen, &LIMITS), Err(FailureCause::Starting));
+        assert_eq!(queue.admit((1, 1), EvenIfFenced, &LIMITS), Ok(()));
         queue.open();
         queue.fence();
-        assert_eq!(queue.admit(1, IfOpen, &LIMITS), Err(FailureCause::Fenced));
-        assert_eq!(queue.admit(1, EvenIfFenced, &LIMITS), Ok(()));
+        assert_eq!(queue.admit((1, 1), IfOpen, &LIMITS), Err(FailureCause::Fenced));
+        assert_eq!(queue.admit((1, 1), EvenIfFenced, &LIMITS), Ok(()));
         queue.close();
         queue.open();
-        assert_eq!(queue.admit(1, EvenIfFenced, &LIMITS), Err(FailureCause::Draining));
+        assert_eq!(queue.admit((1, 1), EvenIfFenced, &LIMITS), Err(FailureCause::Draining));
     }
 
     #[test]
@@ -261,14 +298,14 @@ mod tests {
         let unlimited = QueueLimits { bytes: usize::MAX, ..LIMITS };
         let (bytes, max_bytes) = (MAX_CHANGE_BYTES + 1, MAX_CHANGE_BYTES);
         assert_eq!(
-            queue.admit(bytes, IfOpen, &unlimited),
+            queue.admit((1, bytes), IfOpen, &unlimited),
             Err(FailureCause::TooLarge { bytes, max_bytes })
         );
         add(&mut queue, Urgency::Now);
-        assert_eq!(queue.admit(90, IfOpen, &LIMITS), Ok(()));
-        assert_eq!(queue.admit(91, IfOpen, &LIMITS), full);
+        assert_eq!(queue.admit((1, 90), IfOpen, &LIMITS), Ok(()));
+        assert_eq!(queue.admit((1, 91), IfOpen, &LIMITS), full);
         add(&mut queue, Urgency::Now);
-        assert_eq!(queue.admit(1, IfOpen, &LIMITS), full);
+        assert_eq!(queue.admit((1, 1), IfOpen, &LIMITS), full);
     }
 
     #[test]

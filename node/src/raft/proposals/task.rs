@@ -13,7 +13,7 @@ use tracing::{debug, warn};
 use super::ProposalQueue;
 use super::batcher::Batcher;
 use super::leader_client::{AttemptError, Propose};
-use super::queue::ChangeQueue;
+use super::queue::{ChangeQueue, refuse};
 use super::queue_contents::QueuedChange;
 use super::send_progress::{AfterFailure, SendProgress};
 use crate::metrics;
@@ -24,7 +24,7 @@ use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::planted::PlantedBug;
 use crate::raft::base::types::ProposalResult;
 use crate::raft::network::wire::encode_proposal;
-use crate::state::{Incarnation, NodeId, Owner, Proposal};
+use crate::state::{Incarnation, LogProposal, NodeId, Owner};
 
 /// After this time without an answer, the task proposes the same bytes again, perhaps to another
 /// leader.
@@ -54,6 +54,8 @@ struct InFlight {
     /// The latest deadline of its changes.
     deadline: Instant,
     started: Instant,
+    /// Whether any of its changes is persistent. Such a proposal is never abandoned.
+    persists: bool,
 }
 
 /// How a proposal in flight ended.
@@ -118,9 +120,19 @@ impl<P: Propose> ProposeTask<P> {
                 }
                 let live = self.registration.borrow_and_update().live;
                 if let Some(incarnation) = live {
-                    let queued = self.queue.take();
+                    let mut queued = self.queue.take();
+                    let has_taken = !queued.is_empty();
+                    let has_ended = |queued: &mut QueuedChange| {
+                        queued.persists_for.is_some_and(|own| own != incarnation)
+                    };
+                    for ended in queued.extract_if(.., has_ended) {
+                        refuse(ended, FailureCause::DeclaredDead);
+                    }
                     if !queued.is_empty() {
                         return self.number_changes(incarnation, queued);
+                    }
+                    if has_taken {
+                        continue;
                     }
                 } else {
                     self.queue.mark_idle_if_empty();
@@ -144,18 +156,24 @@ impl<P: Propose> ProposeTask<P> {
         let first_seq = self.next_seq;
         let last_seq = first_seq + queued.len() as u64 - 1;
         let deadline = queued.last().expect("a proposal has changes").deadline;
+        let persists = queued.iter().any(|queued| queued.persists_for.is_some());
         let (changes, waiters): (Vec<_>, Vec<_>) =
             queued.into_iter().map(|each| (each.change, each.waiter)).unzip();
         self.outputs.waiters.set(incarnation, first_seq, waiters);
         if self.outputs.planted.has(PlantedBug::DeliveryBeforeCommit) {
             self.outputs.deliver_before_commit(Owner { node: self.me, incarnation }, &changes);
         }
-        let proposal =
-            Proposal { node: self.me, incarnation, first_seq, stamp_ms: (self.clock)(), changes };
+        let proposal = LogProposal {
+            node: self.me,
+            incarnation,
+            first_seq,
+            stamp_ms: (self.clock)(),
+            changes,
+        };
         let bytes = encode_proposal(&proposal);
         let changes = proposal.changes.len() as u32;
         let started = Instant::now();
-        InFlight { incarnation, last_seq, bytes, changes, deadline, started }
+        InFlight { incarnation, last_seq, bytes, changes, deadline, started, persists }
     }
 
     async fn propose_and_finish(&mut self, proposal: InFlight) {
@@ -189,8 +207,10 @@ impl<P: Propose> ProposeTask<P> {
             };
             match progress.note_failure(error, Instant::now() >= proposal.deadline) {
                 AfterFailure::Repeat => {}
-                AfterFailure::TimeOutAndRepeat => {
-                    self.outputs.waiters.fail_all(FailureCause::NotAppliedInTime);
+                AfterFailure::TimeOutAndRepeat => self.outputs.waiters.time_out(),
+                AfterFailure::Abandon if proposal.persists => {
+                    progress = SendProgress::Overdue;
+                    self.outputs.waiters.time_out();
                 }
                 AfterFailure::Abandon => return ProposalEnd::NotSent,
             }

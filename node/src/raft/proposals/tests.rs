@@ -20,7 +20,7 @@ use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::types::ProposalResult;
 use crate::raft::network::wire::decode_proposal;
 use crate::state::{
-    Incarnation, NodeId, Outcome, Pid, Proposal, Rooms, SessionId, SocketUp, State,
+    Incarnation, LogProposal, NodeId, Outcome, Pid, Proposal, Rooms, SessionId, SocketUp, State,
 };
 
 const ME: NodeId = 1;
@@ -49,12 +49,12 @@ struct World {
     attempts: usize,
     /// Attempts that follow one which may have reached a log.
     repeats: usize,
-    proposals: Vec<Proposal>,
+    proposals: Vec<LogProposal>,
     state: State,
     applied: Vec<Change>,
     /// While set, committed proposals are not applied on this node.
     lagging: bool,
-    unapplied: VecDeque<Proposal>,
+    unapplied: VecDeque<LogProposal>,
     destination: Destination,
 }
 
@@ -71,9 +71,11 @@ impl FakeLeader {
             let (incarnation, first) = (proposal.incarnation, proposal.first_seq);
             let changes = proposal.changes.clone();
             let mut applied = Vec::new();
-            world.state.apply(index, proposal, &mut applied);
+            world.state.apply_logged(index, proposal, &mut applied);
             for change in applied {
-                world.applied.push(changes[(change.seq - first) as usize].clone());
+                if let LogChange::Released(released) = &changes[(change.seq - first) as usize] {
+                    world.applied.push(released.clone());
+                }
                 if let Some(waiter) = self.outputs.waiters.take(incarnation, change.seq) {
                     waiter.answer(Ok(change.outcome));
                 }
@@ -451,7 +453,7 @@ async fn changes_fail_when_their_incarnation_ends() {
     let world = bench.world();
     let last = world.proposals.last().unwrap();
     assert_eq!((last.incarnation, last.first_seq), (50, 1));
-    assert_eq!(last.changes, [change(1)]);
+    assert_eq!(last.changes, [change(1).into()]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -594,4 +596,56 @@ fn socket_up(socket: SocketId) -> Change {
         rooms: Rooms::new(),
         recovery: None,
     }))
+}
+
+const PERSISTENT: Persistence = Persistence { incarnation: INCARNATION, passes_fence: true };
+
+#[tokio::test(start_paused = true)]
+async fn persistent_changes_outlast_a_fence_and_the_timeout_while_others_fail() {
+    let bench = bench(&[], Leader::Absent);
+    let proposals = &bench.proposals;
+    let persist = |number| proposals.in_one_entry(PERSISTENT, || proposals.propose(change(number)));
+    let (in_flight, beside) = (persist(0), proposals.propose(change(1)));
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    let (queued, fenced) = (persist(2), proposals.propose(change(3)));
+    proposals.fence();
+    let later = persist(4);
+    let held_back = Persistence { passes_fence: false, ..PERSISTENT };
+    let refused = proposals.in_one_entry(held_back, || proposals.propose(change(5)));
+    assert_eq!(
+        [fenced.await, refused.await],
+        [Err(ProposeError::NoQuorum), Err(ProposeError::NoQuorum)]
+    );
+    assert_eq!(beside.await, Err(ProposeError::Timeout));
+    tokio::time::sleep(limits().timeout * 4).await;
+    bench.world().otherwise = Leader::Commits;
+    for receipt in [in_flight, queued, later] {
+        assert_eq!(receipt.await, Ok(Outcome::Applied));
+    }
+    assert_eq!(bench.world().applied, [0, 1, 2, 4].map(change));
+}
+
+#[tokio::test(start_paused = true)]
+async fn persistent_change_of_an_ended_incarnation_is_never_applied() {
+    let bench = bench(&[], Leader::Commits);
+    let ended = Persistence { incarnation: INCARNATION + 1, ..PERSISTENT };
+    let stale = bench.proposals.in_one_entry(ended, || bench.proposals.propose(change(0)));
+    assert_eq!(stale.await, Err(ProposeError::NoQuorum));
+    assert_eq!(bench.proposals.propose(change(1)).await, Ok(Outcome::Applied));
+    assert_eq!(bench.world().applied, [change(1)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn joined_changes_are_never_split_and_are_refused_together() {
+    let bench = bench(&[], Leader::Commits);
+    let propose_all = |numbers| {
+        bench.proposals.propose_all(changes(numbers).into_iter().map(LogChange::from).collect())
+    };
+    let accepted = [0..3000, 3000..8000].map(|numbers| propose_all(numbers).unwrap());
+    assert_eq!(propose_all(8000..10_001).unwrap_err(), ProposeError::Overloaded);
+    for receipt in accepted.into_iter().flatten() {
+        assert_eq!(receipt.await, Ok(Outcome::Applied));
+    }
+    let sizes: Vec<_> = bench.world().proposals.iter().map(|all| all.changes.len()).collect();
+    assert_eq!(sizes, [3000, 5000]);
 }

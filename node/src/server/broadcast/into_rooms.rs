@@ -108,7 +108,7 @@ const FEW_ROOMS: usize = 32;
 
 /// Keeps the first room of each name. The state counts each entry of a join towards the limit of
 /// rooms, and nodes of all versions must count alike. So the proposer removes the duplicates.
-pub(in crate::server) fn without_duplicates(mut rooms: Rooms) -> Rooms {
+pub(crate) fn without_duplicates(mut rooms: Rooms) -> Rooms {
     let is_repeated = |index: usize| rooms[..index].contains(&rooms[index]);
     if rooms.len() > FEW_ROOMS || (1..rooms.len()).any(is_repeated) {
         let mut seen = HashSet::with_capacity(rooms.len());

@@ -6,4 +6,5 @@ pub(super) mod operator;
 pub(super) mod parent_operator;
 pub(super) mod receipts;
 pub(super) mod remote_sockets;
+pub(crate) mod room_names;
 pub(super) mod socket_details;

@@ -25,7 +25,7 @@ pub(in crate::server) fn check_name(event: &str) -> Result<(), EmitError> {
     if RESERVED.contains(&event) { Err(EmitError::Reserved) } else { Ok(()) }
 }
 
-pub(in crate::server) fn check_event(payload: &Payload) -> Result<(), EmitError> {
+pub(crate) fn check_event(payload: &Payload) -> Result<(), EmitError> {
     payload.event_name().map_or(Ok(()), |name| check_name(&name))
 }
 
@@ -60,6 +60,11 @@ impl Operator {
             timeout: DEFAULT_ACK_TIMEOUT,
             invalid: None,
         }
+    }
+
+    pub(crate) fn with_filter(mut self, filter: Option<SessionFilter>) -> Self {
+        self.target.filter = filter;
+        self
     }
 
     /// An operator for one socket, without the other members of the room that has its id as name.

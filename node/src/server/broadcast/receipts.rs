@@ -194,6 +194,26 @@ impl FromIterator<Self> for Agreed {
 }
 
 impl Agreed {
+    /// Whether it is known that the cluster has not taken the change.
+    pub(crate) fn has_failed(&self) -> bool {
+        matches!(&self.0, AgreedState::Proposed(receipt) if receipt.has_failed())
+    }
+
+    /// Like [`then`](Self::then), but the outcome can still be awaited. `act` learns whether the
+    /// cluster has committed the change.
+    pub(crate) fn inspect(self, act: impl FnOnce(bool) + Send + 'static) -> Self {
+        let AgreedState::Proposed(receipt) = self.0 else {
+            act(false);
+            return self;
+        };
+        let (waiter, inspected) = Receipt::pending();
+        receipt.on_answer(move |answer| {
+            act(answer.is_ok());
+            waiter.answer(answer);
+        });
+        inspected.into()
+    }
+
     /// Whether the outcome is not known yet.
     pub(crate) fn is_pending(&self) -> bool {
         match &self.0 {

@@ -17,7 +17,8 @@ use futures_util::FutureExt as _;
 use tokio::time::Instant;
 use tracing::{debug, error};
 
-use crate::adapter::{Claim, ConnectSession, Encoded, Phase};
+use super::login::{Login, log_in};
+use crate::adapter::{Claim, ConnectSession, Encoded, Phase, PidBinding};
 use crate::engineio::{DISCONNECTS_TARGET, Revision, ServerCause};
 use crate::metrics;
 use crate::raft::{ProposeError, Receipt};
@@ -43,10 +44,27 @@ pub(in crate::server) async fn connect(
     socket: Socket,
     token: Result<Option<String>, NoSession>,
     middleware: Vec<BoxMiddleware>,
-    claim: Option<Claim>,
+    mut claim: Option<Claim>,
 ) {
+    let mut login = None;
+    if let Some(tokens) =
+        socket.io().tokens().filter(|tokens| tokens.guards(socket.namespace_name()))
+    {
+        let needs_session = claim.is_none() || !middleware.is_empty();
+        // Boxed, so that a CONNECT without a token does not pay for the size of this future.
+        let Some(mut accepted) = Box::pin(log_in(&socket, tokens, needs_session)).await else {
+            return;
+        };
+        if accepted.has_failed() {
+            return close_unregistered(&socket, ProposeError::Overloaded);
+        }
+        if let Some(claim) = &mut claim {
+            claim.binding = accepted.binding;
+        }
+        login = Some(accepted);
+    }
     if choose_session(&socket, token).await && run_middleware(&socket, middleware).await {
-        register_socket(socket, claim).await;
+        register_socket(socket, claim, login).await;
     }
 }
 
@@ -81,6 +99,16 @@ async fn choose_session(socket: &Socket, token: Result<Option<String>, NoSession
             reject(socket, &ConnectError::with_data(refused.to_string(), data));
             return false;
         }
+    }
+    let is_new = socket.session_ref().is_some_and(|session| session.max_age_to_create().is_some());
+    if is_new
+        && !socket.recovered()
+        && let Err(full) = io.check_new_session(socket.session_id())
+    {
+        metrics::CONNECTS_REFUSED.session.add(1);
+        let data = serde_json::json!({"code": "TooManySessions"});
+        reject(socket, &ConnectError::with_data(full.to_string(), data));
+        return false;
     }
     true
 }
@@ -129,8 +157,9 @@ async fn run_middleware(socket: &Socket, middleware: Vec<BoxMiddleware>) -> bool
 
 /// Proposes the socket, or the claim for its recovery, until the cluster decides. Closes the
 /// connection if the cluster cannot decide in time.
-async fn register_socket(socket: Socket, claim: Option<Claim>) {
+async fn register_socket(socket: Socket, claim: Option<Claim>, mut login: Option<Login>) {
     let adapter = socket.adapter();
+    let binding = login.as_ref().and_then(|login| login.binding);
     let rooms = if let Some(claim) = &claim {
         socket.find_previous_socket(claim).await;
         Rooms::new()
@@ -139,7 +168,10 @@ async fn register_socket(socket: Socket, claim: Option<Claim>) {
     };
     let deadline = Instant::now() + QUORUM_TIMEOUT;
     loop {
-        match propose_socket(&socket, claim.as_ref(), &rooms).await {
+        if let Some(login) = &mut login {
+            login.repair(&socket);
+        }
+        match propose_socket(&socket, claim.as_ref(), &rooms, binding).await {
             Ok(Outcome::UnknownSocket | Outcome::Lost) if claim.is_some() => {
                 if adapter.refuse_claim(socket.recipient()) {
                     socket.recipient().outbox.nudge();
@@ -150,6 +182,9 @@ async fn register_socket(socket: Socket, claim: Option<Claim>) {
             Ok(_) => {
                 // The change has created the session. A later write must not create it again.
                 socket.session_ref().into_iter().for_each(|session_ref| session_ref.set_created());
+                if let Some(login) = login {
+                    login.finish(&socket).await;
+                }
                 return;
             }
             // The client has left.
@@ -167,7 +202,12 @@ async fn register_socket(socket: Socket, claim: Option<Claim>) {
     }
 }
 
-fn propose_socket(socket: &Socket, claim: Option<&Claim>, rooms: &Rooms) -> Receipt {
+fn propose_socket(
+    socket: &Socket,
+    claim: Option<&Claim>,
+    rooms: &Rooms,
+    binding: Option<PidBinding>,
+) -> Receipt {
     let adapter = socket.adapter();
     let recipient = socket.recipient().clone();
     let receipt = match claim {
@@ -178,7 +218,7 @@ fn propose_socket(socket: &Socket, claim: Option<&Claim>, rooms: &Rooms) -> Rece
             let id = socket.session_id();
             let is_written = socket.io().pending_writes().has(id);
             let session = ConnectSession { id, keep, is_written };
-            adapter.connect_with_session(recipient, session, rooms.clone())
+            adapter.connect_bound(recipient, session, rooms.clone(), binding)
         }
     };
     // A deferrable change waits a few milliseconds for other changes. The flush spares the

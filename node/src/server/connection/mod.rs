@@ -3,6 +3,7 @@
 //!
 //! - `clients`: accepts, counts and closes the connections
 //! - `new_socket`: finds the namespace of a CONNECT, and creates its socket
+//! - `login`: checks the token of a CONNECT, and applies its claims
 //! - `connect`: runs the middleware, and asks the cluster to commit the socket
 //! - `phase_steps`: decides which step follows from a new phase of the socket
 //! - `socket_phases`: takes these steps, and runs the connect and disconnect handlers
@@ -12,6 +13,7 @@
 pub(super) mod clients;
 pub(super) mod connect;
 pub(super) mod dispatch;
+pub(super) mod login;
 mod new_socket;
 mod phase_steps;
 mod socket_phases;
@@ -204,6 +206,12 @@ impl ConnectionSockets {
         }
     }
 
+    /// When the connection must close, because a token of its client expires.
+    fn token_expiry(&self) -> Option<Instant> {
+        let expires_at = self.shared.user()?.expires_at;
+        self.outbox.closing().is_none().then_some(expires_at)
+    }
+
     fn report_error(&self, error: &EventError) {
         for entry in self.sockets.iter().filter(|entry| entry.has_run_connect_handlers()) {
             dispatch::report_error(&entry.socket, error);
@@ -248,6 +256,10 @@ impl ConnectionHandler for ConnectionSockets {
     }
 
     fn handle_deadline(&mut self, now: Instant) {
+        if self.token_expiry().is_some_and(|expiry| expiry <= now) {
+            metrics::push_metrics::TOKEN_EXPIRIES.add(1);
+            self.outbox.close_because(ServerCause::TokenExpired);
+        }
         self.core.handle_deadline(now);
         self.handle_outputs();
         self.update_hold();
@@ -255,7 +267,7 @@ impl ConnectionHandler for ConnectionSockets {
 
     fn deadline(&self) -> Option<Instant> {
         let hold_check = self.outbox.is_input_held().then(|| Instant::now() + HOLD_CHECK);
-        self.core.deadline().into_iter().chain(hold_check).min()
+        self.core.deadline().into_iter().chain(hold_check).chain(self.token_expiry()).min()
     }
 
     fn handle_upgrade(&mut self, transport: TransportKind) {

@@ -113,13 +113,8 @@ impl Ack {
 }
 
 impl Socket {
-    /// Answers the event with the ack id `id`, after the events that this node has emitted to the
-    /// socket.
-    pub(crate) fn answer(&self, id: u64, payload: &Payload) {
-        Ack::new(self.clone(), Some(id), None).send_payload(payload);
-    }
-
-    /// Like [`answer`](Self::answer), but does not wait for the events that this node has emitted.
+    /// Answers the event with the ack id `id`. Does not wait for the events that this node has
+    /// emitted.
     pub(crate) fn answer_now(&self, id: u64, payload: &Payload) {
         if self.is_connected() {
             let adapter = self.adapter();

@@ -1,7 +1,7 @@
 //! The data of the server: its namespaces, and the settings, hooks and sessions that they share.
 
 use std::collections::HashMap;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
 
 use arc_swap::ArcSwap;
@@ -9,7 +9,8 @@ use bytestring::ByteString;
 
 use super::handler_call::BoxMiddleware;
 use super::namespace_object::{NamespaceHandle, NamespaceInner, ParentInner};
-use crate::adapter::Cluster;
+use crate::adapter::{Cluster, DeliveryMode};
+use crate::auth::Tokens;
 use crate::limits::Rate;
 use crate::server::base::gone_socket::DepartedHook;
 use crate::server::base::server_settings::Settings;
@@ -39,6 +40,10 @@ pub(in crate::server) struct IoInner {
     pending_writes: PendingWrites,
     /// `None` if `session.sources` is empty: each connection then has a session of its own.
     sessions: Option<Arc<Sessions>>,
+    /// Set before the first client connects, if `auth.namespaces` is set.
+    tokens: OnceLock<Arc<Tokens>>,
+    /// See `broadcast/room_names.rs`.
+    prefixes_id_rooms: AtomicBool,
     pub(in crate::server) engine: Arc<Engine>,
     /// Set once, after the server has been created.
     pub(in crate::server) transport: OnceLock<Weak<transport::Transport>>,
@@ -62,6 +67,8 @@ impl Io {
                 .then(|| Arc::new(Sessions::new(settings.session.clone()))),
             pending_writes: PendingWrites::new(settings.session.max_bytes),
             settings,
+            tokens: OnceLock::new(),
+            prefixes_id_rooms: AtomicBool::new(false),
             engine: Arc::default(),
             transport: OnceLock::new(),
             is_closed: AtomicBool::new(false),
@@ -96,12 +103,35 @@ impl Io {
         self.0.settings.event_rate
     }
 
+    /// The delivery mode that the node's settings give to a namespace.
+    pub(crate) fn configured_delivery(&self, namespace: &str) -> Option<DeliveryMode> {
+        self.0.settings.delivery.get(namespace).copied()
+    }
+
     pub(crate) fn cluster(&self) -> &Arc<Cluster> {
         &self.0.cluster
     }
 
     pub(crate) fn sessions(&self) -> Option<&Arc<Sessions>> {
         self.0.sessions.as_ref()
+    }
+
+    /// Makes the namespaces that `tokens` guards ask for a token. Only the first call counts.
+    pub(crate) fn require_tokens(&self, tokens: Arc<Tokens>) {
+        self.0.tokens.get_or_init(|| tokens);
+    }
+
+    pub(crate) fn tokens(&self) -> Option<&Arc<Tokens>> {
+        self.0.tokens.get()
+    }
+
+    /// Called by the gateway: see `broadcast/room_names.rs`.
+    pub(crate) fn prefix_id_rooms(&self) {
+        self.0.prefixes_id_rooms.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn prefixes_id_rooms(&self) -> bool {
+        self.0.prefixes_id_rooms.load(Ordering::Relaxed)
     }
 
     pub(crate) fn pending_writes(&self) -> &PendingWrites {

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use bytestring::ByteString;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
+use tokio::time::Instant;
 
 use super::handler_call::{BoxEventMiddleware, BoxHandler};
 use super::namespace_object::{NamespaceHandle, NamespaceInner};
@@ -277,11 +278,35 @@ pub(crate) enum PreviousSocket {
 pub(crate) struct SharedConnection {
     pub(in crate::server) handshake: Arc<Handshake>,
     listeners: Mutex<ConnListeners>,
+    /// Set by the first token of the connection.
+    user: OnceLock<Box<Mutex<ConnectionUser>>>,
+}
+
+/// Whose connection this is, by its tokens.
+pub(in crate::server) struct ConnectionUser {
+    pub(in crate::server) name: String,
+    /// When the first of the tokens expires.
+    pub(in crate::server) expires_at: Instant,
+    /// The session that is known to have the claims of these tokens, and of no other.
+    pub(in crate::server) session: Option<SessionId>,
 }
 
 impl SharedConnection {
     pub(in crate::server) fn new(handshake: Arc<Handshake>) -> Self {
-        Self { handshake, listeners: Mutex::new(ConnListeners::Empty) }
+        Self { handshake, listeners: Mutex::new(ConnListeners::Empty), user: OnceLock::new() }
+    }
+
+    pub(in crate::server) fn user(&self) -> Option<MutexGuard<'_, ConnectionUser>> {
+        self.user.get().map(|user| user.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Returns the user of the connection. `first` becomes the user if there is none.
+    pub(in crate::server) fn user_or(
+        &self,
+        first: impl FnOnce() -> ConnectionUser,
+    ) -> MutexGuard<'_, ConnectionUser> {
+        let user = self.user.get_or_init(|| Box::new(Mutex::new(first())));
+        user.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(in crate::server) fn listeners(&self) -> MutexGuard<'_, ConnListeners> {

@@ -1,6 +1,7 @@
 //! The session of a client: a replicated JSON object.
 
 mod http_layer;
+mod session_edits;
 mod session_keys;
 pub(super) mod session_lookup;
 
@@ -150,6 +151,9 @@ impl Session {
         let max_age =
             self.session_ref.as_ref().and_then(|session_ref| session_ref.max_age_to_create());
         if let Some(session_ref) = self.session_ref.as_ref().filter(|_| max_age.is_some()) {
+            if self.io.check_new_session(self.id).is_err() {
+                return SessionUpdate::done(Err(ProposeError::Overloaded.into()));
+            }
             session_ref.set_written();
         }
         let keep_ms = max_age.map_or(0, |max_age| max_age.as_millis() as u64);
@@ -270,7 +274,7 @@ impl std::fmt::Debug for Session {
 pub struct SessionUpdate(oneshot::Receiver<Result<(), SessionError>>);
 
 impl SessionUpdate {
-    fn done(result: Result<(), SessionError>) -> Self {
+    pub(in crate::server) fn done(result: Result<(), SessionError>) -> Self {
         let (done, updated) = oneshot::channel();
         // The receiver exists, so this cannot fail.
         let _ = done.send(result);

@@ -66,7 +66,10 @@ impl Sessions {
         let mut admitted = Admitted::default();
         let cookie = self.cookie_change(&found_session.session_ref, true);
         admitted.headers.extend(self.set_cookie(cookie));
-        if found_session.session_ref.max_age_to_create().is_some() && !admitted.headers.is_empty() {
+        if found_session.session_ref.max_age_to_create().is_some()
+            && !admitted.headers.is_empty()
+            && io.check_new_session(found_session.session_ref.id).is_ok()
+        {
             // The client may present its cookie to another node before it has a socket here. If
             // this change fails, the first socket creates the session, or cannot connect.
             let create = Change::SessionTouch {

@@ -270,6 +270,16 @@ impl Client {
         parts: Vec<Bytes>,
     ) -> Result<Option<Output>, ProtocolError> {
         match packet {
+            // A page that calls `connect()` on a socket that connects by itself asks twice. One
+            // answer serves both.
+            Packet::Connect { namespace, .. }
+                if matches!(
+                    self.state_mut(&namespace),
+                    Some(NamespaceState::Connecting | NamespaceState::Provisional)
+                ) =>
+            {
+                Ok(None)
+            }
             Packet::Connect { namespace, auth } => self.handle_connect(namespace, auth).map(Some),
             Packet::ConnectError { .. } => Err(ProtocolError::UnexpectedConnectError),
             Packet::Disconnect { namespace } => {

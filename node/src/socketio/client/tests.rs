@@ -70,12 +70,8 @@ fn namespaces_of_one_connection_are_independent() {
 }
 
 #[test]
-fn second_connect_to_a_namespace_closes() {
-    let closes = closed(ProtocolError::AlreadyConnected);
-    assert_eq!(text(&mut connected(), "0"), closes);
-    let (mut connecting, _) = new_client();
-    text(&mut connecting, "0");
-    assert_eq!(text(&mut connecting, "0"), closes);
+fn second_connect_to_a_connected_namespace_closes() {
+    assert_eq!(text(&mut connected(), "0"), closed(ProtocolError::AlreadyConnected));
 }
 
 #[test]
@@ -173,11 +169,14 @@ fn provisional_client_may_send_acks_and_leave_while_its_events_wait() {
 }
 
 #[test]
-fn second_connect_of_a_provisional_client_closes() {
+fn second_connect_before_the_answer_is_ignored() {
     let (mut client, _) = new_client();
     text(&mut client, "0");
+    assert_eq!(text(&mut client, "0"), None);
     client.handle_provisional("/");
-    assert_eq!(text(&mut client, "0"), closed(ProtocolError::AlreadyConnected));
+    assert_eq!(text(&mut client, "0"), None);
+    client.handle_accepted("/");
+    assert_eq!(text(&mut client, r#"2["a"]"#), event("/", None, r#"["a"]"#));
 }
 
 #[test]

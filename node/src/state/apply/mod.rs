@@ -12,6 +12,7 @@ pub(super) mod socket_claims;
 mod unrecoverable;
 
 use super::State;
+use super::change::log_change::{LogChange, LogProposal, OnceVerdict};
 use super::change::log_position::LogPosition;
 use super::change::outcome::Outcome;
 use super::change::{Change, ChangeContext, Incarnation, NodeId, NodeUp, Owner, Proposal};
@@ -47,11 +48,21 @@ impl State {
     /// Applies the changes of a proposal that the state has not applied yet. Appends the result of
     /// each change to `applied`, in order.
     pub fn apply(&mut self, index: u64, proposal: Proposal, applied: &mut Vec<Applied>) -> Verdict {
+        self.apply_logged(index, proposal.into(), applied)
+    }
+
+    /// Like [`apply`](Self::apply), for changes of any feature level.
+    pub(crate) fn apply_logged(
+        &mut self,
+        index: u64,
+        proposal: LogProposal,
+        applied: &mut Vec<Applied>,
+    ) -> Verdict {
         self.index = index;
-        let Proposal { node, incarnation, first_seq, stamp_ms, mut changes } = proposal;
+        let LogProposal { node, incarnation, first_seq, stamp_ms, mut changes } = proposal;
         if incarnation == 0 {
             return match (changes.pop(), changes.is_empty()) {
-                (Some(Change::NodeUp(up)), true) => {
+                (Some(LogChange::Released(Change::NodeUp(up))), true) => {
                     applied.push(self.register(node, first_seq, *up, stamp_ms));
                     Verdict::Applied { skipped: 0 }
                 }
@@ -71,13 +82,19 @@ impl State {
         let mut context =
             ChangeContext { owner, stamp_ms, position: LogPosition { index, position: 0 } };
         let mut last_seq = expected - 1;
+        // How many of the next changes belong to a call that the state has refused.
+        let mut refused = 0;
         for change in changes.into_iter().skip(skipped) {
             last_seq += 1;
             context.position = LogPosition::of(index, first_seq, last_seq);
-            self.applied[change.kind()] += 1;
-            self.drop_ended_sockets_for(&change);
             let mut effects = Effects::new();
-            let outcome = self.apply_change(context, change, &mut effects);
+            let outcome = if refused > 0 {
+                refused -= 1;
+                Outcome::Applied
+            } else {
+                self.applied[change.kind()] += 1;
+                self.apply_log_change(context, change, &mut refused, &mut effects)
+            };
             applied.push(Applied { seq: last_seq, outcome, effects });
         }
         self.nodes.set_last_seq(node, last_seq);
@@ -87,6 +104,41 @@ impl State {
     /// Records a log entry that contains no proposal.
     pub fn advance_to(&mut self, index: u64) {
         self.index = index;
+    }
+
+    /// Sets `refused` if the next changes must be skipped.
+    fn apply_log_change(
+        &mut self,
+        context: ChangeContext,
+        change: LogChange,
+        refused: &mut u32,
+        effects: &mut Effects,
+    ) -> Outcome {
+        match change {
+            LogChange::Released(change) => {
+                self.drop_ended_sockets_for(&change);
+                self.apply_change(context, change, effects)
+            }
+            LogChange::Notice(notice) => {
+                effects.push(Effect::Packet(Box::new(notice.into_packet()), context.owner));
+                Outcome::Applied
+            }
+            LogChange::Once(once) => {
+                let verdict = self.once_keys.admit(&once, context.stamp_ms);
+                if verdict != OnceVerdict::First {
+                    *refused = once.count;
+                }
+                verdict.into_outcome()
+            }
+            LogChange::SessionMerge(merge) => self.session_merge(context, &merge, effects),
+            LogChange::Worker { agent, step } => {
+                self.workers.apply_step(&self.nodes, (context.owner, agent), step, context.stamp_ms)
+            }
+            LogChange::PlaceBucket(bucket) => {
+                self.workers.place(&self.nodes, bucket, context.stamp_ms);
+                Outcome::Applied
+            }
+        }
     }
 
     fn apply_change(

@@ -6,6 +6,7 @@ use super::effect::{Effect, Effects};
 use crate::state::State;
 use crate::state::change::ChangeContext;
 use crate::state::change::id::{SessionBits, SessionId, SocketBits, SocketId};
+use crate::state::change::log_change::{OVER_LIMIT, SessionMerge};
 use crate::state::change::outcome::Outcome;
 use crate::state::change::session_value::SessionValue;
 
@@ -26,6 +27,40 @@ impl State {
         }
         if let (Outcome::Written { .. }, Some(row)) = (&outcome, self.sessions.get(&id)) {
             self.push_session_changes(&id, &row.value, effects);
+        }
+        outcome
+    }
+
+    pub(super) fn session_merge(
+        &mut self,
+        context: ChangeContext,
+        merge: &SessionMerge,
+        effects: &mut Effects,
+    ) -> Outcome {
+        let selected = self.select(&merge.namespace, &merge.target);
+        let sessions = selected.iter().filter_map(|id| Some(self.sockets.get(id)?.session));
+        let mut sessions: Vec<SessionBits> = sessions.collect();
+        sessions.sort_unstable();
+        sessions.dedup();
+        let mut outcome = Outcome::Applied;
+        for id in sessions {
+            self.drop_ended_of_session(&id);
+            let (revision, before) = match self.sessions.get(&id) {
+                Some(row) => (row.revision, row.value.clone()),
+                None => (0, SessionValue::empty()),
+            };
+            let mut object = before.object.clone();
+            merge.edit.apply_to(&mut object);
+            if object == before.object {
+                continue;
+            }
+            let text = serde_json::to_string(&object).expect("a JSON object is JSON");
+            if text.len() as u64 > merge.max_bytes && text.len() > before.text.len() {
+                outcome = OVER_LIMIT;
+                continue;
+            }
+            let write = (SessionId::from_bits(id), revision, merge.salt);
+            self.session_put(context, write, &text, effects);
         }
         outcome
     }

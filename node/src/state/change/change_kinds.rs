@@ -33,7 +33,7 @@ macro_rules! change_kinds {
     };
 }
 
-// Add new kinds at the end: a snapshot stores one counter for each kind, in this order.
+// A snapshot stores one counter for each kind, in this order. Newer kinds are in `log_change.rs`.
 change_kinds! {
     NodeUp: "node_up", FIRST;
     NodeDraining: "node_draining", FIRST;

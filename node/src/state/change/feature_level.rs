@@ -28,8 +28,12 @@ impl FeatureLevel {
     /// Joins, leaves and disconnects can select sockets by id (`Target::by_id`).
     pub const SECOND: Self = Self(2);
 
+    /// Adds the changes in `log_change.rs`, and snapshots of format 6. The gateway's notices are
+    /// protobuf messages.
+    pub const THIRD: Self = Self(3);
+
     /// The highest level that this version supports.
-    pub const LATEST: Self = Self::SECOND;
+    pub const LATEST: Self = Self::THIRD;
 
     /// The level with this number. A version without feature levels sends 0, which means level 1.
     pub const fn from_number(number: u32) -> Self {

@@ -3,7 +3,9 @@
 pub(super) mod change_kinds;
 pub(super) mod feature_level;
 pub(super) mod id;
+pub(super) mod log_change;
 pub(super) mod log_position;
+pub(super) mod notice;
 pub(super) mod outcome;
 pub(super) mod session_value;
 pub(super) mod target;
@@ -49,7 +51,7 @@ pub struct Proposal {
     pub changes: Vec<Change>,
 }
 
-/// One change of the replicated state.
+/// One change of the replicated state. Changes of feature level 3 and later are in `LogChange`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
     /// The proposer registers. This ends the previous incarnation of its node, as

@@ -1,10 +1,12 @@
 //! Read access to the replicated state.
 
+mod filter_hint;
 pub(super) mod select;
 
 use super::State;
 use super::change::feature_level::FeatureLevel;
 use super::change::id::{Pid, SessionId, SocketBits, SocketId};
+use super::change::log_change::LogChange;
 use super::change::{Change, Incarnation, Namespace, NodeId, Owner};
 use super::nodes::Node;
 use super::sessions::Session;
@@ -185,8 +187,23 @@ impl State {
         self.sessions.len()
     }
 
+    /// An estimate of the memory that all sessions take.
+    pub(crate) fn sessions_bytes(&self) -> u64 {
+        self.sessions.bytes()
+    }
+
+    /// The agent of the worker that serves a placement key, if the key has one now.
+    pub(crate) fn agent_of(&self, key: u64) -> Option<u64> {
+        self.workers.agent_of(&self.nodes, key)
+    }
+
+    /// Whether any worker would get a free bucket of placement keys.
+    pub(crate) fn takes_buckets(&self) -> bool {
+        self.workers.takes_buckets(&self.nodes)
+    }
+
     /// How many changes of each kind the cluster has applied since it was created.
     pub fn applied_changes(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        Change::KINDS.into_iter().zip(self.applied)
+        LogChange::kind_names().zip(self.applied)
     }
 }

@@ -89,6 +89,15 @@ pub(super) struct SessionTable {
     /// The rows that no socket uses, ordered by their expiry time.
     idle: OrdSet<(u64, SessionBits)>,
     index: SessionIndex,
+    /// The sum of [`estimated_bytes`] of all rows.
+    bytes: u64,
+}
+
+/// About how much memory a session takes: its row, its text, and the parsed object. There, each
+/// value costs much more than its text.
+fn estimated_bytes(value: &SessionValue) -> u64 {
+    let values = value.text.bytes().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count();
+    (512 + 2 * value.text.len() + 128 * values) as u64
 }
 
 impl SessionTable {
@@ -149,16 +158,21 @@ impl SessionTable {
     /// Removes a session, even if sockets use it. Returns the removed row.
     pub(super) fn destroy(&mut self, id: &SessionBits) -> Option<Session> {
         let row = self.rows.remove(id)?;
+        self.bytes -= estimated_bytes(&row.value);
         self.idle.remove(&(row.expires_ms, *id));
         self.index.change(*id, Some(&row.value.object), None);
         Some(row)
     }
 
-    /// The only function that adds or replaces rows. It updates `idle` and `index`.
+    /// The only function that adds or replaces rows. It updates `idle`, `index` and `bytes`.
     fn insert(&mut self, id: SessionBits, row: Session) {
         let is_idle = !self.in_use(&id);
         let (value, expires_ms) = (row.value.clone(), row.expires_ms);
         let before = self.rows.insert(id, row);
+        if !before.as_ref().is_some_and(|row| Arc::ptr_eq(&row.value, &value)) {
+            self.bytes += estimated_bytes(&value);
+            self.bytes -= before.as_ref().map_or(0, |row| estimated_bytes(&row.value));
+        }
         if is_idle {
             self.idle.extend([(expires_ms, id)]);
             if let Some(before) = before.as_ref().filter(|row| row.expires_ms != expires_ms) {
@@ -281,6 +295,10 @@ impl SessionTable {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&SessionBits, &Session)> {
         self.rows.iter()
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     pub(super) fn len(&self) -> usize {

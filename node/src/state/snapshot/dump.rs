@@ -18,6 +18,8 @@ impl State {
             "windows": self.dump_windows(),
             "departed_sockets": self.departures.waiting().count(),
             "ended_sockets": self.sockets.count(|owner| self.is_ended(owner)),
+            "idempotency_keys": self.once_keys.iter().len(),
+            "workers": self.workers.rows.len(),
             "applied_changes": self.dump_applied(),
         })
     }

@@ -5,6 +5,7 @@
 pub(super) mod dump;
 pub(super) mod kept_departures;
 pub(super) mod kept_packets;
+mod level_three;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,13 +27,14 @@ use super::sockets::SocketScope;
 /// The format that a node writes at each feature level, so that every member can read it. A new
 /// level does not compile without its entry. The number grows when older versions would misread a
 /// snapshot.
-const FORMAT_OF_LEVEL: [u32; FeatureLevel::LATEST.number() as usize] = [4, 5];
+const FORMAT_OF_LEVEL: [u32; FeatureLevel::LATEST.number() as usize] = [4, 5, 6];
 
 /// The newest format that this version reads.
 const FORMAT: u32 = FORMAT_OF_LEVEL[FORMAT_OF_LEVEL.len() - 1];
 
 /// The oldest format that this version reads. Format 2 added recovery, 3 sessions that outlive
-/// their sockets, 4 departed sockets, and 5 the feature level and ended incarnations.
+/// their sockets, 4 departed sockets, 5 the feature level and ended incarnations, and 6
+/// idempotency keys and workers.
 const OLDEST_FORMAT: u32 = 1;
 
 /// The bytes are not a snapshot, or this version cannot read it.
@@ -69,6 +71,7 @@ impl State {
             departures: Some(self.encode_departures()),
             feature_level: self.encode_feature_level(),
             ended: self.ended.iter().map(encode_ended).collect(),
+            ..self.encode_level_three()
         };
         snapshot.encode_to_vec()
     }
@@ -103,6 +106,7 @@ impl State {
             return Err(DecodeError::UnknownFeatureLevel { found: feature_level });
         }
         let mut state = Self { index: snapshot.index, feature_level, ..Self::default() };
+        state.restore_level_three(&snapshot).map_err(DecodeError::Invalid)?;
         // The snapshot has no counters for kinds that are newer than its writer. They stay 0.
         for (count, stored) in state.applied.iter_mut().zip(snapshot.applied) {
             *count = stored;

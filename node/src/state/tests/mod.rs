@@ -3,6 +3,7 @@
 
 mod departures;
 mod ended;
+mod level_three;
 mod model;
 mod recovery;
 

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytestring::ByteString;
 use tokio::time::Instant;
 
-use super::routing::{ConnectPhase, ConnectionQueue, Item, SocketProgress};
+use super::routing::{ConnectPhase, ConnectionQueue, Item, SocketProgress, WorkerId};
 use super::{RoutedConnection, RoutedSocket, Router, Unanswered, VerdictSender, claim_key};
 use crate::apps::gateway::protocol::{ConnectionNumber, SocketNumber};
 use crate::server::{Ack, Reason, Socket};
@@ -37,13 +37,15 @@ impl Router {
             progress: SocketProgress::new(phase),
             middleware,
             has_stale_rooms: false,
+            has_stale_session: false,
+            session_revision: 0,
             unanswered: Unanswered::default(),
         };
         self.sockets.insert(number, routed);
         self.by_claim.insert(claim_key(socket), number);
         let is_first = connection == ConnectionNumber(number.0);
         if is_first {
-            self.waiting.insert(connection);
+            self.let_wait(connection);
             self.assign_waiting();
         }
         self.push(connection, Item::Announce(number));
@@ -58,10 +60,14 @@ impl Router {
 
     /// Lists a socket in its connection. The first socket creates the connection.
     fn add_to_connection(&mut self, socket: &Socket, number: SocketNumber) -> ConnectionNumber {
-        let sid = socket.handshake().sid.clone();
-        let connection = *self.by_sid.entry(sid).or_insert(ConnectionNumber(number.0));
+        let (handshake, namespace) = (socket.handshake(), socket.namespace_name());
+        let key =
+            self.placement.as_ref().and_then(|placement| placement.key_of(namespace, handshake));
+        let connection =
+            *self.by_sid.entry((handshake.sid.clone(), key)).or_insert(ConnectionNumber(number.0));
         let routed = self.connections.entry(connection).or_insert_with(|| RoutedConnection {
             conn: socket.conn(),
+            key,
             sockets: Vec::new(),
             queue: ConnectionQueue::default(),
         });
@@ -122,7 +128,11 @@ impl Router {
     }
 
     pub(super) fn lacks_worker(&self, socket: SocketNumber) -> bool {
-        self.sockets.get(&socket).is_none_or(|socket| self.waiting.contains(&socket.connection))
+        self.worker_of(socket).is_none()
+    }
+
+    pub(super) fn worker_of(&self, socket: SocketNumber) -> Option<WorkerId> {
+        self.connections.get(&self.sockets.get(&socket)?.connection)?.queue.worker()
     }
 
     pub(super) fn push_for(&mut self, socket: SocketNumber, item: Item) {
@@ -137,6 +147,23 @@ impl Router {
             socket.middleware = None;
         }
         self.push_for(number, Item::Announce(number));
+        self.report_session(number);
+    }
+
+    pub(super) fn handle_session(&mut self, id: SocketId) {
+        if let Some(&number) = self.by_id.get(&id) {
+            self.report_session(number);
+        }
+    }
+
+    fn report_session(&mut self, number: SocketNumber) {
+        // The `connect` frame of a socket has its session.
+        if let Some(socket) = self.sockets.get_mut(&number)
+            && socket.progress.is_announced()
+            && !std::mem::replace(&mut socket.has_stale_session, true)
+        {
+            self.push_for(number, Item::Session(number));
+        }
     }
 
     pub(super) fn handle_event(
@@ -150,7 +177,7 @@ impl Router {
         let Some(routed) = self.sockets.get_mut(&number) else { return };
         let ack = ack_id.filter(|id| *id <= MAX_ACK_ID).map_or(0, |id| id + 1);
         if ack != 0 {
-            routed.unanswered.add(ack, Ack::new(socket.clone(), ack_id, None));
+            routed.unanswered.add(ack, read_at, Ack::new(socket.clone(), ack_id, None));
         }
         let connection = routed.connection;
         self.push(connection, Item::Event { socket: number, payload, ack, read_at });
@@ -200,7 +227,7 @@ impl Router {
 
     pub(super) fn handle_closed(&mut self, number: ConnectionNumber, reason: &'static str) {
         let Some(connection) = self.connections.get(&number) else { return };
-        if self.by_sid.remove(connection.conn.id()).is_none() {
+        if self.by_sid.remove(&(connection.conn.id().into(), connection.key)).is_none() {
             return;
         }
         for socket in connection.sockets.clone() {

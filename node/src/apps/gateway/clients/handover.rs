@@ -57,13 +57,16 @@ impl Router {
     /// The caller must call [`next_batch`](Self::next_batch) each time the `Notify` wakes it.
     pub(crate) fn add_worker(
         &mut self,
+        agent: u64,
         slot: RouterSlot,
         checks_requests: bool,
     ) -> (WorkerId, Arc<Notify>) {
-        let worker = Worker { queue: WorkerQueue::new(slot), checks_requests, ..Worker::default() };
+        let worker =
+            Worker { agent, queue: WorkerQueue::new(slot), checks_requests, ..Worker::default() };
         let (id, wake) = (WorkerId(self.next_number()), worker.wake.clone());
         self.workers.insert(id, worker);
         self.assign_waiting();
+        self.placement_due.notify_one();
         self.report_workers();
         (id, wake)
     }
@@ -89,13 +92,27 @@ impl Router {
         while let Some(id) = self.choose_worker()
             && let Some(number) = self.waiting.pop_first()
         {
-            if let Some(connection) = self.connections.get_mut(&number)
-                && let Some(worker) = self.workers.get_mut(&id)
-            {
-                connection.queue.assign(id);
-                worker.queue.connections.insert(number);
-                self.forward(number);
-            }
+            self.assign(number, id);
+        }
+    }
+
+    pub(super) fn assign(&mut self, number: ConnectionNumber, id: WorkerId) {
+        if let Some(connection) = self.connections.get_mut(&number)
+            && let Some(worker) = self.workers.get_mut(&id)
+        {
+            connection.queue.assign(id);
+            worker.queue.connections.insert(number);
+            self.forward(number);
+        }
+    }
+
+    /// Lists a connection without a worker. The caller must then call `assign_waiting`.
+    pub(super) fn let_wait(&mut self, number: ConnectionNumber) {
+        if let Some(key) = self.connections.get(&number).and_then(|connection| connection.key) {
+            self.unplaced.insert((key, number));
+            self.placement_due.notify_one();
+        } else {
+            self.waiting.insert(number);
         }
     }
 
@@ -151,7 +168,7 @@ impl Router {
         connection.queue.unassign(connection.sockets.iter().filter_map(|&socket| {
             Some((socket, self.sockets.get_mut(&socket)?.leave_worker(socket, cause)))
         }));
-        self.waiting.insert(number);
+        self.let_wait(number);
         self.forward(number);
     }
 }
@@ -159,7 +176,7 @@ impl Router {
 impl RoutedSocket {
     /// Returns the events that the next worker must get again: see `gateway.redeliver`.
     fn leave_worker(&mut self, socket: SocketNumber, cause: HandoverCause) -> Vec<Item> {
-        self.has_stale_rooms = false;
+        (self.has_stale_rooms, self.has_stale_session) = (false, false);
         let kept = self.unanswered.take_kept().into_iter();
         let HandoverCause::Lost { at } = cause else {
             self.progress.handle_worker_released();

@@ -9,6 +9,7 @@
 mod client_events;
 mod handover;
 mod next_batch;
+mod placing;
 mod remote_workers;
 mod routing;
 mod server_hooks;
@@ -20,9 +21,11 @@ use std::sync::Arc;
 
 use bytestring::ByteString;
 use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
 
-use super::GatewayConfig;
+use super::config::GatewayConfig;
 use super::fast_map::FastMap;
+use super::placement::Placement;
 use super::protocol::{ConnectionNumber, SLOTS, SocketNumber};
 use crate::metrics::Gauges;
 use crate::server::{Conn, ConnectError, Socket};
@@ -47,9 +50,17 @@ pub(super) struct Router {
     /// An entry stays until a worker has handled its end. So does an entry of `sockets`.
     connections: FastMap<ConnectionNumber, RoutedConnection>,
     sockets: FastMap<SocketNumber, RoutedSocket>,
-    /// An index of the connections without a worker, the oldest first.
+    /// An index of the connections without a worker and without a key, the oldest first.
     waiting: BTreeSet<ConnectionNumber>,
-    by_sid: FastMap<ByteString, ConnectionNumber>,
+    placement: Option<Placement>,
+    /// The connections that wait for the worker of their key.
+    unplaced: BTreeSet<(u64, ConnectionNumber)>,
+    /// Wakes the task in `placing.rs`.
+    placement_due: Arc<Notify>,
+    /// With placement by namespace, a client has a connection here for each of its keys.
+    by_sid: FastMap<(ByteString, Option<u64>), ConnectionNumber>,
+    /// Whether actions of any worker have ever failed. Otherwise an ack needs no check.
+    has_failures: bool,
     /// The newest socket with each id.
     by_id: FastMap<SocketId, SocketNumber>,
     /// During a recovery, two sockets have the same id. Their claims differ.
@@ -58,6 +69,8 @@ pub(super) struct Router {
 
 struct RoutedConnection {
     conn: Conn,
+    /// The hash of its placement key.
+    key: Option<u64>,
     sockets: Vec<SocketNumber>,
     queue: ConnectionQueue,
 }
@@ -70,11 +83,22 @@ struct RoutedSocket {
     middleware: Option<VerdictSender>,
     /// Whether an [`Item::Rooms`] for this socket is queued and not yet sent.
     has_stale_rooms: bool,
+    /// The same for an [`Item::Session`].
+    has_stale_session: bool,
+    /// The revision of the session that the worker has.
+    session_revision: u64,
     unanswered: Unanswered,
 }
 
 #[derive(Default)]
 struct Worker {
+    /// The id of its agent.
+    agent: u64,
+    /// When the newest event that the worker has handled was read.
+    handled_until: Option<Instant>,
+    /// The value of `handled_until` when actions of the worker last failed. The events up to then
+    /// get no ack, because it would claim effects that they may not have.
+    failed_until: Option<Instant>,
     queue: WorkerQueue,
     /// Whether the worker wants to check each handshake: `allow_request` in its hello.
     checks_requests: bool,
@@ -94,7 +118,7 @@ impl Worker {
 }
 
 impl Router {
-    pub(super) fn new(config: Arc<GatewayConfig>) -> Self {
+    pub(super) fn new(config: Arc<GatewayConfig>, placement: Option<Placement>) -> Self {
         Self {
             config,
             last_number: 0,
@@ -103,6 +127,10 @@ impl Router {
             connections: FastMap::default(),
             sockets: FastMap::default(),
             waiting: BTreeSet::new(),
+            placement,
+            unplaced: BTreeSet::new(),
+            placement_due: Arc::default(),
+            has_failures: false,
             by_sid: FastMap::default(),
             by_id: FastMap::default(),
             by_claim: FastMap::default(),
@@ -118,7 +146,7 @@ impl Router {
             remote_workers: (self.workers.len() - own) as u64,
             worker_sockets: self.sockets.len() as u64,
             worker_pending_frames: pending.sum::<usize>() as u64,
-            worker_waiting_connections: self.waiting.len() as u64,
+            worker_waiting_connections: (self.waiting.len() + self.unplaced.len()) as u64,
             worker_paused_connections: paused.count() as u64,
             ..Gauges::default()
         }
@@ -152,7 +180,10 @@ impl Router {
                 worker.queue.paused.insert(number);
             }
         }
-        if connection.queue.update_pause(is_worker_full, &self.config) {
+        // With placement by namespace, another queue of the client may have ended its pause.
+        if connection.queue.update_pause(is_worker_full, &self.config)
+            || connection.queue.is_paused()
+        {
             connection.conn.pause(connection.queue.is_paused());
         }
     }
@@ -171,7 +202,10 @@ impl Router {
 
     fn remove_connection(&mut self, number: ConnectionNumber) {
         let Some(connection) = self.connections.remove(&number) else { return };
-        self.waiting.remove(&number);
+        match connection.key {
+            Some(key) => self.unplaced.remove(&(key, number)),
+            None => self.waiting.remove(&number),
+        };
         if let Some(worker) =
             connection.queue.worker().and_then(|worker| self.workers.get_mut(&worker))
         {

@@ -1,5 +1,7 @@
 //! Turns the items in a worker's queue into frames.
 
+use std::mem::replace;
+
 use bytestring::ByteString;
 use serde_json::json;
 
@@ -84,6 +86,16 @@ impl ItemWriter<'_> {
                     });
                 }
             }
+            Item::Session(socket) => {
+                let Some(routed) = self.sockets.get_mut(socket) else { return };
+                routed.has_stale_session = false;
+                let (session, revision) = routed.socket.session().text();
+                if routed.socket.is_connected()
+                    && replace(&mut routed.session_revision, revision) != revision
+                {
+                    frames.push("session", format_args!("{},{session}", socket.with_slot(slot)));
+                }
+            }
             Item::Disconnected(socket, reason) => {
                 frames.push(
                     "disconnected",
@@ -104,7 +116,12 @@ impl ItemWriter<'_> {
     }
 
     fn connect(&mut self, number: SocketNumber, connection: ConnectionNumber, stage: Stage) {
-        let Some(RoutedSocket { socket, .. }) = self.sockets.get(&number) else { return };
+        let Some(RoutedSocket { socket, session_revision, .. }) = self.sockets.get_mut(&number)
+        else {
+            return;
+        };
+        let (session, revision) = socket.session().text();
+        *session_revision = revision;
         let (handshake, conn) = (socket.handshake_details(), socket.conn());
         let details = json!({
             "id": conn.id(),
@@ -124,7 +141,7 @@ impl ItemWriter<'_> {
         self.batch.frames.push(
             "connect",
             format_args!(
-                "{number},{connection},\"{id}\",{},{},{},{details},{},{}",
+                "{number},{connection},\"{id}\",{},{},{},{details},{},{},{session}",
                 Json(&namespace),
                 stage as u8,
                 handshake.auth,

@@ -9,8 +9,8 @@ use tracing::warn;
 use super::WorkerId;
 use crate::apps::gateway::fast_map::FastMap;
 use crate::apps::gateway::protocol::{
-    ChannelId, ChannelLoss, FrameBatch, InOrder, Liveness, Notice, NoticeContent, TICK,
-    Unconfirmed, parse_message,
+    ChannelId, ChannelLoss, FrameBatch, InOrder, Liveness, Notice, NoticeContent, SocketNumber,
+    TICK, Unconfirmed, WorkerCommand, WorkerReply, parse_message,
 };
 use crate::apps::gateway::{Gateway, lock, ticks};
 use crate::fairness::yield_to_ready;
@@ -21,7 +21,8 @@ pub(crate) type RemoteWorkers = FastMap<ChannelId, RemoteWorker>;
 pub(crate) struct RemoteWorker {
     id: WorkerId,
     liveness: Liveness,
-    frames: Unconfirmed<Payload>,
+    /// The notices with frames, each with the number of its frames.
+    frames: Unconfirmed<(usize, Payload)>,
     replies: InOrder<Notice>,
 }
 
@@ -34,7 +35,7 @@ impl Gateway {
             let NoticeContent::Offer { incarnation, checks_requests } = notice.content else {
                 return self.refuse_notice(channel.node, &notice);
             };
-            let (id, wake) = self.router().add_worker(channel.slot, checks_requests);
+            let (id, wake) = self.router().add_worker(channel.agent, channel.slot, checks_requests);
             let (frames, replies) = (Unconfirmed::new(), InOrder::new());
             workers.insert(
                 channel,
@@ -45,14 +46,27 @@ impl Gateway {
         worker.liveness.handle_notice();
         worker.frames.confirm(notice.received);
         let mut has_ended = matches!(notice.content, NoticeContent::Closed);
+        if has_ended && notice.received > 0 {
+            let unreceived = worker.frames.since(0).map(|(_, (count, _))| count).sum();
+            self.router().handle_given_up(worker.id, unreceived);
+        }
         if let NoticeContent::Replies { number, .. } = notice.content {
             worker.replies.insert(number, notice);
         }
         while let Some(Notice { content, text, attachments, .. }) = worker.replies.pop() {
             has_ended |= matches!(content, NoticeContent::Replies { is_last: true, .. });
             let frames = parse_message(&text, attachments).into_iter().flatten();
+            let has_failed = matches!(content, NoticeContent::Replies { has_failed: true, .. });
             for command in frames.filter_map(|frame| frame.command) {
-                self.router().handle_command(worker.id, command, Instant::now);
+                match command {
+                    WorkerCommand::Reply(socket, WorkerReply::Ack(_, ack)) if has_failed => {
+                        self.router().withhold_ack(SocketNumber(socket).without_slot(), ack);
+                    }
+                    command => self.router().handle_command(worker.id, command, Instant::now),
+                }
+            }
+            if has_failed {
+                self.router().handle_failure(worker.id);
             }
             if matches!(content, NoticeContent::Replies { needs_confirmation: true, .. }) {
                 self.notify(
@@ -107,8 +121,8 @@ impl Gateway {
             updates,
         };
         let notice = Notice::new(channel, worker.replies.received(), content);
-        let payload = notice.with(frames.text, frames.attachments).encode();
-        worker.frames.push(payload.clone());
+        let payload = notice.with(frames.text, frames.attachments).encode(self.level());
+        worker.frames.push((frames.count, payload.clone()));
         self.io.cluster().send_notice(channel.node, None, payload);
     }
 
@@ -122,7 +136,7 @@ impl Gateway {
         self.router().set_reachable(worker.id, is_reachable);
         self.notify(channel.node, channel, worker.replies.received(), NoticeContent::Heartbeat);
         if worker.frames.handle_tick() && is_reachable {
-            for (_, payload) in worker.frames.since(0) {
+            for (_, (_, payload)) in worker.frames.since(0) {
                 cluster.send_notice(channel.node, None, payload.clone());
             }
         }

@@ -95,6 +95,11 @@ impl Gateway {
             }
             ready(())
         });
+        let gateway = self.clone();
+        namespace
+            .0
+            .adapter
+            .on_session_change(move |socket| gateway.router().handle_session(socket));
         self.watch_rooms(namespace);
     }
 

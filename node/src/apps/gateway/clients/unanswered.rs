@@ -5,6 +5,8 @@
 
 use std::collections::VecDeque;
 
+use tokio::time::Instant;
+
 use super::routing::payload_bytes;
 use crate::server::Ack;
 use crate::socketio::Payload;
@@ -19,17 +21,28 @@ pub(super) struct Unanswered {
 
 struct UnansweredEvent {
     ack: u64,
+    read_at: Instant,
     /// Only with `gateway.redeliver`, once a worker has handled the event.
     kept: Option<Payload>,
     _keeps_connection_open: Ack,
 }
 
 impl Unanswered {
-    pub(super) fn add(&mut self, ack: u64, guard: Ack) {
+    pub(super) fn add(&mut self, ack: u64, read_at: Instant, guard: Ack) {
         if self.events.len() == MAX_EVENTS {
             self.remove_at(0);
         }
-        self.events.push_back(UnansweredEvent { ack, kept: None, _keeps_connection_open: guard });
+        self.events.push_back(UnansweredEvent {
+            ack,
+            read_at,
+            kept: None,
+            _keeps_connection_open: guard,
+        });
+    }
+
+    /// When the event was read, if it is still remembered.
+    pub(super) fn read_at(&self, ack: u64) -> Option<Instant> {
+        self.events.iter().find(|event| event.ack == ack).map(|event| event.read_at)
     }
 
     pub(super) fn remove(&mut self, ack: u64) {

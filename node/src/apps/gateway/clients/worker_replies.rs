@@ -10,8 +10,8 @@ use super::{RoutedSocket, Router, WorkerId, WorkerQuestion};
 use crate::apps::gateway::protocol::{
     ConnectionNumber, SocketAction, SocketNumber, WorkerCommand, WorkerReply, without_slot,
 };
-use crate::metrics::worker_metrics::DELAY;
-use crate::server::{ConnectError, Socket};
+use crate::metrics::worker_metrics::{ACKS_WITHHELD, DELAY};
+use crate::server::ConnectError;
 use crate::socketio::Payload;
 
 impl Router {
@@ -43,7 +43,7 @@ impl Router {
     /// The kind of reply tells whether `number` is that of a socket, a question or a connection.
     fn handle_reply(&mut self, worker: WorkerId, number: u64, reply: WorkerReply) {
         match reply {
-            WorkerReply::Ack(answer, ack) => self.answer_now(SocketNumber(number), ack, &answer),
+            WorkerReply::Ack(answer, ack) => self.answer(SocketNumber(number), ack, &answer),
             WorkerReply::Accept => self.handle_verdict(worker, SocketNumber(number), Ok(())),
             WorkerReply::Refuse(error) => {
                 self.handle_verdict(worker, SocketNumber(number), Err(*error))
@@ -69,23 +69,42 @@ impl Router {
         }
     }
 
-    /// Sends an ack at once. The caller has ensured that it follows the earlier emits.
-    pub(crate) fn answer_now(&mut self, socket: SocketNumber, ack: u64, answer: &Payload) {
-        self.answer_with(socket, ack, |socket, id| socket.answer_now(id, answer));
-    }
-
-    /// Sends an ack behind the emits that this node has proposed.
+    /// Sends an ack at once. The caller has ensured that the earlier actions are committed.
     pub(crate) fn answer(&mut self, socket: SocketNumber, ack: u64, answer: &Payload) {
-        self.answer_with(socket, ack, |socket, id| socket.answer(id, answer));
+        let worker =
+            self.has_failures.then(|| self.workers.get(&self.worker_of(socket)?)).flatten();
+        let failed_until = worker.and_then(|worker| worker.failed_until);
+        let Some((routed, id)) = self.sockets.get_mut(&socket).zip(ack.checked_sub(1)) else {
+            return;
+        };
+        let read_at = routed.unanswered.read_at(ack);
+        if read_at.is_some() && read_at <= failed_until {
+            return self.withhold_ack(socket, ack);
+        }
+        routed.socket.answer_now(id, answer);
+        routed.unanswered.remove(ack);
     }
 
-    fn answer_with(&mut self, socket: SocketNumber, ack: u64, send: impl FnOnce(&Socket, u64)) {
-        if let Some(routed) = self.sockets.get_mut(&socket)
-            && let Some(id) = ack.checked_sub(1)
-        {
-            send(&routed.socket, id);
+    /// Leaves an event without its ack, because actions of its worker have failed.
+    pub(crate) fn withhold_ack(&mut self, socket: SocketNumber, ack: u64) {
+        ACKS_WITHHELD.add(1);
+        if let Some(routed) = self.sockets.get_mut(&socket) {
             routed.unanswered.remove(ack);
         }
+    }
+
+    /// Actions of a worker have failed. Any event that it has handled may have caused them.
+    pub(crate) fn handle_failure(&mut self, id: WorkerId) {
+        if let Some(worker) = self.workers.get_mut(&id) {
+            (worker.failed_until, self.has_failures) = (worker.handled_until, true);
+        }
+    }
+
+    /// The agent has given this router up. Its worker still handles all frames but the newest
+    /// `unreceived` ones, so the next worker must not get them too.
+    pub(super) fn handle_given_up(&mut self, id: WorkerId, unreceived: usize) {
+        let sent = self.workers.get(&id).map_or(0, |worker| worker.queue.sent().len());
+        self.handle_done(id, sent.saturating_sub(unreceived), Instant::now());
     }
 
     /// Returns the socket, if its connection is assigned to this worker.
@@ -136,11 +155,12 @@ impl Router {
     fn act_before_connect(&mut self, worker: WorkerId, number: SocketNumber, action: SocketAction) {
         let Some(RoutedSocket { socket, .. }) = self.socket_of(worker, number) else { return };
         match action {
-            SocketAction::Emit { event, .. } => socket.emit_payload(event),
-            SocketAction::Rooms { rooms, joins: true } => socket.join(rooms),
-            SocketAction::Rooms { rooms, joins: false } => socket.leave(rooms),
-            SocketAction::Disconnect { close } => socket.disconnect(close),
-        };
+            SocketAction::Emit { event, .. } => drop(socket.emit_payload(event)),
+            SocketAction::Rooms { rooms, joins: true } => drop(socket.join(rooms)),
+            SocketAction::Rooms { rooms, joins: false } => drop(socket.leave(rooms)),
+            SocketAction::Disconnect { close } => drop(socket.disconnect(close)),
+            SocketAction::SetSession(edit) => socket.edit_session_early(*edit),
+        }
     }
 
     /// The worker has handled the oldest `count` frames of this router.
@@ -148,7 +168,10 @@ impl Router {
         let Some(worker) = self.workers.get_mut(&id) else { return };
         let sent = worker.queue.sent();
         DELAY.record_all(sent.iter().take(count).filter_map(|(_, item)| match item {
-            Item::Event { read_at, .. } => Some(now - *read_at),
+            Item::Event { read_at, .. } => {
+                worker.handled_until = worker.handled_until.max(Some(*read_at));
+                Some(now - *read_at)
+            }
             _ => None,
         }));
         for _ in 0..count.min(sent.len()) {

@@ -7,7 +7,6 @@ use bytestring::ByteString;
 use serde::{Deserialize, Serialize};
 
 use super::{AgentUpdate, RouterSlot, SocketNumber};
-use crate::socketio::Payload;
 use crate::state::{Incarnation, NodeId};
 
 /// How often each end of a channel sends a heartbeat.
@@ -22,20 +21,19 @@ pub(crate) struct ChannelId {
     pub(crate) slot: RouterSlot,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Notice {
     pub(crate) channel: ChannelId,
     /// How many numbered notices the sender has taken from this channel.
     pub(crate) received: u64,
     pub(crate) content: NoticeContent,
-    /// Travels as the first attachment, so that it is not encoded again.
     #[serde(skip)]
     pub(crate) text: ByteString,
     #[serde(skip)]
     pub(crate) attachments: Vec<Bytes>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum NoticeContent {
     /// From an agent: its worker takes clients. Repeated until the router answers.
     Offer {
@@ -55,6 +53,10 @@ pub(crate) enum NoticeContent {
         is_last: bool,
         /// The router answers with a heartbeat at once.
         needs_confirmation: bool,
+        /// Actions of the worker have failed, or may have. So no ack may reach a client for the
+        /// events that the worker has handled so far.
+        #[serde(default)]
+        has_failed: bool,
     },
     /// From an agent to its own router, through the log: the text has the arguments of an ack.
     Ack {
@@ -62,7 +64,8 @@ pub(crate) enum NoticeContent {
         ack: u64,
     },
     Heartbeat,
-    /// The sender does not have this channel any more.
+    /// The sender does not have this channel any more. If an agent has given the router up and
+    /// still serves its worker, `received` says which frames the worker has got. Otherwise it is 0.
     Closed,
 }
 
@@ -73,17 +76,5 @@ impl Notice {
 
     pub(crate) fn with(self, text: impl Into<ByteString>, attachments: Vec<Bytes>) -> Self {
         Self { text: text.into(), attachments, ..self }
-    }
-
-    pub(crate) fn encode(mut self) -> Payload {
-        let json = serde_json::to_string(&[&self]).expect("a notice has only plain values");
-        self.attachments.insert(0, self.text.into_bytes());
-        Payload { json: json.into(), attachments: self.attachments }
-    }
-
-    pub(crate) fn decode(payload: &Payload) -> Option<Self> {
-        let [notice]: [Self; 1] = serde_json::from_str(&payload.json).ok()?;
-        let (text, attachments) = payload.attachments.split_first()?;
-        Some(notice.with(ByteString::try_from(text.clone()).ok()?, attachments.to_vec()))
     }
 }

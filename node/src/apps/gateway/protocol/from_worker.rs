@@ -10,10 +10,11 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::SocketNumber;
-use super::room_names::{to_join, to_select};
 use crate::adapter::EmitFlags;
 use crate::server::ConnectError;
+use crate::server::room_names::{to_join, to_select};
 use crate::socketio::{Elements, Payload, to_well_formed};
+use crate::state::{SessionEdit, SessionFilter};
 
 /// The first message of a worker.
 #[derive(Debug, Deserialize)]
@@ -23,6 +24,8 @@ pub(crate) struct Hello {
     pub(crate) name: String,
     #[serde(default)]
     pub(crate) allow_request: bool,
+    #[serde(default)]
+    pub(crate) application: String,
 }
 
 #[derive(Debug)]
@@ -67,6 +70,7 @@ pub(crate) enum SocketAction {
     Emit { event: Payload, flags: EmitFlags, ask: u64, timeout: Duration },
     Rooms { rooms: Vec<ByteString>, joins: bool },
     Disconnect { close: bool },
+    SetSession(Box<SessionEdit>),
 }
 
 #[derive(Debug)]
@@ -74,6 +78,7 @@ pub(crate) struct Selection {
     pub(crate) namespace: String,
     pub(crate) rooms: Vec<ByteString>,
     pub(crate) except: Vec<ByteString>,
+    pub(crate) filter: Option<SessionFilter>,
 }
 
 impl WorkerFrame {
@@ -126,9 +131,22 @@ impl CommandParser<'_> {
                 let (socket, emit) = (self.socket(), self.emit());
                 WorkerCommand::Socket(socket?, emit?)
             }
-            "emit" => {
-                let (selection, emit) = (self.selection(), self.emit());
-                WorkerCommand::Selected(selection?, emit?)
+            "where" => {
+                let filter =
+                    self.value::<Value>().and_then(|value| SessionFilter::try_from(value).ok());
+                let kind = self.elements.next()?.trim_matches('"');
+                let mut command = self.with_target(kind)?;
+                if let WorkerCommand::Selected(selection, _) | WorkerCommand::Fetch(selection, _) =
+                    &mut command
+                {
+                    selection.filter = Some(filter.filter(|filter| !filter.pairs().is_empty())?);
+                }
+                command
+            }
+            "set_session" => {
+                let socket = self.socket()?;
+                let edit = SessionEdit { set: self.value()?, remove: self.value()? };
+                WorkerCommand::Socket(socket, SocketAction::SetSession(Box::new(edit)))
             }
             "data" => WorkerCommand::Reply(self.number()?, WorkerReply::Data(self.text("{")?)),
             "accept" => WorkerCommand::Reply(self.number()?, WorkerReply::Accept),
@@ -141,10 +159,6 @@ impl CommandParser<'_> {
             "join" => WorkerCommand::Socket(self.socket()?, self.change(true)?),
             "leave" => WorkerCommand::Socket(self.socket()?, self.change(false)?),
             "disconnect" => WorkerCommand::Socket(self.socket()?, self.disconnect()?),
-            "sockets_join" => WorkerCommand::Selected(self.selection()?, self.change(true)?),
-            "sockets_leave" => WorkerCommand::Selected(self.selection()?, self.change(false)?),
-            "sockets_disconnect" => WorkerCommand::Selected(self.selection()?, self.disconnect()?),
-            "fetch" => WorkerCommand::Fetch(self.selection()?, self.number()?),
             "server_emit" => WorkerCommand::ServerEmit {
                 namespace: self.value()?,
                 args: self.text("[")?,
@@ -152,6 +166,21 @@ impl CommandParser<'_> {
             },
             "drain" => WorkerCommand::Drain,
             "release" => WorkerCommand::Release,
+            kind => return self.with_target(kind),
+        })
+    }
+
+    /// Parses the frames that begin with a target.
+    fn with_target(&mut self, kind: &str) -> Option<WorkerCommand> {
+        Some(match kind {
+            "emit" => {
+                let (selection, emit) = (self.selection(), self.emit());
+                WorkerCommand::Selected(selection?, emit?)
+            }
+            "sockets_join" => WorkerCommand::Selected(self.selection()?, self.change(true)?),
+            "sockets_leave" => WorkerCommand::Selected(self.selection()?, self.change(false)?),
+            "sockets_disconnect" => WorkerCommand::Selected(self.selection()?, self.disconnect()?),
+            "fetch" => WorkerCommand::Fetch(self.selection()?, self.number()?),
             _ => return None,
         })
     }
@@ -196,7 +225,12 @@ impl CommandParser<'_> {
     fn selection(&mut self) -> Option<Selection> {
         let (namespace, rooms, except) = (self.value::<String>(), self.value(), self.value());
         let namespace = namespace.filter(|name| name.starts_with('/'))?;
-        Some(Selection { namespace, rooms: to_select(rooms?), except: to_select(except?) })
+        Some(Selection {
+            namespace,
+            rooms: to_select(rooms?),
+            except: to_select(except?),
+            filter: None,
+        })
     }
 
     fn change(&mut self, joins: bool) -> Option<SocketAction> {
@@ -241,6 +275,14 @@ mod tests {
             r#"[0,7,[],{},["x"],["done",-1],["data",1,[]],["send",1,[{}],0,0,0],["ack",1,[],1,1]]"#;
         assert!(parse(text, &[]).unwrap().iter().all(|frame| frame.command.is_none()));
         assert!((0..text.len()).all(|end| parse(&text[..end], &[]).is_none()));
+    }
+
+    #[test]
+    fn emit_with_an_empty_or_invalid_filter_is_no_command() {
+        for filter in ["{}", "[]", "null", r#"{"a":[]}"#, r#"{"a":1},"where",{"a":1}"#] {
+            let text = format!(r#"[0,["where",{filter},"emit","/",[],[],["a"],0,0,0,0]]"#);
+            assert!(parse(&text, &[]).unwrap()[0].command.is_none(), "{filter}");
+        }
     }
 
     #[test]

@@ -3,11 +3,12 @@
 mod between_nodes;
 mod from_worker;
 mod liveness;
+mod notice_wire;
 mod resending;
-mod room_names;
 mod router_numbers;
 mod to_worker;
 
+pub(super) use crate::server::room_names::{name_for_worker, names_for_worker};
 pub(super) use between_nodes::{ChannelId, Notice, NoticeContent, TICK};
 pub(super) use from_worker::{
     Hello, Selection, SocketAction, WorkerCommand, WorkerFrame, WorkerReply, attachment_count,
@@ -15,7 +16,6 @@ pub(super) use from_worker::{
 };
 pub(super) use liveness::{ChannelLoss, Liveness};
 pub(super) use resending::{InOrder, Unconfirmed};
-pub(super) use room_names::{name_for_worker, names_for_worker};
 pub(super) use router_numbers::{
     ConnectionNumber, OWN_SLOT, RouterSlot, SLOTS, SocketNumber, slot_of, without_slot,
 };

@@ -44,6 +44,10 @@ impl<T> Unconfirmed<T> {
         (start..).zip(self.messages.range((start - self.first) as usize..))
     }
 
+    pub(crate) fn since_mut(&mut self, start: u64) -> impl Iterator<Item = &mut T> {
+        self.messages.iter_mut().skip(start.saturating_sub(self.first) as usize)
+    }
+
     /// Returns whether the messages must be sent again now.
     pub(crate) fn handle_tick(&mut self) -> bool {
         if self.messages.is_empty() {

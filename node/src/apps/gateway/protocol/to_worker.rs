@@ -79,7 +79,7 @@ pub(crate) struct FrameBatch {
 
 /// A change that a router reports to an agent, which does not parse the router's frames. For
 /// rooms, `drained` and `released`, the router writes no frame: the agent does.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum AgentUpdate {
     Socket {
         socket: SocketNumber,

@@ -10,7 +10,7 @@ use super::{AgentPhase, WorkerAgent};
 use crate::adapter::Adapter;
 use crate::apps::gateway::Gateway;
 use crate::apps::gateway::protocol::{
-    AgentUpdate, Json, RouterSlot, SocketAction, name_for_worker, names_for_worker,
+    AgentUpdate, Json, RouterSlot, SocketAction, SocketNumber, name_for_worker, names_for_worker,
 };
 use crate::server::NamespaceGuard;
 use crate::state::{MAX_ROOMS, SocketId};
@@ -55,6 +55,18 @@ impl WorkerAgent {
         self.outgoing.count > before
     }
 
+    /// Tells the worker which rooms a socket really has, after a join or a leave has failed.
+    pub(super) fn restore_rooms(&mut self, number: SocketNumber) {
+        let Some(known) = self.sockets.get_mut(&number) else { return };
+        let rooms = self.gateway.io.cluster().raft().read_state(|state| {
+            Some(state.socket(known.id)?.rooms().map(ByteString::from).collect())
+        });
+        if let Some(rooms) = rooms {
+            known.rooms = KnownRooms { rooms, own_changes: VecDeque::new() };
+            self.stale_rooms.insert(number);
+        }
+    }
+
     pub(super) fn handle_update(&mut self, slot: RouterSlot, update: AgentUpdate) {
         match update {
             AgentUpdate::Socket { socket, connection, id, namespace, rooms } => {
@@ -81,7 +93,10 @@ impl WorkerAgent {
                 let Some(socket) = self.sockets.get_mut(&number) else { return };
                 socket.is_connected = true;
                 for action in std::mem::take(&mut socket.deferred) {
-                    self.act_on_socket(number, action);
+                    self.persistently(|agent| {
+                        agent.act_on_socket(number, action);
+                        agent.flush_message();
+                    });
                 }
             }
             AgentUpdate::Disconnected(number) => {

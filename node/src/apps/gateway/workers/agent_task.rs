@@ -12,6 +12,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, Interval};
 use tracing::{info, warn};
 
+use super::standing::Listing;
 use super::worker_stream::{StreamEnd, WorkerMessage, WorkerStream};
 use super::{AgentPhase, WorkerAgent};
 use crate::apps::gateway::protocol::{
@@ -19,6 +20,7 @@ use crate::apps::gateway::protocol::{
 };
 use crate::apps::gateway::{Gateway, lock, ticks};
 use crate::fairness::yield_to_ready;
+use crate::metrics::worker_metrics::LINKS_REFUSED;
 use crate::state::NodeId;
 
 /// How many notices may wait for an agent. Further ones are dropped, and their routers repeat
@@ -47,9 +49,16 @@ struct AgentInputs {
 pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerStream) {
     let (notice_sender, notices) = mpsc::channel(QUEUED_NOTICES);
     let (answer_sender, answers) = mpsc::channel(QUEUED_ANSWERS);
-    let (worker, router) = gateway.router().add_worker(OWN_SLOT, hello.allow_request);
-    let mut inputs = AgentInputs { router, notices, answers, ticks: ticks(TICK) };
-    let mut agent = WorkerAgent::new(gateway.clone(), hello, worker, answer_sender);
+    let mut agent = WorkerAgent::new(gateway.clone(), hello, answer_sender);
+    let mut inputs = AgentInputs { router: Arc::default(), notices, answers, ticks: ticks(TICK) };
+    if let Err(end) = agent.list().await {
+        LINKS_REFUSED.add(1);
+        warn!(worker = agent.hello.name, reason = %end, "worker cannot connect");
+        tokio::join!(stream.close(end), agent.finish(inputs));
+        return;
+    }
+    (agent.worker, inputs.router) =
+        gateway.router().add_worker(agent.id, OWN_SLOT, agent.hello.allow_request);
     lock(&gateway.agents).insert(agent.id, notice_sender);
     info!(worker = agent.hello.name, "worker has connected");
     agent.welcome();
@@ -77,6 +86,8 @@ impl WorkerAgent {
             "timeout_ms": config.worker_timeout.as_millis() as u64,
             "max_message_bytes": config.max_message_bytes,
             "max_data_bytes": config.max_data_bytes,
+            "features": ["sessions"],
+            "settings": node.settings,
         });
         self.queue_frame("welcome", format_args!("{welcome}"));
     }
@@ -89,6 +100,9 @@ impl WorkerAgent {
         let mut pings = ticks(self.gateway.config.heartbeat());
         let mut stopping = pin!(self.gateway.stopping.clone().cancelled_owned().fuse());
         loop {
+            if self.outage.has_node_ended {
+                return Err(StreamEnd::NodeEnded);
+            }
             let has_capacity = self.has_capacity();
             tokio::select! {
                 progress = poll_fn(|context| self.poll_worker(context, stream, has_capacity)) => {
@@ -101,11 +115,21 @@ impl WorkerAgent {
                 }
                 Some((from, notice)) = inputs.notices.recv() => self.handle_notice(from, notice),
                 Some(frames) = inputs.answers.recv(), if has_capacity => self.queue(None, frames),
-                _ = inputs.ticks.tick() => self.check_channels(),
+                _ = inputs.ticks.tick() => {
+                    self.handle_tick();
+                    self.list().await?;
+                }
                 _ = pings.tick() => stream.ping(self.may_read())?,
                 () = &mut stopping => self.queue_frame("stopping", format_args!("")),
             }
         }
+    }
+
+    fn handle_tick(&mut self) {
+        self.has_node_ended();
+        self.check_quorum();
+        self.retry_unlisting();
+        self.check_channels();
     }
 
     /// Writes to the worker, and carries out its next message. Ready after a message. Also ready
@@ -119,7 +143,14 @@ impl WorkerAgent {
         self.finish_steps(context);
         // After a failed write, the last messages of the worker are still read. Then the read
         // fails.
-        let _ = stream.poll_write(context, &mut self.outgoing);
+        let _ = if self.may_write() {
+            stream.poll_write(context, &mut self.outgoing)
+        } else {
+            stream.poll_write(context, &mut Frames::default())
+        };
+        if self.outage.has_node_ended {
+            return Poll::Ready(Err(StreamEnd::NodeEnded));
+        }
         if self.may_read()
             && let Poll::Ready(message) = stream.poll_message(context)
         {
@@ -161,20 +192,38 @@ impl WorkerAgent {
     async fn finish(&mut self, mut inputs: AgentInputs) {
         inputs.answers.close();
         self.gateway.router().drain_worker(self.worker);
-        poll_fn(|context| {
-            self.finish_steps(context);
-            if self.pending.is_empty() { Poll::Ready(()) } else { Poll::Pending }
-        })
-        .await;
-        self.gateway.router().remove_worker(self.worker, Instant::now());
-        self.phase = AgentPhase::Releasing(BTreeSet::new());
-        self.channels.values_mut().for_each(|channel| channel.finish(self.gateway.io.cluster()));
-        self.channels.retain(|_, channel| channel.is_open);
-        while !self.channels.is_empty() {
+        while !self.pending.is_empty() {
+            let finished = poll_fn(|context| {
+                self.finish_steps(context);
+                if self.pending.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+            });
             tokio::select! {
-                Some((from, notice)) = inputs.notices.recv() => self.handle_notice(from, notice),
-                _ = inputs.ticks.tick() => self.check_channels(),
+                () = finished => {}
+                _ = inputs.ticks.tick() => self.check_quorum(),
             }
         }
+        self.gateway.router().remove_worker(self.worker, Instant::now());
+        self.phase = AgentPhase::Releasing(BTreeSet::new());
+        self.given_up.clear();
+        self.unlist();
+        self.retry_unlisting();
+        // Otherwise each router sees the end of this node in its log, behind the last replies.
+        if !self.has_node_ended() {
+            self.channels
+                .values_mut()
+                .for_each(|channel| channel.finish(self.gateway.io.cluster()));
+        }
+        self.channels.retain(|_, channel| channel.is_open);
+        while !self.channels.is_empty() || self.must_retry_unlisting() {
+            tokio::select! {
+                Some((from, notice)) = inputs.notices.recv() => self.handle_notice(from, notice),
+                _ = inputs.ticks.tick() => self.handle_tick(),
+            }
+        }
+    }
+
+    /// The end of a node that stops frees the keys of its workers, too.
+    fn must_retry_unlisting(&self) -> bool {
+        matches!(self.listing, Listing::Leaving { .. }) && !self.gateway.stopping.is_cancelled()
     }
 }

@@ -18,6 +18,7 @@ use crate::apps::gateway::clients::WorkerQuestion;
 use crate::apps::gateway::protocol::{Frames, Json, Selection, names_for_worker};
 use crate::server::{RemoteSocket, SocketDetails};
 use crate::socketio::Payload;
+use crate::state::{SessionValue, State};
 
 /// How long a `server_emit` waits for answers, as with the official adapters.
 const SERVER_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,7 +35,7 @@ impl WorkerAgent {
     pub(super) fn stream_answers(&mut self, open: OpenAsk) {
         let OpenAsk { ask, mut answers, timeout, namespace, target } = open;
         // The agent polls the answer to a `send` itself: see `WorkerAgent::sends`.
-        if target == ActionTarget::Socket
+        if matches!(target, ActionTarget::Socket(_))
             && self.sends.len() < MAX_OPEN_ASKS
             && let Some(answers) = answers.take()
         {
@@ -67,12 +68,15 @@ impl WorkerAgent {
     pub(super) fn fetch(&mut self, selection: Selection, ask: u64, confirmed: Vec<Confirmation>) {
         let (operator, _in_use) = self.select(selection);
         let failed = Frames::one("sockets", format_args!("{ask},[],false"));
+        let cluster = self.gateway.io.cluster().clone();
         // The operator has a timeout of its own.
         self.spawn_ask(Duration::MAX, failed, async move {
             // A node that does not confirm will not answer either. The result then says so.
             let _ = tokio::time::timeout(CONFIRM_TIMEOUT, join_all(confirmed)).await;
             let fetched = operator.fetch_details().await;
-            let sockets: Value = fetched.sockets.into_iter().filter_map(describe).collect();
+            let state = cluster.view();
+            let sockets: Value =
+                fetched.sockets.into_iter().filter_map(|socket| describe(&state, socket)).collect();
             Some(Frames::one("sockets", format_args!("{ask},{sockets},{}", fetched.is_complete)))
         });
     }
@@ -143,11 +147,19 @@ fn answered(ask: u64, is_complete: bool) -> Frames {
 }
 
 /// `None` if the node of the socket has not answered.
-fn describe((socket, details): (RemoteSocket, Option<SocketDetails>)) -> Option<Value> {
+fn describe(
+    state: &State,
+    (socket, details): (RemoteSocket, Option<SocketDetails>),
+) -> Option<Value> {
     let SocketDetails { handshake, data } = details?;
     let mut rooms = names_for_worker(&socket.rooms);
     rooms.insert(0, socket.id.as_str());
-    Some(json!({"id": socket.id, "handshake": handshake, "rooms": rooms, "data": data}))
+    let session =
+        state.session(socket.session).map_or_else(SessionValue::empty, |row| row.value.clone());
+    let (id, session) = (socket.id, &session.object);
+    Some(
+        json!({"id": id, "handshake": handshake, "rooms": rooms, "data": data, "session": session}),
+    )
 }
 
 fn answer_frames(ask: u64, answers: Vec<Payload>) -> Frames {

@@ -26,7 +26,6 @@ use crate::apps::gateway::protocol::{
     ChannelId, ConnectionNumber, FrameBatch, Frames, InOrder, Liveness, Notice, NoticeContent,
     RouterSlot, SLOTS, Unconfirmed,
 };
-use crate::socketio::Payload;
 use crate::state::{Namespace, NodeId};
 
 pub(super) struct RouterChannel {
@@ -44,7 +43,9 @@ pub(super) struct RouterChannel {
     /// The namespace of the acks in `replies`, and whether its delivery is direct.
     namespace: Option<(Namespace, bool)>,
     /// The notices with replies, kept until the router confirms them.
-    notices: Unconfirmed<(Namespace, Payload)>,
+    notices: Unconfirmed<(Namespace, Notice)>,
+    /// Whether the next notice says that actions have failed.
+    pub(super) has_failed: bool,
     /// The notices before this number were proposed to the log, or are confirmed.
     logged: u64,
     /// The notices before this number may be sent directly: no earlier change is pending.
@@ -67,7 +68,7 @@ impl RouterChannel {
 
     /// Sends the replies, behind the pending changes.
     pub(super) fn flush(&mut self, cluster: &Cluster, pending: &mut PendingChanges) {
-        if self.replies.count == 0 && !self.needs_confirmation() {
+        if self.replies.count == 0 && !self.needs_confirmation() && !self.has_failed {
             return;
         }
         let is_direct = self.has_direct_acks();
@@ -117,24 +118,35 @@ impl RouterChannel {
                 number,
                 is_last,
                 needs_confirmation: self.needs_confirmation(),
+                has_failed: self.has_failed,
             },
         );
         let namespace =
             self.namespace.take().map_or_else(|| Namespace::from_static("/"), |(name, _)| name);
-        self.notices.push((namespace, notice.with(text, attachments).encode()));
+        self.notices.push((namespace, notice.with(text, attachments)));
         number
     }
 
     /// Proposes the unconfirmed notices that were not proposed yet.
     fn log(&mut self, cluster: &Cluster, pending: &mut PendingChanges) {
-        for (number, (namespace, payload)) in self.notices.since(self.logged) {
-            let receipt = cluster.propose_notice(self.node, namespace.clone(), payload.clone());
+        for (number, (namespace, notice)) in self.notices.since(self.logged) {
+            let payload = notice.encode(cluster.raft().feature_level());
+            let receipt = cluster.propose_notice(self.node, namespace.clone(), payload);
             pending.push(
                 Some(receipt.into()),
                 PendingStep::Replies { slot: self.id.slot, number, is_logged: true },
             );
         }
         self.logged = self.notices.next_number();
+    }
+
+    /// The actions before the notices that still wait count as failed.
+    pub(super) fn fail_unsent(&mut self) {
+        for (_, notice) in self.notices.since_mut(self.sendable) {
+            if let NoticeContent::Replies { has_failed, .. } = &mut notice.content {
+                *has_failed = true;
+            }
+        }
     }
 
     /// Allows a notice to be repeated directly. All earlier changes must be committed or have
@@ -150,10 +162,11 @@ impl RouterChannel {
     }
 
     fn send(&self, cluster: &Cluster, start: u64, end: u64) {
-        for (_, (namespace, payload)) in
+        for (_, (namespace, notice)) in
             self.notices.since(start).take_while(|(number, _)| *number < end)
         {
-            cluster.send_notice(self.node, Some(namespace.clone()), payload.clone());
+            let payload = notice.encode(cluster.raft().feature_level());
+            cluster.send_notice(self.node, Some(namespace.clone()), payload);
         }
     }
 }
@@ -175,7 +188,14 @@ impl WorkerAgent {
         let slot = notice.channel.slot;
         let Some(channel) = self.channels.get_mut(&slot).filter(|channel| channel.node == from)
         else {
-            return self.gateway.refuse_notice(from, &notice);
+            return match self.given_up.get(&slot) {
+                Some(&(node, received))
+                    if node == from && notice.content != NoticeContent::Closed =>
+                {
+                    self.gateway.notify(from, notice.channel, received, NoticeContent::Closed)
+                }
+                _ => self.gateway.refuse_notice(from, &notice),
+            };
         };
         channel.is_open = true;
         channel.liveness.handle_notice();
@@ -198,7 +218,7 @@ impl WorkerAgent {
 
     /// Offers the worker to new nodes, sends heartbeats, and repeats lost notices.
     pub(super) fn check_channels(&mut self) {
-        if self.phase == AgentPhase::Serving {
+        if self.phase == AgentPhase::Serving && !self.outage.has_node_ended {
             self.add_channels();
         }
         let cluster = self.gateway.io.cluster();
@@ -211,15 +231,17 @@ impl WorkerAgent {
                     let peer_name = self.gateway.peer_name(peer);
                     warn!(peer, peer_name, connections, %cause, "a worker lost the clients of a node");
                 }
+                if !matches!(self.phase, AgentPhase::Releasing(_)) {
+                    self.given_up.insert(*slot, (peer, channel.frames.received()));
+                }
                 lost.push(*slot);
                 continue;
             }
-            let content = match cluster.raft().incarnation() {
-                _ if channel.is_open => NoticeContent::Heartbeat,
-                Some(incarnation) => {
-                    NoticeContent::Offer { incarnation, checks_requests: self.hello.allow_request }
-                }
-                None => continue,
+            let content = if channel.is_open {
+                NoticeContent::Heartbeat
+            } else {
+                let incarnation = self.outage.incarnation;
+                NoticeContent::Offer { incarnation, checks_requests: self.hello.allow_request }
             };
             self.gateway.notify(channel.node, channel.id, channel.frames.received(), content);
             if channel.notices.handle_tick() && cluster.is_connected_to(channel.node) {
@@ -242,6 +264,7 @@ impl WorkerAgent {
             let mut slots = (self.last_slot + 1..SLOTS).chain(1..self.last_slot);
             let Some(slot) = slots.find(|slot| !self.channels.contains_key(slot)) else { return };
             self.last_slot = slot;
+            self.given_up.remove(&slot);
             let channel = RouterChannel {
                 id: self.channel_id(slot),
                 node,
@@ -252,6 +275,7 @@ impl WorkerAgent {
                 replies: Frames::default(),
                 namespace: None,
                 notices: Unconfirmed::new(),
+                has_failed: false,
                 logged: 0,
                 sendable: 0,
                 confirmations: Vec::new(),

@@ -5,7 +5,10 @@ mod agent_sockets;
 mod agent_task;
 mod asks;
 mod channels;
+mod listing;
+mod outages;
 mod pending_changes;
+mod standing;
 mod worker_actions;
 mod worker_commands;
 mod worker_port;
@@ -19,6 +22,7 @@ use std::task::{Context, Waker};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tracing::debug;
 
 use super::Gateway;
@@ -28,9 +32,11 @@ use super::protocol::{
     ChannelId, FrameBatch, Frames, Hello, Json, OWN_SLOT, RouterSlot, SocketNumber, WorkerFrame,
 };
 use crate::metrics::worker_metrics::FRAMES_REFUSED;
+use crate::state::NodeId;
 use agent_sockets::AgentSocket;
 use channels::RouterChannel;
 use pending_changes::PendingChanges;
+use standing::{Listing, Outage};
 
 /// While this many bytes wait to be written to a worker, its agent takes no frames from its own
 /// router or from the tasks in `asks.rs`, and drops warnings. `gateway.max_pending_bytes` limits
@@ -47,6 +53,13 @@ struct WorkerAgent {
     phase: AgentPhase,
     channels: BTreeMap<RouterSlot, RouterChannel>,
     last_slot: RouterSlot,
+    /// The routers that the agent has given up, each with the number of its notices that the
+    /// worker has got.
+    given_up: BTreeMap<RouterSlot, (NodeId, u64)>,
+    outage: Outage,
+    listing: Listing,
+    /// When the worker was last told of a filter with the wrong type.
+    last_hint: Option<Instant>,
     /// The sockets of the worker, by the numbers that it knows.
     sockets: FastMap<SocketNumber, AgentSocket>,
     /// The sockets for which the worker gets a `rooms` frame as soon as `outgoing` has capacity.
@@ -77,17 +90,17 @@ enum AgentPhase {
 }
 
 impl WorkerAgent {
-    fn new(
-        gateway: Arc<Gateway>,
-        hello: Hello,
-        worker: WorkerId,
-        answers: mpsc::Sender<Frames>,
-    ) -> Self {
+    fn new(gateway: Arc<Gateway>, hello: Hello, answers: mpsc::Sender<Frames>) -> Self {
         Self {
+            // No incarnation has the number 0, so the agent then ends at once.
+            outage: Outage::none(gateway.io.cluster().raft().incarnation().unwrap_or(0)),
             gateway,
             id: crate::random::number(),
             hello,
-            worker,
+            worker: WorkerId::NONE,
+            given_up: BTreeMap::new(),
+            listing: Listing::Unlisted,
+            last_hint: None,
             phase: AgentPhase::Serving,
             channels: BTreeMap::new(),
             last_slot: OWN_SLOT,

@@ -1,6 +1,9 @@
 //! Carries out the emits, joins, leaves and disconnects of a worker, for clients of any node.
 
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::WorkerAgent;
 use super::agent_sockets::UsedNamespace;
@@ -9,10 +12,14 @@ use crate::adapter::EmitFlags;
 use crate::apps::gateway::protocol::{
     OWN_SLOT, Selection, SocketAction, SocketNumber, name_for_worker,
 };
-use crate::server::{Agreed, Operator};
+use crate::server::{Agreed, IntoRooms as _, Operator};
+use crate::state::{FeatureLevel, Namespace, SessionEdit, SessionFilter, SocketId, Target};
 
 /// How many emits with an ack may wait for their socket to connect. Further ones are dropped.
 const MAX_DEFERRED: usize = 64;
+
+/// The time between two warnings about the type of a session filter.
+const HINT_INTERVAL: Duration = Duration::from_secs(60);
 
 impl WorkerAgent {
     pub(super) fn act_on_socket(&mut self, number: SocketNumber, mut action: SocketAction) {
@@ -47,13 +54,14 @@ impl WorkerAgent {
                 } else {
                     adapter.leave(id, rooms.into())
                 };
-                self.pending.last_room_change = self.track_action(receipt.into(), None);
+                self.track_action(receipt.into(), PendingStep::Rooms(number), None);
             }
+            SocketAction::SetSession(edit) => self.set_session(adapter.name(), id, *edit),
             action => self.act(
                 Operator::for_socket(adapter.clone(), id),
                 namespace,
                 action,
-                ActionTarget::Socket,
+                ActionTarget::Socket(number),
             ),
         }
     }
@@ -71,11 +79,41 @@ impl WorkerAgent {
     }
 
     pub(super) fn select(
-        &self,
-        Selection { namespace, rooms, except }: Selection,
+        &mut self,
+        Selection { namespace, rooms, except, filter }: Selection,
     ) -> (Operator, Arc<UsedNamespace>) {
+        if let Some(filter) = &filter {
+            self.warn_of_wrong_type(filter);
+        }
         let namespace = self.gateway.use_namespace(&namespace);
-        (Operator::new(namespace.adapter.clone()).to(rooms).except(except), namespace)
+        let operator = Operator::new(namespace.adapter.clone()).to(rooms).except(except);
+        (operator.with_filter(filter), namespace)
+    }
+
+    fn warn_of_wrong_type(&mut self, filter: &SessionFilter) {
+        let raft = self.gateway.io.cluster().raft();
+        if self.last_hint.is_none_or(|last| last.elapsed() >= HINT_INTERVAL)
+            && let Some(hint) = raft.read_state(|state| state.filter_hint(filter))
+        {
+            self.last_hint = Some(Instant::now());
+            self.warn(&hint);
+        }
+    }
+
+    fn set_session(&mut self, namespace: &Namespace, id: SocketId, edit: SessionEdit) {
+        let io = &self.gateway.io;
+        if self.gateway.level() < FeatureLevel::THIRD {
+            return self
+                .warn("a session cannot be set before all nodes of the cluster are upgraded");
+        }
+        let change = match io.session_merge(namespace.clone(), Target::by_id(id.into_rooms()), edit)
+        {
+            Ok(change) => change,
+            Err(limit) => return self.warn(&format!("a session was not set: {limit}")),
+        };
+        let receipt = io.cluster().raft().proposals().propose_logged(change);
+        self.pending.last_before_direct =
+            self.track_action(receipt.into(), PendingStep::Session, None);
     }
 
     fn act(
@@ -93,14 +131,17 @@ impl WorkerAgent {
                     self.flush_replies_to_log();
                 }
                 let operator = with_flags(operator, flags);
+                let name = namespace.adapter.name().clone();
                 if ask == 0 {
-                    self.track_action(operator.emit_payload(event), None);
+                    self.track_action(
+                        operator.emit_payload(event),
+                        PendingStep::Action,
+                        Some(&name),
+                    );
                 } else {
                     let (emit, answers) = operator.emit_payload_with_ack(event).into_parts();
-                    self.track_action(
-                        emit,
-                        Some(Box::new(OpenAsk { ask, answers, timeout, namespace, target })),
-                    );
+                    let open = Box::new(OpenAsk { ask, answers, timeout, namespace, target });
+                    self.track_action(emit, PendingStep::Ask(open), Some(&name));
                 }
             }
             SocketAction::Rooms { rooms, joins } => {
@@ -109,14 +150,22 @@ impl WorkerAgent {
                 } else {
                     operator.sockets_leave(rooms)
                 };
-                let ticket = self.track_action(change, None);
-                (self.pending.last_room_change, self.pending.last_before_direct) = (ticket, ticket);
+                let step = match target {
+                    ActionTarget::Socket(number) => PendingStep::Rooms(number),
+                    ActionTarget::Selection => PendingStep::Action,
+                };
+                self.pending.last_before_direct = self.track_action(change, step, None);
             }
             SocketAction::Disconnect { close } => {
                 self.flush_replies_to_log();
-                self.pending.last_before_direct =
-                    self.track_action(operator.disconnect_sockets(close), None);
+                self.pending.last_before_direct = self.track_action(
+                    operator.disconnect_sockets(close),
+                    PendingStep::Action,
+                    None,
+                );
             }
+            // No frame sets the sessions of a selection.
+            SocketAction::SetSession(_) => {}
         }
     }
 
@@ -134,14 +183,16 @@ impl WorkerAgent {
         }
     }
 
-    fn track_action(&mut self, action: Agreed, ask: Option<Box<OpenAsk>>) -> Ticket {
-        let is_pending = action.is_pending();
-        let ticket =
-            self.pending.push(Some(action), ask.map_or(PendingStep::Action, PendingStep::Ask));
-        if is_pending {
-            self.pending.last_action = ticket;
+    fn track_action(
+        &mut self,
+        action: Agreed,
+        step: PendingStep,
+        packet_of: Option<&Namespace>,
+    ) -> Ticket {
+        if action.has_failed() {
+            self.fail_message();
         }
-        ticket
+        self.pending.push_action(action, step, packet_of)
     }
 }
 

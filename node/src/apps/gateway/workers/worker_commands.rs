@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 
 use tokio::time::Instant;
 
-use super::pending_changes::PendingStep;
+use super::pending_changes::{PendingStep, StepOutcome};
 use super::{AgentPhase, WorkerAgent};
 use crate::apps::gateway::protocol::{
     Notice, NoticeContent, OWN_SLOT, RouterSlot, SocketAction, SocketNumber, WorkerCommand,
     WorkerFrame, WorkerReply, slot_of,
 };
+use crate::metrics::CLIENT_LIMITS;
 use crate::server::EmitError;
 use crate::socketio::Payload;
 
@@ -22,19 +23,27 @@ impl WorkerAgent {
         if self.incoming.front().is_none_or(|frame| self.must_wait(frame)) {
             return;
         }
-        let cluster = self.gateway.io.cluster().clone();
-        let has_remote_clients =
-            self.channels.values().any(|channel| !channel.connections.is_empty());
-        let mut run = || {
-            while self.incoming.front().is_some_and(|frame| !self.must_wait(frame))
-                && let Some(frame) = self.incoming.pop_front()
-            {
-                self.run_frame(frame);
-            }
-            self.flush_replies();
-        };
+        if self.has_node_ended() {
+            return self.incoming.clear();
+        }
         // The changes and the `done` of a message must share one log entry: see `channels.rs`.
-        if has_remote_clients { cluster.raft().proposals().in_one_entry(run) } else { run() }
+        self.persistently(|agent| {
+            while agent.incoming.front().is_some_and(|frame| !agent.must_wait(frame))
+                && let Some(frame) = agent.incoming.pop_front()
+            {
+                agent.run_frame(frame);
+            }
+            agent.flush_message();
+        });
+        self.retry_unlisting();
+    }
+
+    /// Sends the replies of the frames that were carried out.
+    pub(super) fn flush_message(&mut self) {
+        self.flush_replies();
+        if self.incoming.is_empty() {
+            self.finish_message();
+        }
     }
 
     /// Whether a frame would overtake pending changes, because it does not go through the log.
@@ -78,6 +87,16 @@ impl WorkerAgent {
             {
                 self.warn("socket.data exceeds gateway.max_data_bytes, and is not kept")
             }
+            Some(data @ WorkerCommand::Reply(socket, WorkerReply::Data(_)))
+                if slot_of(socket) == OWN_SLOT =>
+            {
+                self.reply_behind_actions(data)
+            }
+            Some(WorkerCommand::Socket(_, SocketAction::SetSession(ref edit)))
+                if edit.set_text().len() > self.gateway.io.max_session_bytes() =>
+            {
+                self.warn("a session was not set, because it would exceed session.max_bytes")
+            }
             Some(WorkerCommand::Reply(number, _)) => self.pass_on(number, frame),
             Some(WorkerCommand::Socket(number, ref action))
                 if self.record_if_early(number, action) =>
@@ -97,9 +116,11 @@ impl WorkerAgent {
             }
             Some(WorkerCommand::Done(count)) => self.pass_done(count),
             Some(WorkerCommand::Drain) => {
+                self.list_as_draining();
                 self.phase = AgentPhase::Draining(self.pass_to_all(frame))
             }
             Some(WorkerCommand::Release) => {
+                self.unlist();
                 self.phase = AgentPhase::Releasing(self.pass_to_all(frame))
             }
             None => {
@@ -163,24 +184,42 @@ impl WorkerAgent {
                 self.origins.push_front((origin, count - done));
             }
             if origin == Some(OWN_SLOT) {
-                self.gateway.router().handle_done(self.worker, done, Instant::now());
+                self.reply_behind_actions(WorkerCommand::Done(done));
             } else if let Some(channel) = origin.and_then(|slot| self.channels.get_mut(&slot)) {
                 channel.replies.push("done", format_args!("{done}"));
             }
         }
     }
 
-    /// Answers a client of this node. The adapter keeps an ack behind emits, but not behind
-    /// changes of rooms. While such a change is pending, the ack follows it through the log.
+    /// Passes `data` or `done` to the router of this node, once the earlier actions are committed.
+    /// If they are lost, the next worker then gets the event, and the data from before it.
+    fn reply_behind_actions(&mut self, reply: WorkerCommand) {
+        if self.pending.has(self.pending.last_action.max(self.pending.last_own_reply)) {
+            self.pending.last_own_reply =
+                self.pending.push(None, PendingStep::OwnReply(Box::new(reply)));
+        } else {
+            self.gateway.router().handle_command(self.worker, reply, Instant::now);
+        }
+    }
+
+    /// Answers a client of this node, once the earlier actions are committed. The ack must still
+    /// come before later packets, so the delivery task sends it.
     fn ack_local_client(&mut self, socket: SocketNumber, ack: u64, answer: Payload) {
         let channel = self.channel_id(OWN_SLOT);
         let Some(known) = self.sockets.get_mut(&socket) else { return };
-        if !self.pending.has(self.pending.last_room_change.max(known.last_ack)) {
+        let (adapter, last_action) = (&known.namespace.adapter, self.pending.last_action);
+        if self.outage.has_message_failed {
+            return self.gateway.router().withhold_ack(socket, ack);
+        }
+        if !self.pending.has(last_action.max(known.last_ack)) {
             return self.gateway.router().answer(socket, ack, &answer);
         }
+        if last_action > known.last_ack && self.pending.can_hold_ack(adapter.name()) {
+            return self.pending.hold_ack(&self.gateway, socket, ack, answer);
+        }
         let notice = Notice::new(channel, 0, NoticeContent::Ack { socket, ack });
-        let payload = notice.with(answer.json.clone(), answer.attachments.clone()).encode();
-        let adapter = &known.namespace.adapter;
+        let notice = notice.with(answer.json.clone(), answer.attachments.clone());
+        let payload = notice.encode(self.gateway.level());
         let receipt =
             adapter.cluster().propose_notice(channel.node, adapter.name().clone(), payload);
         known.last_ack =
@@ -189,15 +228,46 @@ impl WorkerAgent {
     }
 
     /// Runs a step after all earlier changes are committed or have failed.
-    pub(super) fn finish_step(&mut self, step: PendingStep, outcome: Result<(), EmitError>) {
-        match (step, outcome) {
-            (PendingStep::Action, Ok(()) | Err(EmitError::Gone))
-            | (PendingStep::Ack { .. }, Ok(())) => {}
-            (PendingStep::Action, Err(error)) => {
-                self.warn(&format!("an emit, join, leave or disconnect has failed: {error}"))
+    pub(super) fn finish_step(&mut self, step: PendingStep, outcome: StepOutcome) {
+        let result = match outcome {
+            StepOutcome::Done => Ok(()),
+            StepOutcome::Failed(error) => Err(error),
+            StepOutcome::Lost { is_certain } => {
+                self.outage.has_node_ended = true;
+                if !matches!(step, PendingStep::Replies { .. } | PendingStep::Ack { .. }) {
+                    self.outage.lost_action = self.outage.lost_action.max(Some(is_certain));
+                }
+                return;
+            }
+        };
+        match (step, result) {
+            // An event that may have had its effects does not go to the next worker.
+            (PendingStep::OwnReply(reply), _) if self.outage.lost_action != Some(true) => {
+                self.gateway.router().handle_command(self.worker, *reply, Instant::now)
+            }
+            _ if self.outage.lost_action.is_some() => {}
+            (PendingStep::Failure, _) => self.gateway.router().handle_failure(self.worker),
+            (
+                PendingStep::Action | PendingStep::Rooms(_) | PendingStep::Session,
+                Ok(()) | Err(EmitError::Gone),
+            )
+            | (PendingStep::Ack { .. }, Ok(()))
+            | (PendingStep::OwnReply(_), _) => {}
+            (PendingStep::Session, Err(EmitError::TooManyRooms)) => {
+                CLIENT_LIMITS.large_sessions.add(1);
+                self.warn("a session was not set, because it would exceed session.max_bytes")
+            }
+            (PendingStep::Session, Err(error)) => {
+                self.warn(&format!("a session was not set: {error}"))
+            }
+            (step @ (PendingStep::Action | PendingStep::Rooms(_)), Err(error)) => {
+                self.warn(&format!("an emit, join, leave or disconnect has failed: {error}"));
+                if let PendingStep::Rooms(socket) = step {
+                    self.restore_rooms(socket);
+                }
             }
             (PendingStep::Ack { socket, ack, answer }, Err(_)) => {
-                self.gateway.router().answer_now(socket, ack, &answer)
+                self.gateway.router().answer(socket, ack, &answer)
             }
             (PendingStep::Replies { slot, number, is_logged }, outcome) => {
                 if let Some(channel) = self.channels.get_mut(&slot) {

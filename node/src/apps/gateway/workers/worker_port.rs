@@ -25,12 +25,15 @@ use super::agent_task;
 use super::worker_stream::{StreamEnd, WorkerStream};
 use crate::apps::gateway::protocol::{Hello, VERSION};
 use crate::apps::gateway::{Gateway, lock};
+use crate::apps::keys;
 use crate::limits::{Rate, RateUsage};
 use crate::metrics::worker_metrics::LINKS_REFUSED;
-use crate::net;
+use crate::net::{self, BoxedIo};
 use crate::transport::Accept as _;
 
 const PATH: &str = "/v1/workers";
+
+const MAX_APPLICATION_BYTES: usize = 64;
 
 /// How long a worker may take from its TCP connection to its hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
@@ -68,6 +71,22 @@ impl Gateway {
             self.io.cluster().spawn(handshake.serve(stream, replaced));
         }
     }
+
+    /// Serves a worker of the simulation, which has no TCP streams.
+    #[cfg(feature = "planted-bugs")]
+    pub(crate) async fn serve_simulated(self: Arc<Self>, stream: BoxedIo) {
+        let (address, permits) = (self.node.address, Arc::new(Semaphore::new(1)));
+        let mut handshake = WorkerHandshake {
+            gateway: self,
+            address,
+            permits,
+            permit: None,
+            warnings: Arc::default(),
+        };
+        if let Ok((stream, Some(hello))) = handshake.upgrade(Either::Right(stream)).await {
+            agent_task::run(handshake.gateway, hello, stream).await;
+        }
+    }
 }
 
 /// Decides whether one stream gets an agent.
@@ -90,6 +109,11 @@ impl WorkerHandshake {
             _ = replaced => return debug!(%address, "too many streams without a hello"),
         };
         match opened {
+            Ok((stream, Some(hello))) if hello.application.len() > MAX_APPLICATION_BYTES => {
+                LINKS_REFUSED.add(1);
+                self.warn_of_refusal(StreamEnd::LongApplication);
+                stream.close(StreamEnd::LongApplication).await;
+            }
             Ok((stream, Some(hello))) if hello.version == VERSION => {
                 agent_task::run(self.gateway, hello, stream).await
             }
@@ -119,9 +143,16 @@ impl WorkerHandshake {
     ) -> Result<(WorkerStream, Option<Hello>), Box<Error>> {
         stream.set_nodelay(true).map_err(Error::Io)?;
         let stream = match &self.gateway.node.tls {
-            Some(tls) => Either::Right(Box::new(tls.accept(stream).await.map_err(Error::Io)?)),
+            Some(tls) => Either::Right(BoxedIo::new(tls.accept(stream).await.map_err(Error::Io)?)),
             None => Either::Left(stream),
         };
+        self.upgrade(stream).await
+    }
+
+    async fn upgrade(
+        &mut self,
+        stream: Either<TcpStream, BoxedIo>,
+    ) -> Result<(WorkerStream, Option<Hello>), Box<Error>> {
         let max_bytes = self.gateway.config.max_message_bytes;
         let limits = WebSocketConfig::default()
             .read_buffer_size(READ_BUFFER_BYTES)
@@ -137,13 +168,8 @@ impl WorkerHandshake {
         if request.uri().path() != PATH {
             return Err((StatusCode::NOT_FOUND, "this port is for workers, at /v1/workers"));
         }
-        let key = headers
-            .get(header::AUTHORIZATION)
-            .and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
-        // Any web page can make a browser open a WebSocket to a loopback address. So a request
-        // with an `Origin` needs a key, even if no key is configured.
-        let needs_key = !config.keys.is_empty() || headers.contains_key(header::ORIGIN);
-        if needs_key && !key.is_some_and(|key| config.has_key(key)) {
+        let needs_key = !config.keys.is_empty() || keys::is_from_browser(headers);
+        if needs_key && !keys::offered(headers).is_some_and(|key| config.has_key(key)) {
             let reason = "the key is missing, or is none of gateway.keys";
             self.warn_of_refusal(reason);
             return Err((StatusCode::UNAUTHORIZED, reason));

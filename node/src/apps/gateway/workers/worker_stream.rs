@@ -9,7 +9,6 @@ use bytes::Bytes;
 use bytestring::ByteString;
 use futures_util::{SinkExt as _, StreamExt as _};
 use tokio::net::TcpStream;
-use tokio_rustls::server::TlsStream;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::error::ProtocolError;
 use tokio_tungstenite::tungstenite::protocol::CloseFrame;
@@ -18,14 +17,20 @@ use tokio_util::either::Either;
 
 use crate::apps::gateway::config::PINGS_UNTIL_LOST;
 use crate::apps::gateway::protocol::{Frames, attachment_count};
+use crate::net::BoxedIo;
 
-pub(super) type WorkerSocket = WebSocketStream<Either<TcpStream, Box<TlsStream<TcpStream>>>>;
+pub(super) type WorkerSocket = WebSocketStream<Either<TcpStream, BoxedIo>>;
 
 const VIOLATION_CODE: u16 = 4400;
+const OTHER_APPLICATION_CODE: u16 = 4409;
+/// "Try again later" in the registry of WebSocket close codes.
+const RETRY_CODE: u16 = 1013;
+/// The longest reason that fits into a close frame (RFC 6455, section 5.5).
+const MAX_REASON_BYTES: usize = 123;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why the stream of a worker ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum StreamEnd {
     #[error("the worker has closed its link")]
     Closed,
@@ -41,6 +46,14 @@ pub(super) enum StreamEnd {
     Malformed,
     #[error("a message exceeds gateway.max_message_bytes")]
     TooLarge,
+    #[error("the name of an application has at most 64 bytes")]
+    LongApplication,
+    #[error("one cluster serves one application, and this one has workers of {0:?}")]
+    OtherApplication(ByteString),
+    #[error("the cluster has not taken the worker in time")]
+    Unlisted,
+    #[error("the node was declared dead, and other workers have got the clients")]
+    NodeEnded,
 }
 
 impl From<Error> for StreamEnd {
@@ -173,20 +186,28 @@ impl WorkerStream {
     /// Tells the worker why its stream ends, if it still listens.
     pub(super) async fn close(mut self, end: StreamEnd) {
         let closing = async {
-            match end {
-                StreamEnd::Silent => Ok(()),
+            let code = match end {
+                StreamEnd::Silent => return Ok(()),
                 StreamEnd::Closed | StreamEnd::Failed(_) | StreamEnd::InvalidFrame => {
-                    self.socket.flush().await
+                    return self.socket.flush().await;
                 }
-                StreamEnd::Hello | StreamEnd::Malformed | StreamEnd::TooLarge => {
-                    let frame =
-                        CloseFrame { code: VIOLATION_CODE.into(), reason: end.to_string().into() };
-                    self.socket.close(Some(frame)).await?;
-                    // Unread bytes would reset the stream, and the worker could lose the reason.
-                    tokio::io::copy(self.socket.get_mut(), &mut tokio::io::sink()).await?;
-                    Ok(())
-                }
+                StreamEnd::Hello
+                | StreamEnd::Malformed
+                | StreamEnd::TooLarge
+                | StreamEnd::LongApplication => VIOLATION_CODE,
+                StreamEnd::OtherApplication(_) => OTHER_APPLICATION_CODE,
+                StreamEnd::Unlisted | StreamEnd::NodeEnded => RETRY_CODE,
+            };
+            let mut reason = end.to_string();
+            while reason.len() > MAX_REASON_BYTES {
+                reason.pop();
             }
+            self.socket
+                .close(Some(CloseFrame { code: code.into(), reason: reason.into() }))
+                .await?;
+            // Unread bytes would reset the stream, and the worker could lose the reason.
+            tokio::io::copy(self.socket.get_mut(), &mut tokio::io::sink()).await?;
+            Ok::<_, Error>(())
         };
         // The stream is dropped in any case.
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, closing).await;

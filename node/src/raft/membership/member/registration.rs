@@ -105,7 +105,7 @@ async fn register(shared: &RaftShared, proposer: &mut LeaderClient) -> Incarnati
         stamp_ms: shared.clock.now_ms(),
         changes: vec![Change::NodeUp(Box::new(up))],
     };
-    let bytes = encode_proposal(&proposal);
+    let bytes = encode_proposal(&proposal.into());
     let mut registration = shared.outputs.registration.subscribe();
     loop {
         let until = Instant::now() + REGISTER_TIMEOUT;

@@ -4,16 +4,53 @@ use bytes::Bytes;
 use bytestring::ByteString;
 use flotilla_proto::raft as proto;
 use proto::change::Kind;
+use proto::worker_change::Step;
 
 use super::WireError;
 use crate::socketio::Payload;
 use crate::state::{
-    Change, FeatureLevel, LogPosition, NodeUp, Packet, Pid, RecoveryTerms, SessionFilter,
-    SessionId, SocketClaim, SocketId, SocketUp, Target,
+    AddressedNotice, Change, FeatureLevel, LogChange, LogPosition, NodeUp, Once, Packet, Pid,
+    RecoveryTerms, SessionEdit, SessionFilter, SessionId, SessionMerge, SocketClaim, SocketId,
+    SocketUp, Target, WorkerStep,
 };
 
-pub(super) fn change_to_wire(change: &Change) -> proto::Change {
+pub(super) fn change_to_wire(change: &LogChange) -> proto::Change {
     let kind = match change {
+        LogChange::Released(change) => released_to_wire(change),
+        LogChange::Notice(notice) => Kind::Notice(notice_to_wire(notice)),
+        LogChange::Once(Once { key, digest, count }) => Kind::Once(proto::Once {
+            key: Bytes::copy_from_slice(key),
+            digest: *digest,
+            count: *count,
+        }),
+        LogChange::SessionMerge(merge) => Kind::SessionMerge(proto::SessionMerge {
+            namespace: text_to_wire(&merge.namespace),
+            target: Some(target_to_wire(&merge.target)),
+            set: merge.edit.set_text().into(),
+            remove: merge.edit.remove.iter().map(|key| key.clone().into()).collect(),
+            salt: merge.salt,
+            max_bytes: merge.max_bytes,
+        }),
+        LogChange::Worker { agent, step } => {
+            let step = match step {
+                WorkerStep::Up { name, application } => Step::Up(proto::WorkerUp {
+                    name: *name,
+                    application: text_to_wire(application),
+                }),
+                WorkerStep::Draining => Step::Draining(proto::WorkerDraining {}),
+                &WorkerStep::Gone { may_return } => Step::Gone(proto::WorkerGone { may_return }),
+            };
+            Kind::Worker(proto::WorkerChange { agent: *agent, step: Some(step) })
+        }
+        LogChange::PlaceBucket(bucket) => {
+            Kind::PlaceBucket(proto::PlaceBucket { bucket: (*bucket).into() })
+        }
+    };
+    proto::Change { kind: Some(kind) }
+}
+
+fn released_to_wire(change: &Change) -> Kind {
+    match change {
         Change::NodeUp(node) => Kind::NodeUp(proto::NodeUp {
             boot: node.boot,
             name: text_to_wire(&node.name),
@@ -111,12 +148,22 @@ pub(super) fn change_to_wire(change: &Change) -> proto::Change {
         Change::DropEndedSockets { max_dropped } => {
             Kind::DropEndedSockets(proto::DropEndedSockets { max_dropped: *max_dropped })
         }
-    };
-    proto::Change { kind: Some(kind) }
+    }
 }
 
-pub(super) fn change_from_wire(change: proto::Change) -> Result<Change, WireError> {
-    Ok(match change.kind.ok_or(WireError::Missing("change"))? {
+pub(super) fn change_from_wire(change: proto::Change) -> Result<LogChange, WireError> {
+    Ok(LogChange::Released(match change.kind.ok_or(WireError::Missing("change"))? {
+        Kind::Notice(notice) => return Ok(LogChange::Notice(Box::new(notice_from_wire(notice)?))),
+        Kind::Once(proto::Once { key, digest, count }) => {
+            let key = key[..].try_into().map_err(|_| WireError::Invalid("idempotency key"))?;
+            return Ok(LogChange::Once(Once { key, digest, count }));
+        }
+        Kind::SessionMerge(merge) => return merge_from_wire(merge),
+        Kind::Worker(worker) => return worker_from_wire(worker),
+        Kind::PlaceBucket(proto::PlaceBucket { bucket }) => {
+            let bucket = bucket.try_into().map_err(|_| WireError::Invalid("bucket"))?;
+            return Ok(LogChange::PlaceBucket(bucket));
+        }
         Kind::NodeUp(node) => Change::NodeUp(Box::new(NodeUp {
             boot: node.boot,
             name: text(node.name)?,
@@ -212,7 +259,38 @@ pub(super) fn change_from_wire(change: proto::Change) -> Result<Change, WireErro
         Kind::DropEndedSockets(proto::DropEndedSockets { max_dropped }) => {
             Change::DropEndedSockets { max_dropped }
         }
-    })
+    }))
+}
+
+pub(crate) fn notice_to_wire(notice: &AddressedNotice) -> proto::Notice {
+    let AddressedNotice { to, namespace, message } = notice;
+    proto::Notice { to: *to, namespace: text_to_wire(namespace), message: message.clone() }
+}
+
+pub(crate) fn notice_from_wire(notice: proto::Notice) -> Result<AddressedNotice, WireError> {
+    let proto::Notice { to, namespace, message } = notice;
+    Ok(AddressedNotice { to, namespace: text(namespace)?, message })
+}
+
+fn merge_from_wire(merge: proto::SessionMerge) -> Result<LogChange, WireError> {
+    let set = serde_json::from_slice(&merge.set).map_err(|_| WireError::Invalid("session"))?;
+    let remove = texts::<Vec<_>>(merge.remove)?.into_iter().map(String::from).collect();
+    Ok(LogChange::SessionMerge(Box::new(SessionMerge {
+        namespace: text(merge.namespace)?,
+        target: target(merge.target)?,
+        edit: SessionEdit { set, remove },
+        salt: merge.salt,
+        max_bytes: merge.max_bytes,
+    })))
+}
+
+fn worker_from_wire(worker: proto::WorkerChange) -> Result<LogChange, WireError> {
+    let step = match worker.step.ok_or(WireError::Missing("step"))? {
+        Step::Up(up) => WorkerStep::Up { name: up.name, application: text(up.application)? },
+        Step::Draining(proto::WorkerDraining {}) => WorkerStep::Draining,
+        Step::Gone(proto::WorkerGone { may_return }) => WorkerStep::Gone { may_return },
+    };
+    Ok(LogChange::Worker { agent: worker.agent, step })
 }
 
 fn socket_rooms_to_wire(socket: SocketId, rooms: &[ByteString]) -> proto::SocketRooms {
@@ -298,13 +376,14 @@ fn session_id(bytes: &[u8]) -> Result<SessionId, WireError> {
 #[cfg(test)]
 pub(super) mod tests {
     use std::collections::{BTreeSet, HashSet};
+    use std::mem::discriminant;
 
     use serde_json::json;
     use smallvec::smallvec;
 
     use super::*;
 
-    pub(in crate::raft::network::wire) fn every_change() -> Vec<Change> {
+    pub(in crate::raft::network::wire) fn every_change() -> Vec<LogChange> {
         let socket = SocketId::random();
         let session = SessionId::random();
         let rooms = smallvec![ByteString::from("a"), ByteString::from("ü")];
@@ -314,7 +393,28 @@ pub(super) mod tests {
             filter: Some(SessionFilter::try_from(json!({"z": 1, "a": null})).unwrap()),
         };
         let namespace = ByteString::from("/");
-        vec![
+        let set = json!({"z": [1.5], "a": "ü"}).as_object().unwrap().clone();
+        let worker = |step| LogChange::Worker { agent: u64::MAX, step };
+        let newer = [
+            LogChange::Notice(Box::new(AddressedNotice {
+                to: 1 << 47,
+                namespace: namespace.clone(),
+                message: Bytes::from_static(&[0, 255]),
+            })),
+            LogChange::Once(Once { key: [7; 16], digest: u64::MAX, count: 3 }),
+            LogChange::SessionMerge(Box::new(SessionMerge {
+                namespace: namespace.clone(),
+                target: target.clone(),
+                edit: SessionEdit { set, remove: vec!["b".to_owned()] },
+                salt: 5,
+                max_bytes: 64,
+            })),
+            worker(WorkerStep::Up { name: u64::MAX, application: "chat".into() }),
+            worker(WorkerStep::Draining),
+            worker(WorkerStep::Gone { may_return: true }),
+            LogChange::PlaceBucket(u16::MAX),
+        ];
+        let released = vec![
             Change::NodeUp(Box::new(NodeUp {
                 boot: 7,
                 name: "n1".into(),
@@ -379,14 +479,19 @@ pub(super) mod tests {
             Change::DepartedTold { end: u64::MAX },
             Change::RaiseFeatureLevel { level: FeatureLevel::LATEST },
             Change::DropEndedSockets { max_dropped: 1 },
-        ]
+        ];
+        released.into_iter().map(LogChange::from).chain(newer).collect()
     }
 
     #[test]
     fn every_change_has_an_example_of_each_kind() {
-        let kinds: BTreeSet<usize> = every_change().iter().map(Change::kind).collect();
-        assert_eq!(kinds, (0..Change::KINDS.len()).collect());
-        let variants: HashSet<_> = every_change().iter().map(std::mem::discriminant).collect();
+        let kinds: BTreeSet<usize> = every_change().iter().map(LogChange::kind).collect();
+        assert_eq!(kinds, (0..LogChange::KIND_COUNT).collect());
+        let variant = |change: &LogChange| match change {
+            LogChange::Released(released) => (discriminant(change), Some(discriminant(released))),
+            newer => (discriminant(newer), None),
+        };
+        let variants: HashSet<_> = every_change().iter().map(variant).collect();
         assert_eq!(variants.len(), kinds.len(), "two variants share a number");
     }
 

@@ -2,7 +2,7 @@
 
 use bytestring::ByteString;
 
-use crate::state::{Change, FIELD_HEADER_BYTES};
+use crate::state::{Change, FIELD_HEADER_BYTES, LogChange, WorkerStep};
 
 /// The maximum size of a change without its [`variable_bytes`].
 const CHANGE_BYTES: usize = 96;
@@ -12,7 +12,27 @@ const TERMS_BYTES: usize = 24;
 
 /// An upper bound of the bytes that a change adds to a proposal. It must never be too low: an
 /// entry that does not fit into a message stops replication.
-pub(crate) fn max_change_wire_bytes(change: &Change) -> usize {
+pub(crate) fn max_change_wire_bytes(change: &LogChange) -> usize {
+    let field = |bytes: usize| bytes + FIELD_HEADER_BYTES;
+    let variable_bytes = match change {
+        LogChange::Released(change) => variable_bytes(change),
+        LogChange::Notice(notice) => field(notice.namespace.len()) + field(notice.message.len()),
+        LogChange::SessionMerge(merge) => {
+            field(merge.namespace.len())
+                + merge.target.max_wire_bytes()
+                + field(merge.edit.set_text().len())
+                + merge.edit.remove.iter().map(|key| field(key.len())).sum::<usize>()
+        }
+        LogChange::Worker { step: WorkerStep::Up { application, .. }, .. } => {
+            field(application.len())
+        }
+        LogChange::Once(_) | LogChange::Worker { .. } | LogChange::PlaceBucket(_) => 0,
+    };
+    CHANGE_BYTES + variable_bytes
+}
+
+/// The same bound for a change that is no [`LogChange`] yet.
+pub(crate) fn max_released_wire_bytes(change: &Change) -> usize {
     CHANGE_BYTES + variable_bytes(change)
 }
 
@@ -65,7 +85,7 @@ mod tests {
     use super::*;
     use crate::raft::network::wire::change::tests::every_change;
     use crate::raft::network::wire::encode_proposal;
-    use crate::state::{LogPosition, Proposal, RecoveryTerms, SessionFilter, Target};
+    use crate::state::{LogPosition, LogProposal, RecoveryTerms, SessionFilter, Target};
 
     fn a_text() -> impl Strategy<Value = ByteString> {
         (r#"[\x00-\x1f"\\aü]{0,4}"#, 0..100_usize).prop_map(|(text, n)| text.repeat(n).into())
@@ -83,7 +103,22 @@ mod tests {
     }
 
     /// Puts `text`, `to` and the largest numbers into a change.
-    fn fill(change: &mut Change, text: ByteString, to: Target) {
+    fn fill(change: &mut LogChange, text: ByteString, to: Target) {
+        let change = match change {
+            LogChange::Released(change) => change,
+            LogChange::Notice(notice) => {
+                return (notice.message, notice.namespace) = (text.as_bytes().clone(), text);
+            }
+            LogChange::SessionMerge(merge) => {
+                merge.edit.set.insert(text.to_string(), json!(*text));
+                merge.edit.remove = vec![text.to_string(); 100];
+                return (merge.namespace, merge.target, merge.max_bytes) = (text, to, u64::MAX);
+            }
+            LogChange::Worker { step: WorkerStep::Up { application, .. }, .. } => {
+                return *application = text;
+            }
+            LogChange::Once(_) | LogChange::Worker { .. } | LogChange::PlaceBucket(_) => return,
+        };
         match change {
             Change::NodeUp(up) => {
                 (up.name, up.address, up.version) = (text.clone(), text.clone(), text)
@@ -121,10 +156,16 @@ mod tests {
         }
     }
 
-    fn encoded_bytes(change: Change) -> usize {
+    fn encoded_bytes(change: LogChange) -> usize {
         let changes = vec![change];
-        encode_proposal(&Proposal { node: 0, incarnation: 0, first_seq: 0, stamp_ms: 0, changes })
-            .len()
+        encode_proposal(&LogProposal {
+            node: 0,
+            incarnation: 0,
+            first_seq: 0,
+            stamp_ms: 0,
+            changes,
+        })
+        .len()
     }
 
     proptest! {
@@ -133,7 +174,7 @@ mod tests {
             let mut too_low = Vec::new();
             for mut change in every_change() {
                 fill(&mut change, text.clone(), target.clone());
-                let kind = Change::KINDS[change.kind()];
+                let kind = change.kind_name();
                 if max_change_wire_bytes(&change) < encoded_bytes(change) {
                     too_low.push(kind);
                 }

@@ -8,3 +8,4 @@ pub(in crate::server) mod pending_writes;
 pub(in crate::server) mod session_results;
 pub(in crate::server) mod sessions;
 pub(in crate::server) mod token;
+pub(in crate::server) mod total_limit;

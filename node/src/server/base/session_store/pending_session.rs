@@ -51,6 +51,12 @@ pub(super) struct NewValue {
     text: String,
 }
 
+impl NewValue {
+    pub(super) fn bytes(&self) -> usize {
+        self.text.len()
+    }
+}
+
 /// The changes of one write, in the order of their proposal.
 pub(super) struct WriteChanges {
     /// Set if the session must be created first.

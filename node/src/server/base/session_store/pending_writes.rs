@@ -4,6 +4,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use bytestring::ByteString;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
@@ -14,10 +15,12 @@ use super::pending_session::{
 };
 use super::session_results::SessionError;
 use super::sessions::SessionRef;
+use super::total_limit::TotalLimit;
 use crate::adapter::Cluster;
+use crate::metrics::CLIENT_LIMITS;
 use crate::raft::{ProposeError, Receipt};
 use crate::random;
-use crate::state::SessionId;
+use crate::state::{SessionId, State};
 
 /// The sessions for which this node has pending writes.
 ///
@@ -27,11 +30,12 @@ pub(crate) struct PendingWrites {
     sessions: Mutex<HashMap<SessionId, PendingSession, FixedState>>,
     /// The longest JSON text of a session.
     max_bytes: usize,
+    pub(crate) total_limit: TotalLimit,
 }
 
 impl PendingWrites {
     pub(in crate::server) fn new(max_bytes: usize) -> Self {
-        Self { sessions: Mutex::default(), max_bytes }
+        Self { sessions: Mutex::default(), max_bytes, total_limit: TotalLimit::default() }
     }
 
     /// Returns the object and its revision, with the pending writes of this node.
@@ -41,6 +45,21 @@ impl PendingWrites {
         }
         let (revision, object) = committed(cluster, id);
         (object, revision)
+    }
+
+    /// Like [`read`](Self::read), with the object as JSON text.
+    pub(in crate::server) fn read_text(
+        &self,
+        cluster: &Cluster,
+        id: SessionId,
+    ) -> (ByteString, u64) {
+        if let Some(pending) = self.lock().get(&id) {
+            let text = serde_json::to_string(&pending.object).expect("a JSON object is JSON");
+            return (text.into(), pending.revision);
+        }
+        let row =
+            |state: &State| state.session(id).map(|row| (row.value.text.clone(), row.revision));
+        cluster.raft().read_state(row).unwrap_or((ByteString::from_static("{}"), 0))
     }
 
     /// Whether this node has a pending write of the session.
@@ -70,13 +89,14 @@ impl PendingWrites {
                 Some(pending) => (pending.revision, pending.object.clone()),
                 None => committed(cluster, id),
             };
-            let value = match write.apply(&object, revision, self.max_bytes) {
-                Ok(value) => value,
-                Err(error) => {
-                    write.finish(Err(error));
-                    return false;
-                }
-            };
+            let value =
+                match self.check(cluster, id, write.apply(&object, revision, self.max_bytes)) {
+                    Ok(value) => value,
+                    Err(error) => {
+                        write.finish(Err(error));
+                        return false;
+                    }
+                };
             // The lock is held while the write is proposed, so that the writes are in the log in
             // the order in which they are based on each other.
             let mut sessions = self.lock();
@@ -99,6 +119,23 @@ impl PendingWrites {
                 return false;
             }
         }
+    }
+
+    /// Refuses a value that does not fit among all sessions. Counts one that is too large.
+    fn check(
+        &self,
+        cluster: &Cluster,
+        id: SessionId,
+        value: Result<NewValue, SessionError>,
+    ) -> Result<NewValue, SessionError> {
+        if matches!(value, Err(SessionError::TooLarge { .. })) {
+            CLIENT_LIMITS.large_sessions.add(1);
+        }
+        let value = value?;
+        self.total_limit
+            .check(cluster, Some(id), value.bytes())
+            .map_err(|_full| ProposeError::Overloaded)?;
+        Ok(value)
     }
 
     /// Waits for the answers to the writes of a session, one after the other, until none is
@@ -173,9 +210,9 @@ impl PendingWrites {
 /// Returns the committed revision and object of a session, as far as this node has applied the
 /// log.
 fn committed(cluster: &Cluster, id: SessionId) -> (u64, Object) {
-    let view = cluster.view();
-    let row = view.session(id);
-    row.map(|row| (row.revision, Arc::new(row.value.object.clone()))).unwrap_or_default()
+    let row = |state: &State| state.session(id).map(|row| (row.revision, row.value.clone()));
+    let row = cluster.raft().read_state(row);
+    row.map(|(revision, value)| (revision, Arc::new(value.object.clone()))).unwrap_or_default()
 }
 
 /// Proposes `write`, which changes the session to `value`.

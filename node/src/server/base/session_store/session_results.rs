@@ -20,7 +20,8 @@ pub struct Reading {
 pub enum SessionError {
     /// The cluster did not commit the change: see [`EmitError`](crate::server::EmitError).
     /// `Timeout` can also mean that the node has stopped, or that the function of
-    /// `Session::update` panicked when it ran again.
+    /// `Session::update` panicked when it ran again. `Overloaded` can also mean that all sessions
+    /// together have reached `session.max_total_bytes`.
     #[error(transparent)]
     Propose(#[from] ProposeError),
     /// `Session::update` gave up after 1,000 tries, because others wrote to the session first

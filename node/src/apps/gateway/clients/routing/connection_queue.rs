@@ -139,8 +139,8 @@ impl ConnectionQueue {
         let mut announced = BTreeSet::new();
         self.held.retain(|item| match item {
             Item::Announce(socket) => announced.insert(*socket),
-            // The next `connect` frame has the rooms and the transport.
-            Item::Room(..) | Item::Rooms(_) | Item::Upgraded => false,
+            // The next `connect` frame has the rooms, the session and the transport.
+            Item::Room(..) | Item::Rooms(_) | Item::Session(_) | Item::Upgraded => false,
             _ => true,
         });
         let mut items = VecDeque::new();

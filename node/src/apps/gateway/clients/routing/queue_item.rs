@@ -37,6 +37,8 @@ pub(crate) enum Item {
     Room(SocketNumber, ByteString, bool),
     /// All rooms of the socket. They are read when the item is sent.
     Rooms(SocketNumber),
+    /// The session of the socket may have changed. It is read when the item is sent.
+    Session(SocketNumber),
     Disconnected(SocketNumber, &'static str),
     Upgraded,
     Closed(&'static str),

@@ -15,6 +15,11 @@ const QUESTION_FACTOR: usize = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct WorkerId(pub(crate) u64);
 
+impl WorkerId {
+    /// Names no worker.
+    pub(crate) const NONE: Self = Self(0);
+}
+
 /// An item with its connection. Questions, `Drained` and `Released` have none.
 type QueuedItem = (Option<ConnectionNumber>, Item);
 
@@ -51,9 +56,7 @@ pub(crate) fn choose_worker<'a>(
     config: &GatewayConfig,
 ) -> Option<WorkerId> {
     workers
-        .filter(|(_, queue)| {
-            queue.availability == Availability::Available && !queue.is_full(config)
-        })
+        .filter(|(_, queue)| queue.takes_clients(config))
         .min_by_key(|(_, queue)| (queue.is_remote(), queue.connections.len()))
         .map(|(id, _)| id)
 }
@@ -96,6 +99,10 @@ impl WorkerQueue {
 
     pub(crate) fn is_full(&self, config: &GatewayConfig) -> bool {
         self.pending() >= config.max_pending_frames || self.bytes >= config.max_pending_bytes
+    }
+
+    pub(crate) fn takes_clients(&self, config: &GatewayConfig) -> bool {
+        self.availability == Availability::Available && !self.is_full(config)
     }
 
     pub(crate) fn takes_questions(&self, config: &GatewayConfig) -> bool {

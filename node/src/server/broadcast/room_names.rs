@@ -1,7 +1,8 @@
 //! Keeps other sockets out of the room that is named after a socket's id.
 //!
-//! An agent addresses one socket by this room. But an application may let any socket join it. The
-//! agent puts such a socket into a room with a prefix instead. Workers never see the prefix.
+//! The gateway addresses one socket by this room. But an application may let any socket join it.
+//! On a node with the gateway, such a socket gets into a room with a prefix instead. Workers and
+//! callers of push never see the prefix.
 
 use bytestring::ByteString;
 
@@ -17,26 +18,26 @@ fn prefixed(room: &str) -> Option<ByteString> {
     is_id(room).then(|| [PREFIX, room].concat().into())
 }
 
-/// Translates the room names in a worker's join or leave.
-pub(super) fn to_join(rooms: Vec<ByteString>) -> Vec<ByteString> {
+/// Translates the room names in a join or a leave.
+pub(crate) fn to_join(rooms: Vec<ByteString>) -> Vec<ByteString> {
     rooms.into_iter().map(|room| prefixed(&room).unwrap_or(room)).collect()
 }
 
-/// Translates the room names in a worker's selection. A socket id selects both the socket and the
-/// members of the prefixed room.
-pub(super) fn to_select(mut rooms: Vec<ByteString>) -> Vec<ByteString> {
+/// Translates the room names in a target. A socket id selects both the socket and the members of
+/// the prefixed room.
+pub(crate) fn to_select(mut rooms: Vec<ByteString>) -> Vec<ByteString> {
     let more: Vec<_> = rooms.iter().filter_map(|room| prefixed(room)).collect();
     rooms.extend(more);
     rooms
 }
 
-/// The name that workers have for a room.
-pub(crate) fn name_for_worker(room: &ByteString) -> &str {
+/// The name that applications have for a room.
+pub(crate) fn name_for_worker(room: &str) -> &str {
     room.strip_prefix(PREFIX).filter(|id| is_id(id)).unwrap_or(room)
 }
 
 pub(crate) fn names_for_worker<'a>(
     rooms: impl IntoIterator<Item = &'a ByteString>,
 ) -> Vec<&'a str> {
-    rooms.into_iter().map(name_for_worker).collect()
+    rooms.into_iter().map(|room| name_for_worker(room)).collect()
 }

@@ -1,0 +1,180 @@
+//! Encodes and decodes notices: as messages of `gateway.proto`, and below feature level 3 as JSON.
+
+use bytestring::ByteString;
+use flotilla_proto::gateway as proto;
+use prost::Message as _;
+use proto::notice::Content;
+use proto::update::Kind;
+
+use super::between_nodes::{ChannelId, Notice, NoticeContent};
+use super::router_numbers::{ConnectionNumber, SocketNumber};
+use super::to_worker::AgentUpdate;
+use crate::socketio::Payload;
+use crate::state::{AddressedNotice, FeatureLevel};
+
+impl Notice {
+    pub(crate) fn encode(&self, level: FeatureLevel) -> Payload {
+        let text = self.text.as_bytes().clone();
+        if level < FeatureLevel::THIRD {
+            let json = serde_json::to_string(&[self]).expect("a notice has only plain values");
+            let attachments = [text].into_iter().chain(self.attachments.iter().cloned()).collect();
+            return Payload { json: json.into(), attachments };
+        }
+        let ChannelId { node, agent, slot } = self.channel;
+        let message = proto::Notice {
+            node,
+            agent,
+            slot,
+            received: self.received,
+            text,
+            attachments: self.attachments.clone(),
+            content: Some(content_to_wire(&self.content)),
+        };
+        AddressedNotice::payload(message.encode_to_vec().into())
+    }
+
+    pub(crate) fn decode(payload: &Payload) -> Option<Self> {
+        let Some(message) = AddressedNotice::message_of(payload) else {
+            let [notice]: [Self; 1] = serde_json::from_str(&payload.json).ok()?;
+            let (text, attachments) = payload.attachments.split_first()?;
+            return Some(
+                notice.with(ByteString::try_from(text.clone()).ok()?, attachments.to_vec()),
+            );
+        };
+        let proto::Notice { node, agent, slot, received, text, attachments, content } =
+            proto::Notice::decode(message.clone()).ok()?;
+        let notice =
+            Self::new(ChannelId { node, agent, slot }, received, content_from_wire(content?)?);
+        Some(notice.with(ByteString::try_from(text).ok()?, attachments))
+    }
+}
+
+fn content_to_wire(content: &NoticeContent) -> Content {
+    match *content {
+        NoticeContent::Offer { incarnation, checks_requests } => {
+            Content::Offer(proto::Offer { incarnation, checks_requests })
+        }
+        NoticeContent::Frames { number, count, ref updates } => {
+            let updates = updates.iter().map(update_to_wire).collect();
+            Content::Frames(proto::Frames { number, count: count as u64, updates })
+        }
+        NoticeContent::Replies { number, is_last, needs_confirmation, has_failed } => {
+            Content::Replies(proto::Replies { number, is_last, needs_confirmation, has_failed })
+        }
+        NoticeContent::Ack { socket, ack } => Content::Ack(proto::Ack { socket: socket.0, ack }),
+        NoticeContent::Heartbeat => Content::Heartbeat(proto::Empty {}),
+        NoticeContent::Closed => Content::Closed(proto::Empty {}),
+    }
+}
+
+fn content_from_wire(content: Content) -> Option<NoticeContent> {
+    Some(match content {
+        Content::Offer(proto::Offer { incarnation, checks_requests }) => {
+            NoticeContent::Offer { incarnation, checks_requests }
+        }
+        Content::Frames(proto::Frames { number, count, updates }) => {
+            let updates = updates.into_iter().map(update_from_wire).collect::<Option<_>>()?;
+            NoticeContent::Frames { number, count: count.try_into().ok()?, updates }
+        }
+        Content::Replies(proto::Replies { number, is_last, needs_confirmation, has_failed }) => {
+            NoticeContent::Replies { number, is_last, needs_confirmation, has_failed }
+        }
+        Content::Ack(proto::Ack { socket, ack }) => {
+            NoticeContent::Ack { socket: SocketNumber(socket), ack }
+        }
+        Content::Heartbeat(_) => NoticeContent::Heartbeat,
+        Content::Closed(_) => NoticeContent::Closed,
+    })
+}
+
+fn update_to_wire(update: &AgentUpdate) -> proto::Update {
+    let texts = |rooms: &[ByteString]| rooms.iter().map(ByteString::to_string).collect();
+    let kind = match update {
+        AgentUpdate::Socket { socket, connection, id, namespace, rooms } => {
+            Kind::Socket(proto::Socket {
+                socket: socket.0,
+                connection: connection.0,
+                id: id.clone(),
+                namespace: namespace.clone(),
+                rooms: texts(rooms),
+            })
+        }
+        AgentUpdate::Connected(socket) => Kind::Connected(socket.0),
+        AgentUpdate::Disconnected(socket) => Kind::Disconnected(socket.0),
+        AgentUpdate::Closed(connection) => Kind::Closed(connection.0),
+        AgentUpdate::Room { socket, room, is_member } => Kind::Room(proto::Room {
+            socket: socket.0,
+            room: room.to_string(),
+            is_member: *is_member,
+        }),
+        AgentUpdate::Rooms { socket, rooms } => {
+            Kind::Rooms(proto::Rooms { socket: socket.0, rooms: texts(rooms) })
+        }
+        AgentUpdate::Drained => Kind::Drained(proto::Empty {}),
+        AgentUpdate::Released => Kind::Released(proto::Empty {}),
+    };
+    proto::Update { kind: Some(kind) }
+}
+
+fn update_from_wire(update: proto::Update) -> Option<AgentUpdate> {
+    let texts = |rooms: Vec<String>| rooms.into_iter().map(ByteString::from).collect();
+    Some(match update.kind? {
+        Kind::Socket(proto::Socket { socket, connection, id, namespace, rooms }) => {
+            let (socket, connection) = (SocketNumber(socket), ConnectionNumber(connection));
+            AgentUpdate::Socket { socket, connection, id, namespace, rooms: texts(rooms) }
+        }
+        Kind::Connected(socket) => AgentUpdate::Connected(SocketNumber(socket)),
+        Kind::Disconnected(socket) => AgentUpdate::Disconnected(SocketNumber(socket)),
+        Kind::Closed(connection) => AgentUpdate::Closed(ConnectionNumber(connection)),
+        Kind::Room(proto::Room { socket, room, is_member }) => {
+            AgentUpdate::Room { socket: SocketNumber(socket), room: room.into(), is_member }
+        }
+        Kind::Rooms(proto::Rooms { socket, rooms }) => {
+            AgentUpdate::Rooms { socket: SocketNumber(socket), rooms: texts(rooms) }
+        }
+        Kind::Drained(_) => AgentUpdate::Drained,
+        Kind::Released(_) => AgentUpdate::Released,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_notice_survives_both_forms() {
+        let (socket, connection) = (SocketNumber(1025), ConnectionNumber(2049));
+        let (id, namespace, rooms) = ("id".to_owned(), "/ü".to_owned(), vec!["a".into()]);
+        let updates = vec![
+            AgentUpdate::Socket { socket, connection, id, namespace, rooms: rooms.clone() },
+            AgentUpdate::Connected(socket),
+            AgentUpdate::Disconnected(socket),
+            AgentUpdate::Closed(connection),
+            AgentUpdate::Room { socket, room: "b".into(), is_member: true },
+            AgentUpdate::Rooms { socket, rooms },
+            AgentUpdate::Drained,
+            AgentUpdate::Released,
+        ];
+        for content in [
+            NoticeContent::Offer { incarnation: 7, checks_requests: true },
+            NoticeContent::Frames { number: 1, count: 2, updates },
+            NoticeContent::Replies {
+                number: 3,
+                is_last: true,
+                needs_confirmation: false,
+                has_failed: true,
+            },
+            NoticeContent::Ack { socket, ack: 4 },
+            NoticeContent::Heartbeat,
+            NoticeContent::Closed,
+        ] {
+            let channel = ChannelId { node: 1 << 47, agent: u64::MAX, slot: 1 };
+            let notice = Notice::new(channel, 5, content).with("[0]", vec!["bytes".into()]);
+            for level in [FeatureLevel::SECOND, FeatureLevel::THIRD] {
+                let payload = notice.encode(level);
+                assert_eq!(payload.json.is_empty(), level == FeatureLevel::THIRD);
+                assert_eq!(Notice::decode(&payload).as_ref(), Some(&notice));
+            }
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! The keys with which workers and callers of push prove who they are.
+
+use http::{HeaderMap, header};
+use sha2::{Digest as _, Sha256};
+
+/// Keys are compared by their hashes, so that the time of a comparison tells nothing about a key.
+pub(super) type KeyHash = [u8; 32];
+
+const HASH_PREFIX: &[u8] = b"sha256:";
+const MIN_KEY_BYTES: usize = 16;
+
+pub(super) fn hash(key: &[u8]) -> KeyHash {
+    Sha256::digest(key).into()
+}
+
+/// Reads a key of the settings: the key itself, or `sha256:` and its hash. The error is the reason
+/// why it cannot be used.
+pub(super) fn read(configured: &[u8]) -> Result<KeyHash, &'static str> {
+    if configured.len() < MIN_KEY_BYTES || !configured.iter().all(u8::is_ascii_graphic) {
+        return Err("a key has at least 16 characters of ASCII, no spaces");
+    }
+    let Some(digits) = configured.strip_prefix(HASH_PREFIX) else { return Ok(hash(configured)) };
+    let digit = |digit: &u8| char::from(*digit).to_digit(16);
+    let byte = |pair: &[u8]| Some((digit(&pair[0])? << 4 | digit(pair.get(1)?)?) as u8);
+    let bytes: Option<Vec<u8>> = digits.chunks(2).map(byte).collect();
+    let hash = bytes.and_then(|bytes| bytes.try_into().ok());
+    hash.ok_or("sha256: must be followed by 64 hexadecimal digits")
+}
+
+/// The key in the header `Authorization`.
+pub(super) fn offered(headers: &HeaderMap) -> Option<&[u8]> {
+    let (scheme, key) = headers.get(header::AUTHORIZATION)?.as_bytes().split_at_checked(7)?;
+    scheme.eq_ignore_ascii_case(b"Bearer ").then(|| key.trim_ascii())
+}
+
+/// Any web page can make a browser send a request to a loopback address. So a request with an
+/// `Origin` needs a key, even if no key is configured.
+pub(super) fn is_from_browser(headers: &HeaderMap) -> bool {
+    headers.contains_key(header::ORIGIN)
+}

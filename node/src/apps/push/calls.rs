@@ -1,0 +1,283 @@
+//! The calls of push, and their parser.
+
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD_PAD_INDIFFERENT;
+use bytes::Bytes;
+use bytestring::ByteString;
+use serde_json::{Map, Value};
+use smallvec::SmallVec;
+
+use super::call_error::CallError;
+use super::config::Scope;
+use super::fields::{Field, fields, list, object, text};
+use crate::adapter::MAX_ROOM_NAME_BYTES;
+use crate::auth::USER_KEY;
+use crate::metrics::push_metrics::{CallName, ErrorCode};
+use crate::server::check_event;
+use crate::socketio::{Elements, MAX_DEPTH, Payload, ProtocolError};
+use crate::state::{Namespace, SessionEdit, SessionFilter, SocketId, Target};
+
+/// The limit for the rooms of a list, the calls of a batch, and the sockets of a page.
+const MAX_ITEMS: usize = 1000;
+const MAX_FILTER_KEYS: usize = 16;
+/// Official clients close their connection if a packet has more.
+const MAX_ATTACHMENTS: usize = 10;
+const MAX_NAMESPACE_BYTES: usize = 1024;
+
+const DEFAULT_PAGE: u32 = 100;
+const DEFAULT_TIMEOUT_MS: u32 = 5000;
+const MAX_TIMEOUT_MS: u32 = 60_000;
+const DEFAULT_LIFETIME_SECONDS: u32 = 3600;
+const MAX_LIFETIME_SECONDS: u32 = 366 * 24 * 3600;
+
+#[derive(Debug)]
+pub(super) enum Call {
+    Write(Recipients, Write),
+    Batch(Vec<(Recipients, Write)>),
+    Ask { to: Recipients, event: Payload, timeout: Duration },
+    Sockets { to: Recipients, limit: usize, after: Option<SocketId> },
+    Token { claims: Map<String, Value>, lifetime: Duration },
+}
+
+/// A call that can be part of a batch.
+#[derive(Debug)]
+pub(super) enum Write {
+    Emit { event: Payload, is_volatile: bool },
+    Join(Vec<ByteString>),
+    Leave(Vec<ByteString>),
+    Disconnect { close: bool },
+    SetSession(SessionEdit),
+}
+
+/// The field `to`.
+#[derive(Debug)]
+pub(super) struct Recipients {
+    pub(super) namespace: Namespace,
+    /// `None` is nobody: the list of rooms is empty. A [`Target`] without rooms is everybody.
+    pub(super) target: Option<Target>,
+    pub(super) is_for_everyone: bool,
+}
+
+type ReadWrite = fn(&str) -> Result<(Recipients, Write), CallError>;
+
+impl Call {
+    pub(super) fn parse(name: CallName, body: &[u8]) -> Result<Self, CallError> {
+        let body = body.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(body);
+        let json = std::str::from_utf8(body)
+            .map_err(|_| CallError::bad("the body must be JSON in UTF-8"))?;
+        let read: ReadWrite = match name {
+            CallName::Emit => emit,
+            CallName::Join => join,
+            CallName::Leave => leave,
+            CallName::Disconnect => disconnect,
+            CallName::SetSession => set_session,
+            CallName::Ask => return ask(json),
+            CallName::Sockets => return sockets(json),
+            CallName::Batch => return batch(json),
+            CallName::Token => return token(json),
+        };
+        read(json).map(|(to, write)| Self::Write(to, write))
+    }
+
+    /// Each target of the call, with the scope that it needs.
+    pub(super) fn targets(&mut self) -> SmallVec<[(Scope, &mut Recipients); 1]> {
+        let scope = |write: &Write| {
+            if matches!(write, Write::Emit { .. }) { Scope::Emit } else { Scope::Manage }
+        };
+        match self {
+            Self::Write(to, write) => [(scope(write), to)].into(),
+            Self::Batch(writes) => {
+                writes.iter_mut().map(|(to, write)| (scope(write), to)).collect()
+            }
+            Self::Ask { to, .. } => [(Scope::Emit, to)].into(),
+            Self::Sockets { to, .. } => [(Scope::Read, to)].into(),
+            Self::Token { .. } => SmallVec::new(),
+        }
+    }
+}
+
+fn emit(json: &str) -> Result<(Recipients, Write), CallError> {
+    let [to, event, args, attachments, volatile] =
+        fields(json, ["to", "event", "args", "attachments", "volatile"])?;
+    let to = recipients(to)?;
+    Ok((
+        to,
+        Write::Emit { event: payload(event, args, attachments)?, is_volatile: volatile.flag()? },
+    ))
+}
+
+fn join(json: &str) -> Result<(Recipients, Write), CallError> {
+    let [to, names] = fields(json, ["to", "rooms"])?;
+    Ok((recipients(to)?, Write::Join(names.required(rooms)?)))
+}
+
+fn leave(json: &str) -> Result<(Recipients, Write), CallError> {
+    let [to, names] = fields(json, ["to", "rooms"])?;
+    Ok((recipients(to)?, Write::Leave(names.required(rooms)?)))
+}
+
+fn disconnect(json: &str) -> Result<(Recipients, Write), CallError> {
+    let [to, close] = fields(json, ["to", "close"])?;
+    Ok((recipients(to)?, Write::Disconnect { close: close.flag()? }))
+}
+
+fn set_session(json: &str) -> Result<(Recipients, Write), CallError> {
+    let [to, set, remove] = fields(json, ["to", "set", "remove"])?;
+    let to = recipients(to)?;
+    let edit = SessionEdit {
+        set: set.optional(object)?.unwrap_or_default(),
+        remove: remove.optional(|json| list(json, MAX_ITEMS, text))?.unwrap_or_default(),
+    };
+    let problem = "must not have the key user, which only the sub of a token sets";
+    if edit.set.contains_key(USER_KEY) {
+        return Err(set.error(problem));
+    }
+    if edit.remove.iter().any(|key| key == USER_KEY) {
+        return Err(remove.error(problem));
+    }
+    Ok((to, Write::SetSession(edit)))
+}
+
+fn ask(json: &str) -> Result<Call, CallError> {
+    let [to, event, args, attachments, timeout] =
+        fields(json, ["to", "event", "args", "attachments", "timeout_ms"])?;
+    let (to, event) = (recipients(to)?, payload(event, args, attachments)?);
+    let millis = timeout.number(1, MAX_TIMEOUT_MS)?.unwrap_or(DEFAULT_TIMEOUT_MS);
+    Ok(Call::Ask { to, event, timeout: Duration::from_millis(millis.into()) })
+}
+
+fn sockets(json: &str) -> Result<Call, CallError> {
+    let [to, limit, after] = fields(json, ["to", "limit", "after"])?;
+    let id = |json| {
+        text(json)?.parse().map_err(|_| CallError::bad("must be the `next` of the previous page"))
+    };
+    Ok(Call::Sockets {
+        to: recipients(to)?,
+        limit: limit.number(0, MAX_ITEMS as u32)?.unwrap_or(DEFAULT_PAGE) as usize,
+        after: after.optional(id)?,
+    })
+}
+
+fn batch(json: &str) -> Result<Call, CallError> {
+    let one = |json| {
+        let calls = fields(json, ["emit", "join", "leave", "disconnect", "set_session"])?;
+        let readers: [ReadWrite; 5] = [emit, join, leave, disconnect, set_session];
+        let mut writes = calls
+            .into_iter()
+            .zip(readers)
+            .filter_map(|(call, read)| call.optional(read).transpose());
+        match (writes.next().transpose()?, writes.next()) {
+            (Some(write), None) => Ok(write),
+            _ => Err(CallError::bad("must have exactly one call, as in {\"emit\": {…}}")),
+        }
+    };
+    let [calls] = fields(json, ["calls"])?;
+    calls.required(|json| list(json, MAX_ITEMS, one)).map(Call::Batch)
+}
+
+fn token(json: &str) -> Result<Call, CallError> {
+    let [sub, session, joined, may_join, expires_in] =
+        fields(json, ["sub", "session", "rooms", "may_join", "expires_in"])?;
+    let user = |json: &str| match json.parse::<i128>() {
+        Ok(number) => Ok(number.to_string()),
+        Err(_) => text(json),
+    };
+    let texts =
+        |json| rooms(json).map(|names| names.iter().map(|name| Value::from(&**name)).collect());
+    let claims = [
+        ("sub", Some(sub.required(user)?.into())),
+        ("session", session.optional(object)?.map(Value::Object)),
+        ("rooms", joined.optional(texts)?),
+        ("may_join", may_join.optional(texts)?),
+    ];
+    let claims = claims.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
+    let seconds = expires_in.number(1, MAX_LIFETIME_SECONDS)?.unwrap_or(DEFAULT_LIFETIME_SECONDS);
+    Ok(Call::Token { claims: claims.collect(), lifetime: Duration::from_secs(seconds.into()) })
+}
+
+/// A forgotten or empty target must not reach everybody, as it would in Socket.IO.
+fn recipients(to: Field<'_>) -> Result<Recipients, CallError> {
+    let unclear = || {
+        let problem = "must say who is meant: with \"rooms\": [\"a\"], \"session\": {\"user\": \"7\"} or \"everyone\": true";
+        CallError::new(ErrorCode::BadTarget, problem)
+    };
+    let read = |json| {
+        let [name, within, except, session, everyone] =
+            fields(json, ["namespace", "rooms", "except", "session", "everyone"])?;
+        let namespace = name.optional(namespace)?.unwrap_or(Namespace::from_static("/"));
+        let (within, filter) = (within.optional(rooms)?, session.optional(filter)?);
+        let (except, is_for_everyone) = (except.optional(rooms)?, everyone.flag()?);
+        if within.is_none() && filter.is_none() && !is_for_everyone {
+            return Err(unclear());
+        }
+        let is_for_nobody = within.as_ref().is_some_and(Vec::is_empty);
+        let mut target =
+            Target { rooms: within.unwrap_or_default().into(), filter, ..Target::default() };
+        target.exclude(except.unwrap_or_default());
+        Ok(Recipients { namespace, target: (!is_for_nobody).then_some(target), is_for_everyone })
+    };
+    to.optional(read)?.ok_or_else(|| unclear().within("to"))
+}
+
+fn namespace(json: &str) -> Result<Namespace, CallError> {
+    let name = text(json)?;
+    if !name.starts_with('/') || name.contains(',') || name.len() > MAX_NAMESPACE_BYTES {
+        return Err(CallError::bad(
+            "must begin with a slash, and have no comma and at most 1024 bytes",
+        ));
+    }
+    Ok(name.into())
+}
+
+fn rooms(json: &str) -> Result<Vec<ByteString>, CallError> {
+    list(json, MAX_ITEMS, |json| match text(json)? {
+        name if name.len() > MAX_ROOM_NAME_BYTES => {
+            Err(CallError::bad("may have at most 4096 bytes"))
+        }
+        name => Ok(name.into()),
+    })
+}
+
+fn filter(json: &str) -> Result<SessionFilter, CallError> {
+    let pairs = object(json)?;
+    if !(1..=MAX_FILTER_KEYS).contains(&pairs.len()) {
+        let problem = "must have 1 to 16 keys; for all sockets, write \"everyone\": true instead";
+        return Err(CallError::new(ErrorCode::BadTarget, problem));
+    }
+    Value::Object(pairs).try_into().map_err(|_| {
+        CallError::new(ErrorCode::BadTarget, "its values must be texts, numbers, true, false or null; for one of several values, use rooms")
+    })
+}
+
+fn payload(
+    event: Field<'_>,
+    args: Field<'_>,
+    attachments: Field<'_>,
+) -> Result<Payload, CallError> {
+    let name = event.required(text)?;
+    let arguments = args.optional(|json| match json.starts_with('[') {
+        true => Ok(Elements::of(json).text()),
+        false => Err(CallError::bad("must be the list of arguments; put a single one into [ ]")),
+    })?;
+    let binary = |json| {
+        let bytes = STANDARD_PAD_INDIFFERENT.decode(text(json)?);
+        bytes.map(Bytes::from).map_err(|_| CallError::bad("must be base64"))
+    };
+    let attachments = attachments.optional(|json| list(json, MAX_ATTACHMENTS, binary))?;
+    let Payload { json, attachments } =
+        Payload::event(&name, arguments.unwrap_or_default(), attachments.unwrap_or_default());
+    let payload = Payload::parse(json, attachments).map_err(|error| match error {
+        ProtocolError::PayloadTooDeep => {
+            args.error(format!("may be nested at most {MAX_DEPTH} levels deep"))
+        }
+        ProtocolError::IllegalPlaceholder => args.error(
+            "each {\"_placeholder\": true, \"num\": N} must name one of the attachments, from 0",
+        ),
+        error => args.error(error.to_string()),
+    })?;
+    check_event(&payload)
+        .map_err(|_| event.error("is reserved by Socket.IO; choose another name"))?;
+    Ok(payload)
+}

@@ -1,0 +1,162 @@
+//! Push: an HTTP API with which any backend reaches clients, by room or by session.
+//!
+//! - `config`: the section `[push]`
+//! - `call_error`, `fields`, `calls`: read the body of a call. No I/O
+//! - `writes`, `reads`: carry a call out
+//! - `push_port`: HTTP, keys and limits
+//! - `push_clients`: the application `push`, for a cluster without handlers or workers
+//!
+//! `openapi.json` describes the calls. A test compares it with the parser.
+
+mod call_error;
+mod calls;
+mod config;
+mod fields;
+mod push_clients;
+mod push_port;
+mod reads;
+#[cfg(test)]
+mod tests;
+mod writes;
+
+use std::sync::Arc;
+
+use serde_json::{Map, Value};
+use tracing::warn;
+
+use crate::adapter::{Adapter, DeliveryMode, EmitFlags};
+use crate::limits::WarningLimit;
+use crate::metrics::push_metrics::{CallName, ErrorCode, FILTER_HINTS};
+use crate::raft::{ProposeError, Status};
+use crate::server::{Io, room_names};
+use crate::state::Target;
+use call_error::CallError;
+use calls::{Call, Recipients};
+use config::Permissions;
+
+pub use config::{PushConfig, PushKey, Scope};
+pub(crate) use push_clients::serve_clients;
+pub(crate) use push_port::PushPort;
+
+static WARNINGS: WarningLimit = WarningLimit::new();
+
+/// Carries out the calls of one node.
+struct Push {
+    io: Io,
+}
+
+/// The answer to a call that has succeeded.
+#[derive(Default)]
+struct Answer {
+    /// The call was sent on without the log, so nothing says that it has arrived.
+    is_direct: bool,
+    /// Members of the JSON object that are encoded already, each with a comma behind it.
+    encoded: String,
+    fields: Map<String, Value>,
+}
+
+impl Answer {
+    fn with(mut self, field: &str, value: impl Into<Value>) -> Self {
+        self.fields.insert(field.to_owned(), value.into());
+        self
+    }
+
+    fn into_json(self) -> String {
+        let fields = Value::Object(self.fields).to_string();
+        if self.encoded.is_empty() { fields } else { ["{", &self.encoded, &fields[1..]].concat() }
+    }
+}
+
+/// Parses a body for the fuzzer. Returns whether it is a valid call.
+#[doc(hidden)]
+pub fn parse_for_fuzzer(name: u8, body: &[u8]) -> bool {
+    let names = CallName::ALL;
+    Call::parse(names[usize::from(name) % names.len()], body).is_ok()
+}
+
+impl Push {
+    /// `once` is the idempotency key and the digest of the call.
+    async fn run(
+        &self,
+        mut call: Call,
+        caller: &Permissions,
+        once: Option<([u8; 16], u64)>,
+    ) -> Result<Answer, CallError> {
+        let (is_batch, mut hint) = (matches!(call, Call::Batch(_)), None);
+        for (number, (scope, to)) in call.targets().into_iter().enumerate() {
+            let checked =
+                caller.check(scope, &to.namespace).and_then(|()| self.check(to, &mut hint));
+            checked.map_err(|error| {
+                if is_batch { error.within(format_args!("calls[{number}]")) } else { error }
+            })?;
+        }
+        let answer = match call {
+            Call::Write(to, write) => self.write(to, write, once).await,
+            Call::Batch(writes) => self.write_all(writes, once, is_batch).await,
+            Call::Ask { .. } if once.is_some() => Err(CallError::new(
+                ErrorCode::NotReplicated,
+                "ask cannot be repeated safely; leave the Idempotency-Key out, or use emit",
+            )),
+            Call::Ask { to, event, timeout } => self.ask(to, event, timeout).await,
+            Call::Sockets { to, limit, after } => self.sockets(to, limit, after).await,
+            Call::Token { claims, lifetime } => self.token(caller, claims, lifetime),
+        }?;
+        Ok(hint.into_iter().fold(answer, |answer, hint| answer.with("hint", hint)))
+    }
+
+    /// Checks a target against this node's namespaces and indexes, and translates its rooms.
+    fn check(&self, to: &mut Recipients, hint: &mut Option<String>) -> Result<(), CallError> {
+        let name = &*to.namespace;
+        if name != "/" && !self.io.has_namespace(name) && self.io.parents().is_empty() {
+            let problem = format!("the application has no namespace {name:?}");
+            return Err(CallError::new(ErrorCode::UnknownNamespace, problem).within("to.namespace"));
+        }
+        let Some(Target { rooms, except, filter }) = &mut to.target else { return Ok(()) };
+        if self.io.prefixes_id_rooms() {
+            for names in [&mut *rooms, except] {
+                *names = room_names::to_select(std::mem::take(names).into_vec()).into();
+            }
+        }
+        let Some(filter) = filter else { return Ok(()) };
+        let (is_indexed, new_hint) = self.io.cluster().raft().read_state(|state| {
+            (state.session_keys().entry_of(filter).is_some(), state.filter_hint(filter))
+        });
+        if rooms.is_empty() && !is_indexed && !to.is_for_everyone {
+            let problem = "no key of this filter has an index; add one to the setting session.index, \
+                           or add \"everyone\": true to look at every socket";
+            return Err(CallError::new(ErrorCode::BadTarget, problem).within("to.session"));
+        }
+        if new_hint.is_some() && hint.is_none() {
+            FILTER_HINTS.add(1);
+            if WARNINGS.admit("filter") {
+                warn!(
+                    namespace = name,
+                    "a session filter has a number where sessions have a text, or the reverse"
+                );
+            }
+            *hint = new_hint;
+        }
+        Ok(())
+    }
+
+    /// The adapter of a namespace, if this node has one. It may have no client in a dynamic one.
+    fn adapter(&self, namespace: &str) -> Option<Arc<Adapter>> {
+        self.io.namespace(namespace).map(|namespace| namespace.adapter.clone())
+    }
+
+    fn is_direct(&self, namespace: &str) -> bool {
+        match self.adapter(namespace) {
+            Some(adapter) => adapter.is_direct(EmitFlags::default()),
+            None => self.io.configured_delivery(namespace) == Some(DeliveryMode::Direct),
+        }
+    }
+
+    /// Fails unless this node knows the cluster. Without a lease, its knowledge may be old.
+    fn require_member(&self, needs_lease: bool) -> Result<(), CallError> {
+        match self.io.cluster().raft().current_status() {
+            Status::Ready | Status::Draining => Ok(()),
+            Status::Fenced | Status::Down if !needs_lease => Ok(()),
+            Status::Starting | Status::Fenced | Status::Down => Err(ProposeError::NoQuorum.into()),
+        }
+    }
+}

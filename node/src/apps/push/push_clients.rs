@@ -1,0 +1,79 @@
+//! The built-in application `push`: serves the namespaces of `auth.namespaces` without handlers or
+//! workers. Clients only listen, and join the rooms that their token allows.
+
+use std::future::ready;
+use std::sync::Arc;
+
+use serde_json::json;
+
+use crate::auth::{MayJoin, TokenRefusal, Tokens};
+use crate::server::{Ack, Agreed, ConnectError, Data, ExtractError, Io, Socket, refusal_error};
+
+pub(crate) fn serve_clients(io: &Io, tokens: &Arc<Tokens>) {
+    let join = async |socket: Socket, room: Result<Data<String>, ExtractError>, ack: Ack| {
+        change_room(&socket, room, ack, |room| socket.join(room));
+    };
+    let leave = async |socket: Socket, room: Result<Data<String>, ExtractError>, ack: Ack| {
+        change_room(&socket, room, ack, |room| socket.leave(room));
+    };
+    let named =
+        tokens.namespaces().iter().map(String::as_str).filter(|name| !matches!(*name, "*" | "/"));
+    for name in named.chain(["/"]) {
+        io.of(name).on("join", join).on("leave", leave);
+    }
+    // A server always has `/`, but here it must not be open to everybody.
+    if !tokens.guards("/") {
+        io.of("/").with(|_socket| ready(Err(ConnectError::new("Invalid namespace"))));
+    }
+    if tokens.namespaces().iter().any(|name| name == "*") {
+        let tokens = tokens.clone();
+        let parent =
+            io.try_of_when(move |name, auth| may_create(tokens.clone(), name, auth.to_string()));
+        parent.on("join", join).on("leave", leave);
+    }
+}
+
+/// Only a client with a valid token creates a namespace, because each one takes memory.
+async fn may_create(tokens: Arc<Tokens>, name: String, auth: String) -> Result<bool, ConnectError> {
+    if !tokens.guards(&name) {
+        return Ok(false);
+    }
+    match tokens.verify(Some(&auth).filter(|auth| *auth != "null").map(String::as_str)).await {
+        // Without keys, the login closes the connection, so that the client tries again.
+        Ok(_) | Err(TokenRefusal::NoKeys) => Ok(true),
+        Err(refusal) => {
+            refusal.outcome().counter().add(1);
+            Err(refusal_error(&refusal))
+        }
+    }
+}
+
+/// The ack has no arguments, or one with `error` and `message`, as in the relay.
+fn change_room(
+    socket: &Socket,
+    room: Result<Data<String>, ExtractError>,
+    ack: Ack,
+    change: impl FnOnce(String) -> Agreed,
+) {
+    let refuse = |ack: Ack, error: &str, message: String| {
+        ack.send(json!({"error": error, "message": message})).expect("texts are JSON");
+    };
+    let room = match room {
+        Ok(Data(room)) => room,
+        Err(error) => return refuse(ack, "BadRequest", error.to_string()),
+    };
+    let raft = socket.cluster().raft();
+    let is_socket =
+        || room.parse().is_ok_and(|id| raft.read_state(|state| state.socket(id).is_some()));
+    if !socket.extension::<MayJoin>().is_some_and(|may_join| may_join.allows(&room, is_socket)) {
+        return refuse(
+            ack,
+            "Forbidden",
+            "the may_join of the token does not have this room".to_owned(),
+        );
+    }
+    change(room).then(move |changed| match changed {
+        Ok(()) => ack.send(()).expect("nothing is JSON"),
+        Err(error) => refuse(ack, error.as_str(), error.to_string()),
+    });
+}

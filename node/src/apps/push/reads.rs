@@ -1,0 +1,124 @@
+//! Carries out the calls that answer with data: `ask`, `sockets` and `token`.
+
+use std::collections::HashSet;
+use std::future::poll_fn;
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Map, Value, json};
+
+use super::call_error::CallError;
+use super::calls::Recipients;
+use super::config::{Permissions, Scope};
+use super::{Answer, Push};
+use crate::adapter::{AnswersFuture, EmitFlags};
+use crate::auth::USER_KEY;
+use crate::raft::ProposeError;
+use crate::server::room_names::name_for_worker;
+use crate::socketio::Payload;
+use crate::state::{SocketId, SocketView, State};
+
+/// `ask` ends at this number of answers, or at this size of them.
+const MAX_ANSWERS: usize = 1000;
+const MAX_ANSWER_BYTES: usize = 16 << 20;
+
+impl Push {
+    pub(super) async fn ask(
+        &self,
+        to: Recipients,
+        event: Payload,
+        timeout: Duration,
+    ) -> Result<Answer, CallError> {
+        let (mut answers, mut is_complete) = (Vec::new(), true);
+        if let Some(target) = to.target {
+            let adapter = self.adapter(&to.namespace);
+            let adapter =
+                adapter.unwrap_or_else(|| self.io.cluster().adapter_without_sockets(to.namespace));
+            self.require_member(!adapter.is_direct(EmitFlags::default()))?;
+            let (receipt, future) = adapter.emit_with_ack(target, event, EmitFlags::default());
+            receipt.await?;
+            is_complete =
+                tokio::time::timeout(timeout, collect(future, &mut answers)).await.unwrap_or(false);
+        }
+        let encoded = format!("\"answers\":[{}],", answers.join(","));
+        Ok(Answer { encoded, ..Answer::default() }.with("complete", is_complete))
+    }
+
+    pub(super) async fn sockets(
+        &self,
+        to: Recipients,
+        limit: usize,
+        after: Option<SocketId>,
+    ) -> Result<Answer, CallError> {
+        self.require_member(true)?;
+        let state = self.io.cluster().view();
+        // A namespace may have a million sockets, and this thread serves clients.
+        let page = tokio::task::spawn_blocking(move || {
+            let ids = to.target.map(|target| state.matching(&to.namespace, &target));
+            page(&state, &ids.unwrap_or_default(), limit, after)
+        });
+        page.await.map_err(|_cancelled| ProposeError::Draining.into())
+    }
+
+    pub(super) fn token(
+        &self,
+        caller: &Permissions,
+        claims: Map<String, Value>,
+        lifetime: Duration,
+    ) -> Result<Answer, CallError> {
+        let tokens =
+            self.io.tokens().ok_or_else(|| CallError::bad("this node has no section [auth]"))?;
+        // A token is valid in all these namespaces.
+        tokens.namespaces().iter().try_for_each(|name| caller.check(Scope::Token, name))?;
+        let token = tokens.sign(claims, lifetime).map_err(CallError::bad)?;
+        Ok(Answer::default().with("token", token))
+    }
+}
+
+/// Adds each answer as a JSON object. Returns whether these are all.
+async fn collect(mut future: AnswersFuture, answers: &mut Vec<String>) -> bool {
+    let mut bytes = 0;
+    loop {
+        let (more, end) = match poll_fn(|context| future.poll_more(context)).await {
+            ControlFlow::Continue(more) => (more, None),
+            ControlFlow::Break(last) => (last.answers, Some(last.is_complete)),
+        };
+        for Payload { json, attachments } in more {
+            let attachments: Value =
+                attachments.iter().map(|bytes| STANDARD.encode(bytes)).collect();
+            let answer = format!(r#"{{"args":{json},"attachments":{attachments}}}"#);
+            bytes += answer.len();
+            if answers.len() == MAX_ANSWERS || bytes > MAX_ANSWER_BYTES {
+                return false;
+            }
+            answers.push(answer);
+        }
+        if let Some(is_complete) = end {
+            return is_complete;
+        }
+    }
+}
+
+/// `ids` are in the order of their bits.
+fn page(state: &State, ids: &[SocketId], limit: usize, after: Option<SocketId>) -> Answer {
+    let session =
+        |socket: SocketView<'_>| state.session(socket.session()).map(|row| &row.value.object);
+    let users = ids.iter().filter_map(|id| session(state.socket(*id)?)?.get(USER_KEY));
+    let users: HashSet<&Value> = users.filter(|user| !user.is_null()).collect();
+    let rest =
+        &ids[after.map_or(0, |after| ids.partition_point(|id| id.to_bits() <= after.to_bits()))..];
+    let shown = &rest[..limit.min(rest.len())];
+    let row = |socket: SocketView<'_>| {
+        let rooms: Vec<_> = socket.rooms().map(name_for_worker).collect();
+        json!({"id": socket.id(), "rooms": rooms, "session": session(socket).cloned().unwrap_or_default()})
+    };
+    let sockets: Value = shown.iter().filter_map(|id| state.socket(*id)).map(row).collect();
+    let next = shown.last().filter(|_| shown.len() < rest.len());
+    Answer::default()
+        .with("total", ids.len())
+        .with("users", users.len())
+        .with("sockets", sockets)
+        .with("next", json!(next))
+}

@@ -1,0 +1,168 @@
+//! Carries out the calls that change something: one by itself, or several as one entry of the log.
+//!
+//! These are proposed as changes, not through an `Operator`. Its disconnect ends local sockets even
+//! if it fails, and an error here must mean that nothing has happened.
+
+use super::call_error::CallError;
+use super::calls::{Recipients, Write};
+use super::{Answer, Push};
+use crate::adapter::EmitFlags;
+use crate::metrics::CLIENT_LIMITS;
+use crate::metrics::push_metrics::{ErrorCode, REPEATS};
+use crate::server::{room_names, without_duplicates};
+use crate::state::{
+    Change, FeatureLevel, LogChange, Namespace, OVER_LIMIT, Once, OnceVerdict, Packet, Rooms,
+    SessionEdit, Target,
+};
+
+impl Push {
+    pub(super) async fn write(
+        &self,
+        to: Recipients,
+        write: Write,
+        once: Option<([u8; 16], u64)>,
+    ) -> Result<Answer, CallError> {
+        let (event, volatile) = match write {
+            Write::Emit { event, is_volatile } if once.is_none() => (event, is_volatile),
+            write => return self.write_all(vec![(to, write)], once, false).await,
+        };
+        let is_direct = volatile || self.is_direct(&to.namespace);
+        let adapter = match self.adapter(&to.namespace) {
+            Some(adapter) => adapter,
+            None if is_direct => self.io.cluster().adapter_without_sockets(to.namespace),
+            None => {
+                return self
+                    .write_all(vec![(to, Write::Emit { event, is_volatile: false })], None, false)
+                    .await;
+            }
+        };
+        if is_direct {
+            self.require_member(false)?;
+        }
+        // The adapter has a shortcut for a single node.
+        if let Some(target) = to.target {
+            adapter.emit(target, event, EmitFlags { volatile, ..EmitFlags::default() }).await?;
+        }
+        Ok(Answer { is_direct, ..Answer::default() })
+    }
+
+    pub(super) async fn write_all(
+        &self,
+        writes: Vec<(Recipients, Write)>,
+        once: Option<([u8; 16], u64)>,
+        is_batch: bool,
+    ) -> Result<Answer, CallError> {
+        let mut changes = Vec::with_capacity(writes.len() + 1);
+        for (number, (to, write)) in writes.into_iter().enumerate() {
+            let change = self.change(to, write);
+            changes.extend(change.map_err(|error| {
+                if is_batch { error.within(format_args!("calls[{number}]")) } else { error }
+            })?);
+        }
+        if let Some((key, digest)) = once {
+            changes.insert(0, LogChange::Once(Once { key, digest, count: changes.len() as u32 }));
+        }
+        let raft = self.io.cluster().raft();
+        if changes.iter().any(|change| change.since() > raft.feature_level()) {
+            self.require_member(true)?;
+            let (level, needed) = (raft.feature_level(), FeatureLevel::THIRD);
+            let problem = format!(
+                "set_session and Idempotency-Key need feature level {needed}, and the cluster has \
+                 {level}; upgrade all nodes"
+            );
+            return Err(CallError::new(ErrorCode::Upgrading, problem));
+        }
+        let mut receipts = raft.proposals().propose_all(changes)?.into_iter();
+        if let Some((_, digest)) = once
+            && let Some(first) = receipts.next()
+        {
+            match OnceVerdict::of(&first.await?) {
+                OnceVerdict::First => {}
+                OnceVerdict::Known(known) if known == digest => {
+                    REPEATS.add(1);
+                    return Ok(Answer::default().with("repeated", true));
+                }
+                OnceVerdict::Known(_) => {
+                    let problem =
+                        "this Idempotency-Key was used for another call or body; use a new one";
+                    return Err(CallError::new(ErrorCode::KeyReused, problem));
+                }
+                OnceVerdict::TooManyKeys => {
+                    let problem = "the cluster has 300000 idempotency keys of the last 5 minutes; put calls into batches";
+                    return Err(CallError::new(ErrorCode::TooManyKeys, problem));
+                }
+            }
+        }
+        let mut answer = Answer::default();
+        for receipt in receipts {
+            if receipt.await? == OVER_LIMIT {
+                CLIENT_LIMITS.large_sessions.add(1);
+                answer = answer.with(
+                    "hint",
+                    "a session was not set, because it would exceed session.max_bytes",
+                );
+            }
+        }
+        Ok(answer)
+    }
+
+    /// `None` if the write is for nobody.
+    fn change(
+        &self,
+        Recipients { namespace, target, .. }: Recipients,
+        write: Write,
+    ) -> Result<Option<LogChange>, CallError> {
+        if let Write::Emit { is_volatile, .. } = write
+            && (is_volatile || self.is_direct(&namespace))
+        {
+            let problem = "a volatile emit, or one in a direct namespace, does not go through the log; \
+                           send it by itself, without an Idempotency-Key";
+            return Err(CallError::new(ErrorCode::NotReplicated, problem));
+        }
+        let Some(target) = target else { return Ok(None) };
+        let stored = |rooms| -> Rooms {
+            if self.io.prefixes_id_rooms() {
+                room_names::to_join(rooms).into()
+            } else {
+                rooms.into()
+            }
+        };
+        let change = match write {
+            Write::Emit { event: payload, .. } => Change::Packet(Box::new(Packet {
+                namespace,
+                target,
+                payload,
+                ack: None,
+                uncompressed: false,
+            })),
+            Write::Join(rooms) => Change::JoinMatching {
+                namespace,
+                target: target.into(),
+                rooms: without_duplicates(stored(rooms)),
+            },
+            Write::Leave(rooms) => {
+                Change::LeaveMatching { namespace, target: target.into(), rooms: stored(rooms) }
+            }
+            Write::Disconnect { close } => {
+                Change::DisconnectMatching { namespace, target: target.into(), close }
+            }
+            Write::SetSession(edit) => return self.merge(namespace, target, edit).map(Some),
+        };
+        Ok(Some(change.into()))
+    }
+
+    fn merge(
+        &self,
+        namespace: Namespace,
+        target: Target,
+        edit: SessionEdit,
+    ) -> Result<LogChange, CallError> {
+        let max_bytes = self.io.max_session_bytes();
+        if edit.set_text().len() > max_bytes {
+            let problem = format!("a session may have {max_bytes} bytes; see session.max_bytes");
+            return Err(CallError::new(ErrorCode::TooLarge, problem).within("set"));
+        }
+        let change = self.io.session_merge(namespace, target, edit);
+        change.map_err(|full| CallError::new(ErrorCode::Overloaded, full.to_string()))
+    }
+}

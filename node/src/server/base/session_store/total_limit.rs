@@ -1,0 +1,66 @@
+//! Limits the memory of all sessions together, which every node of the cluster has to store.
+//!
+//! Large sessions may take only half of it. So a client that writes large sessions does not keep
+//! others from logging in.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use tracing::warn;
+
+use crate::adapter::Cluster;
+use crate::limits::WarningLimit;
+use crate::metrics::CLIENT_LIMITS;
+use crate::state::{SessionId, State};
+
+/// The default of `session.max_total_bytes`: about a million sessions with a few keys.
+pub(crate) const DEFAULT_TOTAL_BYTES: u64 = 1 << 30;
+
+/// A session with a longer JSON text is large.
+const SMALL_BYTES: usize = 4 << 10;
+
+static WARNINGS: WarningLimit = WarningLimit::new();
+
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("the sessions of the cluster have reached session.max_total_bytes")]
+pub(crate) struct SessionsFull;
+
+pub(crate) struct TotalLimit(AtomicU64);
+
+impl Default for TotalLimit {
+    fn default() -> Self {
+        Self(AtomicU64::new(DEFAULT_TOTAL_BYTES))
+    }
+}
+
+impl TotalLimit {
+    pub(crate) fn set(&self, max_bytes: u64) {
+        self.0.store(max_bytes, Ordering::Relaxed);
+    }
+
+    /// Whether a session may get a text of this length. One that does not grow always may.
+    /// `session` is `None` for a new one.
+    pub(crate) fn check(
+        &self,
+        cluster: &Cluster,
+        session: Option<SessionId>,
+        bytes: usize,
+    ) -> Result<(), SessionsFull> {
+        let max_bytes = self.0.load(Ordering::Relaxed);
+        let limit = if bytes > SMALL_BYTES { max_bytes / 2 } else { max_bytes };
+        let grows = |state: &State| {
+            session.and_then(|id| state.session(id)).is_none_or(|row| bytes > row.value.text.len())
+        };
+        if cluster.raft().read_state(|state| state.sessions_bytes() < limit || !grows(state)) {
+            return Ok(());
+        }
+        CLIENT_LIMITS.all_sessions.add(1);
+        if WARNINGS.admit("sessions") {
+            warn!(
+                bytes,
+                max_bytes,
+                "session refused, because all sessions have reached session.max_total_bytes"
+            );
+        }
+        Err(SessionsFull)
+    }
+}

@@ -1,0 +1,148 @@
+//! Checks the token of a CONNECT, and gives the socket the session and the rooms of its claims.
+//!
+//! This is no middleware, because a recovery may skip middleware. A recovered socket keeps its
+//! rooms and its session. So its claim is bound to the claims of the token, and fails with others.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use serde_json::{Map, Value, json};
+use tokio::time::Instant;
+use tracing::debug;
+
+use crate::adapter::PidBinding;
+use crate::auth::{Grant, TokenRefusal, Tokens, USER_KEY};
+use crate::engineio::{DISCONNECTS_TARGET, ServerCause};
+use crate::metrics::push_metrics::TokenOutcome;
+use crate::server::base::connect_error::ConnectError;
+use crate::server::base::session_store::session_results::SessionError;
+use crate::server::broadcast::room_names;
+use crate::server::objects::socket_object::{ConnectionUser, Socket};
+use crate::server::session::SessionUpdate;
+
+/// A client whose token was accepted, until its socket is committed.
+pub(super) struct Login {
+    /// `None` in a namespace without recovery.
+    pub(super) binding: Option<PidBinding>,
+    session: Arc<Map<String, Value>>,
+    /// The write of `session`, until its outcome is known.
+    write: Option<SessionUpdate>,
+}
+
+/// The error that a client gets for its token.
+pub(crate) fn refusal_error(refusal: &TokenRefusal) -> ConnectError {
+    ConnectError::with_data(refusal.to_string(), json!({"code": refusal.outcome().as_str()}))
+}
+
+/// Returns `None` if the client was refused. `needs_session` is false for a recovery without
+/// middleware: nothing then reads the session before the socket has its old one.
+pub(super) async fn log_in(socket: &Socket, tokens: &Tokens, needs_session: bool) -> Option<Login> {
+    let login = tokens
+        .verify(socket.raw_auth())
+        .await
+        .and_then(|grant| accept(socket, grant, needs_session));
+    login.as_ref().map_or_else(TokenRefusal::outcome, |_| TokenOutcome::Accepted).counter().add(1);
+    let sid = &socket.handshake().sid;
+    match login {
+        Ok(login) => return Some(login),
+        // The official client never tries again after a refusal, but it does after a close.
+        Err(TokenRefusal::NoKeys) => {
+            debug!(target: DISCONNECTS_TARGET, %sid, "token could not be checked");
+            socket.recipient().outbox.close_because(ServerCause::TokenKeysUnavailable);
+        }
+        Err(refusal) => {
+            debug!(%sid, %refusal, "token refused");
+            socket.reject(&refusal_error(&refusal));
+        }
+    }
+    None
+}
+
+fn accept(socket: &Socket, grant: Grant, needs_session: bool) -> Result<Login, TokenRefusal> {
+    let binding = socket.adapter().recovery().map(|_| grant.binding());
+    let Grant { user: name, expires_in, session, rooms, may_join } = grant;
+    let expires_at = Instant::now() + expires_in;
+    let mut user = socket.shared().user_or(|| ConnectionUser {
+        name: name.clone(),
+        expires_at,
+        session: None,
+    });
+    if user.name != name {
+        return Err(TokenRefusal::OtherUser);
+    }
+    user.expires_at = user.expires_at.min(expires_at);
+    drop(user);
+    let mut login = Login { binding, session: Arc::new(session), write: None };
+    if needs_session {
+        login.write_session(socket);
+        if let Some(Err(SessionError::TooLarge { .. })) = login.outcome() {
+            return Err(TokenRefusal::bad("its session exceeds session.max_bytes"));
+        }
+    }
+    if !socket.recovered() {
+        let rooms =
+            if socket.io().prefixes_id_rooms() { room_names::to_join(rooms) } else { rooms };
+        // Proposes nothing by itself. A token is too short to exceed the limit of rooms.
+        drop(socket.join(rooms));
+    }
+    if !may_join.0.is_empty() {
+        socket.set_extension(may_join);
+    }
+    Ok(login)
+}
+
+impl Login {
+    fn write_session(&mut self, socket: &Socket) {
+        let (session, claims) = (socket.session(), self.session.clone());
+        let is_own = socket
+            .shared()
+            .user()
+            .is_some_and(|mut user| user.session.replace(session.id()) == Some(session.id()));
+        self.write = Some(session.update(move |object| {
+            // The session came with a socket that was recovered without a token.
+            if !is_own && object.contains_key(USER_KEY) {
+                object.clear();
+            }
+            object.extend(Map::clone(&claims));
+        }));
+    }
+
+    /// The outcome of the write, if it has just become known. A failed write is repeated by
+    /// [`repair`](Self::repair).
+    fn outcome(&mut self) -> Option<Result<(), SessionError>> {
+        let outcome = self.write.as_mut()?.now_or_never()?;
+        self.write = outcome.is_err().then(|| SessionUpdate::done(outcome));
+        Some(outcome)
+    }
+
+    /// Writes the session again, if the last write has failed.
+    pub(super) fn repair(&mut self, socket: &Socket) {
+        if let Some(Err(_)) = self.outcome() {
+            self.write_session(socket);
+        }
+    }
+
+    /// Whether the session could not even be proposed.
+    pub(super) fn has_failed(&mut self) -> bool {
+        matches!(self.outcome(), Some(Err(_)))
+    }
+
+    /// Called when the socket is committed. Without its session, no filter would reach it. So it
+    /// ends for good in this case, and its client connects again.
+    pub(super) async fn finish(self, socket: &Socket) {
+        if socket.recovered() {
+            socket
+                .shared()
+                .user()
+                .into_iter()
+                .for_each(|mut user| user.session = Some(socket.session_id()));
+        } else if let Some(write) = self.write
+            && let Err(error) = write.await
+        {
+            let sid = &socket.handshake().sid;
+            debug!(target: DISCONNECTS_TARGET, %sid, %error, "session of a token was not written");
+            socket.adapter().leave_namespace(socket.recipient());
+            socket.recipient().outbox.close_because(ServerCause::SessionUnavailable);
+        }
+    }
+}

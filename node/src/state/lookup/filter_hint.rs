@@ -1,0 +1,46 @@
+//! Notices a session filter that has a number where sessions have a text, or the reverse.
+
+use serde_json::{Number, Value, json};
+
+use crate::state::State;
+use crate::state::change::target::SessionFilter;
+
+/// For a key without an index, only this many sessions are looked at.
+const SAMPLE: usize = 256;
+
+/// `"7"` for `7`, and `7` for `"7"`.
+fn twin_of(value: &Value) -> Option<Value> {
+    match value {
+        Value::Number(number) => Some(number.to_string().into()),
+        Value::String(text) => text.parse::<Number>().ok().map(Value::Number),
+        _ => None,
+    }
+}
+
+impl State {
+    /// A sentence for the user, if a value of the filter probably has the wrong type.
+    pub(crate) fn filter_hint(&self, filter: &SessionFilter) -> Option<String> {
+        filter.pairs().iter().find_map(|(key, wanted)| {
+            let twin = twin_of(wanted).filter(|twin| self.has_only_twin(key, wanted, twin))?;
+            let (key, kind) = (json!(key), if twin.is_string() { "text" } else { "number" });
+            Some(format!(
+                "the session filter has {wanted} for {key}, but sessions have a {kind} there; \
+                 {wanted} does not match {twin}"
+            ))
+        })
+    }
+
+    fn has_only_twin(&self, key: &str, wanted: &Value, twin: &Value) -> bool {
+        let is_in_index = |value: &Value| {
+            let filter = SessionFilter::try_from(json!({key: value})).ok()?;
+            Some(self.sessions.indexed(&filter)?.next().is_some())
+        };
+        if let Some(is_found) = is_in_index(wanted) {
+            return !is_found && is_in_index(twin) == Some(true);
+        }
+        let values =
+            self.sessions.iter().take(SAMPLE).filter_map(|(_, row)| row.value.object.get(key));
+        let mut values = values.filter(|value| value.is_string() || value.is_number()).peekable();
+        values.peek().is_some() && values.all(|value| value.is_string() == twin.is_string())
+    }
+}

@@ -1,0 +1,80 @@
+//! The table of idempotency keys, which makes a repeated call harmless on any node.
+
+use imbl::{OrdMap, OrdSet};
+
+use super::change::log_change::{Once, OnceVerdict};
+
+pub(super) const KEPT_MS: u64 = 5 * 60 * 1000;
+
+/// A full table refuses new keys. It never forgets a key early.
+const MAX_KEYS: usize = 300_000;
+
+/// Each use removes up to this many expired keys, so that none takes long.
+const REMOVED_AT_ONCE: usize = 8;
+
+pub(super) type Key = [u8; 16];
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct OnceKeys {
+    /// The digest and the expiry time of each key.
+    rows: OrdMap<Key, (u64, u64)>,
+    by_expiry: OrdSet<(u64, Key)>,
+}
+
+impl OnceKeys {
+    pub(super) fn admit(&mut self, once: &Once, stamp_ms: u64) -> OnceVerdict {
+        for _ in 0..REMOVED_AT_ONCE {
+            match self.by_expiry.get_min() {
+                Some(&(expires_ms, key)) if expires_ms <= stamp_ms => self.remove(&key),
+                _ => break,
+            }
+        }
+        match self.rows.get(&once.key) {
+            Some(&(digest, expires_ms)) if expires_ms > stamp_ms => {
+                return OnceVerdict::Known(digest);
+            }
+            Some(_) => self.remove(&once.key),
+            None if self.rows.len() >= MAX_KEYS => return OnceVerdict::TooManyKeys,
+            None => {}
+        }
+        self.insert(once.key, once.digest, stamp_ms.saturating_add(KEPT_MS));
+        OnceVerdict::First
+    }
+
+    pub(super) fn insert(&mut self, key: Key, digest: u64, expires_ms: u64) {
+        self.rows.insert(key, (digest, expires_ms));
+        self.by_expiry.insert((expires_ms, key));
+    }
+
+    fn remove(&mut self, key: &Key) {
+        if let Some((_, expires_ms)) = self.rows.remove(key) {
+            self.by_expiry.remove(&(expires_ms, *key));
+        }
+    }
+
+    /// Each key with its digest and its expiry time.
+    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = (&Key, &(u64, u64))> {
+        self.rows.iter()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn once(number: usize, digest: u64) -> Once {
+        Once { key: (number as u128).to_be_bytes(), digest, count: 1 }
+    }
+
+    #[test]
+    fn full_table_refuses_new_keys_until_old_ones_expire() {
+        let mut keys = OnceKeys::default();
+        (0..MAX_KEYS).for_each(|number| keys.insert(once(number, 1).key, 1, KEPT_MS));
+        assert_eq!(keys.admit(&once(MAX_KEYS, 2), KEPT_MS - 1), OnceVerdict::TooManyKeys);
+        assert_eq!(keys.admit(&once(0, 2), KEPT_MS - 1), OnceVerdict::Known(1));
+        assert_eq!(keys.admit(&once(MAX_KEYS, 2), KEPT_MS), OnceVerdict::First);
+        assert_eq!(keys.admit(&once(1000, 2), KEPT_MS), OnceVerdict::First, "not yet removed");
+        assert_eq!(keys.admit(&once(1000, 3), KEPT_MS), OnceVerdict::Known(2));
+        assert_eq!(keys.rows.len(), keys.by_expiry.len());
+    }
+}

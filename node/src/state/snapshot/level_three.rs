@@ -1,0 +1,69 @@
+//! Encodes and decodes the tables of feature level 3: idempotency keys, and workers.
+
+use bytes::Bytes;
+use flotilla_proto::state as proto;
+
+use crate::state::State;
+use crate::state::change::Owner;
+use crate::state::workers::{Holder, WorkerRow};
+
+impl State {
+    /// A snapshot that has only these tables.
+    pub(super) fn encode_level_three(&self) -> proto::Snapshot {
+        let once_keys = self.once_keys.iter().map(|(key, &(digest, expires_ms))| proto::OnceKey {
+            key: Bytes::copy_from_slice(key),
+            digest,
+            expires_ms,
+        });
+        let workers = self.workers.rows.iter().map(|row| proto::Worker {
+            agent: row.agent,
+            owner: Some(proto::Owner { node: row.owner.node, incarnation: row.owner.incarnation }),
+            name: row.name,
+            application: row.application.to_string(),
+            is_draining: row.is_draining,
+        });
+        let holders = self.workers.holders.iter().map(|(&name, &Holder { buckets, missed_ms })| {
+            proto::Holder { name, buckets, missed_ms }
+        });
+        let buckets = self.workers.buckets.iter();
+        let buckets =
+            buckets.map(|(&bucket, &holder)| proto::Bucket { bucket: bucket.into(), holder });
+        proto::Snapshot {
+            once_keys: once_keys.collect(),
+            workers: workers.collect(),
+            holders: holders.collect(),
+            buckets: buckets.collect(),
+            ..proto::Snapshot::default()
+        }
+    }
+
+    /// The error says what is invalid.
+    pub(super) fn restore_level_three(
+        &mut self,
+        snapshot: &proto::Snapshot,
+    ) -> Result<(), &'static str> {
+        for row in &snapshot.once_keys {
+            let key =
+                row.key[..].try_into().map_err(|_| "an idempotency key is not 16 bytes long")?;
+            self.once_keys.insert(key, row.digest, row.expires_ms);
+        }
+        for row in &snapshot.workers {
+            let owner = row.owner.ok_or("a worker has no node")?;
+            self.workers.rows.push_back(WorkerRow {
+                agent: row.agent,
+                owner: Owner { node: owner.node, incarnation: owner.incarnation },
+                name: row.name,
+                application: row.application.as_str().into(),
+                is_draining: row.is_draining,
+            });
+        }
+        for &proto::Holder { name, buckets, missed_ms } in &snapshot.holders {
+            self.workers.holders.insert(name, Holder { buckets, missed_ms });
+        }
+        for row in &snapshot.buckets {
+            let bucket = row.bucket.try_into().map_err(|_| "a bucket is out of range")?;
+            self.workers.buckets.insert(bucket, row.holder);
+        }
+        Ok(())
+    }
+}

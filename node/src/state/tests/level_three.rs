@@ -1,0 +1,135 @@
+//! Tests the changes of feature level 3, and that a snapshot keeps what they store.
+
+use super::*;
+use crate::state::once_keys::KEPT_MS;
+use crate::state::workers::RETURN_MS;
+
+impl Log {
+    /// Applies changes as one proposal. A copy from a snapshot must do exactly the same.
+    fn propose_all(
+        &mut self,
+        node: NodeId,
+        stamp_ms: u64,
+        changes: Vec<LogChange>,
+    ) -> Vec<Applied> {
+        let proposal = LogProposal { changes, ..self.next(node, stamp_ms, Vec::new()).into() };
+        let mut copy = State::decode(self.state.encode()).unwrap();
+        let (mut applied, mut by_copy) = (Vec::new(), Vec::new());
+        self.index += 1;
+        self.state.apply_logged(self.index, proposal.clone(), &mut applied);
+        copy.apply_logged(self.index, proposal, &mut by_copy);
+        assert_eq!((&by_copy, copy.dump()), (&applied, self.state.dump()));
+        assert_eq!(copy.sessions_bytes(), self.state.sessions_bytes());
+        applied
+    }
+
+    fn step(&mut self, node: NodeId, stamp_ms: u64, agent: u64, step: WorkerStep) -> Outcome {
+        self.propose_all(node, stamp_ms, vec![LogChange::Worker { agent, step }]).remove(0).outcome
+    }
+
+    /// The agent that serves a key, after its bucket was asked for.
+    fn place(&mut self, stamp_ms: u64, key: u64) -> Option<u64> {
+        self.propose_all(3, stamp_ms, vec![LogChange::PlaceBucket(bucket_of(key))]);
+        self.state.agent_of(key)
+    }
+
+    fn text_of_session(&self, n: u8) -> &str {
+        &self.state.session(session(n)).unwrap().value.text
+    }
+}
+
+fn up(name: u64) -> WorkerStep {
+    WorkerStep::Up { name, application: "chat".into() }
+}
+
+fn merge(target: Target, set: serde_json::Value, remove: &[&str]) -> LogChange {
+    let remove = remove.iter().map(|key| (*key).to_owned()).collect();
+    let edit = SessionEdit { set: serde_json::from_value(set).unwrap(), remove };
+    let merge = SessionMerge { namespace: "/".into(), target, edit, salt: 7, max_bytes: 30 };
+    LogChange::SessionMerge(Box::new(merge))
+}
+
+#[test]
+fn known_key_skips_exactly_its_changes_on_any_node_until_it_expires() {
+    let mut log = Log::at(FeatureLevel::THIRD);
+    log.propose(1, socket_up(1, "/", &[]));
+    let mut call = |node, stamp_ms, digest, [first, second, later]: [&str; 3]| {
+        let add = |room| {
+            let (namespace, target) = ("/".into(), Target::default().into());
+            Change::JoinMatching { namespace, target, rooms: rooms(&[room]) }.into()
+        };
+        let once = LogChange::Once(Once { key: [1; 16], digest, count: 2 });
+        let applied =
+            log.propose_all(node, stamp_ms, vec![once, add(first), add(second), add(later)]);
+        (OnceVerdict::of(&applied[0].outcome), log.rooms_of_socket(1).concat())
+    };
+    assert_eq!(call(1, 0, 5, ["a", "b", "c"]), (OnceVerdict::First, "abc".into()));
+    assert_eq!(call(2, KEPT_MS - 1, 6, ["d", "e", "f"]), (OnceVerdict::Known(5), "abcf".into()));
+    assert_eq!(call(2, KEPT_MS, 6, ["g", "h", "i"]), (OnceVerdict::First, "abcfghi".into()));
+}
+
+#[test]
+fn merge_changes_the_matching_sessions_that_stay_within_the_limit() {
+    let mut log = Log::at(FeatureLevel::THIRD);
+    for (n, room) in [(1, "a"), (2, "a"), (3, "a"), (4, "b")] {
+        log.propose(1, socket_up(n, "/", &[room]));
+    }
+    let long = r#"{"name":"a rather long name"}"#;
+    for change in [put(2, 0, r#"{"old":1,"kept":2}"#), put(3, 0, long), put(4, 0, "{}")] {
+        log.propose(1, change);
+    }
+    let applied = log.propose_all(2, 0, vec![merge(to(&["a"]), json!({"team": 7}), &["old"])]);
+    assert_eq!(applied[0].outcome, OVER_LIMIT);
+    let texts = [1, 2, 3, 4].map(|n| log.text_of_session(n));
+    assert_eq!(texts, [r#"{"team":7}"#, r#"{"kept":2,"team":7}"#, long, "{}"]);
+
+    let revision = log.revision(1);
+    let target = Target { filter: json!({"team": 7}).try_into().ok(), ..Target::default() };
+    assert_eq!(log.state.matching("/", &target), [socket(1), socket(2)]);
+    log.propose_all(2, 0, vec![merge(target, json!({"team": 7}), &[])]);
+    assert_eq!(log.revision(1), revision, "nothing has changed");
+}
+
+#[test]
+fn keys_stay_with_their_worker_until_it_is_gone() {
+    let mut log = Log::at(FeatureLevel::THIRD);
+    assert_eq!(log.place(0, 1), None);
+    log.step(1, 0, 10, up(100));
+    assert_eq!([1, 2].map(|key| log.place(0, key)), [Some(10); 2]);
+    log.step(2, 0, 20, up(200));
+    assert_eq!([1, 2, 3, 100, 200].map(|key| log.place(0, key).unwrap()), [10, 10, 20, 10, 20]);
+
+    log.step(1, 0, 10, WorkerStep::Draining);
+    assert_eq!([1, 4, 5, 6].map(|key| log.place(0, key).unwrap()), [10, 20, 20, 20]);
+    log.step(1, 0, 10, WorkerStep::Gone { may_return: false });
+    assert_eq!([1, 100].map(|key| log.place(0, key)), [Some(20); 2]);
+}
+
+#[test]
+fn worker_of_a_dead_node_keeps_its_keys_if_it_returns_in_time() {
+    for (returns_ms, agent) in [(RETURN_MS - 1, 11), (RETURN_MS, 20)] {
+        let mut log = Log::at(FeatureLevel::THIRD);
+        log.step(1, 0, 10, up(100));
+        log.place(0, 1);
+        log.step(2, 0, 20, up(200));
+        log.declare_down(2, 1, 0);
+        assert_eq!(log.place(0, 1), None);
+        log.place(returns_ms, 1);
+        log.step(2, returns_ms, 11, up(100));
+        assert_eq!(log.place(returns_ms, 1), Some(agent));
+    }
+}
+
+#[test]
+fn workers_of_two_applications_are_never_listed_together() {
+    let mut log = Log::at(FeatureLevel::THIRD);
+    let other = || WorkerStep::Up { name: 200, application: "game".into() };
+    log.step(1, 0, 10, up(100));
+    assert_eq!(
+        log.step(2, 0, 20, other()),
+        Outcome::Conflict { revision: 0, value: "chat".into() }
+    );
+    assert_eq!(log.state.agent_of(200), None);
+    log.declare_down(2, 1, 0);
+    assert_eq!(log.step(2, 0, 21, other()), Outcome::Applied);
+}

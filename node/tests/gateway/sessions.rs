@@ -1,0 +1,66 @@
+//! Tests the frames with which workers read and set sessions, and filter by them.
+
+use serde_json::json;
+
+use super::placement::start_two;
+use super::raw_worker::RawWorker;
+
+#[tokio::test]
+async fn worker_sets_a_session_and_filters_by_it_in_one_message() {
+    let nodes = start_two(None).await;
+    let mut worker = RawWorker::open(&nodes[0]).await;
+    let (mut outsider, _) = worker.serve(&nodes[0]).await;
+    for (node, team) in nodes.iter().zip([7, 8]) {
+        let (mut client, socket) = worker.serve(node).await;
+        let filter = json!({"team": team});
+        worker
+            .send([
+                json!(["set_session", socket, filter, []]),
+                json!(["where", filter, "emit", "/", [], [], ["for the team"], 0, 0, 0, 0]),
+            ])
+            .await;
+        client.expect(r#"2["for the team"]"#).await;
+        worker.expect(json!(["session", socket, filter])).await;
+
+        worker.send([json!(["where", filter, "fetch", "/", [], [], 1])]).await;
+        let rows = worker.take("sockets").await[2].take();
+        assert_eq!(rows.as_array().unwrap().len(), 1, "{rows}");
+        assert_eq!((&rows[0]["id"], &rows[0]["session"]), (&json!(client.id), &filter));
+
+        worker.send([json!(["where", filter, "sockets_disconnect", "/", [], [], false])]).await;
+        client.expect("1").await;
+        worker.take("disconnected").await;
+        drop(client);
+        worker.take("closed").await;
+    }
+    worker.send([json!(["emit", "/", [], [], ["for all"], 0, 0, 0, 0])]).await;
+    outsider.expect(r#"2["for all"]"#).await;
+}
+
+#[tokio::test]
+async fn session_that_is_set_before_accept_reaches_the_next_worker() {
+    let nodes = start_two(None).await;
+    for node in &nodes {
+        let mut old = RawWorker::open(&nodes[0]).await;
+        let mut client = node.open().await;
+        client.ask("/", "").await;
+        let socket = old.take("connect").await[1].take();
+        old.send([json!(["set_session", socket, {"user": "7"}, []]), json!(["accept", socket])])
+            .await;
+        client.accepted().await;
+        nodes[1].io().of("/").session(json!({"user": "7"})).emit("from Rust", &()).await.unwrap();
+        client.expect(r#"2["from Rust"]"#).await;
+        drop(old);
+
+        let mut new = RawWorker::open(&nodes[0]).await;
+        let connect = new.take("connect").await;
+        assert_eq!(connect[10], json!({"user": "7"}));
+        new.send([json!(["refuse", connect[1], {"message": "no"}])]).await;
+        client.expect("1").await;
+        drop(client);
+        new.take("disconnected").await;
+        new.take("closed").await;
+        new.send([]).await;
+        super::gauge(node, "worker_sockets", 0).await;
+    }
+}

@@ -1,0 +1,73 @@
+//! Tests push beside an application in Rust, and the limits of sessions. The suite
+//! `cluster-tests/js/push` tests its calls and tokens with real processes.
+
+use flotilla::config::FullConfig;
+use flotilla::server::{Ack, Data, Io, Session, SessionError, SessionSource};
+use serde_json::{Value, json};
+
+use crate::common::roaming::{receive, send};
+use crate::common::{TestNode, start_full};
+
+fn application(io: &Io) {
+    let set = async |session: Session, Data(user): Data<Value>, ack: Ack| {
+        ack.send(&session.set("user", user).await.map_err(SessionError::as_str)).unwrap();
+    };
+    io.of("/").on("set", set).on("ping", async |ack: Ack| ack.send(&()).unwrap());
+}
+
+async fn call(node: &TestNode, name: &str, body: Value) -> (u16, Value) {
+    let (address, head) =
+        (node.node.push_address().unwrap(), format!("POST /v1/{name} HTTP/1.1\r\n"));
+    let answer = receive(send(address, &head, body.to_string().as_bytes()).await).await;
+    (answer.status, serde_json::from_str(&answer.body).unwrap())
+}
+
+#[tokio::test]
+async fn one_filter_reaches_the_same_clients_from_http_and_from_rust() {
+    let with_push =
+        |config: &mut FullConfig| config.push.address = Some(config.base.listen.address);
+    let node = start_full("n1", Vec::new(), with_push, application).await;
+    let (mut text, mut number) = (node.connect().await, node.connect().await);
+    text.call(&json!(["set", "7"])).await;
+    number.call(&json!(["set", 7])).await;
+
+    let emit = json!({"to": {"session": {"user": "7"}}, "event": "http"});
+    assert_eq!(call(&node, "emit", emit).await, (200, json!({})));
+    node.io().of("/").session(json!({"user": "7"})).emit("rust", &()).await.unwrap();
+    assert_eq!(text.so_far().await, [r#"2["http"]"#, r#"2["rust"]"#]);
+    assert!(number.so_far().await.is_empty());
+
+    let emit = json!({"to": {"namespace": "/typo", "everyone": true}, "event": "http"});
+    let (status, answer) = call(&node, "emit", emit).await;
+    assert_eq!((status, &answer["error"]["code"]), (404, &json!("UnknownNamespace")));
+}
+
+#[tokio::test]
+async fn sessions_end_at_their_total_limit_and_large_ones_at_half_of_it() {
+    let settings = |config: &mut FullConfig| {
+        config.base.session.sources = vec![SessionSource::Cookie];
+        config.base.session.secrets = vec!["secret".into()];
+        config.max_session_total_bytes = 1 << 20;
+    };
+    let node = start_full("n1", Vec::new(), settings, application).await;
+    let mut first = node.connect().await;
+    let mut kept = Vec::new();
+    for bytes in [60_000, 4000] {
+        let mut count = 0;
+        while count < 1000 {
+            let mut client = node.open().await;
+            client.ask("/", "").await;
+            let answer = client.text().await;
+            assert!(answer.starts_with('0') || answer.contains("TooManySessions"), "{answer}");
+            let set = json!(["set", "x".repeat(bytes)]);
+            if !answer.starts_with('0') || client.call(&set).await == json!({"Err": "Overloaded"}) {
+                break;
+            }
+            count += 1;
+        }
+        kept.push(count * bytes);
+    }
+    // A session counts with twice its text, and the last one may cross the limit.
+    assert!(kept.iter().all(|bytes| (150_000..(1 << 18) + 60_000).contains(bytes)), "{kept:?}");
+    first.call(&json!(["ping"])).await;
+}
