@@ -111,7 +111,7 @@ local-build: web-if-possible
 	@$(LOCAL_BUILD) --bin flotilla
 
 cluster: local-build ## Starts a local cluster with the demo until Ctrl-C; NODES=3 PORT=3001 DELIVERY=replicated RESTART=8 PROFILE=quick.
-	@exec $(CLUSTER) --flotilla target/$(PROFILE)/flotilla --delivery $(DELIVERY) --admin-ui
+	@exec $(CLUSTER) --flotilla target/$(PROFILE)/flotilla --delivery $(DELIVERY) --admin-ui --push
 
 run: local-build ## Starts one node in the foreground, with deploy/single.toml.
 	@exec target/$(PROFILE)/flotilla --config deploy/single.toml --data-dir target/single
@@ -129,7 +129,7 @@ js-check: $(WORKERS_INSTALLED)
 
 # The parts of `make test`. WAITING_PARTS mostly wait for timers and clients, so BUSY_PARTS run in parallel with them.
 PARTS := setup deploy-tools format js-check test-build programs unit-test doc-test cluster-test
-WAITING_PARTS := client-test differential-test balancer-test browser-test dialects-test deploy-test matrix-test workers-test
+WAITING_PARTS := client-test differential-test balancer-test browser-test dialects-test deploy-test matrix-test workers-test push-test
 BUSY_PARTS := rust-client sim-build sim-run fuzz-build fuzz-run released-build
 LAST_PARTS := released-test started-test
 
@@ -266,6 +266,12 @@ workers-test: programs workers-check $(CHROMIUM) ## Workers for Node.js and Pyth
 	@command -v openssl > /dev/null || $(call debian,openssl)
 	cd workers && FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla npm test --silent
 
+.PHONY: push-test
+push-test: programs $(JS_INSTALLED) $(CHROMIUM) ## The HTTP API and tokens on real clusters, and the programs in docs/push.md.
+	@command -v php > /dev/null && command -v go > /dev/null && command -v curl > /dev/null && command -v openssl > /dev/null || \
+		$(call debian,php-cli golang-go curl openssl)
+	FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla npm --prefix $(JS) run --silent push
+
 example-node: local-build $(WORKERS_INSTALLED) ## Runs a Node.js chat as two processes on three nodes until Ctrl-C.
 	@PORT=$(PORT) FLOTILLA_BIN="$(CURDIR)/target/$(PROFILE)/flotilla" exec node workers/example/run.mjs
 
@@ -293,6 +299,11 @@ fuzz-run:
 bench: build ## Starts a cluster with the local settings and measures deliveries, latencies, losses, server CPU. BENCH_ARGS="--scenario echo"
 	FLOTILLA_RAFT__DURABILITY=os FLOTILLA_NODE__SCHEDULING=batch \
 		target/release/bench --start $(NODES) --flotilla $(FLOTILLA) $(BENCH_ARGS)
+
+.PHONY: bench-push
+bench-push: build $(JS_INSTALLED) ## CPU time of a publish by HTTP, beside nchan, and of a connect with a token.
+	@command -v wrk > /dev/null && [ -f /usr/lib/nginx/modules/ngx_nchan_module.so ] || $(call debian,wrk nginx libnginx-mod-nchan)
+	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/push/benchmark.mjs
 
 # A separate package, like rust-client.
 .PHONY: compare

@@ -127,6 +127,7 @@ impl Cluster {
             admin: format!("http://{}", node.settings.admin),
             grpc: node.settings.cluster.to_string(),
             gateway: node.settings.gateway.map(|address| format!("ws://{address}")),
+            push: node.settings.push.map(|address| format!("http://{address}")),
             pid: node.process.as_ref().expect("the node runs").pid(),
             cmd: node.command(&self.binary),
         };
@@ -411,12 +412,14 @@ impl Cluster {
         };
         let apps = self.base.get("apps").and_then(toml::Value::as_array);
         let has_gateway = apps.is_some_and(|apps| apps.contains(&"gateway".into()));
+        let has_push = self.base.contains_key("push");
         let settings = NodeSettings {
             name: name.clone(),
             listen: own.listen,
             admin: own.admin,
             cluster: own.cluster,
             gateway: has_gateway.then(|| own.gateway.unwrap_or_else(crate::ports::free_address)),
+            push: has_push.then(|| own.push.unwrap_or_else(crate::ports::free_address)),
             advertise,
             seeds: Vec::new(),
             bootstrap_expect: self.bootstrap_expect,

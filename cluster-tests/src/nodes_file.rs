@@ -18,6 +18,9 @@ pub struct NodeEntry {
     /// Where workers connect, `ws://127.0.0.1:port`, if the node runs the application `gateway`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gateway: Option<String>,
+    /// Where backends call, `http://127.0.0.1:port`, if push is on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub push: Option<String>,
     pub pid: u32,
     /// The argument list that starts this node again.
     pub cmd: Vec<String>,
@@ -49,6 +52,7 @@ mod tests {
             admin: "http://127.0.0.1:4001".to_owned(),
             grpc: "127.0.0.1:5001".to_owned(),
             gateway: None,
+            push: None,
             pid: 7,
             cmd: vec!["flotilla".to_owned(), "--config".to_owned(), "n1.toml".to_owned()],
         }];

@@ -14,6 +14,8 @@ pub struct NodeSettings {
     pub cluster: SocketAddr,
     /// Where workers connect, if the node runs the application `gateway`.
     pub gateway: Option<SocketAddr>,
+    /// Where backends call, if the base settings have a section `[push]`.
+    pub push: Option<SocketAddr>,
     /// The address that peers dial, if it is not `cluster` itself.
     pub advertise: SocketAddr,
     pub seeds: Vec<SocketAddr>,
@@ -36,6 +38,9 @@ impl NodeSettings {
         set(&mut table, &["cluster", "bootstrap_expect"], expect);
         if let Some(gateway) = self.gateway {
             set(&mut table, &["gateway", "address"], gateway.to_string());
+        }
+        if let Some(push) = self.push {
+            set(&mut table, &["push", "address"], push.to_string());
         }
         set(&mut table, &["data_dir"], self.data_dir.display().to_string());
         table
@@ -71,6 +76,7 @@ mod tests {
             admin: at(2),
             cluster: at(3),
             gateway: None,
+            push: None,
             advertise: at(4),
             seeds: vec![at(4), at(5)],
             bootstrap_expect: 3,

@@ -1,7 +1,7 @@
 // The demo as `make cluster` starts it, in Chromium, while nodes are killed. PROGRAMS is the folder with `cluster` and `flotilla`.
 
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
+import { execSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { createServer } from "node:net";
@@ -26,11 +26,11 @@ function isFree(port) {
   });
 }
 
-/** A first port for the runner: it takes three ports there, 1000 above and 2000 above. */
+/** A first port for the runner: it takes three ports there, 1000, 2000 and 4000 above. */
 async function firstPort() {
   for (;;) {
     const port = 12_000 + Math.floor(Math.random() * 17_000);
-    const ports = [0, 1, 2, 1000, 1001, 1002, 2000, 2001, 2002].map((above) => port + above);
+    const ports = [0, 1, 2, 1000, 1001, 1002, 2000, 2001, 2002, 4000, 4001, 4002].map((above) => port + above);
     if ((await Promise.all(ports.map(isFree))).every(Boolean)) return port;
   }
 }
@@ -77,6 +77,14 @@ async function missedNothing(page) {
 
 describe("the demo", () => {
   const open = openBrowser();
+
+  test("the printed curl line makes a page of another node show a message", async (t) => {
+    const demo = await startDemo(t, ...WITH_CLIENT, "--push");
+    const page = await visit(await open(t), demo.nodes()[1].url, { name: "Ann" });
+    const [line] = await demo.printed(/curl .*/);
+    assert.equal(execSync(line, { encoding: "utf8", stdio: "pipe" }), "{}");
+    await message(page, "Ahoy from a shell").waitFor();
+  });
 
   for (const role of ["follower", "leader"]) {
     test(`a page goes on with its socket when its node, a ${role}, is killed and stays dead`, async (t) => {

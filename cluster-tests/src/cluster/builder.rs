@@ -136,17 +136,19 @@ pub(super) struct Addresses {
     pub(super) cluster: SocketAddr,
     /// `None` stands for any free port.
     pub(super) gateway: Option<SocketAddr>,
+    pub(super) push: Option<SocketAddr>,
 }
 
 impl Addresses {
     pub(super) fn pick(first_port: Option<u16>, index: usize) -> Self {
         let Some(first) = first_port else {
             let [listen, admin, cluster] = std::array::from_fn(|_| ports::free_address());
-            return Self { listen, admin, cluster, gateway: None };
+            return Self { listen, admin, cluster, gateway: None, push: None };
         };
         let index = u16::try_from(index).expect("a small number of nodes");
         let at = |offset| SocketAddr::from(([127, 0, 0, 1], first + offset + index));
-        let gateway = first.checked_add(3000 + index).map(|_fits| at(3000));
-        Self { listen: at(0), admin: at(1000), cluster: at(2000), gateway }
+        let [gateway, push] =
+            [3000, 4000].map(|offset| first.checked_add(offset + index).map(|_fits| at(offset)));
+        Self { listen: at(0), admin: at(1000), cluster: at(2000), gateway, push }
     }
 }

@@ -7,6 +7,12 @@ use cluster_tests::nodes_file::NodeEntry;
 
 use crate::Arguments;
 
+/// A call of push whose message the demo page shows.
+const DEMO_EMIT: &str = concat!(
+    r#"{"to": {"namespace": "/relay-demo", "everyone": true}, "event": "msg", "#,
+    r#""args": [{"from": "curl", "text": "Ahoy from a shell", "node": "push"}]}"#
+);
+
 pub(crate) async fn text(
     arguments: &Arguments,
     nodes: &[NodeEntry],
@@ -30,13 +36,17 @@ pub(crate) async fn text(
     }
     lines.push(format!("For tools: {}; logs and data lie beside it.", list.display()));
     if arguments.exec.is_empty() {
-        lines.extend(next_steps(arguments, &nodes[0].url, admin_password).await);
+        lines.extend(next_steps(arguments, &nodes[0], admin_password).await);
     }
     lines.join("\n")
 }
 
-async fn next_steps(arguments: &Arguments, url: &str, admin_password: Option<&str>) -> Vec<String> {
-    let mut lines = Vec::new();
+async fn next_steps(
+    arguments: &Arguments,
+    node: &NodeEntry,
+    admin_password: Option<&str>,
+) -> Vec<String> {
+    let (url, mut lines) = (&node.url, Vec::new());
     if arguments.slow_build {
         lines.push(
             "This build is not optimised, and several times slower. To measure: make cluster PROFILE=release"
@@ -54,6 +64,11 @@ async fn next_steps(arguments: &Arguments, url: &str, admin_password: Option<&st
     lines.push(format!("\n  Open      {url}/"));
     if let Some(password) = admin_password {
         lines.push(format!("  Admin UI  {url}/admin/   username: admin   password: {password}"));
+    }
+    if let Some(push) = node.push.as_ref().filter(|_| arguments.push) {
+        lines.push(format!(
+            "\nTo reach the page from a backend:\n  curl {push}/v1/emit -d '{DEMO_EMIT}'"
+        ));
     }
     lines.push(match arguments.restart_after {
         0 => "\nA killed node stays dead. Ctrl-C stops all nodes.".to_owned(),

@@ -36,7 +36,8 @@ struct Arguments {
     #[arg(long, default_value_t = 3, value_parser = RangedU64ValueParser::<usize>::new().range(1..=100))]
     nodes: usize,
     /// The first node's port for clients; the admin ports are 1000, the gRPC ports 2000 above.
-    /// With the application gateway, the ports for workers are 3000 above.
+    /// With the application gateway, the ports for workers are 3000 above. Those of push are
+    /// 4000 above.
     #[arg(long, default_value_t = 3001, value_parser = value_parser!(u16).range(1..=63_000))]
     port: u16,
     /// How messages of the namespace / are delivered.
@@ -57,6 +58,9 @@ struct Arguments {
     /// Switches the admin UI on, with a random password.
     #[arg(long)]
     admin_ui: bool,
+    /// Switches the HTTP API for backends on, without keys.
+    #[arg(long)]
+    push: bool,
     /// Starts a node again this many seconds after it was killed or stopped; 0 never does.
     #[arg(long, value_name = "SECONDS", default_value_t = 0, conflicts_with = "exec")]
     restart_after: u16,
@@ -156,6 +160,10 @@ fn prepare(
     }
     if let Some(password) = admin_password {
         builder = builder.app("admin").setting(&["admin_ui", "password"], password);
+    }
+    if arguments.push {
+        // Each node gets an address of its own instead.
+        builder = builder.setting(&["push", "address"], "127.0.0.1:0");
     }
     if let Some(delivery) = arguments.delivery {
         let delivery = match delivery {

@@ -1,0 +1,58 @@
+// docs/push.md, as a newcomer follows it. Only the ports differ.
+
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { dirname, join } from "node:path";
+import { describe, test } from "node:test";
+import { promisify } from "node:util";
+import { FLOTILLA, Process, path } from "../../../workers/test/lib/cluster.mjs";
+import { openBrowser } from "../lib/pages.mjs";
+
+const GUIDE = readFileSync(path("../docs/push.md"), "utf8");
+const blocks = (language) => [...GUIDE.matchAll(new RegExp(`^\`\`\`${language}\\n(.*?)^\`\`\``, "gms"))].map(([, text]) => text);
+
+describe("the guide to push", () => {
+  const open = openBrowser();
+
+  test("leads to a page that gets the events of curl, PHP, Go, Python and flotilla push", async (t) => {
+    const cwd = mkdtempSync(join(tmpdir(), "flotilla-guide-"));
+    const file = (name, text) => (writeFileSync(join(cwd, name), text), join(cwd, name));
+    const ports = ["listen", "admin", "push"].flatMap((port) => ["--set", `${port}.address=127.0.0.1:0`]);
+    const node = new Process(FLOTILLA, ["--config", file("push.toml", blocks("toml")[0]), "--data-dir", cwd, ...ports], {
+      FLOTILLA_SOCKETIO__CLIENT_DIR: path("../node/web/node_modules/socket.io-client/dist"),
+    });
+    t.after(() => node.stop("SIGKILL").then(() => rmSync(cwd, { recursive: true })));
+    await node.until("the addresses", () => existsSync(join(cwd, "addresses.json")));
+    const { listen, admin, push } = JSON.parse(readFileSync(join(cwd, "addresses.json"), "utf8"));
+    await node.until("level 3", async () => (await (await fetch(`http://${admin}/status`)).json()).feature_level >= 3);
+    const block = (language, at = 0) => blocks(language)[at].replaceAll("127.0.0.1:7001", push).replaceAll("127.0.0.1:3001", listen);
+    const env = { ...process.env, PATH: `${dirname(FLOTILLA)}:${process.env.PATH}`, FLOTILLA_PUSH_KEY: "none", FLOTILLA_PUSH_URL: push };
+    const run = async (command, ...args) => (await promisify(execFile)(command, args, { cwd, env })).stdout.trim();
+
+    file("index.html", block("html"));
+    const [context, address] = [await open(t), await run("bash", "-c", block("sh"))];
+    const shows = (page, text) => page.locator("#log", { hasText: text }).waitFor();
+    async function visit(url) {
+      const page = await context.newPage();
+      await page.goto(url);
+      await shows(page, "connected");
+      return page;
+    }
+    const page = await visit(address);
+    assert.equal(await run("bash", "-c", block("sh", 1)), "{}");
+    assert.equal(await run("bash", "-c", block("sh", 1)), '{"repeated":true}');
+    const tokens = [
+      await run("php", file("push.php", block("php"))),
+      await run("go", "run", file("push.go", block("go"))),
+      await run("python3", file("push.py", block("python"))),
+    ];
+    await run("bash", "-c", block("sh", 2));
+    await shows(page, "order 85");
+    assert.equal(await page.textContent("#log"), `connected\n${[81, 82, 83, 84, 85].map((order) => `order ${order} is paid\n`).join("")}`);
+    for (const token of tokens) await visit(address.replace(/#.*/, `#${token}`));
+
+    for (const text of blocks("toml").slice(1)) await run(FLOTILLA, "--check-config", "--config", file("more.toml", text));
+  });
+});

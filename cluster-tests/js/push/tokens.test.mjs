@@ -1,0 +1,153 @@
+// Tokens of the library jose, with official clients.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import { test } from "node:test";
+import { SignJWT, UnsecuredJWT, exportJWK, exportSPKI, generateKeyPair } from "jose";
+import { until, within } from "../lib/until.mjs";
+import { SECRET, connect, heardBy, note, ok, open, start } from "./push.mjs";
+
+const bytes = (text) => new TextEncoder().encode(text);
+const inSeconds = (seconds) => Date.now() / 1000 + seconds;
+
+function sign(claims, key = bytes(SECRET), header = { alg: "HS256" }) {
+  return new SignJWT({ sub: "7", exp: inSeconds(600), ...claims }).setProtectedHeader(header).sign(key);
+}
+
+/** Resolves to `connected`, or to the code and the message of the refusal. */
+async function verdict(t, url, token) {
+  const client = open(t, url, { token: await token });
+  await until("a verdict", () => client.connected || client.refusals.length > 0);
+  const [refusal] = client.refusals;
+  client.close();
+  return refusal ? `${refusal.data?.code}: ${refusal.message}` : "connected";
+}
+
+test("only a right token lets a client in, and a refusal says why", async (t) => {
+  const old = "the-secret-before-the-present-one";
+  const [node] = await start(t, 1, { "auth.secrets": `${SECRET},${old}` });
+  const cases = [
+    [sign({}), /^connected/],
+    [sign({ sub: 7, session: [], nbf: inSeconds(20) }, bytes(old)), /^connected/],
+    [undefined, /^NoToken/],
+    [7, /^BadToken.*must be a text/],
+    ["a.b.c", /^BadToken/],
+    [new UnsecuredJWT({ sub: "7", exp: inSeconds(600) }).encode(), /^BadToken.*alg/],
+    [sign({}, bytes("another-secret-of-the-same-length")), /^BadToken.*signature/],
+    [sign({}, bytes(SECRET), { alg: "HS512" }), /^BadToken/],
+    [sign({ exp: inSeconds(-1) }), /^TokenExpired/],
+    [sign({ exp: Date.now() }), /^BadToken.*milliseconds/],
+    [sign({ exp: undefined }), /^BadToken.*exp/],
+    [sign({ sub: undefined }), /^BadToken.*sub/],
+    [sign({ nbf: inSeconds(600) }), /^BadToken.*nbf/],
+    [sign({ aud: "another application" }), /^BadToken.*aud/],
+    [sign({ rooms: "deck" }), /^BadToken.*rooms must be a list/],
+    [sign({ session: { a: "x".repeat(9000) } }), /^BadToken.*8 KiB/],
+  ];
+  for (const [token, expected] of cases) assert.match(await verdict(t, node.url, token), expected);
+  assert.equal(await node.metric("flotilla_tokens_total"), cases.length);
+
+  const first = await connect(t, node, { sub: "7" });
+  const second = first.io.socket("/kept", { auth: { token: await sign({ sub: "8" }) } });
+  assert.equal((await within("the refusal", once(second, "connect_error")))[0].data.code, "OtherUser");
+});
+
+test("a client joins only the rooms of may_join", async (t) => {
+  const [node] = await start(t, 1);
+  const [client, other] = [await connect(t, node, { sub: "7", may_join: ["news", "doc:*"] }), await connect(t, node, { sub: "8", may_join: ["*"] })];
+  const join = async (client, room) => (await within("an ack", client.emitWithAck("join", room)))?.error;
+  const answers = [];
+  for (const room of ["news", "doc:1", "newsroom", "user:8", 5]) answers.push(await join(client, room));
+  assert.deepEqual(answers, [undefined, undefined, "Forbidden", "Forbidden", "BadRequest"]);
+  assert.deepEqual([await join(other, "user:7"), await join(other, client.id)], ["Forbidden", "Forbidden"]);
+  await within("an ack", client.emitWithAck("leave", "news"));
+  for (const room of ["news", "doc:1"]) await ok(node, "emit", note({ rooms: [room] }, room));
+  assert.deepEqual(await heardBy(node, [client, other]), [["doc:1"], []]);
+});
+
+test("clients miss nothing over many expiring tokens", async (t) => {
+  const nodes = await start(t, 3);
+  const auth = async (give) => give({ token: await sign({ exp: inSeconds(1.5), rooms: ["deck"] }) });
+  const clients = ["websocket", "polling"].map((transport, at) => open(t, `${nodes[at].url}/kept`, auth, { transports: [transport] }));
+  await until("the connections", () => clients.every((client) => client.connected));
+  await heardBy(nodes[0], clients);
+  const returns = clients.map(() => []);
+  clients.forEach((client, at) => client.on("connect", () => returns[at].push(client.recovered)));
+  const sent = [];
+  await until("five new tokens", async () => {
+    const to = sent.length % 2 ? { rooms: ["deck"] } : { session: { user: "7" } };
+    await ok(nodes[2], "emit", note({ namespace: "/kept", ...to }, sent.length));
+    sent.push(sent.length);
+    return returns.every((list) => list.length >= 5);
+  }, () => clients.map((client) => client.refusals));
+  assert.deepEqual(await heardBy(nodes[2], clients), [sent, sent]);
+  assert.ok(returns.flat().every(Boolean));
+  assert.ok((await nodes[0].metric("flotilla_token_expiries_total")) >= 5);
+});
+
+test("recovery needs a valid token with the same claims", async (t) => {
+  const [node] = await start(t, 1);
+  const claims = { sub: "7", rooms: ["deck", "vault"], session: { role: "admin" } };
+  const cases = [
+    [{ rooms: ["vault", "deck"] }, "recovered"],
+    [{ exp: inSeconds(-1) }, "TokenExpired"],
+    [{ sub: "8" }, "new"],
+    [{ rooms: ["deck"] }, "new"],
+    [{ session: {} }, "new"],
+    [undefined, "NoToken"],
+  ];
+  for (const [change, expected] of cases) {
+    const client = await connect(t, node, claims, "/kept");
+    await heardBy(node, [client]);
+    client.io.reconnection(false).engine.close();
+    await until("the loss", () => !client.connected);
+    await ok(node, "emit", note({ namespace: "/kept", rooms: ["vault"] }, "gold"));
+    client.auth = change ? { token: await sign({ ...claims, ...change }) } : {};
+    client.connect();
+    await until("a verdict", () => client.connected || client.refusals.length > 0);
+    assert.equal(client.refusals[0]?.data.code ?? (client.recovered ? "recovered" : "new"), expected);
+    const [heard] = client.connected ? await heardBy(node, [client]) : [client.heard];
+    assert.deepEqual(heard, expected === "recovered" ? ["gold"] : []);
+    client.close();
+  }
+});
+
+test("keys of an identity provider verify its tokens, once it answers properly", async (t) => {
+  const algorithms = ["RS256", "PS256", "ES256", "EdDSA", "RS256"];
+  const pairs = await Promise.all(algorithms.map((alg) => generateKeyPair(alg, { extractable: true })));
+  const keys = await Promise.all(pairs.map(async ({ publicKey }, at) => ({ ...(await exportJWK(publicKey)), kid: `k${at}`, alg: algorithms[at], use: "sig" })));
+  const published = [{ kty: "unknown" }, { ...keys[0], kid: "secret", alg: "RSA-OAEP", use: "enc" }, ...keys.slice(0, -1)];
+  const troubles = [(response) => response.destroy(), () => {}, (response) => response.end("<html>")];
+  const provider = createServer((_request, response) => (troubles.shift() ?? (() => response.end(JSON.stringify({ keys: published }))))(response));
+  await once(provider.listen(0, "127.0.0.1"), "listening");
+  t.after(() => provider.close().closeAllConnections());
+  const [node] = await start(t, 1, {
+    "auth.jwks": `http://127.0.0.1:${provider.address().port}/keys`,
+    "auth.issuer": "https://login.example.com/",
+    "auth.audience": "shop",
+    "auth.session_claims": "org_id",
+  });
+  const claims = { iss: "https://login.example.com/", aud: ["shop", "other"], org_id: 5 };
+  const by = (at, more, header) => sign({ ...claims, ...more }, pairs[at].privateKey, { alg: algorithms[at], kid: `k${at}`, ...header });
+
+  const early = open(t, node.url, { token: await by(0) });
+  await connect(t, node, { sub: "signed with the secret" });
+  await until("the client that has tried again", () => early.connected, () => early.refusals);
+  assert.deepEqual([early.refusals, troubles], [[], []]);
+  await until("its session", async () => (await ok(node, "sockets", { to: { session: { user: "7", org_id: 5 } } })).total === 1);
+
+  published.push(keys.at(-1));
+  for (const at of [4, 3, 2, 1]) assert.equal(await verdict(t, node.url, by(at)), "connected", algorithms[at]);
+  const withPublicKey = sign(claims, bytes(await exportSPKI(pairs[0].publicKey)), { alg: "HS256", kid: "k0" });
+  const cases = [
+    [by(0, { iss: "https://other.example.com/" }), /^BadToken.*iss/],
+    [by(0, { aud: "other" }), /^BadToken.*aud/],
+    [by(0, { aud: undefined }), /^BadToken.*aud/],
+    [by(4, {}, { kid: "k0" }), /^BadToken.*signature/],
+    [by(2, {}, { kid: "k0" }), /^BadToken/],
+    [by(0, {}, { kid: "secret" }), /^BadToken/],
+    [withPublicKey, /^BadToken/],
+  ];
+  for (const [token, expected] of cases) assert.match(await verdict(t, node.url, token), expected);
+});
