@@ -1,5 +1,4 @@
 import type { SecureContextOptions } from "node:tls";
-import { Server as BaseServer, ServerOptions as BaseOptions } from "socket.io";
 
 export * from "socket.io";
 
@@ -8,40 +7,38 @@ export interface FlotillaOptions {
   url?: string | string[];
   /** One of the nodes' `gateway.keys`. Default: `FLOTILLA_KEY`. */
   key?: string;
+  /** All workers of a cluster must have the same name here. Default: `FLOTILLA_APPLICATION`. */
+  application?: string;
   /** Where the application's port passes clients on to. Default: `FLOTILLA_CLIENT_URL`, else the linked node. */
   clientUrl?: string;
-  /** The name of this worker in the node's log. Default: host name and pid. */
+  /** The name of this worker in the node's log. Default: `FLOTILLA_WORKER_NAME`, else host name and pid. */
   name?: string;
-  /** For `wss://`, such as `{ ca }`. */
+  /** For `wss://`, such as `{ ca }`. Default: the file `FLOTILLA_TLS_CA`. */
   tls?: SecureContextOptions;
-  /** Whether the clients of a worker that ends stay connected, or connect again. Default: `"seamless"`. */
+  /**
+   * Whether the clients of a worker that ends stay connected, or connect again.
+   * Default: `FLOTILLA_HANDOVER`, else `"reconnect"` with `register` and `"seamless"` without.
+   */
   handover?: "seamless" | "reconnect";
-  /** Milliseconds that running handlers get when the worker stops. Default: 5000. */
+  /** Milliseconds that running handlers get when the worker stops. Default: `FLOTILLA_WORKER_DRAIN_TIMEOUT`, else 5000. */
   drainTimeout?: number;
 }
 
-export interface ServerOptions extends BaseOptions {
-  flotilla: FlotillaOptions;
-}
+// The classes keep the types of Socket.IO, so that they fit wherever a library or `socket.nsp.server` names those.
+declare module "socket.io" {
+  interface ServerOptions {
+    /** `false` keeps this server out of the cluster. */
+    flotilla?: FlotillaOptions | false;
+  }
 
-type Events = Record<string, any>;
-type AnyEvents = Record<string, (...args: any[]) => void>;
+  interface Server {
+    /**
+     * Begins to take clients, and resolves when the first link stands. Rejects if a node refuses the worker.
+     * A server with an HTTP server starts by itself when that listens.
+     */
+    start(): Promise<void>;
 
-export class Server<
-  ListenEvents extends Events = AnyEvents,
-  EmitEvents extends Events = ListenEvents,
-  ServerSideEvents extends Events = AnyEvents,
-  SocketData = any,
-> extends BaseServer<ListenEvents, EmitEvents, ServerSideEvents, SocketData> {
-  constructor(options?: Partial<ServerOptions>);
-  constructor(target?: Parameters<BaseServer["attach"]>[0], options?: Partial<ServerOptions>);
-
-  /**
-   * Begins to take clients, and resolves when the first link stands. Rejects if a node refuses the key.
-   * A server with an HTTP server starts by itself when that listens.
-   */
-  start(): Promise<void>;
-
-  /** Hands the clients over to other workers, and closes the HTTP server. */
-  close(callback?: (error?: Error) => void): Promise<void>;
+    /** Hands the clients over to other workers, and closes the HTTP server. */
+    close(callback?: (error?: Error) => void): Promise<void>;
+  }
 }

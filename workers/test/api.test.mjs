@@ -149,7 +149,7 @@ test("a volatile packet is dropped only directly behind another packet", async (
 
 test("a Redis adapter and the options of Engine.IO are named in warnings", async (t) => {
   const [io, warning] = await Promise.all([serve(t, { pingInterval: 1 }), next(process, "warning")]);
-  assert.match(warning.message, /pingInterval \(set engine\.ping_interval\)/);
+  assert.match(warning.message, /^\[engine\]\nping_interval = "1ms"$/m);
   io.adapter(() => assert.fail("the adapter was used"));
   assert.match((await next(process, "warning")).message, /adapter is ignored/);
 });

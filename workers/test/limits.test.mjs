@@ -73,7 +73,7 @@ for (const app of ["counter.js", "counter.py"]) {
     for (const [env, message] of [
       [{ FLOTILLA_KEY: "not-the-key-of-this-cluster" }, /refused the key.*FLOTILLA_KEY.*gateway\.keys/],
       [{ FLOTILLA_KEY: "" }, /FLOTILLA_KEY.*gateway\.keys/],
-      [{ FLOTILLA_URL: "" }, /FLOTILLA_URL.*gateway\.address/],
+      [{ FLOTILLA_URL: "", NODE_ENV: "production" }, /FLOTILLA_URL.*gateway\.address/],
       [{ FLOTILLA_URL: cluster.nodes[0].url.replace("http", "ws") }, /FLOTILLA_URL.*gateway\.address/],
     ]) {
       const worker = cluster.spawn(path(`test/apps/${app}`), cluster.nodes, env);

@@ -4,7 +4,10 @@
 const { Adapter } = require("socket.io-adapter");
 const { flagBits, wholeMilliseconds } = require("./handle");
 const { encode } = require("./payload");
+const { exceededLimit, roomNames } = require("./rooms");
+const { takeNotes } = require("./saved-data");
 const { hookNamespace } = require("./socket");
+const { warnOnce } = require("./warnings");
 
 /** @import { BroadcastOptions } from "socket.io-adapter" */
 /** @import { Packet } from "./engine" */
@@ -13,21 +16,11 @@ const { hookNamespace } = require("./socket");
 /** Ends a question that no node answers. A node that works ends it earlier. */
 const QUESTION_TIMEOUT_MS = 30_000;
 
-/**
- * Applications also use numbers as rooms, and values from clients. The cluster takes only valid Unicode.
- * @param {unknown} room
- */
-function roomName(room) {
-  try {
-    return String(room).toWellFormed();
-  } catch {
-    // A client can send `{"toString": 1}`.
-    return String({});
-  }
+/** @param {any} details a row of the frame `sockets` */
+function remoteDetails(details) {
+  Object.assign(details.handshake, takeNotes(details.data)?.handshake);
+  return details;
 }
-
-/** @param {Iterable<unknown>} rooms */
-const roomNames = (rooms = []) => Array.from(rooms, roomName);
 
 class ClusterAdapter extends Adapter {
   /** @type {Map<string, SocketHandle>} by socket id, including the sockets in the middleware */
@@ -78,6 +71,8 @@ class ClusterAdapter extends Adapter {
 
   /** @type {Adapter["addAll"]} */
   addAll(id, rooms) {
+    const limit = exceededLimit(id, rooms, this.sids.get(id));
+    if (limit) return warnOnce(limit, `A join of the socket ${id} was refused with all its rooms, because ${limit}`);
     const names = roomNames(rooms).filter((room) => room !== id);
     if (names.length > 0) this.handles.get(id)?.send("join", names);
     super.addAll(id, rooms);
@@ -184,11 +179,13 @@ class ClusterAdapter extends Adapter {
 
   /** @type {Adapter["fetchSockets"]} */
   fetchSockets(options) {
-    if (options.flags?.local) return super.fetchSockets(options);
+    // An application may ask in its own shutdown code, when no node will answer any more.
+    if (options.flags?.local || (this.#worker.isStopped && !this.#worker.link)) return super.fetchSockets(options);
     return new Promise((resolve, reject) => {
       const ask = this.#worker.questions.ask(
         {
-          answer: (sockets) => resolve(sockets.map((details) => this.nsp.sockets.get(details.id) ?? details)),
+          answer: (sockets) =>
+            resolve(sockets.map((details) => this.nsp.sockets.get(details.id) ?? remoteDetails(details))),
           end: (isComplete) => isComplete || reject(new Error("fetchSockets: not all nodes have answered")),
         },
         options.flags?.timeout ?? QUESTION_TIMEOUT_MS,

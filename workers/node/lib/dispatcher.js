@@ -5,7 +5,7 @@ const { setTimeout: delay } = require("node:timers/promises");
 const { Connection, createRequest } = require("./engine");
 const { SocketHandle, Stage } = require("./handle");
 const { Link } = require("./link");
-const { warn } = require("./options");
+const { warn } = require("./warnings");
 
 /** The sweep takes at most `SWEEP_MS` of each interval: under one percent of the time. */
 const SWEEP_INTERVAL_MS = 250;
@@ -13,6 +13,10 @@ const SWEEP_MS = 2;
 
 /** How long clients wait at a handover for running handlers, so that the next worker gets their `socket.data`. */
 const RELEASE_WAIT_MS = 500;
+/** A handler that shows its end neither by a promise nor by an ack gets this long. It fits into the 1.6 s of pm2. */
+const QUIET_MS = 1000;
+/** How long a dynamic namespace waits for the socket for which a node has asked. That may go to another worker. */
+const NAMESPACE_WAIT_MS = 1000;
 /** How long a node may take to answer `drain` and `release`. */
 const NODE_WAIT_MS = 10_000;
 
@@ -20,11 +24,20 @@ const NODE_WAIT_MS = 10_000;
 const SOCKET_FRAMES = {
   event: (handle, frame) => handle.receive(frame[2], frame[4]),
   connected: (handle) => handle.proceed(),
-  disconnected: (handle, [, , reason]) => handle.end(reason),
+  disconnected: (handle, [, , reason]) => handle.end(handle.connection.closeReason ?? reason),
   error: ({ socket }, [, , text]) => socket?._onerror(new Error(text.charAt(0).toUpperCase() + text.slice(1))),
   room: ({ socket, id }, [, , room, isMember]) => socket?.adapter.mirrorRoom(id, room, isMember),
   rooms: ({ socket, id }, [, , rooms]) => socket?.adapter.mirrorRooms(id, rooms),
 };
+
+/**
+ * A node does not say why a frame is invalid. These are the causes that an application can have.
+ * @param {string} warning
+ */
+function explained(warning) {
+  if (!/^unknown or invalid frame: \["(emit|send|ack|data|server_emit|server_answer)"/.test(warning)) return warning;
+  return `${warning}… It was dropped. Values can be nested at most 127 levels deep, and the name of an event must be a string or a number`;
+}
 
 class Dispatcher {
   /** @type {Map<number, SocketHandle>} */
@@ -32,6 +45,10 @@ class Dispatcher {
   /** @type {Set<SocketHandle>} the sockets whose `data` may have changed since the last message */
   touched = new Set();
   runningHandlers = 0;
+  /** Times by `Date.now()`, or 0: of the last event without an ack, and of the begin of the handover. */
+  lastUnackedAt = 0;
+  stoppedAt = 0;
+  maxDataBytes = Infinity;
   /** @type {"dialling" | "serving" | "drained" | "released"} */
   state = "dialling";
   /** @type {Map<number, Connection>} */
@@ -52,7 +69,8 @@ class Dispatcher {
     this.#worker = worker;
     this.url = url;
     this.questions = worker.questions;
-    const hello = { version: 1, name: worker.options.name, allow_request: Boolean(worker.engine.opts.allowRequest) };
+    const { name, application } = worker.options;
+    const hello = { version: 1, name, application, allow_request: Boolean(worker.engine.opts.allowRequest) };
     /** @type {Link} */
     this.link = new Link(url, worker.options, hello, this);
   }
@@ -70,6 +88,7 @@ class Dispatcher {
     welcome: ([, welcome]) => {
       this.state = "serving";
       this.#sweeps ??= setInterval(() => this.#sweep(), SWEEP_INTERVAL_MS).unref();
+      this.maxDataBytes = welcome.max_data_bytes;
       this.link.configure(welcome);
       this.#worker.linked(this.url, welcome);
     },
@@ -79,13 +98,7 @@ class Dispatcher {
         this.link.send("verdict", q, isAllowed ? null : String(message ?? "Forbidden"));
       });
     },
-    namespace: ([, q, name, auth]) => {
-      const { server } = this.#worker;
-      const answer = (/** @type {unknown} */ exists) =>
-        this.link.send("verdict", q, exists ? null : "Invalid namespace");
-      if (server._nsps.has(name)) answer(true);
-      else server._checkNamespace(name, auth ?? {}, answer);
-    },
+    namespace: (frame) => this.#checkNamespace(frame),
     connect: (frame) => this.#connect(frame),
     upgraded: ([, c, transport]) => this.#connections.get(c)?.upgrade(transport),
     closed: ([, c, reason]) => this.#endConnection(c, reason),
@@ -96,23 +109,38 @@ class Dispatcher {
       this.questions.end(ask, isComplete);
     },
     server_event: (frame) => this.#serverEvent(frame),
-    warning: ([, message]) => warn(`The node at ${this.url.host} reports: ${message}`),
+    warning: ([, message]) => warn(`The node at ${this.url.host} reports: ${explained(message)}`),
     stopping: () => this.handOver(),
     drained: () => (this.state = "drained"),
     released: () => (this.state = "released"),
   };
 
   /** @param {any[]} frame */
+  #checkNamespace([, q, name, auth]) {
+    const { server } = this.#worker;
+    if (server._nsps.has(name)) return this.link.send("verdict", q, null);
+    server._checkNamespace(name, auth ?? {}, (/** @type {any} */ namespace) => {
+      this.link.send("verdict", q, namespace ? null : "Invalid namespace");
+      if (!namespace || !server._opts.cleanupEmptyChildNamespaces) return;
+      // Socket.IO has created the namespace, and removes an empty one only when a socket leaves.
+      setTimeout(() => {
+        if (server._nsps.get(name) === namespace && namespace.adapter.handles.size === 0) namespace._remove({});
+      }, NAMESPACE_WAIT_MS).unref();
+    });
+  }
+
+  /** @param {any[]} frame */
   #connect([, number, c, id, namespace, stage, auth, details, rooms, data]) {
     const { engine, options } = this.#worker;
+    const reconnects = options.handover === "reconnect";
+    // Without a verdict, a new connection waits for the release, and then goes to the next worker.
+    if (reconnects && this.stoppedAt !== 0 && !this.#connections.has(c)) return;
     const connection = this.#connections.get(c) ?? new Connection(engine, this.link, c, details);
     this.#connections.set(c, connection);
-    // A client that presents a `pid` has just connected again. Closing its connection would never end.
-    if (options.handover === "reconnect" && stage === Stage.RECOVERED && !auth?.pid) {
-      connection.close();
-      return this.link.send("accept", number);
-    }
-    connection.connect(new SocketHandle(this, connection, { number, id, namespace, stage, rooms, data }), { ...auth });
+    const handle = new SocketHandle(this, connection, { number, id, namespace, stage, auth, rooms, data });
+    if (reconnects && stage === Stage.RECOVERED && handle.isHandedOver) handle.reconnect();
+    else if (connection.readyState !== "open" && stage !== Stage.NEW) handle.reconnect();
+    else connection.connect(handle, { ...auth });
   }
 
   /** @param {any[]} frame */
@@ -133,7 +161,7 @@ class Dispatcher {
   #endConnection(c, reason) {
     const connection = this.#connections.get(c);
     this.#connections.delete(c);
-    connection?.end(reason);
+    connection?.end(connection.closeReason ?? reason);
   }
 
   saveData() {
@@ -172,22 +200,48 @@ class Dispatcher {
     const isIdle = () =>
       this.runningHandlers === 0 &&
       ![...this.handles.values()].some((handle) => handle.isBusy(Date.now() - drainTimeout));
+    this.stoppedAt = Date.now();
+    if (handover === "reconnect") await this.#closeConnections();
+    const timeLeft = drainTimeout - (Date.now() - this.stoppedAt);
     this.link.send("drain");
     await this.#until(() => this.state === "drained", NODE_WAIT_MS);
-    await this.#until(isIdle, Math.min(RELEASE_WAIT_MS, drainTimeout));
+    if (handover === "reconnect") for (const c of this.#connections.keys()) this.#endConnection(c, "transport close");
+    else await this.#until(isIdle, Math.min(RELEASE_WAIT_MS, drainTimeout));
     for (const handle of this.handles.values()) handle.saveData();
-    if (handover === "reconnect") this.#closeConnections();
     this.link.flush();
     this.link.send("release");
     await this.#until(() => this.state === "released", NODE_WAIT_MS);
-    await this.#until(isIdle, drainTimeout - RELEASE_WAIT_MS);
+    await this.#until(() => Date.now() - this.lastUnackedAt >= QUIET_MS && isIdle(), timeLeft - RELEASE_WAIT_MS);
   }
 
-  #closeConnections() {
-    for (const [c, connection] of this.#connections) {
+  /**
+   * Closes each connection at a moment when it waits for nothing. The worker does not drain meanwhile: the nodes would
+   * keep new events for the next worker, which cannot handle them. A client that never pauses waits only for its events
+   * from before the stop.
+   */
+  async #closeConnections() {
+    const { drainTimeout } = this.#worker.options;
+    const open = new Set(this.#connections.values());
+    /** @param {Connection} connection */
+    const close = (connection) => {
+      for (const handle of connection.handles) handle.saveData();
+      connection.closeReason = "server shutting down";
       connection.close();
-      this.#endConnection(c, "server shutting down");
-    }
+      open.delete(connection);
+    };
+    await this.#until(() => {
+      const now = Date.now();
+      /** @type {(handle: SocketHandle) => boolean} */
+      const waits =
+        now - this.stoppedAt < QUIET_MS
+          ? (handle) => now - handle.lastUnackedAt < QUIET_MS || handle.isBusy(now - drainTimeout)
+          : (handle) => handle.hasEarlyWork(now - drainTimeout);
+      for (const connection of open) if (![...connection.handles].some(waits)) close(connection);
+      return open.size === 0;
+    }, drainTimeout);
+    open.forEach(close);
+    // The node sends the events that it has read, and then `closed`.
+    await this.#until(() => this.#connections.size === 0, RELEASE_WAIT_MS);
   }
 
   /**

@@ -98,6 +98,8 @@ class Connection extends EventEmitter {
   readyState = "open";
   /** The `step` of the link in which the last packet was written. */
   writtenAt = -1;
+  /** @type {string | undefined} replaces the reason that the node gives for the end */
+  closeReason;
   #admitted;
   #isAnnounced = false;
 

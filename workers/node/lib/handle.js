@@ -2,9 +2,9 @@
 "use strict";
 
 const { PacketType } = require("./engine");
-const { warn } = require("./options");
 const { encode } = require("./payload");
 const { PendingAcks } = require("./pending-acks");
+const { SavedData, takeNotes } = require("./saved-data");
 
 /** The stages of the frame `connect`. */
 const Stage = { NEW: 0, CONNECTED: 1, RECOVERED: 2 };
@@ -26,6 +26,12 @@ class SocketHandle {
   hasEnded = false;
   hasVerdict = false;
   eventsInMiddleware = 0;
+  /** When the last event without an ack was read. Its handler may go on without a sign of that. */
+  lastUnackedAt = 0;
+  #runningHandlers = 0;
+  /** The running handlers that began before the worker was told to stop. */
+  #earlyHandlers = 0;
+  #canRecover;
   #pendingAcks = new PendingAcks();
   /** @type {((error?: Error) => void) | undefined} continues behind the middleware */
   #proceed;
@@ -37,9 +43,9 @@ class SocketHandle {
   /**
    * @param {import("./dispatcher").Dispatcher} dispatcher
    * @param {import("./engine").Connection} connection
-   * @param {{ number: number, id: string, namespace: string, stage: number, rooms: string[], data: unknown }} details
+   * @param {{ number: number, id: string, namespace: string, stage: number, auth: any, rooms: string[], data: unknown }} details
    */
-  constructor(dispatcher, connection, { number, id, namespace, stage, rooms, data }) {
+  constructor(dispatcher, connection, { number, id, namespace, stage, auth, rooms, data }) {
     this.dispatcher = dispatcher;
     this.link = dispatcher.link;
     this.connection = connection;
@@ -49,7 +55,15 @@ class SocketHandle {
     this.stage = stage;
     this.initialRooms = rooms;
     this.#data = data ?? {};
-    this.#savedData = JSON.stringify(this.#data);
+    const notes = takeNotes(data);
+    this.#savedData = new SavedData(this.#data, dispatcher.maxDataBytes);
+    // The changes of the handshake are dropped, because the middleware of this worker makes its own.
+    if (notes) this.#savedData.addNotes({ connection: notes.connection });
+    this.#canRecover = Boolean(auth?.pid);
+    /** Whether the socket comes from another worker. The node uses the same stage for a client that has just recovered it. */
+    this.isHandedOver =
+      stage === Stage.CONNECTED ||
+      (stage === Stage.RECOVERED && (!this.#canRecover || notes?.connection === connection.id));
     dispatcher.handles.set(number, this);
     connection.handles.add(this);
   }
@@ -70,6 +84,7 @@ class SocketHandle {
    */
   decide(error, proceed) {
     if (error) this.refuse(error);
+    else if (this.stage !== Stage.NEW && this.connection.readyState !== "open") this.reconnect();
     if (this.hasEnded) return proceed(error ?? new Error("the socket has ended"));
     if (this.stage !== Stage.NEW) return proceed();
     this.#proceed = proceed;
@@ -89,9 +104,30 @@ class SocketHandle {
 
   /** @param {{ message?: string, data?: unknown }} error */
   refuse({ message = "", data }) {
+    // The credentials are as old as the connection. After a refusal, the client would never present new ones.
+    if (this.isHandedOver && !this.hasVerdict) return this.reconnect();
     if (!this.hasVerdict) this.link.send("refuse", this.number, { message: String(message), data });
     this.hasVerdict = true;
     this.#remove();
+  }
+
+  /** Closes the connection of a socket that is connected already, so that its client connects again. */
+  reconnect() {
+    this.connection.close();
+    this.accept();
+    this.#remove();
+  }
+
+  /** Lets the next worker tell a handover from a recovery. */
+  noteServed() {
+    if (this.#canRecover) this.addNotes({ connection: this.connection.id });
+  }
+
+  /** @param {import("./saved-data").Notes} notes */
+  addNotes(notes) {
+    this.#savedData.addNotes(notes);
+    this.isDataUsed = true;
+    this.touch();
   }
 
   /**
@@ -99,6 +135,7 @@ class SocketHandle {
    * @param {number} ack
    */
   receive(args, ack) {
+    if (ack === 0) this.lastUnackedAt = this.dispatcher.lastUnackedAt = this.link.readAt;
     if (ack !== 0 && (this.socket.listenerCount(args[0]) > 0 || this.socket.listenersAny().length > 0)) {
       this.#pendingAcks.add(ack, this.link.readAt);
     }
@@ -149,7 +186,15 @@ class SocketHandle {
    * @param {number} since the time before which an unanswered event counts as ignored
    */
   isBusy(since) {
-    return this.eventsInMiddleware > 0 || this.#pendingAcks.hasAnySince(since);
+    return this.#runningHandlers > 0 || this.eventsInMiddleware > 0 || this.#pendingAcks.hasAnySince(since);
+  }
+
+  /**
+   * Like `isBusy`, but only for the events from before the worker was told to stop.
+   * @param {number} since
+   */
+  hasEarlyWork(since) {
+    return this.#earlyHandlers > 0 || this.#pendingAcks.hasAnyBetween(since, this.dispatcher.stoppedAt);
   }
 
   /**
@@ -161,8 +206,13 @@ class SocketHandle {
   call(handler, self, args) {
     const result = handler.apply(self, args);
     if (!(result instanceof Promise)) return result;
+    const early = this.dispatcher.stoppedAt === 0 ? 1 : 0;
+    this.#earlyHandlers += early;
+    this.#runningHandlers += 1;
     this.dispatcher.runningHandlers += 1;
     return result.finally(() => {
+      this.#earlyHandlers -= early;
+      this.#runningHandlers -= 1;
       this.dispatcher.runningHandlers -= 1;
       this.touch();
     });
@@ -189,15 +239,8 @@ class SocketHandle {
 
   saveData() {
     if (this.hasEnded) return;
-    try {
-      const json = JSON.stringify(this.#data) ?? "{}";
-      if (json !== this.#savedData) this.link.write(`["data",${this.number},${json}]`);
-      this.#savedData = json;
-    } catch (error) {
-      if (this.#savedData !== "")
-        warn(`socket.data cannot be saved for the next worker. Keep only JSON in it: ${error}`);
-      this.#savedData = "";
-    }
+    const json = this.#savedData.update(this.#data);
+    if (json) this.link.write(`["data",${this.number},${json}]`);
   }
 
   /** @param {boolean} close whether the connection ends, too */

@@ -2,11 +2,12 @@
 "use strict";
 
 const { WebSocket } = require("ws");
-const { warn } = require("./options");
 const { NO_ATTACHMENTS, decode } = require("./payload");
+const { warn } = require("./warnings");
 
 /**
- * @typedef {{ port: number, tls: boolean, path: string, heartbeat_ms: number, timeout_ms: number, max_message_bytes: number }} Welcome
+ * @typedef {{ heartbeat_ms: number, timeout_ms: number, max_message_bytes: number, max_data_bytes: number }} Limits
+ * @typedef {Limits & { port: number, tls: boolean, path: string, settings?: Record<string, unknown> }} Welcome
  * @typedef {{ status?: number, reason: string }} Failure `status` is that of HTTP, or a close code
  * @typedef {{ receive(frame: any[]): void, saveData(): void }} Receiver
  */
@@ -15,6 +16,8 @@ const DIAL_TIMEOUT_MS = 10_000;
 const CLOSE_TIMEOUT_MS = 5000;
 /** Room in a message for its brackets and its `done` frame. */
 const ENVELOPE_BYTES = 64;
+/** The highest value of `gateway.max_message_bytes`. */
+const MAX_MESSAGE_BYTES = 16 * 1024 * 1024;
 const RESOLVED = Promise.resolve();
 
 /**
@@ -157,8 +160,11 @@ class Link {
   /** @param {string} frame as JSON text */
   write(frame, attachments = NO_ATTACHMENTS) {
     const bytes = frameBytes(frame, attachments);
-    if (bytes > this.#maxBytes)
-      return warn(`A packet of ${bytes} bytes was dropped. Raise gateway.max_message_bytes on the nodes`);
+    if (bytes > this.#maxBytes) {
+      const fix = bytes + ENVELOPE_BYTES > MAX_MESSAGE_BYTES ? "Send it in parts, or by HTTP" : "Raise it on the nodes";
+      const limit = this.#maxBytes + ENVELOPE_BYTES;
+      return warn(`A packet of ${bytes} bytes was dropped, because gateway.max_message_bytes is ${limit}. ${fix}`);
+    }
     if (this.#bytes + bytes > this.#maxBytes) this.#sendMessage();
     this.#bytes += bytes;
     this.#frames += `,${frame}`;

@@ -1,74 +1,105 @@
-// Reads and checks the package's own options, and names the Socket.IO options that have no effect in a worker.
+// Reads and checks the package's own options, from the code and from the environment.
 "use strict";
 
+const { readFileSync } = require("node:fs");
 const { hostname } = require("node:os");
 
-/** Options of Socket.IO, and the settings of the nodes that replace them. */
-const NODE_SETTINGS = {
-  allowEIO3: "engine.allow_eio3",
-  allowUpgrades: "engine.allow_upgrades",
-  connectionStateRecovery: 'namespaces."<name>".recovery',
-  cookie: "engine.cookie",
-  cors: "engine.cors",
-  httpCompression: "engine.http_compression",
-  maxHttpBufferSize: "engine.max_payload_bytes",
-  parser: "socketio.parser",
-  pingInterval: "engine.ping_interval",
-  pingTimeout: "engine.ping_timeout",
-  transports: "engine.transports",
-  upgradeTimeout: "engine.upgrade_timeout",
-};
-
+const WORKERS_PATH = "/v1/workers";
 const URL_FIX =
   "Set FLOTILLA_URL (or the option flotilla.url) to the gateway.address of one or more nodes, such as ws://10.0.0.1:6001,ws://10.0.0.2:6001";
 const KEY_FIX = "Set FLOTILLA_KEY (or the option flotilla.key) to one of the gateway.keys of the nodes";
 
-/** @param {string} message */
-const warn = (message) => process.emitWarning(message, "FlotillaWarning");
+/** `register` changes these. */
+const defaults = { handover: "seamless", application: () => "" };
 
-/** @param {string} text */
+let createdServers = 0;
+
+/**
+ * An empty variable counts as missing, because Compose and shells write `${X:-}` that way.
+ * @param {string} name
+ */
+const variable = (name) => process.env[name]?.trim() || undefined;
+
+/**
+ * A path in the address is that of a proxy, and stays in front.
+ * @param {string} text
+ */
 function linkUrl(text) {
   const address = text.trim().replace(/^http/, "ws");
   if (!/^wss?:\/\/[^@]+$/.test(address) || !URL.canParse(address)) {
     throw new Error(`The address of a node is missing or invalid. ${URL_FIX}`);
   }
-  return new URL("/v1/workers", address);
+  const { origin, pathname } = new URL(address);
+  return new URL(origin + pathname.replace(/(\/v1\/workers)?\/*$/, WORKERS_PATH));
+}
+
+/** @returns {import("node:tls").SecureContextOptions} */
+function tlsOfEnvironment() {
+  const file = variable("FLOTILLA_TLS_CA");
+  try {
+    return file ? { ca: readFileSync(file) } : {};
+  } catch (cause) {
+    throw new Error(`Cannot read ${file}. Set FLOTILLA_TLS_CA to a file with certificates in PEM`, { cause });
+  }
+}
+
+/** Counts a new server, and returns whether `FLOTILLA_SERVER` lets it use the cluster. */
+function isChosenServer() {
+  const chosen = variable("FLOTILLA_SERVER");
+  if (chosen && !/^[1-9]\d*$/.test(chosen))
+    throw new Error("Set FLOTILLA_SERVER to a number: 1 is the first Socket.IO server that the process creates");
+  createdServers += 1;
+  return !chosen || Number(chosen) === createdServers;
 }
 
 /** @param {import("../index").FlotillaOptions} options */
-function readOptions(options = {}) {
+function readOptions(options) {
   const {
-    url = process.env.FLOTILLA_URL ?? "",
-    key = process.env.FLOTILLA_KEY ?? "",
-    clientUrl = process.env.FLOTILLA_CLIENT_URL,
-    name = `${hostname().slice(0, 50)}-${process.pid}`,
-    tls = {},
-    handover = "seamless",
-    drainTimeout = 5000,
+    url = variable("FLOTILLA_URL") ?? "",
+    key = variable("FLOTILLA_KEY") ?? "",
+    // An empty name is a choice here: it is the name of workers that have none.
+    application = process.env.FLOTILLA_APPLICATION?.trim() ?? defaults.application(),
+    clientUrl = variable("FLOTILLA_CLIENT_URL"),
+    name = variable("FLOTILLA_WORKER_NAME") ?? `${hostname().slice(0, 50)}-${process.pid}`,
+    tls = tlsOfEnvironment(),
+    handover = variable("FLOTILLA_HANDOVER") ?? defaults.handover,
+    // `FLOTILLA_DRAIN_TIMEOUT` is a setting of the nodes.
+    drainTimeout = Number(variable("FLOTILLA_WORKER_DRAIN_TIMEOUT") ?? 5000),
     ...unknown
   } = options;
   const [misspelt] = Object.keys(unknown);
-  if (misspelt)
-    throw new Error(`flotilla.${misspelt} is no option. Use url, key, clientUrl, name, tls, handover or drainTimeout`);
+  if (misspelt) {
+    throw new Error(
+      `flotilla.${misspelt} is no option. Use url, key, application, clientUrl, name, tls, handover or drainTimeout`,
+    );
+  }
   if (!/^[ -~]*$/.test(key.trim())) throw new Error(`The key must be printable ASCII. ${KEY_FIX}`);
+  if (typeof application !== "string") throw new Error('Set flotilla.application to a name, such as "chat"');
   if (!["seamless", "reconnect"].includes(handover))
-    throw new Error('Set flotilla.handover to "seamless" or "reconnect"');
-  if (!Number.isFinite(drainTimeout) || drainTimeout < 0)
-    throw new Error("Set flotilla.drainTimeout to a number of milliseconds");
+    throw new Error('Set FLOTILLA_HANDOVER (or the option flotilla.handover) to "seamless" or "reconnect"');
+  if (!Number.isFinite(drainTimeout) || drainTimeout < 0) {
+    throw new Error(
+      "Set FLOTILLA_WORKER_DRAIN_TIMEOUT (or the option flotilla.drainTimeout) to a number of milliseconds, such as 5000",
+    );
+  }
   if (clientUrl && !(/^https?:\/\//.test(clientUrl) && URL.canParse(clientUrl))) {
     throw new Error("Set FLOTILLA_CLIENT_URL (or the option flotilla.clientUrl) to a URL such as http://10.0.0.1:3001");
   }
-  return { urls: String(url).split(",").map(linkUrl), key: key.trim(), clientUrl, name, tls, handover, drainTimeout };
+  const hasUrl = String(url) !== "" || process.env.NODE_ENV === "production";
+  return {
+    /** Empty if there is no cluster, outside of production. */
+    urls: hasUrl ? String(url).split(",").map(linkUrl) : [],
+    key: key.trim(),
+    application,
+    isNamedInCode: options.application !== undefined,
+    clientUrl,
+    name,
+    tls,
+    handover,
+    drainTimeout,
+  };
 }
 
 /** @typedef {ReturnType<typeof readOptions>} Options */
 
-/** @param {Record<string, unknown>} options */
-function warnOfNodeSettings(options) {
-  const moved = Object.entries(NODE_SETTINGS)
-    .filter(([option]) => options[option] !== undefined)
-    .map(([option, setting]) => `${option} (set ${setting})`);
-  if (moved.length > 0) warn(`These options need a setting on the nodes: ${moved.join(", ")}`);
-}
-
-module.exports = { KEY_FIX, URL_FIX, readOptions, warn, warnOfNodeSettings };
+module.exports = { KEY_FIX, URL_FIX, WORKERS_PATH, defaults, isChosenServer, readOptions, tlsOfEnvironment, variable };

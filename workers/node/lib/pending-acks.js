@@ -31,6 +31,15 @@ class PendingAcks {
     else this.#older?.delete(ack);
   }
 
+  /**
+   * @param {number} since
+   * @param {number} until
+   */
+  hasAnyBetween(since, until) {
+    const times = [...(this.#older?.values() ?? []), ...(this.#newest === 0 ? [] : [this.#newestTime])];
+    return times.some((time) => time >= since && time <= until);
+  }
+
   /** @param {number} since */
   hasAnySince(since) {
     if (this.#newest !== 0) return this.#newestTime >= since;

@@ -1,17 +1,43 @@
-// Socket.IO's server, with the cluster as its engine and its adapter.
+// Socket.IO's server, with the cluster as its engine and its adapter. Without a cluster, it stays npm's own server.
 "use strict";
 
 const { ClusterAdapter } = require("./adapter");
 const { identityParser } = require("./engine");
-const { readOptions, warn, warnOfNodeSettings } = require("./options");
+const { watchNestHandlers } = require("./nestjs");
+const official = require("./official");
+const { isChosenServer, readOptions } = require("./options");
 const { ClientProxy } = require("./proxy");
+const { warn } = require("./warnings");
 const { Worker } = require("./worker");
 
-/** @type {new (...args: unknown[]) => any} Its types hide the private methods that are replaced here. */
-const BaseServer = /** @type {any} */ (require("socket.io").Server);
+let hasPrintedNotice = false;
 
-class Server extends BaseServer {
+/**
+ * @param {import("../index").FlotillaOptions | false} [flotilla]
+ * @returns {Worker | undefined} nothing if the server runs without a cluster
+ */
+function createWorker(flotilla) {
+  if (!isChosenServer() || flotilla === false) return undefined;
+  const options = readOptions(flotilla ?? {});
+  if (options.urls.length > 0) return new Worker(options);
+  if (!hasPrintedNotice)
+    process.stderr.write("Flotilla: FLOTILLA_URL is not set, so Socket.IO runs in this process alone\n");
+  hasPrintedNotice = true;
+  return undefined;
+}
+
+/** @param {Worker} worker */
+function clusterOptions(worker) {
+  // Socket.IO calls it with `new`, which an arrow function does not allow.
+  function adapter(/** @type {unknown} */ namespace) {
+    return new ClusterAdapter(namespace, worker);
+  }
+  return { adapter, parser: identityParser };
+}
+
+class Server extends official.Server {
   #worker;
+  /** @type {ClientProxy | undefined} */
   #proxy;
 
   /**
@@ -22,26 +48,25 @@ class Server extends BaseServer {
     if (target instanceof Object && typeof target === "object" && !target.listen)
       [target, options] = [undefined, target];
     const { flotilla, ...common } = options ?? {};
-    const worker = new Worker(readOptions(flotilla));
-    // Socket.IO calls it with `new`, which an arrow function does not allow.
-    function adapter(/** @type {unknown} */ namespace) {
-      return new ClusterAdapter(namespace, worker);
-    }
-    super({ ...common, adapter, parser: identityParser });
+    const worker = createWorker(flotilla);
+    super({ ...common, ...(worker && clusterOptions(worker)) });
     this.#worker = worker;
-    this.#proxy = new ClientProxy(() => worker.clientUrl(), worker.options.tls);
-    worker.server = this;
-    worker.engine.opts = common;
-    this.eio = worker.engine;
-    this.bind(worker.engine);
-    warnOfNodeSettings(common);
-    if (common.adapter) this.adapter(common.adapter);
+    if (worker) {
+      this.#proxy = new ClientProxy(() => worker.clientAddress(), worker.options.tls);
+      worker.server = this;
+      worker.engine.opts = worker.givenOptions = common;
+      this.eio = worker.engine;
+      this.bind(worker.engine);
+      watchNestHandlers();
+      if (common.adapter) this.adapter(common.adapter);
+    }
     if (target || target === 0) this.attach(target);
   }
 
   /** @param {unknown[]} args */
   adapter(...args) {
-    if (args.length === 0 || !super.adapter()) return super.adapter(...args);
+    // The constructor of Socket.IO sets the first adapter, before this class has its fields.
+    if (args.length === 0 || !super.adapter() || !this.#worker) return super.adapter(...args);
     warn("The adapter is ignored, because the cluster does its work. Remove it");
     return this;
   }
@@ -52,38 +77,43 @@ class Server extends BaseServer {
    * @param {import("socket.io").ServerOptions} options
    */
   initEngine(httpServer, options) {
-    const { engine, isStarted } = this.#worker;
-    if (isStarted && options.allowRequest !== engine.opts.allowRequest) {
+    const worker = this.#worker;
+    if (!worker) return super.initEngine(httpServer, options);
+    if (worker.isStarted && options.allowRequest !== worker.engine.opts.allowRequest) {
       throw new Error("The server takes clients already. Pass allowRequest to its constructor");
     }
-    warnOfNodeSettings(Object.fromEntries(Object.entries(options).filter(([name]) => !(name in this._opts))));
-    engine.opts = options;
+    worker.engine.opts = options;
+    // Socket.IO has added these two, whether the application has passed them or not.
+    const { parser, cleanupEmptyChildNamespaces } = worker.givenOptions;
+    worker.givenOptions = { ...options, parser, cleanupEmptyChildNamespaces };
     this.httpServer = httpServer;
-    this.#proxy.attach(httpServer, options);
+    this.#proxy?.attach(httpServer, options);
     if (this.serveClient()) this.attachServe(httpServer);
     // No client may arrive before the application listens: its middleware may still be missing.
-    // A refusal by the node is an unhandled rejection, and ends the process as a port in use does.
+    // A refusal is an unhandled rejection, and ends the process as a port in use does.
     httpServer.on("listening", () => this.start());
-    httpServer.on("close", () => this.#worker.stop());
+    httpServer.on("close", () => worker.stop());
     if (httpServer.listening) this.start();
   }
 
-  attachApp() {
+  /** @param {unknown[]} args */
+  attachApp(...args) {
+    if (!this.#worker) return super.attachApp(...args);
     throw new Error(
       "uWebSockets.js cannot pass clients to Flotilla. Call io.start(), and let clients connect to the nodes",
     );
   }
 
   start() {
-    return this.#worker.start();
+    return this.#worker?.start() ?? Promise.resolve();
   }
 
   /** @param {(error?: Error) => void} [callback] */
   async close(callback) {
-    await this.#worker.stop();
-    this.#proxy.close();
-    /** @type {Error | undefined} */
-    const error = await new Promise((resolve) => super.close(resolve));
+    if (this.#worker) await this.#worker.stop();
+    this.#proxy?.close();
+    /** @type {Error | undefined} npm's server has no engine until it is attached, and cannot close without one */
+    const error = this.engine && (await new Promise((resolve) => super.close(resolve)));
     callback?.(error);
   }
 }

@@ -4,11 +4,10 @@
 const { setTimeout: delay } = require("node:timers/promises");
 const { handlesByAuth } = require("./engine");
 const { Stage } = require("./handle");
+const { watchHandshake } = require("./handshake");
+const official = require("./official");
 
 /** @import { SocketHandle } from "./handle" */
-
-/** @type {new (...args: unknown[]) => any} Its types hide the private methods that are replaced here. */
-const BaseSocket = /** @type {any} */ (require("socket.io").Socket);
 
 /** After a handover, events wait this long for async `connection` handlers, and then for a first listener. */
 const HANDLER_WAIT_MS = 5000;
@@ -21,7 +20,7 @@ const handles = new WeakMap();
 /** @param {object} socket */
 const handleOf = (socket) => /** @type {SocketHandle} */ (handles.get(socket));
 
-class Socket extends BaseSocket {
+class Socket extends official.Socket {
   get data() {
     return handleOf(this).data;
   }
@@ -166,13 +165,21 @@ function hookNamespace(namespace) {
   namespace._createSocket = (client, auth) => createSocket(namespace, client, auth);
 
   /** @type {(socket: Socket, proceed: (error?: Error) => void) => void} */
-  namespace.run = (socket, proceed) =>
-    run.call(namespace, socket, (/** @type {Error | undefined} */ error) => handleOf(socket).decide(error, proceed));
+  namespace.run = (socket, proceed) => {
+    const handle = handleOf(socket);
+    const findChanges = namespace._fns.length > 0 ? watchHandshake(socket.handshake) : undefined;
+    run.call(namespace, socket, (/** @type {Error | undefined} */ error) => {
+      const handshake = error ? undefined : findChanges?.();
+      if (handshake) handle.addNotes({ handshake });
+      handle.decide(error, proceed);
+    });
+  };
 
   /** @type {(event: string, subject: object) => void} */
   namespace.emitReserved = (event, subject) => {
     const handle = handles.get(subject);
     if (!handle) return emitReserved.call(namespace, event, subject);
+    if (event === "connection") handle.noteServed();
     try {
       for (const listener of namespace.rawListeners(event)) {
         const result = handle.call(listener, namespace, [subject]);
@@ -184,4 +191,4 @@ function hookNamespace(namespace) {
   };
 }
 
-module.exports = { hookNamespace };
+module.exports = { handleOf, hookNamespace };

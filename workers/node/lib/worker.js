@@ -7,26 +7,47 @@ const { setTimeout: delay } = require("node:timers/promises");
 const { Dispatcher } = require("./dispatcher");
 const { Engine } = require("./engine");
 const { frameBytes } = require("./link");
-const { KEY_FIX, URL_FIX, warn } = require("./options");
+const { differingSettings } = require("./node-settings");
+const { KEY_FIX, URL_FIX, WORKERS_PATH } = require("./options");
 const { NO_ATTACHMENTS } = require("./payload");
 const { Questions } = require("./questions");
-const { unwatchProcess, watchProcess } = require("./shutdown");
+const { unwatchProcess, watchProcess, workers } = require("./shutdown");
+const { warn } = require("./warnings");
 
 const MAX_BACKLOG_BYTES = 16 * 1024 * 1024;
 const MAX_REDIAL_MS = 1000;
 /** How long a request at the application's port waits for a link. */
 const LINK_WAIT_MS = 5000;
+const TWO_SERVERS =
+  "This process has two Socket.IO servers for one cluster, and each would get clients of the other. " +
+  "Set FLOTILLA_SERVER to 1 or 2, to choose one for the cluster by the order of creation, or pass { flotilla: false } to the other. " +
+  "If both have the same handlers, pass both the same flotilla.application";
 
 /**
  * @param {URL} url
  * @param {import("./link").Failure} failure
+ * @param {string} application
  * @returns {string | undefined} the fault and its fix, if another attempt cannot help
  */
-function misconfiguration({ host }, { status = 0, reason }) {
+function misconfiguration({ host }, { status = 0, reason }, application) {
   if (status === 401) return `The node at ${host} refused the key. ${KEY_FIX}`;
   if (status === 4400) return `The node at ${host} refused this worker: ${reason}`;
+  if (status === 4409) {
+    return `The node at ${host} refused the application "${application}": ${reason}. Give each application a cluster of its own. If it is the same application, set FLOTILLA_APPLICATION (or the option flotilla.application) to the name that the other workers have`;
+  }
   if ([200, 400, 404].includes(status)) return `${host} takes no workers (${reason}). ${URL_FIX}`;
   return undefined;
+}
+
+/**
+ * Nodes give any client to any worker. So two servers of one process may share a cluster only if the code says that
+ * they are the same application.
+ * @param {import("./options").Options} one
+ * @param {import("./options").Options} other
+ */
+function wouldMixClients(one, other) {
+  if (one.isNamedInCode && other.isNamedInCode && one.application === other.application) return false;
+  return one.urls.some((url) => other.urls.some(({ href }) => href === url.href));
 }
 
 class Worker {
@@ -36,12 +57,19 @@ class Worker {
   hasOutgoingListeners = false;
   /** @type {any} the Socket.IO server, whose private methods have no types */
   server;
+  /** @type {Record<string, any>} the options of Socket.IO that the application has passed */
+  givenOptions = {};
+  /** Whether `stop` was called after the last `start`. */
+  isStopped = false;
   /** @type {Dispatcher | undefined} */
   #dispatcher;
   /** @type {{ linked: Promise<void>, ended: Promise<void>, stop: AbortController } | undefined} */
   #run;
-  /** @type {URL | undefined} */
-  #clientUrl;
+  /** @type {import("./proxy").ClientAddress | undefined} */
+  #clientAddress;
+  #reportedSettings = "";
+  /** @type {Promise<void> | undefined} the same for all callers of `start`, so that one of them can handle it */
+  #refusal;
   /** @type {[string, readonly Buffer[]][]} */
   #backlog = [];
   #backlogBytes = 0;
@@ -66,6 +94,10 @@ class Worker {
   /** Resolves at the first link, or at `stop`. Rejects if a node refuses the worker before that. */
   start() {
     if (!this.#run) {
+      if ([...workers].some((other) => !other.isStopped && wouldMixClients(this.options, other.options))) {
+        return (this.#refusal ??= Promise.reject(new Error(TWO_SERVERS)));
+      }
+      this.isStopped = false;
       watchProcess(this);
       const stop = new AbortController();
       const ended = this.#keepLinked(stop.signal).finally(() => {
@@ -78,6 +110,7 @@ class Worker {
   }
 
   async stop() {
+    this.isStopped = true;
     this.#run?.stop.abort();
     await Promise.allSettled([this.#run?.ended, this.#dispatcher?.handOver()]);
   }
@@ -102,8 +135,13 @@ class Worker {
       failures = dispatcher.state === "dialling" ? failures + 1 : 0;
       if (failures === 0) dispatcher.end();
       if (signal.aborted) return;
-      const fault = misconfiguration(url, failure);
-      if (fault && !this.#clientUrl) throw new Error(fault);
+      if (failure.status === 404 && url.pathname !== WORKERS_PATH && !this.#clientAddress) {
+        warn(`${url.host} has no ${url.pathname}. Trying ${WORKERS_PATH}. Only a proxy needs a path in FLOTILLA_URL`);
+        url.pathname = WORKERS_PATH;
+        continue;
+      }
+      const fault = misconfiguration(url, failure, this.options.application);
+      if (fault && !this.#clientAddress) throw new Error(fault);
       if (dispatcher.state !== "released" && failures <= urls.length) {
         warn(
           fault ??
@@ -119,21 +157,37 @@ class Worker {
    * @param {URL} url
    * @param {import("./link").Welcome} welcome
    */
-  linked(url, { port, tls, path }) {
-    this.#clientUrl = new URL(this.options.clientUrl || `${tls ? "https" : "http"}://${url.hostname}:${port}`);
-    const ownPath = (this.engine.opts.path ?? path).replace(/\/$/, "");
-    if (ownPath !== path.replace(/\/$/, ""))
-      warn(`The nodes serve clients at ${path}. Set their engine.path to ${ownPath}`);
+  linked(url, welcome) {
+    const { port, tls, path } = welcome;
+    const node = new URL(this.options.clientUrl || `${tls ? "https" : "http"}://${url.hostname}:${port}`);
+    this.#clientAddress = { node, path: path.replace(/\/$/, "") };
+    this.#compareSettings(url, welcome);
     this.#backlogBytes = 0;
     for (const [frame, attachments] of this.#backlog.splice(0)) this.write(frame, attachments);
     this.#events.emit("linked");
   }
 
+  /**
+   * @param {URL} url
+   * @param {import("./link").Welcome} welcome
+   */
+  #compareSettings({ host }, { path, settings }) {
+    const namespaces = [...this.server._nsps.keys()];
+    const toml = differingSettings(this.givenOptions, namespaces, {
+      ...settings,
+      "engine.path": path.replace(/\/$/, ""),
+    });
+    if (toml === "" || toml === this.#reportedSettings) return;
+    this.#reportedSettings = toml;
+    const finding = settings ? "differ from the settings of" : "need settings, which this version cannot check, on";
+    warn(`Options of Socket.IO ${finding} the node at ${host}. Put this into the settings of all nodes:\n\n${toml}\n`);
+  }
+
   /** Resolves to the address at which the linked node serves clients, if there is a link soon. */
-  async clientUrl() {
+  async clientAddress() {
     if (!this.link && this.isStarted)
       await Promise.allSettled([once(this.#events, "linked", { signal: AbortSignal.timeout(LINK_WAIT_MS) })]);
-    return this.link && this.#clientUrl;
+    return this.link && this.#clientAddress;
   }
 
   /**

@@ -4,12 +4,15 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import { Server } from "@flotilla/socket.io";
 import { connect, next } from "./clients.mjs";
-import { within } from "./cluster.mjs";
+import { until, within } from "./cluster.mjs";
 
 /** Resolves to a server that is linked to `node`. Its `url` is the application's own port. */
 export async function serve(t, cluster, { node = cluster.nodes[0], app, flotilla, ...options } = {}) {
   const http = createServer(app).listen(0, "127.0.0.1");
-  const io = new Server(http, { ...options, flotilla: { url: node.workersUrl, key: cluster.key, ...flotilla } });
+  const io = new Server(http, {
+    ...options,
+    flotilla: { url: node.workersUrl, key: cluster.key, application: "", ...flotilla },
+  });
   t.after(() => io.close());
   await once(http, "listening");
   await within("a link", io.start());
@@ -19,3 +22,10 @@ export async function serve(t, cluster, { node = cluster.nodes[0], app, flotilla
 /** Resolves to both ends of a new socket: `[client, socket]`. */
 export const pair = (t, namespace, url, options) =>
   Promise.all([connect(t, url, options), next(namespace, "connection")]);
+
+/** Like `pair`, on a cluster where sockets of earlier tests may still be handed over. */
+export async function connected(t, io, url, options) {
+  const client = await connect(t, url, options);
+  const { sockets } = io.of?.("/") ?? io;
+  return [client, await until("the client's socket", () => sockets.get(client.id))];
+}

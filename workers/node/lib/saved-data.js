@@ -1,0 +1,95 @@
+// The nodes' copy of `socket.data`, and the notes that this package keeps in it for other workers.
+"use strict";
+
+const { warnOnce } = require("./warnings");
+
+const NOTES_KEY = "$flotilla";
+
+/**
+ * @typedef {object} Notes
+ * @property {object} [handshake] the fields of the handshake that middleware has changed
+ * @property {string} [connection] the connection on which a worker has served the socket
+ */
+
+/**
+ * Removes the notes from the `data` that a node has sent.
+ * @param {any} data
+ * @returns {Notes | undefined}
+ */
+function takeNotes(data) {
+  const notes = data?.[NOTES_KEY];
+  if (notes) delete data[NOTES_KEY];
+  return notes;
+}
+
+class SavedData {
+  /** The last `data` that could be saved, as JSON text. */
+  #text;
+  /** @type {Notes | undefined} */
+  #notes;
+  #hasNewNotes = false;
+  #maxBytes;
+
+  /**
+   * @param {unknown} data as the node has it, without the notes
+   * @param {number} maxBytes
+   */
+  constructor(data, maxBytes) {
+    this.#text = JSON.stringify(data);
+    this.#maxBytes = maxBytes;
+  }
+
+  /** @param {Notes} notes */
+  addNotes(notes) {
+    this.#notes = { ...this.#notes, ...notes };
+    this.#hasNewNotes = true;
+  }
+
+  /**
+   * @param {unknown} data
+   * @returns {string | undefined} the text for the node, if it has changed
+   */
+  update(data) {
+    const text = this.#checkedText(data);
+    if (text === this.#text && !this.#hasNewNotes) return undefined;
+    this.#text = text;
+    this.#hasNewNotes = false;
+    if (!this.#notes) return text;
+    // The application's data comes first.
+    for (const notes of [this.#notes, { connection: this.#notes.connection }]) {
+      const all = `{"${NOTES_KEY}":${JSON.stringify(notes)}${text === "{}" ? "" : ","}${text.slice(1)}`;
+      if (Buffer.byteLength(all) <= this.#maxBytes) return all;
+      if (!notes.handshake) continue;
+      warnOnce(
+        "handshake",
+        `Other workers do not see what middleware wrote into socket.handshake. With socket.data, it exceeds gateway.max_data_bytes (${this.#maxBytes})`,
+      );
+    }
+    return text;
+  }
+
+  /** @param {unknown} data */
+  #checkedText(data) {
+    /** @type {(kind: string, reason: string) => string} */
+    const keepLast = (kind, reason) => {
+      warnOnce(
+        kind,
+        `socket.data is not saved, so other workers and fetchSockets() see its last saved value. ${reason}`,
+      );
+      return this.#text;
+    };
+    let text;
+    try {
+      text = JSON.stringify(data ?? {});
+    } catch (error) {
+      return keepLast("data: JSON", `Keep only JSON in it: ${error}`);
+    }
+    if (text === this.#text) return text;
+    if (!text?.startsWith("{")) return keepLast("data: type", "It must be an object");
+    const bytes = Buffer.byteLength(text);
+    if (bytes <= this.#maxBytes) return text;
+    return keepLast("data: size", `It has ${bytes} bytes, and gateway.max_data_bytes is ${this.#maxBytes}`);
+  }
+}
+
+module.exports = { SavedData, takeNotes };
