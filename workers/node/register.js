@@ -35,9 +35,12 @@ defaults.handover = "reconnect";
 defaults.application = packageName;
 handOverBeforeListeners();
 
-// `require` and `import` both end at the main file. The copy that this package builds on is loaded already.
-/** @type {NodeJS.Module} */ (require.cache[require.resolve("socket.io")]).exports = flotilla;
+// The copy that this package builds on is loaded already. For `import`, Node.js has kept its first `exports`.
+const loaded = /** @type {NodeJS.Module} */ (require.cache[require.resolve("socket.io")]);
+loaded.exports.Server = flotilla.Server;
+loaded.exports = flotilla;
 
+// For other copies, `require` and `import` both end at the main file.
 /** @type {{ load(file: string): void }} */
 const prototype = /** @type {any} */ (Module.prototype);
 const { load } = prototype;
