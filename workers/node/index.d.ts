@@ -24,6 +24,11 @@ export interface FlotillaOptions {
   drainTimeout?: number;
 }
 
+/** The JSON object that the cluster keeps for a client. Augment this interface to give your keys types. */
+export interface Session {
+  [key: string]: any;
+}
+
 // The classes keep the types of Socket.IO, so that they fit wherever a library or `socket.nsp.server` names those.
 declare module "socket.io" {
   interface ServerOptions {
@@ -31,7 +36,31 @@ declare module "socket.io" {
     flotilla?: FlotillaOptions | false;
   }
 
+  interface Socket {
+    /** Read it here, and change it with `setSession`. */
+    session: Readonly<Session>;
+    /** Sets these keys, and keeps the others. `undefined` removes a key. Later emits see the change. */
+    setSession(values: Partial<Session>): void;
+  }
+
+  interface RemoteSocket<EmitEvents, SocketData> {
+    readonly session: Readonly<Session>;
+  }
+
+  interface BroadcastOperator<EmitEvents, SocketData> {
+    /** Only the sockets whose session has each key of the filter, with a strictly equal value. */
+    session(filter: Partial<Session>): this;
+  }
+
+  interface Namespace {
+    /** Only the sockets whose session has each key of the filter, with a strictly equal value. */
+    session(filter: Partial<Session>): ReturnType<this["to"]>;
+  }
+
   interface Server {
+    /** Only the sockets whose session has each key of the filter, with a strictly equal value. */
+    session(filter: Partial<Session>): ReturnType<this["to"]>;
+
     /**
      * Begins to take clients, and resolves when the first link stands. Rejects if a node refuses the worker.
      * A server with an HTTP server starts by itself when that listens.

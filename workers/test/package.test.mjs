@@ -31,6 +31,21 @@ for (const version of ["4.6.0", devDependencies["socket.io"]]) {
       `@types/node@${devDependencies["@types/node"]}`,
     ];
     await run("npm", "install", "--prefer-offline", "--no-audit", "--ignore-scripts", ...packages);
+    const loaded = await run(
+      process.execPath,
+      "-r",
+      "@flotilla/socket.io/emitter",
+      "-p",
+      "Object.keys(require.cache).join()",
+    );
+    assert.doesNotMatch(loaded, /node_modules.socket\.io/);
+    for (const flag of ["--require", "--import"]) {
+      const probe = 'import { Server } from "socket.io"; console.log(typeof new Server().session)';
+      assert.equal(
+        await run(process.execPath, flag, "@flotilla/socket.io/register", "--input-type=module", "--eval", probe),
+        "function",
+      );
+    }
     for (const name of ["app.cts", "app.mts"]) copyFileSync(path("test/apps/typed.ts"), file(name));
     // The declarations of socket.io 4.6.0 have an error of their own. `npm run check` checks those of this package.
     await run(

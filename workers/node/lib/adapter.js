@@ -6,12 +6,13 @@ const { flagBits, wholeMilliseconds } = require("./handle");
 const { encode } = require("./payload");
 const { exceededLimit, roomNames } = require("./rooms");
 const { takeNotes } = require("./saved-data");
-const { hookNamespace } = require("./socket");
+const { filterOwnSockets, sessionsByHandshake } = require("./session-api");
+const { handleOf, hookNamespace } = require("./socket");
 const { warnOnce } = require("./warnings");
 
-/** @import { BroadcastOptions } from "socket.io-adapter" */
 /** @import { Packet } from "./engine" */
 /** @import { SocketHandle } from "./handle" */
+/** @typedef {import("socket.io-adapter").BroadcastOptions & { flags?: { session?: object } }} BroadcastOptions */
 
 /** Ends a question that no node answers. A node that works ends it earlier. */
 const QUESTION_TIMEOUT_MS = 30_000;
@@ -19,6 +20,7 @@ const QUESTION_TIMEOUT_MS = 30_000;
 /** @param {any} details a row of the frame `sockets` */
 function remoteDetails(details) {
   Object.assign(details.handshake, takeNotes(details.data)?.handshake);
+  sessionsByHandshake.set(details.handshake, details.session ?? {});
   return details;
 }
 
@@ -36,6 +38,7 @@ class ClusterAdapter extends Adapter {
     super(namespace);
     this.#worker = worker;
     hookNamespace(namespace);
+    filterOwnSockets(this, (socket) => handleOf(socket).session.values);
   }
 
   async serverCount() {
@@ -109,14 +112,18 @@ class ClusterAdapter extends Adapter {
   }
 
   /**
+   * @param {string} kind
    * @param {BroadcastOptions} options
-   * @returns {string | undefined} the fields `ns, rooms, except`, unless no socket can match
+   * @returns {string | undefined} a frame up to the end of its target, unless no socket can match
    */
-  #target(options) {
+  #target(kind, options) {
     const isLocal = options.flags?.local;
     const rooms = isLocal ? this.#ownSockets(options).map(({ id }) => id) : roomNames(options.rooms);
     if (isLocal && rooms.length === 0) return undefined;
-    return JSON.stringify([this.nsp.name, rooms, roomNames(options.except)]).slice(1, -1);
+    const fields = [kind, this.nsp.name, rooms, roomNames(options.except)];
+    const filter = options.flags?.session;
+    if (filter) this.#worker.requireSessions();
+    return JSON.stringify(filter ? ["where", filter, ...fields] : fields).slice(0, -1);
   }
 
   /**
@@ -127,10 +134,7 @@ class ClusterAdapter extends Adapter {
   #emit(target, packet, options, ask = 0, timeout = 0) {
     const { flags = {} } = options;
     const { json, attachments } = encode(packet.data);
-    this.#worker.write(
-      `["emit",${target},${json},${attachments.length},${flagBits(flags)},${ask},${timeout}]`,
-      attachments,
-    );
+    this.#worker.write(`${target},${json},${attachments.length},${flagBits(flags)},${ask},${timeout}]`, attachments);
     // Without such listeners, a broadcast costs the worker nothing for each recipient.
     if (!this.#worker.hasOutgoingListeners) return;
     packet.nsp = this.nsp.name;
@@ -148,7 +152,7 @@ class ClusterAdapter extends Adapter {
       handle?.socket.notifyOutgoingListeners(packet);
       return handle?.write(packet, options.flags ?? {});
     }
-    const target = this.#target(options);
+    const target = this.#target("emit", options);
     if (target === undefined) return;
     const step = this.#worker.link?.step;
     // Socket.IO drops a volatile packet while it is writing the previous packet.
@@ -171,7 +175,7 @@ class ClusterAdapter extends Adapter {
     const end = (/** @type {boolean} */ isComplete) => {
       for (let i = 0; isComplete && i < servers; i++) reportClients(i === 0 ? answers : 0);
     };
-    const target = this.#target(options);
+    const target = this.#target("emit", options);
     if (target === undefined) return end(true);
     const timeout = wholeMilliseconds(options.flags?.timeout ?? 1);
     this.#emit(target, packet, options, this.#worker.questions.ask({ answer, end }, timeout), timeout);
@@ -182,6 +186,7 @@ class ClusterAdapter extends Adapter {
     // An application may ask in its own shutdown code, when no node will answer any more.
     if (options.flags?.local || (this.#worker.isStopped && !this.#worker.link)) return super.fetchSockets(options);
     return new Promise((resolve, reject) => {
+      const target = this.#target("fetch", options);
       const ask = this.#worker.questions.ask(
         {
           answer: (sockets) =>
@@ -190,7 +195,7 @@ class ClusterAdapter extends Adapter {
         },
         options.flags?.timeout ?? QUESTION_TIMEOUT_MS,
       );
-      this.#worker.write(`["fetch",${this.#target(options)},${ask}]`);
+      this.#worker.write(`${target},${ask}]`);
     });
   }
 
@@ -201,29 +206,30 @@ class ClusterAdapter extends Adapter {
 
   /** @type {Adapter["addSockets"]} */
   addSockets(options, rooms) {
-    super.addSockets(options, rooms);
-    this.#changeOthers("sockets_join", options, roomNames(rooms));
+    this.#change("sockets_join", options, roomNames(rooms), () => super.addSockets(options, rooms));
   }
 
   /** @type {Adapter["delSockets"]} */
   delSockets(options, rooms) {
-    super.delSockets(options, rooms);
-    this.#changeOthers("sockets_leave", options, roomNames(rooms));
+    this.#change("sockets_leave", options, roomNames(rooms), () => super.delSockets(options, rooms));
   }
 
   /** @type {Adapter["disconnectSockets"]} */
   disconnectSockets(options, close) {
-    super.disconnectSockets(options, close);
-    this.#changeOthers("sockets_disconnect", options, Boolean(close));
+    this.#change("sockets_disconnect", options, Boolean(close), () => super.disconnectSockets(options, close));
   }
 
   /**
    * @param {string} kind
    * @param {BroadcastOptions} options
    * @param {unknown} argument
+   * @param {() => void} changeOwnSockets
    */
-  #changeOthers(kind, options, argument) {
-    if (!options.flags?.local) this.#worker.write(`["${kind}",${this.#target(options)},${JSON.stringify(argument)}]`);
+  #change(kind, options, argument, changeOwnSockets) {
+    const { local, session } = options.flags ?? {};
+    // This worker's copy of a session can be old, so the cluster alone applies a filter.
+    if (local || !session) changeOwnSockets();
+    if (!local) this.#worker.write(`${this.#target(kind, options)},${JSON.stringify(argument)}]`);
   }
 
   /** @type {Adapter["serverSideEmit"]} */

@@ -5,6 +5,7 @@ const { setTimeout: delay } = require("node:timers/promises");
 const { Connection, createRequest } = require("./engine");
 const { SocketHandle, Stage } = require("./handle");
 const { Link } = require("./link");
+const { SESSIONS_FIX } = require("./options");
 const { warn } = require("./warnings");
 
 /** The sweep takes at most `SWEEP_MS` of each interval: under one percent of the time. */
@@ -28,6 +29,7 @@ const SOCKET_FRAMES = {
   error: ({ socket }, [, , text]) => socket?._onerror(new Error(text.charAt(0).toUpperCase() + text.slice(1))),
   room: ({ socket, id }, [, , room, isMember]) => socket?.adapter.mirrorRoom(id, room, isMember),
   rooms: ({ socket, id }, [, , rooms]) => socket?.adapter.mirrorRooms(id, rooms),
+  session: ({ session }, [, , values]) => session.report(values),
 };
 
 /**
@@ -35,7 +37,8 @@ const SOCKET_FRAMES = {
  * @param {string} warning
  */
 function explained(warning) {
-  if (!/^unknown or invalid frame: \["(emit|send|ack|data|server_emit|server_answer)"/.test(warning)) return warning;
+  if (!/^unknown or invalid frame: \["(where|emit|send|ack|data|server_emit|server_answer)"/.test(warning))
+    return warning;
   return `${warning}… It was dropped. Values can be nested at most 127 levels deep, and the name of an event must be a string or a number`;
 }
 
@@ -49,6 +52,7 @@ class Dispatcher {
   lastUnackedAt = 0;
   stoppedAt = 0;
   maxDataBytes = Infinity;
+  hasSessions = false;
   /** @type {"dialling" | "serving" | "drained" | "released"} */
   state = "dialling";
   /** @type {Map<number, Connection>} */
@@ -89,6 +93,7 @@ class Dispatcher {
       this.state = "serving";
       this.#sweeps ??= setInterval(() => this.#sweep(), SWEEP_INTERVAL_MS).unref();
       this.maxDataBytes = welcome.max_data_bytes;
+      this.hasSessions = Boolean(welcome.features?.includes("sessions"));
       this.link.configure(welcome);
       this.#worker.linked(this.url, welcome);
     },
@@ -130,14 +135,14 @@ class Dispatcher {
   }
 
   /** @param {any[]} frame */
-  #connect([, number, c, id, namespace, stage, auth, details, rooms, data]) {
+  #connect([, number, c, id, namespace, stage, auth, details, rooms, data, session]) {
     const { engine, options } = this.#worker;
     const reconnects = options.handover === "reconnect";
     // Without a verdict, a new connection waits for the release, and then goes to the next worker.
     if (reconnects && this.stoppedAt !== 0 && !this.#connections.has(c)) return;
     const connection = this.#connections.get(c) ?? new Connection(engine, this.link, c, details);
     this.#connections.set(c, connection);
-    const handle = new SocketHandle(this, connection, { number, id, namespace, stage, auth, rooms, data });
+    const handle = new SocketHandle(this, connection, { number, id, namespace, stage, auth, rooms, data, session });
     if (reconnects && stage === Stage.RECOVERED && handle.isHandedOver) handle.reconnect();
     else if (connection.readyState !== "open" && stage !== Stage.NEW) handle.reconnect();
     else connection.connect(handle, { ...auth });
@@ -162,6 +167,10 @@ class Dispatcher {
     const connection = this.#connections.get(c);
     this.#connections.delete(c);
     connection?.end(connection.closeReason ?? reason);
+  }
+
+  requireSessions() {
+    if (!this.hasSessions) throw new Error(`The node at ${this.url.host} has no sessions for workers. ${SESSIONS_FIX}`);
   }
 
   saveData() {

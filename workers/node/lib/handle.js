@@ -5,6 +5,7 @@ const { PacketType } = require("./engine");
 const { encode } = require("./payload");
 const { PendingAcks } = require("./pending-acks");
 const { SavedData, takeNotes } = require("./saved-data");
+const { SessionCopy } = require("./session-copy");
 
 /** The stages of the frame `connect`. */
 const Stage = { NEW: 0, CONNECTED: 1, RECOVERED: 2 };
@@ -43,9 +44,9 @@ class SocketHandle {
   /**
    * @param {import("./dispatcher").Dispatcher} dispatcher
    * @param {import("./engine").Connection} connection
-   * @param {{ number: number, id: string, namespace: string, stage: number, auth: any, rooms: string[], data: unknown }} details
+   * @param {{ number: number, id: string, namespace: string, stage: number, auth: any, rooms: string[], data: unknown, session?: Record<string, unknown> }} details
    */
-  constructor(dispatcher, connection, { number, id, namespace, stage, auth, rooms, data }) {
+  constructor(dispatcher, connection, { number, id, namespace, stage, auth, rooms, data, session }) {
     this.dispatcher = dispatcher;
     this.link = dispatcher.link;
     this.connection = connection;
@@ -54,6 +55,7 @@ class SocketHandle {
     this.namespace = namespace;
     this.stage = stage;
     this.initialRooms = rooms;
+    this.session = new SessionCopy(session ?? {});
     this.#data = data ?? {};
     const notes = takeNotes(data);
     this.#savedData = new SavedData(this.#data, dispatcher.maxDataBytes);
@@ -94,10 +96,12 @@ class SocketHandle {
   accept() {
     if (!this.hasVerdict) this.link.send("accept", this.number);
     this.hasVerdict = true;
+    if (this.stage !== Stage.NEW) this.session.expectReports();
   }
 
   /** @param {Error} [error] */
   proceed(error) {
+    if (!error) this.session.expectReports();
     this.#proceed?.(error);
     this.#proceed = undefined;
   }
@@ -216,6 +220,13 @@ class SocketHandle {
       this.dispatcher.runningHandlers -= 1;
       this.touch();
     });
+  }
+
+  /** @param {import("./session-values").Changes} changes */
+  setSession(changes) {
+    this.dispatcher.requireSessions();
+    this.session.write(changes);
+    this.send("set_session", changes.set, changes.remove);
   }
 
   get data() {

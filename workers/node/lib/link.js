@@ -7,7 +7,7 @@ const { warn } = require("./warnings");
 
 /**
  * @typedef {{ heartbeat_ms: number, timeout_ms: number, max_message_bytes: number, max_data_bytes: number }} Limits
- * @typedef {Limits & { port: number, tls: boolean, path: string, settings?: Record<string, unknown> }} Welcome
+ * @typedef {Limits & { port: number, tls: boolean, path: string, settings?: Record<string, unknown>, features?: string[] }} Welcome
  * @typedef {{ status?: number, reason: string }} Failure `status` is that of HTTP, or a close code
  * @typedef {{ receive(frame: any[]): void, saveData(): void }} Receiver
  */

@@ -9,6 +9,8 @@ const URL_FIX =
   "Set FLOTILLA_URL (or the option flotilla.url) to the gateway.address of one or more nodes, such as ws://10.0.0.1:6001,ws://10.0.0.2:6001";
 const KEY_FIX = "Set FLOTILLA_KEY (or the option flotilla.key) to one of the gateway.keys of the nodes";
 
+const SESSIONS_FIX = "Upgrade all nodes to 0.1.2 or later";
+
 /** `register` changes these. */
 const defaults = { handover: "seamless", application: () => "" };
 
@@ -102,4 +104,14 @@ function readOptions(options) {
 
 /** @typedef {ReturnType<typeof readOptions>} Options */
 
-module.exports = { KEY_FIX, URL_FIX, WORKERS_PATH, defaults, isChosenServer, readOptions, tlsOfEnvironment, variable };
+module.exports = {
+  KEY_FIX,
+  SESSIONS_FIX,
+  URL_FIX,
+  WORKERS_PATH,
+  defaults,
+  isChosenServer,
+  readOptions,
+  tlsOfEnvironment,
+  variable,
+};

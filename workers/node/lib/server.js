@@ -3,10 +3,12 @@
 
 const { ClusterAdapter } = require("./adapter");
 const { identityParser } = require("./engine");
+const { addLocalSessions } = require("./local-sessions");
 const { watchNestHandlers } = require("./nestjs");
 const official = require("./official");
 const { isChosenServer, readOptions } = require("./options");
 const { ClientProxy } = require("./proxy");
+const { filteringAdapters } = require("./session-api");
 const { warn } = require("./warnings");
 const { Worker } = require("./worker");
 
@@ -59,7 +61,7 @@ class Server extends official.Server {
       this.bind(worker.engine);
       watchNestHandlers();
       if (common.adapter) this.adapter(common.adapter);
-    }
+    } else addLocalSessions(/** @type {any} */ (this));
     if (target || target === 0) this.attach(target);
   }
 
@@ -69,6 +71,19 @@ class Server extends official.Server {
     if (args.length === 0 || !super.adapter() || !this.#worker) return super.adapter(...args);
     warn("The adapter is ignored, because the cluster does its work. Remove it");
     return this;
+  }
+
+  /** @param {unknown[]} args */
+  of(...args) {
+    const namespace = super.of(...args);
+    // The adapter of a parent passes broadcasts on to those of its children.
+    if (namespace.children) filteringAdapters.add(namespace.adapter);
+    return namespace;
+  }
+
+  /** @param {unknown} filter */
+  session(filter) {
+    return this.sockets.session(filter);
   }
 
   /**

@@ -6,6 +6,8 @@ const { handlesByAuth } = require("./engine");
 const { Stage } = require("./handle");
 const { watchHandshake } = require("./handshake");
 const official = require("./official");
+const { replaceSessionProperty } = require("./session-api");
+const { readChanges } = require("./session-values");
 
 /** @import { SocketHandle } from "./handle" */
 
@@ -29,6 +31,19 @@ class Socket extends official.Socket {
     const handle = handles.get(this);
     // The constructor assigns an empty object before there is a handle.
     if (handle) handle.data = data;
+  }
+
+  get session() {
+    return handleOf(this).session.values;
+  }
+
+  set session(value) {
+    replaceSessionProperty(this, value);
+  }
+
+  /** @param {unknown} values */
+  setSession(values) {
+    handleOf(this).setSession(readChanges(values));
   }
 
   /** @param {import("./engine").Packet} packet */

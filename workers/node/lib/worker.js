@@ -8,7 +8,7 @@ const { Dispatcher } = require("./dispatcher");
 const { Engine } = require("./engine");
 const { frameBytes } = require("./link");
 const { differingSettings } = require("./node-settings");
-const { KEY_FIX, URL_FIX, WORKERS_PATH } = require("./options");
+const { KEY_FIX, SESSIONS_FIX, URL_FIX, WORKERS_PATH } = require("./options");
 const { NO_ATTACHMENTS } = require("./payload");
 const { Questions } = require("./questions");
 const { unwatchProcess, watchProcess, workers } = require("./shutdown");
@@ -163,7 +163,13 @@ class Worker {
     this.#clientAddress = { node, path: path.replace(/\/$/, "") };
     this.#compareSettings(url, welcome);
     this.#backlogBytes = 0;
-    for (const [frame, attachments] of this.#backlog.splice(0)) this.write(frame, attachments);
+    const backlog = this.#backlog.splice(0);
+    const known = backlog.filter(([frame]) => this.#dispatcher?.hasSessions || !frame.startsWith('["where"'));
+    if (known.length < backlog.length)
+      warn(
+        `Calls with a session filter were dropped, because the node at ${url.host} has no sessions for workers. ${SESSIONS_FIX}`,
+      );
+    for (const [frame, attachments] of known) this.write(frame, attachments);
     this.#events.emit("linked");
   }
 
@@ -188,6 +194,11 @@ class Worker {
     if (!this.link && this.isStarted)
       await Promise.allSettled([once(this.#events, "linked", { signal: AbortSignal.timeout(LINK_WAIT_MS) })]);
     return this.link && this.#clientAddress;
+  }
+
+  /** Throws if the linked node knows no session filters. Without a link, `linked` makes that check later. */
+  requireSessions() {
+    if (this.link) this.#dispatcher?.requireSessions();
   }
 
   /**

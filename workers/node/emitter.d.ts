@@ -1,0 +1,56 @@
+import type { SecureContextOptions } from "node:tls";
+
+export interface EmitterOptions {
+  /** The `push.address` of one or more nodes, as `http://` or `https://` URLs. Default: `FLOTILLA_PUSH_URL`. */
+  url?: string | string[];
+  /** One of the nodes' `push.keys`. Default: `FLOTILLA_PUSH_KEY`. */
+  key?: string;
+  /** For `https://`, such as `{ ca }`. Default: the file `FLOTILLA_TLS_CA`. */
+  tls?: SecureContextOptions;
+  /** Milliseconds for which a call is repeated. Default: `FLOTILLA_PUSH_TIMEOUT`, else 30000. */
+  timeout?: number;
+}
+
+/** The reason with which a call rejects. */
+export interface PushError extends Error {
+  /** A code of the HTTP API, `Unreachable` or `BadAnswer`. */
+  code: string;
+  happened: "no" | "unknown";
+  status?: number;
+}
+
+type Events = Record<string, any>;
+type AnyEvents = Record<string, (...args: any[]) => void>;
+
+/** A target. Its calls resolve when the cluster has committed them. */
+export interface BroadcastOperator<EmitEvents extends Events = AnyEvents> {
+  /** An empty array reaches nobody. */
+  to(rooms: string | string[]): BroadcastOperator<EmitEvents>;
+  in(rooms: string | string[]): BroadcastOperator<EmitEvents>;
+  except(rooms: string | string[]): BroadcastOperator<EmitEvents>;
+  /** Only the sockets whose session has each key of the filter, with a strictly equal value. */
+  session(filter: Record<string, any>): BroadcastOperator<EmitEvents>;
+  readonly volatile: BroadcastOperator<EmitEvents>;
+  /** Has no effect. */
+  compress(compress: boolean): BroadcastOperator<EmitEvents>;
+  emit<Event extends keyof EmitEvents & string>(event: Event, ...args: Parameters<EmitEvents[Event]>): Promise<void>;
+  socketsJoin(rooms: string | string[]): Promise<void>;
+  socketsLeave(rooms: string | string[]): Promise<void>;
+  disconnectSockets(close?: boolean): Promise<void>;
+}
+
+export interface Emitter<EmitEvents extends Events = AnyEvents> extends BroadcastOperator<EmitEvents> {}
+
+export class Emitter<EmitEvents extends Events = AnyEvents> {
+  constructor(options?: EmitterOptions);
+  /** The form of `@socket.io/redis-emitter`. The client and its options are ignored. */
+  constructor(redisClient: { publish: Function }, redisOptions?: object, namespace?: string);
+
+  readonly nsp: string;
+  /** An emitter for another namespace. The calls of both keep one order. */
+  of(namespace: string): Emitter<EmitEvents>;
+  /** Throws, because the HTTP API reaches only clients. */
+  serverSideEmit(...args: any[]): void;
+  /** Resolves when all earlier calls have succeeded or failed. */
+  flush(): Promise<void>;
+}

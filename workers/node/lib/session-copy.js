@@ -1,0 +1,69 @@
+// A worker's copy of a session: what the node has last reported, with the worker's own writes that are still on their way.
+"use strict";
+
+const { isDeepStrictEqual } = require("node:util");
+const { applyChanges } = require("./session-values");
+
+/** @import { Changes, Values } from "./session-values" */
+
+/** No report follows a write that the cluster refuses. After this long, the node's last report counts. */
+const REPORT_WAIT_MS = 2000;
+
+class SessionCopy {
+  #reported;
+  /** @type {Map<string, unknown[]> | undefined} the written values of each key, the oldest first; `undefined` removes */
+  #unreported;
+  /** @type {NodeJS.Timeout | undefined} */
+  #timer;
+  #expectsReports = false;
+
+  /** @param {Values} session */
+  constructor(session) {
+    /** @type {Values} */
+    this.values = this.#reported = Object.freeze(session);
+  }
+
+  /** @param {Changes} changes */
+  write(changes) {
+    const before = this.values;
+    this.values = applyChanges(before, changes);
+    const unreported = (this.#unreported ??= new Map());
+    for (const key of [...Object.keys(changes.set), ...changes.remove]) {
+      if (isDeepStrictEqual(before[key], this.values[key])) continue;
+      if (!unreported.has(key)) unreported.set(key, []);
+      unreported.get(key).push(this.values[key]);
+    }
+    this.#awaitReports();
+  }
+
+  /** A node reports nothing while the socket is in the middleware, however long that takes. */
+  expectReports() {
+    this.#expectsReports = true;
+    this.#awaitReports();
+  }
+
+  #awaitReports() {
+    if (!this.#expectsReports || !this.#unreported) return;
+    clearTimeout(this.#timer);
+    this.#timer = setTimeout(() => {
+      this.#unreported = undefined;
+      this.values = this.#reported;
+    }, REPORT_WAIT_MS).unref();
+  }
+
+  /** @param {Values} session */
+  report(session) {
+    this.#reported = Object.freeze(session);
+    /** @type {Changes} */
+    const own = { set: Object.create(null), remove: [] };
+    for (const [key, written] of this.#unreported ?? []) {
+      written.splice(0, written.findIndex((value) => isDeepStrictEqual(value, session[key])) + 1);
+      if (written.length === 0) this.#unreported?.delete(key);
+      else if (written.at(-1) === undefined) own.remove.push(key);
+      else own.set[key] = written.at(-1);
+    }
+    this.values = applyChanges(session, own);
+  }
+}
+
+module.exports = { SessionCopy };
