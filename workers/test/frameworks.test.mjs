@@ -81,14 +81,17 @@ for (const [framework, { app, preload, exit, call, callSlowly }] of Object.entri
     };
     await everybodyWrites("first", [first, second]);
 
-    // The idle client shows when the worker has begun to stop. The other one has a running handler.
+    // The writer has a running handler. The other client shows when the time for handlers without a promise is over.
     const [writer] = users;
     const idle = open(t, nodes[0].url);
-    assert.equal((await within("a login", call(idle, "login", { name: "idle" }))).pid, first.pid);
     const slow = callSlowly(writer.client, { text: "slow", isSlow: true });
     await next(writer.client, "begun");
+    idle.emit("unanswered");
+    assert.equal((await within("a login", call(idle, "login", { name: "idle" }))).pid, first.pid);
+    const { engine } = writer.client.io;
     const stopped = first.stop("SIGTERM");
     await next(idle, "disconnect");
+    assert.equal(engine.readyState, "open");
     first.child.kill("SIGUSR2");
     await within("the slow call", slow);
     expected.push(`${writer.name}: slow`);

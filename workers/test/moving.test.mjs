@@ -109,7 +109,7 @@ test("SIGINT lets a running handler finish", async (t) => {
 
 for (const handover of ["seamless", "reconnect"]) {
   test(`with handover "${handover}", close waits for a handler that returns no promise`, async (t) => {
-    const io = await serve(t, { flotilla: { handover } });
+    const io = await serve(t, { flotilla: { handover, drainTimeout: 120_000 } });
     const [client, socket] = await connected(t, io, node.url);
     // The clock stands still, so that a busy machine cannot use up the time that such a handler gets.
     t.mock.timers.enable({ apis: ["Date"], now: Date.now() });
