@@ -1,7 +1,7 @@
 """Handles the Socket.IO events of a Flotilla cluster with asyncio."""
 
 from .dispatcher import RefusedError
-from .link import ConfigurationError
+from .settings import ConfigurationError
 from .socket import Socket
 from .worker import Worker
 

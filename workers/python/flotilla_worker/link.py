@@ -1,136 +1,172 @@
-"""The WebSocket to one node: frames, attachments and questions."""
+"""Keeps one link to the cluster with asyncio: reads, writes, hands the clients over, and dials the next node."""
 
 import asyncio
-import itertools
-import json
-from collections.abc import AsyncIterator, Callable, Sequence
-from typing import Any
+import contextlib
+import threading
+from collections.abc import Callable, Coroutine
+from typing import Any, Protocol
 
 from websockets.asyncio.client import ClientConnection, connect
-from websockets.exceptions import InvalidStatus, InvalidURI
+from websockets.exceptions import WebSocketException
 
-URL_FIX = "Set FLOTILLA_URL to the gateway.address of one or more nodes, such as ws://10.0.0.1:6001"
-KEY_FIX = "Set FLOTILLA_KEY to one of the gateway.keys of the nodes"
-# Room in a message for its brackets.
-ENVELOPE_BYTES = 32
+from .outbox import Outbox
+from .payload import Frame, parse_message, restore_attachments
+from .settings import Nodes
 
-
-class ConfigurationError(Exception):
-    """The address or the key is wrong, so another attempt cannot help."""
-
-
-async def dial(url: str, key: str) -> ClientConnection:
-    headers = {"Authorization": f"Bearer {key}".strip()}
-    try:
-        return await connect(
-            f"{url}/v1/workers", additional_headers=headers, compression=None, max_size=None, proxy=None
-        )
-    except InvalidURI:
-        raise ConfigurationError(f"The address of a node is missing or invalid. {URL_FIX}") from None
-    except InvalidStatus as error:
-        if error.response.status_code == 401:
-            raise ConfigurationError(f"The node at {url} refused the key. {KEY_FIX}") from None
-        if error.response.status_code in (200, 400, 404):
-            raise ConfigurationError(f"{url} takes no workers. {URL_FIX}") from None
-        raise
+# Seconds for running handlers: while the clients wait, and after other workers have taken them over.
+RELEASE_WAIT, FINISH_WAIT = 0.5, 4.5
+# Seconds in which a node must answer a dial, the hello, `drain` or `release`.
+NODE_WAIT = 10
 
 
-def restore_attachments(args: list[Any], attachments: list[Any]) -> None:
-    containers: list[Any] = [args]
-    for container in containers:
-        for key, item in container.items() if isinstance(container, dict) else enumerate(container):
-            if (
-                isinstance(item, dict)
-                and item.get("_placeholder") is True
-                and item.get("num") in range(len(attachments))
-            ):
-                container[key] = attachments[int(item["num"])]
-            elif isinstance(item, dict | list):
-                containers.append(item)
+class Receiver(Protocol):
+    """The sockets of one link."""
+
+    def receive(self, frame: Frame) -> None:
+        """Starts the handlers of a frame."""
+
+    def save_data(self) -> None:
+        """Called before each message to the node."""
+
+    def prepare_release(self) -> None:
+        """Called before the last message whose `data` reaches the next worker."""
+
+    def end(self, is_released: bool) -> None:
+        """Called when the link has closed, after a handover or without one."""
 
 
-def to_json(value: object, default: Callable[[object], object] | None = None) -> str:
-    return json.dumps(value, separators=(",", ":"), allow_nan=False, default=default)
+# Gets the URL of the node, the content of its `welcome`, and the outbox of the new link.
+OpenReceiver = Callable[[str, dict[str, Any], Outbox], Receiver]
 
 
-def parse_integer(text: str) -> float:
-    """`int` refuses very long numbers, and a client must not be able to end the link with one."""
-    return int(text) if len(text) < 600 else float(text)
+class Uplink:
+    """The links of one worker, one after the other, and the tasks of its handlers."""
+
+    def __init__(self, open_receiver: OpenReceiver) -> None:
+        self._open_receiver = open_receiver
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._link: Link | None = None
+        self._is_stopping = False
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        """Runs a handler. A handover waits for it."""
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    def stop(self) -> None:
+        self._is_stopping = True
+        if self._link:
+            self._link.leaving.set()
+
+    async def serve(self, nodes: Nodes) -> None:
+        """Serves until `stop`. Raises `ConfigurationError` if a node refuses the worker before its first link."""
+        while not self._is_stopping:
+            url, failure = nodes.next_url(), None
+            try:
+                await self._serve_node(nodes, url)
+            except* (OSError, WebSocketException) as errors:
+                failure = errors.exceptions[0]
+            if failure:
+                await asyncio.sleep(nodes.failed(url, failure))
+
+    async def _serve_node(self, nodes: Nodes, url: str) -> None:
+        async with connect(
+            url, additional_headers=nodes.headers, compression=None, max_size=None, proxy=None, open_timeout=NODE_WAIT
+        ) as websocket:
+            await websocket.send(nodes.hello())
+            frames = await asyncio.wait_for(read_frames(websocket), NODE_WAIT)
+            if self._is_stopping:
+                return
+            nodes.linked()
+            self._link = Link(websocket, frames[0][1], lambda *args: self._open_receiver(url, *args), self._tasks)
+            await self._link.serve(frames)
+
+
+async def read_frames(websocket: ClientConnection) -> list[Frame]:
+    count, frames = parse_message(await websocket.recv())
+    if count:
+        restore_attachments(frames, [await websocket.recv() for _ in range(count)])
+    return frames
 
 
 class Link:
-    def __init__(self, websocket: ClientConnection) -> None:
-        self.websocket = websocket
-        self.max_bytes = 2**20
-        self.questions: dict[int, asyncio.Future[list[Any]]] = {}
-        self.asks = itertools.count(1)
-        self._pending: list[tuple[str, list[bytes]]] = []
+    """The WebSocket to one node, from its `welcome` on."""
+
+    def __init__(
+        self,
+        websocket: ClientConnection,
+        welcome: dict[str, Any],
+        open_receiver: Callable[[dict[str, Any], Outbox], Receiver],
+        tasks: set[asyncio.Task[None]],
+    ) -> None:
+        self.leaving, self._drained, self._released = asyncio.Event(), asyncio.Event(), asyncio.Event()
+        self._steps = {"stopping": self.leaving, "drained": self._drained, "released": self._released}
+        self._websocket = websocket
+        self._tasks = tasks
+        self._loop, self._thread = asyncio.get_running_loop(), threading.get_ident()
         self._handled = 0
         self._has_work = asyncio.Event()
         # Held while a message is handled, so that its effects are not sent without its `done`.
         self._turn = asyncio.Lock()
+        self._outbox = Outbox(welcome["max_message_bytes"], self._wake)
+        self._receiver = open_receiver(welcome, self._outbox)
 
-    def send(self, *frame: object) -> None:
-        self._queue(to_json(frame), [])
+    def _wake(self) -> None:
+        if threading.get_ident() == self._thread:
+            return self._has_work.set()
+        with contextlib.suppress(RuntimeError):  # The loop has closed.
+            self._loop.call_soon_threadsafe(self._has_work.set)
 
-    def send_args(self, head: Sequence[object], args: Sequence[object], tail: Sequence[object]) -> None:
-        """Sends the frame `[*head, args, k, *tail]`, with the bytes in `args` as attachments."""
-        attachments: list[bytes] = []
+    async def serve(self, first_frames: list[Frame]) -> None:
+        try:
+            async with asyncio.TaskGroup() as group:
+                reader, writer = group.create_task(self._read(first_frames)), group.create_task(self._write())
+                await self.leaving.wait()
+                await self._hand_over()
+                reader.cancel()
+                writer.cancel()
+        finally:
+            self._outbox.close()
+            self._receiver.end(self._released.is_set())
 
-        def detach(value: object) -> object:
-            if not isinstance(value, bytes | bytearray | memoryview):
-                raise TypeError(f"{type(value).__name__} is neither JSON nor bytes")
-            attachments.append(bytes(value))
-            return {"_placeholder": True, "num": len(attachments) - 1}
-
-        start = to_json([*head, args], detach)
-        self._queue(f"{start[:-1]},{to_json([len(attachments), *tail])[1:]}", attachments)
-
-    def _queue(self, text: str, attachments: list[bytes]) -> None:
-        if len(text) + sum(map(len, attachments)) + ENVELOPE_BYTES >= self.max_bytes:
-            raise ValueError("The packet is too large. Raise gateway.max_message_bytes on the nodes")
-        self._pending.append((text, attachments))
-        self._has_work.set()
-
-    async def frames(self) -> AsyncIterator[list[Any]]:
-        """Yields the node's frames. A frame is done when the caller asks for the next one."""
+    async def _read(self, frames: list[Frame]) -> None:
         while True:
-            count, *frames = json.loads(await self.websocket.recv(), parse_int=parse_integer)
-            attachments = iter([await self.websocket.recv() for _ in range(count)])
             async with self._turn:
                 for frame in frames:
-                    if frame[0] in ("event", "answer") and frame[3]:
-                        restore_attachments(frame[2], list(itertools.islice(attachments, frame[3])))
-                    yield frame
+                    if step := self._steps.get(frame[0]):
+                        step.set()
+                    else:
+                        self._receiver.receive(frame)
                 # Lets each new handler run up to its first wait.
                 await asyncio.sleep(0)
                 self._handled += len(frames)
                 self._has_work.set()
+            frames = await read_frames(self._websocket)
 
-    async def keep_writing(self, save_data: Callable[[], None]) -> None:
+    async def _write(self) -> None:
         while await self._has_work.wait():
-            await self.flush(save_data)
+            await self._flush()
 
-    async def flush(self, save_data: Callable[[], None]) -> None:
-        """Sends effects, `data` and `done` as one message, unless they exceed the node's limit."""
+    async def _flush(self) -> None:
         async with self._turn:
-            save_data()
-            if self._handled:
-                self.send("done", self._handled)
-            pending, self._pending, self._handled = self._pending, [], 0
+            self._receiver.save_data()
             self._has_work.clear()
-            start, size = 0, ENVELOPE_BYTES
-            for index, (text, attachments) in enumerate(pending):
-                frame_size = len(text) + 1 + sum(map(len, attachments))
-                if size + frame_size > self.max_bytes:
-                    await self._write(pending[start:index])
-                    start, size = index, ENVELOPE_BYTES
-                size += frame_size
-            if pending:
-                await self._write(pending[start:])
+            handled, self._handled = self._handled, 0
+            for message in self._outbox.take_messages(handled):
+                await self._websocket.send(message)
 
-    async def _write(self, frames: list[tuple[str, list[bytes]]]) -> None:
-        attachments = [attachment for _, attachments in frames for attachment in attachments]
-        await self.websocket.send(f"[{len(attachments)},{','.join(text for text, _ in frames)}]")
-        for attachment in attachments:
-            await self.websocket.send(attachment)
+    async def _hand_over(self) -> None:
+        self._outbox.send("drain")
+        await asyncio.wait_for(self._drained.wait(), NODE_WAIT)
+        await self._finish_handlers(RELEASE_WAIT)
+        self._receiver.prepare_release()
+        await self._finish_handlers(0)
+        self._outbox.send("release")
+        await asyncio.wait_for(self._released.wait(), NODE_WAIT)
+        await self._finish_handlers(FINISH_WAIT)
+
+    async def _finish_handlers(self, seconds: float) -> None:
+        if self._tasks:
+            await asyncio.wait(self._tasks, timeout=seconds)
+        await asyncio.wait_for(self._flush(), NODE_WAIT)

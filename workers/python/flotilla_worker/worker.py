@@ -1,23 +1,18 @@
-"""Holds the handlers of an application, and keeps one link to the cluster."""
+"""Holds the handlers of an application, and its calls to the whole cluster."""
 
 import asyncio
-import itertools
-import os
-import platform
-import random
 import signal
-from collections.abc import Callable
-from typing import TypeVar
+from collections.abc import Callable, Iterable
+from typing import Any, TypeVar
 
-from websockets.exceptions import WebSocketException
-
-from .dispatcher import Dispatcher, Handler, log
-from .link import Link, dial, to_json
-from .socket import room_names
+from .dispatcher import Dispatcher, Handler
+from .link import Uplink
+from .outbox import Outbox
+from .payload import encode_args, frame_with_args, room_names
+from .settings import Nodes, log
 
 H = TypeVar("H", bound=Handler)
-Rooms = str | list[str] | tuple[str, ...] | set[str]
-HANDOVER_SECONDS = 25
+Rooms = str | int | Iterable[str | int]
 
 
 class Worker:
@@ -25,13 +20,10 @@ class Worker:
 
     def __init__(self, url: str | None = None, key: str | None = None) -> None:
         self.linked = asyncio.Event()
-        self._urls = [part.strip().rstrip("/") for part in (url or os.environ.get("FLOTILLA_URL", "")).split(",")]
-        self._key = key or os.environ.get("FLOTILLA_KEY", "")
+        self._url, self._key = url, key
         self._handlers: dict[str, dict[str, Handler]] = {"/": {}}
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._uplink = Uplink(self._open)
         self._dispatcher: Dispatcher | None = None
-        self._is_stopping = False
-        self._failures = 0
 
     def on(self, event: str, namespace: str = "/") -> Callable[[H], H]:
         """Registers a function or a coroutine function. It gets the socket and the arguments, and returns the ack."""
@@ -44,17 +36,14 @@ class Worker:
 
     def emit(self, event: str, *args: object, to: Rooms = (), skip: Rooms = (), namespace: str = "/") -> None:
         """Emits to rooms on all nodes, or to the whole namespace. Raises `ConnectionError` unless `linked` is set."""
-        if not (self._dispatcher and self.linked.is_set()):
-            raise ConnectionError("the worker has no link to a node")
-        self._dispatcher.link.send_args(
-            ("emit", namespace, room_names(to), room_names(skip)), (event, *args), (0, 0, 0)
-        )
+        if to is None:
+            log.warning("emit(%r, to=None) reaches nobody. To reach the whole namespace, leave `to` out", event)
+        head = ("emit", namespace, room_names(to), room_names(skip))
+        self._linked().outbox.write(frame_with_args(head, encode_args((event, *args)), (0, 0, 0)))
 
     def stop(self) -> None:
         """Makes `serve` hand the clients over and return."""
-        self._is_stopping = True
-        if self._dispatcher:
-            self._dispatcher.leaving.set()
+        self._uplink.stop()
 
     async def run(self) -> None:
         """Serves until SIGTERM or Ctrl-C."""
@@ -64,38 +53,14 @@ class Worker:
 
     async def serve(self) -> None:
         """Serves until `stop`, and dials the next node when a link ends. Raises `ConfigurationError`."""
-        urls = itertools.cycle(random.sample(self._urls, len(self._urls)))
-        while not self._is_stopping:
-            url = next(urls)
-            try:
-                async with await dial(url, self._key) as websocket:
-                    await websocket.send(to_json({"version": 1, "name": f"{platform.node()[:50]}-{os.getpid()}"}))
-                    await self._serve_link(Link(websocket))
-            except* (OSError, WebSocketException) as errors:
-                self._failures += 1
-                if self._failures <= len(self._urls):
-                    log.warning("no link to the node at %s: %r", url, errors.exceptions[0])
-                await asyncio.sleep(min(0.05 * self._failures, 1) * random.uniform(0.5, 1))
+        await self._uplink.serve(Nodes(self._url, self._key))
 
-    async def _serve_link(self, link: Link) -> None:
-        dispatcher = self._dispatcher = Dispatcher(link, self._handlers, self._tasks)
-        try:
-            async with asyncio.TaskGroup() as group:
-                reader = group.create_task(self._read(dispatcher))
-                writer = group.create_task(link.keep_writing(dispatcher.save_data))
-                if not self._is_stopping:
-                    await dispatcher.leaving.wait()
-                await asyncio.wait_for(dispatcher.hand_over(), HANDOVER_SECONDS)
-                reader.cancel()
-                writer.cancel()
-        finally:
-            self.linked.clear()
-            dispatcher.end()
+    def _open(self, _url: str, _welcome: dict[str, Any], outbox: Outbox) -> Dispatcher:
+        self._dispatcher = Dispatcher(outbox, self._handlers, self._uplink.spawn, self.linked.clear)
+        self.linked.set()
+        return self._dispatcher
 
-    async def _read(self, dispatcher: Dispatcher) -> None:
-        async for frame in dispatcher.link.frames():
-            if frame[0] == "welcome":
-                dispatcher.link.max_bytes = frame[1]["max_message_bytes"]
-                self._failures = 0
-                self.linked.set()
-            dispatcher.receive(frame)
+    def _linked(self) -> Dispatcher:
+        if not (self._dispatcher and self.linked.is_set()):
+            raise ConnectionError("the worker has no link to a node")
+        return self._dispatcher

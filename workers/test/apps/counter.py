@@ -1,7 +1,9 @@
 """The application for `lib/load.mjs` and `python.test.mjs`."""
 
 import asyncio
+import datetime
 import os
+import threading
 
 from flotilla_worker import RefusedError, Worker
 
@@ -48,6 +50,24 @@ async def ask(socket, value):
 @worker.on("kick me")
 def kick(socket):
     socket.disconnect()
+
+
+@worker.on("emit from a thread")
+def emit_from_thread(socket):
+    threading.Timer(0.05, socket.emit, ["from a thread"]).start()
+
+
+@worker.on("spoil data")
+async def spoil_data(socket):
+    socket.data["time"] = datetime.datetime.now()
+    return "spoilt"
+
+
+@worker.on("join")
+def join(socket, rooms):
+    socket.join(rooms)
+    worker.emit("joined", to=dict.fromkeys(rooms).keys())
+    return sorted(socket.rooms - {socket.id})
 
 
 @worker.on("disconnect")

@@ -1,0 +1,95 @@
+"""Python values as the nodes want them: JSON, attachments and names of rooms."""
+
+import itertools
+import json
+from collections.abc import Iterable, Sequence
+from typing import Any, NamedTuple
+
+Frame = list[Any]
+Binary = bytes | bytearray | memoryview
+# What `to_json` raises.
+JSON_ERRORS = (TypeError, ValueError, RecursionError)
+
+to_json = json.JSONEncoder(separators=(",", ":"), allow_nan=False).encode
+
+
+class Payload(NamedTuple):
+    """The JSON text of arguments or of a frame, with the attachments that its placeholders name."""
+
+    text: str
+    attachments: Sequence[bytes] = ()
+
+    @property
+    def size(self) -> int:
+        size = len(self.text) if self.text.isascii() else len(self.text.encode())
+        return size + sum(map(len, self.attachments))
+
+
+def placeholder(value: Binary, attachments: list[bytes]) -> object:
+    attachments.append(bytes(value))
+    return {"_placeholder": True, "num": len(attachments) - 1}
+
+
+def encode_args(args: Sequence[object]) -> Payload:
+    attachments: list[bytes] = []
+
+    def detach(value: object) -> object:
+        if not isinstance(value, Binary):
+            raise TypeError(f"{type(value).__name__} is neither JSON nor bytes")
+        return placeholder(value, attachments)
+
+    return Payload(json.dumps(args, separators=(",", ":"), allow_nan=False, default=detach), attachments)
+
+
+def encode_frame(*elements: object) -> Payload:
+    return Payload(to_json(elements))
+
+
+def frame_with_args(head: Sequence[object], args: Payload, tail: Sequence[object]) -> Payload:
+    """The frame `[*head, args, k, *tail]`."""
+    return Payload(f"{to_json(head)[:-1]},{args.text},{to_json([len(args.attachments), *tail])[1:]}", args.attachments)
+
+
+def parse_message(text: str | bytes) -> tuple[int, list[Frame]]:
+    """Returns the number of attachments that follow, and the frames."""
+    try:
+        count, *frames = json.loads(text)
+    except ValueError:
+        # `int` refuses very long numbers, and a client must not be able to end the link with one.
+        count, *frames = json.loads(text, parse_int=lambda digits: int(digits) if len(digits) < 600 else float(digits))
+    return count, frames
+
+
+def restore_attachments(frames: list[Frame], attachments: Iterable[str | bytes]) -> None:
+    remaining = iter(attachments)
+    for frame in frames:
+        if frame[0] in ("event", "answer") and frame[3]:
+            replace_placeholders(frame[2], list(itertools.islice(remaining, frame[3])))
+
+
+def replace_placeholders(args: list[Any], attachments: list[Any]) -> None:
+    containers: list[Any] = [args]
+    for container in containers:
+        for key, item in container.items() if isinstance(container, dict) else enumerate(container):
+            if (
+                isinstance(item, dict)
+                and item.get("_placeholder") is True
+                and item.get("num") in range(len(attachments))
+            ):
+                container[key] = attachments[int(item["num"])]
+            elif isinstance(item, dict | list):
+                containers.append(item)
+
+
+def room_name(room: object) -> str:
+    """Converts to valid Unicode, because names often come from clients."""
+    return str(room).encode(errors="replace").decode()
+
+
+def room_names(*rooms: object) -> list[str]:
+    """Each argument is one room, or an iterable of rooms."""
+    return [
+        room_name(room)
+        for item in rooms
+        for room in (item if isinstance(item, Iterable) and not isinstance(item, str | Binary | dict) else [item])
+    ]

@@ -1,0 +1,88 @@
+"""Where a worker finds the nodes, what it tells them, and when it dials again."""
+
+import itertools
+import logging
+import os
+import platform
+import random
+from urllib.parse import urlsplit
+
+from websockets.exceptions import ConnectionClosed, InvalidStatus
+
+from .payload import to_json
+
+URL_FIX = "Set FLOTILLA_URL to the gateway.address of one or more nodes, such as ws://10.0.0.1:6001"
+KEY_FIX = "Set FLOTILLA_KEY to one of the gateway.keys of the nodes"
+# Close codes: the node does not understand this worker, or the cluster runs another application.
+REFUSAL_CODES = (4400, 4409)
+
+log = logging.getLogger("flotilla_worker")
+
+
+class ConfigurationError(Exception):
+    """A setting is wrong or a node lacks a feature, so another attempt cannot help."""
+
+
+def link_url(address: str) -> str:
+    """Takes `http://` for `ws://`, and a path for a proxy in front of the node."""
+    address = address.strip().rstrip("/").removesuffix("/v1/workers")
+    if address.startswith("http"):
+        address = "ws" + address.removeprefix("http")
+    try:
+        parts = urlsplit(address)
+        if parts.scheme in ("ws", "wss") and parts.hostname and parts.port != 0 and "@" not in parts.netloc:
+            return f"{address}/v1/workers"
+    except ValueError:
+        pass
+    raise ConfigurationError(f"The address of a node is missing or invalid. {URL_FIX}")
+
+
+class Nodes:
+    """The nodes that a worker dials in turn."""
+
+    def __init__(self, url: str | None = None, key: str | None = None) -> None:
+        urls = [link_url(part) for part in (url or os.environ.get("FLOTILLA_URL", "")).split(",")]
+        key = (key or os.environ.get("FLOTILLA_KEY", "")).strip()
+        if not (key.isascii() and key.isprintable()):
+            raise ConfigurationError(f"The key must be printable ASCII. {KEY_FIX}")
+        self.headers = {"Authorization": f"Bearer {key}".strip()}
+        self._count = len(urls)
+        self._urls = itertools.cycle(random.sample(urls, len(urls)))
+        self._failures = 0
+        self._was_linked = False
+        self._logged_faults: set[str] = set()
+
+    def next_url(self) -> str:
+        return next(self._urls)
+
+    def hello(self) -> str:
+        name = f"{platform.node()[:50]}-{os.getpid()}"
+        return to_json({"version": 1, "name": name, "application": os.environ.get("FLOTILLA_APPLICATION", "")})
+
+    def linked(self) -> None:
+        self._failures, self._was_linked = 0, True
+        self._logged_faults.clear()
+
+    def failed(self, url: str, error: BaseException) -> float:
+        """Returns the seconds until the next attempt. Raises for a wrong setting, but only before the first link."""
+        node = urlsplit(url).netloc
+        fault = misconfiguration(node, error)
+        if fault and not self._was_linked:
+            raise ConfigurationError(fault) from None
+        self._failures += 1
+        if fault and fault not in self._logged_faults:
+            self._logged_faults.add(fault)
+            log.warning("no link: %s", fault)
+        elif not fault and self._failures <= self._count:
+            log.warning("no link to the node at %s: %r", node, error)
+        return min(0.05 * self._failures, 1) * random.uniform(0.5, 1)
+
+
+def misconfiguration(node: str, error: BaseException) -> str | None:
+    if isinstance(error, InvalidStatus) and error.response.status_code == 401:
+        return f"The node at {node} refused the key. {KEY_FIX}"
+    if isinstance(error, InvalidStatus) and error.response.status_code in (200, 400, 404):
+        return f"{node} takes no workers. {URL_FIX}"
+    if isinstance(error, ConnectionClosed) and error.rcvd and error.rcvd.code in REFUSAL_CODES:
+        return f"The node at {node} refused this worker: {error.rcvd.reason}"
+    return None
