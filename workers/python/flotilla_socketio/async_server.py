@@ -1,0 +1,209 @@
+"""`socketio.AsyncServer` with its clients on a cluster."""
+
+import asyncio
+import contextvars
+import inspect
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable, Hashable
+from typing import Any
+
+from socketio import asgi, async_server  # type: ignore[import-untyped]
+
+from flotilla_worker import ConfigurationError
+from flotilla_worker.link import Uplink
+
+from . import process
+from .base_server import BaseServer, prepare, target
+from .bridge import Bridge
+from .dispatcher import Job
+from .proxy import LINK_WAIT, AsyncProxy
+from .sessions import Session
+from .settings import has_cluster
+
+Message = dict[str, Any]
+
+
+class Tasks:
+    """Runs handlers as tasks, which start in the order of their creation."""
+
+    def __init__(self, uplink: Uplink) -> None:
+        self._uplink = uplink
+        self._locks: dict[Hashable, asyncio.Lock] = {}
+        self._users = Counter[Hashable]()
+
+    async def call(self, function: Callable[..., Any], *args: object) -> Any:
+        result = function(*args)
+        return await result if inspect.iscoroutine(result) else result
+
+    def submit(self, lane: Hashable, job: Job, is_exclusive: bool) -> None:
+        if is_exclusive or lane in self._locks:
+            self._users[lane] += 1
+            self._uplink.spawn(self._run_in_lane(lane, self._locks.setdefault(lane, asyncio.Lock()), job, is_exclusive))
+        else:
+            self._uplink.spawn(job())
+
+    async def _run_in_lane(self, lane: Hashable, lock: asyncio.Lock, job: Job, is_exclusive: bool) -> None:
+        try:
+            async with lock:
+                if is_exclusive:
+                    return await job()
+        finally:
+            self._users[lane] -= 1
+            if not self._users[lane]:
+                del self._users[lane], self._locks[lane]
+        await job()
+
+
+class AsyncServer(BaseServer, async_server.AsyncServer):  # type: ignore[misc]
+    def __init__(
+        self,
+        client_manager: Any = None,
+        logger: Any = False,
+        json: Any = None,
+        async_handlers: bool = True,
+        namespaces: Any = None,
+        **options: Any,
+    ) -> None:
+        options.update(client_manager=client_manager, async_handlers=async_handlers, namespaces=namespaces)
+        super().__init__(logger=logger, json=json, **prepare(options))
+        self._serving: asyncio.Task[None] | None = None
+        if has_cluster():
+            self._uplink = Uplink(lambda *link: bridge.link(*link))
+            self._proxy = AsyncProxy(self.eio)
+            bridge = self._join_cluster(Tasks(self._uplink), options)
+
+    @property
+    def _is_serving(self) -> bool:
+        return self._serving is not None and not self._serving.done()
+
+    async def start(self) -> None:
+        """Begins to take clients, without waiting for a node. Most web servers call it by themselves."""
+        if self.bridge and not self._serving:
+            process.check_alone(self)
+            self.bridge.is_started = True
+            self._serving = asyncio.create_task(self._serve(self.bridge), context=contextvars.Context())
+
+    async def _serve(self, bridge: Bridge) -> None:
+        try:
+            await self._uplink.serve(bridge.nodes)
+        except ConfigurationError as error:
+            process.fail(error)
+        finally:
+            self._proxy.close()
+
+    async def shutdown(self) -> None:
+        """Hands the clients over to other workers."""
+        if self._serving:
+            self._uplink.stop()
+            await asyncio.shield(self._serving)
+        await super().shutdown()
+
+    def attach(self, app: Any, socketio_path: str = "socket.io") -> None:
+        if not self.bridge:
+            return super().attach(app, socketio_path)  # type: ignore[no-any-return]
+        self.eio._async["create_route"](app, self, f"/{socketio_path.strip('/')}/")
+        if self.async_mode == "aiohttp":
+            self.bridge.registry.extra_environ["aiohttp.app"] = app
+
+            async def start_last(_app: object) -> None:
+                await self.start()
+
+            app.on_startup.append(start_last)
+            app.on_shutdown.insert(0, lambda _app: self.shutdown())
+        elif self.async_mode == "sanic":
+            app.after_server_start(lambda *_: self.start())
+            app.before_server_stop(lambda *_: self.shutdown())
+
+    async def handle_request(self, *args: Any, **options: Any) -> Any:
+        if not self.bridge:
+            return await super().handle_request(*args, **options)
+        await self.start()
+        environ = self.eio._async["translate_request"](*args, **options)
+        if inspect.isawaitable(environ):
+            environ = await environ
+        deadline = time.monotonic() + LINK_WAIT
+        while self._is_serving and not self.bridge.client_port and time.monotonic() < deadline:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        return await self._proxy.forward(self.bridge.client_port, environ) if environ else None
+
+    async def emit(
+        self,
+        event: str,
+        data: Any = None,
+        to: Any = None,
+        room: Any = None,
+        skip_sid: Any = None,
+        namespace: str | None = None,
+        callback: Callable[..., object] | None = None,
+        ignore_queue: bool = False,
+    ) -> None:
+        if not self.bridge:
+            await super().emit(event, data, to, room, skip_sid, namespace, callback, ignore_queue)
+            return
+        self.bridge.emit(event, data, namespace or "/", target(to, room), skip_sid, callback, ignore_queue)
+        # A loop that only emits must let the link run.
+        if not self.bridge.is_linked:
+            await asyncio.sleep(0)
+        while self.bridge.is_full:  # noqa: ASYNC110
+            await asyncio.sleep(0.001)
+
+    async def enter_room(self, sid: str, room: Any, namespace: str | None = None) -> None:
+        if self.bridge:
+            self.bridge.change_room("join", sid, room, namespace or "/")
+        else:
+            await super().enter_room(sid, room, namespace)
+
+    async def leave_room(self, sid: str, room: Any, namespace: str | None = None) -> None:
+        if self.bridge:
+            self.bridge.change_room("leave", sid, room, namespace or "/")
+        else:
+            await super().leave_room(sid, room, namespace)
+
+    async def close_room(self, room: Any, namespace: str | None = None) -> None:
+        if self.bridge:
+            self.bridge.close_room(room, namespace or "/")
+        else:
+            await super().close_room(room, namespace)
+
+    async def disconnect(self, sid: str, namespace: str | None = None, ignore_queue: bool = False) -> None:
+        if self.bridge:
+            await self.bridge.disconnect(sid, namespace or "/")
+        else:
+            await super().disconnect(sid, namespace, ignore_queue)
+
+    async def get_session(self, sid: str, namespace: str | None = None) -> Session:
+        if self.bridge:
+            return self.bridge.socket(sid, namespace).session
+        return await super().get_session(sid, namespace)  # type: ignore[no-any-return]
+
+    async def save_session(self, sid: str, session: Session, namespace: str | None = None) -> None:
+        if self.bridge:
+            self.bridge.save_session(sid, session, namespace)
+        else:
+            await super().save_session(sid, session, namespace)
+
+
+class ASGIApp(asgi.ASGIApp):  # type: ignore[misc]
+    """Takes clients after the start-up of the application, and hands them over before its shutdown."""
+
+    async def lifespan(
+        self, scope: Message, receive: Callable[[], Awaitable[Message]], send: Callable[[Message], Awaitable[None]]
+    ) -> None:
+        server = self.engineio_server
+
+        async def receive_event() -> Message:
+            event = await receive()
+            if event["type"] == "lifespan.shutdown":
+                await server.shutdown()
+            return event
+
+        async def send_event(event: Message) -> None:
+            if event["type"] == "lifespan.startup.complete":
+                await server.start()
+            await send(event)
+
+        if getattr(server, "bridge", None):
+            await super().lifespan(scope, receive_event, send_event)
+        else:
+            await super().lifespan(scope, receive, send)

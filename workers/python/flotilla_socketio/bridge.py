@@ -1,0 +1,232 @@
+"""The calls of a python-socketio server as frames, across all its links. Both kinds of servers use it."""
+
+import itertools
+from collections.abc import Callable, Hashable
+from typing import Any, Protocol
+
+from flotilla_worker.outbox import Outbox
+from flotilla_worker.payload import Payload, encode_frame, frame_with_args, room_name, room_names
+from flotilla_worker.settings import Nodes
+
+from .codec import arguments, encode
+from .dispatcher import Dispatcher, Job
+from .environ import Environ
+from .proxy import ClientPort
+from .registry import Registry
+from .sessions import Session
+from .settings import log, node_settings, reconnects_at_handover
+from .socket import Socket, current
+
+MAX_BACKLOG_BYTES = 16 * 2**20
+
+
+class Runner(Protocol):
+    """Runs handlers as tasks, threads or greenlets."""
+
+    def submit(self, lane: Hashable, job: Job, is_exclusive: bool) -> None:
+        """A job starts when the one before it in its lane has ended, or waits and is not exclusive."""
+
+    async def call(self, function: Callable[..., Any], *args: object) -> Any:
+        """Calls code of the application."""
+
+
+class Bridge:
+    def __init__(self, server: Any, runner: Runner, options: dict[str, Any]) -> None:
+        self.server = server
+        self.runner = runner
+        self.nodes = Nodes()
+        self.reconnects = reconnects_at_handover()
+        self.registry = Registry(server)
+        self.callbacks: dict[int, Callable[..., object]] = {}
+        self.transports: dict[int, str] = {}
+        self.client_port: ClientPort | None = None
+        self.open_flask_session: Callable[[Environ], object] | None = None
+        self.is_started = False
+        self._node_settings = node_settings(options)
+        self._dispatcher: Dispatcher | None = None
+        self._asks = itertools.count(1)
+        self._backlog: list[Payload] = []
+        self._backlog_bytes = 0
+        self._warnings: set[str] = set()
+
+    def warn_once(self, subject: str, message: str) -> None:
+        if subject not in self._warnings:
+            self._warnings.add(subject)
+            log.warning("%s", message)
+
+    def link(self, url: str, welcome: dict[str, Any], outbox: Outbox) -> Dispatcher:
+        if self._node_settings:
+            lines = "\n".join(self._node_settings)
+            self.warn_once("settings", f"options of this server need these settings on the nodes:\n{lines}")
+        with self.registry.lock:
+            dispatcher = self._dispatcher = Dispatcher(self, outbox)
+            self.client_port = ClientPort.of(url, welcome)
+            backlog, self._backlog, self._backlog_bytes = self._backlog, [], 0
+            self._warnings.discard("backlog")
+            for frame in backlog:
+                try:
+                    outbox.write(frame)
+                except ValueError as error:
+                    log.warning("an emit was dropped: %s", error)
+        log.info("linked to the node %s", welcome["node"])
+        return dispatcher
+
+    def unlink(self) -> None:
+        with self.registry.lock:
+            self._dispatcher = self.client_port = None
+            self.callbacks.clear()
+            self.transports.clear()
+
+    @property
+    def is_full(self) -> bool:
+        """Whether a sender should wait for the link."""
+        dispatcher = self._dispatcher
+        return dispatcher is not None and dispatcher.outbox.is_full
+
+    @property
+    def is_linked(self) -> bool:
+        return self._dispatcher is not None
+
+    def encode(self, args: tuple[object, ...]) -> Payload:
+        return encode(args, self.server.packet_class.json)
+
+    def _write(self, frame: Payload) -> None:
+        """Sends a frame that any node can carry out. The caller holds the lock."""
+        if self._dispatcher:
+            return self._dispatcher.outbox.write(frame)
+        if self._backlog_bytes > MAX_BACKLOG_BYTES:
+            return self.warn_once(
+                "backlog", "16 MiB of emits wait for a node of FLOTILLA_URL. Further ones are dropped"
+            )
+        self._backlog_bytes += frame.size
+        self._backlog.append(frame)
+
+    def _local(self, sid: object, namespace: str) -> Socket | None:
+        socket = self.registry.get(sid, namespace)
+        return socket if socket and not socket.outbox.is_closed else None
+
+    def _is_muted(self) -> bool:
+        """Whether the caller is a `connect` handler that runs again after a handover. Its effects are dropped.
+
+        Also notes that the calling handler may have changed its session before this effect.
+        """
+        caller = current.get()
+        if caller and caller.is_open and self._dispatcher:
+            self._dispatcher.touch(caller)
+        return caller is not None and caller.is_taken_over and caller.is_connecting
+
+    def emit(
+        self,
+        event: str,
+        data: object,
+        namespace: str,
+        to: object,
+        skip_sid: object,
+        callback: Callable[..., object] | None,
+        is_local: bool,
+    ) -> None:
+        self.server.logger.info('emitting event "%s" to %s [%s]', event, to or "all", namespace)
+        rooms, skip = None if to is None else room_names(to), [] if skip_sid is None else room_names(skip_sid)
+        # A handler that waits for an answer would never end without it.
+        if (self._is_muted() and not callback) or rooms == []:
+            return
+        args = self.encode((event, *arguments(data)))
+        with self.registry.lock:
+            if is_local:
+                for socket in self.registry.members(namespace, rooms):
+                    if socket.sid not in skip:
+                        self._send(socket, args, callback)
+            elif rooms and len(rooms) == 1 and rooms[0] not in skip and (one := self._local(rooms[0], namespace)):
+                self._send(one, args, callback)
+            else:
+                self._broadcast(namespace, rooms or [], skip, args, callback)
+
+    def _ask(self, callback: Callable[..., object] | None) -> int:
+        if not callback:
+            return 0
+        ask = next(self._asks)
+        self.callbacks[ask] = callback
+        return ask
+
+    def _send(self, socket: Socket, args: Payload, callback: Callable[..., object] | None) -> None:
+        frame = frame_with_args(("send", socket.number), args, (0, self._ask(callback)))
+        if not (self._hold(socket, frame) or self._hold(current.get(), frame)):
+            socket.outbox.write(frame)
+
+    def _broadcast(
+        self, namespace: str, rooms: list[str], skip: list[str], args: Payload, callback: Callable[..., object] | None
+    ) -> None:
+        caller = current.get()
+        if caller and caller.held is not None and caller.is_connecting and not self._reaches_early(caller, rooms):
+            skip = [*skip, caller.sid]
+        frame = frame_with_args(("emit", namespace, rooms, skip), args, (0, self._ask(callback), 0))
+        if not self._hold(caller, frame):
+            self._write(frame)
+
+    def _reaches_early(self, socket: Socket, rooms: list[str]) -> bool:
+        """Whether python-socketio would send an emit of the `connect` handler to the new socket, too."""
+        if rooms:
+            return any(room == socket.sid or room in socket.rooms for room in rooms)
+        return not hasattr(self.server.manager, "is_pre_connected")
+
+    def _hold(self, socket: Socket | None, frame: Payload) -> bool:
+        if socket is None or socket.held is None or socket.has_ended:
+            return False
+        socket.outbox.check(frame)
+        socket.held.append(frame)
+        return True
+
+    def change_room(self, kind: str, sid: object, room: object, namespace: str) -> None:
+        """`kind` is "join" or "leave"."""
+        if not isinstance(room, Hashable) or room is None:
+            raise TypeError(f"A room is a string or a number, not {type(room).__name__}")
+        if self._is_muted():
+            return
+        with self.registry.lock:
+            if socket := self._local(sid, namespace):
+                (self.registry.enter if kind == "join" else self.registry.leave)(socket, room)
+                socket.send(kind, [room_name(room)])
+            else:
+                self._write(encode_frame(f"sockets_{kind}", namespace, [room_name(sid)], [], [room_name(room)]))
+
+    def close_room(self, room: object, namespace: str) -> None:
+        names = [room_name(room)]
+        if self._is_muted():
+            return
+        with self.registry.lock:
+            for socket in self.registry.members(namespace, names):
+                self.registry.leave(socket, room)
+            frame = encode_frame("sockets_leave", namespace, names, [], names)
+            if not self._hold(current.get(), frame):
+                self._write(frame)
+
+    async def disconnect(self, sid: object, namespace: str) -> None:
+        with self.registry.lock:
+            socket, dispatcher = self._local(sid, namespace), self._dispatcher
+            if self._is_muted() and socket is not current.get():
+                return
+            if not (socket and dispatcher):
+                return self._write(encode_frame("sockets_disconnect", namespace, [room_name(sid)], [], False))
+            if socket.is_connecting:
+                return dispatcher.refuse(socket, {"message": "Connection rejected by server"})
+            socket.release_held()
+            socket.send("disconnect", False)
+        await dispatcher.close(socket, "server disconnect")
+
+    def socket(self, sid: object, namespace: str | None) -> Socket:
+        """For a caller that may change the session."""
+        socket = self.registry.get(sid, namespace or "/")
+        if not socket:
+            raise KeyError("Session not found")
+        if dispatcher := self._dispatcher:
+            dispatcher.touch(socket)
+        return socket
+
+    def save_session(self, sid: object, session: Session, namespace: str | None) -> None:
+        self.socket(sid, namespace).session = session
+        # The link may have looked at the old session meanwhile.
+        self.socket(sid, namespace)
+
+    def transport(self, sid: object, namespace: str | None) -> str:
+        socket = self.socket(sid, namespace)
+        return self.transports.get(socket.connection_number) or str(socket.connection["transport"])

@@ -1,0 +1,40 @@
+"""Encodes arguments with the JSON module of the application."""
+
+import json
+from collections.abc import Sequence
+from typing import Any
+
+from flotilla_worker.payload import JSON_ERRORS, Binary, Payload, placeholder, to_json
+
+DEFAULT_MODULE = "engineio.json"
+
+
+def arguments(data: object) -> tuple[object, ...]:
+    """A tuple is several arguments, and `None` is none."""
+    return data if isinstance(data, tuple) else () if data is None else (data,)
+
+
+def encode(args: Sequence[object], module: Any = json) -> Payload:
+    if module is json or getattr(module, "__name__", "") == DEFAULT_MODULE:
+        try:
+            return Payload(to_json(args))
+        except JSON_ERRORS:
+            pass
+    attachments: list[bytes] = []
+    text = module.dumps(detach(args, attachments), separators=(",", ":"))
+    if isinstance(text, bytes):
+        text = text.decode()
+    # Python writes these words although JSON has none of them. A node would end the link.
+    if "NaN" in text or "Infinity" in text:
+        text = to_json(json.loads(text, parse_constant=lambda _: None))
+    return Payload(text, attachments)
+
+
+def detach(value: object, attachments: list[bytes]) -> object:
+    if isinstance(value, Binary):
+        return placeholder(value, attachments)
+    if isinstance(value, dict):
+        return {key: detach(item, attachments) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [detach(item, attachments) for item in value]
+    return value

@@ -1,0 +1,250 @@
+"""The sockets of one link: turns the node's frames into calls of the application's handlers."""
+
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from socketio.exceptions import ConnectionRefusedError as RefusedError  # type: ignore[import-untyped]
+
+from flotilla_worker.outbox import Outbox
+from flotilla_worker.payload import JSON_ERRORS, Frame, frame_with_args
+from flotilla_worker.socket import NEW
+
+from .codec import arguments
+from .environ import is_origin_allowed
+from .settings import log
+from .socket import Socket, current
+
+if TYPE_CHECKING:
+    from .bridge import Bridge
+
+# Handlers are coroutines here, also for a server with threads. There they block, and never yield.
+Job = Callable[[], Coroutine[Any, Any, None]]
+Refusal = dict[str, Any]
+
+# The reasons of Socket.IO, and those that python-socketio has for them.
+REASONS = {
+    "client namespace disconnect": "client disconnect",
+    "server namespace disconnect": "server disconnect",
+    "server shutting down": "server disconnect",
+    "forced close": "server disconnect",
+    "forced server close": "server disconnect",
+    "ping timeout": "ping timeout",
+    "transport close": "transport close",
+}
+
+
+class Dispatcher:
+    def __init__(self, bridge: "Bridge", outbox: Outbox) -> None:
+        self.outbox = outbox
+        self._bridge = bridge
+        self._server = bridge.server
+        self._registry = bridge.registry
+        self._sockets: dict[int, Socket] = {}
+        self._touched: set[Socket] = set()
+
+    def receive(self, frame: Frame) -> None:
+        match frame:
+            case ["event" | "connected" | "disconnected" | "room" | "rooms", number, *_]:
+                if socket := self._sockets.get(number):
+                    self._receive_for(socket, frame)
+            case ["connect", *_]:
+                self._add(Socket(self.outbox, frame))
+            case ["upgraded", number, transport, *_]:
+                self._bridge.transports[number] = transport
+            case ["closed", number, *_]:
+                self._bridge.transports.pop(number, None)
+            case ["namespace", question, name, *_]:
+                self.outbox.send("verdict", question, None if self._has_namespace(name) else "Unable to connect")
+            case ["answer", ask, args, *_] if ask in self._bridge.callbacks:
+                callback = self._bridge.callbacks[ask]
+                self._bridge.runner.submit(object(), partial(self._call_back, callback, args), False)
+            case ["answered", ask, *_]:
+                self._bridge.callbacks.pop(ask, None)
+            case ["warning", message, *_]:
+                log.warning("the node reports: %s", message)
+
+    def _receive_for(self, socket: Socket, frame: Frame) -> None:
+        match frame:
+            case ["event", _, [event, *args], _, ack, *_] if event not in self._server.reserved_events:
+                job = partial(self._handle, socket, event, args, ack)
+                self._bridge.runner.submit(socket.eio_sid, job, not self._server.async_handlers)
+            case ["connected", *_]:
+                # The greeting travels with the `done` of this frame. Without both, the next worker greets.
+                with self._registry.lock:
+                    socket.release_held()
+                if self._server.always_connect:
+                    self._submit(socket, self._admit, socket)
+            case ["disconnected", _, reason, *_]:
+                del self._sockets[socket.number]
+                self._submit(socket, self.close, socket, REASONS.get(reason, "transport error"))
+            case ["room", _, room, is_member, *_]:
+                self._registry.mirror(socket, room, is_member)
+            case ["rooms", _, rooms, *_]:
+                self._registry.set_rooms(socket, rooms)
+
+    def _submit(self, socket: Socket, job: Callable[..., Coroutine[Any, Any, None]], *args: object) -> None:
+        """The later handlers of the connection wait for the end of this one, as in python-socketio."""
+        self._bridge.runner.submit(socket.eio_sid, partial(job, *args), True)
+
+    def _has_namespace(self, name: str) -> bool:
+        server = self._server
+        known = (server.handlers, server.namespace_handlers, server.namespaces)
+        return server.namespaces == "*" or any(name in names for names in known)
+
+    def _add(self, socket: Socket) -> None:
+        if socket.is_taken_over and self._bridge.reconnects:
+            return self._reconnect(socket)
+        if not self._has_namespace(socket.namespace):
+            return socket.send("refuse", {"message": "Unable to connect"})
+        # A client can recover its socket before the node of its old connection has reported the end.
+        if old := self._registry.get(socket.sid, socket.namespace):
+            self._submit(socket, self.close, old, "transport close")
+        self._sockets[socket.number] = socket
+        if socket.stage == NEW and self._server.always_connect:
+            self._accept(socket)
+        else:
+            self._submit(socket, self._admit, socket)
+
+    def _accept(self, socket: Socket) -> None:
+        if not socket.has_verdict:
+            socket.has_verdict = True
+            socket.send("accept")
+
+    def _reconnect(self, socket: Socket) -> None:
+        """Makes the client connect again by itself, with fresh credentials."""
+        self.outbox.send("close", socket.connection_number)
+        self._accept(socket)
+
+    async def _admit(self, socket: Socket) -> None:
+        if socket.has_ended:
+            return
+        current.set(socket)
+        try:
+            self._registry.add(socket)
+            refusal = await self._connect(socket)
+        except Exception:
+            log.exception("the handler of 'connect' failed for socket %s", socket.sid)
+            refusal = {"message": "Internal error"}
+        with self._registry.lock:
+            socket.is_connecting = False
+            if socket.has_ended:
+                return
+            if refusal:
+                return self.refuse(socket, refusal)
+            if socket.has_saved_flask_session and self._bridge.open_flask_session:
+                self._bridge.open_flask_session(socket.environ)
+            socket.restore_sessions()
+            socket.is_open = True
+            self.touch(socket)
+            self._accept(socket)
+
+    async def _connect(self, socket: Socket) -> Refusal | None:
+        if not is_origin_allowed(self._server.eio, socket.environ):
+            origin = socket.environ["HTTP_ORIGIN"]
+            self._bridge.warn_once("origin", f"a page of {origin!r} was refused. Add it to cors_allowed_origins")
+            return {"message": "Not an accepted origin"}
+        trigger = partial(self._bridge.runner.call, self._server._trigger_event, "connect", socket.namespace)
+        try:
+            try:
+                result = await trigger(socket.sid, socket.environ, socket.auth or None)
+            except TypeError as error:
+                # The parameter for `auth` is optional.
+                if socket.auth or not lacks_parameter(error):
+                    raise
+                result = await trigger(socket.sid, socket.environ)
+        except RefusedError as error:
+            return dict(error.error_args)
+        except ConnectionRefusedError:
+            return {"message": "Connection refused by server"}
+        return dict(RefusedError().error_args) if result is False else None
+
+    def refuse(self, socket: Socket, refusal: Refusal) -> None:
+        self._sockets.pop(socket.number, None)
+        self._registry.remove(socket)
+        socket.release_held()
+        if socket.is_taken_over:
+            self._reconnect(socket)
+        elif socket.has_verdict:
+            socket.send("disconnect", False)
+        else:
+            try:
+                socket.send("refuse", refusal)
+            except JSON_ERRORS:
+                log.exception("the data of the refusal of socket %s cannot be sent", socket.sid)
+                socket.send("refuse", {"message": str(refusal.get("message"))})
+
+    async def _handle(self, socket: Socket, event: str, args: list[Any], ack: int) -> None:
+        if not socket.is_open:
+            return
+        current.set(socket)
+        self._server.logger.info('received event "%s" from %s [%s]', event, socket.sid, socket.namespace)
+        self._touched.add(socket)
+        try:
+            trigger = self._server._trigger_event
+            result = await self._bridge.runner.call(trigger, event, socket.namespace, socket.sid, *args)
+            if ack and result is not self._server.not_handled:
+                answer = self._bridge.encode(arguments(result))
+                self.outbox.write(frame_with_args(("ack", socket.number), answer, (ack,)))
+        except Exception:
+            log.exception("the handler of %r failed for socket %s", event, socket.sid)
+        self.touch(socket)
+
+    async def _call_back(self, callback: Callable[..., object], args: list[Any]) -> None:
+        try:
+            await self._bridge.runner.call(callback, *args)
+        except Exception:
+            log.exception("the callback of an emit failed")
+
+    async def close(self, socket: Socket, reason: str) -> None:
+        """Runs the `disconnect` handler once. The socket keeps its rooms and its session until the handler ends."""
+        with self._registry.lock:
+            was_open, socket.is_open = socket.is_open, False
+            if not was_open:
+                return
+            socket.release_held()
+        # python-socketio has reasons since 5.12.
+        args = (socket.sid, reason) if hasattr(self._server, "reason") else (socket.sid,)
+        try:
+            await self._bridge.runner.call(self._server._trigger_event, "disconnect", socket.namespace, *args)
+        except Exception:
+            log.exception("the handler of 'disconnect' failed for socket %s", socket.sid)
+        finally:
+            self._registry.remove(socket)
+
+    def touch(self, socket: Socket) -> None:
+        """Notes that the session may have changed."""
+        self._touched.add(socket)
+        self.outbox.wake()
+
+    def save_data(self) -> None:
+        with self._registry.lock:
+            while self._touched:
+                socket = self._touched.pop()
+                try:
+                    socket.save_data()
+                except (*JSON_ERRORS, RuntimeError):
+                    log.exception("the session of socket %s cannot be saved", socket.sid)
+
+    def prepare_release(self) -> None:
+        sockets = list(self._sockets.values())
+        self._touched.update(sockets)
+        if self._bridge.reconnects:
+            for number in {socket.connection_number for socket in sockets}:
+                self.outbox.send("close", number)
+            for socket in sockets:
+                self._submit(socket, self.close, socket, "server disconnect")
+
+    def end(self, is_released: bool) -> None:
+        """If the link broke, the clients of its node count as disconnected. The others live on in another worker."""
+        self._bridge.unlink()
+        for socket in list(self._sockets.values()):
+            lives_on = not self._bridge.reconnects and (is_released or socket.connection["remote"])
+            if lives_on or not socket.is_open:
+                self._registry.remove(socket)
+            else:
+                self._submit(socket, self.close, socket, "transport close")
+
+
+def lacks_parameter(error: TypeError) -> bool:
+    return "positional argument" in str(error)

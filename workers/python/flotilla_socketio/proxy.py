@@ -1,0 +1,275 @@
+"""Passes the Socket.IO requests that reach the application's own port on to a node."""
+
+import asyncio
+import contextlib
+import os
+from collections.abc import Callable
+from typing import Any, NamedTuple
+from urllib.parse import quote, urlsplit
+
+from websockets.asyncio.client import connect
+from websockets.exceptions import WebSocketException
+
+from flotilla_worker import ConfigurationError
+from flotilla_worker.link import NODE_WAIT
+
+from .blocking_socket import BlockingWebSocket, open_stream
+from .environ import Environ
+
+Headers = list[tuple[str, str]]
+# The proxy sets these headers itself.
+OWN_HEADERS = ("connection", "keep-alive", "upgrade", "te", "transfer-encoding", "expect", "content-length")
+RESPONSE_HEADERS = ("content-type", "content-encoding", "set-cookie", "cache-control", "etag", "retry-after", "vary")
+LINK_ERRORS = (OSError, WebSocketException)
+# Seconds for which a request waits for a link.
+LINK_WAIT = 5
+
+
+class Response(NamedTuple):
+    status: str
+    headers: Headers
+    body: bytes
+
+
+NO_NODE = Response(
+    "503 Service Unavailable", [("Content-Type", "text/plain")], b"no Flotilla node can take this request"
+)
+TOO_LARGE = Response(
+    "413 Content Too Large", [("Content-Type", "text/plain")], b"the body exceeds max_http_buffer_size"
+)
+PREFLIGHT = Response("204 No Content", [], b"")
+
+
+class ClientPort(NamedTuple):
+    """Where a node serves clients. Only the link decides this, never a request."""
+
+    host: str
+    port: int
+    is_secure: bool
+    path: str
+
+    @classmethod
+    def of(cls, link_url: str, welcome: dict[str, Any]) -> "ClientPort":
+        path = welcome["path"].rstrip("/")
+        if address := client_url():
+            return cls(*address, path)
+        return cls(urlsplit(link_url).hostname or "", welcome["port"], welcome["tls"], path)
+
+    def target(self, environ: Environ) -> str:
+        """The application may serve clients at another path than the nodes."""
+        file = environ["PATH_INFO"].rpartition("/")[2]
+        query = environ.get("RAW_URI", "").partition("?")[2] or environ.get("QUERY_STRING", "")
+        return f"{self.path}/{quote(file) if file.endswith(('.js', '.map')) else ''}?{quote(query, '%&=+/:,;@')}"
+
+    def websocket_url(self, environ: Environ) -> str:
+        """Its host becomes the `Host` header. The connection goes to `host` and `port`."""
+        host = quote(environ.get("HTTP_HOST") or "localhost", ":[]")
+        return f"{'wss' if self.is_secure else 'ws'}://{host}{self.target(environ)}"
+
+    def request(self, environ: Environ, address: str, body: bytes) -> bytes:
+        """With HTTP/1.0, the node answers without chunks and then closes."""
+        headers = [*forwarded_headers(environ, address), ("content-length", str(len(body)))]
+        lines = [f"{environ['REQUEST_METHOD']} {self.target(environ)} HTTP/1.0", *map(": ".join, headers), "", ""]
+        return "\r\n".join(lines).encode("latin-1", "replace") + body
+
+
+def client_url() -> tuple[str, int, bool] | None:
+    if not (text := os.environ.get("FLOTILLA_CLIENT_URL")):
+        return None
+    with contextlib.suppress(ValueError):
+        url = urlsplit(text)
+        if url.scheme in ("http", "https") and url.hostname:
+            return url.hostname, url.port or (443 if url.scheme == "https" else 80), url.scheme == "https"
+    raise ConfigurationError("Set FLOTILLA_CLIENT_URL to a URL such as http://10.0.0.1:3001")
+
+
+def forwarded_headers(environ: Environ, address: str) -> Headers:
+    headers = {key[5:].lower().replace("_", "-"): value for key, value in environ.items() if key.startswith("HTTP_")}
+    if environ.get("CONTENT_TYPE"):
+        headers["content-type"] = environ["CONTENT_TYPE"]
+    headers.setdefault("x-forwarded-proto", environ["wsgi.url_scheme"])
+    headers["x-forwarded-for"] = ", ".join(filter(None, [headers.get("x-forwarded-for"), address]))
+    return [
+        (name, value)
+        for name, value in headers.items()
+        if name not in OWN_HEADERS and not name.startswith("sec-websocket-") and f"{name}{value}".isprintable()
+    ]
+
+
+def websocket_headers(environ: Environ, address: str) -> Headers:
+    headers = forwarded_headers(environ, address)
+    return [(name, value) for name, value in headers if name != "host" and value.isascii()]
+
+
+def parse_response(raw: bytes) -> Response:
+    head, is_complete, body = raw.partition(b"\r\n\r\n")
+    if not is_complete:
+        return NO_NODE
+    status, *lines = head.decode("latin-1").split("\r\n")
+    headers = [(name, value.strip()) for name, _, value in (line.partition(":") for line in lines)]
+    return Response(status.partition(" ")[2], [pair for pair in headers if pair[0].lower() in RESPONSE_HEADERS], body)
+
+
+def wants_websocket(environ: Environ) -> bool:
+    return bool(environ.get("HTTP_UPGRADE", "").lower() == "websocket")
+
+
+def body_length(environ: Environ) -> int:
+    length = environ.get("CONTENT_LENGTH") or "0"
+    return int(length) if length.isdecimal() else 0
+
+
+class AsyncProxy:
+    """Uses the drivers of python-engineio, which hide the differences between web servers."""
+
+    def __init__(self, eio: Any) -> None:
+        self._eio = eio
+        self._closers: set[Callable[[], object]] = set()
+
+    def close(self) -> None:
+        """Ends the requests in progress, which would keep the web server from stopping."""
+        for close in list(self._closers):
+            close()
+
+    async def forward(self, node: ClientPort | None, environ: Environ) -> Any:
+        response = NO_NODE
+        if environ["REQUEST_METHOD"] == "OPTIONS":
+            response = PREFLIGHT
+        elif body_length(environ) > self._eio.max_http_buffer_size:
+            response = TOO_LARGE
+        elif node:
+            with contextlib.suppress(*LINK_ERRORS, ValueError):
+                if wants_websocket(environ):
+                    return await self._forward_websocket(node, environ)
+                response = await self._forward_http(node, environ)
+        answer = {"status": response.status, "headers": response.headers, "response": response.body}
+        return await self._eio._make_response(answer, environ)
+
+    async def _forward_http(self, node: ClientPort, environ: Environ) -> Response:
+        body = b""
+        while len(body) < body_length(environ):
+            if not (part := await environ["wsgi.input"].read(body_length(environ) - len(body))):
+                break
+            body += part
+        dialling = asyncio.open_connection(node.host, node.port, ssl=node.is_secure or None)
+        reader, writer = await asyncio.wait_for(dialling, NODE_WAIT)
+        self._closers.add(writer.close)
+        try:
+            writer.write(node.request(environ, peer_address(environ), body))
+            return parse_response(await reader.read())
+        finally:
+            self._closers.discard(writer.close)
+            writer.close()
+
+    async def _forward_websocket(self, node: ClientPort, environ: Environ) -> Any:
+        tls: dict[str, Any] = {"server_hostname": node.host} if node.is_secure else {}
+        upstream = await connect(
+            node.websocket_url(environ),
+            host=node.host,
+            port=node.port,
+            additional_headers=websocket_headers(environ, peer_address(environ)),
+            user_agent_header=None,
+            compression=None,
+            max_size=None,
+            proxy=None,
+            ping_interval=None,
+            **tls,
+        )
+
+        async def pass_down(client: Any) -> None:
+            # Each web server has its own error for a client that has gone.
+            with contextlib.suppress(Exception):
+                async for message in upstream:
+                    await client.send(message)
+            with contextlib.suppress(Exception):
+                await client.close()
+
+        async def relay(client: Any) -> None:
+            down = asyncio.create_task(pass_down(client))
+            with contextlib.suppress(Exception):
+                while (message := await client.wait()) is not None:
+                    await upstream.send(message)
+            await upstream.close()
+            await down
+
+        self._closers.add(upstream.transport.close)
+        try:
+            return await self._eio._async["websocket"](relay, self._eio)(environ)
+        finally:
+            self._closers.discard(upstream.transport.close)
+            upstream.transport.close()
+
+
+def peer_address(environ: Environ) -> str:
+    """The drivers for asyncio put a fixed address into `REMOTE_ADDR`."""
+    if request := environ.get("aiohttp.request"):
+        return str(request.remote or "")
+    return str((environ.get("asgi.scope", {}).get("client") or [""])[0])
+
+
+class BlockingProxy:
+    def __init__(self, eio: Any) -> None:
+        self._eio = eio
+        self._closers: set[Callable[[], object]] = set()
+
+    def close(self) -> None:
+        for close in list(self._closers):
+            close()
+
+    def forward(self, node: ClientPort | None, environ: Environ, start_response: Callable[..., object]) -> Any:
+        response, upstream = NO_NODE, None
+        if environ["REQUEST_METHOD"] == "OPTIONS":
+            response = PREFLIGHT
+        elif body_length(environ) > self._eio.max_http_buffer_size:
+            response = TOO_LARGE
+        elif node:
+            with contextlib.suppress(*LINK_ERRORS, ValueError):
+                if wants_websocket(environ):
+                    upstream = self._dial(node, environ)
+                else:
+                    response = self._forward_http(node, environ)
+        if upstream:
+            return self._relay(upstream, environ, start_response)
+        start_response(response.status, response.headers + self._eio._cors_headers(environ))
+        return [response.body]
+
+    def _forward_http(self, node: ClientPort, environ: Environ) -> Response:
+        body = environ["wsgi.input"].read(body_length(environ)) if body_length(environ) else b""
+        stream = open_stream(self._eio.async_mode, node.host, node.port, node.is_secure)
+        self._closers.add(stream.interrupt)
+        try:
+            stream.socket.sendall(node.request(environ, environ.get("REMOTE_ADDR", ""), body))
+            return parse_response(b"".join(iter(stream.read, b"")))
+        finally:
+            self._closers.discard(stream.interrupt)
+            stream.socket.close()
+
+    def _dial(self, node: ClientPort, environ: Environ) -> BlockingWebSocket:
+        stream = open_stream(self._eio.async_mode, node.host, node.port, node.is_secure)
+        headers = websocket_headers(environ, environ.get("REMOTE_ADDR", ""))
+        return BlockingWebSocket(self._eio, stream, node.websocket_url(environ), dict(headers))
+
+    def _relay(self, upstream: BlockingWebSocket, environ: Environ, start_response: Callable[..., object]) -> Any:
+        def pass_down(client: Any) -> None:
+            # Each web server has its own error for a client that has gone.
+            with contextlib.suppress(Exception):
+                while True:
+                    client.send(upstream.recv())
+            with contextlib.suppress(Exception):
+                client.close()
+
+        def relay(client: Any) -> list[bytes]:
+            down = self._eio.start_background_task(pass_down, client)
+            with contextlib.suppress(Exception):
+                while (message := client.wait()) is not None:
+                    upstream.send(message)
+            upstream.stream.interrupt()
+            down.join()
+            return []
+
+        self._closers.add(upstream.stream.interrupt)
+        try:
+            return self._eio._async["websocket"](relay, self._eio)(environ, start_response)
+        finally:
+            self._closers.discard(upstream.stream.interrupt)
+            upstream.stream.socket.close()

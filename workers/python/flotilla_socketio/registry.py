@@ -1,0 +1,89 @@
+"""The sockets of this worker by their ids, mirrored into the manager of python-socketio."""
+
+import threading
+from collections import Counter
+from typing import Any
+
+from flotilla_worker.payload import room_name
+
+from .environ import Environ, environ_of
+from .socket import Socket
+
+
+class Registry:
+    """Applications read `sio.rooms()`, `sio.environ` and `sio.manager`, which cover one process as with Redis."""
+
+    def __init__(self, server: Any) -> None:
+        # Guards all state of the sockets. No handler runs while it is held.
+        self.lock = threading.RLock()
+        self.extra_environ: Environ = {}
+        self._server = server
+        self._sockets: dict[tuple[str, str], Socket] = {}
+        self._counts = Counter[str]()
+
+    def get(self, sid: object, namespace: str) -> Socket | None:
+        return self._sockets.get((namespace, sid)) if isinstance(sid, str) else None
+
+    def add(self, socket: Socket) -> None:
+        with self.lock:
+            if socket.eio_sid not in self._counts:
+                self._server.environ[socket.eio_sid] = environ_of(socket.connection) | self.extra_environ
+            self._counts[socket.eio_sid] += 1
+            socket.environ = self._server.environ[socket.eio_sid]
+            socket.environ["flotilla.recovered"] = socket.is_taken_over
+            self._sockets[socket.namespace, socket.sid] = socket
+            for room in (None, socket.sid):
+                self._server.manager.basic_enter_room(socket.sid, socket.namespace, room, eio_sid=socket.eio_sid)
+            self.set_rooms(socket, socket.first_rooms)
+
+    def remove(self, socket: Socket) -> None:
+        with self.lock:
+            socket.is_open, socket.has_ended = False, True
+            if self.get(socket.sid, socket.namespace) is not socket:
+                return
+            del self._sockets[socket.namespace, socket.sid]
+            for room in (*socket.rooms.values(), socket.sid, None):
+                self._server.manager.basic_leave_room(socket.sid, socket.namespace, room)
+            self._counts[socket.eio_sid] -= 1
+            if not self._counts[socket.eio_sid]:
+                del self._counts[socket.eio_sid], self._server.environ[socket.eio_sid]
+
+    def enter(self, socket: Socket, room: object) -> None:
+        """Raises `ValueError` if python-socketio refuses the room."""
+        name = room_name(room)
+        with self.lock:
+            if name not in socket.rooms and name != socket.sid and self.get(socket.sid, socket.namespace) is socket:
+                self._server.manager.basic_enter_room(socket.sid, socket.namespace, room)
+                socket.rooms[name] = room
+
+    def leave(self, socket: Socket, room: object) -> None:
+        with self.lock:
+            if room_name(room) in socket.rooms:
+                self._server.manager.basic_leave_room(socket.sid, socket.namespace, socket.rooms.pop(room_name(room)))
+
+    def mirror(self, socket: Socket, name: str, is_member: bool) -> None:
+        """Follows a change that the cluster has made."""
+        with self.lock:
+            if self.get(socket.sid, socket.namespace) is not socket:
+                socket.first_rooms = [room for room in socket.first_rooms if room != name] + [name] * is_member
+            elif not is_member:
+                self.leave(socket, name)
+            elif not self.get(name, socket.namespace):
+                self.enter(socket, name)
+
+    def set_rooms(self, socket: Socket, names: list[str]) -> None:
+        with self.lock:
+            for name in socket.rooms.keys() - names:
+                self.mirror(socket, name, False)
+            for name in names:
+                self.mirror(socket, name, True)
+
+    def members(self, namespace: str, rooms: list[str] | None) -> list[Socket]:
+        """The sockets in any of `rooms`, or all for `None`."""
+        with self.lock:
+            return [
+                socket
+                for socket in self._sockets.values()
+                if socket.namespace == namespace
+                and (rooms is None or any(room == socket.sid or room in socket.rooms for room in rooms))
+            ]

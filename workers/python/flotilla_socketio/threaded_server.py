@@ -1,0 +1,163 @@
+"""`socketio.Server` with its clients on a cluster: for threads, gevent and eventlet."""
+
+import atexit
+import contextlib
+import os
+import signal
+import sys
+import threading
+import time
+from collections.abc import Callable
+from types import FrameType
+from typing import Any
+
+from socketio import middleware, server  # type: ignore[import-untyped]
+
+from flotilla_worker import ConfigurationError
+
+from . import process
+from .base_server import BaseServer, prepare, target
+from .blocking_link import BlockingUplink
+from .bridge import Bridge
+from .environ import Environ
+from .proxy import LINK_WAIT, BlockingProxy
+from .sessions import Session
+from .settings import has_cluster
+from .threads import Threads, run_blocking
+
+# Longer than all steps of a handover together.
+SHUTDOWN_WAIT = 40
+
+
+class Server(BaseServer, server.Server):  # type: ignore[misc]
+    def __init__(self, client_manager: Any = None, logger: Any = False, **options: Any) -> None:
+        options.update(client_manager=client_manager)
+        super().__init__(logger=logger, **prepare(options))
+        self._starting = threading.Lock()
+        self._is_serving = False
+        self._signal: int | None = None
+        if has_cluster():
+            threads = Threads(self.eio)
+            self._proxy = BlockingProxy(self.eio)
+            self._uplink = BlockingUplink(self.eio, threads, self._join_cluster(threads, options).link)
+
+    def start(self) -> None:
+        """Begins to take clients, without waiting for a node. Most web servers call it by themselves."""
+        if not self.bridge or self.bridge.is_started:
+            return
+        with self._starting:
+            if self.bridge.is_started:
+                return
+            process.check_alone(self)
+            self.bridge.is_started = self._is_serving = True
+        atexit.register(self.shutdown)
+        with contextlib.suppress(ValueError):  # Only the main thread can handle signals.
+            self._delay_signal(signal.SIGTERM)
+            self._delay_signal(signal.SIGINT)
+        self.eio.start_background_task(self._serve, self.bridge)
+
+    def _delay_signal(self, number: int) -> None:
+        """Passes a signal on to the web server after the handover, or at once if it comes a second time."""
+        previous = signal.getsignal(number)
+
+        def handle(_number: int, frame: FrameType | None) -> None:
+            if self._is_serving and self._signal is None:
+                self._signal, self._uplink.is_stopping = number, True
+            elif callable(previous):
+                previous(number, frame)
+            else:
+                sys.exit(0)
+
+        if previous is not signal.SIG_IGN:
+            signal.signal(number, handle)
+
+    def _serve(self, bridge: Bridge) -> None:
+        try:
+            self._uplink.serve(bridge.nodes)
+        except ConfigurationError as error:
+            process.fail(error)
+        finally:
+            self._proxy.close()
+            self._is_serving = False
+        if self._signal is not None:
+            os.kill(os.getpid(), self._signal)
+
+    def shutdown(self) -> None:
+        """Hands the clients over to other workers."""
+        if self._is_serving:
+            self._uplink.is_stopping = True
+            self._wait_until(lambda: not self._is_serving, SHUTDOWN_WAIT)
+        super().shutdown()
+
+    def _wait_until(self, condition: Callable[[], object], seconds: float) -> None:
+        deadline = time.monotonic() + seconds
+        while not condition() and time.monotonic() < deadline:
+            self.sleep(0.005)
+
+    def handle_request(self, environ: Environ, start_response: Callable[..., object]) -> Any:
+        if not (bridge := self.bridge):
+            return super().handle_request(environ, start_response)
+        self.start()
+        self._wait_until(lambda: bridge.client_port or not self._is_serving, LINK_WAIT)
+        return self._proxy.forward(bridge.client_port, environ, start_response)
+
+    def emit(
+        self,
+        event: str,
+        data: Any = None,
+        to: Any = None,
+        room: Any = None,
+        skip_sid: Any = None,
+        namespace: str | None = None,
+        callback: Callable[..., object] | None = None,
+        ignore_queue: bool = False,
+    ) -> None:
+        if not (bridge := self.bridge):
+            super().emit(event, data, to, room, skip_sid, namespace, callback, ignore_queue)
+            return
+        bridge.emit(event, data, namespace or "/", target(to, room), skip_sid, callback, ignore_queue)
+        self._wait_until(lambda: not bridge.is_full, float("inf"))
+
+    def enter_room(self, sid: str, room: Any, namespace: str | None = None) -> None:
+        if self.bridge:
+            self.bridge.change_room("join", sid, room, namespace or "/")
+        else:
+            super().enter_room(sid, room, namespace)
+
+    def leave_room(self, sid: str, room: Any, namespace: str | None = None) -> None:
+        if self.bridge:
+            self.bridge.change_room("leave", sid, room, namespace or "/")
+        else:
+            super().leave_room(sid, room, namespace)
+
+    def close_room(self, room: Any, namespace: str | None = None) -> None:
+        if self.bridge:
+            self.bridge.close_room(room, namespace or "/")
+        else:
+            super().close_room(room, namespace)
+
+    def disconnect(self, sid: str, namespace: str | None = None, ignore_queue: bool = False) -> None:
+        if self.bridge:
+            run_blocking(self.bridge.disconnect(sid, namespace or "/"))
+        else:
+            super().disconnect(sid, namespace, ignore_queue)
+
+    def get_session(self, sid: str, namespace: str | None = None) -> Session:
+        if self.bridge:
+            return self.bridge.socket(sid, namespace).session
+        return super().get_session(sid, namespace)  # type: ignore[no-any-return]
+
+    def save_session(self, sid: str, session: Session, namespace: str | None = None) -> None:
+        if self.bridge:
+            self.bridge.save_session(sid, session, namespace)
+        else:
+            super().save_session(sid, session, namespace)
+
+
+class WSGIApp(middleware.WSGIApp):  # type: ignore[misc]
+    """Under a web server that `process.py` does not know, the first request starts the worker."""
+
+    def __call__(self, environ: Environ, start_response: Callable[..., object]) -> Any:
+        if isinstance(self.engineio_app, Server):
+            self.engineio_app.start()
+        return super().__call__(environ, start_response)

@@ -1,0 +1,193 @@
+"""Runs blocking handlers in threads or greenlets, and finds out when each has ended or begun to wait.
+
+A worker reports an event as done at its handler's first wait, in the same message as the effects up to there.
+asyncio and greenlets show this wait. For a thread, the system's view of it does.
+"""
+
+import contextlib
+import contextvars
+import sys
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Coroutine, Hashable
+from typing import Any
+
+from .dispatcher import Job
+from .settings import log
+
+# A handler that keeps waking up counts as waiting after so many probes that found it asleep. A probe counts several
+# times if no other handler has run, because then this one was not waiting for the interpreter's lock.
+MAX_SLEEPING_PROBES, QUIET_PROBE_WEIGHT = 20, 4
+# A handler that has computed for so long counts as asleep.
+MAX_CPU_SECONDS = 0.02
+# After so many waiting handlers of one client in one turn, its remaining handlers start together.
+MAX_WAITS = 4
+
+
+def run_blocking(work: Coroutine[Any, Any, None]) -> None:
+    """Runs a coroutine that blocks instead of yielding."""
+    with contextlib.suppress(StopIteration):
+        work.send(None)
+
+
+class Progress:
+    """How far the thread of one job has come. Created in that thread."""
+
+    def __init__(self) -> None:
+        self.is_running = self.is_still = False
+        self.sleeping_probes = 0
+        self._native_id = threading.get_native_id()
+        self._first_cpu: float | None = None
+        self._last_cpu: float | None = None
+
+    def probe(self) -> None:
+        """The thread is still if it is asleep and has not run since the last probe."""
+        if self._native_id == threading.get_native_id():
+            self.is_still = True  # A greenlet has let this one run.
+            return
+        is_runnable, cpu = self._read_state()
+        self._first_cpu = self._first_cpu or cpu
+        self.is_running = is_runnable and (cpu or 0) - (self._first_cpu or 0) < MAX_CPU_SECONDS
+        self.is_still = not is_runnable and cpu is not None and cpu == self._last_cpu
+        self._last_cpu = cpu
+
+    def _read_state(self) -> tuple[bool, float | None]:
+        """Whether the thread only lacks a core, and its CPU time. Only Linux tells."""
+        try:
+            with open(f"/proc/self/task/{self._native_id}/stat", "rb") as stat:
+                is_runnable = stat.read().rpartition(b")")[2].startswith(b" R")
+            with open(f"/proc/self/task/{self._native_id}/schedstat", "rb") as schedstat:
+                nanoseconds = int(schedstat.read().split()[0])
+            return is_runnable, nanoseconds / 1e9 or None
+        except OSError:
+            return False, None
+
+
+class Lane:
+    """The jobs of one connection. At most one thread takes jobs from it."""
+
+    def __init__(self, key: Hashable) -> None:
+        self.key = key
+        self.jobs = deque[tuple[Job, bool]]()
+        self.thread: object | None = None
+        self.progress: Progress | None = None
+        self.is_exclusive = False
+        self.waits = 0
+
+
+class Threads:
+    """`submit` and `run_turn` are for the thread of the link."""
+
+    def __init__(self, eio: Any) -> None:
+        self.running = 0
+        self._eio = eio
+        self._lanes: dict[Hashable, Lane] = {}
+        # The lanes that the current turn waits for.
+        self._active: set[Lane] = set()
+        self._lock = threading.Lock()
+        self._settled = eio.create_event()
+        self._has_started_job = False
+
+    async def call(self, function: Callable[..., Any], *args: object) -> Any:
+        return function(*args)
+
+    def submit(self, lane: Hashable, job: Job, is_exclusive: bool) -> None:
+        with self._lock:
+            if lane not in self._lanes:
+                self._lanes[lane] = Lane(lane)
+                self._active.add(self._lanes[lane])
+            self._lanes[lane].jobs.append((job, is_exclusive))
+
+    def run_turn(self) -> None:
+        """Starts the submitted jobs, and returns when each of them has ended or waits."""
+        # A thread that waits for the interpreter's lock wakes up once in each switch interval. So it is not still.
+        interval, pause = 2 * sys.getswitchinterval(), 0.002
+        while self._start_lanes():
+            if self._eio.async_mode != "threading":
+                self._eio.sleep(0)
+            elif self._settled.wait(pause):
+                continue
+            pause = interval
+            self._probe()
+
+    def _probe(self) -> None:
+        with self._lock:
+            probed = [(lane, lane.progress) for lane in self._active if lane.progress]
+            is_quiet, self._has_started_job = not self._has_started_job, False
+        for _, progress in probed:
+            progress.probe()
+        # One still thread proves nothing while another runs: that one may hold a lock for a moment.
+        are_still = all(progress.is_still for _, progress in probed)
+        is_quiet = is_quiet and not any(progress.is_running for _, progress in probed)
+        for lane, progress in probed:
+            if not progress.is_running:
+                progress.sleeping_probes += QUIET_PROBE_WEIGHT if is_quiet else 1
+            if are_still or progress.sleeping_probes > MAX_SLEEPING_PROBES:
+                self._pass_by(lane, progress)
+
+    def _start_lanes(self) -> bool:
+        with self._lock:
+            self._settled.clear()
+            new = [lane for lane in self._active if not lane.thread]
+            for lane in new:
+                lane.thread = object()
+            self.running += len(new)
+            is_active = bool(self._active)
+        for lane in new:
+            while not self._start(lane):
+                time.sleep(1)
+        return is_active
+
+    def _start(self, lane: Lane) -> bool:
+        try:
+            self._eio.start_background_task(self._run, lane, lane.thread)
+        except RuntimeError as error:
+            log.error("no thread for a handler, with %d running: %s", self.running, error)
+            return False
+        return True
+
+    def _pass_by(self, lane: Lane, progress: Progress) -> None:
+        """Goes on without a job that waits."""
+        with self._lock:
+            if lane.progress is not progress:
+                return
+            lane.progress = None
+            if lane.is_exclusive:
+                return self._active.discard(lane)
+            lane.thread = None
+            lane.waits += 1
+            while lane.waits >= MAX_WAITS and lane.jobs and not lane.jobs[0][1]:
+                single = Lane(object())
+                single.jobs.append(lane.jobs.popleft())
+                self._active.add(single)
+            if not lane.jobs:
+                self._remove(lane)
+
+    def _remove(self, lane: Lane) -> None:
+        self._lanes.pop(lane.key, None)
+        self._active.discard(lane)
+        if not self._active:
+            self._settled.set()
+
+    def _run(self, lane: Lane, thread: object) -> None:
+        while job := self._take(lane, thread):
+            try:
+                contextvars.Context().run(run_blocking, job())
+            except BaseException:
+                # `sys.exit` and the timeouts of gevent end only their handler.
+                log.exception("a handler has ended its thread")
+
+    def _take(self, lane: Lane, thread: object) -> Job | None:
+        with self._lock:
+            if lane.thread is thread and lane.jobs:
+                job, lane.is_exclusive = lane.jobs.popleft()
+                lane.progress, self._has_started_job = Progress(), True
+                # After an exclusive job that has waited, no turn waits for the lane. Its next job must be watched.
+                self._active.add(lane)
+                return job
+            if lane.thread is thread:
+                lane.progress = None
+                self._remove(lane)
+            self.running -= 1
+            return None
