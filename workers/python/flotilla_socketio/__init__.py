@@ -10,17 +10,28 @@ except ModuleNotFoundError as error:
     error.add_note("flotilla_socketio needs python-socketio. Install flotilla-worker with its extra [socketio]")
     raise
 
-from flotilla_worker import ConfigurationError
+from flotilla_worker import AsyncEmitter, ConfigurationError, Emitter, PushError
 
 from . import settings
 from .async_server import ASGIApp, AsyncServer
+from .queues import MANAGERS
 from .threaded_server import Server, WSGIApp
 
-__all__ = ["ASGIApp", "AsyncServer", "ConfigurationError", "Server", "WSGIApp", "install"]
+__all__ = [
+    "ASGIApp",
+    "AsyncEmitter",
+    "AsyncServer",
+    "ConfigurationError",
+    "Emitter",
+    "PushError",
+    "Server",
+    "WSGIApp",
+    "install",
+]
 
 
 def __getattr__(name: str) -> Any:
-    return getattr(socketio, name)
+    return MANAGERS.get(name) or getattr(socketio, name)
 
 
 def install() -> None:
@@ -29,7 +40,7 @@ def install() -> None:
     Frameworks keep the state of their clients in memory. So the default of FLOTILLA_HANDOVER becomes `reconnect`.
     """
     settings.default_handover = "reconnect"
-    for replacement in (ASGIApp, AsyncServer, Server, WSGIApp):
+    for replacement in (ASGIApp, AsyncServer, Server, WSGIApp, *MANAGERS.values()):
         setattr(socketio, replacement.__name__, replacement)
     if importlib.util.find_spec("flask_socketio"):
         flask = importlib.import_module(".flask", __name__)

@@ -12,9 +12,11 @@ from socketio import asgi, async_server  # type: ignore[import-untyped]
 
 from flotilla_worker import ConfigurationError
 from flotilla_worker.link import Uplink
+from flotilla_worker.payload import target_rooms
+from flotilla_worker.session import Filter
 
 from . import process
-from .base_server import BaseServer, prepare, target
+from .base_server import BaseServer, prepare
 from .bridge import Bridge
 from .dispatcher import Job
 from .proxy import LINK_WAIT, AsyncProxy
@@ -68,7 +70,7 @@ class AsyncServer(BaseServer, async_server.AsyncServer):  # type: ignore[misc]
         options.update(client_manager=client_manager, async_handlers=async_handlers, namespaces=namespaces)
         super().__init__(logger=logger, json=json, **prepare(options))
         self._serving: asyncio.Task[None] | None = None
-        if has_cluster():
+        if not self._open_emitter(client_manager) and has_cluster():
             self._uplink = Uplink(lambda *link: bridge.link(*link))
             self._proxy = AsyncProxy(self.eio)
             bridge = self._join_cluster(Tasks(self._uplink), options)
@@ -137,40 +139,76 @@ class AsyncServer(BaseServer, async_server.AsyncServer):  # type: ignore[misc]
         namespace: str | None = None,
         callback: Callable[..., object] | None = None,
         ignore_queue: bool = False,
+        *,
+        session: Filter | None = None,
     ) -> None:
-        if not self.bridge:
+        """With `session`, a client's session must also have each of these keys with an equal value."""
+        rooms = target_rooms(to, room)
+        if emitter := self._pushing():
+            await asyncio.to_thread(emitter.emit, event, data, namespace, rooms, skip_sid, callback, session=session)
+        elif bridge := self.bridge:
+            bridge.emit(event, data, namespace or "/", rooms, skip_sid, callback, ignore_queue, session)
+            await self._pace(bridge)
+        elif session is None:
             await super().emit(event, data, to, room, skip_sid, namespace, callback, ignore_queue)
-            return
-        self.bridge.emit(event, data, namespace or "/", target(to, room), skip_sid, callback, ignore_queue)
+        elif sids := self._own_sockets(namespace, rooms, skip_sid, session):
+            await super().emit(event, data, to=sids, namespace=namespace, callback=callback)
+
+    async def _pace(self, bridge: Bridge) -> None:
         # A loop that only emits must let the link run.
-        if not self.bridge.is_linked:
+        if not bridge.is_linked:
             await asyncio.sleep(0)
-        while self.bridge.is_full:  # noqa: ASYNC110
+        while bridge.is_full:  # noqa: ASYNC110
             await asyncio.sleep(0.001)
 
-    async def enter_room(self, sid: str, room: Any, namespace: str | None = None) -> None:
-        if self.bridge:
-            self.bridge.change_room("join", sid, room, namespace or "/")
-        else:
-            await super().enter_room(sid, room, namespace)
+    async def send(self, data: Any, *args: Any, **options: Any) -> None:
+        await self.emit("message", data, *args, **options)
 
-    async def leave_room(self, sid: str, room: Any, namespace: str | None = None) -> None:
-        if self.bridge:
-            self.bridge.change_room("leave", sid, room, namespace or "/")
+    async def enter_room(
+        self, sid: str | None, room: Any, namespace: str | None = None, *, session: Filter | None = None
+    ) -> None:
+        if emitter := self._pushing():
+            await asyncio.to_thread(emitter.enter_room, sid, namespace, room, session=session)
+        elif self.bridge:
+            self.bridge.change_room("join", sid, room, namespace or "/", session)
         else:
-            await super().leave_room(sid, room, namespace)
+            for one in self._own_targets(sid, namespace, session):
+                await super().enter_room(one, room, namespace)
+
+    async def leave_room(
+        self, sid: str | None, room: Any, namespace: str | None = None, *, session: Filter | None = None
+    ) -> None:
+        if emitter := self._pushing():
+            await asyncio.to_thread(emitter.leave_room, sid, namespace, room, session=session)
+        elif self.bridge:
+            self.bridge.change_room("leave", sid, room, namespace or "/", session)
+        else:
+            for one in self._own_targets(sid, namespace, session):
+                await super().leave_room(one, room, namespace)
 
     async def close_room(self, room: Any, namespace: str | None = None) -> None:
-        if self.bridge:
+        if emitter := self._pushing():
+            await asyncio.to_thread(emitter.close_room, room, namespace)
+        elif self.bridge:
             self.bridge.close_room(room, namespace or "/")
         else:
             await super().close_room(room, namespace)
 
-    async def disconnect(self, sid: str, namespace: str | None = None, ignore_queue: bool = False) -> None:
-        if self.bridge:
-            await self.bridge.disconnect(sid, namespace or "/")
+    async def disconnect(
+        self,
+        sid: str | None = None,
+        namespace: str | None = None,
+        ignore_queue: bool = False,
+        *,
+        session: Filter | None = None,
+    ) -> None:
+        if emitter := self._pushing():
+            await asyncio.to_thread(emitter.disconnect, sid, namespace, session=session)
+        elif self.bridge:
+            await self.bridge.disconnect(sid, namespace or "/", session)
         else:
-            await super().disconnect(sid, namespace, ignore_queue)
+            for one in self._own_targets(sid, namespace, session):
+                await super().disconnect(one, namespace, ignore_queue)
 
     async def get_session(self, sid: str, namespace: str | None = None) -> Session:
         if self.bridge:

@@ -2,14 +2,21 @@
 
 from typing import Any
 
+from flotilla_worker import AsyncEmitter, Emitter
+from flotilla_worker.session import Filter, checked_filter, is_same
+
 from . import process
 from .bridge import Bridge, Runner
 from .proxy import client_url
-from .settings import has_cluster, log
+from .queues import has_push
+from .sessions import Session
+from .settings import has_cluster, log, session_keys
 
 
 def prepare(options: dict[str, Any]) -> dict[str, Any]:
     """Returns the options for the class of python-socketio."""
+    if isinstance(options.get("client_manager"), Emitter | AsyncEmitter):
+        return {**options, "client_manager": None}
     if not has_cluster():
         log.warning("FLOTILLA_URL is not set, so python-socketio serves the clients itself")
         return options
@@ -22,6 +29,46 @@ class BaseServer:
     """Without a cluster, `bridge` is `None` and each call goes to python-socketio."""
 
     bridge: Bridge | None = None
+
+    _emitter: Emitter | None = None
+
+    def _open_emitter(self, manager: object) -> bool:
+        """Returns whether the server is only there to emit, as one with a write-only manager is."""
+        emitter = manager.blocking if isinstance(manager, AsyncEmitter) else manager
+        if isinstance(emitter, Emitter):
+            self._emitter = emitter
+        elif has_cluster() and has_push():
+            self._emitter = Emitter()
+        if self._emitter and not self._emitter.json:
+            self._emitter.json = self.packet_class.json  # type: ignore[attr-defined]
+        return self._emitter is not None and self._emitter is emitter
+
+    def _pushing(self) -> Emitter | None:
+        """A process that imports the application but serves nobody, such as a task queue, has no link."""
+        if self.bridge and self.bridge.is_started:
+            return None
+        if self.bridge and not self._emitter:
+            self.bridge.warn_once(
+                "push", "an emit waits for the start of the server. Without one, set FLOTILLA_PUSH_URL"
+            )
+        return self._emitter
+
+    def _own_sockets(self, namespace: str | None, rooms: object, skip: object, session: Filter) -> list[str]:
+        """Applies a filter without a cluster."""
+        wanted, keys = checked_filter(session), session_keys()
+        server: Any = self
+        namespace = namespace or "/"
+        selected = []
+        for sid, eio_sid in [] if rooms in ([], ()) else server.manager.get_participants(namespace, rooms):
+            own = getattr(server.eio.sockets.get(eio_sid), "session", {}).get(namespace, {})
+            values: Session = {**server.environ.get(eio_sid, {}).get("saved_session", {}), **own}
+            matches = all(key in keys and key in values and is_same(values[key], wanted[key]) for key in wanted)
+            if matches and sid not in (skip if isinstance(skip, list) else [skip]):
+                selected.append(sid)
+        return selected
+
+    def _own_targets(self, sid: str | None, namespace: str | None, session: Filter | None) -> list[str | None]:
+        return [sid] if session is None else [*self._own_sockets(namespace, sid, None, session)]
 
     def _join_cluster(self, runner: Runner, options: dict[str, Any]) -> Bridge:
         client_url()
@@ -38,8 +85,3 @@ class BaseServer:
         if self.bridge:
             return log.warning("instrument() has no effect. Add admin to the apps of the nodes")
         return super().instrument(*args, **options)  # type: ignore[misc]
-
-
-def target(to: object, room: object) -> object:
-    """As in python-socketio, but an empty list of rooms stays empty, and reaches nobody."""
-    return to or room or next((rooms for rooms in (to, room) if isinstance(rooms, list | tuple | set)), None)

@@ -4,17 +4,17 @@ import itertools
 from collections.abc import Callable, Hashable
 from typing import Any, Protocol
 
+from flotilla_worker.codec import arguments, encode
 from flotilla_worker.outbox import Outbox
 from flotilla_worker.payload import Payload, encode_frame, frame_with_args, room_name, room_names
+from flotilla_worker.session import Filter, checked_filter, filtered, has_sessions, require_sessions
 from flotilla_worker.settings import Nodes
 
-from .codec import arguments, encode
 from .dispatcher import Dispatcher, Job
-from .environ import Environ
 from .proxy import ClientPort
 from .registry import Registry
 from .sessions import Session
-from .settings import log, node_settings, reconnects_at_handover
+from .settings import log, node_settings, reconnects_at_handover, session_keys
 from .socket import Socket, current
 
 MAX_BACKLOG_BYTES = 16 * 2**20
@@ -36,11 +36,12 @@ class Bridge:
         self.runner = runner
         self.nodes = Nodes()
         self.reconnects = reconnects_at_handover()
+        self.session_keys = session_keys()
         self.registry = Registry(server)
         self.callbacks: dict[int, Callable[..., object]] = {}
         self.transports: dict[int, str] = {}
         self.client_port: ClientPort | None = None
-        self.open_flask_session: Callable[[Environ], object] | None = None
+        self.open_flask_session: Callable[[Socket], object] | None = None
         self.is_started = False
         self._node_settings = node_settings(options)
         self._dispatcher: Dispatcher | None = None
@@ -58,8 +59,10 @@ class Bridge:
         if self._node_settings:
             lines = "\n".join(self._node_settings)
             self.warn_once("settings", f"options of this server need these settings on the nodes:\n{lines}")
+        if self.session_keys and not has_sessions(welcome):
+            self.warn_once("sessions", "FLOTILLA_SESSION_KEYS has no effect until all nodes run 0.1.2 or later")
         with self.registry.lock:
-            dispatcher = self._dispatcher = Dispatcher(self, outbox)
+            dispatcher = self._dispatcher = Dispatcher(self, outbox, has_sessions(welcome))
             self.client_port = ClientPort.of(url, welcome)
             backlog, self._backlog, self._backlog_bytes = self._backlog, [], 0
             self._warnings.discard("backlog")
@@ -101,6 +104,19 @@ class Bridge:
         self._backlog_bytes += frame.size
         self._backlog.append(frame)
 
+    def _filtered(self, frame: Payload, session: Filter | None) -> Payload:
+        if session is None:
+            return frame
+        frame = filtered(frame, session)
+        if self._dispatcher:
+            require_sessions(self._dispatcher.has_sessions)
+            self._dispatcher.share_sessions()
+        if caller := current.get():
+            private = (caller.session.keys() | (caller.flask_session or {}).keys()) - caller.shared.values.keys()
+            for key in private & session.keys() - self.session_keys:
+                self.warn_once(f"key {key}", f"a filter cannot see the key {key!r}. Add it to FLOTILLA_SESSION_KEYS")
+        return frame
+
     def _local(self, sid: object, namespace: str) -> Socket | None:
         socket = self.registry.get(sid, namespace)
         return socket if socket and not socket.outbox.is_closed else None
@@ -124,7 +140,10 @@ class Bridge:
         skip_sid: object,
         callback: Callable[..., object] | None,
         is_local: bool,
+        session: Filter | None,
     ) -> None:
+        if session is not None:
+            checked_filter(session)
         self.server.logger.info('emitting event "%s" to %s [%s]', event, to or "all", namespace)
         rooms, skip = None if to is None else room_names(to), [] if skip_sid is None else room_names(skip_sid)
         # A handler that waits for an answer would never end without it.
@@ -132,14 +151,16 @@ class Bridge:
             return
         args = self.encode((event, *arguments(data)))
         with self.registry.lock:
-            if is_local:
+            if session is not None:
+                self._broadcast(namespace, rooms or [], skip, args, callback, session)
+            elif is_local:
                 for socket in self.registry.members(namespace, rooms):
                     if socket.sid not in skip:
                         self._send(socket, args, callback)
             elif rooms and len(rooms) == 1 and rooms[0] not in skip and (one := self._local(rooms[0], namespace)):
                 self._send(one, args, callback)
             else:
-                self._broadcast(namespace, rooms or [], skip, args, callback)
+                self._broadcast(namespace, rooms or [], skip, args, callback, None)
 
     def _ask(self, callback: Callable[..., object] | None) -> int:
         if not callback:
@@ -154,20 +175,32 @@ class Bridge:
             socket.outbox.write(frame)
 
     def _broadcast(
-        self, namespace: str, rooms: list[str], skip: list[str], args: Payload, callback: Callable[..., object] | None
+        self,
+        namespace: str,
+        rooms: list[str],
+        skip: list[str],
+        args: Payload,
+        callback: Callable[..., object] | None,
+        session: Filter | None,
     ) -> None:
         caller = current.get()
-        if caller and caller.held is not None and caller.is_connecting and not self._reaches_early(caller, rooms):
+        if (
+            caller
+            and caller.held is not None
+            and caller.is_connecting
+            and not self._reaches_early(caller, rooms, session)
+        ):
             skip = [*skip, caller.sid]
         frame = frame_with_args(("emit", namespace, rooms, skip), args, (0, self._ask(callback), 0))
+        frame = self._filtered(frame, session)
         if not self._hold(caller, frame):
             self._write(frame)
 
-    def _reaches_early(self, socket: Socket, rooms: list[str]) -> bool:
+    def _reaches_early(self, socket: Socket, rooms: list[str], session: Filter | None) -> bool:
         """Whether python-socketio would send an emit of the `connect` handler to the new socket, too."""
         if rooms:
             return any(room == socket.sid or room in socket.rooms for room in rooms)
-        return not hasattr(self.server.manager, "is_pre_connected")
+        return session is not None or not hasattr(self.server.manager, "is_pre_connected")
 
     def _hold(self, socket: Socket | None, frame: Payload) -> bool:
         if socket is None or socket.held is None or socket.has_ended:
@@ -176,18 +209,23 @@ class Bridge:
         socket.held.append(frame)
         return True
 
-    def change_room(self, kind: str, sid: object, room: object, namespace: str) -> None:
+    def change_room(self, kind: str, sid: object, room: object, namespace: str, session: Filter | None) -> None:
         """`kind` is "join" or "leave"."""
         if not isinstance(room, Hashable) or room is None:
             raise TypeError(f"A room is a string or a number, not {type(room).__name__}")
         if self._is_muted():
             return
         with self.registry.lock:
-            if socket := self._local(sid, namespace):
+            if session is None and (socket := self._local(sid, namespace)):
                 (self.registry.enter if kind == "join" else self.registry.leave)(socket, room)
                 socket.send(kind, [room_name(room)])
             else:
-                self._write(encode_frame(f"sockets_{kind}", namespace, [room_name(sid)], [], [room_name(room)]))
+                self._select(f"sockets_{kind}", sid, namespace, session, [room_name(room)])
+
+    def _select(self, kind: str, sid: object, namespace: str, session: Filter | None, last: object) -> None:
+        """For a socket of another worker, or for those of a filter."""
+        rooms = [] if sid is None and session is not None else [room_name(sid)]
+        self._write(self._filtered(encode_frame(kind, namespace, rooms, [], last), session))
 
     def close_room(self, room: object, namespace: str) -> None:
         names = [room_name(room)]
@@ -200,13 +238,13 @@ class Bridge:
             if not self._hold(current.get(), frame):
                 self._write(frame)
 
-    async def disconnect(self, sid: object, namespace: str) -> None:
+    async def disconnect(self, sid: object, namespace: str, session: Filter | None) -> None:
         with self.registry.lock:
-            socket, dispatcher = self._local(sid, namespace), self._dispatcher
+            socket, dispatcher = self._local(sid, namespace) if session is None else None, self._dispatcher
             if self._is_muted() and socket is not current.get():
                 return
             if not (socket and dispatcher):
-                return self._write(encode_frame("sockets_disconnect", namespace, [room_name(sid)], [], False))
+                return self._select("sockets_disconnect", sid, namespace, session, False)
             if socket.is_connecting:
                 return dispatcher.refuse(socket, {"message": "Connection rejected by server"})
             socket.release_held()
@@ -223,9 +261,8 @@ class Bridge:
         return socket
 
     def save_session(self, sid: object, session: Session, namespace: str | None) -> None:
-        self.socket(sid, namespace).session = session
-        # The link may have looked at the old session meanwhile.
-        self.socket(sid, namespace)
+        with self.registry.lock:
+            self.socket(sid, namespace).replace_session(session)
 
     def transport(self, sid: object, namespace: str | None) -> str:
         socket = self.socket(sid, namespace)

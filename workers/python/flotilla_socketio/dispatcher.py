@@ -6,11 +6,12 @@ from typing import TYPE_CHECKING, Any
 
 from socketio.exceptions import ConnectionRefusedError as RefusedError  # type: ignore[import-untyped]
 
+from flotilla_worker.codec import arguments
 from flotilla_worker.outbox import Outbox
 from flotilla_worker.payload import JSON_ERRORS, Frame, frame_with_args
+from flotilla_worker.session import is_session_refusal
 from flotilla_worker.socket import NEW
 
-from .codec import arguments
 from .environ import is_origin_allowed
 from .settings import log
 from .socket import Socket, current
@@ -35,21 +36,25 @@ REASONS = {
 
 
 class Dispatcher:
-    def __init__(self, bridge: "Bridge", outbox: Outbox) -> None:
+    def __init__(self, bridge: "Bridge", outbox: Outbox, has_sessions: bool) -> None:
+        self.has_sessions = has_sessions
         self.outbox = outbox
         self._bridge = bridge
         self._server = bridge.server
         self._registry = bridge.registry
         self._sockets: dict[int, Socket] = {}
+        self._connections: dict[int, list[Socket]] = {}
         self._touched: set[Socket] = set()
 
     def receive(self, frame: Frame) -> None:
         match frame:
-            case ["event" | "connected" | "disconnected" | "room" | "rooms", number, *_]:
+            case ["event" | "connected" | "disconnected" | "room" | "rooms" | "session", number, *_]:
                 if socket := self._sockets.get(number):
                     self._receive_for(socket, frame)
-            case ["connect", *_]:
-                self._add(Socket(self.outbox, frame))
+            case ["connect", _, connection, *_]:
+                keys = self._bridge.session_keys if self.has_sessions else frozenset()
+                with self._registry.lock:
+                    self._add(Socket(self.outbox, frame, keys, self._connections.get(connection, [])))
             case ["upgraded", number, transport, *_]:
                 self._bridge.transports[number] = transport
             case ["closed", number, *_]:
@@ -63,6 +68,8 @@ class Dispatcher:
                 self._bridge.callbacks.pop(ask, None)
             case ["warning", message, *_]:
                 log.warning("the node reports: %s", message)
+                if is_session_refusal(message):
+                    self._forget_session_writes()
 
     def _receive_for(self, socket: Socket, frame: Frame) -> None:
         match frame:
@@ -76,12 +83,24 @@ class Dispatcher:
                 if self._server.always_connect:
                     self._submit(socket, self._admit, socket)
             case ["disconnected", _, reason, *_]:
-                del self._sockets[socket.number]
+                self._forget(socket)
                 self._submit(socket, self.close, socket, REASONS.get(reason, "transport error"))
             case ["room", _, room, is_member, *_]:
                 self._registry.mirror(socket, room, is_member)
             case ["rooms", _, rooms, *_]:
                 self._registry.set_rooms(socket, rooms)
+            case ["session", _, session, *_]:
+                with self._registry.lock:
+                    before = socket.shared.values
+                    socket.shared.report(session)
+                    socket.follow_session(before)
+
+    def _forget_session_writes(self) -> None:
+        with self._registry.lock:
+            for socket in self._sockets.values():
+                before = socket.shared.values
+                socket.shared.forget_writes()
+                socket.follow_session(before)
 
     def _submit(self, socket: Socket, job: Callable[..., Coroutine[Any, Any, None]], *args: object) -> None:
         """The later handlers of the connection wait for the end of this one, as in python-socketio."""
@@ -101,10 +120,18 @@ class Dispatcher:
         if old := self._registry.get(socket.sid, socket.namespace):
             self._submit(socket, self.close, old, "transport close")
         self._sockets[socket.number] = socket
+        self._connections.setdefault(socket.connection_number, socket.siblings).append(socket)
         if socket.stage == NEW and self._server.always_connect:
             self._accept(socket)
         else:
             self._submit(socket, self._admit, socket)
+
+    def _forget(self, socket: Socket) -> None:
+        with self._registry.lock:
+            if self._sockets.pop(socket.number, None):
+                socket.siblings.remove(socket)
+                if not socket.siblings:
+                    del self._connections[socket.connection_number]
 
     def _accept(self, socket: Socket) -> None:
         if not socket.has_verdict:
@@ -122,6 +149,8 @@ class Dispatcher:
         current.set(socket)
         try:
             self._registry.add(socket)
+            if self._bridge.open_flask_session:
+                self._bridge.open_flask_session(socket)
             refusal = await self._connect(socket)
         except Exception:
             log.exception("the handler of 'connect' failed for socket %s", socket.sid)
@@ -132,10 +161,9 @@ class Dispatcher:
                 return
             if refusal:
                 return self.refuse(socket, refusal)
-            if socket.has_saved_flask_session and self._bridge.open_flask_session:
-                self._bridge.open_flask_session(socket.environ)
             socket.restore_sessions()
             socket.is_open = True
+            socket.share_session()
             self.touch(socket)
             self._accept(socket)
 
@@ -160,7 +188,7 @@ class Dispatcher:
         return dict(RefusedError().error_args) if result is False else None
 
     def refuse(self, socket: Socket, refusal: Refusal) -> None:
-        self._sockets.pop(socket.number, None)
+        self._forget(socket)
         self._registry.remove(socket)
         socket.release_held()
         if socket.is_taken_over:
@@ -216,6 +244,11 @@ class Dispatcher:
         """Notes that the session may have changed."""
         self._touched.add(socket)
         self.outbox.wake()
+
+    def share_sessions(self) -> None:
+        """Called before a filter, which must see the sessions as they are now."""
+        for socket in filter(None, (*self._touched, current.get())):
+            socket.share_session()
 
     def save_data(self) -> None:
         with self._registry.lock:

@@ -1,5 +1,6 @@
 """Flask-SocketIO with its clients on a cluster: `from flotilla_socketio.flask import SocketIO, emit`."""
 
+import copy
 from typing import Any
 
 import flask
@@ -10,16 +11,17 @@ from flask_socketio import (
     call,
     close_room,
     disconnect,
-    emit,
     join_room,
     leave_room,
     rooms,
-    send,
 )
+from flask_socketio import emit as original_emit
+from flask_socketio import send as original_send
 
 import flotilla_socketio
+from flotilla_worker.session import Filter
 
-from .environ import Environ
+from .socket import Socket
 
 __all__ = [
     "ConnectionRefusedError",
@@ -40,11 +42,31 @@ def __getattr__(name: str) -> Any:
     return getattr(flask_socketio, name)
 
 
-def open_session(environ: Environ) -> None:
-    """Does what Flask-SocketIO does before the first handler of a connection."""
+def emit(event: str, *args: Any, session: Filter | None = None, **options: Any) -> Any:
+    """With `session`, emits to all clients that the filter selects, and not to the sender alone."""
+    if session is None:
+        return original_emit(event, *args, **options)
+    return flask.current_app.extensions["socketio"].emit(event, *args, session=session, **to_all(options))
+
+
+def send(message: Any, *, session: Filter | None = None, **options: Any) -> Any:
+    if session is None:
+        return original_send(message, **options)
+    return emit("json" if options.pop("json", False) else "message", message, session=session, **options)
+
+
+def to_all(options: dict[str, Any]) -> dict[str, Any]:
+    options.pop("broadcast", None)
+    return options if "namespace" in options else options | {"namespace": getattr(flask.request, "namespace", "/")}
+
+
+def open_session(socket: Socket) -> None:
+    """Does what Flask-SocketIO does before the first handler of a connection, and adds the cluster's session."""
+    environ = socket.environ
     if "saved_session" not in environ:
         with environ["flask.app"].request_context(environ):
-            environ["saved_session"] = flask_socketio._ManagedSession(flask.session)
+            cookie_session = dict(flask.session)
+        environ["saved_session"] = flask_socketio._ManagedSession(cookie_session | copy.deepcopy(socket.shared.values))
 
 
 class SocketIO(flask_socketio.SocketIO):  # type: ignore[misc]
@@ -58,5 +80,6 @@ class SocketIO(flask_socketio.SocketIO):  # type: ignore[misc]
         if app is None or not self.server.bridge:
             return
         self.server.bridge.registry.extra_environ["flask.app"] = app
-        self.server.bridge.open_flask_session = open_session
+        if self.manage_session:
+            self.server.bridge.open_flask_session = open_session
         app.before_request(self.server.start)

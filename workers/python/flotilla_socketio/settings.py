@@ -30,6 +30,11 @@ def has_cluster() -> bool:
     return bool(os.environ.get("FLOTILLA_URL"))
 
 
+def session_keys() -> frozenset[str]:
+    """The keys of the application's sessions that the cluster gets, so that filters can select by them."""
+    return frozenset(key.strip() for key in os.environ.get("FLOTILLA_SESSION_KEYS", "").split(",")) - {""}
+
+
 def reconnects_at_handover() -> bool:
     handover = os.environ.get("FLOTILLA_HANDOVER") or default_handover
     if handover not in ("seamless", "reconnect"):

@@ -1,22 +1,26 @@
 """One client in one namespace, as the link and the application see it."""
 
 import contextvars
+import copy
+import json
 from typing import Any
 
 from flotilla_worker.outbox import Outbox
 from flotilla_worker.payload import Frame, Payload, to_json
+from flotilla_worker.session import ABSENT, SessionCopy, is_same
 from flotilla_worker.socket import NEW, RECOVERED
 
 from .environ import Environ
-from .sessions import Session, keys_of, pack, unpack
+from .sessions import Session, json_of, keys_of, pack, unpack
 
 # Keys of `socket.data` beside those of the session.
 FLASK_SESSION, LAST_CONNECTION = "flotilla:flask", "flotilla:connection"
 
 
 class Socket:
-    def __init__(self, outbox: Outbox, frame: Frame) -> None:
-        _, number, connection_number, sid, namespace, stage, auth, connection, rooms, data, *_ = frame
+    def __init__(self, outbox: Outbox, frame: Frame, shared_keys: frozenset[str], siblings: list["Socket"]) -> None:
+        """The cluster gets the `shared_keys` of the session. `siblings` has the sockets of the connection."""
+        _, number, connection_number, sid, namespace, stage, auth, connection, rooms, data, *rest = frame
         self.outbox = outbox
         self.number: int = number
         self.connection_number: int = connection_number
@@ -30,7 +34,13 @@ class Socket:
         # The application's own object for each name of a room: `7` for "7".
         self.rooms: dict[str, object] = {}
         self.environ: Environ = {}
-        self.session: Session = {}
+        self.siblings = siblings
+        # The cluster has one session for the connection, and python-socketio one for each socket.
+        self.shared: SessionCopy = siblings[0].shared if siblings else SessionCopy(rest[0] if rest else {})
+        self._shared_keys = shared_keys
+        # The shared keys that this socket has set. Other keys have come from a token, a call or another namespace.
+        self._own_keys: set[str] = set()
+        self.session: Session = copy.deepcopy(self.shared.values)
         self._data: Session = data or {}
         self._saved_data = to_json(self._data)
         self._keys_at_connect = self._flask_keys_at_connect = frozenset[str]()
@@ -60,25 +70,83 @@ class Socket:
         """Flask-SocketIO keeps one session for each connection in its `environ`."""
         return self.environ.get("saved_session")
 
-    @property
-    def has_saved_flask_session(self) -> bool:
-        return FLASK_SESSION in self._data
-
     def restore_sessions(self) -> None:
         """Called after the `connect` handler."""
         data = {key: value for key, value in self._data.items() if key not in (FLASK_SESSION, LAST_CONNECTION)}
         self._keys_at_connect = keys_of(self.session)
-        unpack(data, self.session)
+        self._restore(data, self.session)
         if self.flask_session is not None:
             self._flask_keys_at_connect = keys_of(self.flask_session)
-            unpack(self._data.get(FLASK_SESSION, {}), self.flask_session)
+            self._restore(self._data.get(FLASK_SESSION, {}), self.flask_session)
         self._data = {}
+
+    def _restore(self, packed: Session, session: Session) -> None:
+        shared = self.shared.values
+        self._own_keys |= self._shared_keys & packed.keys()
+        if self.is_taken_over:
+            unpack(copy.deepcopy(shared), session)
+        # The cluster's value may have changed while the socket had no worker.
+        unpack({key: value for key, value in packed.items() if key not in self._shared_keys & shared.keys()}, session)
+
+    def _sessions(self) -> list[Session]:
+        return [self.session] if self.flask_session is None else [self.session, self.flask_session]
+
+    def replace_session(self, session: Session) -> None:
+        """A new dictionary removes only the keys that this socket has set."""
+        if session is not self.session:
+            self._own_keys |= self._shared_keys & session.keys()
+            for key, value in self.shared.values.items():
+                if key not in self._own_keys and key not in session:
+                    session[key] = copy.deepcopy(value)
+            self.session = session
+        self.share_session()
+
+    def share_session(self) -> None:
+        """Sends the changes of the shared keys to the cluster."""
+        if self.has_ended or (self.is_taken_over and self.is_connecting):
+            return
+        before, values, remove = self.shared.values, {}, []
+        for key in self._shared_keys:
+            for session in self._sessions():
+                value = as_json(key, session)
+                if not is_same(value, before.get(key, ABSENT)):
+                    if value is ABSENT:
+                        remove.append(key)
+                    else:
+                        values[key] = value
+                    break
+        if values or remove:
+            self.send("set_session", values, remove)
+            self._own_keys.update(values)
+            self.shared.write(values, remove)
+            self.follow_session(before)
+
+    def follow_session(self, before: Session) -> None:
+        """Copies into the application's sessions what has changed in the cluster's."""
+        after = self.shared.values
+        sessions = [session for socket in self.siblings for session in socket._sessions()]
+        for key in before.keys() | after.keys():
+            value = after.get(key, ABSENT)
+            for session in sessions if not is_same(value, before.get(key, ABSENT)) else ():
+                if value is ABSENT:
+                    session.pop(key, None)
+                elif not is_same(value, as_json(key, session)):
+                    session[key] = copy.deepcopy(value)
+
+    def _pack(self, session: Session, keys_at_connect: frozenset[str]) -> Session:
+        """Leaves out what has only come from the cluster's session."""
+        packed = pack(session, keys_at_connect)
+        for key, value in self.shared.values.items():
+            if key not in self._own_keys and is_same(value, packed.get(key, ABSENT)):
+                del packed[key]
+        return packed
 
     def save_data(self) -> None:
         if not self.is_open:
             return
-        data = pack(self.session, self._keys_at_connect)
-        if self.flask_session is not None and (flask := pack(self.flask_session, self._flask_keys_at_connect)):
+        self.share_session()
+        data = self._pack(self.session, self._keys_at_connect)
+        if self.flask_session is not None and (flask := self._pack(self.flask_session, self._flask_keys_at_connect)):
             data[FLASK_SESSION] = flask
         if self._can_recover:
             data[LAST_CONNECTION] = self.eio_sid
@@ -86,6 +154,12 @@ class Socket:
         if text != self._saved_data:
             self._saved_data = text
             self.outbox.write(Payload(f'["data",{self.number},{text}]'))
+
+
+def as_json(key: str, session: Session) -> object:
+    """A value that is no JSON cannot be shared."""
+    text = json_of(session[key]) if key in session else None
+    return ABSENT if text is None else json.loads(text)
 
 
 # The socket whose handler is the caller.

@@ -14,9 +14,11 @@ from typing import Any
 from socketio import middleware, server  # type: ignore[import-untyped]
 
 from flotilla_worker import ConfigurationError
+from flotilla_worker.payload import target_rooms
+from flotilla_worker.session import Filter
 
 from . import process
-from .base_server import BaseServer, prepare, target
+from .base_server import BaseServer, prepare
 from .blocking_link import BlockingUplink
 from .bridge import Bridge
 from .environ import Environ
@@ -36,7 +38,7 @@ class Server(BaseServer, server.Server):  # type: ignore[misc]
         self._starting = threading.Lock()
         self._is_serving = False
         self._signal: int | None = None
-        if has_cluster():
+        if not self._open_emitter(client_manager) and has_cluster():
             threads = Threads(self.eio)
             self._proxy = BlockingProxy(self.eio)
             self._uplink = BlockingUplink(self.eio, threads, self._join_cluster(threads, options).link)
@@ -111,36 +113,72 @@ class Server(BaseServer, server.Server):  # type: ignore[misc]
         namespace: str | None = None,
         callback: Callable[..., object] | None = None,
         ignore_queue: bool = False,
+        *,
+        session: Filter | None = None,
     ) -> None:
-        if not (bridge := self.bridge):
+        """With `session`, a client's session must also have each of these keys with an equal value."""
+        rooms = target_rooms(to, room)
+        if emitter := self._pushing():
+            emitter.emit(event, data, namespace, rooms, skip_sid, callback, session=session)
+        elif bridge := self.bridge:
+            bridge.emit(event, data, namespace or "/", rooms, skip_sid, callback, ignore_queue, session)
+            self._pace(bridge)
+        elif session is None:
             super().emit(event, data, to, room, skip_sid, namespace, callback, ignore_queue)
-            return
-        bridge.emit(event, data, namespace or "/", target(to, room), skip_sid, callback, ignore_queue)
+        elif sids := self._own_sockets(namespace, rooms, skip_sid, session):
+            super().emit(event, data, to=sids, namespace=namespace, callback=callback)
+
+    def _pace(self, bridge: Bridge) -> None:
         self._wait_until(lambda: not bridge.is_full, float("inf"))
 
-    def enter_room(self, sid: str, room: Any, namespace: str | None = None) -> None:
-        if self.bridge:
-            self.bridge.change_room("join", sid, room, namespace or "/")
-        else:
-            super().enter_room(sid, room, namespace)
+    def send(self, data: Any, *args: Any, **options: Any) -> None:
+        self.emit("message", data, *args, **options)
 
-    def leave_room(self, sid: str, room: Any, namespace: str | None = None) -> None:
-        if self.bridge:
-            self.bridge.change_room("leave", sid, room, namespace or "/")
+    def enter_room(
+        self, sid: str | None, room: Any, namespace: str | None = None, *, session: Filter | None = None
+    ) -> None:
+        if emitter := self._pushing():
+            emitter.enter_room(sid, namespace, room, session=session)
+        elif self.bridge:
+            self.bridge.change_room("join", sid, room, namespace or "/", session)
         else:
-            super().leave_room(sid, room, namespace)
+            for one in self._own_targets(sid, namespace, session):
+                super().enter_room(one, room, namespace)
+
+    def leave_room(
+        self, sid: str | None, room: Any, namespace: str | None = None, *, session: Filter | None = None
+    ) -> None:
+        if emitter := self._pushing():
+            emitter.leave_room(sid, namespace, room, session=session)
+        elif self.bridge:
+            self.bridge.change_room("leave", sid, room, namespace or "/", session)
+        else:
+            for one in self._own_targets(sid, namespace, session):
+                super().leave_room(one, room, namespace)
 
     def close_room(self, room: Any, namespace: str | None = None) -> None:
-        if self.bridge:
+        if emitter := self._pushing():
+            emitter.close_room(room, namespace)
+        elif self.bridge:
             self.bridge.close_room(room, namespace or "/")
         else:
             super().close_room(room, namespace)
 
-    def disconnect(self, sid: str, namespace: str | None = None, ignore_queue: bool = False) -> None:
-        if self.bridge:
-            run_blocking(self.bridge.disconnect(sid, namespace or "/"))
+    def disconnect(
+        self,
+        sid: str | None = None,
+        namespace: str | None = None,
+        ignore_queue: bool = False,
+        *,
+        session: Filter | None = None,
+    ) -> None:
+        if emitter := self._pushing():
+            emitter.disconnect(sid, namespace, session=session)
+        elif self.bridge:
+            run_blocking(self.bridge.disconnect(sid, namespace or "/", session))
         else:
-            super().disconnect(sid, namespace, ignore_queue)
+            for one in self._own_targets(sid, namespace, session):
+                super().disconnect(one, namespace, ignore_queue)
 
     def get_session(self, sid: str, namespace: str | None = None) -> Session:
         if self.bridge:

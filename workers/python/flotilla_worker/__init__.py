@@ -1,8 +1,10 @@
 """Handles the Socket.IO events of a Flotilla cluster with asyncio."""
 
 from .dispatcher import RefusedError
+from .emitter import AsyncEmitter, Emitter
+from .push import PushError
 from .settings import ConfigurationError
 from .socket import Socket
 from .worker import Worker
 
-__all__ = ["ConfigurationError", "RefusedError", "Socket", "Worker"]
+__all__ = ["AsyncEmitter", "ConfigurationError", "Emitter", "PushError", "RefusedError", "Socket", "Worker"]

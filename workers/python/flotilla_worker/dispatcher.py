@@ -7,6 +7,7 @@ from typing import Any
 from .outbox import Outbox
 from .payload import JSON_ERRORS, Frame, encode_args, frame_with_args
 from .questions import Questions
+from .session import is_session_refusal
 from .settings import log
 from .socket import NEW, Socket
 
@@ -27,11 +28,13 @@ class Dispatcher:
     def __init__(
         self,
         outbox: Outbox,
+        has_sessions: bool,
         handlers: dict[str, dict[str, Handler]],
         spawn: Callable[[Coroutine[None, None, None]], None],
         on_end: Callable[[], None],
     ) -> None:
         self.outbox = outbox
+        self.has_sessions = has_sessions
         self.questions = Questions()
         self._handlers = handlers
         self._spawn = spawn
@@ -41,19 +44,28 @@ class Dispatcher:
 
     def receive(self, frame: Frame) -> None:
         match frame:
-            case ["event" | "connected" | "disconnected" | "room" | "rooms", number, *_] if number in self._sockets:
+            case ["event" | "connected" | "disconnected" | "room" | "rooms" | "session", number, *_] if (
+                number in self._sockets
+            ):
                 self._receive_for(self._sockets[number], frame)
             case ["connect", number, _, _, _, stage, *_]:
-                socket = self._sockets[number] = Socket(self.outbox, self.questions, frame)
+                socket = self._sockets[number] = Socket(self.outbox, self.questions, frame, self.has_sessions)
                 self._spawn(self._admit(socket, stage))
             case ["namespace", question, name, *_]:
                 self.outbox.send("verdict", question, None if name in self._handlers else "Invalid namespace")
             case ["answer", ask, args, *_]:
                 self.questions.answer(ask, args)
             case ["answered", ask, *_]:
-                self.questions.fail(ask, "the socket ended before the ack")
+                self.questions.fail(ask, "the socket or the node has not answered")
+            case ["sockets", ask, sockets, True, *_]:
+                self.questions.answer(ask, sockets)
+            case ["sockets", ask, *_]:
+                self.questions.fail(ask, "a node has not answered, so the list of sockets would be incomplete")
             case ["warning", message, *_]:
                 log.warning("the node reports: %s", message)
+                if is_session_refusal(message):
+                    for socket in self._sockets.values():
+                        socket.session_copy.forget_writes()
 
     def _receive_for(self, socket: Socket, frame: Frame) -> None:
         match frame:
@@ -69,6 +81,8 @@ class Dispatcher:
                 (socket.rooms.add if joined else socket.rooms.discard)(room)
             case ["rooms", _, rooms, *_]:
                 socket.rooms = {socket.id, *rooms}
+            case ["session", _, session, *_]:
+                socket.session_copy.report(session)
 
     async def _call(self, socket: Socket, event: str, args: list[Any]) -> object:
         handler = self._handlers[socket.namespace].get(event)

@@ -93,3 +93,8 @@ def room_names(*rooms: object) -> list[str]:
         for item in rooms
         for room in (item if isinstance(item, Iterable) and not isinstance(item, str | Binary | dict) else [item])
     ]
+
+
+def target_rooms(to: object, room: object) -> object:
+    """The rooms of python-socketio's `to` and `room`, or `None` for all. But an empty list reaches nobody."""
+    return to or room or next((rooms for rooms in (to, room) if isinstance(rooms, list | tuple | set)), None)

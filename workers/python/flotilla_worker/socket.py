@@ -1,10 +1,13 @@
 """One client in one namespace."""
 
+from collections.abc import Mapping
+from types import MappingProxyType
 from typing import Any
 
 from .outbox import Outbox
 from .payload import Frame, encode_args, frame_with_args, room_names, to_json
 from .questions import Questions
+from .session import SessionCopy, require_sessions
 
 # Stages of the frame `connect`.
 NEW, RECOVERED = 0, 2
@@ -13,8 +16,8 @@ NEW, RECOVERED = 0, 2
 class Socket:
     """Calls take effect in the order in which they are made. `data` must be JSON, and moves to the next worker."""
 
-    def __init__(self, outbox: Outbox, questions: Questions, frame: Frame) -> None:
-        _, number, _, sid, namespace, stage, auth, connection, rooms, data, *_ = frame
+    def __init__(self, outbox: Outbox, questions: Questions, frame: Frame, has_sessions: bool) -> None:
+        _, number, _, sid, namespace, stage, auth, connection, rooms, data, *rest = frame
         self.id: str = sid
         self.namespace: str = namespace
         self.recovered: bool = stage == RECOVERED
@@ -24,6 +27,8 @@ class Socket:
         self.rooms: set[str] = {sid, *rooms}
         self.data: dict[str, Any] = data or {}
         self.number: int = number
+        self.session_copy = SessionCopy(rest[0] if rest else {})
+        self._has_sessions = has_sessions
         self._outbox = outbox
         self._questions = questions
         self._saved_data = to_json(self.data)
@@ -49,6 +54,26 @@ class Socket:
         names = room_names(*rooms)
         self._outbox.send("leave", self.number, names)
         self.rooms.difference_update(names)
+
+    @property
+    def session(self) -> Mapping[str, Any]:
+        """The client's session in the cluster, which filters select by. `set_session` changes it."""
+        return MappingProxyType(self.session_copy.values)
+
+    def set_session(self, values: Mapping[str, Any] | None = None, /, **keywords: Any) -> None:
+        """Sets keys of the session to JSON values. The other keys stay."""
+        self._write_session({**(values or {}), **keywords}, [])
+
+    def remove_session(self, *keys: str) -> None:
+        """Removes keys of the session."""
+        self._write_session({}, list(keys))
+
+    def _write_session(self, values: dict[str, Any], remove: list[str]) -> None:
+        require_sessions(self._has_sessions)
+        if not all(isinstance(key, str) for key in (*values, *remove)):
+            raise TypeError("The keys of a session are strings")
+        self._outbox.send("set_session", self.number, values, remove)
+        self.session_copy.write(values, remove)
 
     def disconnect(self, *, close: bool = False) -> None:
         """Ends the socket, and with `close` its connection too."""

@@ -8,7 +8,8 @@ from typing import Any, TypeVar
 from .dispatcher import Dispatcher, Handler
 from .link import Uplink
 from .outbox import Outbox
-from .payload import encode_args, frame_with_args, room_names
+from .payload import Payload, encode_args, encode_frame, frame_with_args, room_names
+from .session import Filter, filtered, has_sessions, require_sessions
 from .settings import Nodes, log
 
 H = TypeVar("H", bound=Handler)
@@ -34,12 +35,86 @@ class Worker:
 
         return register
 
-    def emit(self, event: str, *args: object, to: Rooms = (), skip: Rooms = (), namespace: str = "/") -> None:
-        """Emits to rooms on all nodes, or to the whole namespace. Raises `ConnectionError` unless `linked` is set."""
+    def emit(
+        self,
+        event: str,
+        *args: object,
+        to: Rooms = (),
+        skip: Rooms = (),
+        namespace: str = "/",
+        session: Filter | None = None,
+    ) -> None:
+        """Emits to rooms on all nodes, or to the whole namespace. Raises `ConnectionError` unless `linked` is set.
+
+        With `session`, a client's session must also have each of these keys with an equal value.
+        """
         if to is None:
             log.warning("emit(%r, to=None) reaches nobody. To reach the whole namespace, leave `to` out", event)
         head = ("emit", namespace, room_names(to), room_names(skip))
-        self._linked().outbox.write(frame_with_args(head, encode_args((event, *args)), (0, 0, 0)))
+        self._write(frame_with_args(head, encode_args((event, *args)), (0, 0, 0)), session)
+
+    def sockets_join(
+        self,
+        *rooms: object,
+        to: Rooms | None = None,
+        skip: Rooms = (),
+        namespace: str = "/",
+        session: Filter | None = None,
+    ) -> None:
+        """Adds the selected sockets of all nodes to `rooms`. An empty `to` selects nobody."""
+        self._select("sockets_join", namespace, to, skip, session, room_names(*rooms))
+
+    def sockets_leave(
+        self,
+        *rooms: object,
+        to: Rooms | None = None,
+        skip: Rooms = (),
+        namespace: str = "/",
+        session: Filter | None = None,
+    ) -> None:
+        self._select("sockets_leave", namespace, to, skip, session, room_names(*rooms))
+
+    def disconnect_sockets(
+        self,
+        *,
+        to: Rooms | None = None,
+        skip: Rooms = (),
+        namespace: str = "/",
+        session: Filter | None = None,
+        close: bool = False,
+    ) -> None:
+        self._select("sockets_disconnect", namespace, to, skip, session, close)
+
+    async def fetch_sockets(
+        self, *, to: Rooms | None = None, skip: Rooms = (), namespace: str = "/", session: Filter | None = None
+    ) -> list[dict[str, Any]]:
+        """Returns `id`, `handshake`, `rooms`, `data` and `session` of each selected socket.
+
+        Raises `ConnectionError` if a node does not answer.
+        """
+        dispatcher = self._linked()
+        dispatcher.save_data()
+        with dispatcher.questions.open() as (ask, answer):
+            if not self._select("fetch", namespace, to, skip, session, ask):
+                return []
+            return [{"session": {}} | socket for socket in await answer]
+
+    def _select(
+        self, kind: str, namespace: str, to: Rooms | None, skip: Rooms, session: Filter | None, last: object
+    ) -> bool:
+        """Returns whether it has sent the frame."""
+        if not namespace.startswith("/"):
+            raise ValueError(f"A namespace starts with a slash: /{namespace}")
+        rooms = [] if to is None else room_names(to)
+        if rooms or to is None:
+            self._write(encode_frame(kind, namespace, rooms, room_names(skip), last), session)
+        return bool(rooms) or to is None
+
+    def _write(self, frame: Payload, session: Filter | None) -> None:
+        if session is not None:
+            frame = filtered(frame, session)
+            require_sessions(self._linked().has_sessions)
+        self._linked().outbox.write(frame)
 
     def stop(self) -> None:
         """Makes `serve` hand the clients over and return."""
@@ -55,8 +130,10 @@ class Worker:
         """Serves until `stop`, and dials the next node when a link ends. Raises `ConfigurationError`."""
         await self._uplink.serve(Nodes(self._url, self._key))
 
-    def _open(self, _url: str, _welcome: dict[str, Any], outbox: Outbox) -> Dispatcher:
-        self._dispatcher = Dispatcher(outbox, self._handlers, self._uplink.spawn, self.linked.clear)
+    def _open(self, _url: str, welcome: dict[str, Any], outbox: Outbox) -> Dispatcher:
+        self._dispatcher = Dispatcher(
+            outbox, has_sessions(welcome), self._handlers, self._uplink.spawn, self.linked.clear
+        )
         self.linked.set()
         return self._dispatcher
 

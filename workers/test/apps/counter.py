@@ -5,7 +5,7 @@ import datetime
 import os
 import threading
 
-from flotilla_worker import RefusedError, Worker
+from flotilla_worker import ConfigurationError, RefusedError, Worker
 
 worker = Worker()
 
@@ -15,6 +15,8 @@ async def check(socket):
     await asyncio.sleep(0.001)
     if socket.auth.get("banned"):
         raise RefusedError("banned", {"days": 3})
+    if "team" in socket.auth:
+        socket.set_session(team=socket.auth["team"])
 
 
 @worker.on("enter")
@@ -68,6 +70,33 @@ def join(socket, rooms):
     socket.join(rooms)
     worker.emit("joined", to=dict.fromkeys(rooms).keys())
     return sorted(socket.rooms - {socket.id})
+
+
+@worker.on("session")
+def show_session(socket):
+    return dict(socket.session)
+
+
+@worker.on("log in")
+def log_in(socket, values, filter_then=None):
+    socket.set_session(**values)
+    if filter_then:
+        worker.emit("selected", session=filter_then)
+    return dict(socket.session)
+
+
+@worker.on("log out")
+def log_out(socket, key):
+    socket.remove_session(key)
+
+
+@worker.on("call")
+async def call(_socket, method, args, options):
+    try:
+        result = getattr(worker, method)(*args, **options)
+        return await result if asyncio.iscoroutine(result) else result
+    except (TypeError, ValueError, ConfigurationError) as error:
+        return repr(error)
 
 
 @worker.on("disconnect")

@@ -22,7 +22,8 @@ async def connect(sid, environ, auth):
     auth = auth or {}
     if auth.get("banned") or auth.get("token") == os.environ.get("EXPIRED_TOKEN", ""):
         raise socketio.exceptions.ConnectionRefusedError("banned", {"days": 3})
-    await sio.save_session(sid, {"count": 0, "guest": True, "lock": asyncio.Lock(), "query": environ["QUERY_STRING"]})
+    session = {"count": 0, "guest": True, "lock": asyncio.Lock(), "query": environ["QUERY_STRING"]}
+    await sio.save_session(sid, session | ({"team": auth["team"]} if "team" in auth else {}))
     await sio.enter_room(sid, "lobby")
     await sio.emit("hello", to="lobby", skip_sid=None if auth.get("greet") else sid)
 
@@ -60,8 +61,11 @@ def echo(_sid, value):
 
 @sio.on("call")
 async def call(_sid, method, args, options):
-    result = getattr(sio, method)(*args, **options)
-    return await result if asyncio.iscoroutine(result) else result
+    try:
+        result = getattr(sio, method)(*args, **options)
+        return await result if asyncio.iscoroutine(result) else result
+    except (TypeError, ValueError, socketio.ConfigurationError) as error:
+        return repr(error)
 
 
 @sio.on("session")
@@ -71,10 +75,18 @@ async def show_session(sid):
 
 
 @sio.on("log in")
-async def log_in(sid, values):
+async def log_in(sid, values, filter_then=None):
     session = await sio.get_session(sid)
     session.pop("guest", None)
     session.update(values)
+    if filter_then:
+        await sio.emit("selected", session=filter_then)
+
+
+@sio.on("log out")
+async def log_out(sid, key):
+    async with sio.session(sid) as session:
+        del session[key]
 
 
 @sio.on("no number")

@@ -7,6 +7,7 @@ import socket
 
 from flask import Flask, request, session
 
+from flotilla_socketio import ConfigurationError
 from flotilla_socketio.flask import ConnectionRefusedError, SocketIO, emit, join_room, leave_room
 
 logging.basicConfig(format="%(message)s")
@@ -28,6 +29,8 @@ def connect(auth):
     if auth.get("banned") or auth.get("token") == os.environ.get("EXPIRED_TOKEN", ""):
         raise ConnectionRefusedError("banned", {"days": 3})
     session.update(count=0, guest=True, lock=object(), query=request.query_string.decode())
+    if "team" in auth:
+        session["team"] = auth["team"]
     join_room("lobby")
     emit("hello", to="lobby", include_self=bool(auth.get("greet")))
 
@@ -64,9 +67,12 @@ def echo(value):
 
 @socketio.on("call")
 def call(method, args, options):
-    if method == "emit":
-        return emit(*args, broadcast=True, **options)
-    return getattr(socketio.server, method)(*args, **options)
+    try:
+        if method == "emit":
+            return emit(*args, broadcast=True, **options)
+        return getattr(socketio.server, method)(*args, **options)
+    except (TypeError, ValueError, ConfigurationError) as error:
+        return repr(error)
 
 
 @socketio.on("session")
@@ -75,9 +81,16 @@ def show_session():
 
 
 @socketio.on("log in")
-def log_in(values):
+def log_in(values, filter_then=None):
     session.pop("guest", None)
     session.update(values)
+    if filter_then:
+        emit("selected", session=filter_then)
+
+
+@socketio.on("log out")
+def log_out(key):
+    del session[key]
 
 
 @socketio.on("no number")

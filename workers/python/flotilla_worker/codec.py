@@ -1,10 +1,10 @@
-"""Encodes arguments with the JSON module of the application."""
+"""Encodes arguments as python-socketio does, with the JSON module of the application."""
 
 import json
 from collections.abc import Sequence
 from typing import Any
 
-from flotilla_worker.payload import JSON_ERRORS, Binary, Payload, placeholder, to_json
+from .payload import JSON_ERRORS, Binary, Payload, placeholder, to_json
 
 DEFAULT_MODULE = "engineio.json"
 
@@ -14,7 +14,8 @@ def arguments(data: object) -> tuple[object, ...]:
     return data if isinstance(data, tuple) else () if data is None else (data,)
 
 
-def encode(args: Sequence[object], module: Any = json) -> Payload:
+def encode(args: Sequence[object], module: Any) -> Payload:
+    module = module or json
     if module is json or getattr(module, "__name__", "") == DEFAULT_MODULE:
         try:
             return Payload(to_json(args))

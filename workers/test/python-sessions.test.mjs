@@ -1,0 +1,135 @@
+// Sessions and their filters in both Python packages.
+
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { test } from "node:test";
+import { ask, connect, next } from "./lib/clients.mjs";
+import { Cluster, path, until } from "./lib/cluster.mjs";
+import { PUSH_KEY, startPushCluster } from "./python/push.mjs";
+import { OWN_PATH, call, record, startServer } from "./python/servers.mjs";
+
+const KEYS = { FLOTILLA_SESSION_KEYS: "team, level" };
+const start = (cluster, app, nodes) =>
+  app.endsWith(".py") ? cluster.worker(app, nodes) : startServer(cluster, app, nodes, KEYS);
+
+/** Returns a function that runs `action`, and resolves to how often each client got "selected" by it. */
+function watch(clients) {
+  const records = clients.map(record);
+  return async (action) => {
+    await action();
+    await Promise.all([...clients.map((client) => next(client, "end")), call(clients[0], "emit", ["end"])]);
+    return records.map((events) => events.splice(0).filter(([event]) => event === "selected").length);
+  };
+}
+
+for (const app of ["counter.py", "aiohttp", "threads"]) {
+  test(`${app}: sessions`, async (t) => {
+    const cluster = await startPushCluster(t, 1);
+    const [node] = cluster.nodes;
+    const worker = await start(cluster, app);
+    const clients = await Promise.all([7, 7, "7"].map((team) => connect(t, node.url, { auth: { team } })));
+    const [ann, bob] = clients;
+    const selected = watch(clients);
+    const emitTo = (options) => selected(() => call(ann, "emit", ["selected"], options));
+    const push = async (name, body) => {
+      const headers = { authorization: `Bearer ${PUSH_KEY}` };
+      const response = await fetch(`${node.pushUrl}/v1/${name}`, {
+        method: "POST",
+        headers,
+        body: JSON.stringify(body),
+      });
+      assert.equal(response.status, 200);
+      return response.json();
+    };
+
+    await t.test("a filter selects by what the connect handler has set", async () => {
+      assert.deepEqual(await emitTo({ session: { team: 7 } }), [1, 1, 0]);
+      assert.deepEqual(await emitTo({ session: { team: "7" } }), [0, 0, 1]);
+      assert.deepEqual(await emitTo({ session: { team: 7 }, to: bob.id }), [0, 1, 0]);
+    });
+
+    await t.test("a filter sees the write before it, and a removal", async () => {
+      assert.deepEqual(await selected(() => ask(bob, "log in", { level: 2 }, { team: 7, level: 2 })), [0, 1, 0]);
+      await ask(bob, "log out", "level");
+      assert.deepEqual(await emitTo({ session: { level: 2 } }), [0, 0, 0]);
+    });
+
+    await t.test("a filter that is empty or no dict raises, and reaches nobody", async () => {
+      const counts = await selected(async () => {
+        assert.match(await call(ann, "emit", ["selected"], { session: {} }), /ValueError.*would select everybody/);
+        assert.match(await call(ann, "emit", ["selected"], { session: "team" }), /TypeError.*must be a dict/);
+      });
+      assert.deepEqual(counts, [0, 0, 0]);
+    });
+
+    await t.test("the worker and the HTTP API see each other's writes", async () => {
+      await push("set_session", { to: { rooms: [ann.id] }, set: { level: 5, plan: "gold" } });
+      await until("the new session", async () => (await ask(ann, "session")).plan === "gold");
+      await ask(ann, "log in", { level: 6 });
+      await emitTo({ session: { level: 6 } });
+      const { sockets } = await push("sockets", { to: { rooms: [ann.id] } });
+      assert.deepEqual(sockets[0].session, { team: 7, level: 6, plan: "gold" });
+    });
+
+    await t.test("the next worker has the session, and its connect handler does not undo it", async () => {
+      await ask(bob, "log in", { level: 3 });
+      await start(cluster, app);
+      await worker.stop("SIGTERM");
+      const { level, plan } = await ask(ann, "session");
+      assert.deepEqual([level, plan], [6, "gold"]);
+      assert.deepEqual(await emitTo({ session: { level: 3 } }), [0, 1, 0]);
+    });
+
+    await t.test("a filter selects for joins, leaves, fetches and disconnects", async () => {
+      const isWorker = app === "counter.py";
+      const session = { level: 3 };
+      await call(ann, ...(isWorker ? ["sockets_join", ["red"]] : ["enter_room", [null, "red"]]), {
+        session: { team: 7 },
+      });
+      assert.deepEqual(await emitTo({ to: "red" }), [1, 1, 0]);
+      await call(ann, ...(isWorker ? ["sockets_leave", ["red"]] : ["leave_room", [null, "red"]]), { session });
+      assert.deepEqual(await emitTo({ to: "red" }), [1, 0, 0]);
+      if (isWorker) {
+        const [found, ...others] = await call(ann, "fetch_sockets", [], { session });
+        assert.deepEqual([found.id, found.session, others], [bob.id, { team: 7, level: 3 }, []]);
+        assert.deepEqual(await call(ann, "fetch_sockets", [], { to: [] }), []);
+      }
+      await Promise.all([
+        next(bob, "disconnect"),
+        call(ann, isWorker ? "disconnect_sockets" : "disconnect", [], { session }),
+      ]);
+      assert.deepEqual(
+        clients.map((client) => client.connected),
+        [true, false, true],
+      );
+    });
+  });
+}
+
+test("at a node of the release 0.1.1, applications run and a filter raises", async (t) => {
+  const released = execFileSync(path("../cluster-tests/released/binary.sh"), ["da1669d1"], { encoding: "utf8" });
+  const cluster = new Cluster([released.trim()]);
+  t.after(() => cluster.stop());
+  await cluster.start(1);
+  for (const app of ["counter.py", "threads"]) {
+    const worker = await start(cluster, app);
+    const client = await connect(t, cluster.nodes[0].url);
+    const counts = await watch([client])(async () => {
+      assert.match(await call(client, "emit", ["selected"], { session: { team: 7 } }), /Upgrade all nodes/);
+    });
+    assert.deepEqual(counts, [0]);
+    client.close();
+    assert.equal(await worker.stop("SIGTERM"), 0);
+  }
+});
+
+for (const webServer of ["aiohttp", "threads"]) {
+  test(`${webServer}: without FLOTILLA_URL, python-socketio serves the clients, and filters work`, async (t) => {
+    const cluster = new Cluster();
+    t.after(() => cluster.stop());
+    const { url } = await startServer(cluster, webServer, [], KEYS, /FLOTILLA_URL is not set/);
+    const clients = await Promise.all([7, "7"].map((team) => connect(t, url, { path: OWN_PATH, auth: { team } })));
+    const counts = await watch(clients)(() => call(clients[1], "emit", ["selected"], { session: { team: 7 } }));
+    assert.deepEqual(counts, [1, 0]);
+  });
+}
