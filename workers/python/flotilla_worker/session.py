@@ -89,4 +89,4 @@ class SessionCopy:
 
 
 def is_session_refusal(warning: str) -> bool:
-    return "session" in warning
+    return warning.startswith(("a session was not set", "a session cannot be set"))
