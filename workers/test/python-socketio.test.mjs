@@ -35,6 +35,14 @@ for (const webServer of ["fastapi", "aiohttp", "threads", "gevent", "gunicorn"])
       await from(url.replace("http", "https"));
     });
 
+    if (["fastapi", "aiohttp"].includes(webServer)) {
+      await t.test("HTTP middleware sees the handshake of a client at a node, and can refuse it", async (t) => {
+        const as = (user) => connect(t, `${url}/other`, { transports: ["polling"], query: { user } });
+        await assert.rejects(as("mallory"), { data: { status: 401 } });
+        assert.equal(await ask(await as("ann"), "user"), "ann");
+      });
+    }
+
     await t.test("a handler that fails is logged, and the session stays", async () => {
       client.emit("echo", "too", "many");
       await worker.until("the error in the log", () => worker.output.includes("the handler of 'echo' failed"));
@@ -102,9 +110,16 @@ for (const webServer of ["aiohttp", "threads"]) {
   test(`${webServer}: always_connect and async_handlers=False work, and other options are named`, async (t) => {
     const cluster = await startCluster(t, 1);
     const [{ url }] = cluster.nodes;
-    const options = { always_connect: true, async_handlers: false, ping_interval: 2.5, cors_allowed_origins: "*" };
+    const options = {
+      always_connect: true,
+      async_handlers: false,
+      ping_interval: 2.5,
+      ping_timeout: 20,
+      cors_allowed_origins: "*",
+    };
     const worker = await startServer(cluster, webServer, cluster.nodes, { OPTIONS: JSON.stringify(options) });
     assert.match(worker.output, /^engine.cors_origins = \["\*"\]\nengine.ping_interval = "2500ms"$/m);
+    assert.doesNotMatch(worker.output, /ping_timeout/);
     assert.equal(await next(open(t, url, { auth: { banned: true } }), "disconnect"), "io server disconnect");
 
     const client = await connect(t, url, { extraHeaders: { origin: "https://foreign.example" } });

@@ -10,7 +10,7 @@ except ModuleNotFoundError as error:
     error.add_note("flotilla_socketio needs python-socketio. Install flotilla-worker with its extra [socketio]")
     raise
 
-from flotilla_worker import AsyncEmitter, ConfigurationError, Emitter, PushError
+from flotilla_worker import AsyncEmitter, ConfigurationError, Emitter, PushError, worker_name
 
 from . import settings
 from .async_server import ASGIApp, AsyncServer
@@ -27,6 +27,7 @@ __all__ = [
     "Server",
     "WSGIApp",
     "install",
+    "worker_name",
 ]
 
 

@@ -15,7 +15,7 @@ from flotilla_worker.link import Uplink
 from flotilla_worker.payload import target_rooms
 from flotilla_worker.session import Filter
 
-from . import process
+from . import middleware, process
 from .base_server import BaseServer, prepare
 from .bridge import Bridge
 from .dispatcher import Job
@@ -73,6 +73,7 @@ class AsyncServer(BaseServer, async_server.AsyncServer):  # type: ignore[misc]
         if not self._open_emitter(client_manager) and has_cluster():
             self._uplink = Uplink(lambda *link: bridge.link(*link))
             self._proxy = AsyncProxy(self.eio)
+            self.eio.handle_request = self._pass_on
             bridge = self._join_cluster(Tasks(self._uplink), options)
 
     @property
@@ -84,6 +85,7 @@ class AsyncServer(BaseServer, async_server.AsyncServer):  # type: ignore[misc]
         if self.bridge and not self._serving:
             process.check_alone(self)
             self.bridge.is_started = True
+            self.bridge.replay = self.bridge.replay or process.uvicorn_replay(self)
             self._serving = asyncio.create_task(self._serve(self.bridge), context=contextvars.Context())
 
     async def _serve(self, bridge: Bridge) -> None:
@@ -102,24 +104,23 @@ class AsyncServer(BaseServer, async_server.AsyncServer):  # type: ignore[misc]
         await super().shutdown()
 
     def attach(self, app: Any, socketio_path: str = "socket.io") -> None:
-        if not self.bridge:
-            return super().attach(app, socketio_path)  # type: ignore[no-any-return]
-        self.eio._async["create_route"](app, self, f"/{socketio_path.strip('/')}/")
-        if self.async_mode == "aiohttp":
-            self.bridge.registry.extra_environ["aiohttp.app"] = app
-
-            async def start_last(_app: object) -> None:
-                await self.start()
-
-            app.on_startup.append(start_last)
+        super().attach(app, socketio_path)
+        if self.bridge and self.async_mode == "aiohttp":
+            self.bridge.replay = middleware.aiohttp_replay(app, f"/{socketio_path.strip('/')}/")
+            process.wrap("aiohttp.web_runner", "BaseSite.start", process.start_async_before)
             app.on_shutdown.insert(0, lambda _app: self.shutdown())
-        elif self.async_mode == "sanic":
+        elif self.bridge and self.async_mode == "sanic":
             app.after_server_start(lambda *_: self.start())
             app.before_server_stop(lambda *_: self.shutdown())
 
-    async def handle_request(self, *args: Any, **options: Any) -> Any:
-        if not self.bridge:
-            return await super().handle_request(*args, **options)
+    async def _pass_on(self, *args: Any, **options: Any) -> Any:
+        """Replaces `handle_request` of python-engineio, which each web server calls."""
+        assert self.bridge
+        if (arrivals := middleware.arrivals.get()) is not None:
+            arrivals.append(args[0])
+            if self.async_mode == "aiohttp":
+                return self.eio._async["make_response"]("200 OK", [], b"", {})
+            return await middleware.answer_asgi_replay(*args)
         await self.start()
         environ = self.eio._async["translate_request"](*args, **options)
         if inspect.isawaitable(environ):

@@ -10,10 +10,10 @@ from urllib.parse import urlsplit
 
 from websockets.exceptions import WebSocketException
 
-from flotilla_worker.link import FINISH_WAIT, NODE_WAIT, RELEASE_WAIT, OpenReceiver
+from flotilla_worker.link import NODE_WAIT, RELEASE_WAIT, OpenReceiver
 from flotilla_worker.outbox import Outbox
 from flotilla_worker.payload import Frame, parse_message, restore_attachments
-from flotilla_worker.settings import Nodes
+from flotilla_worker.settings import Nodes, drain_seconds
 
 from .blocking_socket import BlockingWebSocket, open_stream
 from .threads import Threads
@@ -135,11 +135,11 @@ class BlockingLink:
 
     def _hand_over(self) -> None:
         self._ask("drain", "drained")
-        self._work_until(lambda: not self._threads.running, RELEASE_WAIT)
+        self._work_until(lambda: not self._threads.running, min(RELEASE_WAIT, drain_seconds()))
         self._receiver.prepare_release()
         self._work()
         self._ask("release", "released")
-        self._work_until(lambda: not self._threads.running, FINISH_WAIT)
+        self._work_until(lambda: not self._threads.running, drain_seconds() - RELEASE_WAIT)
 
     def _ask(self, request: str, answer: str) -> None:
         self._outbox.send(request)

@@ -11,6 +11,7 @@ from flotilla_worker.session import Filter, checked_filter, filtered, has_sessio
 from flotilla_worker.settings import Nodes
 
 from .dispatcher import Dispatcher, Job
+from .middleware import Replay
 from .proxy import ClientPort
 from .registry import Registry
 from .sessions import Session
@@ -42,8 +43,9 @@ class Bridge:
         self.transports: dict[int, str] = {}
         self.client_port: ClientPort | None = None
         self.open_flask_session: Callable[[Socket], object] | None = None
+        self.replay: Replay | None = None
         self.is_started = False
-        self._node_settings = node_settings(options)
+        self._options = options
         self._dispatcher: Dispatcher | None = None
         self._asks = itertools.count(1)
         self._backlog: list[Payload] = []
@@ -56,8 +58,7 @@ class Bridge:
             log.warning("%s", message)
 
     def link(self, url: str, welcome: dict[str, Any], outbox: Outbox) -> Dispatcher:
-        if self._node_settings:
-            lines = "\n".join(self._node_settings)
+        if lines := "\n".join(node_settings(self._options, welcome.get("settings", {}))):
             self.warn_once("settings", f"options of this server need these settings on the nodes:\n{lines}")
         if self.session_keys and not has_sessions(welcome):
             self.warn_once("sessions", "FLOTILLA_SESSION_KEYS has no effect until all nodes run 0.1.2 or later")

@@ -172,6 +172,11 @@ class Dispatcher:
             origin = socket.environ["HTTP_ORIGIN"]
             self._bridge.warn_once("origin", f"a page of {origin!r} was refused. Add it to cors_allowed_origins")
             return {"message": "Not an accepted origin"}
+        if self._bridge.replay and not socket.environ.get("flotilla.replayed"):
+            if status := await self._bridge.replay(socket.environ):
+                self._bridge.warn_once(f"status {status}", f"HTTP middleware has answered a handshake with {status}")
+                return {"message": "Connection rejected by server", "data": {"status": status}}
+            socket.environ["flotilla.replayed"] = True
         trigger = partial(self._bridge.runner.call, self._server._trigger_event, "connect", socket.namespace)
         try:
             try:

@@ -16,6 +16,7 @@ from typing import Any, NoReturn
 
 from flotilla_worker import ConfigurationError
 
+from .middleware import Replay, asgi_replay
 from .settings import log
 
 # uvicorn and gunicorn do not start a process again that has ended with this code.
@@ -34,6 +35,7 @@ TWO_SERVERS = (
 )
 
 _servers: list[Any] = []
+_uvicorns: list[Any] = []
 _wrapped: set[str] = set()
 
 
@@ -72,6 +74,7 @@ def chosen_server() -> Any:
 def register(server: Any) -> None:
     _servers.append(server)
     if server.is_asyncio_based():
+        wrap("uvicorn.server", "Server.startup", note_uvicorn)
         return wrap("uvicorn.server", "Server.main_loop", serve_beside)
     for module, path in WSGI_SERVERS.items():
         package = module.partition(".")[0]
@@ -80,9 +83,9 @@ def register(server: Any) -> None:
 
 
 def wrap(module: str, path: str, wrapper: Callable[[Any], Callable[..., Any]]) -> None:
-    if module in _wrapped or not importlib.util.find_spec(module.partition(".")[0]):
+    if f"{module}.{path}" in _wrapped or not importlib.util.find_spec(module.partition(".")[0]):
         return
-    _wrapped.add(module)
+    _wrapped.add(f"{module}.{path}")
     *owners, name = path.split(".")
     owner = functools.reduce(getattr, owners, importlib.import_module(module))
     original = getattr(owner, name)
@@ -97,6 +100,32 @@ def start_before(original: Callable[..., Any]) -> Callable[..., Any]:
         return original(*args, **options)
 
     return serve
+
+
+def start_async_before(original: Callable[..., Any]) -> Callable[..., Any]:
+    """A site of aiohttp starts after all start-up handlers of the application."""
+
+    async def serve(*args: Any, **options: Any) -> Any:
+        server = chosen_server()
+        if server.is_asyncio_based():
+            await server.start()
+        return await original(*args, **options)
+
+    return serve
+
+
+def note_uvicorn(startup: Callable[..., Any]) -> Callable[..., Any]:
+    def start(web_server: Any, *args: Any, **options: Any) -> Any:
+        _uvicorns.append(web_server)
+        return startup(web_server, *args, **options)
+
+    return start
+
+
+def uvicorn_replay(server: Any) -> Replay | None:
+    """Only the web server knows the outermost application, with all its middleware."""
+    replays = (asgi_replay(web.config.loaded_app, server, getattr(web.lifespan, "state", {})) for web in _uvicorns)
+    return next(filter(None, replays), None)
 
 
 def serve_beside(main_loop: Callable[..., Any]) -> Callable[..., Any]:

@@ -186,7 +186,7 @@ class AsyncProxy:
 
         async def relay(client: Any) -> None:
             down = asyncio.create_task(pass_down(client))
-            with contextlib.suppress(Exception):
+            with contextlib.suppress(Exception, asyncio.CancelledError):
                 while (message := await client.wait()) is not None:
                     await upstream.send(message)
             await upstream.close()

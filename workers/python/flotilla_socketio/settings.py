@@ -42,19 +42,29 @@ def reconnects_at_handover() -> bool:
     return handover == "reconnect"
 
 
-def node_settings(options: dict[str, Any]) -> list[str]:
-    """Returns a line of TOML for each option that the nodes need."""
+def node_settings(options: dict[str, Any], actual: dict[str, Any]) -> list[str]:
+    """Returns a line of TOML for each option that differs from the `actual` settings of a node."""
     lines = []
     for option, setting in NODE_SETTINGS.items():
-        value = options.get(option)
-        if value is None or value == "default":
+        if (value := options.get(option)) is None:
             continue
+        has = actual.get(setting)
         if option in ("ping_interval", "ping_timeout"):
-            value = f"{round(1000 * (value[0] if isinstance(value, tuple) else value))}ms"
-        elif option in ("cors_allowed_origins", "transports") and not callable(value):
-            value = [value] if isinstance(value, str) else list(value)
+            value, has = f"{round(1000 * (value[0] if isinstance(value, tuple) else value))}ms", f"{has}ms"
         elif option == "max_http_buffer_size":
             value = int(value)
-        is_plain = isinstance(value, str | int | list) and (option != "cookie" or isinstance(value, bool))
-        lines.append(f"{setting} = {json.dumps(value)}" if is_plain else f"# {setting}: like the option {option}")
+        elif option in ("cookie", "http_compression") and (has or isinstance(value, bool)):
+            value, has = bool(value), bool(has)
+        elif option == "transports":
+            value, has = as_list(value), as_list(has or [])
+        elif option == "cors_allowed_origins" and not callable(value):
+            origin = (actual.get("engine.cors") or {}).get("origin", [])
+            value, has = as_list(value), as_list("*" if origin is True else origin)
+        if value != has:
+            is_plain = isinstance(value, bool if option == "cookie" else str | int | list)
+            lines.append(f"{setting} = {json.dumps(value)}" if is_plain else f"# {setting}: like the option {option}")
     return lines
+
+
+def as_list(value: Any) -> list[str]:
+    return [value] if isinstance(value, str) else sorted(map(str, value))

@@ -14,8 +14,10 @@ from typing import Any
 from socketio import middleware, server  # type: ignore[import-untyped]
 
 from flotilla_worker import ConfigurationError
+from flotilla_worker.link import NODE_WAIT
 from flotilla_worker.payload import target_rooms
 from flotilla_worker.session import Filter
+from flotilla_worker.settings import drain_seconds
 
 from . import process
 from .base_server import BaseServer, prepare
@@ -26,9 +28,6 @@ from .proxy import LINK_WAIT, BlockingProxy
 from .sessions import Session
 from .settings import has_cluster
 from .threads import Threads, run_blocking
-
-# Longer than all steps of a handover together.
-SHUTDOWN_WAIT = 40
 
 
 class Server(BaseServer, server.Server):  # type: ignore[misc]
@@ -88,7 +87,7 @@ class Server(BaseServer, server.Server):  # type: ignore[misc]
         """Hands the clients over to other workers."""
         if self._is_serving:
             self._uplink.is_stopping = True
-            self._wait_until(lambda: not self._is_serving, SHUTDOWN_WAIT)
+            self._wait_until(lambda: not self._is_serving, drain_seconds() + 3 * NODE_WAIT)
         super().shutdown()
 
     def _wait_until(self, condition: Callable[[], object], seconds: float) -> None:

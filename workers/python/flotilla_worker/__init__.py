@@ -3,8 +3,17 @@
 from .dispatcher import RefusedError
 from .emitter import AsyncEmitter, Emitter
 from .push import PushError
-from .settings import ConfigurationError
+from .settings import ConfigurationError, worker_name
 from .socket import Socket
 from .worker import Worker
 
-__all__ = ["AsyncEmitter", "ConfigurationError", "Emitter", "PushError", "RefusedError", "Socket", "Worker"]
+__all__ = [
+    "AsyncEmitter",
+    "ConfigurationError",
+    "Emitter",
+    "PushError",
+    "RefusedError",
+    "Socket",
+    "Worker",
+    "worker_name",
+]

@@ -11,10 +11,10 @@ from websockets.exceptions import WebSocketException
 
 from .outbox import Outbox
 from .payload import Frame, parse_message, restore_attachments
-from .settings import Nodes
+from .settings import Nodes, drain_seconds
 
-# Seconds for running handlers: while the clients wait, and after other workers have taken them over.
-RELEASE_WAIT, FINISH_WAIT = 0.5, 4.5
+# Seconds for which clients wait at a handover for running handlers, so that the next worker gets their data.
+RELEASE_WAIT = 0.5
 # Seconds in which a node must answer a dial, the hello, `drain` or `release`.
 NODE_WAIT = 10
 
@@ -159,12 +159,12 @@ class Link:
     async def _hand_over(self) -> None:
         self._outbox.send("drain")
         await asyncio.wait_for(self._drained.wait(), NODE_WAIT)
-        await self._finish_handlers(RELEASE_WAIT)
+        await self._finish_handlers(min(RELEASE_WAIT, drain_seconds()))
         self._receiver.prepare_release()
         await self._finish_handlers(0)
         self._outbox.send("release")
         await asyncio.wait_for(self._released.wait(), NODE_WAIT)
-        await self._finish_handlers(FINISH_WAIT)
+        await self._finish_handlers(drain_seconds() - RELEASE_WAIT)
 
     async def _finish_handlers(self, seconds: float) -> None:
         if self._tasks:

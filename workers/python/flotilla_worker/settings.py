@@ -23,6 +23,19 @@ class ConfigurationError(Exception):
     """A setting is wrong or a node lacks a feature, so another attempt cannot help."""
 
 
+def worker_name() -> str:
+    """The name of this process in the cluster."""
+    return os.environ.get("FLOTILLA_WORKER_NAME") or f"{platform.node()[:50]}-{os.getpid()}"
+
+
+def drain_seconds() -> float:
+    """How long running handlers may take when the worker stops."""
+    milliseconds = os.environ.get("FLOTILLA_WORKER_DRAIN_TIMEOUT") or "5000"
+    if not milliseconds.isdecimal():
+        raise ConfigurationError("Set FLOTILLA_WORKER_DRAIN_TIMEOUT to a number of milliseconds, such as 5000")
+    return int(milliseconds) / 1000
+
+
 def link_url(address: str) -> str:
     """Takes `http://` for `ws://`, and a path for a proxy in front of the node."""
     address = address.strip().rstrip("/").removesuffix("/v1/workers")
@@ -46,6 +59,7 @@ class Nodes:
         if not (key.isascii() and key.isprintable()):
             raise ConfigurationError(f"The key must be printable ASCII. {KEY_FIX}")
         self.headers = {"Authorization": f"Bearer {key}".strip()}
+        drain_seconds()
         self._count = len(urls)
         self._urls = itertools.cycle(random.sample(urls, len(urls)))
         self._failures = 0
@@ -56,8 +70,7 @@ class Nodes:
         return next(self._urls)
 
     def hello(self) -> str:
-        name = f"{platform.node()[:50]}-{os.getpid()}"
-        return to_json({"version": 1, "name": name, "application": os.environ.get("FLOTILLA_APPLICATION", "")})
+        return to_json({"version": 1, "name": worker_name(), "application": os.environ.get("FLOTILLA_APPLICATION", "")})
 
     def linked(self) -> None:
         self._failures, self._was_linked = 0, True

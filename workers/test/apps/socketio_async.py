@@ -89,6 +89,12 @@ async def log_out(sid, key):
         del session[key]
 
 
+@sio.on("user", namespace="/other")
+def show_user(sid):
+    environ = sio.get_environ(sid, "/other")
+    return environ["asgi.scope"]["user"] if WEB_SERVER == "fastapi" else environ["aiohttp.request"][USER]
+
+
 @sio.on("no number")
 def no_number(_sid):
     return [float("nan"), "NaN"]
@@ -123,6 +129,14 @@ if WEB_SERVER == "fastapi":
     import uvicorn
 
     app = fastapi.FastAPI()
+
+    @app.middleware("http")
+    async def authenticate(request, call_next):
+        if request.query_params.get("user") == "mallory":
+            return fastapi.Response(status_code=401)
+        request.scope["user"] = request.query_params.get("user")
+        return await call_next(request)
+
     # A mounted application gets no lifespan events.
     app.mount("/live", socketio.ASGIApp(sio, socketio_path="/live/socket.io"))
 
@@ -140,7 +154,15 @@ else:
         await sio.emit("from a request")
         return web.Response()
 
-    app = web.Application()
+    @web.middleware
+    async def authenticate(request, handler):
+        if request.query.get("user") == "mallory":
+            raise web.HTTPUnauthorized
+        request[USER] = request.query.get("user")
+        return await handler(request)
+
+    USER = web.RequestKey("user")
+    app = web.Application(middlewares=[authenticate])
     app.router.add_get("/proceed", proceed_by_request)
     sio.attach(app, socketio_path="/live/socket.io")
     web.run_app(app, sock=listener, print=None)
