@@ -7,40 +7,54 @@ import { startCluster, until } from "./lib/cluster.mjs";
 import { startLoad } from "./lib/load.mjs";
 import { call, record, startServer } from "./python/servers.mjs";
 
-for (const webServer of ["fastapi", "threads", "gevent"]) {
-  test(`${webServer}: clients notice nothing of SIGTERM and kill -9`, async (t) => {
-    const cluster = await startCluster(t, 3);
-    const [first, second, third] = cluster.nodes;
-    const start = (node) => startServer(cluster, webServer, [node]);
-    const workers = await Promise.all([start(first), start(second)]);
-    const load = await startLoad(t, cluster.nodes);
-    const [member, neighbour] = load.senders.map(({ client }) => client);
+test("clients notice nothing of SIGTERM and kill -9", async (t) => {
+  const cluster = await startCluster(t, 3);
+  for (const webServer of ["fastapi", "threads", "gevent"])
+    await t.test(webServer, (t) => restart(t, cluster, webServer));
+});
 
-    // The two clients have different workers.
-    neighbour.once("question", (ack) => ack("answer"));
-    assert.equal(await call(member, "call", ["question"], { to: neighbour.id }), "answer");
-    await call(neighbour, "leave_room", [member.id, "lobby"]);
-    await ask(member, "log in", { name: "ann" });
-    const events = record(neighbour);
+async function restart(t, cluster, webServer) {
+  const [first, second, third] = cluster.nodes;
+  const start = async (node) => {
+    const worker = await startServer(cluster, webServer, [node]);
+    t.after(() => worker.stop("SIGKILL"));
+    return worker;
+  };
+  const workers = await Promise.all([start(first), start(second)]);
+  const load = await startLoad(t, cluster.nodes);
+  const [member, neighbour] = load.senders.map(({ client }) => client);
 
-    await load.progress(5);
-    await workers[0].stop("SIGTERM");
-    await load.progress(5);
-    // The load would slow down the start of the process. It is back before the signal.
-    load.pause();
-    await start(third);
-    load.resume();
-    await load.progress(5);
-    await workers[1].stop("SIGKILL");
-    await load.progress(5);
-    t.diagnostic(await load.finish());
-    assert.equal(load.workers.size, 3);
+  // The two clients have different workers.
+  neighbour.once("question", (ack) => ack("answer"));
+  assert.equal(await call(member, "call", ["question"], { to: neighbour.id }), "answer");
+  await call(neighbour, "leave_room", [member.id, "lobby"]);
+  await ask(member, "log in", { name: "ann" });
+  const events = record(neighbour);
 
-    // `connect` has run again: it has built what JSON cannot carry, but has undone nothing and greeted nobody.
-    const [session, hasLock] = await new Promise((resolve) => member.emit("session", (...values) => resolve(values)));
-    assert.deepEqual([session.name, session.guest, hasLock], ["ann", undefined, true]);
-    assert.deepEqual((await call(member, "rooms", [member.id])).sort(), [member.id, "all"].sort());
-    assert.ok(!events.some(([event]) => event === "hello"));
+  await load.progress(5);
+  await workers[0].stop("SIGTERM");
+  await load.progress(5);
+  // The load would slow down the start of the process. It is back before the signal.
+  load.pause();
+  await start(third);
+  load.resume();
+  await load.progress(5);
+  await workers[1].stop("SIGKILL");
+  await load.progress(5);
+  t.diagnostic(await load.finish());
+  assert.equal(load.workers.size, 3);
+
+  // `connect` has run again: it has built what JSON cannot carry, but has undone nothing and greeted nobody.
+  const [session, hasLock] = await new Promise((resolve) => member.emit("session", (...values) => resolve(values)));
+  assert.deepEqual([session.name, session.guest, hasLock], ["ann", undefined, true]);
+  assert.deepEqual((await call(member, "rooms", [member.id])).sort(), [member.id, "all"].sort());
+  assert.ok(!events.some(([event]) => event === "hello"));
+
+  // Otherwise the next application would get these disconnects.
+  for (const { client } of load.senders) client.close();
+  await until("handled disconnects", async () => {
+    const counts = await Promise.all(cluster.nodes.map((node) => node.metric("flotilla_worker_sockets")));
+    return counts.every((count) => count === 0);
   });
 }
 
@@ -48,7 +62,7 @@ for (const webServer of ["aiohttp", "threads"]) {
   test(`${webServer}: a handover finishes waiting handlers, and renews credentials or connections`, async (t) => {
     const cluster = await startCluster(t, 1);
     const [{ url }] = cluster.nodes;
-    const first = await startServer(cluster, webServer);
+    const first = await startServer(cluster, webServer, cluster.nodes, { FLOTILLA_WORKER_DRAIN_TIMEOUT: "30000" });
     const tokens = ["old", "new"];
     const options = { reconnection: true, reconnectionDelay: 10 };
     const staying = await connect(t, url, options);

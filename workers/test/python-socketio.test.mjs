@@ -17,7 +17,9 @@ for (const webServer of ["fastapi", "aiohttp", "threads", "gevent", "gunicorn"])
     const client = open(t, url, { auth: { greet: true }, query: { from: "test" } });
     const events = record(client);
 
-    await t.test("a client gets the emits of its connect handler", () => next(client, "hello"));
+    await t.test("a client gets the emits of its connect handler", () =>
+      until("a greeting", () => count(events, "hello")),
+    );
 
     await t.test("acks carry binary data in both directions and in each namespace", async (t) => {
       client.once("question", (received, ack) => ack(received));
@@ -42,6 +44,8 @@ for (const webServer of ["fastapi", "aiohttp", "threads", "gevent", "gunicorn"])
         assert.equal(await ask(await as("ann"), "user"), "ann");
       });
     }
+
+    if (webServer === "threads") await t.test("SIGTERM ends a forked child", () => ask(client, "end a child"));
 
     await t.test("a handler that fails is logged, and the session stays", async () => {
       client.emit("echo", "too", "many");

@@ -82,6 +82,16 @@ def register(server: Any) -> None:
             wrap(module, path, start_before)
 
 
+def forget_links() -> None:
+    """A forked child has no link. It emits as any other job does, and a signal must end it at once."""
+    for server in _servers:
+        server.bridge.is_started = False
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=forget_links)
+
+
 def wrap(module: str, path: str, wrapper: Callable[[Any], Callable[..., Any]]) -> None:
     if f"{module}.{path}" in _wrapped or not importlib.util.find_spec(module.partition(".")[0]):
         return

@@ -46,7 +46,9 @@ def node_settings(options: dict[str, Any], actual: dict[str, Any]) -> list[str]:
     """Returns a line of TOML for each option that differs from the `actual` settings of a node."""
     lines = []
     for option, setting in NODE_SETTINGS.items():
-        if (value := options.get(option)) is None:
+        value = options.get(option)
+        # A class as the serializer mostly changes only the JSON module, which the worker uses.
+        if value is None or (option == "serializer" and not isinstance(value, str)):
             continue
         has = actual.get(setting)
         if option in ("ping_interval", "ping_timeout"):

@@ -35,12 +35,16 @@ class Server(BaseServer, server.Server):  # type: ignore[misc]
         options.update(client_manager=client_manager)
         super().__init__(logger=logger, **prepare(options))
         self._starting = threading.Lock()
-        self._is_serving = False
+        self._has_ended = False
         self._signal: int | None = None
         if not self._open_emitter(client_manager) and has_cluster():
             threads = Threads(self.eio)
             self._proxy = BlockingProxy(self.eio)
             self._uplink = BlockingUplink(self.eio, threads, self._join_cluster(threads, options).link)
+
+    @property
+    def _is_serving(self) -> bool:
+        return self.bridge is not None and self.bridge.is_started and not self._has_ended
 
     def start(self) -> None:
         """Begins to take clients, without waiting for a node. Most web servers call it by themselves."""
@@ -50,7 +54,7 @@ class Server(BaseServer, server.Server):  # type: ignore[misc]
             if self.bridge.is_started:
                 return
             process.check_alone(self)
-            self.bridge.is_started = self._is_serving = True
+            self.bridge.is_started = True
         atexit.register(self.shutdown)
         with contextlib.suppress(ValueError):  # Only the main thread can handle signals.
             self._delay_signal(signal.SIGTERM)
@@ -79,7 +83,7 @@ class Server(BaseServer, server.Server):  # type: ignore[misc]
             process.fail(error)
         finally:
             self._proxy.close()
-            self._is_serving = False
+            self._has_ended = True
         if self._signal is not None:
             os.kill(os.getpid(), self._signal)
 

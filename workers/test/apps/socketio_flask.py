@@ -2,8 +2,10 @@
 
 import json
 import logging
+import multiprocessing
 import os
 import socket
+import time
 
 from flask import Flask, request, session
 
@@ -91,6 +93,17 @@ def log_in(values, filter_then=None):
 @socketio.on("log out")
 def log_out(key):
     del session[key]
+
+
+@socketio.on("end a child")
+def end_child():
+    context = multiprocessing.get_context("fork")
+    has_started = context.Event()
+    child = context.Process(target=lambda: (has_started.set(), time.sleep(60)))
+    child.start()
+    has_started.wait()
+    child.terminate()
+    child.join()
 
 
 @socketio.on("no number")
