@@ -47,6 +47,13 @@ test("the Python worker", async (t) => {
     (await connect(t, url)).emit("kick me");
     assert.equal(await next(client, "left"), "server namespace disconnect");
   });
+
+  await t.test("does not pass on the event whose handler has ended the process", async () => {
+    const successor = await cluster.worker("counter.py");
+    client.emit("exit");
+    assert.equal(await within("the end of the worker", worker.ended), 7);
+    assert.equal(await ask(client, "enter"), successor.pid);
+  });
 });
 
 /** Starts `counter.py` at a port that answers like a node, but never pings. `admit` decides on each attempt. */

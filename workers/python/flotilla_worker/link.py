@@ -47,12 +47,21 @@ class Uplink:
         self._tasks: set[asyncio.Task[None]] = set()
         self._link: Link | None = None
         self._is_stopping = False
+        self._exit: SystemExit | None = None
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
         """Runs a handler. A handover waits for it."""
-        task = asyncio.create_task(work)
+        task = asyncio.create_task(self._run(work))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+
+    async def _run(self, work: Coroutine[Any, Any, None]) -> None:
+        try:
+            await work
+        except SystemExit as request:
+            # Without its `done`, the event would also end the next worker.
+            self._exit = request
+            self.stop()
 
     def stop(self) -> None:
         self._is_stopping = True
@@ -69,6 +78,8 @@ class Uplink:
                 failure = errors.exceptions[0]
             if failure:
                 await asyncio.sleep(nodes.failed(url, failure))
+        if self._exit:
+            raise self._exit
 
     async def _serve_node(self, nodes: Nodes, url: str) -> None:
         async with connect(

@@ -72,6 +72,11 @@ def join(socket, rooms):
     return sorted(socket.rooms - {socket.id})
 
 
+@worker.on("exit")
+def exit_process(_socket):
+    raise SystemExit(7)
+
+
 @worker.on("session")
 def show_session(socket):
     return dict(socket.session)
