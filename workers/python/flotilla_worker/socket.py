@@ -1,9 +1,13 @@
 """One client in one namespace."""
 
-import asyncio
+from collections.abc import Mapping
+from types import MappingProxyType
 from typing import Any
 
-from .link import Link, to_json
+from .outbox import Outbox
+from .payload import Frame, encode_args, frame_with_args, room_names, to_json
+from .questions import Questions
+from .session import SessionCopy, require_sessions
 
 # Stages of the frame `connect`.
 NEW, RECOVERED = 0, 2
@@ -12,8 +16,8 @@ NEW, RECOVERED = 0, 2
 class Socket:
     """Calls take effect in the order in which they are made. `data` must be JSON, and moves to the next worker."""
 
-    def __init__(self, link: Link, frame: list[Any]) -> None:
-        _, number, _, sid, namespace, stage, auth, connection, rooms, data, *_ = frame
+    def __init__(self, outbox: Outbox, questions: Questions, frame: Frame, has_sessions: bool) -> None:
+        _, number, _, sid, namespace, stage, auth, connection, rooms, data, *rest = frame
         self.id: str = sid
         self.namespace: str = namespace
         self.recovered: bool = stage == RECOVERED
@@ -23,45 +27,61 @@ class Socket:
         self.rooms: set[str] = {sid, *rooms}
         self.data: dict[str, Any] = data or {}
         self.number: int = number
-        self._link = link
+        self.session_copy = SessionCopy(rest[0] if rest else {})
+        self._has_sessions = has_sessions
+        self._outbox = outbox
+        self._questions = questions
         self._saved_data = to_json(self.data)
 
     def emit(self, event: str, *args: object) -> None:
-        self._link.send_args(("send", self.number), (event, *args), (0, 0))
+        self._outbox.write(frame_with_args(("send", self.number), encode_args((event, *args)), (0, 0)))
 
     async def call(self, event: str, *args: object) -> list[Any]:
         """Emits, and returns the ack's arguments. Raises `ConnectionError` if the socket or the link ends first."""
         if not self.connected:
             raise ConnectionError("the socket is not connected")
-        ask = next(self._link.asks)
-        self._link.send_args(("send", self.number), (event, *args), (0, ask))
-        answer = self._link.questions[ask] = asyncio.Future[list[Any]]()
-        try:
+        with self._questions.open() as (ask, answer):
+            self._outbox.write(frame_with_args(("send", self.number), encode_args((event, *args)), (0, ask)))
             return await answer
-        finally:
-            del self._link.questions[ask]
 
-    def join(self, *rooms: str) -> None:
-        self._link.send("join", self.number, room_names(rooms))
-        self.rooms.update(room_names(rooms))
+    def join(self, *rooms: object) -> None:
+        """Each argument is a room, or an iterable of rooms."""
+        names = room_names(*rooms)
+        self._outbox.send("join", self.number, names)
+        self.rooms.update(names)
 
-    def leave(self, *rooms: str) -> None:
-        self._link.send("leave", self.number, room_names(rooms))
-        self.rooms.difference_update(room_names(rooms))
+    def leave(self, *rooms: object) -> None:
+        names = room_names(*rooms)
+        self._outbox.send("leave", self.number, names)
+        self.rooms.difference_update(names)
+
+    @property
+    def session(self) -> Mapping[str, Any]:
+        """The client's session in the cluster, which filters select by. `set_session` changes it."""
+        return MappingProxyType(self.session_copy.values)
+
+    def set_session(self, values: Mapping[str, Any] | None = None, /, **keywords: Any) -> None:
+        """Sets keys of the session to JSON values. The other keys stay."""
+        self._write_session({**(values or {}), **keywords}, [])
+
+    def remove_session(self, *keys: str) -> None:
+        """Removes keys of the session."""
+        self._write_session({}, list(keys))
+
+    def _write_session(self, values: dict[str, Any], remove: list[str]) -> None:
+        require_sessions(self._has_sessions)
+        if not all(isinstance(key, str) for key in (*values, *remove)):
+            raise TypeError("The keys of a session are strings")
+        self._outbox.send("set_session", self.number, values, remove)
+        self.session_copy.write(values, remove)
 
     def disconnect(self, *, close: bool = False) -> None:
         """Ends the socket, and with `close` its connection too."""
-        self._link.send("disconnect", self.number, close)
+        self._outbox.send("disconnect", self.number, close)
 
     def save_data(self) -> None:
         """Sends `data` to the node. Needed only for a change outside this socket's handlers."""
         text = to_json(self.data)
         if text != self._saved_data:
-            self._link.send("data", self.number, self.data)
+            self._outbox.send("data", self.number, self.data)
             self._saved_data = text
-
-
-def room_names(rooms: object) -> list[str]:
-    """Converts one room or several to valid Unicode, because names often come from clients."""
-    several = rooms if isinstance(rooms, list | tuple | set | frozenset) else [rooms]
-    return [str(room).encode(errors="replace").decode() for room in several]

@@ -1,0 +1,85 @@
+"""Flask-SocketIO with its clients on a cluster: `from flotilla_socketio.flask import SocketIO, emit`."""
+
+import copy
+from typing import Any
+
+import flask
+import flask_socketio  # type: ignore[import-untyped]
+from flask_socketio import (
+    ConnectionRefusedError,
+    Namespace,
+    call,
+    close_room,
+    disconnect,
+    join_room,
+    leave_room,
+    rooms,
+)
+from flask_socketio import emit as original_emit
+from flask_socketio import send as original_send
+
+import flotilla_socketio
+from flotilla_worker.session import Filter
+
+from .socket import Socket
+
+__all__ = [
+    "ConnectionRefusedError",
+    "Namespace",
+    "SocketIO",
+    "call",
+    "close_room",
+    "disconnect",
+    "emit",
+    "join_room",
+    "leave_room",
+    "rooms",
+    "send",
+]
+
+
+def __getattr__(name: str) -> Any:
+    return getattr(flask_socketio, name)
+
+
+def emit(event: str, *args: Any, session: Filter | None = None, **options: Any) -> Any:
+    """With `session`, emits to all clients that the filter selects, and not to the sender alone."""
+    if session is None:
+        return original_emit(event, *args, **options)
+    return flask.current_app.extensions["socketio"].emit(event, *args, session=session, **to_all(options))
+
+
+def send(message: Any, *, session: Filter | None = None, **options: Any) -> Any:
+    if session is None:
+        return original_send(message, **options)
+    return emit("json" if options.pop("json", False) else "message", message, session=session, **options)
+
+
+def to_all(options: dict[str, Any]) -> dict[str, Any]:
+    options.pop("broadcast", None)
+    return options if "namespace" in options else options | {"namespace": getattr(flask.request, "namespace", "/")}
+
+
+def open_session(socket: Socket) -> None:
+    """Does what Flask-SocketIO does before the first handler of a connection, and adds the cluster's session."""
+    environ = socket.environ
+    if "saved_session" not in environ:
+        with environ["flask.app"].request_context(environ):
+            cookie_session = dict(flask.session)
+        environ["saved_session"] = flask_socketio._ManagedSession(cookie_session | copy.deepcopy(socket.shared.values))
+
+
+class SocketIO(flask_socketio.SocketIO):  # type: ignore[misc]
+    def init_app(self, app: flask.Flask | None, **options: Any) -> None:
+        # Flask-SocketIO has no option for the classes of its server and its message queue.
+        original, flask_socketio.socketio = flask_socketio.socketio, flotilla_socketio
+        try:
+            super().init_app(app, **options)
+        finally:
+            flask_socketio.socketio = original
+        if app is None or not self.server.bridge:
+            return
+        self.server.bridge.registry.extra_environ["flask.app"] = app
+        if self.manage_session:
+            self.server.bridge.open_flask_session = open_session
+        app.before_request(self.server.start)
