@@ -37,14 +37,14 @@ declare module "socket.io" {
   }
 
   interface Socket {
-    /** Read it here, and change it with `setSession`. */
-    session: Readonly<Session>;
+    /** Read it here, and change it with `setSession`. It is `undefined` while it has no key. */
+    session?: Readonly<Session>;
     /** Sets these keys, and keeps the others. `undefined` removes a key. Later emits see the change. */
     setSession(values: Partial<Session>): void;
   }
 
   interface RemoteSocket<EmitEvents, SocketData> {
-    readonly session: Readonly<Session>;
+    readonly session?: Readonly<Session>;
   }
 
   interface BroadcastOperator<EmitEvents, SocketData> {

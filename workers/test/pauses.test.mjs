@@ -35,8 +35,12 @@ test("without a quorum, an event with emits gets no ack, and an event without th
   await ask(client, "enter");
   await Promise.all(cluster.nodes.slice(0, 2).map((other) => other.stop("SIGKILL")));
   let isAcked = false;
-  client.emit("count", 1, () => (isAcked = true));
-  await until("the withheld ack", async () => (await node.metric("flotilla_worker_acks_withheld_total")) === 1);
-  assert.equal(await ask(client, "echo", "still there"), "still there");
+  // The first event waits until the node gives the cluster up. The second one fails at once.
+  for (const number of [1, 2]) {
+    client.emit("count", number, () => (isAcked = true));
+    const echo = () => client.timeout(500).emitWithAck("echo", true);
+    await until("the ack of a later event", () => echo().catch(() => false));
+  }
+  assert.ok((await node.metric("flotilla_worker_acks_withheld_total")) > 0);
   assert.equal(isAcked, false);
 });

@@ -154,6 +154,7 @@ for (const [where, start] of Object.entries(SETUPS)) {
     assert.throws(() => io.session({ team: 7 }).session({ team: 8 }), /two values for "team"/);
     for (const values of [null, [], "a", { a: 1n }, { a() {} }])
       assert.throws(() => socket.setSession(values), TypeError);
+    assert.equal(socket.session, undefined, "an application may take its presence for a login");
     socket.session = "its own";
     socket.setSession({ team: 7 });
     assert.deepEqual([socket.session, (await io.session({ team: 7 }).fetchSockets()).length], ["its own", 1]);
@@ -167,7 +168,7 @@ test("the next worker gets the session", async (t) => {
   const successor = await inCluster(t, nodes[2], { flotilla: { handover: "seamless" } });
   await old.close();
   const again = await until("the socket", () => successor.of("/").sockets.get(client.id));
-  await until("its session", () => again.session.team === 7);
+  await until("its session", () => again.session?.team === 7);
   client.close();
 });
 
@@ -200,7 +201,7 @@ test("a released node never gets a filter", async (t) => {
   const [node] = (await released.start(1)).nodes;
   const old = await serve(t, released);
   const [client, socket] = await connected(t, old, node.url);
-  assert.deepEqual(socket.session, {});
+  assert.equal(socket.session, undefined);
   assert.throws(() => socket.setSession({ team: 7 }), /no sessions for workers/);
   assert.throws(() => old.session({ team: 7 }).emit("news"), /no sessions for workers/);
   await assert.rejects(old.session({ team: 7 }).fetchSockets(), /no sessions for workers/);

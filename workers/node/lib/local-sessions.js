@@ -1,7 +1,7 @@
 // Sessions for a server without a cluster. They live in this process.
 "use strict";
 
-const { filterOwnSockets, replaceSessionProperty } = require("./session-api");
+const { filterOwnSockets, replaceSessionProperty, unlessEmpty } = require("./session-api");
 const { applyChanges, matchesFilter, readChanges } = require("./session-values");
 
 /** @import { Values } from "./session-values" */
@@ -25,7 +25,7 @@ const SOCKET_PROPERTIES = {
   session: {
     configurable: true,
     get() {
-      return sessionOf(this);
+      return unlessEmpty(sessionOf(this));
     },
     set(value) {
       replaceSessionProperty(this, value);

@@ -32,6 +32,12 @@ function filterOwnSockets(adapter, sessionOf) {
 }
 
 /**
+ * An application with a `socket.session` of its own may take its presence for a login. So an empty session is not shown.
+ * @param {Values | undefined} session
+ */
+const unlessEmpty = (session) => (session && Object.keys(session).length > 0 ? session : undefined);
+
+/**
  * Applications also keep an object of their own in `socket.session`. That goes on working.
  * @param {object} socket
  * @param {unknown} value
@@ -39,8 +45,7 @@ function filterOwnSockets(adapter, sessionOf) {
 function replaceSessionProperty(socket, value) {
   warnOnce(
     "session",
-    "The application assigns to socket.session. That value stays in this worker: setSession() changes the cluster's session. " +
-      "Before the assignment, socket.session is an object too, so do not use `if (socket.session)` to check for a login",
+    "The application assigns to socket.session. That value stays in this worker: setSession() changes the cluster's session",
   );
   Object.defineProperty(socket, "session", { value, writable: true, enumerable: true, configurable: true });
 }
@@ -63,7 +68,8 @@ Object.assign(
     async fetchSockets() {
       const sockets = await fetchSockets.call(this);
       for (const socket of sockets) {
-        if (sessionsByHandshake.has(socket.handshake)) socket.session = sessionsByHandshake.get(socket.handshake);
+        if (sessionsByHandshake.has(socket.handshake))
+          socket.session = unlessEmpty(sessionsByHandshake.get(socket.handshake));
       }
       return sockets;
     },
@@ -81,4 +87,4 @@ official.Namespace.prototype.session = function (filter) {
   return this.except([]).session(filter);
 };
 
-module.exports = { filterOwnSockets, filteringAdapters, replaceSessionProperty, sessionsByHandshake };
+module.exports = { filterOwnSockets, filteringAdapters, replaceSessionProperty, sessionsByHandshake, unlessEmpty };

@@ -6,7 +6,7 @@ const { handlesByAuth } = require("./engine");
 const { Stage } = require("./handle");
 const { watchHandshake } = require("./handshake");
 const official = require("./official");
-const { replaceSessionProperty } = require("./session-api");
+const { replaceSessionProperty, unlessEmpty } = require("./session-api");
 const { readChanges } = require("./session-values");
 
 /** @import { SocketHandle } from "./handle" */
@@ -34,7 +34,7 @@ class Socket extends official.Socket {
   }
 
   get session() {
-    return handleOf(this).session.values;
+    return unlessEmpty(handleOf(this).session.values);
   }
 
   set session(value) {

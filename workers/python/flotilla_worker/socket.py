@@ -58,7 +58,13 @@ class Socket:
     @property
     def session(self) -> Mapping[str, Any]:
         """The client's session in the cluster, which filters select by. `set_session` changes it."""
-        return MappingProxyType(self.session_copy.values)
+        own: Mapping[str, Any] = vars(self).get("session", MappingProxyType(self.session_copy.values))
+        return own
+
+    @session.setter
+    def session(self, value: Any) -> None:
+        """Programs may keep an object of their own here. It stays in this worker."""
+        vars(self)["session"] = value
 
     def set_session(self, values: Mapping[str, Any] | None = None, /, **keywords: Any) -> None:
         """Sets keys of the session to JSON values. The other keys stay."""

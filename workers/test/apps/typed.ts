@@ -32,7 +32,7 @@ export async function useSessions(
   news: Server<{ news(text: string): void }>,
   emitter: Emitter<{ news(text: string): void }>,
 ) {
-  news.on("connection", (socket) => socket.setSession({ team: (socket.session.team ?? 0) + 1, old: undefined }));
+  news.on("connection", (socket) => socket.setSession({ team: (socket.session?.team ?? 0) + 1, old: undefined }));
   news.of("/").to("deck").session({ team: 7 }).volatile.emit("news", "ahoy");
   // @ts-expect-error: the keys keep their types
   news.session({ team: "7" });
@@ -41,7 +41,7 @@ export async function useSessions(
   // @ts-expect-error: also those of an emitter
   await emitter.session({ team: 7 }).emit("news", 7);
   const [{ session }] = await news.of("/").session({ team: 7 }).fetchSockets();
-  return session.team satisfies number | undefined;
+  return session?.team satisfies number | undefined;
 }
 
 io.start().then(() => console.log("ready"));
