@@ -41,7 +41,8 @@ pub(crate) struct PushCall {
 pub(crate) fn push(call: PushCall) -> Result<(), Failure> {
     #[expect(clippy::disallowed_methods, reason = "a command, not a node with settings")]
     let variable = |name| std::env::var(name).ok().filter(|value| !value.trim().is_empty());
-    let urls = call.url.or_else(|| variable(URL_VARIABLE)).unwrap_or_else(|| DEFAULT_URL.to_owned());
+    let urls =
+        call.url.or_else(|| variable(URL_VARIABLE)).unwrap_or_else(|| DEFAULT_URL.to_owned());
     // The emitters of the worker packages take a list in the same variable.
     let url = urls.split(',').next().unwrap_or_default().trim().trim_end_matches('/');
     let scheme = if url.contains("://") { "" } else { "http://" };

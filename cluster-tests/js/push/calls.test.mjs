@@ -114,6 +114,7 @@ test("an idempotency key holds on all nodes, for one body and one caller", async
   assert.equal((await call(nodes[1], "emit", { ...body, args: [] }, key)).error.code, "KeyReused");
   assert.deepEqual(await ok(nodes[1], "emit", body, { ...key, authorization: `bearer ${narrowKey}` }), {});
   assert.deepEqual(await heardBy(nodes[0], [client]), [["once", "once"]]);
+  assert.deepEqual(await ok(nodes[0], "batch", { calls: [] }, key), {}, "an empty batch needs no scope, and stores no key");
 });
 
 test("a bad call names its cause, is counted, and reaches nobody", async (t) => {

@@ -48,9 +48,29 @@ test("only a right token lets a client in, and a refusal says why", async (t) =>
   for (const [token, expected] of cases) assert.match(await verdict(t, node.url, token), expected);
   assert.equal(await node.metric("flotilla_tokens_total"), cases.length);
 
-  const first = await connect(t, node, { sub: "7" });
-  const second = first.io.socket("/kept", { auth: { token: await sign({ sub: "8" }) } });
-  assert.equal((await within("the refusal", once(second, "connect_error")))[0].data.code, "OtherUser");
+  for (const claims of [{ sub: "8" }, { session: { role: "admin" } }]) {
+    const first = await connect(t, node, { sub: "7" });
+    const second = first.io.socket("/kept", { auth: { token: await sign(claims) } });
+    assert.equal((await within("the refusal", once(second, "connect_error")))[0].data.code, "OtherUser");
+  }
+});
+
+test("a socket without a token does not get the session of a token on its connection", async (t) => {
+  const [node] = await start(t, 1, { apps: "relay", "auth.namespaces": "/" });
+  const guest = (await connect(t, node, { sub: "7" })).io.socket("/relay-direct");
+  const sockets = async () => (await ok(node, "sockets", { to: { namespace: "/relay-direct", everyone: true } })).sockets;
+  await until("the socket", async () => guest.connected && (await sockets()).length > 0);
+  assert.deepEqual((await sockets())[0].session, {});
+  guest.close();
+});
+
+test('with "*", a namespace needs a token before it is created, or a worker is asked', async (t) => {
+  const settings = { "auth.namespaces": "*" };
+  const [[gateway], [push]] = await Promise.all([start(t, 1, { ...settings, apps: "gateway" }), start(t, 1, settings)]);
+  for (const name of ["/new", "/admin"]) {
+    for (const node of [gateway, push]) assert.match(await verdict(t, node.url + name, undefined), /^NoToken/);
+    assert.equal(await verdict(t, push.url + name, sign({})), "connected");
+  }
 });
 
 test("a client joins only the rooms of may_join", async (t) => {

@@ -26,7 +26,6 @@ const LONGEST_LIFETIME: Duration = Duration::from_secs(366 * 24 * 60 * 60);
 /// What a valid token says.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Grant {
-    pub(crate) user: String,
     pub(crate) expires_in: Duration,
     /// With [`USER_KEY`].
     pub(crate) session: Map<String, Value>,
@@ -81,7 +80,7 @@ impl Grant {
         let mut rooms = names(&mut claims, "rooms")?;
         rooms.insert(0, [USER_ROOM, &user].concat().into());
         let may_join = MayJoin(names(&mut claims, "may_join")?);
-        Ok(Self { user, expires_in: expires_in.min(LONGEST_LIFETIME), session, rooms, may_join })
+        Ok(Self { expires_in: expires_in.min(LONGEST_LIFETIME), session, rooms, may_join })
     }
 
     /// A hash of all that the token grants, in any order. A socket that a client recovers keeps

@@ -42,7 +42,9 @@ pub(crate) enum TokenRefusal {
     Bad(Cow<'static, str>),
     #[error("the token has expired; make the option auth a function that gets a new one")]
     Expired,
-    #[error("this connection belongs to another user; open a new one for this token")]
+    #[error(
+        "this connection has a token with another sub or session; open a new one for this token"
+    )]
     OtherUser,
     /// The token may be right. The client must try again, so it gets no answer.
     #[error("the keys of auth.jwks could not be loaded")]
@@ -68,15 +70,21 @@ impl TokenRefusal {
 /// Verifies and signs tokens as the section `[auth]` says.
 pub(crate) struct Tokens {
     config: AuthConfig,
+    has_admin_ui: bool,
     secrets: KeySet,
     jwks: Option<Jwks>,
 }
 
 impl Tokens {
     /// The settings must be checked. The caller must run [`keep_keys`](Self::keep_keys).
-    pub(crate) fn new(config: AuthConfig) -> Self {
+    pub(crate) fn new(config: AuthConfig, has_admin_ui: bool) -> Self {
         ring_provider::install();
-        Self { secrets: KeySet::of_secrets(&config), jwks: Jwks::new(&config), config }
+        Self {
+            secrets: KeySet::of_secrets(&config),
+            jwks: Jwks::new(&config),
+            config,
+            has_admin_ui,
+        }
     }
 
     /// Loads the JWKS, now and whenever it is due.
@@ -92,8 +100,8 @@ impl Tokens {
 
     /// Whether clients of this namespace need a token.
     pub(crate) fn guards(&self, namespace: &str) -> bool {
-        let is_named =
-            |name: &String| name == namespace || (name == "*" && namespace != ADMIN_NAMESPACE);
+        let is_admin_ui = self.has_admin_ui && namespace == ADMIN_NAMESPACE;
+        let is_named = |name: &String| name == namespace || (name == "*" && !is_admin_ui);
         self.config.namespaces.iter().any(is_named)
     }
 

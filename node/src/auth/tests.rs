@@ -16,8 +16,12 @@ fn grant(mut claims: Value) -> Result<Grant, TokenRefusal> {
 }
 
 fn tokens() -> Tokens {
+    tokens_beside(false)
+}
+
+fn tokens_beside(has_admin_ui: bool) -> Tokens {
     let (namespaces, secrets) = (vec!["*".to_owned()], vec!["s".repeat(32).into()]);
-    Tokens::new(AuthConfig { namespaces, secrets, ..AuthConfig::default() })
+    Tokens::new(AuthConfig { namespaces, secrets, ..AuthConfig::default() }, has_admin_ui)
 }
 
 #[test]
@@ -80,7 +84,9 @@ fn prefix_allows_no_room_of_a_user_or_a_socket() {
 
 #[test]
 fn star_guards_all_namespaces_but_that_of_the_admin_ui() {
-    assert_eq!(["/", "/admins", "/admin"].map(|name| tokens().guards(name)), [true, true, false]);
+    let guarded = ["/", "/admins", "/admin"].map(|name| tokens_beside(true).guards(name));
+    assert_eq!(guarded, [true, true, false]);
+    assert!(tokens_beside(false).guards("/admin"), "it is the application's own");
 }
 
 proptest! {

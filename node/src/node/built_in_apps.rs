@@ -35,7 +35,7 @@ pub(super) fn require_tokens(io: &Io, config: &FullConfig) {
     if !config.auth.is_on() {
         return;
     }
-    let tokens = Arc::new(Tokens::new(config.auth.clone()));
+    let tokens = Arc::new(Tokens::new(config.auth.clone(), config.base.apps.contains(&App::Admin)));
     io.require_tokens(tokens.clone());
     if config.has_push_app {
         push::serve_clients(io, &tokens);

@@ -65,7 +65,6 @@ pub use broadcast::receipts::{Agreed, EmitError};
 pub use broadcast::remote_sockets::RemoteSocket;
 pub(crate) use broadcast::room_names;
 pub use broadcast::socket_details::{FetchedSockets, SocketDetails};
-pub(crate) use connection::login::refusal_error;
 pub use handlers::ack::Ack;
 pub use handlers::extract::{Auth, Data, EventName, FromContext, Transport};
 pub use handlers::handler::{Handler, HandlerArgs, HandlerFn};

@@ -73,6 +73,16 @@ async fn key_has_one_worker_from_any_node_and_moves_only_after_its_release() {
 }
 
 #[tokio::test]
+async fn worker_that_returns_takes_the_key_of_its_name_from_another_worker() {
+    let nodes = start_two(Some(Placement::Query("doc".to_owned()))).await;
+    let mut other = named(&nodes[0], "other").await;
+    let (mut stray, _) = serve(&mut other, &nodes[0], "away").await;
+    let mut returned = named(&nodes[1], "away").await;
+    stray.expect_closed().await;
+    serve(&mut returned, &nodes[0], "away").await;
+}
+
+#[tokio::test]
 async fn standby_gets_all_clients_when_the_active_worker_is_lost() {
     let nodes = start_two(Some(Placement::Single)).await;
     let mut active = named(&nodes[0], "active").await;

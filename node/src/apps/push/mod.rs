@@ -92,6 +92,8 @@ impl Push {
         }
         let answer = match call {
             Call::Write(to, write) => self.write(to, write, once).await,
+            // No scope was checked, so it must not even store its idempotency key.
+            Call::Batch(writes) if writes.is_empty() => Ok(Answer::default()),
             Call::Batch(writes) => self.write_all(writes, once, is_batch).await,
             Call::Ask { .. } if once.is_some() => Err(CallError::new(
                 ErrorCode::NotReplicated,

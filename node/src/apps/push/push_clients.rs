@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use serde_json::json;
 
-use crate::auth::{MayJoin, TokenRefusal, Tokens};
-use crate::server::{Ack, Agreed, ConnectError, Data, ExtractError, Io, Socket, refusal_error};
+use crate::auth::{MayJoin, Tokens};
+use crate::server::{Ack, Agreed, ConnectError, Data, ExtractError, Io, Socket};
 
 pub(crate) fn serve_clients(io: &Io, tokens: &Arc<Tokens>) {
     let join = async |socket: Socket, room: Result<Data<String>, ExtractError>, ack: Ack| {
@@ -27,24 +27,8 @@ pub(crate) fn serve_clients(io: &Io, tokens: &Arc<Tokens>) {
     }
     if tokens.namespaces().iter().any(|name| name == "*") {
         let tokens = tokens.clone();
-        let parent =
-            io.try_of_when(move |name, auth| may_create(tokens.clone(), name, auth.to_string()));
+        let parent = io.try_of_when(move |name, _auth| ready(Ok(tokens.guards(&name))));
         parent.on("join", join).on("leave", leave);
-    }
-}
-
-/// Only a client with a valid token creates a namespace, because each one takes memory.
-async fn may_create(tokens: Arc<Tokens>, name: String, auth: String) -> Result<bool, ConnectError> {
-    if !tokens.guards(&name) {
-        return Ok(false);
-    }
-    match tokens.verify(Some(&auth).filter(|auth| *auth != "null").map(String::as_str)).await {
-        // Without keys, the login closes the connection, so that the client tries again.
-        Ok(_) | Err(TokenRefusal::NoKeys) => Ok(true),
-        Err(refusal) => {
-            refusal.outcome().counter().add(1);
-            Err(refusal_error(&refusal))
-        }
     }
 }
 

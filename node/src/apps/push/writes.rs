@@ -99,7 +99,7 @@ impl Push {
                 CLIENT_LIMITS.large_sessions.add(1);
                 answer = answer.with(
                     "hint",
-                    "a session was not set, because it would exceed session.max_bytes",
+                    "a session was not set, because it would exceed session.max_bytes or max_total_bytes",
                 );
             }
         }

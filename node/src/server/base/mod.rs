@@ -9,3 +9,4 @@ pub(super) mod parent_rule;
 pub(super) mod server_settings;
 pub(super) mod session_store;
 pub(super) mod socketio2_clients;
+pub(super) mod token_refusals;

@@ -6,16 +6,16 @@
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use tokio::time::Instant;
 use tracing::debug;
 
 use crate::adapter::PidBinding;
-use crate::auth::{Grant, TokenRefusal, Tokens, USER_KEY};
+use crate::auth::{Grant, TokenRefusal, Tokens};
 use crate::engineio::{DISCONNECTS_TARGET, ServerCause};
 use crate::metrics::push_metrics::TokenOutcome;
-use crate::server::base::connect_error::ConnectError;
 use crate::server::base::session_store::session_results::SessionError;
+use crate::server::base::token_refusals;
 use crate::server::broadcast::room_names;
 use crate::server::objects::socket_object::{ConnectionUser, Socket};
 use crate::server::session::SessionUpdate;
@@ -29,11 +29,6 @@ pub(super) struct Login {
     write: Option<SessionUpdate>,
 }
 
-/// The error that a client gets for its token.
-pub(crate) fn refusal_error(refusal: &TokenRefusal) -> ConnectError {
-    ConnectError::with_data(refusal.to_string(), json!({"code": refusal.outcome().as_str()}))
-}
-
 /// Returns `None` if the client was refused. `needs_session` is false for a recovery without
 /// middleware: nothing then reads the session before the socket has its old one.
 pub(super) async fn log_in(socket: &Socket, tokens: &Tokens, needs_session: bool) -> Option<Login> {
@@ -41,38 +36,30 @@ pub(super) async fn log_in(socket: &Socket, tokens: &Tokens, needs_session: bool
         .verify(socket.raw_auth())
         .await
         .and_then(|grant| accept(socket, grant, needs_session));
-    login.as_ref().map_or_else(TokenRefusal::outcome, |_| TokenOutcome::Accepted).counter().add(1);
-    let sid = &socket.handshake().sid;
-    match login {
-        Ok(login) => return Some(login),
-        // The official client never tries again after a refusal, but it does after a close.
-        Err(TokenRefusal::NoKeys) => {
-            debug!(target: DISCONNECTS_TARGET, %sid, "token could not be checked");
-            socket.recipient().outbox.close_because(ServerCause::TokenKeysUnavailable);
-        }
+    match &login {
+        Ok(_) => TokenOutcome::Accepted.counter().add(1),
         Err(refusal) => {
-            debug!(%sid, %refusal, "token refused");
-            socket.reject(&refusal_error(&refusal));
+            debug!(sid = %socket.handshake().sid, %refusal, "token refused");
+            if let Some(error) = token_refusals::refuse(refusal, &socket.recipient().outbox) {
+                socket.reject(&error);
+            }
         }
     }
-    None
+    login.ok()
 }
 
 fn accept(socket: &Socket, grant: Grant, needs_session: bool) -> Result<Login, TokenRefusal> {
     let binding = socket.adapter().recovery().map(|_| grant.binding());
-    let Grant { user: name, expires_in, session, rooms, may_join } = grant;
-    let expires_at = Instant::now() + expires_in;
-    let mut user = socket.shared().user_or(|| ConnectionUser {
-        name: name.clone(),
-        expires_at,
-        session: None,
-    });
-    if user.name != name {
+    let Grant { expires_in, session, rooms, may_join } = grant;
+    let (session, expires_at) = (Arc::new(session), Instant::now() + expires_in);
+    let mut user =
+        socket.shared().user_or(|| ConnectionUser { claims: session.clone(), expires_at });
+    if user.claims != session {
         return Err(TokenRefusal::OtherUser);
     }
     user.expires_at = user.expires_at.min(expires_at);
     drop(user);
-    let mut login = Login { binding, session: Arc::new(session), write: None };
+    let mut login = Login { binding, session, write: None };
     if needs_session {
         login.write_session(socket);
         if let Some(Err(SessionError::TooLarge { .. })) = login.outcome() {
@@ -93,18 +80,9 @@ fn accept(socket: &Socket, grant: Grant, needs_session: bool) -> Result<Login, T
 
 impl Login {
     fn write_session(&mut self, socket: &Socket) {
-        let (session, claims) = (socket.session(), self.session.clone());
-        let is_own = socket
-            .shared()
-            .user()
-            .is_some_and(|mut user| user.session.replace(session.id()) == Some(session.id()));
-        self.write = Some(session.update(move |object| {
-            // The session came with a socket that was recovered without a token.
-            if !is_own && object.contains_key(USER_KEY) {
-                object.clear();
-            }
-            object.extend(Map::clone(&claims));
-        }));
+        let claims = self.session.clone();
+        self.write =
+            Some(socket.session().update(move |object| object.extend(Map::clone(&claims))));
     }
 
     /// The outcome of the write, if it has just become known. A failed write is repeated by
@@ -130,13 +108,7 @@ impl Login {
     /// Called when the socket is committed. Without its session, no filter would reach it. So it
     /// ends for good in this case, and its client connects again.
     pub(super) async fn finish(self, socket: &Socket) {
-        if socket.recovered() {
-            socket
-                .shared()
-                .user()
-                .into_iter()
-                .for_each(|mut user| user.session = Some(socket.session_id()));
-        } else if let Some(write) = self.write
+        if let Some(write) = self.write.filter(|_| !socket.recovered())
             && let Err(error) = write.await
         {
             let sid = &socket.handshake().sid;

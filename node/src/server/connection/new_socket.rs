@@ -20,7 +20,7 @@ use crate::server::namespace::namespace_table::NamespaceGuard;
 use crate::server::objects::namespace_object::NamespaceInner;
 use crate::server::objects::socket_object::Socket;
 use crate::socketio::ProtocolError;
-use crate::state::SocketId;
+use crate::state::{SessionId, SocketId};
 use crate::{metrics, socketio};
 
 /// A connection that is in this many dynamic namespaces cannot create more. Each namespace takes
@@ -151,6 +151,8 @@ impl ConnectionSockets {
         if !is_skipped {
             middleware.extend_from_slice(&namespace.handlers().middleware);
         }
+        let is_apart = self.io.is_open_beside_tokens(namespace.name());
+        let session = if is_apart { SessionId::random() } else { self.session };
         let socket = Socket::new(
             recipient,
             namespace,
@@ -158,7 +160,7 @@ impl ConnectionSockets {
             self.shared.clone(),
             auth,
             (
-                self.session,
+                session,
                 self.found_session.as_ref().map(|found_session| found_session.session_ref.clone()),
             ),
         );

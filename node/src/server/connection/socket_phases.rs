@@ -127,7 +127,7 @@ impl ConnectionSockets {
         }
         self.core.handle_accepted(socket.namespace_name());
         // A client has one session: its next sockets share the session of the recovered one.
-        if socket.recovered() {
+        if socket.recovered() && !self.io.is_open_beside_tokens(socket.namespace_name()) {
             self.session = socket.session_id();
         }
         let context = Context { socket, occasion: Occasion::Connect };

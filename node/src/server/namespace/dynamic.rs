@@ -18,6 +18,7 @@ use crate::adapter::{DeliveryMode, Outbox};
 use crate::errors::write_with_causes;
 use crate::server::base::connect_error::ConnectError;
 use crate::server::base::parent_rule::Rule;
+use crate::server::base::token_refusals;
 use crate::server::broadcast::into_rooms::IntoRooms;
 use crate::server::broadcast::parent_operator::ParentOperator;
 use crate::server::broadcast::receipts::Agreed;
@@ -76,15 +77,17 @@ impl ParentSearch {
         let found = Arc::new(OnceLock::new());
         let (parents, result) = (io.parents(), found.clone());
         let (wanted_name, client_auth) = (name.clone(), auth.clone());
+        let tokens = io.tokens().filter(|tokens| tokens.guards(&name)).cloned();
         let search = async move {
-            let mut first = Ok(None);
-            for parent in parents.iter() {
-                let allowed = parent.rule.allows(&wanted_name, client_auth.as_ref()).await;
-                if allowed != Ok(false) {
-                    first = allowed.map(|_| Some(parent.clone()));
-                    break;
-                }
-            }
+            // A client without a valid token must not create a namespace, which takes memory.
+            let first = if let Some(tokens) = tokens
+                && let Err(refusal) = tokens.verify(client_auth.as_deref()).await
+            {
+                let Some(error) = token_refusals::refuse(&refusal, &outbox) else { return };
+                Err(error)
+            } else {
+                first_allowing(&parents, &wanted_name, client_auth.as_ref()).await
+            };
             // Only this call sets it.
             let _ = result.set(first);
             outbox.nudge();
@@ -97,6 +100,19 @@ impl ParentSearch {
     pub(crate) fn result(&self) -> Option<FoundParent> {
         self.found.get().cloned()
     }
+}
+
+async fn first_allowing(
+    parents: &[Arc<ParentInner>],
+    name: &ByteString,
+    auth: Option<&ByteString>,
+) -> FoundParent {
+    for parent in parents {
+        if parent.rule.allows(name, auth).await? {
+            return Ok(Some(parent.clone()));
+        }
+    }
+    Ok(None)
 }
 
 /// A parent of dynamic namespaces: the server creates a child namespace when the first client

@@ -284,11 +284,11 @@ pub(crate) struct SharedConnection {
 
 /// Whose connection this is, by its tokens.
 pub(in crate::server) struct ConnectionUser {
-    pub(in crate::server) name: String,
     /// When the first of the tokens expires.
     pub(in crate::server) expires_at: Instant,
-    /// The session that is known to have the claims of these tokens, and of no other.
-    pub(in crate::server) session: Option<SessionId>,
+    /// The session claims, with `sub`. All tokens must have the same, because their sockets share
+    /// one session, and a recovered socket keeps it.
+    pub(in crate::server) claims: Arc<serde_json::Map<String, serde_json::Value>>,
 }
 
 impl SharedConnection {

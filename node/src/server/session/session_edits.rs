@@ -31,8 +31,9 @@ impl Io {
         target: Target,
         edit: SessionEdit,
     ) -> Result<LogChange, SessionsFull> {
+        let (limit, bytes) = (&self.pending_writes().total_limit, edit.set_text().len());
         if !edit.set.is_empty() {
-            self.pending_writes().total_limit.check(self.cluster(), None, edit.set_text().len())?;
+            limit.check(self.cluster(), None, bytes)?;
         }
         let (salt, max_bytes) = (crate::random::number(), self.max_session_bytes() as u64);
         Ok(LogChange::SessionMerge(Box::new(SessionMerge {
@@ -41,6 +42,7 @@ impl Io {
             edit,
             salt,
             max_bytes,
+            max_total_bytes: limit.for_text_of(bytes),
         })))
     }
 }

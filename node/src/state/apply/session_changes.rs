@@ -55,7 +55,8 @@ impl State {
                 continue;
             }
             let text = serde_json::to_string(&object).expect("a JSON object is JSON");
-            if text.len() as u64 > merge.max_bytes && text.len() > before.text.len() {
+            let is_full = self.sessions.bytes() >= merge.max_total_bytes;
+            if (is_full || text.len() as u64 > merge.max_bytes) && text.len() > before.text.len() {
                 outcome = OVER_LIMIT;
                 continue;
             }

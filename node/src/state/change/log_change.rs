@@ -78,7 +78,7 @@ impl OnceVerdict {
 /// Changes some keys in the sessions of all matching sockets. Unlike [`Change::SessionPut`] it has
 /// no conflicts, so it takes effect at its position in the log.
 ///
-/// A session that would exceed `max_bytes` stays as it is. The outcome is then [`OVER_LIMIT`].
+/// A session that would exceed a limit stays as it is. The outcome is then [`OVER_LIMIT`].
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct SessionMerge {
     pub(crate) namespace: Namespace,
@@ -87,6 +87,8 @@ pub(crate) struct SessionMerge {
     /// As in [`Change::SessionPut`].
     pub(crate) salt: u64,
     pub(crate) max_bytes: u64,
+    /// No session grows once all of them together have this size.
+    pub(crate) max_total_bytes: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -197,6 +197,11 @@ impl State {
         self.workers.agent_of(&self.nodes, key)
     }
 
+    /// The hash of the name of an agent's worker.
+    pub(crate) fn name_of_agent(&self, agent: u64) -> Option<u64> {
+        self.workers.rows.iter().find(|row| row.agent == agent).map(|row| row.name)
+    }
+
     /// Whether any worker would get a free bucket of placement keys.
     pub(crate) fn takes_buckets(&self) -> bool {
         self.workers.takes_buckets(&self.nodes)

@@ -45,7 +45,14 @@ fn up(name: u64) -> WorkerStep {
 fn merge(target: Target, set: serde_json::Value, remove: &[&str]) -> LogChange {
     let remove = remove.iter().map(|key| (*key).to_owned()).collect();
     let edit = SessionEdit { set: serde_json::from_value(set).unwrap(), remove };
-    let merge = SessionMerge { namespace: "/".into(), target, edit, salt: 7, max_bytes: 30 };
+    let merge = SessionMerge {
+        namespace: "/".into(),
+        target,
+        edit,
+        salt: 7,
+        max_bytes: 30,
+        max_total_bytes: 10_000,
+    };
     LogChange::SessionMerge(Box::new(merge))
 }
 
@@ -88,6 +95,15 @@ fn merge_changes_the_matching_sessions_that_stay_within_the_limit() {
     assert_eq!(log.state.matching("/", &target), [socket(1), socket(2)]);
     log.propose_all(2, 0, vec![merge(target, json!({"team": 7}), &[])]);
     assert_eq!(log.revision(1), revision, "nothing has changed");
+}
+
+#[test]
+fn merge_into_many_sessions_stops_at_the_limit_of_all() {
+    let mut log = Log::at(FeatureLevel::THIRD);
+    (1..=100).for_each(|n| drop(log.propose(1, socket_up(n, "/", &[]))));
+    let applied = log.propose_all(2, 0, vec![merge(Target::default(), json!({"team": 7}), &[])]);
+    assert_eq!(applied[0].outcome, OVER_LIMIT);
+    assert!((10_000..11_000).contains(&log.state.sessions_bytes()));
 }
 
 #[test]

@@ -94,6 +94,8 @@ struct RoutedSocket {
 struct Worker {
     /// The id of its agent.
     agent: u64,
+    /// With placement: the hash of its name, once the state of this node has it.
+    name: Option<u64>,
     /// When the newest event that the worker has handled was read.
     handled_until: Option<Instant>,
     /// The value of `handled_until` when actions of the worker last failed. The events up to then

@@ -27,6 +27,7 @@ impl Gateway {
         let (mut asked, mut answered) = (BTreeSet::new(), Vec::new());
         let (mut commits, mut retries) = (FuturesUnordered::new(), ticks(RETRY));
         loop {
+            let lacks_names = self.learn_names();
             let (free_buckets, is_waiting) = self.place_known_keys();
             for bucket in free_buckets.into_iter().filter(|bucket| asked.insert(*bucket)) {
                 let receipt = raft.proposals().propose_logged(LogChange::PlaceBucket(bucket));
@@ -36,7 +37,7 @@ impl Gateway {
             tokio::select! {
                 () = due.notified() => {}
                 Some(bucket) = commits.next() => answered.push(bucket),
-                _ = retries.tick(), if is_waiting || !answered.is_empty() => {
+                _ = retries.tick(), if is_waiting || lacks_names || !answered.is_empty() => {
                     for bucket in answered.drain(..) {
                         asked.remove(&bucket);
                     }
@@ -47,6 +48,27 @@ impl Gateway {
                 answered.push(bucket);
             }
         }
+    }
+
+    /// Looks up the names of new workers. Returns whether some are not listed yet.
+    fn learn_names(&self) -> bool {
+        let agents: Vec<u64> = {
+            let router = self.router();
+            router
+                .workers
+                .values()
+                .filter(|worker| worker.name.is_none())
+                .map(|worker| worker.agent)
+                .collect()
+        };
+        let mut lacks_names = false;
+        for agent in agents {
+            match self.io.cluster().raft().read_state(|state| state.name_of_agent(agent)) {
+                Some(name) => self.router().name_worker(agent, name),
+                None => lacks_names = true,
+            }
+        }
+        lacks_names
     }
 
     /// Returns the buckets to ask for, and whether connections still wait.
@@ -72,6 +94,24 @@ impl Gateway {
 }
 
 impl Router {
+    /// While no worker had this name, another one may have got it as a key. Closes the connections
+    /// there, so that their clients come to the worker that now has the key.
+    fn name_worker(&mut self, agent: u64, name: u64) {
+        for worker in self.workers.values_mut() {
+            if worker.agent == agent {
+                worker.name = Some(name);
+            } else if worker.name.is_some_and(|other| other != name) {
+                let own = worker
+                    .queue
+                    .connections
+                    .iter()
+                    .filter_map(|number| self.connections.get(number));
+                own.filter(|connection| connection.key == Some(name))
+                    .for_each(|connection| connection.conn.close());
+            }
+        }
+    }
+
     /// Gives the connections with this key to the worker of `agent`, as long as it takes clients.
     fn place(&mut self, key: u64, agent: u64) {
         let Some((&id, _)) = self.workers.iter().find(|(_, worker)| worker.agent == agent) else {

@@ -95,7 +95,7 @@ impl WorkerAgent {
             Some(WorkerCommand::Socket(_, SocketAction::SetSession(ref edit)))
                 if edit.set_text().len() > self.gateway.io.max_session_bytes() =>
             {
-                self.warn("a session was not set, because it would exceed session.max_bytes")
+                self.warn("a session was not set, because it would exceed session.max_bytes or max_total_bytes")
             }
             Some(WorkerCommand::Reply(number, _)) => self.pass_on(number, frame),
             Some(WorkerCommand::Socket(number, ref action))
@@ -255,7 +255,7 @@ impl WorkerAgent {
             | (PendingStep::OwnReply(_), _) => {}
             (PendingStep::Session, Err(EmitError::TooManyRooms)) => {
                 CLIENT_LIMITS.large_sessions.add(1);
-                self.warn("a session was not set, because it would exceed session.max_bytes")
+                self.warn("a session was not set, because it would exceed session.max_bytes or max_total_bytes")
             }
             (PendingStep::Session, Err(error)) => {
                 self.warn(&format!("a session was not set: {error}"))

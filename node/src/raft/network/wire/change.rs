@@ -30,6 +30,7 @@ pub(super) fn change_to_wire(change: &LogChange) -> proto::Change {
             remove: merge.edit.remove.iter().map(|key| key.clone().into()).collect(),
             salt: merge.salt,
             max_bytes: merge.max_bytes,
+            max_total_bytes: merge.max_total_bytes,
         }),
         LogChange::Worker { agent, step } => {
             let step = match step {
@@ -281,6 +282,7 @@ fn merge_from_wire(merge: proto::SessionMerge) -> Result<LogChange, WireError> {
         edit: SessionEdit { set, remove },
         salt: merge.salt,
         max_bytes: merge.max_bytes,
+        max_total_bytes: merge.max_total_bytes,
     })))
 }
 
@@ -408,6 +410,7 @@ pub(super) mod tests {
                 edit: SessionEdit { set, remove: vec!["b".to_owned()] },
                 salt: 5,
                 max_bytes: 64,
+                max_total_bytes: u64::MAX,
             })),
             worker(WorkerStep::Up { name: u64::MAX, application: "chat".into() }),
             worker(WorkerStep::Draining),

@@ -37,6 +37,12 @@ impl TotalLimit {
         self.0.store(max_bytes, Ordering::Relaxed);
     }
 
+    /// The size of all sessions from which none may grow to a text of this length.
+    pub(crate) fn for_text_of(&self, bytes: usize) -> u64 {
+        let max_bytes = self.0.load(Ordering::Relaxed);
+        if bytes > SMALL_BYTES { max_bytes / 2 } else { max_bytes }
+    }
+
     /// Whether a session may get a text of this length. One that does not grow always may.
     /// `session` is `None` for a new one.
     pub(crate) fn check(
@@ -45,8 +51,7 @@ impl TotalLimit {
         session: Option<SessionId>,
         bytes: usize,
     ) -> Result<(), SessionsFull> {
-        let max_bytes = self.0.load(Ordering::Relaxed);
-        let limit = if bytes > SMALL_BYTES { max_bytes / 2 } else { max_bytes };
+        let (max_bytes, limit) = (self.0.load(Ordering::Relaxed), self.for_text_of(bytes));
         let grows = |state: &State| {
             session.and_then(|id| state.session(id)).is_none_or(|row| bytes > row.value.text.len())
         };

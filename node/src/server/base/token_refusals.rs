@@ -1,0 +1,20 @@
+//! What a client gets for a token that does not let it in.
+
+use serde_json::json;
+
+use super::connect_error::ConnectError;
+use crate::adapter::Outbox;
+use crate::auth::TokenRefusal;
+use crate::engineio::ServerCause;
+
+/// Counts a refusal, and returns the error for the client. If the token may be right, closes the
+/// connection instead: the official client tries again after a close, but never after an error.
+pub(in crate::server) fn refuse(refusal: &TokenRefusal, outbox: &Outbox) -> Option<ConnectError> {
+    let outcome = refusal.outcome();
+    outcome.counter().add(1);
+    if *refusal == TokenRefusal::NoKeys {
+        outbox.close_because(ServerCause::TokenKeysUnavailable);
+        return None;
+    }
+    Some(ConnectError::with_data(refusal.to_string(), json!({"code": outcome.as_str()})))
+}
