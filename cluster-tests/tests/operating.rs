@@ -1,4 +1,4 @@
-//! `flotilla status`, `remove` and `drain`, as an operator uses them while nodes die and come back.
+//! `flotilla status`, `remove`, `leave` and `drain`, as an operator uses them.
 
 use std::time::Duration;
 
@@ -99,4 +99,34 @@ async fn operator_sees_a_node_die_removes_it_and_gets_it_back() {
     assert_eq!(answer, "draining\n");
     let status = cluster.process(&follower).wait_exit(DRAIN_PATIENCE).await.unwrap();
     assert_eq!(status.code(), Some(0), "{}", cluster.logs());
+}
+
+#[tokio::test]
+async fn three_nodes_leave_down_to_one_and_the_cluster_grows_again() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.wait_peers().await;
+    let operator = Operator::of(&cluster);
+    for _ in 0..2 {
+        let leader = cluster.leader().await;
+        let (answer, has_left) = operator.run(&leader, &["leave"]).await;
+        assert!(has_left, "{answer}\n{}", cluster.logs());
+        assert!(cluster.process(&leader).wait_exit(DRAIN_PATIENCE).await.unwrap().success());
+        cluster.take_ended();
+    }
+    let last = cluster.running().remove(0);
+    let has_members = |count: usize| {
+        move |status: &Value| {
+            problems(status).is_empty() && status["members"].as_array().unwrap().len() == count
+        }
+    };
+    operator.status_when(&last, "that it is a single node", has_members(1)).await;
+    let (refusal, has_left) = operator.run(&last, &["leave"]).await;
+    assert!(!has_left && refusal.contains("no other member"), "{refusal}");
+
+    let gone: Vec<String> = cluster.ids().into_iter().filter(|id| *id != last).collect();
+    cluster.wipe(&gone[0]);
+    for id in &gone {
+        cluster.restart(id).await;
+    }
+    operator.status_when(&last, "that all three vote", has_members(3)).await;
 }

@@ -6,6 +6,7 @@ mod cluster_report;
 
 use std::convert::Infallible;
 use std::net::IpAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,6 +44,13 @@ pub trait Operations: Send + Sync + 'static {
     /// Removes a member that is gone for good, by its name or id. Returns the result, or the
     /// reason why the member stays, as a sentence for operators.
     fn remove(&self, member: String) -> BoxFuture<'static, Result<String, String>>;
+
+    /// Prepares this node to leave its cluster for good with its next drain. The future resolves
+    /// once it is no member any more, with a sentence for operators. The error says why the node
+    /// must not leave.
+    fn leave(&self) -> Result<BoxFuture<'static, String>, String> {
+        Err("this node cannot leave its cluster".to_owned())
+    }
 }
 
 /// The HTTP service of the admin port.
@@ -61,6 +69,9 @@ const MAX_CONNECTIONS: usize = 64;
 /// How long a client may take to send a request's head, and again for the body of `/remove`.
 /// Otherwise silent connections could use up [`MAX_CONNECTIONS`].
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long the answer to `/leave` may take to be sent, while the node stops.
+const LAST_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The longest body of a request. It is the name or the id of a node.
 const MAX_BODY_BYTES: usize = 256;
@@ -83,7 +94,7 @@ impl Admin {
         }
     }
 
-    /// Also serves `/status` and `/remove`.
+    /// Also serves `/status`, `/leave` and `/remove`.
     pub fn with_operations(mut self, operations: impl Operations) -> Self {
         self.operations = Some(Box::new(operations));
         self
@@ -136,13 +147,18 @@ impl Admin {
         from: IpAddr,
         shutdown: CancellationToken,
     ) {
-        let service = service_fn(move |request: Request<Incoming>| {
-            let admin = Arc::clone(&self);
+        let asked_to_leave = CancellationToken::new();
+        let service = service_fn(|request: Request<Incoming>| {
+            let (admin, asked_to_leave, shutdown) = (&self, &asked_to_leave, &shutdown);
             async move {
                 let (head, body) = request.into_parts();
-                let is_removal = head.method == Method::POST && head.uri.path() == "/remove";
+                let is_post_to = |path| head.method == Method::POST && head.uri.path() == path;
                 Ok::<_, Infallible>(match &admin.operations {
-                    Some(operations) if is_removal => {
+                    Some(operations) if is_post_to("/leave") => {
+                        asked_to_leave.cancel();
+                        admin.leave(&**operations, &head, from, shutdown).await
+                    }
+                    Some(operations) if is_post_to("/remove") => {
                         admin.remove(&**operations, &head, body, from).await
                     }
                     Some(_) | None => admin.answer(&head, from),
@@ -153,9 +169,16 @@ impl Admin {
             .timer(TokioTimer::new())
             .header_read_timeout(HEADER_TIMEOUT)
             .serve_connection(TokioIo::new(stream), service);
+        let mut connection = pin!(connection);
         tokio::select! {
-            () = shutdown.cancelled() => {}
-            ended = connection => {
+            () = shutdown.cancelled() => {
+                if asked_to_leave.is_cancelled() {
+                    connection.as_mut().graceful_shutdown();
+                    // If this fails, the operator sees that the connection has ended.
+                    let _ = tokio::time::timeout(LAST_ANSWER_TIMEOUT, connection).await;
+                }
+            }
+            ended = &mut connection => {
                 if let Err(error) = ended {
                     debug!(%error, "admin connection failed");
                 }
@@ -163,7 +186,7 @@ impl Admin {
         }
     }
 
-    /// Answers all requests except `POST /remove`, which must wait for the cluster.
+    /// Answers all requests except `POST /leave` and `POST /remove`, which wait for the cluster.
     fn answer(&self, head: &Parts, from: IpAddr) -> Response<Full<Bytes>> {
         let method = &head.method;
         let reads = method == Method::GET || method == Method::HEAD;
@@ -186,10 +209,10 @@ impl Admin {
                 plain(StatusCode::ACCEPTED, "draining\n")
             }
             "/metrics" | "/healthz" | "/readyz" | "/status" => not_allowed("GET, HEAD"),
-            "/drain" | "/remove" => not_allowed("POST"),
+            "/drain" | "/leave" | "/remove" => not_allowed("POST"),
             _ => plain(
                 StatusCode::NOT_FOUND,
-                "there are /metrics, /healthz, /readyz, /status, /drain and /remove\n",
+                "there are /metrics, /healthz, /readyz, /status, /drain, /leave and /remove\n",
             ),
         }
     }
@@ -211,6 +234,34 @@ impl Admin {
         let format = HeaderValue::from_static("application/json");
         response.headers_mut().insert(CONTENT_TYPE, format);
         response
+    }
+
+    /// Drains the node, and answers once it has left its cluster, or stops without that.
+    async fn leave(
+        &self,
+        operations: &dyn Operations,
+        head: &Parts,
+        from: IpAddr,
+        shutdown: &CancellationToken,
+    ) -> Response<Full<Bytes>> {
+        if let Err(denied) = self.check(head, from, false) {
+            return refuse(denied);
+        }
+        let left = match operations.leave() {
+            Ok(left) => left,
+            Err(reason) => return plain(StatusCode::CONFLICT, reason + "\n"),
+        };
+        info!("leave requested on the admin port");
+        self.drain.cancel();
+        tokio::select! {
+            biased;
+            result = left => plain(StatusCode::OK, result + "\n"),
+            () = shutdown.cancelled() => plain(
+                StatusCode::CONFLICT,
+                "the node has stopped, but may still be a member: run flotilla status on another \
+                 node. If there is no quorum, start this node again\n",
+            ),
+        }
     }
 
     /// Removes the member that the body names.

@@ -1,4 +1,5 @@
-//! The commands that ask a running node at its admin port: `status`, `drain` and `remove`.
+//! The commands that ask a running node at its admin port: `status`, `drain`, `leave` and
+//! `remove`.
 
 use std::error::Error;
 use std::io::{self, Write as _};
@@ -21,28 +22,43 @@ use crate::Failure;
 /// How long to wait for an answer. The cluster may take 10 s to remove a member.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
+/// How long to wait for a node that leaves. It answers at the end of its drain.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(3600);
+
 /// Shows the members of the cluster, and what is wrong.
 pub(crate) fn status(node: &AskedNode, json: bool) -> Result<(), Failure> {
-    let answer = ask(node, Method::GET, "/status", "")?;
+    let answer = ask(node, Method::GET, "/status", "", TIMEOUT)?;
     let text = if json { answer } else { describe(&serde_json::from_str(&answer)?) };
     Ok(io::stdout().write_all(text.as_bytes())?)
 }
 
 /// Asks the node to drain and stop. Does not wait for that.
 pub(crate) fn drain(node: &AskedNode) -> Result<(), Failure> {
-    let answer = ask(node, Method::POST, "/drain", "")?;
+    let answer = ask(node, Method::POST, "/drain", "", TIMEOUT)?;
+    Ok(io::stdout().write_all(answer.as_bytes())?)
+}
+
+/// Asks the node to drain and to leave its cluster, and waits until it has.
+pub(crate) fn leave(node: &AskedNode) -> Result<(), Failure> {
+    let answer = ask(node, Method::POST, "/leave", "", LEAVE_TIMEOUT)?;
     Ok(io::stdout().write_all(answer.as_bytes())?)
 }
 
 /// Removes a member that is gone for good.
 pub(crate) fn remove(node: &AskedNode, member: &str) -> Result<(), Failure> {
-    let answer = ask(node, Method::POST, "/remove", member)?;
+    let answer = ask(node, Method::POST, "/remove", member, TIMEOUT)?;
     Ok(io::stdout().write_all(answer.as_bytes())?)
 }
 
 /// Sends a request to the node, and returns the answer. Fails with the reason of the node if it
 /// refuses the request.
-fn ask(node: &AskedNode, method: Method, path: &str, body: &str) -> Result<String, Failure> {
+fn ask(
+    node: &AskedNode,
+    method: Method,
+    path: &str,
+    body: &str,
+    limit: Duration,
+) -> Result<String, Failure> {
     let args = Args { config: node.config.clone(), ..Args::default() };
     let config = Config::load_for_command(&args)?;
     let address = match &node.admin {
@@ -57,8 +73,8 @@ fn ask(node: &AskedNode, method: Method, path: &str, body: &str) -> Result<Strin
     let request = request.body(Full::new(Bytes::from(body.to_owned())))?;
 
     let runtime = Builder::new_current_thread().enable_all().build()?;
-    let answered = runtime
-        .block_on(async { tokio::time::timeout(TIMEOUT, exchange(&address, request)).await });
+    let answered =
+        runtime.block_on(async { tokio::time::timeout(limit, exchange(&address, request)).await });
     let (status, text) = match answered {
         Ok(Ok(answer)) => answer,
         Ok(Err(error)) => {

@@ -8,8 +8,8 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use clap::Parser;
-use flotilla::config::{Args, Command, Config, ConfigError};
+use clap::{CommandFactory as _, FromArgMatches as _, Subcommand};
+use flotilla::config::{Args, AskedNode, Command, Config, ConfigError};
 use flotilla::node::{Node, Signals};
 use flotilla::scheduling::schedule;
 use flotilla::{limits, raft, random, telemetry};
@@ -23,24 +23,49 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 type Failure = Box<dyn Error>;
 
+// The commands that the closed enum `Command` lacks. A doc comment would become the program's help
+// text.
+#[derive(Subcommand)]
+enum ProgramCommand {
+    /// Stop a running node, and take it out of its cluster for good
+    Leave {
+        #[command(flatten)]
+        node: AskedNode,
+    },
+}
+
 fn main() -> ExitCode {
-    let args = Args::parse();
-    let result = match &args.command {
+    let matches = ProgramCommand::augment_subcommands(Args::command()).get_matches();
+    let result = if matches.subcommand_name().is_some_and(ProgramCommand::has_subcommand) {
+        ProgramCommand::from_arg_matches(&matches).map(run_command)
+    } else {
+        Args::from_arg_matches(&matches).map(|args| run_args(&args))
+    };
+    match result.unwrap_or_else(|usage| usage.exit()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) => {
+            report(&*failure);
+            ExitCode::from(if failure.is::<ConfigError>() { 2 } else { 1 })
+        }
+    }
+}
+
+fn run_command(command: ProgramCommand) -> Result<(), Failure> {
+    match command {
+        ProgramCommand::Leave { node } => commands::leave(&node),
+    }
+}
+
+fn run_args(args: &Args) -> Result<(), Failure> {
+    match &args.command {
         Some(Command::Inspect { data_dir }) => inspect(data_dir),
         Some(Command::Recover { data_dir }) => recover(data_dir),
         Some(Command::Secret) => secret(),
         Some(Command::Status { node, json }) => commands::status(node, *json),
         Some(Command::Drain { node }) => commands::drain(node),
         Some(Command::Remove { member, node }) => commands::remove(node, member),
-        None if args.check_config => check_config(&args),
-        None => run(&args),
-    };
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => {
-            report(&*failure);
-            ExitCode::from(if failure.is::<ConfigError>() { 2 } else { 1 })
-        }
+        None if args.check_config => check_config(args),
+        None => run(args),
     }
 }
 

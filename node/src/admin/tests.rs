@@ -125,6 +125,28 @@ impl Operations for TwoNodes {
         let answer = if is_known { Ok("removed".to_owned()) } else { Err("unknown".to_owned()) };
         Box::pin(std::future::ready(answer))
     }
+
+    fn leave(&self) -> Result<BoxFuture<'static, String>, String> {
+        Ok(Box::pin(std::future::pending()))
+    }
+}
+
+#[tokio::test]
+async fn operator_is_told_if_the_node_stops_before_it_has_left() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let (tasks, shutdown) = (TaskTracker::new(), CancellationToken::new());
+    let admin = Arc::new(admin(|| Ok(())).with_operations(TwoNodes));
+    tasks.spawn(admin.clone().serve(listener, tasks.clone(), shutdown.clone()));
+    let stop = async {
+        admin.drain.cancelled().await;
+        shutdown.cancel();
+    };
+    let (answer, ()) = tokio::join!(send(address, "POST /leave", "", ""), stop);
+    assert!(
+        answer.starts_with("HTTP/1.1 409 ") && answer.contains("still be a member"),
+        "{answer}"
+    );
 }
 
 #[tokio::test]
@@ -151,6 +173,8 @@ async fn operator_on_this_machine_sees_the_cluster_and_removes_a_member() {
         assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{body}: {answer}");
     }
     assert!(get(address, "/remove").await.starts_with("HTTP/1.1 405 "));
+    let of_page = send(address, "POST /leave", "origin: http://example.com\r\n", "").await;
+    assert!(of_page.starts_with("HTTP/1.1 403 "), "{of_page}");
     shutdown.cancel();
     tasks.close();
     tasks.wait().await;

@@ -1,7 +1,8 @@
-//! Tells operators about the cluster and what is wrong with it, and removes members that are gone.
+//! Tells operators about the cluster and what is wrong with it, and takes members out of it.
 
 use std::sync::Arc;
 
+use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 
 use super::admin_view::AdminView;
@@ -44,6 +45,41 @@ impl Operations for NodeOperations {
     fn remove(&self, member: String) -> BoxFuture<'static, Result<String, String>> {
         Box::pin(remove(self.admin_view.backbone.raft.clone(), member))
     }
+
+    fn leave(&self) -> Result<BoxFuture<'static, String>, String> {
+        let (name, raft) = (&self.name, &self.admin_view.backbone.raft);
+        let checked = if self.admin_view.drain_requested.is_cancelled() {
+            Err("it is stopping already. Afterwards, run flotilla remove on another node")
+        } else {
+            check_leave(&self.report().members, raft.node_id())
+        };
+        checked.map_err(|reason| format!("{name} stays a member: {reason}"))?;
+        let result = format!("{name} has left the cluster, and stops");
+        Ok(Box::pin(raft.leave_with_next_drain().map(|()| result)))
+    }
+}
+
+/// Says why the member `me` must not leave now.
+fn check_leave(members: &[MemberReport], me: NodeId) -> Result<(), &'static str> {
+    let others = || members.iter().filter(|member| member.id != me);
+    if others().next().is_none() {
+        return Err("it knows no other member. To stop it, run flotilla drain");
+    }
+    if !members.iter().any(|member| member.role == LEADER) {
+        return Err("it knows no leader. If it is gone for good, run flotilla remove elsewhere");
+    }
+    if others().any(|member| member.version == "0.1.0" && member.state != DOWN) {
+        return Err("a member has version 0.1.0, which cannot do this; upgrade it first");
+    }
+    let stays = |member: &&MemberReport| member.state == NodeStatus::Alive.as_str();
+    let votes = members.iter().any(|member| member.id == me && member.role != LEARNER);
+    let successor = others().filter(|member| votes && member.role == LEARNER).find(stays);
+    let voters: Vec<_> =
+        others().filter(|member| member.role != LEARNER).chain(successor).collect();
+    if voters.iter().copied().filter(stays).count() * 2 <= voters.len() {
+        return Err("the others would have no quorum. First start or remove the missing members");
+    }
+    Ok(())
 }
 
 async fn remove(raft: Arc<Raft>, member: String) -> Result<String, String> {
@@ -160,8 +196,13 @@ fn quorum_problem(members: &[MemberReport]) -> Option<String> {
     let voters: Vec<_> = members.iter().filter(|member| member.role != LEARNER).collect();
     let is_reachable = |member: &&&MemberReport| ![DOWN, UNREACHABLE].contains(&&*member.state);
     let (all, reachable) = (voters.len(), voters.iter().filter(is_reachable).count());
-    if reachable == all {
-        (all == 2).then(|| "there are only 2 voters: if one stops, the quorum is lost".to_owned())
+    if let [only] = voters[..]
+        && reachable == 1
+        && members.len() > 1
+    {
+        Some(format!("only {} votes: if it fails, the quorum is lost", only.name))
+    } else if reachable == all {
+        (all == 2).then(|| "there are only 2 voters: if one fails, the quorum is lost".to_owned())
     } else if reachable * 2 <= all {
         Some(format!("there is no quorum: {reachable} of {all} voters are reachable"))
     } else if (reachable - 1) * 2 <= all {
@@ -202,8 +243,33 @@ mod tests {
         let members = vec![member("n1", 1, LEADER, "alive"), member("n2", 2, "voter", "alive")];
         assert_eq!(
             problems_of(members),
-            ["there are only 2 voters: if one stops, the quorum is lost"]
+            ["there are only 2 voters: if one fails, the quorum is lost"]
         );
+    }
+
+    #[test]
+    fn only_voter_is_reported_unless_it_is_a_single_node() {
+        let first = member("n1", 1, LEADER, "alive");
+        assert_eq!(problems_of(vec![first.clone()]), [""; 0]);
+        let problems = problems_of(vec![first, member("n2", 2, LEARNER, "alive")]);
+        assert_eq!(problems, ["only n1 votes: if it fails, the quorum is lost"]);
+    }
+
+    #[test]
+    fn member_may_leave_only_if_the_others_keep_a_quorum() {
+        let may_leave = |others: &[(&str, &str)]| {
+            let others =
+                others.iter().zip(2..).map(|((role, state), id)| member("n", id, role, state));
+            let members: Vec<_> = others.chain([member("n1", 1, LEADER, "alive")]).collect();
+            check_leave(&members, 1).is_ok()
+        };
+        let (voter, learner) = (("voter", "alive"), (LEARNER, "alive"));
+        assert!(may_leave(&[voter, voter]) && may_leave(&[voter]) && may_leave(&[learner]));
+        assert!(!may_leave(&[]) && !may_leave(&[(LEARNER, DOWN)]));
+        for state in [DOWN, UNREACHABLE, "draining"] {
+            assert!(!may_leave(&[voter, ("voter", state)]), "{state}");
+            assert!(may_leave(&[voter, ("voter", state), learner]), "{state}");
+        }
     }
 
     #[test]

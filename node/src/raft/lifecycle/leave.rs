@@ -3,20 +3,21 @@
 //!
 //! The node announces that it drains, and transfers leadership. It then refuses new changes, and
 //! waits until the results of the open ones are known. It gives its vote to a learner, if there is
-//! one. If its data is only in memory, it gives up its vote in any case. Finally it tells the
-//! leader that it ends, so that the leader declares it dead at once. Each step has a time limit,
-//! and ends early if too few voters are left to commit anything.
+//! one. One of two voters leaves the other one to vote alone. If its data is only in memory, or if
+//! it leaves for good, the node gives up its vote in any case. Finally it tells the leader that it
+//! ends, so that the leader declares it dead at once. Each step has a time limit, and ends early
+//! if too few voters are left to commit anything.
 
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use tracing::{info, warn};
 
-use crate::raft::Raft;
 use crate::raft::base::types::LogId;
 use crate::raft::config::Durability;
 use crate::raft::membership::member::status::Status;
-use crate::raft::membership::{report_exit, still_votes};
+use crate::raft::membership::{ask_for_successor, is_removed, report_exit, still_votes};
+use crate::raft::{GroupMember, Raft};
 use crate::state::{Change, NodeId, NodeStatus};
 
 /// How long a draining node waits for each step that needs other nodes.
@@ -25,6 +26,9 @@ const DRAIN_STEP: Duration = Duration::from_secs(2);
 /// How long a draining voter waits for a learner to take its vote. A leader of a released version
 /// never arranges that.
 const VOTE_HANDOVER: Duration = Duration::from_secs(4);
+
+/// How long a node that leaves for good waits until it is no member any more.
+const REMOVAL: Duration = Duration::from_secs(10);
 
 /// Time between two checks whether this node still votes.
 const VOTE_PAUSE: Duration = Duration::from_millis(50);
@@ -38,6 +42,13 @@ impl Raft {
         if !matches!(self.unless_quorum_lost(DRAIN_STEP, announced).await, Some(Ok(_))) {
             warn!("could not tell the cluster that this node drains");
         }
+    }
+
+    /// Makes the [`drain`](Self::drain) take this node out of the members. The future resolves
+    /// once that is done.
+    pub(crate) fn leave_with_next_drain(&self) -> impl Future<Output = ()> + use<> {
+        self.shared.member_state.leaves_for_good.cancel();
+        self.shared.member_state.is_removed.clone().cancelled_owned()
     }
 
     /// Refuses new changes of this node with [`Draining`](crate::raft::ProposeError::Draining).
@@ -59,8 +70,13 @@ impl Raft {
         if self.unless_quorum_lost(limit, self.shared.proposals.drain()).await.is_none() {
             warn!("stopping with proposed changes whose outcome is unknown");
         }
-        if self.unless_quorum_lost(VOTE_HANDOVER, self.wait_for_successor()).await.is_none() {
-            warn!("no learner has taken over the vote of this node");
+        if self.shared.member_state.leaves_for_good.is_cancelled() {
+            if self.unless_quorum_lost(REMOVAL, self.leave_members()).await.is_none() {
+                warn!("could not leave the members of the cluster");
+            }
+        } else if self.unless_quorum_lost(VOTE_HANDOVER, self.wait_for_successor()).await.is_none()
+        {
+            warn!("no other node has taken over the vote of this node");
         }
         if self.unless_quorum_lost(DRAIN_STEP, self.give_up_vote()).await.is_none() {
             warn!("could not leave the voters; this node's vote is lost with its in-memory log");
@@ -121,24 +137,41 @@ impl Raft {
         }
     }
 
-    /// Waits while this node votes although a learner could take its place. The leader makes that
-    /// change. Without it, two voters that stop together would end the quorum.
+    /// Waits while this node votes although a learner could take its place, or the other of two
+    /// voters could vote alone. The leader makes that change. Without it, two voters that stop
+    /// together would end the quorum, and so would one node of two.
     async fn wait_for_successor(&self) {
-        // A node without a disk asks for its removal instead. The only voter keeps its vote.
-        let is_in_memory = self.shared.settings.durability == Durability::Memory;
-        if is_in_memory || self.voters().len() == 1 {
+        // A node without a disk asks for its removal instead.
+        if self.shared.settings.durability == Durability::Memory {
             return;
         }
         loop {
             let (members, view) = (self.members(), self.view());
             let stays = |node| view.node(node).is_some_and(|row| row.status == NodeStatus::Alive);
             let votes = members.iter().any(|member| member.node == self.shared.me && member.votes);
-            if !votes || !members.iter().any(|member| !member.votes && stays(member.node)) {
+            let is_one_of_two = members.iter().filter(|member| member.votes).count() == 2;
+            let is_successor = |member: &GroupMember| {
+                member.node != self.shared.me
+                    && stays(member.node)
+                    && (is_one_of_two || !member.votes)
+            };
+            if !votes || !members.iter().any(is_successor) {
                 return;
             }
             self.transfer_leadership().await;
+            ask_for_successor(&self.shared).await;
             tokio::time::sleep(VOTE_PAUSE).await;
         }
+    }
+
+    /// Asks the leader to take this node out of the voters, and then out of the members.
+    async fn leave_members(&self) {
+        while still_votes(&self.shared).await || !is_removed(&self.shared).await {
+            self.transfer_leadership().await;
+            tokio::time::sleep(VOTE_PAUSE).await;
+        }
+        info!("this node has left its cluster");
+        self.shared.member_state.is_removed.cancel();
     }
 
     /// Removes this node from the voters if its data is only in memory. The node would come back

@@ -21,7 +21,7 @@ use crate::raft::base::types::MemberInfo;
 use crate::state::NodeId;
 
 /// The answer of another node to a `Meet` call.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct PeerReport {
     pub(super) node: NodeId,
     pub(super) member: MemberInfo,
@@ -30,6 +30,8 @@ pub(super) struct PeerReport {
     pub(super) formed: bool,
     /// The nodes that it saw, itself included.
     pub(super) seen: BTreeSet<NodeId>,
+    /// The members of its cluster, as far as it knows.
+    pub(super) members: BTreeMap<NodeId, MemberInfo>,
 }
 
 /// The facts about this node that the decision needs.
@@ -134,7 +136,14 @@ mod tests {
 
     fn report(node: NodeId, seen: &[NodeId]) -> PeerReport {
         let seen = seen.iter().copied().collect();
-        PeerReport { node, member: member(node), cluster: 0, formed: false, seen }
+        PeerReport {
+            node,
+            member: member(node),
+            cluster: 0,
+            formed: false,
+            seen,
+            ..PeerReport::default()
+        }
     }
 
     fn forms(step: FormingStep) -> Vec<NodeId> {

@@ -25,7 +25,7 @@ pub(crate) use leader::leader_state::LeaderState;
 pub(crate) use leader::voters_task::remove_member;
 pub(crate) use leader::{renew, run_leader_tasks};
 pub(crate) use member::duplicate_names::duplicate_names;
-pub(crate) use member::leave_notice::{report_exit, still_votes};
+pub(crate) use member::leave_notice::{ask_for_successor, is_removed, report_exit, still_votes};
 pub(crate) use member::member_state::MemberState;
 pub(crate) use member::registration::run_member_tasks;
 pub(crate) use peer_discovery::meet;

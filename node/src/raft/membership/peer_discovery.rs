@@ -82,7 +82,21 @@ pub(super) async fn answer_of<T>(
 async fn query_peer(shared: &RaftShared, address: &str) -> Option<PeerReport> {
     let request = proto::MeetRequest { from: Some(member_to_wire(shared.me, &shared.member)) };
     let call = async { shared.client_pool.client_at(address)?.meet(request).await };
-    let reply = answer_of(address, call).await?;
+    report_of(answer_of(address, call).await?)
+}
+
+/// Asks one member. None if it does not answer, or if another node has its address.
+pub(super) async fn query_member(
+    shared: &RaftShared,
+    node: NodeId,
+    address: &str,
+) -> Option<PeerReport> {
+    let request = proto::MeetRequest::default();
+    let call = async { shared.client_pool.client_of(node, address)?.meet(request).await };
+    report_of(answer_of(address, call).await?).filter(|report| report.node == node)
+}
+
+fn report_of(reply: proto::MeetReply) -> Option<PeerReport> {
     let (node, member) = member_from_wire(reply.from?);
     Some(PeerReport {
         node,
@@ -90,6 +104,7 @@ async fn query_peer(shared: &RaftShared, address: &str) -> Option<PeerReport> {
         cluster: reply.cluster,
         formed: reply.formed,
         seen: reply.seen.into_iter().map(|member| member.node).collect(),
+        members: reply.members.into_iter().map(member_from_wire).collect(),
     })
 }
 

@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use flotilla_proto::raft as proto;
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
@@ -16,16 +15,13 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use super::member::status::Status;
+use super::peer_discovery::query_member;
 use super::raft_shared::{QuorumWatch, RaftShared};
 use crate::raft::base::types::MemberInfo;
 use crate::state::{NodeId, NodeStatus};
 
 /// Time between two rounds of calls to the other voters.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
-
-/// A voter that takes longer to answer counts as silent in this round. If its process has ended,
-/// the connection is refused, which this node sees at once.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a voter may be silent before it counts as lost, if it did not say that it drains.
 const SILENCE_LIMIT: Duration = Duration::from_secs(1);
@@ -86,11 +82,7 @@ fn voter_sets(shared: &RaftShared) -> (bool, Vec<BTreeSet<NodeId>>, BTreeMap<Nod
 
 /// Returns the voter if it still answers other nodes.
 async fn check_voter(shared: &RaftShared, (node, member): (NodeId, MemberInfo)) -> Option<NodeId> {
-    let mut client = shared.client_pool.client_of(node, &member.address).ok()?;
-    let call = client.meet(proto::MeetRequest { from: None });
-    let reply = tokio::time::timeout(ANSWER_TIMEOUT, call).await.ok()?.ok()?;
-    // Another node may use this address by now.
-    (reply.into_inner().from?.node == node).then_some(node)
+    query_member(shared, node, &member.address).await.map(|report| report.node)
 }
 
 /// Tracks which voters are lost. It does no I/O, and time is an argument.

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use super::harness::{Machines, TestNode, eventually, packet};
+use super::harness::{Machines, TestNode, eventually, leader, packet};
 use crate::net::Dialer;
 use crate::raft::config::Durability;
 use crate::raft::{Options, RemoveError, last_entry};
@@ -128,12 +128,14 @@ async fn recovered_survivor_forms_a_new_cluster_with_its_state() {
     let survivor = machines.start(2).await;
     survivor.ready().await;
     assert_ne!(survivor.raft.cluster_id(), before);
+    let mut others = Vec::new();
     for machine in 0..2 {
         fs::remove_dir_all(machines.data_dir(machine)).unwrap();
         let node = machines.start(machine).await;
         node.ready().await;
         assert_eq!(node.raft.cluster_id(), survivor.raft.cluster_id());
         assert!(node.raft.view().session(session).is_some());
+        others.push(node);
     }
     eventually("all three vote", || survivor.raft.voters().len() == 3).await;
 }
@@ -179,4 +181,24 @@ async fn one_wrong_clock_does_not_change_the_cluster_time() {
         differences.map(is_ahead).eq([false, true, false])
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn either_node_of_two_can_stop_and_be_removed() {
+    // With 1, only the leader votes.
+    for (expect, is_leader_stopping) in [(2, true), (2, false), (1, true)] {
+        let mut machines = Machines::new(2, expect).await;
+        let mut nodes = machines.start_all().await;
+        if expect == 1 {
+            nodes.push(machines.start(1).await);
+            nodes[1].ready().await;
+        }
+        let stopping = nodes.remove(leader(&nodes).await ^ usize::from(!is_leader_stopping));
+        let (id, last) = (stopping.raft.node_id(), &nodes[0]);
+        stopping.raft.drain().await;
+        stopping.kill().await;
+        last.view("it is down", |view| view.alive(id).is_none()).await;
+        last.raft.remove_member(id).await.unwrap();
+        assert_eq!(last.raft.proposals().propose(packet("on")).await, Ok(Outcome::Applied));
+    }
 }

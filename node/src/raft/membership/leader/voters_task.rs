@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use flotilla_proto::raft as proto;
+use futures_util::future::join_all;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
@@ -14,6 +15,7 @@ use super::leader_notes::LeaderNotes;
 use super::voters::{MemberHealth, MembershipChange, VoterPlanner};
 use crate::raft::base::runtime::every;
 use crate::raft::base::types::{MemberInfo, TypeConfig};
+use crate::raft::membership::peer_discovery::query_member;
 use crate::raft::membership::raft_shared::RaftShared;
 use crate::state::{Change, NodeId, NodeStatus, Owner, State};
 
@@ -111,6 +113,9 @@ pub(in crate::raft::membership) async fn maintain_membership(shared: &RaftShared
             }
             Some(CurrentMembership::Uniform(planner)) => match planner.next_change() {
                 Some(MembershipChange::SetVoters(voters)) => {
+                    if planner.voters.len() == 1 && !all_answer(shared, &voters).await {
+                        continue;
+                    }
                     (ChangeMembers::ReplaceAllVoters(voters), true)
                 }
                 Some(MembershipChange::RemoveLearners(nodes)) => {
@@ -127,6 +132,15 @@ pub(in crate::raft::membership) async fn maintain_membership(shared: &RaftShared
             Err(error) => warn!(%error, "could not change the membership"),
         }
     }
+}
+
+/// Whether these members answer now. A single voter that gave a vote to a node which has just died
+/// would lose its quorum.
+async fn all_answer(shared: &RaftShared, nodes: &BTreeSet<NodeId>) -> bool {
+    let members = shared.members();
+    let others = members.iter().filter(|(node, _)| **node != shared.me && nodes.contains(node));
+    let answers = others.map(|(node, member)| query_member(shared, *node, &member.address));
+    join_all(answers).await.iter().all(Option::is_some)
 }
 
 /// Starts the cluster's time, if this leader does not know it and most nodes have reported their
@@ -192,6 +206,7 @@ fn current_membership(shared: &RaftShared) -> Option<CurrentMembership> {
         voters,
         members: membership.nodes().map(seen).collect(),
         target: if shared.cluster.bootstrap_expect >= 5 { 5 } else { 3 },
+        wants_two: shared.cluster.bootstrap_expect == 2,
         replace_after: shared.settings.replace_voter_after,
     }))
 }

@@ -7,6 +7,7 @@ use flotilla_proto::raft as proto;
 use tokio::time::Instant;
 
 use super::registration::request_lease;
+use crate::raft::membership::peer_discovery::query_member;
 use crate::raft::membership::raft_shared::RaftShared;
 
 /// Pause before the leader is told again.
@@ -22,6 +23,21 @@ pub(crate) async fn still_votes(shared: &RaftShared) -> bool {
     }
     let reply = request_lease(shared, incarnation, Instant::now(), proto::Stage::Leaves).await;
     reply.ok().is_none_or(|reply| reply.must_wait)
+}
+
+/// Whether the leader has taken this node out of the members. A node gets no entry about that.
+pub(crate) async fn is_removed(shared: &RaftShared) -> bool {
+    let Some((leader, member)) = shared.known_leader.borrow().leader.clone() else { return false };
+    let report = query_member(shared, leader, &member.address).await;
+    report.is_some_and(|report| !report.members.contains_key(&shared.me))
+}
+
+/// Makes the leader look at the voters now. It does that at each renewal of a node that drains.
+pub(crate) async fn ask_for_successor(shared: &RaftShared) {
+    if let Some(incarnation) = shared.outputs.registration.get().live {
+        // The caller asks again as long as this node votes.
+        let _ = request_lease(shared, incarnation, Instant::now(), proto::Stage::Serves).await;
+    }
 }
 
 /// Tells the leader that this process ends. Without this, the cluster would notice only when the

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::own_lease::OwnLease;
 use super::status::{Status, StatusCell};
@@ -30,6 +31,10 @@ pub(crate) struct MemberState {
     pub(crate) is_log_stuck: watch::Sender<bool>,
     /// Each transfer of a snapshot to this node holds a clone.
     pub(crate) snapshot_transfers: Arc<()>,
+    /// Cancelled if an operator wants this node to leave the cluster for good when it drains.
+    pub(crate) leaves_for_good: CancellationToken,
+    /// Cancelled once the leader has removed such a node.
+    pub(crate) is_removed: CancellationToken,
 }
 
 impl MemberState {
@@ -41,6 +46,8 @@ impl MemberState {
             proposals,
             is_log_stuck,
             snapshot_transfers: Arc::default(),
+            leaves_for_good: CancellationToken::new(),
+            is_removed: CancellationToken::new(),
         }
     }
 

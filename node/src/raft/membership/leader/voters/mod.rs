@@ -8,7 +8,8 @@
 //!
 //! - A voter is gone for good if it said so, or if it is silent and another node answers at its
 //!   address. It stops voting at once, and is removed.
-//! - A voter that drains is replaced at once by a learner that stays.
+//! - A voter that drains is replaced at once by a learner that stays. One of two voters needs no
+//!   replacement: the other one votes alone.
 //! - A voter that is down is replaced at once by a node that starts.
 //! - A voter that is silent for `raft.replace_voter_after` is replaced by any learner.
 
@@ -51,6 +52,8 @@ pub(in crate::raft::membership) struct VoterPlanner {
     pub(in crate::raft::membership) members: Vec<MemberHealth>,
     /// How many voters there should be.
     pub(in crate::raft::membership) target: usize,
+    /// The operator wants two nodes to be two voters (`cluster.bootstrap_expect = 2`).
+    pub(in crate::raft::membership) wants_two: bool,
     /// How long a voter may be silent before a learner replaces it.
     pub(in crate::raft::membership) replace_after: Duration,
 }
@@ -121,7 +124,8 @@ impl VoterPlanner {
         // voter that can fail.
         let wanted = self.target.saturating_sub(next.len());
         let mut promoted = available.len().min(wanted);
-        if (next.len() + promoted).is_multiple_of(2) {
+        let count = next.len() + promoted;
+        if count.is_multiple_of(2) && !(count == 2 && self.wants_two) {
             promoted = promoted.saturating_sub(1);
         }
         next.extend(available.iter().take(promoted).map(|member| member.node));
@@ -140,6 +144,15 @@ impl VoterPlanner {
         let gone = self.voting().find(|voter| self.is_gone(voter) && may_leave(voter));
         if let Some(gone) = gone {
             return Some(gone.node);
+        }
+        // With one or two voters, the quorum needs each of them.
+        let stays = |voter: &MemberHealth| !voter.drains && !voter.leaves;
+        let has_successor = replacement.is_some() || self.voting().any(stays);
+        if self.voters.len() <= 2
+            && has_successor
+            && let Some(draining) = self.voting().find(|voter| voter.drains && may_leave(voter))
+        {
+            return Some(draining.node);
         }
         let replacement = replacement?;
         let may_return = self.voting().find(|voter| {

@@ -36,7 +36,14 @@ fn silent(node: NodeId, silent: Duration) -> MemberHealth {
 /// A planner on node 1, which leads.
 fn planner(voters: &[NodeId], members: Vec<MemberHealth>) -> VoterPlanner {
     let voters = set(voters);
-    VoterPlanner { me: 1, voters, members, target: 3, replace_after: REPLACE_AFTER }
+    VoterPlanner {
+        me: 1,
+        voters,
+        members,
+        target: 3,
+        wants_two: false,
+        replace_after: REPLACE_AFTER,
+    }
 }
 
 fn vote(nodes: &[NodeId]) -> Option<MembershipChange> {
@@ -72,8 +79,25 @@ fn voter_that_drains_is_replaced_by_a_learner_that_stays() {
     assert_eq!(next(&[1, 2, 3], &[3, 4]), vote(&[1, 2, 5]));
     assert_eq!(next(&[1, 2, 3], &[3, 4, 5]), None, "without a successor it keeps its vote");
     assert_eq!(next(&[1, 2, 3], &[1]), None, "the leader hands over leadership first");
-    let single = planner(&[1], vec![MemberHealth { drains: true, ..serving(1) }, serving(2)]);
-    assert_eq!(single.next_change(), None, "two voters would be worse than one");
+}
+
+#[test]
+fn node_of_two_that_drains_leaves_the_vote_to_the_other_one() {
+    let next = |voters: &[NodeId], draining: &[NodeId]| {
+        let member = |node| MemberHealth { drains: draining.contains(&node), ..serving(node) };
+        planner(voters, (1..=2).map(member).collect()).next_change()
+    };
+    assert_eq!(next(&[1, 2], &[2]), vote(&[1]));
+    assert_eq!(next(&[1], &[1]), vote(&[1, 2]), "only a voter can take over leadership");
+    assert_eq!(next(&[1, 2], &[1]), None, "the leader hands over leadership first");
+    assert_eq!(next(&[1, 2], &[1, 2]), None);
+    assert_eq!(next(&[1], &[1, 2]), None);
+}
+
+#[test]
+fn second_node_votes_only_if_the_operator_wants_two_voters() {
+    let two = planner(&[1], vec![serving(1), serving(2)]);
+    assert_eq!(VoterPlanner { wants_two: true, ..two }.next_change(), vote(&[1, 2]));
 }
 
 #[test]
@@ -211,7 +235,14 @@ impl Model {
             }
         };
         let (voters, members) = (self.voters.clone(), self.members.iter().map(seen).collect());
-        VoterPlanner { me, voters, members, target: self.target, replace_after: REPLACE_AFTER }
+        VoterPlanner {
+            me,
+            voters,
+            members,
+            target: self.target,
+            wants_two: false,
+            replace_after: REPLACE_AFTER,
+        }
     }
 
     /// Advances the time. The leader makes one change, if both the old and the new voters have a
