@@ -130,3 +130,25 @@ async fn three_nodes_leave_down_to_one_and_the_cluster_grows_again() {
     }
     operator.status_when(&last, "that all three vote", has_members(3)).await;
 }
+
+#[tokio::test]
+async fn node_without_the_secret_and_its_cluster_name_the_fix() {
+    let secret = "a secret of thirty-two or more characters";
+    let mut cluster = Cluster::builder(3).setting(&["cluster", "secret"], secret).start().await;
+    let operator = Operator::of(&cluster);
+    let (leader, follower) = cluster.roles().await;
+    cluster.terminate(&follower).await;
+    cluster.set_setting(&["cluster", "secret"], Vec::<String>::new());
+    cluster.start_node(&follower);
+    let fix = "set cluster.secret or cluster.tls";
+    wait::until("/readyz to name the fix", async || match cluster.ready(&follower).await {
+        Err(reason) if reason.contains(fix) => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+    assert!(std::fs::read_to_string(cluster.log(&follower)).unwrap().contains(fix));
+    let names_fix = |status: &Value| problems(status).iter().any(|problem| problem.contains(fix));
+    for node in [&follower, &leader] {
+        operator.status_when(node, "the fix", names_fix).await;
+    }
+}

@@ -12,7 +12,7 @@ use tonic::transport::{Channel, Endpoint};
 use super::byte_stream::BoxedIo;
 use super::dns;
 use super::grpc_server::WINDOW;
-use super::tls::NodeTls;
+use super::tls::{NodeTls, find_mismatch};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -30,11 +30,15 @@ type Dial = dyn Fn(Uri) -> BoxFuture<'static, io::Result<BoxedIo>> + Send + Sync
 
 type Resolve = dyn Fn(String) -> BoxFuture<'static, io::Result<Vec<String>>> + Send + Sync;
 
+type Diagnose = dyn Fn(String) -> BoxFuture<'static, Option<String>> + Send + Sync;
+
 /// Opens streams to other nodes.
 #[derive(Clone)]
 pub struct Dialer {
     pub(super) dial: Arc<Dial>,
     resolve: Arc<Resolve>,
+    /// None in a test.
+    diagnose: Option<Arc<Diagnose>>,
 }
 
 impl fmt::Debug for Dialer {
@@ -51,7 +55,11 @@ impl Dialer {
         Fut: Future<Output = io::Result<BoxedIo>> + Send + 'static,
     {
         let resolve = |address| Box::pin(std::future::ready(Ok(vec![address]))) as BoxFuture<'_, _>;
-        Self { dial: Arc::new(move |uri| Box::pin(dial(uri))), resolve: Arc::new(resolve) }
+        Self {
+            dial: Arc::new(move |uri| Box::pin(dial(uri))),
+            resolve: Arc::new(resolve),
+            diagnose: None,
+        }
     }
 
     /// Replaces the name resolution in a test. `resolve` returns all addresses (`host:port`) of a
@@ -69,6 +77,12 @@ impl Dialer {
         (self.resolve)(address.to_owned()).await
     }
 
+    /// Says what an operator can do if the node at `address` encrypts in another way than this
+    /// one. Opens up to two streams, and has no timeout.
+    pub(crate) async fn encryption_mismatch(&self, address: &str) -> Option<String> {
+        self.diagnose.as_ref()?(address.to_owned()).await
+    }
+
     /// A dialer for TCP, without Nagle's delay.
     pub fn tcp() -> Self {
         Self::with_tls(None)
@@ -76,7 +90,10 @@ impl Dialer {
 
     /// Like [`tcp`](Self::tcp). If `tls` is given, the streams are encrypted.
     pub(crate) fn with_tls(tls: Option<NodeTls>) -> Self {
-        Self::new(move |uri| {
+        let own = tls.clone();
+        let diagnose =
+            move |address| Box::pin(find_mismatch(own.clone(), address)) as BoxFuture<'static, _>;
+        let dialer = Self::new(move |uri| {
             let tls = tls.clone();
             async move {
                 let authority = uri
@@ -88,7 +105,8 @@ impl Dialer {
                 }
             }
         })
-        .with_names(|address| async move { dns::resolve(&address).await })
+        .with_names(|address| async move { dns::resolve(&address).await });
+        Self { diagnose: Some(Arc::new(diagnose)), ..dialer }
     }
 
     /// Returns a channel to `host:port`. It connects when it is first used, and again when the

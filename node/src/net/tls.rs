@@ -2,6 +2,7 @@
 
 mod client_tls;
 mod link_configs;
+mod mismatch;
 mod node_tls;
 mod peer_failures;
 mod pem_file;
@@ -16,6 +17,7 @@ use std::io;
 use tokio::net::TcpStream;
 
 pub(crate) use client_tls::ClientTls;
+pub(super) use mismatch::find_mismatch;
 pub(crate) use node_tls::NodeTls;
 pub(crate) use pem_file::FileError;
 pub(crate) use tls_settings::read_secrets;

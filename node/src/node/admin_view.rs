@@ -72,12 +72,21 @@ impl AdminView {
         if self.drain_requested.is_cancelled() {
             return Err("draining".to_owned());
         }
+        let status = self.backbone.raft.current_status();
+        if status != Status::Ready
+            && let Some(obstacle) = self.backbone.raft.obstacle()
+        {
+            // The loss of the quorum may have other causes, too.
+            let has_lost_quorum =
+                status == Status::Fenced && !*self.backbone.raft.is_log_stuck().borrow();
+            return Err(if has_lost_quorum { format!("no quorum; {obstacle}") } else { obstacle });
+        }
         if *self.backbone.raft.is_log_stuck().borrow() {
             return Err("no log entries arrive: check that the other nodes can connect to \
                 cluster.advertise or cluster.address of this node"
                 .to_owned());
         }
-        status_reason(self.backbone.raft.current_status())?;
+        status_reason(status)?;
         if self.has_client_port && !limits::have_room_for_clients() {
             return Err("too many open files: no more clients fit".to_owned());
         }

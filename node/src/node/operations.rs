@@ -38,7 +38,11 @@ impl Operations for NodeOperations {
             members,
             problems: Vec::new(),
         };
-        report.problems = problems(&report, readiness.err(), &stats);
+        report.problems = problems(&report, readiness.err(), raft.findings(), &stats);
+        if raft.has_withdrawn() {
+            // The other problems only come from its outdated view of the cluster.
+            report.problems.truncate(1);
+        }
         report
     }
 
@@ -146,10 +150,19 @@ fn find(members: &[GroupMember], wanted: &str) -> Result<NodeId, String> {
 
 /// Lists what is wrong, the most important first. `unready` is the reason why the node accepts no
 /// clients.
-fn problems(report: &ClusterReport, unready: Option<String>, stats: &RaftStats) -> Vec<String> {
+fn problems(
+    report: &ClusterReport,
+    unready: Option<String>,
+    mut findings: Vec<String>,
+    stats: &RaftStats,
+) -> Vec<String> {
     let ClusterReport { node, members, .. } = report;
     let mut problems = Vec::new();
-    problems.extend(unready.map(|reason| format!("{node} accepts no clients: {reason}")));
+    if let Some(reason) = unready {
+        findings.retain(|finding| !reason.contains(finding));
+        problems.push(format!("{node} accepts no clients: {reason}"));
+    }
+    problems.extend(findings);
     if report.leader.is_none() {
         problems
             .push(format!("{node} knows no leader. Its view of the other members may be outdated"));
@@ -228,7 +241,7 @@ mod tests {
         let leader = leader.map(|leader| leader.name.clone());
         let node = "n1".to_owned();
         let report = ClusterReport { node, leader, members, ..ClusterReport::default() };
-        problems(&report, None, &RaftStats::default())
+        problems(&report, None, Vec::new(), &RaftStats::default())
     }
 
     #[test]

@@ -62,10 +62,7 @@ impl NodeTls {
     pub(in crate::net) async fn connect(&self, address: &str) -> io::Result<BoxedIo> {
         let dialled = &self.0.dialled;
         let stream = dns::connect(address).await?;
-        // Nodes are not known by a name, but the function needs one.
-        let name = ServerName::try_from("flotilla").expect("it is a valid name");
-        let connector = self.0.configs.current().connector;
-        let error = match connector.connect(name, stream).await {
+        let error = match self.handshake(stream).await {
             Ok(stream) => {
                 if dialled.clear(address) {
                     info!(peer = address, "connection to a node is encrypted now");
@@ -86,6 +83,20 @@ impl NodeTls {
             warn!(peer = address, reason, "no encrypted connection to a node");
         }
         Err(error)
+    }
+
+    pub(super) async fn handshake(
+        &self,
+        stream: TcpStream,
+    ) -> io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
+        // Nodes are not known by a name, but the function needs one.
+        let name = ServerName::try_from("flotilla").expect("it is a valid name");
+        let connector = self.0.configs.current().connector;
+        connector.connect(name, stream).await
+    }
+
+    pub(super) fn allows_plain(&self) -> bool {
+        self.0.allow_plain
     }
 
     /// Waits for the handshake of a node that has connected.
@@ -123,16 +134,16 @@ impl NodeTls {
     }
 }
 
-const NOT_ENCRYPTED: &str =
+pub(super) const NOT_ENCRYPTED: &str =
     "the other node does not encrypt: set cluster.secret or cluster.tls there as here";
 
 /// The error of TLS, if the stream itself has not failed.
-fn tls_error(error: &io::Error) -> Option<&Error> {
+pub(super) fn tls_error(error: &io::Error) -> Option<&Error> {
     error.get_ref()?.downcast_ref()
 }
 
 /// Says what an operator can do about a failed handshake.
-fn reason(error: &io::Error) -> String {
+pub(super) fn reason(error: &io::Error) -> String {
     let Some(error) = tls_error(error) else {
         return format!("the other node closes the connection; if this goes on, {NOT_ENCRYPTED}");
     };

@@ -89,3 +89,26 @@ fn unusable_file_is_named_with_its_setting() {
     let error = refused(&path);
     assert!(error.contains("text has no certificate in PEM"), "{error}");
 }
+
+#[tokio::test]
+async fn each_mismatch_of_encryption_is_named_with_its_fix() {
+    let (old, new, lenient) = (node(&[OLD], false), node(&[NEW], false), node(&[OLD], true));
+    for (from, to, expected) in [
+        (&None, &old, Some("the other node encrypts")),
+        (&old, &None, Some("the other node does not encrypt")),
+        (&old, &new, Some("the other node has another secret")),
+        (&None, &None, None),
+        (&old, &old, None),
+        (&lenient, &None, None),
+    ] {
+        let (address, listener) = bind_cluster_port("127.0.0.1:0").await.unwrap();
+        let incoming = incoming_with_tls(listener, to.clone());
+        let serving = crate::net::serve(incoming, Default::default(), std::future::pending());
+        let (dialer, address) = (Dialer::with_tls(from.clone()), address.to_string());
+        let found = tokio::select! {
+            found = dialer.encryption_mismatch(&address) => found,
+            served = serving => panic!("{served:?}"),
+        };
+        assert_eq!(found.as_deref().and_then(|text| text.split(':').next()), expected);
+    }
+}

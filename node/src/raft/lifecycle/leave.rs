@@ -30,6 +30,10 @@ const VOTE_HANDOVER: Duration = Duration::from_secs(4);
 /// How long a node that leaves for good waits until it is no member any more.
 const REMOVAL: Duration = Duration::from_secs(10);
 
+/// How long the only voter waits to see whether its learner stops, too. If both stopped during the
+/// handover, neither could start without the other.
+const STOP_TOGETHER: Duration = Duration::from_millis(200);
+
 /// Time between two checks whether this node still votes.
 const VOTE_PAUSE: Duration = Duration::from_millis(50);
 
@@ -144,6 +148,9 @@ impl Raft {
         // A node without a disk asks for its removal instead.
         if self.shared.settings.durability == Durability::Memory {
             return;
+        }
+        if self.voters().len() == 1 && self.members().len() > 1 {
+            tokio::time::sleep(STOP_TOGETHER).await;
         }
         loop {
             let (members, view) = (self.members(), self.view());

@@ -6,7 +6,7 @@ use flotilla_proto::raft as proto;
 use flotilla_proto::raft::raft_server::{Raft, RaftServer};
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
-use openraft::raft::StreamAppendResult;
+use openraft::raft::{StreamAppendError, StreamAppendResult};
 use proto::propose_reply::Result as Reply;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
@@ -18,6 +18,8 @@ use crate::limits::WarningLimit;
 use crate::raft::apply::state_machine::Consensus;
 use crate::raft::base::types::{LogId, Snapshot, TypeConfig};
 use crate::raft::membership;
+use crate::raft::membership::discovery::data_check::withdraw;
+use crate::raft::membership::discovery::findings::Finding;
 use crate::raft::membership::raft_shared::RaftShared;
 use crate::raft::network::client_pool::{
     CLUSTER_KEY, FEATURE_LEVEL_KEY, MAX_MESSAGE_BYTES, TO_KEY,
@@ -44,8 +46,8 @@ impl RaftService {
     }
 
     /// Refuses calls from other clusters, calls for another node that had this address before, and
-    /// calls at a feature level that this version does not know. A node that stops refuses every
-    /// call that is checked here.
+    /// calls at a feature level that this version does not know. A node that stops, or takes no
+    /// part in its cluster, refuses every call that is checked here.
     fn admit<T>(&self, request: &Request<T>) -> Result<(), Status> {
         if self.stop.is_cancelled() {
             return Err(Status::unavailable("this node is stopping"));
@@ -61,12 +63,18 @@ impl RaftService {
             self.shared.log_too_old(level);
             return Err(WireError::FeatureLevel(level).into());
         }
+        let cluster = client_pool.cluster();
+        if number(CLUSTER_KEY).is_some_and(|theirs| theirs != 0 && theirs != cluster) {
+            membership::note_misdirected_call(&self.shared);
+        }
         if number(TO_KEY) != Some(client_pool.me) {
             return Err(Status::failed_precondition("this address belongs to another node now"));
         }
-        let cluster = client_pool.cluster();
         if cluster == 0 || number(CLUSTER_KEY) != Some(cluster) {
             return Err(Status::failed_precondition("this node is not in the caller's cluster"));
+        }
+        if !client_pool.takes_part() {
+            return Err(Status::unavailable(TAKES_NO_PART));
         }
         Ok(())
     }
@@ -104,6 +112,8 @@ impl RaftService {
         .fuse()
     }
 }
+
+const TAKES_NO_PART: &str = "this node takes no part in its cluster, or not yet";
 
 /// A node opens a new stream at once, and may repeat its malformed message.
 static MALFORMED_WARNINGS: WarningLimit = WarningLimit::new();
@@ -168,10 +178,18 @@ impl Raft for RaftService {
         let requests = self.valid_messages(request.into_inner(), leader_of, wire::append_from_wire);
         let requests = requests.take_until(self.stop.clone().cancelled_owned());
         let consensus = self.consensus().clone();
+        let shared = Arc::downgrade(&self.shared);
         let replies = requests.then(move |request| {
-            let consensus = consensus.clone();
+            let (consensus, shared) = (consensus.clone(), shared.clone());
             async move {
                 let result = heartbeats::answer(&consensus, request).await.map_err(fatal)?;
+                // A heartbeat names the last entry that this node has confirmed to the leader.
+                if let (Err(StreamAppendError::Conflict(_)), Some(shared)) =
+                    (&result, shared.upgrade())
+                {
+                    withdraw(&shared, Finding::LostEntries);
+                    return Err(Status::unavailable(TAKES_NO_PART));
+                }
                 Ok(wire::append_reply_to_wire(&result))
             }
         });
@@ -271,6 +289,10 @@ impl Raft for RaftService {
         &self,
         request: Request<proto::MeetRequest>,
     ) -> Result<Response<proto::MeetReply>, Status> {
+        // The caller would take the address of this node for that of the member with its id.
+        if self.shared.has_withdrawn.is_cancelled() {
+            return Err(Status::unavailable(TAKES_NO_PART));
+        }
         Ok(Response::new(membership::meet(&self.shared, request.into_inner()).await))
     }
 

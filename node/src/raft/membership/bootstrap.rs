@@ -11,9 +11,11 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
+use super::discovery::data_check::{check_data, withdraw};
+use super::discovery::findings::Finding;
+use super::discovery::peer_discovery::{answer_of, query_peers, remember_seen};
 use super::forming::{FormingStep, OwnReport, next_step};
 use super::leader::join_requests::join;
-use super::peer_discovery::{answer_of, query_peers, remember_seen};
 use super::raft_shared::RaftShared;
 use crate::raft::base::planted::PlantedBug;
 use crate::raft::base::types::MemberInfo;
@@ -32,6 +34,9 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a DNS name may lack the addresses of nodes that have just started.
 const DNS_SETTLE_TIME: Duration = Duration::from_secs(5);
+
+/// The longest time for which an empty node waits for a call before it founds a cluster alone.
+const MAX_CALL_WAIT: Duration = Duration::from_secs(2);
 
 /// How long a founder waits for all pledges. Then it gives up, and all nodes begin again.
 const FORMING_TIMEOUT: Duration = Duration::from_secs(10);
@@ -81,6 +86,10 @@ pub(super) async fn rejoin_if_removed(shared: &RaftShared) {
         if now < *without_lease.get_or_insert(now) + NO_LEASE_TIMEOUT {
             continue;
         }
+        // A copy of this node may have taken its place, while this one could not be reached.
+        if let Some(cause) = check_data(shared).await {
+            return withdraw(shared, cause);
+        }
         let (reports, _) = query_peers(shared).await;
         let cluster = shared.client_pool.cluster();
         let member = reports.iter().find(|report| report.formed && report.cluster == cluster);
@@ -100,17 +109,25 @@ async fn find_or_form_cluster(
     // answers that it has no cluster yet, this node then pledges itself to that founder, and the
     // old answer looks as if the founder had given up.
     let mut local = own_report(shared).await;
-    let (reports, all_answered) = query_peers(shared).await;
+    let (mut reports, all_answered) = query_peers(shared).await;
     if shared.outputs.planted.has(PlantedBug::PledgeReadLate) {
         local = own_report(shared).await;
     }
     remember_seen(shared, &reports);
+    // Seeds come first: the address of this node may once have belonged to another cluster.
+    if reports.is_empty() && all_answered && has_fixed_address(shared) {
+        reports = shared.callers().members(Instant::now());
+    }
     let step = next_step(&local, &reports, all_answered);
     if !may_take_step(shared, &step, single_since) {
         return;
     }
     let done = match step {
         FormingStep::Wait => Ok(()),
+        FormingStep::TwoClusters(one, other) => {
+            shared.findings.note(Finding::MixedSeeds(one, other));
+            Ok(())
+        }
         FormingStep::Join { cluster, node, address } => {
             join_existing(shared, cluster, node, &address).await
         }
@@ -131,9 +148,11 @@ async fn find_or_form_cluster(
 
 /// Whether this node may take the step now.
 ///
-/// If a seed is a DNS name, and the node has found only itself, it waits before it forms a
-/// single-node cluster. Other nodes may be starting, and the name may not have their addresses
-/// yet.
+/// A node that has found only itself waits before it forms a single-node cluster:
+///
+/// - If a seed is a DNS name. Other nodes may be starting, and the name may not have their
+///   addresses yet.
+/// - If it has a fixed address. It may be a member that has lost its data, which the others call.
 fn may_take_step(
     shared: &RaftShared,
     step: &FormingStep,
@@ -142,11 +161,39 @@ fn may_take_step(
     let is_single = matches!(step, FormingStep::Form(members) if members.len() == 1);
     let is_name =
         |seed: &String| *seed != shared.member.address && seed.parse::<SocketAddr>().is_err();
-    if !is_single || !shared.cluster.seeds.iter().any(is_name) {
+    if !is_single {
         *single_since = None;
         return true;
     }
-    single_since.get_or_insert_with(Instant::now).elapsed() >= DNS_SETTLE_TIME
+    let waited = single_since.get_or_insert_with(Instant::now).elapsed();
+    if has_fixed_address(shared) {
+        if shared.callers().is_expected(Instant::now()) {
+            // The members say where they are once they have declared the old member dead.
+            if waited >= shared.cluster.lease * 2 {
+                shared.findings.note(Finding::Expected);
+            }
+            return false;
+        }
+        if waited < call_wait(shared) {
+            return false;
+        }
+    }
+    waited >= DNS_SETTLE_TIME || !shared.cluster.seeds.iter().any(is_name)
+}
+
+/// Whether other nodes may know the address of this one from an earlier process.
+fn has_fixed_address(shared: &RaftShared) -> bool {
+    let cluster = &shared.cluster;
+    !cluster.address.ends_with(":0")
+        || cluster.advertise.is_some()
+        || cluster.seeds.contains(&shared.member.address)
+}
+
+/// The time in which a running cluster calls the address of each member: a leader sends
+/// heartbeats, its followers renew their leases, and without a leader they ask for votes.
+fn call_wait(shared: &RaftShared) -> Duration {
+    let interval = shared.member_state.lease().interval().max(shared.settings.election_timeout_max);
+    (interval + RETRY_INTERVAL / 2).min(MAX_CALL_WAIT)
 }
 
 async fn own_report(shared: &RaftShared) -> OwnReport {

@@ -14,6 +14,8 @@
 //! - Two groups of at least `bootstrap_expect` nodes (two or more) cannot reach each other.
 //! - Nodes with `bootstrap_expect = 1` and a DNS name as their seed start together, and the name
 //!   does not lead to all of them in time.
+//! - A member whose only seed is itself starts without its data, and no other member calls it in
+//!   time (`discovery/callers.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,6 +34,12 @@ pub(super) struct PeerReport {
     pub(super) seen: BTreeSet<NodeId>,
     /// The members of its cluster, as far as it knows.
     pub(super) members: BTreeMap<NodeId, MemberInfo>,
+    /// The node holds a lease, so its cluster has a quorum.
+    pub(super) has_lease: bool,
+    /// Differs between two processes with one id. 0: the node's version does not report it.
+    pub(super) process: u64,
+    /// The node knows that the asking one has stored the log up to this index.
+    pub(super) confirmed_index: u64,
 }
 
 /// The facts about this node that the decision needs.
@@ -52,6 +60,8 @@ pub(super) enum FormingStep {
     Wait,
     /// There is a cluster. Send a request to join to the member at this address.
     Join { cluster: u64, node: NodeId, address: String },
+    /// These two nodes belong to different clusters. Only an operator knows which one is right.
+    TwoClusters(MemberInfo, MemberInfo),
     /// Form a cluster of these nodes. This node is the founder.
     Form(BTreeMap<NodeId, MemberInfo>),
     /// Continue to form the cluster that this node has begun.
@@ -86,6 +96,10 @@ pub(super) fn next_step(
         .iter()
         .find(|report| report.formed && (local.cluster == 0 || report.cluster == local.cluster));
     if let Some(report) = formed {
+        let other = reports.iter().find(|other| other.formed && other.cluster != report.cluster);
+        if let Some(other) = other.filter(|_| local.cluster == 0) {
+            return FormingStep::TwoClusters(report.member.clone(), other.member.clone());
+        }
         let address = report.member.address.clone();
         return FormingStep::Join { cluster: report.cluster, node: report.node, address };
     }
@@ -189,6 +203,16 @@ mod tests {
         let reports = [report(2, &all), formed];
         let join = FormingStep::Join { cluster: 9, node: 3, address: "host:3".to_owned() };
         assert_eq!(next_step(&local(1), &reports, true), join);
+    }
+
+    #[test]
+    fn node_chooses_none_of_two_clusters() {
+        let formed = |node, cluster| PeerReport { cluster, formed: true, ..report(node, &[]) };
+        let reports = [formed(2, 8), formed(3, 8), formed(4, 9)];
+        let step = next_step(&local(1), &reports, true);
+        assert_eq!(step, FormingStep::TwoClusters(member(2), member(4)));
+        let pledged = OwnReport { cluster: 9, ..local(1) };
+        assert!(matches!(next_step(&pledged, &reports, true), FormingStep::Join { node: 4, .. }));
     }
 
     #[test]

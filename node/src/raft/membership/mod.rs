@@ -1,8 +1,8 @@
 //! Manages who belongs to the cluster, who votes, and who is alive.
 //!
 //! - `raft_shared` is the state that all these tasks work on.
-//! - `bootstrap` finds or forms the cluster; `peer_discovery` asks the other nodes, and `forming`
-//!   makes the decisions.
+//! - `discovery` asks other nodes who they are, and notices mistakes of operators.
+//! - `bootstrap` finds or forms the cluster; `forming` makes the decisions.
 //! - `member` is what every node does: it registers, renews its lease, and leaves.
 //! - `leader` is what the leader does: it grants leases, declares nodes dead, and chooses the
 //!   voters.
@@ -10,16 +10,17 @@
 //! - `operator_commands` lists the members, and removes one that is gone for good.
 
 mod bootstrap;
+pub(super) mod discovery;
 mod forming;
 pub(super) mod leader;
 pub(super) mod leader_watch;
 pub(super) mod member;
 pub(super) mod operator_commands;
-mod peer_discovery;
 pub(super) mod quorum_watch;
 pub(super) mod raft_shared;
 
 pub(crate) use bootstrap::pledge;
+pub(crate) use discovery::peer_discovery::{meet, note_misdirected_call};
 pub(crate) use leader::join_requests::join;
 pub(crate) use leader::leader_state::LeaderState;
 pub(crate) use leader::voters_task::remove_member;
@@ -28,4 +29,3 @@ pub(crate) use member::duplicate_names::duplicate_names;
 pub(crate) use member::leave_notice::{ask_for_successor, is_removed, report_exit, still_votes};
 pub(crate) use member::member_state::MemberState;
 pub(crate) use member::registration::run_member_tasks;
-pub(crate) use peer_discovery::meet;

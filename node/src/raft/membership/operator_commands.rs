@@ -7,6 +7,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{Instant, timeout_at};
 use tonic::Code;
 
+use super::discovery::findings::Finding;
 use super::raft_shared::RaftShared;
 use crate::raft::Raft;
 use crate::raft::network::client_pool::ConnectionKind;
@@ -67,6 +68,27 @@ impl Raft {
             lag: if *node == shared.me { own_lag(shared) } else { lag_of(node) },
         });
         members.collect()
+    }
+
+    /// The mistakes that this node and the other members have found, each with its fix.
+    pub(crate) fn findings(&self) -> Vec<String> {
+        self.shared.findings.all()
+    }
+
+    /// Whether this node takes no part in its cluster any more, because of its data.
+    pub(crate) fn has_withdrawn(&self) -> bool {
+        self.shared.has_withdrawn.is_cancelled()
+    }
+
+    /// The finding of this node that best explains why it is not ready.
+    pub(crate) fn obstacle(&self) -> Option<String> {
+        let RaftShared { findings, withdrawal, .. } = &*self.shared;
+        let is_decisive = |finding: &Finding| {
+            withdrawal.get() == Some(finding) || matches!(finding, Finding::SecondCluster(_))
+        };
+        let has_lease = self.shared.has_lease();
+        let decisive = findings.own(is_decisive).into_iter();
+        decisive.chain(findings.own(|_| !has_lease)).next()
     }
 
     /// Removes a member that is gone for good, so that no majority needs its vote and no upgrade

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
+use super::discovery::peer_discovery::query_member;
 use super::member::status::Status;
-use super::peer_discovery::query_member;
 use super::raft_shared::{QuorumWatch, RaftShared};
 use crate::raft::base::types::MemberInfo;
 use crate::state::{NodeId, NodeStatus};

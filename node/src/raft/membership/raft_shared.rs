@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex, Once};
+use std::sync::{Arc, Mutex, MutexGuard, Once, OnceLock};
 
 use openraft::Instant;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -10,6 +10,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::error;
 
+use super::discovery::callers::Callers;
+use super::discovery::findings::{Finding, Findings};
 use super::{LeaderState, MemberState};
 use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::state_machine::Consensus;
@@ -69,6 +71,17 @@ pub(crate) struct RaftShared {
     pub(crate) leader_state: LeaderState,
     /// The nodes that this node saw when it last looked for a cluster, itself included.
     pub(crate) seen: Mutex<BTreeMap<NodeId, MemberInfo>>,
+    /// The clusters that have called this node while it had none.
+    pub(crate) callers: Mutex<Callers>,
+    pub(crate) findings: Findings,
+    /// A random number. It tells this process from another one with a copy of its data.
+    pub(crate) process: u64,
+    /// The index of the last entry that this process found on its disk.
+    pub(crate) log_end_at_start: u64,
+    /// Why this node takes no part in its cluster any more.
+    pub(crate) withdrawal: OnceLock<Finding>,
+    /// Cancelled once `withdrawal` is set.
+    pub(crate) has_withdrawn: CancellationToken,
     /// Completed once this node has logged that its version is too old for the cluster.
     pub(crate) too_old_logged: Once,
 }
@@ -85,6 +98,14 @@ impl RaftShared {
         // Clone at once: openraft's core task blocks while a metric is borrowed.
         let membership = self.consensus.server_metrics().borrow_watched().membership_config.clone();
         membership.nodes().map(|(node, member)| (*node, member.clone())).collect()
+    }
+
+    pub(crate) fn callers(&self) -> MutexGuard<'_, Callers> {
+        self.callers.lock().expect("no code panics under this lock")
+    }
+
+    pub(crate) fn has_lease(&self) -> bool {
+        self.member_state.lease().is_held(tokio::time::Instant::now())
     }
 
     /// A new client that sends proposals to the leader.

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use flotilla_proto::raft::raft_client::RaftClient;
 use tonic::metadata::AsciiMetadataValue;
@@ -66,6 +66,7 @@ pub(crate) enum ConnectionKind {
 pub(crate) struct ClientPool {
     pub(crate) me: NodeId,
     cluster: AtomicU64,
+    takes_part: AtomicBool,
     agreed_level: AgreedLevel,
     dialer: Dialer,
     /// Addresses that the nodes themselves reported. They are newer than the membership if a node
@@ -79,6 +80,7 @@ impl ClientPool {
         Self {
             me,
             cluster: AtomicU64::new(cluster),
+            takes_part: AtomicBool::new(true),
             agreed_level,
             dialer,
             addresses: Mutex::default(),
@@ -92,6 +94,15 @@ impl ClientPool {
 
     pub(crate) fn set_cluster(&self, cluster: u64) {
         self.cluster.store(cluster, Ordering::Release);
+    }
+
+    /// Whether this node may make and answer calls as a member of its cluster.
+    pub(crate) fn takes_part(&self) -> bool {
+        self.takes_part.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_takes_part(&self, takes_part: bool) {
+        self.takes_part.store(takes_part, Ordering::Release);
     }
 
     pub(crate) fn learn(&self, node: NodeId, address: &str) {
@@ -111,6 +122,9 @@ impl ClientPool {
         address: &str,
         kind: ConnectionKind,
     ) -> io::Result<NodeClient> {
+        if !self.takes_part() {
+            return Err(io::Error::other("this node takes no part in its cluster"));
+        }
         let channel = self.channel(&self.address(node, address), kind)?;
         let identify = CallMetadata {
             cluster: AsciiMetadataValue::from(self.cluster()),
@@ -136,6 +150,11 @@ impl ClientPool {
     /// All current addresses of a seed. One DNS name may have the addresses of several nodes.
     pub(crate) async fn resolve(&self, seed: &str) -> io::Result<Vec<String>> {
         self.dialer.resolve(seed).await
+    }
+
+    /// See [`Dialer::encryption_mismatch`].
+    pub(crate) async fn encryption_mismatch(&self, address: &str) -> Option<String> {
+        self.dialer.encryption_mismatch(address).await
     }
 
     fn channel(&self, address: &str, kind: ConnectionKind) -> io::Result<Channel> {

@@ -6,9 +6,11 @@
 //! - The first file of the log is durable before the identity names a cluster.
 //! - A log entry is durable before the identity says `joined`.
 //! - The entries in a snapshot that the node takes are durable before the snapshot.
+//! - An entry is durable before `log_mark` names it.
 
 pub(super) mod identity;
 pub(super) mod log;
+pub(super) mod log_mark;
 pub(super) mod snapshot_files;
 
 use std::fs::File;

@@ -6,6 +6,6 @@ mod feature_level;
 mod harness;
 mod links;
 mod membership;
-mod names;
+mod mistakes;
 mod restarts;
 mod storage;

@@ -6,7 +6,7 @@ pub(in crate::raft) mod start_options;
 pub(in crate::raft) mod threads;
 
 use std::future::Future;
-use std::sync::{Arc, Mutex, Once};
+use std::sync::{Arc, Mutex, Once, OnceLock};
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -21,6 +21,7 @@ use crate::raft::apply::view::SharedState;
 use crate::raft::base::cluster_clock::ClusterClock;
 use crate::raft::base::types::MemberInfo;
 use crate::raft::config::{Durability, RaftConfig};
+use crate::raft::membership::discovery::findings::Findings;
 use crate::raft::membership::leader_watch::watch_leader;
 use crate::raft::membership::quorum_watch::watch_quorum;
 use crate::raft::membership::raft_shared::{QuorumWatch, RaftShared};
@@ -30,7 +31,9 @@ use crate::raft::network::raft_connection::ConnectionFactory;
 use crate::raft::proposals::batcher::Batcher;
 use crate::raft::proposals::leader_client::{KnownLeader, LeaderClient};
 use crate::raft::proposals::{ProposalQueue, ProposeTask, QueueLimits};
+use crate::raft::storage::log_mark::keep_log_mark;
 use crate::raft::storage::{MemoryDisk, Storage};
+use crate::random;
 use crate::state::State;
 use start_openraft::{StartedConsensus, start_consensus};
 use start_options::{Options, RaftStartError, Threads};
@@ -101,15 +104,18 @@ async fn build(
         agreed_level.clone(),
         options.dialer.clone(),
     ));
+    // A node with data first asks the others whether something is wrong with that.
+    client_pool.set_takes_part(identity.cluster == 0);
     let batcher = Arc::new(Batcher::new(options.raft.gather_interval));
     let network = ConnectionFactory { client_pool: client_pool.clone(), batch: batcher.clone() };
-    let StartedConsensus { consensus, log_released, sync_waiter, compaction } =
+    let StartedConsensus { consensus, log_released, sync_waiter, compaction, log_end } =
         start_consensus(&options, &storage, &identity, network, &outputs, &view).await?;
     let (quorum_sender, quorum_watch) = watch::channel(QuorumWatch::default());
     let (leader_sender, known_leader) = watch::channel(KnownLeader::default());
     let proposals = ProposalQueue::new(queue_limits(&options.raft), agreed_level);
     let shared = Arc::new(RaftShared {
         me: identity.node,
+        findings: Findings::new(&options.name),
         member: MemberInfo { name: options.name, address: options.address },
         version: options.version,
         clock: Arc::new(ClusterClock::new(options.clock)),
@@ -130,6 +136,11 @@ async fn build(
         leader_state: LeaderState::new(options.cluster.lease),
         has_left: CancellationToken::new(),
         seen: Mutex::default(),
+        callers: Mutex::default(),
+        process: random::number() | 1,
+        log_end_at_start: log_end,
+        withdrawal: OnceLock::new(),
+        has_withdrawn: CancellationToken::new(),
         too_old_logged: Once::new(),
         cluster: options.cluster,
         settings: options.raft,
@@ -165,6 +176,9 @@ fn spawn_tasks(
         single_node.set_only_member(false);
     });
     tasks.spawn(run_until(stop.clone(), compaction.run()));
+    if let (Storage::Directory { path, .. }, Some(log)) = (&shared.storage, &shared.sync_waiter) {
+        tasks.spawn(keep_log_mark(path.clone(), shared.me, log.clone(), stop.clone()));
+    }
     tasks.spawn(propose_task(shared).run(stop.clone()));
     tasks.spawn({
         let (shared, stop) = (shared.clone(), stop.clone());

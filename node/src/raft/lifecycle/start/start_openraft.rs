@@ -18,6 +18,7 @@ use crate::raft::network::raft_connection::ConnectionFactory;
 use crate::raft::storage::Storage;
 use crate::raft::storage::identity::Identity;
 use crate::raft::storage::log::{LogStore, SyncWaiter};
+use crate::raft::storage::log_mark::check_log_mark;
 use crate::raft::storage::snapshot_files::Snapshots;
 
 /// The handle of openraft, and the parts that work on its log.
@@ -28,6 +29,8 @@ pub(in crate::raft) struct StartedConsensus {
     /// None if the log is in memory.
     pub(in crate::raft) sync_waiter: Option<SyncWaiter>,
     pub(in crate::raft) compaction: Compaction,
+    /// The index of the last entry in the log or in a snapshot.
+    pub(in crate::raft) log_end: u64,
 }
 
 pub(in crate::raft) async fn start_consensus(
@@ -48,8 +51,13 @@ pub(in crate::raft) async fn start_consensus(
     let sync_waiter = log.sync_waiter();
     let snapshots = storage.open_snapshots().map_err(storage_error)?;
     // openraft would fail on a damaged snapshot, too, but not say that it is damaged.
-    snapshots.newest().await.map_err(storage_error)?;
+    let newest = snapshots.newest().await.map_err(storage_error)?;
+    let snapshot_end = newest.and_then(|snapshot| snapshot.meta.last_log_id).map(|id| id.index);
     check_log_covers_snapshot(&log, &snapshots).map_err(storage_error)?;
+    let log_end = log.last_index().max(snapshot_end).unwrap_or(0);
+    if let Storage::Directory { path, .. } = storage {
+        check_log_mark(path, identity.node, log_end).map_err(storage_error)?;
+    }
     let machine = StateMachine::new(view.clone(), outputs.clone(), snapshots)
         .with_sync_waiter(sync_waiter.clone());
     let (gauge, snapshot_size) = (log.gauge(), machine.snapshot_size());
@@ -59,7 +67,7 @@ pub(in crate::raft) async fn start_consensus(
     let interval = options.raft.snapshot_interval;
     let compaction =
         Compaction { consensus: consensus.clone(), log: gauge, snapshot_size, interval };
-    Ok(StartedConsensus { consensus, log_released, sync_waiter, compaction })
+    Ok(StartedConsensus { consensus, log_released, sync_waiter, compaction, log_end })
 }
 
 /// Checks that the log has not lost entries that it had when this node took a snapshot of them. A

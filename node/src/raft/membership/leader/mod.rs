@@ -51,6 +51,7 @@ pub(crate) fn renew(shared: &RaftShared, request: &proto::RenewRequest) -> proto
         let mut known = shared.leader_state.known_levels();
         known.note(owner, FeatureLevel::from_number(request.feature_level));
         drop(known);
+        shared.findings.note_reported(&request.problems, shared.member_state.lease().interval());
         must_wait = voters_task::handle_report(shared, owner, request);
     }
     // This is not the commit index, because openraft may report that only after it has answered a
@@ -58,7 +59,8 @@ pub(crate) fn renew(shared: &RaftShared, request: &proto::RenewRequest) -> proto
     // acknowledged.
     let log_end = shared.consensus.metrics().borrow_watched().last_log_index.unwrap_or(0);
     let clock_ms = if shared.clock.is_known() { shared.clock.now_ms() } else { 0 };
-    proto::RenewReply { lease: lease.into(), log_end, must_wait, clock_ms }
+    let problems = shared.findings.all();
+    proto::RenewReply { lease: lease.into(), log_end, must_wait, clock_ms, problems }
 }
 
 fn renew_lease(shared: &RaftShared, owner: Owner) -> proto::Lease {

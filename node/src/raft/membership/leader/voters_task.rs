@@ -15,7 +15,7 @@ use super::leader_notes::LeaderNotes;
 use super::voters::{MemberHealth, MembershipChange, VoterPlanner};
 use crate::raft::base::runtime::every;
 use crate::raft::base::types::{MemberInfo, TypeConfig};
-use crate::raft::membership::peer_discovery::query_member;
+use crate::raft::membership::discovery::peer_discovery::query_member;
 use crate::raft::membership::raft_shared::RaftShared;
 use crate::state::{Change, NodeId, NodeStatus, Owner, State};
 

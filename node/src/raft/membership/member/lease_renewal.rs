@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     fn reply(lease: proto::Lease, must_wait: bool) -> proto::RenewReply {
-        proto::RenewReply { lease: lease.into(), log_end: 7, must_wait, clock_ms: 0 }
+        proto::RenewReply { lease: lease.into(), log_end: 7, must_wait, ..Default::default() }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use flotilla_proto::raft as proto;
 use tokio::time::Instant;
 
 use super::registration::request_lease;
-use crate::raft::membership::peer_discovery::query_member;
+use crate::raft::membership::discovery::peer_discovery::query_member;
 use crate::raft::membership::raft_shared::RaftShared;
 
 /// Pause before the leader is told again.

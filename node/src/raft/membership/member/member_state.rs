@@ -96,7 +96,7 @@ impl MemberState {
 
     /// Ends the lease, refuses proposals, and sets `status`, which is `Fenced` or `Down`. Returns
     /// whether the status changed.
-    pub(super) fn fence(&self, status: Status) -> bool {
+    pub(in crate::raft::membership) fn fence(&self, status: Status) -> bool {
         self.lease.end();
         self.proposals.fence();
         self.status.change_to(status)

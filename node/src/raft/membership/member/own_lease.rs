@@ -55,7 +55,8 @@ impl OwnLease {
         self.until_micros.store(0, Ordering::Release);
     }
 
-    pub(super) fn interval(&self) -> Duration {
+    /// The time between two renewals.
+    pub(crate) fn interval(&self) -> Duration {
         self.lease / 6
     }
 }

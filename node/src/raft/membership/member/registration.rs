@@ -22,6 +22,8 @@ use super::lease_renewal::{LogProgress, RenewalError, RenewalStep};
 use super::status::Status;
 use crate::raft::base::planted::PlantedBug;
 use crate::raft::membership::bootstrap::{become_member, rejoin_if_removed};
+use crate::raft::membership::discovery::data_check::{check_data, stay_out, withdraw};
+use crate::raft::membership::discovery::survey::survey;
 use crate::raft::membership::raft_shared::RaftShared;
 use crate::raft::network::client_pool::ConnectionKind;
 use crate::raft::network::wire::encode_proposal;
@@ -39,13 +41,28 @@ const REGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 const RENEW_PAUSE: Duration = Duration::from_millis(50);
 
 pub(crate) async fn run_member_tasks(shared: &RaftShared, stop: CancellationToken) {
-    let proposer = shared.leader_client();
+    let tasks = async {
+        shared.has_withdrawn.run_until_cancelled(take_part(shared)).await;
+        stay_out(shared).await;
+    };
     tokio::select! {
-        () = stay_registered(shared, proposer) => {}
-        () = warn_of_duplicates(shared) => {}
-        () = rejoin_if_removed(shared) => {}
+        () = tasks => {}
         () = shared.has_left.cancelled() => {}
         () = stop.cancelled() => {}
+    }
+}
+
+/// Returns only if this node withdraws from its cluster.
+async fn take_part(shared: &RaftShared) {
+    if let Some(cause) = check_data(shared).await {
+        return withdraw(shared, cause);
+    }
+    shared.client_pool.set_takes_part(true);
+    tokio::select! {
+        () = stay_registered(shared, shared.leader_client()) => {}
+        () = warn_of_duplicates(shared) => {}
+        () = rejoin_if_removed(shared) => {}
+        () = survey(shared) => {}
     }
 }
 
@@ -67,17 +84,17 @@ async fn stay_registered(shared: &RaftShared, mut proposer: LeaderClient) {
     }
 }
 
-/// Records in the identity file that the log of this node has entries. If they are lost later, the
-/// node then refuses to start with this id.
+/// Waits until the registration is on disk, and records in the identity file that the log of this
+/// node has entries. If they are lost later, the node then refuses to start with this id.
 async fn note_joined(shared: &RaftShared) -> io::Result<()> {
-    let mut identity = shared.identity.lock().await;
-    if identity.joined {
-        return Ok(());
-    }
     // This node applies an entry when a majority has stored it, which may be before its own disk
     // has.
     if let Some(sync_waiter) = &shared.sync_waiter {
         sync_waiter.wait_synced().await?;
+    }
+    let mut identity = shared.identity.lock().await;
+    if identity.joined {
+        return Ok(());
     }
     let joined = Identity { joined: true, ..identity.clone() };
     shared.storage.store_identity(&joined)?;
@@ -144,6 +161,9 @@ async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_read
         let now = Instant::now();
         next = now + RENEW_PAUSE;
         match RenewalStep::after(reply, *has_been_ready, lease.is_held(now)) {
+            RenewalStep::Extend { .. } if shared.findings.is_second_cluster() => {
+                wait_while_second_cluster(shared).await;
+            }
             RenewalStep::Extend { log_end, is_ready: true }
                 if !is_receiving_snapshot(shared)
                     && progress.is_stuck_after(own_log_end(shared), log_end) =>
@@ -193,6 +213,16 @@ async fn wait_for_entries(shared: &RaftShared) {
     info!("this node gets log entries again");
 }
 
+/// Gives up the lease, so that this node acknowledges no more changes that its real cluster lacks.
+async fn wait_while_second_cluster(shared: &RaftShared) {
+    shared.member_state.fence(Status::Fenced);
+    shared.member_state.is_log_stuck.send_replace(true);
+    while shared.findings.is_second_cluster() {
+        tokio::time::sleep(RENEW_PAUSE).await;
+    }
+    shared.member_state.is_log_stuck.send_replace(false);
+}
+
 /// Sends one request for a lease. Gives up after one renewal interval, or earlier if the present
 /// lease ends.
 pub(super) async fn request_lease(
@@ -204,8 +234,15 @@ pub(super) async fn request_lease(
     let feature_level = shared.cluster.highest_feature_level().number();
     let stage = stage.into();
     let clock_ms = shared.clock.own_ms();
-    let request =
-        proto::RenewRequest { node: shared.me, incarnation, feature_level, stage, clock_ms };
+    let problems = shared.findings.own(|_| true);
+    let request = proto::RenewRequest {
+        node: shared.me,
+        incarnation,
+        feature_level,
+        stage,
+        clock_ms,
+        problems,
+    };
     let (leader, member) =
         shared.known_leader.borrow().leader.clone().ok_or(RenewalError::NoLeader)?;
     if leader == shared.me {
@@ -223,6 +260,9 @@ pub(super) async fn request_lease(
     let reply = reply.map_err(RenewalError::Call)?.into_inner();
     if reply.clock_ms > 0 && reply.lease() != proto::Lease::NotLeader {
         shared.clock.set_cluster_time(reply.clock_ms);
+    }
+    if reply.lease() == proto::Lease::Granted {
+        shared.findings.note_reported(&reply.problems, lease.interval());
     }
     Ok(reply)
 }

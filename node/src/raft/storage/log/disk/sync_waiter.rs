@@ -23,6 +23,13 @@ impl SyncWaiter {
         Self(Arc::downgrade(log))
     }
 
+    /// The index of the last committed entry that was written. The log never again ends before it.
+    pub(crate) fn last_committed(&self) -> Option<u64> {
+        let log = self.0.upgrade()?;
+        let log = log.lock().expect("nothing panics while it holds the log");
+        Some(log.state.committed?.index.min(log.state.last?.index))
+    }
+
     /// Resolves once all earlier writes are stored. Returns an error if a write failed, or if the
     /// log is closed.
     pub(crate) async fn wait_synced(&self) -> io::Result<()> {

@@ -1,0 +1,200 @@
+//! Keeps what is wrong with the cluster in sentences for operators, and logs each one once.
+//!
+//! A finding ends by itself unless it is noted again. Members exchange their findings with the
+//! leader when they renew their leases, so that each node can report all of them.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tracing::warn;
+
+use crate::raft::base::types::MemberInfo;
+
+/// How long a finding lasts. That is a few rounds of the survey, even if calls time out.
+const LIFETIME: Duration = Duration::from_secs(8);
+
+/// Other nodes supply texts, so their number and length are limited. Further findings are dropped.
+const MAX_FINDINGS: usize = 32;
+const MAX_CHARS: usize = 600;
+
+/// A mistake that only an operator can correct.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Finding {
+    /// This node has no cluster yet, and these two nodes belong to different ones.
+    MixedSeeds(MemberInfo, MemberInfo),
+    /// This node has no cluster yet. One calls its address, but cannot admit it.
+    Expected,
+    /// This node of another cluster calls this one, or answers it.
+    OtherCluster(MemberInfo),
+    /// A node of another cluster calls this one, and does not say who it is.
+    UnknownCaller,
+    /// This node has founded a cluster, although it was a member of the cluster of that node.
+    SecondCluster(MemberInfo),
+    /// That node runs with the same identity.
+    CopyOf(MemberInfo),
+    /// The log lacks entries that this node has confirmed.
+    LostEntries,
+    /// The node at `address` encrypts in another way.
+    Encryption { address: String, reason: String },
+}
+
+impl Finding {
+    /// The cause and the fix. `me` is the name of the node that has found it.
+    fn describe(&self, me: &str) -> String {
+        let at = |member: &MemberInfo| format!("{} at {}", member.name, member.address);
+        let start_empty = format!("Stop {me}, move its data_dir away, and start it again");
+        match self {
+            Self::MixedSeeds(one, other) => format!(
+                "{me} joins no cluster, because {} and {} belong to two clusters. Keep only \
+                 nodes of one cluster in cluster.seeds",
+                at(one),
+                at(other)
+            ),
+            Self::Expected => format!(
+                "{me} founds no cluster, because another one expects a member at its address. \
+                 Add a member of that cluster to cluster.seeds, and see that it has a quorum. If \
+                 that cluster is obsolete, stop its nodes"
+            ),
+            Self::OtherCluster(other) => format!(
+                "there are two clusters: {me} and {} belong to different ones. To keep both, \
+                 correct cluster.seeds and remove members that are gone. To make one, start the \
+                 nodes of the other with an empty data_dir, which discards their data",
+                at(other)
+            ),
+            Self::UnknownCaller => format!(
+                "there are two clusters: another one expects a member at the address of {me}. To \
+                 keep both, remove that member there. To join it, add one of its members to \
+                 cluster.seeds, and start {me} with an empty data_dir, which discards its data"
+            ),
+            Self::SecondCluster(other) => format!(
+                "{me} has founded a second cluster, although it is a member of the cluster of {}. \
+                 {start_empty}. That discards the changes that it has accepted alone. To keep \
+                 both clusters, remove {me} from the other one, and correct cluster.seeds there",
+                at(other)
+            ),
+            Self::CopyOf(original) => format!(
+                "the data_dir of {me} is a copy of that of {}, which runs. {start_empty}",
+                at(original)
+            ),
+            Self::LostEntries => format!(
+                "the log of {me} has lost entries that it had confirmed: its data_dir was \
+                 restored from an old copy, or is damaged. {start_empty}"
+            ),
+            Self::Encryption { address, reason } => {
+                format!("{me} cannot connect to the node at {address}: {reason}")
+            }
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Row {
+    /// Until when any node has this finding.
+    until: Instant,
+    /// This node's own finding, and until when it lasts.
+    own: Option<(Finding, Instant)>,
+}
+
+/// The present findings of this node and of other members, by their sentences.
+#[derive(Debug)]
+pub(crate) struct Findings {
+    me: String,
+    rows: Mutex<BTreeMap<String, Row>>,
+}
+
+impl Findings {
+    pub(crate) fn new(me: &str) -> Self {
+        Self { me: me.to_owned(), rows: Mutex::default() }
+    }
+
+    /// Notes a finding of this node.
+    pub(crate) fn note(&self, finding: Finding) {
+        self.insert(&finding.describe(&self.me), Some(finding), LIFETIME);
+    }
+
+    /// Notes the findings of other nodes, which repeat them at least once in `interval`.
+    pub(crate) fn note_reported(&self, sentences: &[String], interval: Duration) {
+        for sentence in sentences {
+            self.insert(sentence, None, interval * 3);
+        }
+    }
+
+    /// The findings of this node and of the other members.
+    pub(crate) fn all(&self) -> Vec<String> {
+        self.rows().keys().cloned().collect()
+    }
+
+    /// The findings of this node that are `wanted`.
+    pub(crate) fn own(&self, wanted: impl Fn(&Finding) -> bool) -> Vec<String> {
+        let now = Instant::now();
+        let rows = self.rows();
+        let is_wanted = |row: &Row| {
+            row.own.as_ref().is_some_and(|(finding, until)| now < *until && wanted(finding))
+        };
+        rows.iter()
+            .filter(|(_, row)| is_wanted(row))
+            .map(|(sentence, _)| sentence.clone())
+            .collect()
+    }
+
+    /// Whether this node must serve no clients, because its real cluster works without it.
+    pub(crate) fn is_second_cluster(&self) -> bool {
+        !self.own(|finding| matches!(finding, Finding::SecondCluster(_))).is_empty()
+    }
+
+    fn insert(&self, sentence: &str, own: Option<Finding>, lifetime: Duration) {
+        let printable = sentence.chars().filter(|character| !character.is_control());
+        let problem: String = printable.take(MAX_CHARS).collect();
+        let until = Instant::now() + lifetime;
+        let mut rows = self.rows();
+        if !rows.contains_key(&problem) {
+            if rows.len() >= MAX_FINDINGS {
+                return;
+            }
+            warn!(problem, "the cluster needs an operator");
+        }
+        let row = rows.entry(problem).or_insert(Row { until, own: None });
+        row.until = row.until.max(until);
+        if let Some(finding) = own {
+            row.own = Some((finding, until));
+        }
+    }
+
+    /// The rows that have not ended.
+    fn rows(&self) -> MutexGuard<'_, BTreeMap<String, Row>> {
+        let mut rows = self.rows.lock().expect("no code panics under this lock");
+        rows.retain(|_, row| Instant::now() < row.until);
+        rows
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn finding_ends_although_other_nodes_repeat_it() {
+        let findings = Findings::new("n1");
+        findings.note(Finding::SecondCluster(MemberInfo::default()));
+        let echo = findings.own(|_| true);
+        assert!(findings.is_second_cluster());
+        findings.note_reported(&echo, LIFETIME);
+        tokio::time::advance(LIFETIME).await;
+        assert!(!findings.is_second_cluster() && findings.own(|_| true).is_empty());
+        assert_eq!(findings.all(), echo);
+        tokio::time::advance(LIFETIME * 2).await;
+        assert_eq!(findings.all(), [""; 0]);
+    }
+
+    #[test]
+    fn texts_of_other_nodes_are_limited() {
+        let findings = Findings::new("n1");
+        let texts: Vec<_> = (0..100).map(|n| format!("{n}\n{}", "é".repeat(1000))).collect();
+        findings.note_reported(&texts, LIFETIME);
+        let all = findings.all();
+        assert_eq!(all.len(), MAX_FINDINGS);
+        assert!(all.iter().all(|text| text.chars().count() == MAX_CHARS && !text.contains('\n')));
+    }
+}

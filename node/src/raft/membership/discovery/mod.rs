@@ -1,0 +1,13 @@
+//! Asks other nodes who they are, and notices what does not fit into one cluster.
+//!
+//! - `findings` keeps what is wrong, for the log, `/readyz` and `flotilla status`.
+//! - `callers` keeps the clusters that call a node which has none yet.
+//! - `peer_discovery` sends and answers the calls.
+//! - `survey` calls the addresses at which no live member is known.
+//! - `data_check` keeps a node out of its cluster if its data is a copy, or has lost entries.
+
+pub(in crate::raft) mod callers;
+pub(in crate::raft) mod data_check;
+pub(in crate::raft) mod findings;
+pub(super) mod peer_discovery;
+pub(super) mod survey;
