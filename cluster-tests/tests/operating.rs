@@ -1,4 +1,4 @@
-//! `flotilla status`, `remove` and `drain`, as an operator uses them while nodes die and come back.
+//! `flotilla status`, `remove`, `leave` and `drain`, as an operator uses them.
 
 use std::time::Duration;
 
@@ -99,4 +99,56 @@ async fn operator_sees_a_node_die_removes_it_and_gets_it_back() {
     assert_eq!(answer, "draining\n");
     let status = cluster.process(&follower).wait_exit(DRAIN_PATIENCE).await.unwrap();
     assert_eq!(status.code(), Some(0), "{}", cluster.logs());
+}
+
+#[tokio::test]
+async fn three_nodes_leave_down_to_one_and_the_cluster_grows_again() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.wait_peers().await;
+    let operator = Operator::of(&cluster);
+    for _ in 0..2 {
+        let leader = cluster.leader().await;
+        let (answer, has_left) = operator.run(&leader, &["leave"]).await;
+        assert!(has_left, "{answer}\n{}", cluster.logs());
+        assert!(cluster.process(&leader).wait_exit(DRAIN_PATIENCE).await.unwrap().success());
+        cluster.take_ended();
+    }
+    let last = cluster.running().remove(0);
+    let has_members = |count: usize| {
+        move |status: &Value| {
+            problems(status).is_empty() && status["members"].as_array().unwrap().len() == count
+        }
+    };
+    operator.status_when(&last, "that it is a single node", has_members(1)).await;
+    let (refusal, has_left) = operator.run(&last, &["leave"]).await;
+    assert!(!has_left && refusal.contains("no other member"), "{refusal}");
+
+    let gone: Vec<String> = cluster.ids().into_iter().filter(|id| *id != last).collect();
+    cluster.wipe(&gone[0]);
+    for id in &gone {
+        cluster.restart(id).await;
+    }
+    operator.status_when(&last, "that all three vote", has_members(3)).await;
+}
+
+#[tokio::test]
+async fn node_without_the_secret_and_its_cluster_name_the_fix() {
+    let secret = "a secret of thirty-two or more characters";
+    let mut cluster = Cluster::builder(3).setting(&["cluster", "secret"], secret).start().await;
+    let operator = Operator::of(&cluster);
+    let (leader, follower) = cluster.roles().await;
+    cluster.terminate(&follower).await;
+    cluster.set_setting(&["cluster", "secret"], Vec::<String>::new());
+    cluster.start_node(&follower);
+    let fix = "set cluster.secret or cluster.tls";
+    wait::until("/readyz to name the fix", async || match cluster.ready(&follower).await {
+        Err(reason) if reason.contains(fix) => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+    assert!(std::fs::read_to_string(cluster.log(&follower)).unwrap().contains(fix));
+    let names_fix = |status: &Value| problems(status).iter().any(|problem| problem.contains(fix));
+    for node in [&follower, &leader] {
+        operator.status_when(node, "the fix", names_fix).await;
+    }
 }

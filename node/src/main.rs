@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Subcommand};
-use flotilla::config::{Args, Command, ConfigError, FullConfig};
+use flotilla::config::{Args, AskedNode, Command, ConfigError, FullConfig};
 use flotilla::node::{Node, Signals};
 use flotilla::scheduling::schedule;
 use flotilla::{limits, raft, random, telemetry};
@@ -27,6 +27,11 @@ type Failure = Box<dyn Error>;
 // text.
 #[derive(Subcommand)]
 enum ProgramCommand {
+    /// Stop a running node, and take it out of its cluster for good
+    Leave {
+        #[command(flatten)]
+        node: AskedNode,
+    },
     /// Call the HTTP API of a node: emit to clients, list them, or sign a token
     Push(push_command::PushCall),
     /// Print a new key for a backend or a worker, and its hash for push.keys or gateway.keys
@@ -51,6 +56,7 @@ fn main() -> ExitCode {
 
 fn run_command(command: ProgramCommand) -> Result<(), Failure> {
     match command {
+        ProgramCommand::Leave { node } => commands::leave(&node),
         ProgramCommand::Push(call) => push_command::push(call),
         ProgramCommand::Key => push_command::key(),
     }
