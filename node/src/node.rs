@@ -182,7 +182,8 @@ impl Node {
         let has_client_port = ports.clients.is_some();
         if let Some(port) = push {
             let keep_alive = node.config.listen_options.keep_alive;
-            let push = PushPort::new(&node.io, full.push, client_tls.clone(), keep_alive);
+            let index = &node.config.session.index;
+            let push = PushPort::new(&node.io, full.push, index, client_tls.clone(), keep_alive);
             node.tasks.spawn(push.serve(
                 port.listener,
                 node.tasks.clone(),

@@ -187,8 +187,11 @@ test("without keys, programs may call and web pages may not", async (t) => {
   const [node] = await start(t, 1, { "push.keys": "[]" });
   assert.equal((await call(node, "emit", note(everyone), { authorization: "" })).status, 200);
   assert.equal((await call(node, "emit", note(everyone), { origin: "https://example.com" })).status, 401);
-  const description = await (await fetch(`http://${node.addresses.push}/v1/openapi.json`)).json();
-  assert.ok(description.paths["/v1/emit"].post);
+});
+
+test("openapi.json needs no key, and has the indexed keys of the node", async () => {
+  const { components } = await (await fetch(`http://${nodes[0].addresses.push}/v1/openapi.json`)).json();
+  assert.deepEqual(components.schemas.Target.anyOf[1].properties.session.anyOf, [{ required: ["user"] }, { required: ["team"] }]);
 });
 
 test("the port has the certificate of listen.tls", async (t) => {

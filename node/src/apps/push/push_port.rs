@@ -15,6 +15,7 @@ use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
@@ -36,6 +37,9 @@ use crate::server::Io;
 
 const OPENAPI: &str = include_str!("openapi.json");
 
+/// Where `openapi.json` lists the keys of which a filter needs one.
+const INDEXED_KEYS: &str = r#"[{"required": ["user"]}]"#;
+
 /// How long a caller may take for its first request with a right key, and for each body.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -53,6 +57,8 @@ static WARNINGS: WarningLimit = WarningLimit::new();
 pub(crate) struct PushPort {
     push: Push,
     config: PushConfig,
+    /// `openapi.json`, with the keys of `session.index`.
+    description: Bytes,
     keys: Vec<Permissions>,
     /// For a node without keys.
     anybody: Permissions,
@@ -74,10 +80,13 @@ impl PushPort {
     pub(crate) fn new(
         io: &Io,
         config: PushConfig,
+        indexed_keys: &[String],
         tls: Option<ClientTls>,
         keep_alive: Duration,
     ) -> Self {
+        let keys: Value = indexed_keys.iter().map(|key| json!({"required": [key]})).collect();
         Self {
+            description: OPENAPI.replace(INDEXED_KEYS, &keys.to_string()).into(),
             push: Push { io: io.clone() },
             keys: config.keys.iter().filter_map(Permissions::of).collect(),
             anybody: Permissions::default(),
@@ -168,7 +177,7 @@ impl PushPort {
         let (head, mut body) = request.into_parts();
         let is_description = head.uri.path() == "/v1/openapi.json";
         if is_description && matches!(head.method, Method::GET | Method::HEAD) {
-            return json_response(StatusCode::OK, OPENAPI);
+            return json_response(StatusCode::OK, self.description.clone());
         }
         let error = match self.call(&head, &mut body, caller).await {
             Ok(answer) => {

@@ -288,7 +288,7 @@ pub(in crate::server) struct ConnectionUser {
     pub(in crate::server) expires_at: Instant,
     /// The session claims, with `sub`. All tokens must have the same, because their sockets share
     /// one session, and a recovered socket keeps it.
-    pub(in crate::server) claims: Arc<serde_json::Map<String, serde_json::Value>>,
+    pub(in crate::server) claims: Arc<Map<String, Value>>,
 }
 
 impl SharedConnection {
