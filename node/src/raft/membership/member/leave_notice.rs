@@ -22,7 +22,8 @@ pub(crate) async fn still_votes(shared: &RaftShared) -> bool {
         return false;
     }
     let reply = request_lease(shared, incarnation, Instant::now(), proto::Stage::Leaves).await;
-    reply.ok().is_none_or(|reply| reply.must_wait)
+    // A leader that was just elected grants no lease yet, and has not noted the request.
+    reply.ok().is_none_or(|reply| reply.must_wait || reply.lease() == proto::Lease::NotLeader)
 }
 
 /// Whether the leader has taken this node out of the members. A node gets no entry about that.
