@@ -69,5 +69,5 @@ async fn sessions_end_at_their_total_limit_and_large_ones_at_half_of_it() {
     }
     // A session counts with twice its text, and the last one may cross the limit.
     assert!(kept.iter().all(|bytes| (150_000..(1 << 18) + 60_000).contains(bytes)), "{kept:?}");
-    first.call(&json!(["ping"])).await;
+    assert!(first.so_far().await.is_empty(), "a connected client stays");
 }
