@@ -55,10 +55,12 @@ impl Journal {
         self.lock().connections[own].heard.push((label, link));
     }
 
-    pub(super) fn ack(&self, own: usize, number: usize) {
+    /// A node without a lease stops waiting for its log, so an ack may overtake its emit there
+    /// (docs/guarantees.md). All clients that stay must hear the emit in any case.
+    pub(super) fn ack(&self, own: usize, number: usize, has_lease: bool) {
         let Entries { connections, violations, .. } = &mut *self.lock();
         let Connection { heard, acks, .. } = &mut connections[own];
-        if !heard.iter().rev().any(|(label, _)| *label == (own, number)) {
+        if has_lease && !heard.iter().rev().any(|(label, _)| *label == (own, number)) {
             violations.push(format!("{own} got the ack of {number} without its emit"));
         }
         if !acks.insert(number) {

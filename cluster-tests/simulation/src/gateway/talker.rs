@@ -64,7 +64,8 @@ async fn talk(io: &Io, place: usize, journal: &Journal) {
                     journal.hear(own, label, link);
                 }
                 (("43", ack), Some(own)) => {
-                    journal.ack(own, ack.trim_end_matches("[]").parse().expect("an empty ack"));
+                    let number = ack.trim_end_matches("[]").parse().expect("an empty ack");
+                    journal.ack(own, number, io.ready().is_ok());
                 }
                 // A refusal or a disconnect.
                 (("41" | "44", _), _) => outbox.close(CloseReason::TransportClose),
