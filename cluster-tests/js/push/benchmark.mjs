@@ -12,7 +12,7 @@ import { Cluster, Process } from "../../../workers/test/lib/cluster.mjs";
 import { until } from "../lib/until.mjs";
 import { KEY, SETTINGS, tokenFor } from "./push.mjs";
 
-const [ROUNDS, SECONDS, CALLERS, CONNECTS] = [5, 3, 64, 5000];
+const [ROUNDS, SECONDS, CALLERS, CONNECTS] = [3, 3, 64, 3000];
 const DATA = { text: "x".repeat(89) };
 const EMIT = { to: { rooms: ["news"] }, event: "news", args: [DATA] };
 
@@ -47,11 +47,10 @@ async function publish(server, subscriber, url, body, messages = 1, lua = "") {
     received += 1;
   }
   const before = cpu(server);
-  const callers = messages === 1 ? CALLERS : 2;
-  const { stdout } = await promisify(execFile)("wrk", ["-t1", `-c${callers}`, `-d${SECONDS}s`, "-s", script, url]);
+  const { stdout } = await promisify(execFile)("wrk", ["-t1", `-c${CALLERS}`, `-d${SECONDS}s`, "-s", script, url]);
   assert.doesNotMatch(stdout, /Non-2xx|Socket errors/);
   const confirmed = messages * Number(/(\d+) requests in/.exec(stdout)[1]);
-  await until("all confirmed messages", () => received >= confirmed, () => ({ received, confirmed }));
+  await until("all confirmed messages", () => received >= confirmed, () => ({ url, received, confirmed }));
   subscriber.off("message", count);
   return (cpu(server) - before) / confirmed;
 }
