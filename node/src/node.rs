@@ -34,7 +34,7 @@ use crate::net::{ClientTls, Dialer, NodeTls};
 use crate::raft::{Options, Status, Threads};
 use crate::server::{Io, SessionLayer, Settings};
 use crate::state::SessionKeys;
-use crate::telemetry::{Exporter, start_log_of_node};
+use crate::telemetry::start_log_of_node;
 use crate::transport::Transport;
 use admin_view::AdminView;
 use health::Health;
@@ -299,7 +299,7 @@ impl Node {
         };
         let (measured, ready, healthy) =
             (admin_view.clone(), admin_view.clone(), admin_view.clone());
-        let exporter = Exporter::new(move || measured.gauges());
+        let exporter = measured.exporter();
         let admin = Admin::new(exporter, move || ready.readiness(), self.drain_requested.clone());
         let operations = NodeOperations { name: self.config.node.name.clone(), admin_view };
         let admin = admin.with_health(move || healthy.health()).with_operations(operations);

@@ -14,7 +14,7 @@ use tracing_subscriber::fmt::MakeWriter;
 use crate::config::{LogConfig, LogFormat};
 use crate::errors::write_with_causes;
 use crate::interim_log;
-use crate::metrics::{self as ours, Delays, Gauges, Sample};
+use crate::metrics::{self as ours, Delays, Gauges, MoreGauges, Sample};
 
 /// Why the log cannot start.
 #[derive(thiserror::Error)]
@@ -90,6 +90,7 @@ where
 pub struct Exporter {
     recorder: PrometheusRecorder,
     gauges: Box<dyn Fn() -> Gauges + Send + Sync>,
+    pub(crate) more_gauges: Box<dyn Fn() -> MoreGauges + Send + Sync>,
 }
 
 const METADATA: Metadata<'static> =
@@ -98,8 +99,11 @@ const METADATA: Metadata<'static> =
 impl Exporter {
     /// `gauges` is called for each scrape, and must be quick.
     pub fn new(gauges: impl Fn() -> Gauges + Send + Sync + 'static) -> Self {
-        let exporter =
-            Self { recorder: PrometheusBuilder::new().build_recorder(), gauges: Box::new(gauges) };
+        let exporter = Self {
+            recorder: PrometheusBuilder::new().build_recorder(),
+            gauges: Box::new(gauges),
+            more_gauges: Box::new(MoreGauges::default),
+        };
         exporter.describe();
         exporter
     }
@@ -115,10 +119,11 @@ impl Exporter {
         }
         let mut text = self.recorder.handle().render();
         for (name, help, delays) in
-            ours::histograms().into_iter().chain([ours::worker_metrics::histogram()])
+            ours::histograms().into_iter().chain(ours::worker_metrics::histograms())
         {
             write_histogram(name, help, delays, &mut text);
         }
+        ours::write_more(&(self.more_gauges)(), &mut text);
         text
     }
 
@@ -284,15 +289,13 @@ mod tests {
 
     /// Returns the names of metrics in a text.
     fn named(text: &str) -> BTreeSet<&str> {
-        let name = regex::Regex::new("flotilla_[a-z_]+").unwrap();
+        let name = regex::Regex::new("(flotilla|process)_[a-z_]+").unwrap();
         let names = name.find_iter(text).map(|name| name.as_str());
         names.map(|name| name.strip_suffix("_bucket").unwrap_or(name)).collect()
     }
 
     #[test]
     fn documentation_and_alerts_name_existing_metrics() {
-        // This metric appears only after a connection has closed.
-        ours::connection_closed("transport close");
         let text = Exporter::new(Gauges::default).render();
         let heads = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
         let there: BTreeSet<&str> = heads.filter_map(|head| head.split(' ').next()).collect();

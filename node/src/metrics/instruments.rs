@@ -1,6 +1,8 @@
-//! A counter and a histogram that are cheap enough for the hot path.
+//! Counters and a histogram that are cheap enough for the places where they count.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 #[repr(align(64))]
@@ -38,6 +40,34 @@ impl Counter {
 impl Default for Counter {
     fn default() -> Self {
         Self::new()
+    }
+}
+
+/// Counts by text, behind a lock. It is for events that cost much more than the lock, such as the
+/// end of a connection.
+pub(super) struct Tally {
+    /// These texts start at 0, because `rate()` misses the first count of a new series.
+    known: &'static [&'static str],
+    counts: Mutex<BTreeMap<&'static str, u64>>,
+}
+
+impl Tally {
+    pub(super) const fn new(known: &'static [&'static str]) -> Self {
+        Self { known, counts: Mutex::new(BTreeMap::new()) }
+    }
+
+    pub(super) fn count(&self, text: &'static str) {
+        *self.lock().entry(text).or_default() += 1;
+    }
+
+    pub(super) fn totals(&self) -> Vec<(&'static str, u64)> {
+        let mut totals: BTreeMap<_, _> = self.known.iter().map(|text| (*text, 0)).collect();
+        totals.extend(self.lock().iter());
+        totals.into_iter().collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<&'static str, u64>> {
+        self.counts.lock().expect("nothing panics while it counts")
     }
 }
 
@@ -108,6 +138,14 @@ impl Default for Delays {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn known_texts_of_a_tally_start_at_zero() {
+        let tally = Tally::new(&["a", "b"]);
+        tally.count("b");
+        tally.count("c");
+        assert_eq!(tally.totals(), [("a", 0), ("b", 1), ("c", 1)]);
+    }
 
     #[test]
     fn delays_fall_into_the_bucket_whose_bound_they_do_not_exceed() {

@@ -1,50 +1,25 @@
-//! The counters of the gateway.
+//! The counters and the histogram of the gateway.
 
-use ::metrics::Unit;
+use super::declare::{declare_counters, declare_histograms};
+use super::instruments::{Counter, Delays};
 
-use super::{Counter, Delays, Sample};
-
-/// The time from reading an event until its worker reports it as done.
-pub(crate) static DELAY: Delays = Delays::new();
-pub(crate) static MOVES_RELEASED: Counter = Counter::new();
-pub(crate) static MOVES_LOST: Counter = Counter::new();
-pub(crate) static LINKS_REFUSED: Counter = Counter::new();
-pub(crate) static FRAMES_REFUSED: Counter = Counter::new();
-pub(crate) static ACKS_WITHHELD: Counter = Counter::new();
-
-pub(crate) fn histogram() -> (&'static str, &'static str, &'static Delays) {
-    (
-        "flotilla_worker_delay_seconds",
-        "From reading an event until its worker has handled it.",
-        &DELAY,
-    )
+declare_counters! {
+    /// Connections taken from their worker.
+    "flotilla_worker_moves_total" by reason {
+        pub(crate) static MOVES_RELEASED = "released";
+        pub(crate) static MOVES_LOST = "lost";
+    }
+    /// Workers that were refused.
+    "flotilla_worker_links_refused_total" { pub(crate) static LINKS_REFUSED; }
+    /// Frames of workers that were invalid, or could not be carried out.
+    "flotilla_worker_frames_refused_total" { pub(crate) static FRAMES_REFUSED; }
+    /// Acks of workers that were not sent, because emits or joins before them had failed.
+    "flotilla_worker_acks_withheld_total" { pub(crate) static ACKS_WITHHELD; }
 }
 
-pub(super) fn samples() -> [Sample<u64>; 5] {
-    let count = |name, help, counter: &Counter| Sample {
-        name,
-        unit: Unit::Count,
-        help,
-        label: None,
-        value: counter.total(),
-    };
-    let moves = |reason: &str, counter| Sample {
-        label: Some(("reason", reason.to_owned())),
-        ..count("flotilla_worker_moves_total", "Connections taken from their worker.", counter)
-    };
-    [
-        moves("released", &MOVES_RELEASED),
-        moves("lost", &MOVES_LOST),
-        count("flotilla_worker_links_refused_total", "Workers that were refused.", &LINKS_REFUSED),
-        count(
-            "flotilla_worker_frames_refused_total",
-            "Frames of workers that were invalid, or could not be carried out.",
-            &FRAMES_REFUSED,
-        ),
-        count(
-            "flotilla_worker_acks_withheld_total",
-            "Acks of workers that were not sent, because emits or joins before them had failed.",
-            &ACKS_WITHHELD,
-        ),
-    ]
+declare_histograms! {
+    pub(crate) fn histograms;
+
+    /// From reading an event until its worker has handled it.
+    "flotilla_worker_delay_seconds" { pub(crate) static DELAY; }
 }

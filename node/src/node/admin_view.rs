@@ -8,8 +8,10 @@ use super::health::Health;
 use crate::apps::gateway::Gateway;
 use crate::backbone::Backbone;
 use crate::limits;
-use crate::metrics::Gauges;
-use crate::raft::{Role, Status};
+use crate::metrics::{Gauges, MoreGauges};
+use crate::raft::{GroupMember, Role, Status};
+use crate::state::NodeStatus;
+use crate::telemetry::Exporter;
 use crate::transport::Transport;
 
 /// The parts of a node that the admin port looks at. Clones share them.
@@ -27,7 +29,33 @@ pub(super) struct AdminView {
 }
 
 impl AdminView {
-    pub(super) fn gauges(&self) -> Gauges {
+    pub(super) fn exporter(self) -> Exporter {
+        let view = self.clone();
+        let mut exporter = Exporter::new(move || view.gauges());
+        exporter.more_gauges = Box::new(move || self.more_gauges());
+        exporter
+    }
+
+    fn more_gauges(&self) -> MoreGauges {
+        let Backbone { raft, peers, .. } = &self.backbone;
+        let (view, members) = (raft.view(), raft.members());
+        let is_down = |member: &GroupMember| {
+            view.node(member.node).is_none_or(|row| row.status == NodeStatus::Down)
+                || (member.node != raft.node_id() && !peers.is_up(member.node))
+        };
+        let by_role = |counts: &dyn Fn(&GroupMember) -> bool| {
+            let count = |votes| members.iter().filter(|m| m.votes == votes && counts(m)).count();
+            vec![("voter", count(true) as f64), ("learner", count(false) as f64)]
+        };
+        MoreGauges {
+            members: by_role(&|_| true),
+            members_down: by_role(&is_down),
+            has_gateway: self.gateway.is_some(),
+            window_coverage: view.window_coverage(raft.cluster_time_ms()),
+        }
+    }
+
+    fn gauges(&self) -> Gauges {
         let Backbone { raft, peers, tunnels, .. } = &self.backbone;
         let (view, stats) = (raft.view(), raft.stats());
         let (outboxes, largest_bytes) = self.transport.outbox_sizes();

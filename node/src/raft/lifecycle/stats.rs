@@ -58,4 +58,9 @@ impl Raft {
             queued_bytes,
         }
     }
+
+    /// The time of the cluster, with which changes are stamped.
+    pub(crate) fn cluster_time_ms(&self) -> u64 {
+        self.shared.clock.now_ms()
+    }
 }

@@ -57,6 +57,11 @@ impl State {
         stats
     }
 
+    /// The lowest share of its `max_age` that a window covers, from 0 to 1.
+    pub(crate) fn window_coverage(&self, now_ms: u64) -> f64 {
+        self.windows.values().map(|window| window.coverage(now_ms)).fold(1.0, f64::min)
+    }
+
     /// Changes for the leader to propose. They remove packets and detached sockets that are older
     /// than their namespace's window.
     pub fn expired_windows(&self, now_ms: u64) -> impl Iterator<Item = Change> {

@@ -107,6 +107,20 @@ fn detached_socket_stays_in_its_rooms_but_is_not_counted() {
 }
 
 #[test]
+fn window_covers_less_than_its_max_age_only_when_its_size_evicts() {
+    let mut log = Log::new();
+    log.propose(1, up(1, RecoveryTerms { max_age_ms: 1_000, max_bytes: 1_000 }, &[]));
+    assert_eq!(log.state.window_coverage(0), 1.0);
+    // Three packets fit.
+    for stamp_ms in [100, 200, 300] {
+        log.propose_at(1, stamp_ms, packet(Target::default()));
+        assert_eq!(log.state.window_coverage(stamp_ms), 1.0);
+    }
+    log.propose_at(1, 400, packet(Target::default()));
+    assert_eq!([450, 700, 5_000].map(|now| log.state.window_coverage(now)), [0.25, 0.5, 1.0]);
+}
+
+#[test]
 fn claim_moves_the_socket_and_its_missed_packets_to_another_node() {
     let mut log = Log::new();
     log.propose(1, up(1, LARGE_WINDOW, &["a"]));

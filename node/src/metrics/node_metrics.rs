@@ -1,0 +1,305 @@
+//! The counters and histograms of clients, packets, consensus, peers and recovery.
+
+use super::declare::{declare_counters, declare_histograms};
+use super::instruments::{Counter, Delays, Tally};
+
+declare_counters! {
+    // Packets.
+
+    /// Engine.IO packets from clients.
+    "flotilla_packets_received_total" { pub static PACKETS_RECEIVED; }
+    /// Packets written to clients.
+    "flotilla_packets_sent_total" { pub static PACKETS_SENT; }
+    /// Bytes from clients: WebSocket frames and bodies of POST requests.
+    "flotilla_received_bytes_total" { pub static RECEIVED_BYTES; }
+    /// Bytes written to clients: WebSocket frames and answers to polls.
+    "flotilla_sent_bytes_total" { pub static SENT_BYTES; }
+    /// Packets encoded into frames: one for each packet, whatever the number of recipients.
+    "flotilla_encodes_total" { pub static ENCODES; }
+    /// Packets queued to clients.
+    "flotilla_deliveries_total" { pub static DELIVERIES; }
+    /// Packets and messages that were dropped.
+    "flotilla_drops_total" by reason {
+        /// Volatile packets that the client could not take at once, or whose peer was unreachable.
+        pub static DROPS_VOLATILE = "volatile";
+        /// Volatile packets that did not fit into the client's outbox.
+        pub static DROPS_OUTBOX_FULL = "outbox_full";
+        /// Packets that were dropped with the outbox of a client that read too slowly.
+        pub static DROPS_SLOW_CONSUMER = "slow_consumer";
+        /// Messages to peers: the queue was full, or the message was too large.
+        pub static PEER_MESSAGES_REFUSED = "peer_refused";
+        /// Messages from peers: their queue or their budget was full.
+        pub static DROPS_INBOUND_FULL = "inbound_full";
+    }
+
+    // Clients that left, failed or were refused.
+
+    /// Connections that ended.
+    "flotilla_connections_closed_total" by reason { from CONNECTIONS_CLOSED.totals() }
+    /// Protocol errors of clients in HTTP, Engine.IO and Socket.IO.
+    "flotilla_protocol_errors_total" by kind {
+        pub static PROTOCOL_ERRORS: ProtocolErrors {
+            /// Bytes that are not an HTTP request.
+            http,
+            /// The request names no transport that the node serves (code 0).
+            unknown_transport,
+            /// The request names an unknown connection (code 1).
+            unknown_sid,
+            /// A handshake with another method than GET (code 2).
+            bad_handshake_method,
+            /// A request that does not fit its connection, or an invalid WebSocket handshake
+            /// (code 3).
+            bad_request,
+            /// A handshake that the application refuses (code 4).
+            forbidden,
+            /// A handshake with a revision of Engine.IO that the node does not serve (code 5).
+            unsupported_version,
+            /// A second GET or POST while one is open.
+            overlap,
+            /// A body or message that exceeds the limit.
+            too_long,
+            /// Text or bytes that are not an Engine.IO packet.
+            packet,
+            /// Bytes that are not a valid WebSocket frame.
+            frame,
+            /// A request whose body came too slowly.
+            slow_request,
+        } and SOCKETIO_ERRORS.totals()
+    }
+    /// Handshakes that were answered 503, so that a load balancer tries another node.
+    "flotilla_handshakes_refused_total" by reason {
+        pub static HANDSHAKES_REFUSED: HandshakesRefused { draining, no_quorum }
+    }
+    /// Clients that were not let into a namespace.
+    "flotilla_connects_refused_total" by reason {
+        pub static CONNECTS_REFUSED: ConnectsRefused {
+            /// The namespace does not exist.
+            invalid_namespace,
+            /// A middleware rejected the client, or panicked.
+            middleware,
+            /// The client needs a session, and sent none or an invalid one.
+            session,
+            /// The node could not commit the socket, look up its session, or find the parent of
+            /// its namespace.
+            unavailable,
+        }
+    }
+    /// Streams of clients that were closed because too many files are open.
+    "flotilla_client_streams_refused_total" { pub static STREAMS_REFUSED; }
+    /// Connections and events that were refused because they came too fast.
+    "flotilla_rate_limited_total" by limit {
+        pub static RATE_LIMITED: RateLimited {
+            connections = "connection_rate",
+            addresses = "address_rate",
+            events = "event_rate",
+        }
+    }
+    /// Times that a client reached a limit that protects the other clients.
+    "flotilla_client_limits_total" by reason {
+        pub(crate) static CLIENT_LIMITS: ClientLimits {
+            pauses = "handlers_paused",
+            events_refused = "handlers_refused",
+            long_room_names = "room_name",
+            large_sessions = "session_bytes",
+            all_sessions = "session_total_bytes",
+        }
+    }
+
+    // Handlers.
+
+    /// Events that did not fit their handler or route. In the API dialect, also failed calls and
+    /// refused subscriptions.
+    "flotilla_events_refused_total" { pub static EVENTS_REFUSED; }
+    /// Queries of API subscribers that took too long for an emit, and counted as not met.
+    "flotilla_api_queries_given_up_total" { pub static QUERIES_GIVEN_UP; }
+    /// Failed connects of controllers, handler errors that no ack reported, and events refused
+    /// because too many waited for the connect handlers.
+    "flotilla_controller_errors_total" { pub static CONTROLLER_ERRORS; }
+
+    // Consensus.
+
+    /// Changes refused because there was no quorum or the proposal queue was full.
+    "flotilla_raft_changes_refused_total" { pub static PROPOSALS_REFUSED; }
+    /// Proposals sent again after an attempt with an unknown result. Each is applied once.
+    "flotilla_raft_proposals_repeated_total" { pub static PROPOSALS_REPEATED; }
+    /// Always 0. Kept for dashboards made for 0.1.0.
+    "flotilla_raft_early_commits_total" { pub static EARLY_COMMITS; }
+    /// Leader changes that this node has seen.
+    "flotilla_raft_leader_changes_total" { pub static LEADER_CHANGES; }
+
+    // Links between nodes.
+
+    /// Messages written to the streams to peers.
+    "flotilla_peer_messages_sent_total" { pub static PEER_MESSAGES_SENT; }
+    /// Messages read from the streams of peers.
+    "flotilla_peer_messages_received_total" { pub static PEER_MESSAGES_RECEIVED; }
+    /// Bytes written to the streams to peers.
+    "flotilla_peer_sent_bytes_total" { pub static PEER_SENT_BYTES; }
+    /// Connections to the cluster port refused at the TLS handshake or HTTP/2 preface.
+    "flotilla_node_connections_refused_total" by reason {
+        pub static NODE_CONNECTIONS_REFUSED: NodeConnectionsRefused {
+            /// The connection sent something other than HTTP/2.
+            garbage,
+            /// The connection sent nothing in time, or was closed because too many others were
+            /// silent, too.
+            silent,
+            /// The other side does not encrypt, or has another secret or certificate.
+            unauthenticated,
+        }
+    }
+
+    // Relayed requests.
+
+    /// Requests that were relayed to another node, and answered by it.
+    "flotilla_relayed_requests_total" by kind {
+        pub static RELAYED_REQUESTS: RelayedRequests {
+            poll,
+            post,
+            /// A WebSocket. It counts once, when it opens.
+            upgrade,
+        }
+    }
+    /// Requests for another node's connection that it did not answer.
+    "flotilla_relay_failures_total" by reason {
+        pub static RELAY_FAILURES: RelayFailures {
+            /// The node that the sid names is not a live member.
+            unknown_owner,
+            /// The owner did not answer in time, or refused the tunnel.
+            unreachable,
+            /// The owner was lost before it answered.
+            lost,
+        }
+    }
+    /// Bytes between clients and other nodes that this node has passed on.
+    "flotilla_relayed_bytes_total" by direction {
+        pub static RELAYED_TO_OWNER_BYTES = "to_owner";
+        pub static RELAYED_TO_CLIENT_BYTES = "to_client";
+    }
+
+    // Recovery. The released struct `Recoveries` holds the counters of three metrics.
+
+    /// Attempts to recover a socket.
+    "flotilla_recoveries_total" by outcome {
+        from vec![
+            ("recovered", RECOVERIES.recovered.total()),
+            ("renewed", RECOVERIES.renewed.total()),
+            ("refused", RECOVERIES.refused.total()),
+        ]
+    }
+    /// Packets sent to clients that came back, because they had missed them.
+    "flotilla_replayed_packets_total" { from vec![("", RECOVERIES.replayed.total())] }
+    /// Sockets whose clients went away, and whose data was too large to be kept for them.
+    "flotilla_socket_data_left_out_total" { from vec![("", RECOVERIES.data_left_out.total())] }
+}
+
+declare_histograms! {
+    pub fn histograms;
+
+    /// From a packet's encoding until it has been written to a client.
+    "flotilla_delivery_delay_seconds" { pub static DELIVERY_DELAY; }
+    /// From the encoding of a batch of changes until it is known to be agreed.
+    "flotilla_raft_proposal_duration_seconds" { pub static PROPOSAL_DURATION; }
+}
+
+/// Bytes of all packets that were ever encoded. The difference to [`FREED_PACKET_BYTES`] is in
+/// memory now. A scrape shows neither.
+pub static MADE_PACKET_BYTES: Counter = Counter::new();
+pub static FREED_PACKET_BYTES: Counter = Counter::new();
+
+/// The texts are those of `engineio::CloseReason`, which is closed.
+static CONNECTIONS_CLOSED: Tally = Tally::new(&[
+    "transport close",
+    "transport error",
+    "ping timeout",
+    "parse error",
+    "forced close",
+    "forced server close",
+    "server shutting down",
+    "slow consumer",
+]);
+
+/// Counts a closed connection. `reason` must be one of a fixed set.
+pub fn connection_closed(reason: &'static str) {
+    CONNECTIONS_CLOSED.count(reason);
+}
+
+/// The texts are those of `socketio::ProtocolError`, which is closed.
+static SOCKETIO_ERRORS: Tally = Tally::new(&[
+    "unknown type",
+    "illegal attachments",
+    "too many attachments",
+    "attachments too large",
+    "illegal placeholder",
+    "illegal id",
+    "illegal namespace",
+    "invalid payload",
+    "payload too deep",
+    "reserved event",
+    "unexpected text",
+    "unexpected binary",
+    "already connected",
+    "not connected",
+    "unexpected connect error",
+    "too many namespaces",
+    "too many early events",
+    "connect timeout",
+]);
+
+/// Counts an error of a client in Socket.IO. `kind` must be one of a fixed set.
+pub fn protocol_error(kind: &'static str) {
+    SOCKETIO_ERRORS.count(kind);
+}
+
+impl ProtocolErrors {
+    pub const fn new() -> Self {
+        Self::zero()
+    }
+
+    /// All counters with the value of the label `kind`.
+    pub fn by_kind(&self) -> [(&'static str, &Counter); 12] {
+        self.labelled()
+    }
+}
+
+impl Default for ProtocolErrors {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+/// Clients that tried to recover their sockets.
+pub static RECOVERIES: Recoveries = Recoveries::new();
+
+/// Counts the results of recoveries.
+pub struct Recoveries {
+    /// The client has recovered its socket.
+    pub recovered: Counter,
+    /// The client stayed connected while the cluster had declared its node dead. The node has
+    /// reclaimed the socket.
+    pub renewed: Counter,
+    /// The socket, or packets that the client had missed, were no longer kept. The client got a
+    /// new socket.
+    pub refused: Counter,
+    /// Packets that a client had missed, and got after its recovery.
+    pub replayed: Counter,
+    /// Sockets whose client disconnected, and whose data was too large to be kept for a recovery.
+    pub data_left_out: Counter,
+}
+
+impl Recoveries {
+    pub const fn new() -> Self {
+        Self {
+            recovered: Counter::new(),
+            renewed: Counter::new(),
+            refused: Counter::new(),
+            replayed: Counter::new(),
+            data_left_out: Counter::new(),
+        }
+    }
+}
+
+impl Default for Recoveries {
+    fn default() -> Self {
+        Self::new()
+    }
+}
