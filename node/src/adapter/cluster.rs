@@ -104,6 +104,12 @@ impl Cluster {
         let (inbound, from_peers) = mpsc::channel(INBOUND_CAPACITY);
         let (applied, unhandled) = self.raft.subscribe(name.clone());
         let adapter = Adapter::new(self.clone(), name.clone(), mode, recovery, inbound, unhandled);
+        if recovery.is_none() {
+            let adapter = Arc::downgrade(&adapter);
+            let filter =
+                move |packet: &_| adapter.upgrade().is_some_and(|it| it.is_concerned_by(packet));
+            self.raft.filter_packets(name, Arc::new(filter));
+        }
         let delivery = delivery::run(adapter.clone(), applied, from_peers, self.shutdown.clone());
         let (failed, namespace) = (self.failed.clone(), name.clone());
         self.tasks.spawn(async move {

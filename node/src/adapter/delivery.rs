@@ -23,13 +23,17 @@ use super::local::room_membership::Plane;
 use super::namespace::fan_out::{Outgoing, OutgoingEvents};
 use super::namespace::{Adapter, InboundBroadcast};
 use super::packets::emit_flags::EmitFlags;
+use super::tickets::{Redeemed, RedeemedTickets, has_ticket};
 use crate::peers::Broadcast;
 use crate::raft::{Delivery, DeliveryBatch, DeliveryEvent, Status};
-use crate::state::{Effect, LogPosition, NodeId, RoomAction};
+use crate::state::{Effect, LogPosition, NodeId, RoomAction, Ticket};
 
 /// How long a direct packet waits for the log at most. This is longer than an election and than
 /// the default lease, so it ends only the wait of a node that is far behind or is draining.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The packets of this many batches are fetched together, at most.
+const MAX_FETCHED_BATCHES: usize = 256;
 
 /// Runs until the node stops or the adapter is retired. Nothing here waits for a client, because
 /// the apply task waits for this task when `applied` is full.
@@ -44,7 +48,7 @@ pub(super) async fn run(
         tokio::select! {
             biased;
             batch = applied.recv() => match batch {
-                Some(batch) => handle_batch(&adapter, batch),
+                Some(batch) => _ = handle_batches(&adapter, batch, &mut applied).await,
                 None => return,
             },
             Some((from, broadcast, _reservation)) = inbound.recv() => {
@@ -89,13 +93,17 @@ impl CatchUp {
                 () = &mut handed_over => break,
                 () = &mut given_up => break,
                 batch = applied.recv() => match batch {
-                    Some(batch) => handle_batch(adapter, batch),
+                    Some(batch) => _ = handle_batches(adapter, batch, applied).await,
                     None => return,
                 },
             }
         }
-        while let Ok(batch) = applied.try_recv() {
-            handle_batch(adapter, batch);
+        // More batches may arrive during a fetch, and the direct packet must not wait for those.
+        let mut waiting = applied.len();
+        while waiting > 0
+            && let Ok(batch) = applied.try_recv()
+        {
+            waiting = waiting.saturating_sub(handle_batches(adapter, batch, applied).await);
         }
     }
 
@@ -117,20 +125,55 @@ impl CatchUp {
     }
 }
 
+/// Handles a batch. If it has a ticket, this also handles the batches that wait, so that they share
+/// one fetch. Returns the number of batches.
+async fn handle_batches(
+    adapter: &Arc<Adapter>,
+    first: DeliveryBatch,
+    applied: &mut mpsc::Receiver<DeliveryBatch>,
+) -> usize {
+    if !has_ticket(&first) {
+        handle_batch(adapter, first, &mut RedeemedTickets::default());
+        return 1;
+    }
+    let waiting = std::iter::from_fn(|| applied.try_recv().ok());
+    let batches: Vec<_> = [first].into_iter().chain(waiting).take(MAX_FETCHED_BATCHES).collect();
+    let count = batches.len();
+    let redeemed = Box::pin(adapter.redeem_tickets(&batches));
+    if let Some(mut tickets) = adapter.cluster.shutdown.run_until_cancelled(redeemed).await {
+        batches.into_iter().for_each(|batch| handle_batch(adapter, batch, &mut tickets));
+    } else {
+        // The node stops. No later packet may follow the missing ones.
+        applied.close();
+        while applied.try_recv().is_ok() {}
+    }
+    count
+}
+
 fn handle_batch(
     adapter: &Arc<Adapter>,
     DeliveryBatch { batch, handled: _batch_guard }: DeliveryBatch,
+    tickets: &mut RedeemedTickets,
 ) {
     for Delivery { news: event, waiter } in batch {
         match event {
-            DeliveryEvent::Applied(position, effect) => {
-                let delivery_lock = adapter.delivery_lock();
-                let delivered =
-                    adapter.recovery.as_ref().map(|recovery| recovery.advance_delivered(position));
-                let events = handle_effect(adapter, position, effect);
-                drop((delivered, delivery_lock));
-                events.notify();
+            DeliveryEvent::Applied(last, Effect::Packet(packet, sender))
+                if Ticket::is_in(&packet) =>
+            {
+                match tickets.next() {
+                    Redeemed::Packets(packets) => {
+                        for (following, packet) in packets {
+                            let position =
+                                LogPosition { position: last.position - following, ..last };
+                            handle_in_order(adapter, position, Effect::Packet(packet, sender));
+                        }
+                    }
+                    Redeemed::Lost(ticket) => {
+                        adapter.close_recipients(&ticket, sender.node, tickets)
+                    }
+                }
             }
+            DeliveryEvent::Applied(position, effect) => handle_in_order(adapter, position, effect),
             DeliveryEvent::Registered => adapter.handle_new_incarnation(),
             DeliveryEvent::Opening => {
                 adapter.reclaim_sockets();
@@ -141,6 +184,14 @@ fn handle_batch(
             waiter.answer(Ok(outcome));
         }
     }
+}
+
+fn handle_in_order(adapter: &Arc<Adapter>, position: LogPosition, effect: Effect) {
+    let delivery_lock = adapter.delivery_lock();
+    let delivered = adapter.recovery.as_ref().map(|recovery| recovery.advance_delivered(position));
+    let events = handle_effect(adapter, position, effect);
+    drop((delivered, delivery_lock));
+    events.notify();
 }
 
 fn handle_effect(adapter: &Arc<Adapter>, position: LogPosition, effect: Effect) -> OutgoingEvents {

@@ -10,6 +10,7 @@
 //! - `acks`: acks in both directions.
 //! - `namespace`: the operations of one namespace, such as connect, emit, join and disconnect.
 //! - `recovery`: gives a client that lost its connection its socket back.
+//! - `tickets`: fetches the packets that travel beside the log.
 //! - `delivery`: the task that acts on committed changes of one namespace.
 //! - `cluster`: all adapters of this node, and what they share.
 //! - `postponed_ends`: the ends of sockets that `cluster` must propose again.
@@ -24,6 +25,7 @@ mod node_messages;
 mod packets;
 mod postponed_ends;
 mod recovery;
+mod tickets;
 
 pub use acks::Answers;
 pub use acks::ack_collectors::AnswersFuture;

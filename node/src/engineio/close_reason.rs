@@ -36,8 +36,8 @@ pub enum CloseReason {
     /// - The handler of the connection panicked.
     ForcedServerClose,
     /// This node or the node that relays the WebSocket stops, the application closed the server
-    /// or stopped its API, consensus or delivery failed on this node, or a socket was lost while
-    /// the cluster had declared this node dead.
+    /// or stopped its API, consensus or delivery failed on this node, a socket was lost while
+    /// the cluster had declared this node dead, or this node could not fetch packets for a socket.
     ServerShutdown,
     /// The client's outbox exceeded its limit, or was among the fullest when all outboxes together
     /// exceeded `outbox.max_total_bytes`.
@@ -181,6 +181,8 @@ pub(crate) enum ServerCause {
     ApiStopped,
     #[error("a socket was lost while this node counted as dead")]
     SocketLost,
+    #[error("packets for a socket could not be fetched from their sender or its keepers")]
+    PacketsLost,
     #[error("the application called conn().close()")]
     ConnClosed,
     #[error("the application or an admin called disconnect(true)")]
@@ -227,6 +229,7 @@ impl ServerCause {
             | Self::LogStuck
             | Self::ServerClosed
             | Self::ApiStopped
+            | Self::PacketsLost
             | Self::SocketLost => CloseReason::ServerShutdown,
             Self::ConnClosed => CloseReason::ForcedClose,
             Self::Disconnected

@@ -32,6 +32,16 @@ declare_counters! {
         pub static DROPS_INBOUND_FULL = "inbound_full";
     }
 
+    /// Packets that travel beside the log, in parcels.
+    "flotilla_parcel_packets_total" by event {
+        pub(crate) static PARCEL_PACKETS_SENT = "sent";
+        /// No keeper confirmed their parcel, or a store was full. They went through the log.
+        pub(crate) static PARCEL_PACKETS_UNKEPT = "unkept";
+        pub(crate) static PARCEL_PACKETS_FETCHED = "fetched";
+        /// This node wanted them, and no node could give them.
+        pub(crate) static PARCEL_PACKETS_LOST = "lost";
+    }
+
     // Clients that left, failed or were refused.
 
     /// Connections that ended.

@@ -13,9 +13,10 @@
 //! 2. `network`: the messages, and the clients that call other nodes.
 //! 3. `storage`: the log, the snapshots, and the node's identity.
 //! 4. `apply`: the state machine.
-//! 5. `proposals`: the queue and its task.
-//! 6. `membership`: which nodes belong to the cluster, which vote, and which are alive.
-//! 7. `lifecycle`: starts everything, serves the calls of other nodes, and drains.
+//! 5. `parcels`: packets that travel beside the log.
+//! 6. `proposals`: the queue and its task.
+//! 7. `membership`: which nodes belong to the cluster, which vote, and which are alive.
+//! 8. `lifecycle`: starts everything, serves the calls of other nodes, and drains.
 //!
 //! Only this module uses openraft's types.
 
@@ -25,6 +26,7 @@ pub mod config;
 mod lifecycle;
 mod membership;
 pub(crate) mod network;
+mod parcels;
 mod proposals;
 mod storage;
 
@@ -41,10 +43,12 @@ use tonic::service::Routes;
 use tracing::{error, warn};
 
 use crate::state::{Change, FeatureLevel, Incarnation, Namespace, NodeId, State};
+use apply::apply_outputs::PacketFilter;
 use base::failure_cause::FailureCause;
 use lifecycle::service::RaftService;
 use lifecycle::start::threads::OwnThreads;
 use membership::raft_shared::RaftShared;
+use parcels::Parcels;
 
 /// [`crate::state`], for applications that use it by this path.
 pub use crate::state;
@@ -52,7 +56,7 @@ pub use apply::apply_outputs::Peer;
 pub use apply::delivery_batch::{BatchGuard, UnhandledBatches};
 pub use apply::delivery_batch::{Delivery, DeliveryBatch, DeliveryEvent};
 pub use base::cluster_clock::Clock;
-pub use base::planted::PlantedBug;
+pub use base::planted::{ParcelBug, PlantedBug};
 pub use base::receipt::{ChangeResult, ProposeError, Receipt, Waiter};
 pub use lifecycle::inspect::{inspect, last_entry};
 pub use lifecycle::recover::{RecoveredCluster, recover};
@@ -62,6 +66,8 @@ pub use membership::leader_watch::LeaderWatch;
 pub use membership::member::role::Role;
 pub use membership::member::status::Status;
 pub use membership::operator_commands::{GroupMember, RemoveError};
+pub(crate) use parcels::WantedPackets;
+pub use parcels::{ParcelSettings, ParcelStats};
 pub(crate) use proposals::Persistence;
 pub use proposals::ProposalQueue;
 pub use storage::MemoryDisk;
@@ -99,8 +105,7 @@ impl Raft {
     /// The gRPC services of consensus. Serve them at the address of the node, on
     /// [`handle`](Self::handle).
     pub fn routes(&self) -> Routes {
-        let service = RaftService { shared: self.shared.clone(), stop: self.stop.clone() };
-        Routes::new(service.server())
+        RaftService { shared: self.shared.clone(), stop: self.stop.clone() }.routes()
     }
 
     /// The runtime on which consensus runs.
@@ -146,6 +151,24 @@ impl Raft {
         namespace: Namespace,
     ) -> (mpsc::Receiver<DeliveryBatch>, UnhandledBatches) {
         self.shared.outputs.subscribe(namespace)
+    }
+
+    /// Declares that a subscribed namespace needs only the packets that pass `filter`, and can
+    /// redeem tickets. Only then this node puts packets of the namespace into parcels.
+    pub(crate) fn filter_packets(&self, namespace: &Namespace, filter: PacketFilter) {
+        self.shared.outputs.filter_packets(namespace, filter);
+    }
+
+    pub(crate) fn parcels(&self) -> &Parcels {
+        &self.shared.parcels
+    }
+
+    pub fn configure_parcels(&self, settings: ParcelSettings) {
+        self.shared.parcels.configure(settings);
+    }
+
+    pub fn parcel_stats(&self) -> ParcelStats {
+        self.shared.parcels.stats()
     }
 
     /// Ends the subscription of a namespace.

@@ -39,6 +39,7 @@ pub use change::outcome::Outcome;
 pub use change::session_value::SessionValue;
 pub(crate) use change::target::FIELD_HEADER_BYTES;
 pub use change::target::{FilterError, SessionFilter, Target};
+pub(crate) use change::ticket::{Keepers, TargetHash, Ticket, node_hash, room_hash};
 pub use change::{
     Change, ClaimKey, Incarnation, NO_CLAIM, Namespace, NodeId, NodeUp, Owner, Packet, Proposal,
     RecoveryTerms, Rooms, SocketClaim, SocketUp,

@@ -5,6 +5,7 @@
 //! one socket is in `phase.rs` and `socket_rules.rs`.
 
 pub(super) mod connecting;
+mod hashes;
 pub(super) mod orphaned;
 pub(super) mod phase;
 pub(super) mod recipient;
@@ -21,7 +22,10 @@ use bytestring::ByteString;
 use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 
-use crate::state::{ClaimKey, RoomAction, SessionKeys, SessionValue, SocketId, Target};
+use crate::state::{
+    ClaimKey, RoomAction, SessionKeys, SessionValue, SocketId, Target, TargetHash, room_hash,
+};
+use hashes::LocalHashes;
 use recipient::Recipient;
 use room_events::RoomWatcher;
 use room_membership::{Plane, RoomMembership};
@@ -39,14 +43,18 @@ pub struct Local {
     keys: SessionKeys,
     /// How many sockets in all shards are orphaned.
     orphaned: AtomicUsize,
+    /// The shards keep it up to date.
+    hashes: Arc<LocalHashes>,
 }
 
 impl Local {
     /// Rounds `shards` up to a power of two.
     pub fn new(shards: usize) -> Self {
-        let shards = (0..shards.next_power_of_two()).map(|_| Mutex::default()).collect();
+        let hashes = Arc::<LocalHashes>::default();
+        let new_shard = |_| Mutex::new(Shard::new(hashes.clone()));
         Self {
-            shards,
+            shards: (0..shards.next_power_of_two()).map(new_shard).collect(),
+            hashes,
             hasher: FixedState::default(),
             keys: SessionKeys::default(),
             orphaned: AtomicUsize::new(0),
@@ -186,8 +194,49 @@ impl Local {
         }
     }
 
+    pub(super) fn session_keys(&self) -> &SessionKeys {
+        &self.keys
+    }
+
+    pub(super) fn indexes_all(&self, keys: &[ByteString]) -> bool {
+        keys.iter().all(|key| self.keys.contains(key))
+    }
+
+    /// Whether a socket has a room, or an indexed session value, with this hash.
+    pub(super) fn has_hash(&self, hash: TargetHash) -> bool {
+        self.hashes.contains(hash)
+    }
+
+    /// The sockets that have such a hash. This looks at every socket.
+    pub(super) fn with_hash(&self, is_meant: impl Fn(TargetHash) -> bool) -> Vec<Arc<Recipient>> {
+        let mut found = Vec::new();
+        for shard in &self.shards {
+            for socket in lock(shard).sockets.iter().flatten() {
+                let rooms = socket.rooms.iter().map(|room| &**room);
+                let rooms = rooms.chain([socket.recipient.id.as_str()]).map(room_hash);
+                let entries = socket.session.iter().flat_map(|it| self.keys.entries(&it.object));
+                if rooms.chain(entries.map(|entry| self.keys.hash_of(&entry))).any(&is_meant) {
+                    found.push(socket.recipient.clone());
+                }
+            }
+        }
+        found
+    }
+
+    /// False if no socket matches `target`. Takes no lock of a shard.
+    pub(super) fn may_match(&self, target: &Target) -> bool {
+        if !target.rooms.is_empty() {
+            return target.rooms.iter().any(|room| self.has_hash(room_hash(room)));
+        }
+        let entry = target.filter.as_ref().and_then(|filter| self.keys.entry_of(filter));
+        entry.is_none_or(|entry| self.has_hash(self.keys.hash_of(&entry)))
+    }
+
     /// Visits every socket that matches `target`, once.
     pub fn visit(&self, target: &Target, plane: Plane, mut visitor: impl FnMut(&Arc<Recipient>)) {
+        if !self.may_match(target) {
+            return;
+        }
         let own_ids: SmallVec<[_; 1]> = target.rooms.iter().map(own_id).collect();
         let entry = target.filter.as_ref().and_then(|filter| self.keys.entry_of(filter));
         for shard in &self.shards {

@@ -10,10 +10,13 @@ use indexmap::map::Entry as MemberEntry;
 use indexmap::{IndexMap, IndexSet};
 use smallvec::SmallVec;
 
+use super::hashes::LocalHashes;
 use super::recipient::Recipient;
 use super::room_events::RoomWatcher;
 use super::room_membership::{Plane, RoomMembership};
-use crate::state::{IndexEntry, LogPosition, SessionKeys, SessionValue, SocketId, Target};
+use crate::state::{
+    IndexEntry, LogPosition, SessionKeys, SessionValue, SocketId, Target, room_hash,
+};
 
 #[derive(Debug, Default)]
 pub(super) struct Shard {
@@ -31,9 +34,15 @@ pub(super) struct Shard {
     visit: u64,
     /// Usually empty.
     pub(super) watchers: Vec<Arc<dyn RoomWatcher>>,
+    /// Has a count for each key of `slots`, `rooms` and `indexed`.
+    hashes: Arc<LocalHashes>,
 }
 
 impl Shard {
+    pub(super) fn new(hashes: Arc<LocalHashes>) -> Self {
+        Self { hashes, ..Self::default() }
+    }
+
     pub(super) fn recipient(&self, id: &SocketId) -> Option<&Arc<Recipient>> {
         let slot = *self.slots.get(id)?;
         self.sockets[slot as usize].as_ref().map(|socket| &socket.recipient)
@@ -56,6 +65,7 @@ impl Shard {
             None => self.sockets.push(Some(socket)),
         }
         self.slots.insert(id, slot);
+        self.hashes.add(room_hash(id.as_str()));
         self.notify_own_room(id, |watcher, room, id| watcher.joined(room, id));
         for room in rooms {
             self.change(slot, room, |membership| {
@@ -68,6 +78,7 @@ impl Shard {
     /// Removes the socket in `slot` from its rooms and from the index, and frees the slot.
     pub(super) fn vacate(&mut self, slot: u32, id: &SocketId) -> Option<Arc<Recipient>> {
         let socket = self.sockets[slot as usize].take()?;
+        self.hashes.remove(room_hash(id.as_str()));
         self.reindex(slot, socket.session.as_deref(), None);
         self.notify_own_room(*id, |watcher, room, id| watcher.left(room, id));
         for room in &socket.rooms {
@@ -88,16 +99,26 @@ impl Shard {
         if self.keys.is_empty() {
             return;
         }
-        for entry in before.into_iter().flat_map(|session| self.keys.entries(&session.object)) {
-            if let Some(sockets) = self.indexed.get_mut(&entry) {
+        // A value that stays must keep its hash, which other threads read without the shard's lock.
+        let entries = |session: Option<&SessionValue>| -> SmallVec<[IndexEntry; 2]> {
+            session.into_iter().flat_map(|session| self.keys.entries(&session.object)).collect()
+        };
+        let (before, after) = (entries(before), entries(after));
+        for entry in after.iter().filter(|entry| !before.contains(entry)) {
+            let sockets = self.indexed.entry(entry.clone()).or_default();
+            if sockets.is_empty() {
+                self.hashes.add(self.keys.hash_of(entry));
+            }
+            sockets.insert(slot);
+        }
+        for entry in before.iter().filter(|entry| !after.contains(entry)) {
+            if let Some(sockets) = self.indexed.get_mut(entry) {
                 sockets.swap_remove(&slot);
                 if sockets.is_empty() {
-                    self.indexed.remove(&entry);
+                    self.indexed.remove(entry);
+                    self.hashes.remove(self.keys.hash_of(entry));
                 }
             }
-        }
-        for entry in after.into_iter().flat_map(|session| self.keys.entries(&session.object)) {
-            self.indexed.entry(entry).or_default().insert(slot);
         }
     }
 
@@ -127,6 +148,7 @@ impl Shard {
         let mut row = match self.rooms.entry_ref(&**room) {
             RoomEntry::Occupied(row) => row,
             RoomEntry::Vacant(entry) => {
+                self.hashes.add(room_hash(room));
                 entry.insert_entry_with_key((**room).into(), RoomMembers::default())
             }
         };
@@ -163,6 +185,7 @@ impl Shard {
         }
         if is_empty {
             row.remove();
+            self.hashes.remove(room_hash(room));
         }
     }
 
@@ -186,6 +209,7 @@ impl Shard {
             members.swap_remove(&slot);
             if members.is_empty() {
                 self.rooms.remove(room);
+                self.hashes.remove(room_hash(room));
             }
         }
     }

@@ -56,7 +56,7 @@ pub(super) type InboundBroadcast = (NodeId, Broadcast, Reservation);
 /// 6. a shard of `local`
 /// 7. the member counts of a room watcher (`RoomEventWatcher` or `Projection`), and then the locks
 ///    of a projector
-/// 8. an outbox, the pending acks of a socket, the ack collectors, the postponed ends, the replay
+/// 8. an outbox, the hashes of `local`, the pending acks of a socket, the ack collectors, the postponed ends, the replay
 ///    cache, the contents of the proposal queue, or `own` of a socket in `server/`, which
 ///    [`restore`](super::SocketHandler::restore) takes
 ///

@@ -1,9 +1,9 @@
 //! Hands the results of applied changes to this process: effects to its namespaces, answers to its
 //! proposals, and its own registration.
 
-use std::mem;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
+use std::{fmt, mem};
 
 use bytestring::ByteString;
 use foldhash::fast::FixedState;
@@ -12,13 +12,14 @@ use tokio::sync::{mpsc, watch};
 
 use super::delivery_batch::{Delivery, DeliveryBatch, DeliveryEvent, UnhandledBatches};
 use super::in_flight_waiters::InFlightWaiters;
+use super::own_packets::OwnPackets;
 use super::own_registration::RegistrationCell;
 use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::planted::Planted;
 use crate::raft::base::receipt::Receipt;
 use crate::state::{
     Change, Effect, Incarnation, LogChange, LogPosition, Namespace, NodeId, NodeStatus, Owner,
-    State,
+    Packet, State,
 };
 
 /// How many batches may wait for the delivery task of a namespace. If there are more, the apply
@@ -26,14 +27,39 @@ use crate::state::{
 /// the application can make this take long.
 const QUEUED_BATCHES: usize = 256;
 
+/// Whether the delivery task of a namespace may have something to do for a packet or a ticket, if
+/// it has handled everything before.
+pub(crate) type PacketFilter = Arc<dyn Fn(&Packet) -> bool + Send + Sync>;
+
 /// The queue to the delivery task of a namespace.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(super) struct NamespaceQueue {
     sender: mpsc::Sender<DeliveryBatch>,
     unhandled: UnhandledBatches,
+    /// `None` if the task needs every packet, because the namespace has recovery.
+    filter: Option<PacketFilter>,
+}
+
+impl fmt::Debug for NamespaceQueue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NamespaceQueue").finish_non_exhaustive()
+    }
 }
 
 impl NamespaceQueue {
+    /// Whether the task would do nothing for this batch but answer its waiters. To wake the task
+    /// for it would cost far more than this check.
+    pub(super) fn can_skip(&self, batch: &[Delivery]) -> bool {
+        let Some(filter) = self.filter.as_ref().filter(|_| self.unhandled.is_none()) else {
+            return false;
+        };
+        batch.iter().all(|delivery| match &delivery.news {
+            DeliveryEvent::Applied(_, Effect::Packet(packet, _)) => !filter(packet),
+            DeliveryEvent::Applied(_, Effect::SocketGone { .. }) => true,
+            _ => false,
+        })
+    }
+
     /// Waits while the queue is full. Returns the batch if the delivery task has ended.
     pub(super) async fn send(&self, batch: Vec<Delivery>) -> Result<(), Vec<Delivery>> {
         self.sender.send(self.counted_batch(batch)).await.map_err(|unsent| unsent.0.batch)
@@ -62,6 +88,7 @@ pub(crate) struct ApplyOutputs {
     /// so another number belongs to an earlier registration or process.
     boot: AtomicU64,
     pub(crate) waiters: InFlightWaiters,
+    pub(crate) own_packets: OwnPackets,
     pub(crate) registration: RegistrationCell,
     peers: watch::Sender<Arc<[Peer]>>,
     /// All effects up to this log index are in the queues of the namespaces.
@@ -83,6 +110,7 @@ impl ApplyOutputs {
             me,
             boot: AtomicU64::new(0),
             waiters: InFlightWaiters::default(),
+            own_packets: OwnPackets::default(),
             registration: RegistrationCell::default(),
             peers: watch::Sender::new(Arc::new([])),
             handed_over: watch::Sender::new(0),
@@ -115,12 +143,24 @@ impl ApplyOutputs {
         // If the queue is full, the apply task waits, so that no delivery is lost.
         let (sender, receiver) = mpsc::channel(QUEUED_BATCHES);
         let unhandled = UnhandledBatches::default();
-        let queue = NamespaceQueue { sender, unhandled: unhandled.clone() };
+        let queue = NamespaceQueue { sender, unhandled: unhandled.clone(), filter: None };
         self.queues
             .lock()
             .expect("nothing panics while it holds the queues")
             .insert(namespace, queue);
         (receiver, unhandled)
+    }
+
+    /// Declares that a subscribed namespace needs only some packets.
+    pub(crate) fn filter_packets(&self, namespace: &Namespace, filter: PacketFilter) {
+        let mut queues = self.queues.lock().expect("nothing panics while it holds the queues");
+        if let Some(queue) = queues.get_mut(namespace) {
+            queue.filter = Some(filter);
+        }
+    }
+
+    pub(crate) fn has_packet_filter(&self, namespace: &Namespace) -> bool {
+        self.queue(namespace).is_some_and(|queue| queue.filter.is_some())
     }
 
     pub(crate) fn unsubscribe(&self, namespace: &Namespace) {
@@ -155,6 +195,10 @@ impl ApplyOutputs {
     pub(crate) fn has_live_peer(&self) -> bool {
         let is_live = |peer: &Peer| peer.owner.node != self.me && peer.status != NodeStatus::Down;
         self.peers.borrow().iter().any(is_live)
+    }
+
+    pub(crate) fn count_live_nodes(&self) -> usize {
+        self.peers.borrow().iter().filter(|peer| peer.status != NodeStatus::Down).count()
     }
 
     pub(crate) async fn wait_handed_over(&self, index: u64) {

@@ -163,7 +163,7 @@ impl EffectBatch {
         }
         outputs.publish_departures(view.read_state(State::departures_end));
         for (namespace, mut batch) in self.namespaces {
-            if let Some(queue) = outputs.queue(&namespace) {
+            if let Some(queue) = outputs.queue(&namespace).filter(|queue| !queue.can_skip(&batch)) {
                 match queue.send(batch).await {
                     Ok(()) => continue,
                     // The task has ended, because the process is stopping.

@@ -133,6 +133,7 @@ impl StateMachine {
                 result.refused = true;
             }
         }
+        self.outputs.own_packets.unpack(proposer, &mut self.changes);
         for mut change in self.changes.drain(..) {
             self.outputs.planted.shift_backlog(&mut change.effects);
             let position = LogPosition::of(index, first_seq, change.seq);

@@ -23,6 +23,22 @@ pub enum PlantedBug {
     PledgeReadLate,
 }
 
+/// The same for parcels (`ParcelSettings::bug`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ParcelBug {
+    /// A ticket has only the hash of each packet's first room.
+    FirstRoomOnly,
+    /// A node does not look ahead for joins.
+    JoinsIgnored,
+    /// A node that looks ahead takes a room for empty once one socket has left it.
+    LeavesCount,
+    /// Only the sender has a parcel.
+    NoKeeper,
+    /// The sockets of lost packets stay connected.
+    LossIgnored,
+}
+
 /// The bug of this node, if there is one.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Planted(pub(in crate::raft) Option<PlantedBug>);

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use flotilla_proto::parcels;
+use flotilla_proto::parcels::parcels_server::{Parcels, ParcelsServer};
 use flotilla_proto::raft as proto;
 use flotilla_proto::raft::raft_server::{Raft, RaftServer};
 use futures_util::stream::BoxStream;
@@ -9,6 +11,7 @@ use futures_util::{Stream, StreamExt};
 use openraft::raft::{StreamAppendError, StreamAppendResult};
 use proto::propose_reply::Result as Reply;
 use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{debug, warn};
 
@@ -30,7 +33,7 @@ use crate::raft::proposals::batch_timing::Proposer;
 use crate::raft::proposals::leader_client::{AttemptError, propose_here};
 use crate::state::{FeatureLevel, NodeId};
 
-/// The gRPC service of `raft.proto`.
+/// The gRPC services of `raft.proto` and `parcels.proto`.
 #[derive(Clone, Debug)]
 pub(crate) struct RaftService {
     pub(crate) shared: Arc<RaftShared>,
@@ -39,10 +42,12 @@ pub(crate) struct RaftService {
 }
 
 impl RaftService {
-    pub(crate) fn server(self) -> RaftServer<Self> {
-        RaftServer::new(self)
+    pub(crate) fn routes(self) -> Routes {
+        let parcels = ParcelsServer::new(self.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
+        let raft = RaftServer::new(self)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
-            .max_encoding_message_size(MAX_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_MESSAGE_BYTES);
+        Routes::new(raft).add_service(parcels)
     }
 
     /// Refuses calls from other clusters, calls for another node that had this address before, and
@@ -302,6 +307,28 @@ impl Raft for RaftService {
     ) -> Result<Response<proto::PledgeReply>, Status> {
         let reply = membership::pledge(&self.shared, request.into_inner()).await;
         reply.map(Response::new).map_err(|error| Status::internal(error.to_string()))
+    }
+}
+
+#[tonic::async_trait]
+impl Parcels for RaftService {
+    async fn keep(
+        &self,
+        request: Request<parcels::Parcel>,
+    ) -> Result<Response<parcels::Kept>, Status> {
+        self.admit(&request)?;
+        if !self.shared.parcels.keep(request.into_inner()) {
+            return Err(Status::resource_exhausted("this node has too many parcels"));
+        }
+        Ok(Response::new(parcels::Kept {}))
+    }
+
+    async fn fetch(
+        &self,
+        request: Request<parcels::FetchRequest>,
+    ) -> Result<Response<parcels::FetchReply>, Status> {
+        self.admit(&request)?;
+        Ok(Response::new(self.shared.parcels.look_up(request.get_ref())))
     }
 }
 

@@ -8,6 +8,7 @@ use tracing::{info, warn};
 
 use crate::metrics;
 use crate::raft::apply::state_machine::Consensus;
+use crate::raft::network::client_pool::ClientPool;
 use crate::raft::proposals::leader_client::KnownLeader;
 use crate::raft::proposals::single_node::SingleNode;
 
@@ -32,6 +33,7 @@ pub(in crate::raft) async fn watch_leader(
     consensus: Consensus,
     known_leader: watch::Sender<KnownLeader>,
     single_node: Arc<SingleNode>,
+    client_pool: Arc<ClientPool>,
 ) {
     let mut metrics = consensus.server_metrics();
     loop {
@@ -41,6 +43,7 @@ pub(in crate::raft) async fn watch_leader(
             let member = now.membership_config.get_node(&node)?.clone();
             Some((node, member))
         });
+        client_pool.set_roles(now.current_leader, now.membership_config.voter_ids().collect());
         let is_only_voter = now.membership_config.voter_ids().eq([now.id]);
         let next = KnownLeader { leader, term: now.vote.leader_id.term, is_only_voter };
         let members = now.membership_config.nodes().map(|(node, _)| *node);

@@ -20,6 +20,7 @@ use crate::raft::base::cluster_clock::ClusterClock;
 use crate::raft::base::types::MemberInfo;
 use crate::raft::config::{ClusterConfig, RaftConfig};
 use crate::raft::network::client_pool::ClientPool;
+use crate::raft::parcels::Parcels;
 use crate::raft::proposals::ProposalQueue;
 use crate::raft::proposals::batcher::Batcher;
 use crate::raft::proposals::leader_client::{KnownLeader, LeaderClient};
@@ -63,6 +64,7 @@ pub(crate) struct RaftShared {
     pub(crate) known_leader: watch::Receiver<KnownLeader>,
     pub(crate) single_node: Arc<SingleNode>,
     pub(crate) proposals: ProposalQueue,
+    pub(crate) parcels: Arc<Parcels>,
     pub(crate) member_state: MemberState,
     /// Cancelled just before this node tells the leader that it has left.
     pub(crate) has_left: CancellationToken,

@@ -2,9 +2,11 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
+use arc_swap::ArcSwap;
+use flotilla_proto::parcels::parcels_client::ParcelsClient;
 use flotilla_proto::raft::raft_client::RaftClient;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
@@ -30,6 +32,8 @@ pub(crate) const MAX_MESSAGE_BYTES: usize = 64 << 20;
 const MAX_CHANNELS: usize = 1024;
 
 pub(crate) type NodeClient = RaftClient<InterceptedService<Channel, CallMetadata>>;
+
+pub(crate) type ParcelClient = ParcelsClient<InterceptedService<Channel, CallMetadata>>;
 
 /// Adds to each call which cluster and node the caller means, and the feature level that its
 /// messages may use.
@@ -59,15 +63,24 @@ pub(crate) enum ConnectionKind {
     Snapshot,
     /// Proposals, leases, joining.
     Requests,
+    Parcels,
 }
 
-/// Knows the address of each node, and keeps the connections.
+/// A moment behind the membership. Empty until this node has a cluster.
+#[derive(Debug, Default)]
+struct Roles {
+    leader: Option<NodeId>,
+    voters: Vec<NodeId>,
+}
+
+/// Knows the address and the role of each node, and keeps the connections.
 #[derive(Debug)]
 pub(crate) struct ClientPool {
     pub(crate) me: NodeId,
     cluster: AtomicU64,
     takes_part: AtomicBool,
     agreed_level: AgreedLevel,
+    roles: ArcSwap<Roles>,
     dialer: Dialer,
     /// Addresses that the nodes themselves reported. They are newer than the membership if a node
     /// has moved.
@@ -82,6 +95,7 @@ impl ClientPool {
             cluster: AtomicU64::new(cluster),
             takes_part: AtomicBool::new(true),
             agreed_level,
+            roles: ArcSwap::default(),
             dialer,
             addresses: Mutex::default(),
             channels: Mutex::default(),
@@ -105,6 +119,23 @@ impl ClientPool {
         self.takes_part.store(takes_part, Ordering::Release);
     }
 
+    pub(crate) fn set_roles(&self, leader: Option<NodeId>, voters: Vec<NodeId>) {
+        self.roles.store(Arc::new(Roles { leader, voters }));
+    }
+
+    pub(crate) fn leader(&self) -> Option<NodeId> {
+        self.roles.load().leader
+    }
+
+    pub(crate) fn voter_count(&self) -> usize {
+        self.roles.load().voters.len()
+    }
+
+    pub(crate) fn is_learner(&self, node: NodeId) -> bool {
+        let voters = &self.roles.load().voters;
+        !voters.is_empty() && !voters.contains(&node)
+    }
+
     pub(crate) fn learn(&self, node: NodeId, address: &str) {
         let mut addresses = self.addresses.lock().expect("no code panics under this lock");
         addresses.insert(node, address.to_owned());
@@ -122,6 +153,22 @@ impl ClientPool {
         address: &str,
         kind: ConnectionKind,
     ) -> io::Result<NodeClient> {
+        Ok(RaftClient::new(self.member_channel(node, address, kind)?)
+            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_MESSAGE_BYTES))
+    }
+
+    pub(crate) fn parcel_client(&self, node: NodeId, address: &str) -> io::Result<ParcelClient> {
+        let channel = self.member_channel(node, address, ConnectionKind::Parcels)?;
+        Ok(ParcelsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES))
+    }
+
+    fn member_channel(
+        &self,
+        node: NodeId,
+        address: &str,
+        kind: ConnectionKind,
+    ) -> io::Result<InterceptedService<Channel, CallMetadata>> {
         if !self.takes_part() {
             return Err(io::Error::other("this node takes no part in its cluster"));
         }
@@ -131,9 +178,7 @@ impl ClientPool {
             to: AsciiMetadataValue::from(node),
             feature_level: AsciiMetadataValue::from(self.agreed_level.get().number()),
         };
-        Ok(RaftClient::with_interceptor(channel, identify)
-            .max_decoding_message_size(MAX_MESSAGE_BYTES)
-            .max_encoding_message_size(MAX_MESSAGE_BYTES))
+        Ok(InterceptedService::new(channel, identify))
     }
 
     /// A client for the node at `address`, whichever node that is.

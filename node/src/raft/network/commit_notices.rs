@@ -1,14 +1,29 @@
-//! Sends a commit notice together with the next batch, if that batch is waiting already.
+//! Saves commit notices, by sending the commit together with entries.
 //!
-//! A commit notice is a request without entries. The next request carries the commit index too, so
-//! it can replace the notice. Without this, a replicated message to one client costs a sixth more
-//! CPU time on three nodes.
+//! A commit notice is a request without entries. Any other request carries the commit index too, so
+//! it can replace the notice.
+//!
+//! - A notice waits for the next batch, if that batch is waiting already. Without this, a
+//!   replicated message to one client costs a sixth more CPU time on three nodes.
+//! - Entries for a learner wait for their commit, before which the learner cannot apply them anyway.
+//!   This halves the leader's messages to learners.
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _, stream};
+use openraft::raft::AppendEntriesRequest;
 use tokio::time::{Instant, timeout_at};
+
+use crate::raft::base::types::TypeConfig;
+
+/// How long entries wait for their commit at most. A learner that has just become a voter may be
+/// needed for it.
+const MAX_HOLD: Duration = Duration::from_millis(10);
+
+type Request = AppendEntriesRequest<TypeConfig>;
 
 /// The view that the network has of the batcher.
 pub(crate) trait WaitingBatch: fmt::Debug + Send + Sync {
@@ -38,11 +53,77 @@ pub(super) fn merge_notices<T: Send>(
     })
 }
 
+/// Forwards the requests for one follower. While it `is_learner`, entries leave with their commit.
+pub(super) fn hold_until_committed(
+    requests: impl Stream<Item = Request> + Send + Unpin,
+    is_learner: impl Fn() -> bool + Send,
+) -> impl Stream<Item = Request> + Send {
+    let held = VecDeque::<(Instant, Request)>::new();
+    let state = (requests.enumerate().fuse(), held, is_learner);
+    stream::unfold(state, |(mut requests, mut held, is_learner)| async move {
+        loop {
+            let next = match held.front() {
+                None => requests.next().await,
+                Some((_, first)) if is_committed(first) => break,
+                Some((until, _)) => timeout_at(*until, requests.next()).await.ok().flatten(),
+            };
+            let Some((number, request)) = next else { break };
+            // The first request finds out where the follower's log ends.
+            if held.is_empty() && (number == 0 || is_committed(&request) || !is_learner()) {
+                return Some((request, (requests, held, is_learner)));
+            }
+            for (_, earlier) in &mut held {
+                earlier.leader_commit = request.leader_commit;
+            }
+            if !request.entries.is_empty() {
+                held.push_back((Instant::now() + MAX_HOLD, request));
+            }
+        }
+        let (_, request) = held.pop_front()?;
+        Some((request, (requests, held, is_learner)))
+    })
+}
+
+fn is_committed(request: &Request) -> bool {
+    let commit = request.leader_commit.map(|commit| commit.index);
+    request.entries.last().map(|last| last.log_id.index) <= commit
+}
+
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use openraft::entry::RaftEntry as _;
 
     use super::*;
+    use crate::raft::base::types::{Entry, LogId, Vote};
+
+    /// Each request is the index of its entry, or 0, and the commit index.
+    async fn held(requests: &[(u64, u64)], is_learner: bool) -> Vec<(u64, u64)> {
+        let id = |index| LogId::new_term_index(1, index);
+        let requests = requests.iter().map(|&(entry, commit)| Request {
+            vote: Vote::new_committed(1, 1),
+            prev_log_id: None,
+            entries: (entry > 0).then(|| Entry::new_blank(id(entry))).into_iter().collect(),
+            leader_commit: Some(id(commit)),
+        });
+        let requests = stream::iter(requests).chain(stream::pending());
+        let sent = hold_until_committed(requests, || is_learner).map(|request| {
+            let entry = request.entries.first().map_or(0, |entry| entry.log_id.index);
+            (entry, request.leader_commit.unwrap().index)
+        });
+        sent.take_until(tokio::time::sleep(10 * MAX_HOLD)).collect().await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn learner_gets_each_entry_with_its_commit() {
+        let requests = [(1, 0), (0, 1), (2, 1), (0, 2), (3, 2), (4, 2), (5, 3), (0, 5)];
+        assert_eq!(held(&requests, false).await, requests);
+        assert_eq!(held(&requests, true).await, [(1, 0), (0, 1), (2, 2), (3, 3), (4, 5), (5, 5)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn entry_leaves_without_its_commit_if_that_does_not_come() {
+        assert_eq!(held(&[(1, 0), (2, 0), (0, 1)], true).await, [(1, 0), (2, 1)]);
+    }
 
     impl WaitingBatch for bool {
         fn expected_by(&self) -> Option<Instant> {

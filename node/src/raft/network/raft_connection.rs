@@ -22,7 +22,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::client_pool::{ClientPool, ConnectionKind, NodeClient};
-use super::commit_notices::{WaitingBatch, merge_notices};
+use super::commit_notices::{WaitingBatch, hold_until_committed, merge_notices};
 use super::wire;
 use crate::raft::base::types::{MemberInfo, Snapshot, TypeConfig, Vote};
 use crate::state::NodeId;
@@ -222,6 +222,8 @@ impl NetStreamAppend<TypeConfig> for RaftConnection {
                 let result = result.map_err(|elapsed| unreachable(&elapsed))??;
                 return Ok(stream::iter([Ok(result)]).boxed());
             }
+            let (client_pool, target) = (self.client_pool.clone(), self.target);
+            let input = hold_until_committed(input, move || client_pool.is_learner(target)).boxed();
             let input =
                 merge_notices(input, |request| request.entries.is_empty(), self.batch.clone());
             match open_append(self.client(self.kind), input, option.soft_ttl()).await {

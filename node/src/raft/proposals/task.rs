@@ -24,6 +24,7 @@ use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::planted::PlantedBug;
 use crate::raft::base::types::ProposalResult;
 use crate::raft::network::wire::encode_proposal;
+use crate::raft::parcels::Parcels;
 use crate::state::{Incarnation, LogProposal, NodeId, Owner};
 
 /// After this time without an answer, the task proposes the same bytes again, perhaps to another
@@ -38,6 +39,7 @@ pub(crate) struct ProposeTask<P> {
     registration: watch::Receiver<OwnRegistration>,
     batcher: Arc<Batcher>,
     leader: P,
+    parcels: Option<Arc<Parcels>>,
     /// Returns milliseconds since the Unix epoch.
     clock: Clock,
     /// The incarnation to which `next_seq` belongs.
@@ -86,10 +88,16 @@ impl<P: Propose> ProposeTask<P> {
             registration,
             batcher,
             leader,
+            parcels: None,
             clock,
             incarnation: 0,
             next_seq: 1,
         }
+    }
+
+    /// Lets packets travel beside the log.
+    pub(crate) fn with_parcels(self, parcels: Arc<Parcels>) -> Self {
+        Self { parcels: Some(parcels), ..self }
     }
 
     pub(crate) async fn run(mut self, stop: CancellationToken) {
@@ -129,7 +137,7 @@ impl<P: Propose> ProposeTask<P> {
                         refuse(ended, FailureCause::DeclaredDead);
                     }
                     if !queued.is_empty() {
-                        return self.number_changes(incarnation, queued);
+                        return self.number_changes(incarnation, queued).await;
                     }
                     if has_taken {
                         continue;
@@ -146,9 +154,13 @@ impl<P: Propose> ProposeTask<P> {
         }
     }
 
-    /// Gives the changes their sequence numbers, registers their waiters, and encodes the
-    /// proposal.
-    fn number_changes(&mut self, incarnation: Incarnation, queued: Vec<QueuedChange>) -> InFlight {
+    /// Gives the changes their sequence numbers, registers their waiters, sends a parcel if that
+    /// pays, and encodes the proposal.
+    async fn number_changes(
+        &mut self,
+        incarnation: Incarnation,
+        queued: Vec<QueuedChange>,
+    ) -> InFlight {
         if self.incarnation != incarnation {
             self.incarnation = incarnation;
             self.next_seq = 1;
@@ -160,19 +172,23 @@ impl<P: Propose> ProposeTask<P> {
         let (changes, waiters): (Vec<_>, Vec<_>) =
             queued.into_iter().map(|each| (each.change, each.waiter)).unzip();
         self.outputs.waiters.set(incarnation, first_seq, waiters);
+        let proposer = Owner { node: self.me, incarnation };
         if self.outputs.planted.has(PlantedBug::DeliveryBeforeCommit) {
-            self.outputs.deliver_before_commit(Owner { node: self.me, incarnation }, &changes);
+            self.outputs.deliver_before_commit(proposer, &changes);
         }
-        let proposal = LogProposal {
+        let mut proposal = LogProposal {
             node: self.me,
             incarnation,
             first_seq,
             stamp_ms: (self.clock)(),
             changes,
         };
-        let bytes = encode_proposal(&proposal);
         let changes = proposal.changes.len() as u32;
         let started = Instant::now();
+        if let Some(parcels) = &self.parcels {
+            self.outputs.own_packets.set(proposer, parcels.pack(&mut proposal).await);
+        }
+        let bytes = encode_proposal(&proposal);
         InFlight { incarnation, last_seq, bytes, changes, deadline, started, persists }
     }
 

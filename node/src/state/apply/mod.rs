@@ -23,7 +23,8 @@ use socket_changes::RoomAction;
 /// One change that was applied.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Applied {
-    /// The change's sequence number. The proposer recognizes its change by this number.
+    /// The change's sequence number, or the last of a ticket. The proposer recognizes its change by
+    /// this number.
     pub seq: u64,
     pub outcome: Outcome,
     pub effects: Effects,
@@ -77,27 +78,31 @@ impl State {
         if first_seq > expected {
             return Verdict::Gap { expected };
         }
-        let skipped =
-            usize::try_from(expected - first_seq).unwrap_or(usize::MAX).min(changes.len());
         let mut context =
             ChangeContext { owner, stamp_ms, position: LogPosition { index, position: 0 } };
-        let mut last_seq = expected - 1;
-        // How many of the next changes belong to a call that the state has refused.
+        let (mut next_seq, mut skipped) = (first_seq, 0);
+        // How many of the next sequence numbers belong to a call that the state has refused.
         let mut refused = 0;
-        for change in changes.into_iter().skip(skipped) {
-            last_seq += 1;
-            context.position = LogPosition::of(index, first_seq, last_seq);
+        for change in changes {
+            let (is_new, count) = (next_seq >= expected, change.seq_count());
+            next_seq += count;
+            if !is_new {
+                skipped += 1;
+                continue;
+            }
+            let seq = next_seq - 1;
+            context.position = LogPosition::of(index, first_seq, seq);
             let mut effects = Effects::new();
             let outcome = if refused > 0 {
-                refused -= 1;
+                refused -= count.min(refused);
                 Outcome::Applied
             } else {
                 self.applied[change.kind()] += 1;
                 self.apply_log_change(context, change, &mut refused, &mut effects)
             };
-            applied.push(Applied { seq: last_seq, outcome, effects });
+            applied.push(Applied { seq, outcome, effects });
         }
-        self.nodes.set_last_seq(node, last_seq);
+        self.nodes.set_last_seq(node, next_seq.max(expected) - 1);
         Verdict::Applied { skipped }
     }
 
@@ -111,7 +116,7 @@ impl State {
         &mut self,
         context: ChangeContext,
         change: LogChange,
-        refused: &mut u32,
+        refused: &mut u64,
         effects: &mut Effects,
     ) -> Outcome {
         match change {
@@ -123,10 +128,15 @@ impl State {
                 effects.push(Effect::Packet(Box::new(notice.into_packet()), context.owner));
                 Outcome::Applied
             }
+            LogChange::Ticket(ticket) => {
+                self.note_unkept_packets(&ticket.namespace, context.position);
+                effects.push(Effect::Packet(Box::new(ticket.into_packet()), context.owner));
+                Outcome::Applied
+            }
             LogChange::Once(once) => {
                 let verdict = self.once_keys.admit(&once, context.stamp_ms);
                 if verdict != OnceVerdict::First {
-                    *refused = once.count;
+                    *refused = once.count.into();
                 }
                 verdict.into_outcome()
             }

@@ -29,7 +29,7 @@ impl FeatureLevel {
     pub const SECOND: Self = Self(2);
 
     /// Adds the changes in `log_change.rs`, and snapshots of format 6. The gateway's notices are
-    /// protobuf messages.
+    /// protobuf messages. Nodes answer the calls of `parcels.proto`.
     pub const THIRD: Self = Self(3);
 
     /// The highest level that this version supports.

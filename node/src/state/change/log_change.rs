@@ -8,7 +8,8 @@ use super::feature_level::FeatureLevel;
 use super::notice::AddressedNotice;
 use super::outcome::Outcome;
 use super::target::Target;
-use super::{Change, Incarnation, Namespace, NodeId, Proposal};
+use super::ticket::Ticket;
+use super::{Change, Incarnation, Namespace, NodeId, Packet, Proposal};
 
 /// A [`Proposal`] that may have changes of any feature level.
 #[derive(Clone, Debug, PartialEq)]
@@ -34,6 +35,7 @@ pub(crate) enum LogChange {
     },
     /// Gives a bucket of placement keys to a worker, unless it has one.
     PlaceBucket(u16),
+    Ticket(Box<Ticket>),
 }
 
 /// Makes the state skip the next `count` changes of the proposal, if it knows `key`.
@@ -123,7 +125,8 @@ pub(crate) enum WorkerStep {
 }
 
 /// Add new kinds at the end: a snapshot stores one counter for each kind, in this order.
-const NEWER_KINDS: [&str; 5] = ["notice", "once", "session_merge", "worker", "place_bucket"];
+const NEWER_KINDS: [&str; 6] =
+    ["notice", "once", "session_merge", "worker", "place_bucket", "ticket"];
 
 impl LogChange {
     pub(crate) const KIND_COUNT: usize = Change::KINDS.len() + NEWER_KINDS.len();
@@ -141,6 +144,7 @@ impl LogChange {
             Self::SessionMerge(_) => 2,
             Self::Worker { .. } => 3,
             Self::PlaceBucket(_) => 4,
+            Self::Ticket(_) => 5,
         };
         Change::KINDS.len() + newer
     }
@@ -157,7 +161,8 @@ impl LogChange {
             | Self::Once(_)
             | Self::SessionMerge(_)
             | Self::Worker { .. }
-            | Self::PlaceBucket(_) => FeatureLevel::THIRD,
+            | Self::PlaceBucket(_)
+            | Self::Ticket(_) => FeatureLevel::THIRD,
         }
     }
 
@@ -166,7 +171,28 @@ impl LogChange {
         match self {
             Self::Released(change) => change.is_wide(),
             Self::SessionMerge(merge) => !merge.target.is_by_id(),
-            Self::Notice(_) | Self::Once(_) | Self::Worker { .. } | Self::PlaceBucket(_) => false,
+            Self::Notice(_)
+            | Self::Once(_)
+            | Self::Worker { .. }
+            | Self::PlaceBucket(_)
+            | Self::Ticket(_) => false,
+        }
+    }
+
+    /// How many sequence numbers the change takes.
+    pub(crate) fn seq_count(&self) -> u64 {
+        match self {
+            Self::Ticket(ticket) => ticket.packet_count() as u64,
+            _ => 1,
+        }
+    }
+
+    /// `None` unless this is a packet or a notice.
+    pub(crate) fn into_packet(self) -> Option<Box<Packet>> {
+        match self {
+            Self::Released(Change::Packet(packet)) => Some(packet),
+            Self::Notice(notice) => Some(Box::new(notice.into_packet())),
+            _ => None,
         }
     }
 }

@@ -9,6 +9,7 @@ pub(super) mod notice;
 pub(super) mod outcome;
 pub(super) mod session_value;
 pub(super) mod target;
+pub(super) mod ticket;
 
 use bytestring::ByteString;
 use smallvec::SmallVec;

@@ -108,6 +108,14 @@ impl State {
         Arc::make_mut(window).push(context.position, context.stamp_ms, packet, has_members);
     }
 
+    /// Packets have passed beside the log, so no client can recover from an earlier position. A
+    /// node sends these only if its own settings give the namespace no recovery.
+    pub(super) fn note_unkept_packets(&mut self, namespace: &Namespace, position: LogPosition) {
+        let Some(window) = self.windows.get_mut(namespace) else { return };
+        let sockets = &self.sockets;
+        Arc::make_mut(window).evict_up_to(position, |room| sockets.room(namespace, room).is_some());
+    }
+
     /// Records which of the rooms the socket is now in, and which it has left.
     pub(super) fn note_rooms(&mut self, id: &SocketBits, rooms: &Rooms, position: LogPosition) {
         if self.windows.is_empty() {

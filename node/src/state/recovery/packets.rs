@@ -329,6 +329,18 @@ impl RecoveryWindow {
         }
     }
 
+    /// Evicts all packets, and counts one to all sockets as evicted at `position`.
+    pub(super) fn evict_up_to(
+        &mut self,
+        position: LogPosition,
+        has_members: impl Fn(&str) -> bool,
+    ) {
+        while !self.packets.is_empty() {
+            self.evict(&has_members);
+        }
+        self.all.evicted.note(position, None);
+    }
+
     fn evict(&mut self, has_members: impl Fn(&str) -> bool) {
         let Some(packet) = self.packets.pop_front() else { return };
         let number = self.first;

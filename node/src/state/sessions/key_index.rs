@@ -9,6 +9,7 @@ use serde_json::{Map, Value};
 
 use crate::state::change::id::SessionBits;
 use crate::state::change::target::SessionFilter;
+use crate::state::change::ticket::TargetHash;
 
 /// The keys that have an index, in a fixed order. A filter with one of these keys does not have to
 /// visit every socket.
@@ -55,6 +56,30 @@ impl SessionKeys {
 
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    pub(crate) fn contains(&self, key: &str) -> bool {
+        self.0.iter().any(|name| **name == *key)
+    }
+
+    pub(crate) fn name_of(&self, entry: &IndexEntry) -> &str {
+        &self.0[usize::from(entry.key)]
+    }
+
+    /// The same on all nodes that index this key, whatever their other keys are.
+    pub(crate) fn hash_of(&self, entry: &IndexEntry) -> TargetHash {
+        let mut hasher = crc32fast::Hasher::new();
+        hasher.update(self.name_of(entry).as_bytes());
+        // No text has the bytes that tell the kinds apart.
+        let (kind, value): (u8, &[u8]) = match &entry.value {
+            Scalar::Null => (0xfc, &[]),
+            Scalar::Bool(value) => (0xfd, &[u8::from(*value)]),
+            Scalar::Number(bits) => (0xfe, &bits.to_le_bytes()),
+            Scalar::Text(text) => (0xff, text.as_bytes()),
+        };
+        hasher.update(&[kind]);
+        hasher.update(value);
+        hasher.finalize()
     }
 
     /// The index entries of a session.

@@ -28,6 +28,7 @@ use crate::raft::membership::raft_shared::{QuorumWatch, RaftShared};
 use crate::raft::membership::{LeaderState, MemberState, run_leader_tasks, run_member_tasks};
 use crate::raft::network::client_pool::ClientPool;
 use crate::raft::network::raft_connection::ConnectionFactory;
+use crate::raft::parcels::Parcels;
 use crate::raft::proposals::batcher::Batcher;
 use crate::raft::proposals::leader_client::{KnownLeader, LeaderClient};
 use crate::raft::proposals::{ProposalQueue, ProposeTask, QueueLimits};
@@ -113,6 +114,12 @@ async fn build(
     let (quorum_sender, quorum_watch) = watch::channel(QuorumWatch::default());
     let (leader_sender, known_leader) = watch::channel(KnownLeader::default());
     let proposals = ProposalQueue::new(queue_limits(&options.raft), agreed_level);
+    let parcels = Arc::new(Parcels::new(
+        client_pool.clone(),
+        view.clone(),
+        outputs.clone(),
+        options.cluster.lease,
+    ));
     let shared = Arc::new(RaftShared {
         me: identity.node,
         findings: Findings::new(&options.name),
@@ -132,6 +139,7 @@ async fn build(
         single_node: Arc::default(),
         member_state: MemberState::new(options.cluster.lease, proposals.clone()),
         proposals,
+        parcels,
         quorum_watch,
         leader_state: LeaderState::new(options.cluster.lease),
         has_left: CancellationToken::new(),
@@ -169,7 +177,12 @@ fn spawn_tasks(
     let single_node = shared.single_node.clone();
     let following = run_until(
         stop.clone(),
-        watch_leader(shared.consensus.clone(), known_leader, single_node.clone()),
+        watch_leader(
+            shared.consensus.clone(),
+            known_leader,
+            single_node.clone(),
+            shared.client_pool.clone(),
+        ),
     );
     tasks.spawn(async move {
         following.await;
@@ -180,6 +193,10 @@ fn spawn_tasks(
         tasks.spawn(keep_log_mark(path.clone(), shared.me, log.clone(), stop.clone()));
     }
     tasks.spawn(propose_task(shared).run(stop.clone()));
+    tasks.spawn(run_until(stop.clone(), {
+        let shared = shared.clone();
+        async move { shared.parcels.sweep(|| shared.has_lease()).await }
+    }));
     tasks.spawn({
         let (shared, stop) = (shared.clone(), stop.clone());
         async move { run_member_tasks(&shared, stop).await }
@@ -202,6 +219,7 @@ fn propose_task(shared: &RaftShared) -> ProposeTask<LeaderClient> {
         shared.leader_client(),
         Arc::new(move || clock.now_ms()),
     )
+    .with_parcels(shared.parcels.clone())
 }
 
 async fn run_until(stop: CancellationToken, task: impl Future<Output = ()>) {

@@ -11,7 +11,7 @@ use crate::socketio::Payload;
 use crate::state::{
     AddressedNotice, Change, FeatureLevel, LogChange, LogPosition, NodeUp, Once, Packet, Pid,
     RecoveryTerms, SessionEdit, SessionFilter, SessionId, SessionMerge, SocketClaim, SocketId,
-    SocketUp, Target, WorkerStep,
+    SocketUp, Target, Ticket, WorkerStep,
 };
 
 pub(super) fn change_to_wire(change: &LogChange) -> proto::Change {
@@ -43,6 +43,7 @@ pub(super) fn change_to_wire(change: &LogChange) -> proto::Change {
             };
             Kind::Worker(proto::WorkerChange { agent: *agent, step: Some(step) })
         }
+        LogChange::Ticket(ticket) => Kind::Ticket(ticket.to_wire()),
         LogChange::PlaceBucket(bucket) => {
             Kind::PlaceBucket(proto::PlaceBucket { bucket: (*bucket).into() })
         }
@@ -158,6 +159,10 @@ pub(super) fn change_from_wire(change: proto::Change) -> Result<LogChange, WireE
         Kind::Once(proto::Once { key, digest, count }) => {
             let key = key[..].try_into().map_err(|_| WireError::Invalid("idempotency key"))?;
             return Ok(LogChange::Once(Once { key, digest, count }));
+        }
+        Kind::Ticket(ticket) => {
+            let ticket = Ticket::from_wire(ticket).ok_or(WireError::Invalid("ticket"))?;
+            return Ok(LogChange::Ticket(Box::new(ticket)));
         }
         Kind::SessionMerge(merge) => return merge_from_wire(merge),
         Kind::Worker(worker) => return worker_from_wire(worker),
@@ -416,6 +421,7 @@ pub(super) mod tests {
             worker(WorkerStep::Draining),
             worker(WorkerStep::Gone { may_return: true }),
             LogChange::PlaceBucket(u16::MAX),
+            LogChange::Ticket(Box::new(Ticket::for_rooms(&[&["a"], &["b", "ü"]]))),
         ];
         let released = vec![
             Change::NodeUp(Box::new(NodeUp {

@@ -1,6 +1,7 @@
 //! Bounds the size of a change in a log entry, without encoding it.
 
 use bytestring::ByteString;
+use prost::Message as _;
 
 use crate::state::{Change, FIELD_HEADER_BYTES, LogChange, WorkerStep};
 
@@ -26,6 +27,7 @@ pub(crate) fn max_change_wire_bytes(change: &LogChange) -> usize {
         LogChange::Worker { step: WorkerStep::Up { application, .. }, .. } => {
             field(application.len())
         }
+        LogChange::Ticket(ticket) => ticket.to_wire().encoded_len(),
         LogChange::Once(_) | LogChange::Worker { .. } | LogChange::PlaceBucket(_) => 0,
     };
     CHANGE_BYTES + variable_bytes
@@ -117,6 +119,7 @@ mod tests {
             LogChange::Worker { step: WorkerStep::Up { application, .. }, .. } => {
                 return *application = text;
             }
+            LogChange::Ticket(ticket) => return ticket.namespace = text,
             LogChange::Once(_) | LogChange::Worker { .. } | LogChange::PlaceBucket(_) => return,
         };
         match change {

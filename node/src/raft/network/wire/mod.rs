@@ -15,7 +15,7 @@ pub(crate) use entry::{
     meta_to_wire, transfer_from_wire, transfer_to_wire, vote_from_wire, vote_reply_from_wire,
     vote_reply_to_wire, vote_request_from_wire, vote_request_to_wire, vote_to_wire,
 };
-pub(crate) use proposal::{decode_proposal, encode_proposal};
+pub(crate) use proposal::{decode_change, decode_proposal, encode_change, encode_proposal};
 
 use crate::state::FeatureLevel;
 

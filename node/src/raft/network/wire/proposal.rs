@@ -169,7 +169,12 @@ fn decode_rooms(bytes: &Bytes, mut change: &[u8]) -> Option<Change> {
     }
 }
 
-fn decode_change(bytes: Bytes) -> Result<LogChange, WireError> {
+/// Encodes one change by itself, as a parcel has it.
+pub(crate) fn encode_change(change: &LogChange) -> Bytes {
+    change_to_wire(change).encode_to_vec().into()
+}
+
+pub(crate) fn decode_change(bytes: Bytes) -> Result<LogChange, WireError> {
     let change = proto::Change::decode(bytes.clone()).map_err(|_| WireError::Malformed)?;
     match (&change.kind, decode_key(&mut &bytes[..])) {
         // protobuf skips a kind that it does not know. The number of the field tells which kind it

@@ -1,0 +1,83 @@
+//! The packets that the tickets of this node's proposal in flight stand for.
+//!
+//! The apply task puts them back in place of the tickets. So this node fetches none of its own
+//! packets, and answers the receipt of each one right after it.
+
+use std::mem;
+use std::sync::{Mutex, MutexGuard};
+
+use crate::state::{Applied, Effect, Effects, Outcome, Owner, Packet};
+
+/// The packets of one ticket.
+#[derive(Debug)]
+pub(crate) struct PackedRun {
+    pub(crate) first_seq: u64,
+    #[expect(clippy::vec_box, reason = "changes and effects have their packets in boxes")]
+    pub(crate) packets: Vec<Box<Packet>>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct OwnPackets(Mutex<Option<(Owner, Vec<PackedRun>)>>);
+
+impl OwnPackets {
+    /// Must be called for each proposal, before it is sent.
+    pub(crate) fn set(&self, proposer: Owner, runs: Vec<PackedRun>) {
+        *self.lock() = (!runs.is_empty()).then_some((proposer, runs));
+    }
+
+    /// If `changes` are the results of the proposal in flight, replaces the result of each ticket
+    /// by one for each of its packets.
+    pub(super) fn unpack(&self, proposer: Owner, changes: &mut Vec<Applied>) {
+        let is_applied = |(own, runs): &mut (Owner, Vec<PackedRun>)| {
+            *own == proposer && changes.last().is_some_and(|last| last.seq >= runs[0].first_seq)
+        };
+        let Some((_, runs)) = self.lock().take_if(is_applied) else { return };
+        let mut runs = runs.into_iter().peekable();
+        for change in mem::take(changes) {
+            let Some(run) = runs.next_if(|run| run.first_seq <= change.seq) else {
+                changes.push(change);
+                continue;
+            };
+            changes.extend((run.first_seq..).zip(run.packets).map(|(seq, packet)| {
+                let mut effects = Effects::new();
+                // A ticket that the state has skipped has no effect.
+                if !change.effects.is_empty() {
+                    effects.push(Effect::Packet(packet, proposer));
+                }
+                Applied { seq, outcome: Outcome::Applied, effects }
+            }));
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<(Owner, Vec<PackedRun>)>> {
+        self.0.lock().expect("nothing panics while it holds the packets")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::Ticket;
+
+    const ME: Owner = Owner { node: 1, incarnation: 1 };
+
+    #[test]
+    fn each_packet_gets_its_number_and_the_fate_of_its_ticket() {
+        let packet = || Box::new(Ticket::for_rooms(&[&["a"]]).into_packet());
+        let applied = |seq, has_effect: bool| {
+            let effects = has_effect.then(|| Effect::Packet(packet(), ME)).into_iter().collect();
+            Applied { seq, outcome: Outcome::Applied, effects }
+        };
+        let own = OwnPackets::default();
+        own.set(
+            ME,
+            [2, 4].map(|first_seq| PackedRun { first_seq, packets: vec![packet(); 2] }).into(),
+        );
+        let mut changes = vec![applied(1, false), applied(3, false), applied(5, true)];
+        own.unpack(Owner { node: 2, ..ME }, &mut changes);
+        own.unpack(ME, &mut Vec::new());
+        assert_eq!(changes.len(), 3);
+        own.unpack(ME, &mut changes);
+        assert_eq!(changes, (1..=5).map(|seq| applied(seq, seq > 3)).collect::<Vec<_>>());
+    }
+}
