@@ -178,19 +178,19 @@ pub(super) trait GaugeValue<T> {
     fn rows(&self) -> Rows<T>;
 }
 
-impl GaugeValue<u64> for u64 {
-    fn rows(&self) -> Rows<u64> {
+impl GaugeValue<Self> for u64 {
+    fn rows(&self) -> Rows<Self> {
         vec![("", *self)]
     }
 }
 
-impl GaugeValue<f64> for f64 {
-    fn rows(&self) -> Rows<f64> {
+impl GaugeValue<Self> for f64 {
+    fn rows(&self) -> Rows<Self> {
         vec![("", *self)]
     }
 }
 
-impl<T: From<bool>> GaugeValue<T> for bool {
+impl<T: From<Self>> GaugeValue<T> for bool {
     fn rows(&self) -> Rows<T> {
         vec![("", T::from(*self))]
     }
