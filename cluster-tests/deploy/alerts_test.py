@@ -1,0 +1,215 @@
+"""Each alert of deploy/alerts.yml, with `promtool test rules`: exactly which alerts fire for a fault, and for which cluster."""
+
+import re
+import shutil
+import subprocess
+import tempfile
+import unittest
+from pathlib import Path
+
+import yaml
+
+ROOT = Path(__file__).resolve().parents[2]
+RULES = ROOT / "deploy/alerts.yml"
+
+CHAT = {"job": "flotilla", "namespace": "chat"}
+# Healthy clusters in the same Prometheus. Each differs from CHAT in one label.
+NEIGHBOURS = [{**CHAT, "namespace": "game"}, {**CHAT, "job": "other"}, {**CHAT, "cluster": "west"}]
+
+VOTERS, LEARNERS = 'flotilla_members{role="voter"}', 'flotilla_members{role="learner"}'
+VOTERS_DOWN, LEARNERS_DOWN = 'flotilla_members_down{role="voter"}', 'flotilla_members_down{role="learner"}'
+EXPIRY = 'flotilla_certificate_expiry_timestamp_seconds{setting="listen.tls.certificate"}'
+COVERAGE = "flotilla_recovery_window_coverage_ratio"
+NEWER_THAN_0_1_1 = [VOTERS, LEARNERS, VOTERS_DOWN, LEARNERS_DOWN, EXPIRY, COVERAGE, "flotilla_gateway_enabled"]
+
+# A series has a value for each minute. Faults begin at minute FAULT.
+FAULT, MINUTES, DAY = 10, 80, 86400
+
+
+def steady(value):
+    return [value] * MINUTES
+
+
+def then(before, *after):
+    """`before` until the fault, then the values of `after`, of which the last one stays. None ends the series."""
+    return ([before] * FAULT + list(after) + steady(after[-1]))[:MINUTES]
+
+
+def growing(step):
+    return [minute * step for minute in range(MINUTES)]
+
+
+def healthy(count=3):
+    """The series of each node of a cluster. The first node leads, and the first three vote."""
+    values = {"up": 1, "flotilla_peers_up": count - 1, VOTERS: 3, LEARNERS: count - 3, VOTERS_DOWN: 0, LEARNERS_DOWN: 0}
+    values |= {"flotilla_workers": 0, "flotilla_gateway_enabled": 0, EXPIRY: 60 * DAY, COVERAGE: 1}
+    node = {name: steady(value) for name, value in values.items()}
+    node |= {"flotilla_raft_commit_index": growing(100), "flotilla_raft_applied_index": growing(100)}
+    return [{**node, "flotilla_raft_is_leader": steady(int(number == 0))} for number in range(count)]
+
+
+def change(nodes, series):
+    for node in nodes:
+        node.update(series)
+    return nodes
+
+
+def lose(nodes, count, *, discovered):
+    """The last nodes stop. A fixed target stays with `up` 0; discovery drops the target."""
+    for node in nodes[-count:]:
+        node.update({name: values[:FAULT] + [None] * (MINUTES - FAULT) for name, values in node.items()})
+        if not discovered:
+            node["up"] = then(1, 0)
+    change(nodes[:-count], {"flotilla_peers_up": then(len(nodes) - 1, len(nodes) - 1 - count)})
+    return nodes
+
+
+def of_0_1_1(nodes):
+    return [{name: values for name, values in node.items() if name not in NEWER_THAN_0_1_1} for node in nodes]
+
+
+def braces(labels, more=""):
+    return "{" + more + ",".join(f'{name}="{value}"' for name, value in labels.items()) + "}"
+
+
+def input_series(labels, nodes):
+    for number, node in enumerate(nodes):
+        for series, values in node.items():
+            name, _, own = series.replace("}", ",").partition("{")
+            text = " ".join("stale" if value is None else str(value) for value in values)
+            yield {"series": name + braces({**labels, "instance": f"n{number}"}, own), "values": text}
+
+
+@unittest.skipUnless(shutil.which("promtool"), "needs promtool, of Debian's package prometheus")
+class Alerts(unittest.TestCase):
+    def check(self, nodes, expected, labels=CHAT, neighbours=NEIGHBOURS):
+        """`expected` has the names of all alerts that fire, by the minutes since the fault. By default, none fires before it."""
+        series = list(input_series(labels, nodes))
+        for neighbour in neighbours:
+            series += input_series(neighbour, change(healthy(), {"flotilla_workers": steady(1), "flotilla_gateway_enabled": steady(1)}))
+        tests = [
+            {
+                "expr": 'group by (alertname, cluster, namespace, job) (ALERTS{alertstate="firing"})',
+                "eval_time": f"{FAULT + minute}m",
+                "exp_samples": [{"labels": braces({**labels, "alertname": f"Flotilla{name}"}), "value": 1} for name in names.split()],
+            }
+            for minute, names in ({-1: ""} | expected).items()
+        ]
+        test = {"interval": "1m", "input_series": series, "promql_expr_test": tests}
+        with tempfile.NamedTemporaryFile("w", suffix=".yml") as file:
+            yaml.safe_dump({"rule_files": [str(RULES)], "tests": [test]}, file)
+            file.flush()
+            ran = subprocess.run(["promtool", "test", "rules", file.name], capture_output=True, text=True, timeout=120)
+        self.assertEqual(ran.returncode, 0, ran.stdout + ran.stderr)
+
+    def check_one_node(self, series, expected):
+        nodes = healthy()
+        nodes[1].update(series)
+        self.check(nodes, expected)
+
+    def test_each_alert_has_a_test_and_a_paragraph_in_the_runbook(self):
+        alerts = set(re.findall(r"alert: Flotilla(\w+)", RULES.read_text()))
+        self.assertEqual(set(re.findall(r"^### Flotilla(\w+)", (ROOT / "docs/runbook.md").read_text(), re.MULTILINE)), alerts)
+        expected = " ".join(re.findall(r'\d: "([A-Za-z ]+)"', Path(__file__).read_text()))
+        self.assertEqual(set(expected.split()), alerts)
+
+    def test_healthy_clusters_with_and_without_workers_are_silent(self):
+        self.check(healthy(5), {20: ""})
+
+    def test_fixed_target_stops_answering(self):
+        for labels in [{"job": "flotilla"}, {"job": "chat"}]:
+            nodes = lose(healthy(), 1, discovered=False)
+            change(nodes[:2], {VOTERS_DOWN: then(0, 1)})
+            self.check(nodes, {1: "NodeDown", 6: "NodeDown VoterDown NodesMissing"}, labels)
+
+    def test_all_fixed_targets_stop_answering(self):
+        self.check(lose(healthy(), 3, discovered=False), {2: "NodeDown NoNodes"})
+
+    def test_pod_of_a_voter_is_gone(self):
+        nodes = lose(healthy(), 1, discovered=True)
+        change(nodes[:2], {VOTERS_DOWN: then(0, 1)})
+        self.check(nodes, {2: "", 3: "VoterDown", 69: "VoterDown NodesMissing"})
+
+    def test_pod_of_a_learner_is_gone_and_the_cluster_forgets_it(self):
+        nodes = lose(healthy(4), 1, discovered=True)
+        change(nodes[:3], {LEARNERS: then(1, *[1] * 10, 0), LEARNERS_DOWN: then(0, *[1] * 10, 0)})
+        self.check(nodes, {6: "NodesMissing", 50: "NodesMissing", 65: ""})
+
+    def test_pod_of_version_0_1_1_is_gone(self):
+        self.check(of_0_1_1(lose(healthy(5), 1, discovered=True)), {20: "NodesMissing"})
+
+    def test_all_pods_are_gone(self):
+        self.check(lose(healthy(), 3, discovered=True), {2: "NoNodes", 60: "NoNodes"})
+        self.check(lose(healthy(), 3, discovered=True), {2: "NoNodes"}, neighbours=[])
+
+    def test_prometheus_has_never_found_a_node(self):
+        self.check([], {-1: "NoNodes"}, {"job": "flotilla"}, neighbours=[])
+
+    def test_planned_shrinking_is_silent_while_three_nodes_stay(self):
+        nodes = lose(healthy(5), 2, discovered=True)
+        change(nodes[:3], {LEARNERS: then(2, 2, 2, 0), LEARNERS_DOWN: then(0, 2, 2, 0)})
+        self.check(nodes, {6: "", 20: ""})
+        nodes = lose(healthy(), 1, discovered=True)
+        change(nodes[:2], {VOTERS: then(3, 1), LEARNERS: then(0, 1)})
+        self.check(nodes, {6: "NodesMissing"})
+
+    def test_quick_restart_is_silent(self):
+        nodes = healthy()
+        nodes[2] = {name: values[:FAULT] + [None] * 2 + values[FAULT + 2 :] for name, values in nodes[2].items()}
+        change(nodes[:2], {VOTERS_DOWN: then(0, 1, 1, 0), "flotilla_peers_up": then(2, 1, 1, 2)})
+        self.check(nodes, {minute: "" for minute in range(8)})
+
+    def test_node_that_has_not_joined_does_not_hide_a_voter_that_is_down(self):
+        nodes = change(healthy(), {VOTERS_DOWN: then(0, 1)})
+        nodes[2].update({VOTERS: then(3, 0), VOTERS_DOWN: steady(0)})
+        self.check(nodes, {4: "VoterDown"})
+
+    def test_no_leader(self):
+        nodes = healthy()
+        nodes[0]["flotilla_raft_is_leader"] = then(1, 0)
+        self.check(nodes, {2: "NoLeader"})
+
+    def test_last_worker_is_gone(self):
+        nodes = change(healthy(), {"flotilla_gateway_enabled": steady(1)})
+        nodes[0]["flotilla_workers"] = then(1, 0)
+        nodes[1]["flotilla_workers"] = then(1, *[1] * 5, 0)
+        self.check(nodes, {4: "", 7: "NoWorkers"})
+        self.check(of_0_1_1(nodes), {4: "", 7: "NoWorkers"})
+
+    def test_cluster_that_gives_up_its_gateway_needs_no_workers(self):
+        self.check(change(healthy(), {"flotilla_gateway_enabled": then(1, 0), "flotilla_workers": then(1, 0)}), {5: ""})
+
+    def test_certificate_expires_and_is_renewed(self):
+        expiry = then(60 * DAY, *[13 * DAY] * 3, *[DAY // 2] * 3, *[0] * 3, 90 * DAY)
+        self.check_one_node({EXPIRY: expiry}, {2: "CertificateExpiresSoon", 5: "CertificateExpires", 8: "CertificateExpires", 9: ""})
+
+    def test_recovery_window_stays_short(self):
+        self.check(change(healthy(), {COVERAGE: then(1, *[0.3] * 15, 1)}), {9: "", 11: "RecoveryWindowShort", 15: ""})
+
+    def test_node_is_cut_off_from_the_others(self):
+        series = {"flotilla_peers_up": then(2, 0), VOTERS_DOWN: then(0, 2)}
+        self.check_one_node(series, {5: "PeersMissing"})
+
+    def test_node_gets_no_log_entries(self):
+        stuck = [min(index, 100 * FAULT) for index in growing(100)]
+        self.check_one_node({"flotilla_raft_commit_index": stuck, "flotilla_raft_applied_index": stuck}, {5: "FallsBehind"})
+
+    def test_commits_are_slow(self):
+        slow = then(0, *range(1, MINUTES))
+        buckets = {"0.1": steady(0), "1": slow, "+Inf": slow}
+        series = {f'flotilla_raft_proposal_duration_seconds_bucket{{le="{bound}"}}': values for bound, values in buckets.items()}
+        self.check_one_node(series, {7: "SlowDisk"})
+
+    def test_two_nodes_have_one_name(self):
+        self.check_one_node({"flotilla_namesakes": then(0, 1)}, {4: "", 6: "Namesakes"})
+
+    def test_counters_of_faults_grow(self):
+        for counter, expected in {
+            "flotilla_raft_changes_refused_total": {3: "ChangesRefused"},
+            "flotilla_raft_leader_changes_total": {1: "", 5: "LeaderChanges"},
+            'flotilla_relay_failures_total{reason="unreachable"}': {6: "RelaysFail"},
+            "flotilla_client_streams_refused_total": {1: "TooManyClients"},
+            'flotilla_connections_closed_total{reason="slow_consumer"}': {9: "", 11: "SlowConsumers"},
+        }.items():
+            with self.subTest(counter):
+                self.check_one_node({counter: then(0, *range(1, MINUTES))}, expected)
