@@ -1,22 +1,26 @@
-# Three nodes, Prometheus and Grafana on one machine, to try a cluster. From the root of the checkout:
+# Three nodes, two workers with a chat, a balancer, Prometheus and Grafana on one machine, to try a cluster. From the root of
+# the checkout:
 #   docker compose --file deploy/compose.yaml up --build
-# docs/deploy.md lists the pages. All ports are open to this machine only.
+# docs/kubernetes.md lists the pages. All ports are open to this machine only.
 name: flotilla
 
 x-node: &node
   image: flotilla
-  build:
-    context: ..
-    dockerfile: deploy/Dockerfile
+  # Only n1 builds the image. Builds that write one tag at the same time fail.
+  pull_policy: never
   restart: on-failure
   # More than drain_delay and drain_timeout together.
   stop_grace_period: 45s
 
 x-settings: &settings
-  FLOTILLA_APPS: relay
+  FLOTILLA_APPS: gateway
   FLOTILLA_CLUSTER__ADDRESS: 0.0.0.0:5001
   FLOTILLA_CLUSTER__SEEDS: n1:5001,n2:5001,n3:5001
   FLOTILLA_CLUSTER__BOOTSTRAP_EXPECT: 3
+  FLOTILLA_GATEWAY__ADDRESS: 0.0.0.0:6001
+  FLOTILLA_GATEWAY__KEYS: &key ${FLOTILLA_KEY:-only-for-a-try-worker}
+  FLOTILLA_PUSH__ADDRESS: 0.0.0.0:7001
+  FLOTILLA_PUSH__KEYS: ${FLOTILLA_PUSH_KEY:-only-for-a-try-push}
   # Without a value, Compose takes these two from the shell. If they are not set there, the nodes have none.
   FLOTILLA_CLUSTER__SECRET:
   FLOTILLA_ADMIN__TOKEN:
@@ -24,11 +28,14 @@ x-settings: &settings
 services:
   n1:
     <<: *node
+    build:
+      context: ..
+      dockerfile: deploy/Dockerfile
     environment:
       <<: *settings
       FLOTILLA_NODE__NAME: n1
       FLOTILLA_CLUSTER__ADVERTISE: n1:5001
-    ports: ["127.0.0.1:3001:3001", "127.0.0.1:4001:4001"]
+    ports: ["127.0.0.1:3001:3001", "127.0.0.1:4001:4001", "127.0.0.1:7001:7001"]
     volumes: ["n1:/var/lib/flotilla"]
 
   n2:
@@ -48,6 +55,27 @@ services:
       FLOTILLA_CLUSTER__ADVERTISE: n3:5001
     ports: ["127.0.0.1:3003:3001", "127.0.0.1:4003:4001"]
     volumes: ["n3:/var/lib/flotilla"]
+
+  worker:
+    build:
+      context: ..
+      dockerfile: workers/example/Dockerfile
+    restart: on-failure
+    deploy:
+      replicas: 2
+    depends_on: [n1, n2, n3]
+    environment:
+      FLOTILLA_URL: ws://n1:6001,ws://n2:6001,ws://n3:6001
+      FLOTILLA_KEY: *key
+
+  balancer:
+    image: nginx:1.28-alpine
+    depends_on: [n1, n2, n3]
+    ports: ["127.0.0.1:8080:80"]
+    volumes:
+      - ../workers/example/nginx.conf:/etc/nginx/conf.d/default.conf:ro
+      - ../workers/example/index.html:/srv/chat/index.html:ro
+      - ../workers/example/page.mjs:/srv/chat/page.mjs:ro
 
   prometheus:
     image: prom/prometheus:v3.5.0

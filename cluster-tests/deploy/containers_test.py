@@ -1,50 +1,27 @@
-"""Compose, the Kubernetes manifests and the Helm chart: a node accepts their settings, and they fit together."""
+"""Compose and the Kubernetes manifests: a node accepts their settings, and they fit together."""
 
-import shutil
-import subprocess
 import tomllib
 import unittest
 
 import kubernetes_validate
-import yaml
 
-from deployment import DEPLOY, ROOT, check_settings, documents, new_secret, pod_environment, seconds, service_environment
-from deployment import time_to_stop
-
-CHART = DEPLOY / "helm/flotilla"
+from deployment import CHART, DEPLOY, ROOT, by_name, check_settings, documents, new_secret, pod, pod_environment, rendered, seconds
+from deployment import service_environment, time_to_stop
 
 # The oldest release of Kubernetes that the manifests are checked against, and the newest that the package knows.
 RELEASES = ["1.28", kubernetes_validate.latest_version()]
 
-
-def by_name(objects):
-    return {f"{each['kind']} {each['metadata']['name']}": each for each in objects}
+SECRETS = {"flotilla": dict.fromkeys(["cluster-secret", "admin-token", "gateway-key", "push-key"], "s" * 32)}
 
 
 def manifests():
     return by_name(each for path in (DEPLOY / "kubernetes").glob("*.yaml") for each in documents(path))
 
 
-def helm(*arguments, given=""):
-    if not shutil.which("helm"):
-        raise unittest.SkipTest("needs helm")
-    return subprocess.run(["helm", *arguments], input=given, stdout=subprocess.PIPE, text=True, check=True, timeout=60).stdout
-
-
-def rendered(values=None):
-    """The objects that the chart makes for a release with the name flotilla."""
-    text = helm("template", "flotilla", CHART, "--values=-", given=yaml.safe_dump(values or {}))
-    return by_name(each for each in yaml.safe_load_all(text) if each)
-
-
-def pod(objects):
-    return objects["StatefulSet flotilla"]["spec"]["template"]["spec"]
-
-
 class Compose(unittest.TestCase):
     def setUp(self):
         (self.file,) = documents(DEPLOY / "compose.yaml")
-        self.nodes = {name: each for name, each in self.file["services"].items() if each["image"] == "flotilla"}
+        self.nodes = {name: each for name, each in self.file["services"].items() if each.get("image") == "flotilla"}
 
     def test_nodes_accept_their_settings(self):
         secret = new_secret()
@@ -61,18 +38,30 @@ class Compose(unittest.TestCase):
             self.assertEqual(environment["FLOTILLA_CLUSTER__SEEDS"].split(","), addresses)
             self.assertEqual(environment["FLOTILLA_CLUSTER__BOOTSTRAP_EXPECT"], len(self.nodes))
 
+    def test_image_of_the_nodes_is_built_once_and_never_pulled(self):
+        self.assertEqual([name for name, service in self.nodes.items() if "build" in service], ["n1"])
+        self.assertEqual({service["pull_policy"] for service in self.nodes.values()}, {"never"})
+
+    def test_workers_know_the_nodes_and_their_key(self):
+        for shell in ({}, {"FLOTILLA_KEY": new_secret()}):
+            worker = service_environment(self.file["services"]["worker"], shell)
+            self.assertEqual(worker["FLOTILLA_URL"].split(","), [f"ws://{name}:6001" for name in self.nodes])
+            for service in self.nodes.values():
+                node = service_environment(service, shell)
+                self.assertEqual([node["FLOTILLA_APPS"], node["FLOTILLA_GATEWAY__KEYS"]], ["gateway", worker["FLOTILLA_KEY"]])
+
     def test_nodes_have_the_time_to_stop(self):
         for service in self.nodes.values():
             self.assertGreater(seconds(service["stop_grace_period"]), time_to_stop(service_environment(service, {})))
 
     def test_ports_are_open_to_this_machine_only(self):
         for service in self.file["services"].values():
-            for port in service["ports"]:
+            for port in service.get("ports", []):
                 self.assertTrue(port.startswith("127.0.0.1:"), port)
 
     def test_mounted_files_and_volumes_exist(self):
         for service in self.file["services"].values():
-            for volume in service["volumes"]:
+            for volume in service.get("volumes", []):
                 source = volume.split(":")[0]
                 exists = (DEPLOY / source).exists() if source.startswith(".") else source in self.file["volumes"]
                 self.assertTrue(exists, volume)
@@ -82,7 +71,9 @@ class Kubernetes(unittest.TestCase):
     maxDiff = None
 
     def test_chart_makes_the_same_objects_as_the_manifests(self):
-        self.assertEqual(rendered({"serviceMonitor": {"enabled": True}}), manifests())
+        on = {"enabled": True}
+        workers = on | {"image": {"repository": "chat", "tag": "1"}}
+        self.assertEqual(rendered({"existingSecret": "flotilla", "workers": workers, "push": on, "serviceMonitor": on}), manifests())
 
     def test_objects_fit_the_schemas(self):
         # The schema of a ServiceMonitor belongs to the Prometheus Operator.
@@ -92,14 +83,6 @@ class Kubernetes(unittest.TestCase):
                 with self.subTest(each["kind"], release=release):
                     kubernetes_validate.validate(each, release, strict=True)
 
-    def test_secret_of_the_chart_fits_the_schema(self):
-        secret = rendered({"clusterSecret": "a", "adminToken": "b"})["Secret flotilla"]
-        for release in RELEASES:
-            kubernetes_validate.validate(secret, release, strict=True)
-
-    def test_chart_has_no_errors(self):
-        self.assertIn("0 chart(s) failed", helm("lint", "--strict", CHART))
-
     def test_versions_are_those_of_the_program(self):
         version = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
         (chart,) = documents(CHART / "Chart.yaml")
@@ -108,18 +91,8 @@ class Kubernetes(unittest.TestCase):
 
     def test_nodes_accept_their_settings(self):
         (container,) = pod(manifests())["containers"]
-        secret = new_secret()
-        for content in ({}, {"cluster-secret": secret, "admin-token": secret}):
-            check_settings(self, pod_environment(container, content))
-
-    def test_values_of_the_chart_reach_the_node(self):
-        settings = {"engine.max_payload_bytes": 2_000_000, "engine.transports": ["websocket"], "engine.allow_eio3": True}
-        objects = rendered({"settings": settings, "args": ["--set=namespaces./chat.delivery=direct"], "clusterSecret": new_secret()})
-        (container,) = pod(objects)["containers"]
-        environment = pod_environment(container, objects["Secret flotilla"]["stringData"])
-        self.assertEqual(environment["FLOTILLA_ENGINE__MAX_PAYLOAD_BYTES"], "2000000")
-        self.assertIn("FLOTILLA_CLUSTER__SECRET", environment)
-        check_settings(self, environment, container["args"])
+        for address in ("10.0.0.7", "fd00:10:244::5"):
+            check_settings(self, pod_environment(container, SECRETS, address=address))
 
     def test_nodes_find_each_other_before_they_are_ready(self):
         objects = manifests()
@@ -128,13 +101,13 @@ class Kubernetes(unittest.TestCase):
         service = objects[f"Service {stateful_set['serviceName']}"]["spec"]
         self.assertEqual(service["clusterIP"], "None")
         self.assertTrue(service["publishNotReadyAddresses"])
-        environment = pod_environment(pod(objects)["containers"][0], {})
+        environment = pod_environment(pod(objects)["containers"][0], SECRETS)
         self.assertEqual(environment["FLOTILLA_CLUSTER__SEEDS"], f"{stateful_set['serviceName']}:5001")
         self.assertEqual(environment["FLOTILLA_CLUSTER__BOOTSTRAP_EXPECT"], str(stateful_set["replicas"]))
 
     def test_nodes_have_the_time_to_stop(self):
         spec = pod(manifests())
-        environment = pod_environment(spec["containers"][0], {})
+        environment = pod_environment(spec["containers"][0], SECRETS)
         self.assertGreater(spec["terminationGracePeriodSeconds"], time_to_stop(environment))
 
     def test_selectors_and_ports_lead_to_the_nodes(self):
@@ -142,7 +115,7 @@ class Kubernetes(unittest.TestCase):
         labels = objects["StatefulSet flotilla"]["spec"]["template"]["metadata"]["labels"]
         (container,) = pod(objects)["containers"]
         ports = {port["name"] for port in container["ports"]}
-        for name in ("Service flotilla", "Service flotilla-nodes"):
+        for name in ("Service flotilla", "Service flotilla-nodes", "Service flotilla-gateway", "Service flotilla-push"):
             self.assertEqual(objects[name]["spec"]["selector"], labels)
             self.assertLessEqual({port["targetPort"] for port in objects[name]["spec"]["ports"]}, ports)
         self.assertEqual(objects["PodDisruptionBudget flotilla"]["spec"]["selector"]["matchLabels"], labels)

@@ -1,16 +1,21 @@
 """What the tests of deploy/ share: its files, the variables of its containers, and the nodes of the running cluster."""
 
+import base64
 import json
 import os
 import re
 import shlex
+import shutil
 import subprocess
+import time
+import unittest
 from pathlib import Path
 
 import yaml
 
 ROOT = Path(__file__).resolve().parents[2]
 DEPLOY = ROOT / "deploy"
+CHART = DEPLOY / "helm/flotilla"
 
 # The cluster that `make deploy-test` has started.
 NODES = json.loads(Path(os.environ["FLOTILLA_NODES"]).read_text())
@@ -19,8 +24,8 @@ FLOTILLA = NODES[0]["cmd"][0]
 # All settings with their defaults, from the table of the documentation.
 SETTINGS = dict(re.findall(r"^\| `([a-z0-9_.]+)` \| (?:`([^`]*)`)?", (ROOT / "docs/settings.md").read_text(), re.MULTILINE))
 
-# What Kubernetes knows about a pod.
-POD_FIELDS = {"metadata.name": "flotilla-0", "status.podIP": "10.0.0.7"}
+# The commit of 0.1.1, the first release with a chart.
+RELEASE = "da1669d1"
 
 
 def documents(path):
@@ -48,31 +53,89 @@ def variables(stage):
 
 
 def service_environment(service, shell):
-    """The variables of a service of Compose. Those without a value come from the shell."""
-    environment = variables(instructions()[-1])
+    """The variables that Compose sets for a service. Those without a value come from the shell."""
+    environment = {}
     for name, value in service["environment"].items():
-        value = shell.get(name) if value is None else str(value)
         if value is not None:
-            environment[name] = value
+            environment[name] = re.sub(r"\$\{(\w+):-([^}]*)\}", lambda found: shell.get(found[1]) or found[2], str(value))
+        elif name in shell:
+            environment[name] = shell[name]
     return environment
 
 
-def pod_environment(container, secret):
-    """The variables of a container in Kubernetes, where `secret` has the content of its secret."""
-    environment = variables(instructions()[-1])
+def image_environment():
+    return variables(instructions()[-1])
+
+
+def pod_environment(container, secrets, name="flotilla-0", address="10.0.0.7"):
+    """The variables that Kubernetes sets for a container. `secrets` has the content of each Secret by its name."""
+    environment = {}
     for variable in container["env"]:
         source = variable.get("valueFrom", {})
         if "fieldRef" in source:
-            value = POD_FIELDS[source["fieldRef"]["fieldPath"]]
-        elif "secretKeyRef" in source:
-            value = secret.get(source["secretKeyRef"]["key"])
-            if value is None and source["secretKeyRef"].get("optional"):
+            value = {"metadata.name": name, "status.podIP": address}[source["fieldRef"]["fieldPath"]]
+        elif reference := source.get("secretKeyRef"):
+            if reference.get("optional") and reference["key"] not in secrets.get(reference["name"], {}):
                 continue
+            value = secrets[reference["name"]][reference["key"]]
         else:
             # Kubernetes replaces only references to variables further up.
-            value = re.sub(r"\$\((\w+)\)", lambda found: environment.get(found[1], found[0]), variable["value"])
+            value = re.sub(r"\$\((\w+)\)", lambda found: environment.get(found[1], found[0]), variable.get("value", ""))
         environment[variable["name"]] = value
     return environment
+
+
+def contents(objects):
+    """The content of each Secret among the objects, by its name."""
+    return {
+        each["metadata"]["name"]: {key: base64.b64decode(value).decode() for key, value in each.get("data", {}).items()}
+        for each in objects
+        if each.get("kind", "Secret") == "Secret"
+    }
+
+
+def by_name(objects):
+    return {f"{each['kind']} {each['metadata']['name']}": each for each in objects}
+
+
+def pod(objects, owner="StatefulSet flotilla"):
+    return objects[owner]["spec"]["template"]["spec"]
+
+
+class HelmError(Exception):
+    pass
+
+
+def helm(*arguments, values=None):
+    if not shutil.which("helm"):
+        raise unittest.SkipTest("needs helm")
+    command = ["helm", *arguments, *([] if values is None else ["--values=-"])]
+    done = subprocess.run(command, input=yaml.safe_dump(values), capture_output=True, text=True, timeout=120)
+    if done.returncode != 0:
+        raise HelmError(done.stderr)
+    return done.stdout
+
+
+def rendered(values=None, *flags, chart=CHART):
+    """The objects that `helm template` makes for a release with the name flotilla."""
+    return by_name(each for each in yaml.safe_load_all(helm("template", "flotilla", chart, *flags, values=values)) if each)
+
+
+def released_chart(directory):
+    """Unpacks the chart of the release into a directory."""
+    command = ["git", "-C", ROOT, "archive", f"{RELEASE}:deploy/helm/flotilla"]
+    subprocess.run(["tar", "-xC", directory], input=subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout, check=True)
+    return directory
+
+
+def until(what, probe, patience=120):
+    """Waits for a true result of `probe`, and returns it."""
+    give_up = time.monotonic() + patience
+    while not (result := probe()):
+        if time.monotonic() > give_up:
+            raise AssertionError(f"waited for {what}")
+        time.sleep(0.1)
+    return result
 
 
 def key(variable):
@@ -93,7 +156,9 @@ def time_to_stop(environment):
 
 def check_settings(test, environment, arguments=()):
     """Fails if the node does not start with these variables, or ignores one of them."""
-    unknown = [name for name in environment if name.startswith("FLOTILLA_") and key(name) not in SETTINGS]
+    environment = image_environment() | environment
+    keys = [key(name) for name in environment if name.startswith("FLOTILLA_")]
+    unknown = [each for each in keys if each not in SETTINGS and each.rpartition(".")[0] not in SETTINGS and ".tls." not in each]
     test.assertEqual(unknown, [], "not in docs/settings.md")
     command = [FLOTILLA, "--check-config", *arguments]
     checked = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60)

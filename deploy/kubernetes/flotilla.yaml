@@ -1,6 +1,7 @@
-# Three nodes in a Kubernetes cluster. Replace `image` by the name of your own image, then:
+# Three nodes with ports for workers and for push. Replace `image` by the name of your own image, create the Secret
+# `flotilla` as docs/kubernetes.md#without-helm says, then:
 #   kubectl apply --filename deploy/kubernetes/flotilla.yaml
-# docs/deploy.md has all steps. The Helm chart in deploy/helm/flotilla makes the same objects, and has settings.
+# The Helm chart in deploy/helm/flotilla makes the same objects, and has settings.
 
 # For clients, or for the Ingress before them.
 apiVersion: v1
@@ -11,6 +12,7 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
 spec:
+  type: ClusterIP
   selector:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
@@ -42,6 +44,43 @@ spec:
     - name: admin
       port: 4001
       targetPort: admin
+---
+# For workers. A worker passes the clients that reach its own port on to the second port.
+apiVersion: v1
+kind: Service
+metadata:
+  name: flotilla-gateway
+  labels:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+spec:
+  selector:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+  ports:
+    - name: gateway
+      port: 6001
+      targetPort: gateway
+    - name: clients
+      port: 3001
+      targetPort: clients
+---
+# For backends.
+apiVersion: v1
+kind: Service
+metadata:
+  name: flotilla-push
+  labels:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+spec:
+  selector:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+  ports:
+    - name: push
+      port: 7001
+      targetPort: push
 ---
 # Kubernetes drains one node at a time. Without two of three, the cluster has no quorum.
 apiVersion: policy/v1
@@ -111,6 +150,10 @@ spec:
               containerPort: 4001
             - name: nodes
               containerPort: 5001
+            - name: gateway
+              containerPort: 6001
+            - name: push
+              containerPort: 7001
           env:
             - name: FLOTILLA_NODE__NAME
               valueFrom:
@@ -120,34 +163,51 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: status.podIP
-            - name: FLOTILLA_CLUSTER__ADDRESS
-              value: 0.0.0.0:5001
-            - name: FLOTILLA_CLUSTER__ADVERTISE
-              value: $(POD_IP):5001
-            - name: FLOTILLA_CLUSTER__SEEDS
-              value: flotilla-nodes:5001
-            - name: FLOTILLA_CLUSTER__BOOTSTRAP_EXPECT
-              value: "3"
-            # The nodes start without this secret, too. Their traffic is then neither encrypted nor authenticated.
-            - name: FLOTILLA_CLUSTER__SECRET
-              valueFrom:
-                secretKeyRef:
-                  name: flotilla
-                  key: cluster-secret
-                  optional: true
             - name: FLOTILLA_ADMIN__TOKEN
               valueFrom:
                 secretKeyRef:
                   name: flotilla
                   key: admin-token
                   optional: true
+            - name: FLOTILLA_CLUSTER__SECRET
+              valueFrom:
+                secretKeyRef:
+                  name: flotilla
+                  key: cluster-secret
+            - name: FLOTILLA_GATEWAY__KEYS
+              valueFrom:
+                secretKeyRef:
+                  name: flotilla
+                  key: gateway-key
+            - name: FLOTILLA_PUSH__KEYS
+              valueFrom:
+                secretKeyRef:
+                  name: flotilla
+                  key: push-key
+            - name: FLOTILLA_ADMIN__ADDRESS
+              value: "[::]:4001"
+            # Remove this if the image has your own program.
             - name: FLOTILLA_APPS
-              value: relay
+              value: gateway
+            - name: FLOTILLA_CLUSTER__ADDRESS
+              value: "[::]:5001"
+            - name: FLOTILLA_CLUSTER__ADVERTISE
+              value: $(POD_IP):5001
+            - name: FLOTILLA_CLUSTER__BOOTSTRAP_EXPECT
+              value: "3"
+            - name: FLOTILLA_CLUSTER__SEEDS
+              value: flotilla-nodes:5001
             # Until all load balancers know that the node is stopping.
             - name: FLOTILLA_DRAIN_DELAY
               value: 5s
+            - name: FLOTILLA_GATEWAY__ADDRESS
+              value: "[::]:6001"
+            - name: FLOTILLA_LISTEN__ADDRESS
+              value: "[::]:3001"
             - name: FLOTILLA_LOG__FORMAT
               value: json
+            - name: FLOTILLA_PUSH__ADDRESS
+              value: "[::]:7001"
           # A node with much data answers late. The other two probes begin when this one has succeeded.
           startupProbe:
             httpGet:

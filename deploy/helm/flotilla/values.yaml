@@ -1,4 +1,4 @@
-# Values of the chart. docs/deploy.md says how to install it.
+# Values of the chart. docs/kubernetes.md says how to install it.
 
 image:
   # The name of your own image, such as registry.example.com/flotilla.
@@ -6,31 +6,98 @@ image:
   # By default the version of the chart.
   tag: ""
   pullPolicy: IfNotPresent
+# For the nodes and the workers: [{name: registry}]
+imagePullSecrets: []
 
 # The number of nodes.
 replicas: 3
-# How many of them vote: 3 or 5, and not more than there are nodes (cluster.bootstrap_expect).
+# How many of them vote: 3 or 5 (cluster.bootstrap_expect). If there are fewer nodes, all vote.
 voters: 3
 
-# Settings of docs/settings.md, by their keys. The chart itself sets node.name and the addresses.
+# Settings of docs/settings.md, nested or with dots in their keys. The chart itself sets node.name and the addresses.
+# It writes secret settings, such as session.secrets, into a Secret.
+#   apps: push      for clients that listen to your backend
+#   apps: gateway   for workers that you deploy yourself
 settings:
-  apps: relay
   # Until all load balancers know that the node is stopping.
   drain_delay: 5s
   log.format: json
 
-# Arguments of the program, for settings that fit no variable: --set=namespaces./chat.delivery=direct
+# Arguments of the program.
 args: []
 
 # More than drain_delay and drain_timeout together.
 terminationGracePeriodSeconds: 45
 
-# The chart writes these two into a secret: cluster.secret, as `flotilla secret` prints it, and admin.token. After a change,
-# restart the nodes with `kubectl rollout restart statefulset`.
+# cluster.secret and admin.token. `helm install` generates them if you give none, and `helm upgrade` keeps them.
+# A change of clusterSecret takes two upgrades: docs/kubernetes.md#change-a-secret
 clusterSecret: ""
 adminToken: ""
-# Or name a secret of your own. It must have the key cluster-secret, and may have admin-token.
+# Or name a Secret of your own, with the keys in docs/kubernetes.md#secrets. Argo CD and `helm template` need this.
 existingSecret: ""
+
+# The HTTP API for backends, beside any application. `apps: push` switches it on, too.
+push:
+  enabled: false
+
+# Your application for Node.js or Python. The nodes then run the application gateway.
+workers:
+  enabled: false
+  image:
+    repository: ""
+    tag: ""
+    pullPolicy: IfNotPresent
+  replicas: 2
+  command: []
+  args: []
+  # The port of its own HTTP server, if it has pages. The Ingress sends all other paths there.
+  port: null
+  extraEnv: []
+  extraEnvFrom: []
+  extraVolumes: []
+  extraVolumeMounts: []
+  resources: {}
+  # By default, a check that `port` is open.
+  readinessProbe: {}
+  # More than FLOTILLA_WORKER_DRAIN_TIMEOUT.
+  terminationGracePeriodSeconds: 30
+  # These two are merged over the chart's own: user 1000, without privileges.
+  podSecurityContext: {}
+  securityContext: {}
+  podAnnotations: {}
+  podLabels: {}
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  priorityClassName: ""
+  serviceAccountName: ""
+
+# The Service for clients.
+service:
+  type: ClusterIP
+  # By default 80, or 443 with tls.clients.
+  port: null
+  annotations: {}
+
+ingress:
+  enabled: false
+  host: ""
+  className: ""
+  # A Secret with the certificate for `host`.
+  tlsSecretName: ""
+  pathType: Prefix
+  annotations: {}
+
+# Secrets with tls.crt and tls.key, as cert-manager writes them. Nodes read a renewed one without a restart.
+tls:
+  # listen.tls: for clients, workers and push.
+  clients:
+    secretName: ""
+    # The chart's workers trust ca.crt of this Secret.
+    privateCa: false
+  # cluster.tls, in place of the cluster's secret. It also needs ca.crt.
+  nodes:
+    secretName: ""
 
 storage:
   size: 2Gi
@@ -45,10 +112,31 @@ resources:
   limits:
     memory: 2Gi
 
-# Needs the Prometheus Operator.
+# For the pods of the nodes. A variable in extraEnv replaces the chart's own of that name.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
+podAnnotations: {}
+podLabels: {}
+nodeSelector: {}
+tolerations: []
+affinity: {}
+# By default, the nodes spread over machines if there are enough.
+topologySpreadConstraints: []
+priorityClassName: ""
+serviceAccountName: ""
+# These two are merged over the chart's own: user 10001, without privileges.
+podSecurityContext: {}
+securityContext: {}
+
+# These two need the Prometheus Operator. Give them the labels by which your Prometheus selects monitors and rules.
+# For kube-prometheus-stack, that is `release` with the name of its release.
 serviceMonitor:
   enabled: false
-  # The alert rules expect the name flotilla.
+  # The label `job` of the metrics. Each cluster needs its own.
   job: flotilla
-  # Labels by which your Prometheus selects monitors.
+  labels: {}
+prometheusRule:
+  enabled: false
+  # By default those of serviceMonitor.
   labels: {}

@@ -3,3 +3,9 @@
 app.kubernetes.io/name: flotilla
 app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
+
+{{/* Select the workers of a release. The name differs, so that no selector of the nodes matches them. */}}
+{{- define "flotilla.workerLabels" -}}
+app.kubernetes.io/name: flotilla-worker
+app.kubernetes.io/instance: {{ .Release.Name }}
+{{- end }}

@@ -1,15 +1,15 @@
-{{- if or .Values.clusterSecret .Values.adminToken }}
+{{- include "flotilla.plan" . }}
+{{- range $name, $content := .plan.written }}
+---
 apiVersion: v1
 kind: Secret
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ $name }}
   labels:
-    {{- include "flotilla.labels" . | nindent 4 }}
-stringData:
-  {{- with .Values.clusterSecret }}
-  cluster-secret: {{ . | quote }}
-  {{- end }}
-  {{- with .Values.adminToken }}
-  admin-token: {{ . | quote }}
+    {{- include "flotilla.labels" $ | nindent 4 }}
+# Not stringData: an upgrade could not remove its keys.
+data:
+  {{- range $key, $value := $content }}
+  {{ $key }}: {{ b64enc $value | quote }}
   {{- end }}
 {{- end }}

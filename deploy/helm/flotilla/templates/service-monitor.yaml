@@ -4,10 +4,7 @@ kind: ServiceMonitor
 metadata:
   name: {{ .Release.Name }}
   labels:
-    {{- include "flotilla.labels" . | nindent 4 }}
-    {{- with .Values.serviceMonitor.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+    {{- merge (dict) (.Values.serviceMonitor.labels | default dict) (include "flotilla.labels" . | fromYaml) | toYaml | nindent 4 }}
 spec:
   selector:
     matchLabels:
@@ -17,7 +14,7 @@ spec:
     - port: admin
       relabelings:
         - targetLabel: job
-          replacement: {{ .Values.serviceMonitor.job }}
+          replacement: {{ .Values.serviceMonitor.job | quote }}
         - sourceLabels: [__meta_kubernetes_pod_name]
           targetLabel: instance
 {{- end }}

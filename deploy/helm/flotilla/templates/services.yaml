@@ -1,3 +1,5 @@
+{{- include "flotilla.plan" . }}
+{{- $service := .Values.service | default dict }}
 # For clients, or for the Ingress before them.
 apiVersion: v1
 kind: Service
@@ -5,12 +7,17 @@ metadata:
   name: {{ .Release.Name }}
   labels:
     {{- include "flotilla.labels" . | nindent 4 }}
+  {{- with $service.annotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
+  type: {{ $service.type | default "ClusterIP" }}
   selector:
     {{- include "flotilla.labels" . | nindent 4 }}
   ports:
     - name: clients
-      port: 80
+      port: {{ $service.port | default (ternary 80 443 (empty ((.Values.tls).clients).secretName)) }}
       targetPort: clients
 ---
 # For the nodes and for Prometheus: its name has the addresses of all nodes.
@@ -29,8 +36,33 @@ spec:
     {{- include "flotilla.labels" . | nindent 4 }}
   ports:
     - name: nodes
-      port: 5001
+      port: {{ .plan.ports.nodes }}
       targetPort: nodes
     - name: admin
-      port: 4001
+      port: {{ .plan.ports.admin }}
       targetPort: admin
+{{- range $name := list "gateway" "push" }}
+{{- with get $.plan.ports $name }}
+---
+# A Service of its own, so that this port stays inside when that for clients is a LoadBalancer.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $.Release.Name }}-{{ $name }}
+  labels:
+    {{- include "flotilla.labels" $ | nindent 4 }}
+spec:
+  selector:
+    {{- include "flotilla.labels" $ | nindent 4 }}
+  ports:
+    - name: {{ $name }}
+      port: {{ . }}
+      targetPort: {{ $name }}
+    {{- if eq $name "gateway" }}
+    # A worker passes the clients that reach its own port on to this one.
+    - name: clients
+      port: {{ $.plan.ports.clients }}
+      targetPort: clients
+    {{- end }}
+{{- end }}
+{{- end }}

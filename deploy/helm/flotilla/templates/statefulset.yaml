@@ -1,4 +1,5 @@
-{{- $secret := .Values.existingSecret | default .Release.Name }}
+{{- include "flotilla.plan" . }}
+{{- $plan := .plan }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -16,76 +17,53 @@ spec:
   template:
     metadata:
       labels:
-        {{- include "flotilla.labels" . | nindent 8 }}
+        {{- merge (include "flotilla.labels" . | fromYaml) (.Values.podLabels | default dict) | toYaml | nindent 8 }}
+      {{- include "flotilla.podAnnotations" (dict "given" .Values.podAnnotations "secrets" $plan.written) | nindent 6 }}
     spec:
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
       automountServiceAccountToken: false
       enableServiceLinks: false
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        seccompProfile:
-          type: RuntimeDefault
-      # On different machines, if there are enough.
+      {{- include "flotilla.pod" (dict "root" . "values" .Values "user" 10001) | nindent 6 }}
       topologySpreadConstraints:
+        {{- with .Values.topologySpreadConstraints }}
+        {{- toYaml . | nindent 8 }}
+        {{- else }}
+        # On different machines, if there are enough.
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels:
               {{- include "flotilla.labels" . | nindent 14 }}
+        {{- end }}
       containers:
         - name: flotilla
-          image: {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+          image: {{ print .Values.image.repository ":" (include "flotilla.text" (.Values.image.tag | default .Chart.AppVersion)) | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          {{- with .Values.args }}
+          {{- with concat $plan.flags (.Values.args | default list) }}
           args:
             {{- toYaml . | nindent 12 }}
           {{- end }}
           ports:
-            - name: clients
-              containerPort: 3001
-            - name: admin
-              containerPort: 4001
-            - name: nodes
-              containerPort: 5001
-          env:
-            - name: FLOTILLA_NODE__NAME
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.name
-            - name: POD_IP
-              valueFrom:
-                fieldRef:
-                  fieldPath: status.podIP
-            - name: FLOTILLA_CLUSTER__ADDRESS
-              value: 0.0.0.0:5001
-            - name: FLOTILLA_CLUSTER__ADVERTISE
-              value: $(POD_IP):5001
-            - name: FLOTILLA_CLUSTER__SEEDS
-              value: {{ .Release.Name }}-nodes:5001
-            - name: FLOTILLA_CLUSTER__BOOTSTRAP_EXPECT
-              value: {{ .Values.voters | quote }}
-            # Without a secret, the traffic between the nodes is neither encrypted nor authenticated.
-            - name: FLOTILLA_CLUSTER__SECRET
-              valueFrom:
-                secretKeyRef:
-                  name: {{ $secret }}
-                  key: cluster-secret
-                  optional: {{ not .Values.existingSecret }}
-            - name: FLOTILLA_ADMIN__TOKEN
-              valueFrom:
-                secretKeyRef:
-                  name: {{ $secret }}
-                  key: admin-token
-                  optional: true
-            {{- range $key, $value := .Values.settings }}
-            - name: FLOTILLA_{{ $key | replace "." "__" | upper }}
-              # As JSON, large numbers keep all their digits.
-              value: {{ if kindIs "string" $value }}{{ $value | quote }}{{ else }}{{ toJson $value | quote }}{{ end }}
+            {{- range $name := list "clients" "admin" "nodes" "gateway" "push" }}
+            {{- with get $plan.ports $name }}
+            - name: {{ $name }}
+              containerPort: {{ . }}
             {{- end }}
+            {{- end }}
+          env:
+            {{- $env := list }}
+            {{- if not (hasKey $plan.settings "node.name") }}
+            {{- $env = append $env (dict "name" "FLOTILLA_NODE__NAME" "valueFrom" (dict "fieldRef" (dict "fieldPath" "metadata.name"))) }}
+            {{- end }}
+            {{- $env = append $env (dict "name" "POD_IP" "valueFrom" (dict "fieldRef" (dict "fieldPath" "status.podIP"))) }}
+            {{- range $key, $ref := $plan.refs }}
+            {{- $env = append $env (dict "name" (include "flotilla.variable" $key) "valueFrom" (dict "secretKeyRef" $ref)) }}
+            {{- end }}
+            {{- range $key, $text := $plan.settings }}
+            {{- $env = append $env (dict "name" (include "flotilla.variable" $key) "value" $text) }}
+            {{- end }}
+            {{- include "flotilla.env" (dict "own" $env "extra" .Values.extraEnv) | nindent 12 }}
           # A node with much data answers late. The other two probes begin when this one has succeeded.
           startupProbe:
             httpGet:
@@ -108,21 +86,35 @@ spec:
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
           securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
+            {{- include "flotilla.securityContext" (dict "given" .Values.securityContext "isReadOnly" true) | nindent 12 }}
+          {{- $volumes := .Values.extraVolumes | default list }}
           volumeMounts:
             - name: data
               mountPath: /var/lib/flotilla
+            {{- range $name, $tls := .Values.tls }}
+            {{- with $tls.secretName }}
+            {{- $volumes = append $volumes (dict "name" (print "tls-" $name) "secret" (dict "secretName" .)) }}
+            # A whole directory, because Kubernetes does not renew a file that is mounted with subPath.
+            - name: tls-{{ $name }}
+              mountPath: /etc/flotilla/tls-{{ $name }}
+              readOnly: true
+            {{- end }}
+            {{- end }}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+      {{- with $volumes }}
+      volumes:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.storage.className }}
-        storageClassName: {{ . }}
+        storageClassName: {{ quote . }}
         {{- end }}
         resources:
           requests:
-            storage: {{ .Values.storage.size }}
+            storage: {{ include "flotilla.text" .Values.storage.size | quote }}

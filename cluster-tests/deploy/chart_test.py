@@ -1,0 +1,199 @@
+"""What the chart makes of its values."""
+
+import subprocess
+import tempfile
+import unittest
+from pathlib import Path
+
+import kubernetes_validate
+import yaml
+
+from deployment import CHART, DEPLOY, FLOTILLA, HelmError, check_settings, contents, documents, helm, new_secret, pod
+from deployment import pod_environment, released_chart, rendered
+
+POD_VALUES = {
+    "extraEnv": [{"name": "TZ", "value": "UTC"}],
+    "extraVolumes": [{"name": "scratch", "emptyDir": {}}],
+    "extraVolumeMounts": [{"name": "scratch", "mountPath": "/scratch"}],
+    "podAnnotations": {"example.com/team": "chat"},
+    "podLabels": {"team": "chat"},
+    "nodeSelector": {"disk": "ssd"},
+    "tolerations": [{"key": "dedicated", "operator": "Exists"}],
+    "affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "zone"}]}},
+    "serviceAccountName": "chat",
+    "podSecurityContext": {"runAsUser": 2000},
+    "securityContext": {"readOnlyRootFilesystem": False},
+}
+
+WORKERS = {"enabled": True, "image": {"repository": "chat", "tag": 20261225}}
+
+EVERYTHING = POD_VALUES | {
+    "imagePullSecrets": [{"name": "registry"}],
+    "clusterSecret": "c" * 32,
+    "settings": {"gateway.keys": "g" * 16, "push.keys": "p" * 16},
+    "push": {"enabled": True},
+    "workers": WORKERS | POD_VALUES | {"port": 8080, "command": ["node"], "extraEnvFrom": [{"secretRef": {"name": "chat"}}]},
+    "service": {"type": "LoadBalancer", "annotations": {"example.com/public": "true"}},
+    "ingress": {"enabled": True, "host": "*.example.com", "className": "traefik", "tlsSecretName": "public"},
+    "tls": {"clients": {"secretName": "clients", "privateCa": True}},
+}
+
+OWN_SECRET = {"mine": dict.fromkeys(["cluster-secret", "gateway-key", "push-key", "auth-secret"], "m" * 32)}
+
+
+def node(objects, secrets=None, **fields):
+    """The variables and the arguments of a node."""
+    (container,) = pod(objects)["containers"]
+    return pod_environment(container, contents(objects.values()) | (secrets or {}), **fields), container.get("args", [])
+
+
+class Chart(unittest.TestCase):
+    maxDiff = None
+
+    def test_chart_has_no_errors(self):
+        self.assertIn("0 chart(s) failed", helm("lint", "--strict", CHART, values=EVERYTHING))
+
+    def test_objects_fit_the_schemas(self):
+        for name, each in rendered(EVERYTHING).items():
+            with self.subTest(name):
+                kubernetes_validate.validate(each, "1.28", strict=True)
+
+    def test_nodes_run_no_application_unasked(self):
+        self.assertNotIn("FLOTILLA_APPS", node(rendered())[0])
+
+    def test_nodes_accept_addresses_of_both_families(self):
+        objects = rendered({"workers": WORKERS, "push": {"enabled": True}, "existingSecret": "mine"})
+        for address in ("10.0.0.7", "fd00:10:244::5"):
+            check_settings(self, *node(objects, OWN_SECRET, address=address))
+
+    def test_settings_reach_the_node_in_each_form(self):
+        settings = {
+            "apps": ["push"],
+            "engine.max_payload_bytes": 20_000_000,
+            "engine.transports": ["websocket"],
+            "engine": {"allow_eio3": True, "cors": {"origin": ["https://a.example"], "credentials": True}},
+            "log": {"format": "text"},
+            "namespaces": {"/v1.0/Chat": {"recovery": {"max_age": "7m"}}},
+            "namespaces./news.delivery": "direct",
+            "push.keys": [{"key": "k" * 16, "scopes": ["emit"]}],
+        }
+        objects = rendered({"settings": settings, "existingSecret": "mine"}, "--set=settings.engine.ping_interval=7s")
+        environment, arguments = node(objects, OWN_SECRET)
+        check_settings(self, environment, arguments)
+        shown = subprocess.run([FLOTILLA, "settings", *arguments], env=environment, capture_output=True, text=True, check=True).stdout
+        for line in [
+            r"max_payload_bytes\W+20000000",
+            r"ping_interval\W+7s",
+            r"allow_eio3\W+true",
+            r"https://a\.example",
+            r"format\W+text",
+            r"/v1\.0/Chat.*7m",
+            r"/news.*direct",
+        ]:
+            self.assertRegex(shown, line)
+
+    def test_secrets_stand_only_in_secrets(self):
+        keys = ["cluster.secret", "admin.token", "gateway.keys", "push.keys", "auth.secrets", "session.secrets", "admin_ui.password"]
+        secrets = {key: new_secret() for key in keys}
+        objects = rendered({"settings": secrets | {"auth.namespaces": "/"}, "workers": WORKERS, "push": {"enabled": True}})
+        public = yaml.safe_dump([each for each in objects.values() if each["kind"] != "Secret"])
+        environment, _ = node(objects)
+        for key, secret in secrets.items():
+            self.assertNotIn(secret, public)
+            self.assertEqual(environment[f"FLOTILLA_{key.replace('.', '__').upper()}"], secret)
+        check_settings(self, environment)
+
+    def test_template_generates_no_secret(self):
+        values = {"settings": {"apps": "push"}}
+        self.assertEqual(contents(rendered(values).values()), {})
+        with self.assertRaises(KeyError, msg="the pod must wait for its Secret"):
+            node(rendered(values))
+
+    def test_workers_get_a_key_that_the_nodes_accept_and_are_no_nodes(self):
+        keys = [f"sha256:{'0' * 64}", "a" * 16, "b" * 16]
+        objects = rendered({"workers": WORKERS, "settings": {"gateway.keys": keys}})
+        (container,) = pod(objects, "Deployment flotilla-workers")["containers"]
+        expected = {"FLOTILLA_URL": "ws://flotilla-gateway:6001", "FLOTILLA_KEY": keys[1]}
+        self.assertEqual(pod_environment(container, contents(objects.values())), expected)
+        self.assertEqual(container["image"], "chat:20261225")
+        labels = objects["Deployment flotilla-workers"]["spec"]["template"]["metadata"]["labels"]
+        self.assertFalse(objects["Service flotilla"]["spec"]["selector"].items() <= labels.items())
+
+    def test_values_for_pods_reach_nodes_and_workers(self):
+        objects = rendered(EVERYTHING)
+        for owner in ("StatefulSet flotilla", "Deployment flotilla-workers"):
+            spec, metadata = pod(objects, owner), objects[owner]["spec"]["template"]["metadata"]
+            (container,) = spec["containers"]
+            for name in ("nodeSelector", "tolerations", "affinity", "serviceAccountName", "imagePullSecrets"):
+                self.assertEqual(spec[name], EVERYTHING[name])
+            for name, found in {"extraEnv": container["env"], "extraVolumes": spec["volumes"], "extraVolumeMounts": container["volumeMounts"]}.items():
+                self.assertIn(POD_VALUES[name][0], found)
+            self.assertEqual([metadata["labels"]["team"], metadata["annotations"]["example.com/team"]], ["chat", "chat"])
+            self.assertEqual([spec["securityContext"]["runAsUser"], container["securityContext"]["readOnlyRootFilesystem"]], [2000, False])
+
+    def test_only_the_port_for_clients_is_public(self):
+        objects = rendered(EVERYTHING)
+        (public,) = (each["spec"] for each in objects.values() if each.get("spec", {}).get("type") == "LoadBalancer")
+        self.assertEqual(public["ports"], [{"name": "clients", "port": 443, "targetPort": "clients"}])
+        paths = objects["Ingress flotilla"]["spec"]["rules"][0]["http"]["paths"]
+        self.assertEqual({each["path"]: each["backend"]["service"]["name"] for each in paths}, {"/socket.io": "flotilla", "/": "flotilla-workers"})
+
+    def test_nodes_read_mounted_certificates(self):
+        objects = rendered({"tls": {"clients": {"secretName": "a"}, "nodes": {"secretName": "b"}}})
+        root = self.enterContext(tempfile.TemporaryDirectory())
+        mounts = {mount["name"]: Path(root + mount["mountPath"]) for mount in pod(objects)["containers"][0]["volumeMounts"]}
+        request = "openssl req -x509 -newkey ed25519 -nodes".split()
+        for volume in pod(objects)["volumes"]:
+            directory = mounts[volume["name"]]
+            directory.mkdir(parents=True)
+            signed = "-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:flotilla"
+            for files in ("-subj /CN=ca -out ca.crt -keyout ca.key", f"-subj /CN=node -out tls.crt -keyout tls.key {signed}"):
+                subprocess.run(request + files.split(), cwd=directory, capture_output=True, check=True)
+        environment = {name: value.replace("/etc/", f"{root}/etc/") for name, value in node(objects)[0].items()}
+        self.assertEqual(len([name for name in environment if "__TLS__" in name]), 5)
+        check_settings(self, environment)
+
+    def test_rules_are_those_of_the_alerts_file(self):
+        same = (CHART / "alerts.yml").read_text() == (DEPLOY / "alerts.yml").read_text()
+        self.assertTrue(same, "run: cp deploy/alerts.yml deploy/helm/flotilla/")
+        values = {"prometheusRule": {"enabled": True}, "serviceMonitor": {"labels": {"release": "monitoring"}}}
+        rule = rendered(values)["PrometheusRule flotilla"]
+        self.assertEqual([rule["spec"]], documents(DEPLOY / "alerts.yml"))
+        self.assertEqual(rule["metadata"]["labels"]["release"], "monitoring")
+        renamed = rendered(values, "--set=serviceMonitor.job=chat")["PrometheusRule flotilla"]
+        self.assertNotIn('"flotilla"', " ".join(each["expr"] for group in renamed["spec"]["groups"] for each in group["rules"]))
+
+    def test_mistakes_are_refused_with_their_name(self):
+        for values, name in [
+            ({"replica": 5}, "replica"),
+            ({"image": {"tags": "1"}}, "tags"),
+            ({"replicas": -1}, "replicas"),
+            ({"workers": {"enabled": True}}, "workers.image.repository"),
+            ({"workers": WORKERS, "settings": {"apps": "relay"}}, "settings.apps"),
+            ({"workers": WORKERS, "settings": {"gateway.keys": "sha256:00"}}, "FLOTILLA_KEY"),
+            ({"workers": WORKERS, "clusterSecret": "c" * 32}, "settings.gateway.keys"),
+            ({"ingress": {"enabled": True}}, "ingress.host"),
+            ({"clusterSecret": "c" * 32, "tls": {"nodes": {"secretName": "b"}}}, "clusterSecret"),
+        ]:
+            with self.subTest(name), self.assertRaisesRegex(HelmError, name):
+                rendered(values)
+
+    def test_released_values_give_the_same_settings_and_immutable_fields(self):
+        chart = released_chart(self.enterContext(tempfile.TemporaryDirectory()))
+        (defaults,) = documents(Path(chart) / "values.yaml")
+        gateway = {"apps": "gateway,admin", "gateway.address": "0.0.0.0:6100", "gateway.keys": ["k" * 16], "admin_ui.password": "p" * 12}
+        for values in [
+            {},
+            {"clusterSecret": "c" * 32, "adminToken": "a" * 16, "replicas": 5, "voters": 5, "storage": {"size": "9Gi", "className": "ssd"}},
+            {"existingSecret": "mine", "clusterSecret": "c" * 32, "args": ["--set=namespaces./chat.delivery=direct"]},
+            {"settings": gateway | {"cluster.secret": "s" * 32, "node.threads": 2}},
+        ]:
+            values = defaults | values | {"image": {"tag": "0.1.1"}}
+            old, new = rendered(values, chart=chart), rendered(values)
+            written = {"flotilla": old.get("Secret flotilla", {}).get("stringData", {})}
+            (container,) = pod(old)["containers"]
+            # The image of the release has these two.
+            addresses = {"FLOTILLA_LISTEN__ADDRESS": "0.0.0.0:3001", "FLOTILLA_ADMIN__ADDRESS": "0.0.0.0:4001"}
+            self.assertEqual(node(new, OWN_SECRET), (addresses | pod_environment(container, written | OWN_SECRET), values["args"]))
+            for field in ("selector", "serviceName", "podManagementPolicy", "volumeClaimTemplates"):
+                self.assertEqual(new["StatefulSet flotilla"]["spec"][field], old["StatefulSet flotilla"]["spec"][field])

@@ -1,0 +1,109 @@
+"""Stands in for the scheduler and the kubelet: runs the pods of one namespace as processes, each on a loopback address."""
+
+import random
+import re
+import shutil
+import subprocess
+from dataclasses import dataclass
+from pathlib import Path
+
+import requests
+
+from deployment import FLOTILLA, ROOT, contents, image_environment, pod_environment
+
+
+@dataclass
+class Running:
+    process: subprocess.Popen
+    address: str
+    environment: dict
+    log: Path
+    is_ready: bool = False
+    is_stopping: bool = False
+
+
+class Kubelet:
+    def __init__(self, plane, namespace):
+        self.plane = plane
+        self.path = f"/api/v1/namespaces/{namespace}"
+        self.directory = plane.directory / namespace
+        self.directory.mkdir()
+        self.network = f"127.{random.randrange(1, 255)}.{random.randrange(256)}"
+        self.running = {}
+        self.starts = 0
+
+    def secrets(self):
+        items = self.plane.call("GET", f"{self.path}/secrets?fieldSelector=type=Opaque").json()["items"]
+        return contents(items)
+
+    def step(self):
+        """Starts new pods, stops deleted ones, and reports which are ready."""
+        pods = self.plane.call("GET", f"{self.path}/pods").json()["items"]
+        for pod in pods:
+            name = pod["metadata"]["name"]
+            path = f"{self.path}/pods/{name}"
+            running = self.running.get(name)
+            if "deletionTimestamp" in pod["metadata"]:
+                if running and not running.is_stopping:
+                    running.is_stopping = True
+                    running.process.terminate()
+                if not running or running.process.poll() is not None:
+                    assert not running or running.process.returncode == 0, running.log.read_text()
+                    self.running.pop(name, None)
+                    self.plane.call("DELETE", path, {"gracePeriodSeconds": 0, "preconditions": {"uid": pod["metadata"]["uid"]}})
+            elif "nodeName" not in pod["spec"]:
+                self.plane.call("POST", f"{path}/binding", {"metadata": {"name": name}, "target": {"name": "machine"}})
+            elif not running:
+                self.running[name] = self.start(pod, pods)
+            else:
+                assert running.process.poll() is None, running.log.read_text()
+                if running.is_ready != self.probe(pod, running):
+                    running.is_ready = not running.is_ready
+                    condition = {"type": "Ready", "status": str(running.is_ready), "lastTransitionTime": pod["metadata"]["creationTimestamp"]}
+                    self.plane.call("PATCH", f"{path}/status", {"status": {"phase": "Running", "conditions": [condition]}})
+
+    def address(self, name):
+        return f"{self.network}.{int(name.rpartition('-')[2]) + 1}"
+
+    def start(self, pod, pods):
+        name = pod["metadata"]["name"]
+        (container,) = pod["spec"]["containers"]
+        is_node = container["name"] == "flotilla"
+        address = self.address(name) if is_node else None
+        environment = (image_environment() if is_node else {}) | pod_environment(container, self.secrets(), name, address)
+        nodes = [self.address(each["metadata"]["name"]) for each in pods if each["spec"]["containers"][0]["name"] == "flotilla"]
+
+        # Without a network and a DNS of its own, a pod listens on its address only, and a Service becomes a list of nodes.
+        def on_loopback(value):
+            if service := re.fullmatch(r"(\w+://)?flotilla-(?:nodes|gateway|push)(:\d+)", value):
+                return ",".join(f"{service[1] or ''}{node}{service[2]}" for node in nodes)
+            return re.sub(r"^(\[::\]|0\.0\.0\.0):", f"{address}:", value).replace("/var/lib/flotilla", str(self.directory / name))
+
+        command = [FLOTILLA] if is_node else [shutil.which("node"), ROOT / "workers/example/chat.js"]
+        environment = {variable: on_loopback(value) for variable, value in environment.items()}
+        return self.spawn(name, command + container.get("args", []), environment, address)
+
+    def spawn(self, name, command, environment, address):
+        self.starts += 1
+        path = self.directory / f"{name}.log"
+        with path.open("a") as log:
+            return Running(subprocess.Popen(command, env=environment, stdout=log, stderr=log), address, environment, path)
+
+    def probe(self, pod, running):
+        (container,) = pod["spec"]["containers"]
+        if "readinessProbe" not in container:
+            return True
+        request = container["readinessProbe"]["httpGet"]
+        (port,) = (port["containerPort"] for port in container["ports"] if port["name"] == request["port"])
+        try:
+            return requests.get(f"http://{running.address}:{port}{request['path']}", timeout=10).ok
+        except requests.RequestException:
+            return False
+
+    def logs(self):
+        return "\n".join(f"{path.name}:\n{path.read_text()[-3000:]}" for path in sorted(self.directory.glob("*.log")))
+
+    def stop(self):
+        for running in self.running.values():
+            running.process.kill()
+            running.process.wait()

@@ -1,0 +1,157 @@
+"""Helm installs and upgrades the chart at a real API server, whose controllers roll real nodes out."""
+
+import queue
+import tempfile
+import unittest
+
+import requests
+import socketio
+
+from chart_test import EVERYTHING
+from control_plane import ControlPlane
+from deployment import CHART, HelmError, helm, new_secret, pod_environment, released_chart, until
+from kubelet import Kubelet
+
+# No balancer needs time here, and no node may be declared dead when the machine stalls.
+QUICK = ["--set=settings.drain_delay=0s", r"--set=settings.cluster\.lease=20s", r"--set=settings.raft\.durability=os"]
+
+plane = ControlPlane()
+
+
+def setUpModule():
+    unittest.addModuleCleanup(plane.close)
+    plane.start()
+
+
+class Rollouts(unittest.TestCase):
+    def setUp(self):
+        self.namespace = self._testMethodName.replace("_", "-")[:60].strip("-")
+        labels = {"pod-security.kubernetes.io/enforce": "restricted"}
+        plane.call("POST", "/api/v1/namespaces", {"metadata": {"name": self.namespace, "labels": labels}})
+        self.stateful_set = f"/apis/apps/v1/namespaces/{self.namespace}/statefulsets/flotilla"
+        self.kubelet = Kubelet(plane, self.namespace)
+        self.addCleanup(self.kubelet.stop)
+
+    def upgrade(self, values, *flags, chart=CHART):
+        """Returns the notes."""
+        place = [f"--kubeconfig={plane.kubeconfig}", f"--namespace={self.namespace}"]
+        return helm("upgrade", "--install", "flotilla", chart, *place, *QUICK, *flags, values=values)
+
+    def roll_out(self, values, *flags, chart=CHART):
+        notes = self.upgrade(values, *flags, chart=chart)
+        self.wait()
+        return notes
+
+    def wait(self):
+        try:
+            until("the end of the rollout", self.is_rolled_out)
+        except AssertionError as error:
+            self.fail(f"{error}\n{self.kubelet.logs()}")
+
+    def is_rolled_out(self):
+        self.kubelet.step()
+        found = plane.call("GET", self.stateful_set).json()
+        counts = {found["status"].get(name) for name in ("replicas", "readyReplicas", "updatedReplicas")}
+        return found["status"].get("observedGeneration") == found["metadata"]["generation"] and counts == {found["spec"]["replicas"]}
+
+    def variable(self, name):
+        """What a new node would get."""
+        (container,) = plane.call("GET", self.stateful_set).json()["spec"]["template"]["spec"]["containers"]
+        return pod_environment(container, self.kubelet.secrets()).get(f"FLOTILLA_{name}")
+
+    def url(self, port, node=0):
+        return f"http://{self.kubelet.running[f'flotilla-{node}'].address}:{port}"
+
+    def roles(self):
+        members = requests.get(f"{self.url(4001)}/status", timeout=60).json()["members"]
+        return {member["name"]: member["role"] != "learner" for member in members}
+
+    def connect(self, node, auth):
+        client, events = socketio.Client(reconnection=False), queue.Queue()
+        client.on("*", lambda *event: events.put(event))
+        client.connect(self.url(3001, node), auth=auth, transports=["websocket"], wait_timeout=60)
+        self.addCleanup(client.disconnect)
+        return client, events
+
+    def create_secret(self, name, content):
+        plane.call("POST", f"{self.kubelet.path}/secrets", {"metadata": {"name": name}, "stringData": content})
+
+    def test_one_command_gives_a_closed_cluster_whose_secret_can_change(self):
+        values = {"workers": {"enabled": True, "replicas": 1, "image": {"repository": "chat"}}, "push": {"enabled": True}}
+        self.assertNotIn("WARNING", self.roll_out(values))
+        self.assertNotIn("neither encrypted", self.kubelet.logs())
+        self.assertEqual(requests.post(f"{self.url(4001)}/drain", timeout=60).status_code, 401)
+        emit = {"to": {"rooms": ["lobby"]}, "event": "news"}
+        self.assertEqual(requests.post(f"{self.url(7001)}/v1/emit", json=emit, timeout=60).status_code, 401)
+
+        def has_worker():
+            self.kubelet.step()
+            return any("\nflotilla_workers 1" in requests.get(f"{self.url(4001, n)}/metrics", timeout=60).text for n in range(3))
+
+        until("a worker", has_worker)
+        client, events = self.connect(1, {"name": "Ann"})
+        self.assertEqual(events.get(timeout=60), ("notice", "Ann joined"))
+        headers = {"Authorization": f"Bearer {self.kubelet.secrets()['flotilla-keys']['push-key']}"}
+        requests.post(f"{self.url(7001)}/v1/emit", json=emit, headers=headers, timeout=60).raise_for_status()
+        self.assertEqual(events.get(timeout=60), ("news",))
+        client.disconnect()
+
+        secrets, starts = self.kubelet.secrets(), self.kubelet.starts
+        self.roll_out(values)
+        self.assertEqual((self.kubelet.secrets(), self.kubelet.starts), (secrets, starts))
+
+        old, new = self.variable("CLUSTER__SECRET"), new_secret()
+        self.assertIn("ONE STEP IS LEFT", self.upgrade(values | {"clusterSecret": new}))
+        # No node has restarted yet, so the old secret must stay.
+        self.upgrade(values)
+        self.assertEqual(self.variable("CLUSTER__SECRET"), f"{new},{old}")
+        with self.assertRaisesRegex(HelmError, "has not reached all nodes"):
+            self.upgrade(values | {"clusterSecret": new_secret()})
+        self.wait()
+        self.assertNotIn("ONE STEP IS LEFT", self.roll_out(values))
+        self.assertEqual(self.variable("CLUSTER__SECRET"), new)
+
+    def test_released_cluster_is_upgraded_and_gets_its_first_secret(self):
+        self.roll_out({}, chart=released_chart(self.enterContext(tempfile.TemporaryDirectory())))
+        # This flag keeps the defaults of the released chart, and hides those of the current one.
+        notes = self.upgrade({}, "--reuse-values")
+        self.assertRegex(notes, "(?s)not encrypted.*run the relay")
+        self.assertEqual([self.variable("CLUSTER__SECRET"), self.variable("ADMIN__TOKEN")], [None, None])
+        values = {"clusterSecret": new_secret()}
+        self.assertIn("ONE STEP IS LEFT", self.roll_out(values))
+        self.upgrade(values)
+        self.assertEqual([self.variable("CLUSTER__ALLOW_PLAIN"), self.variable("APPS")], [None, None])
+
+    def test_one_node_grows_to_five_and_shrinks_to_three(self):
+        self.roll_out({"replicas": 1})
+        self.roll_out({"replicas": 5})
+        self.assertEqual(len(self.roles()), 5)
+        self.roll_out({"replicas": 3})
+        self.assertEqual({name for name, votes in self.roles().items() if votes}, {"flotilla-0", "flotilla-1", "flotilla-2"})
+        with self.assertRaisesRegex(HelmError, "could end the quorum"):
+            self.upgrade({"replicas": 1})
+
+    def test_secret_made_by_hand_stays_in_use(self):
+        secret, token = new_secret(), new_secret()
+        self.create_secret("flotilla", {"cluster-secret": secret})
+        self.upgrade({"adminToken": token, "settings": {"apps": "push"}})
+        self.assertEqual([self.variable("CLUSTER__SECRET"), self.variable("ADMIN__TOKEN")], [secret, token])
+        self.assertEqual(set(self.kubelet.secrets()["flotilla-keys"]), {"admin-token", "push-key", "auth-secret"})
+
+    def test_upgrade_that_would_stall_is_refused(self):
+        self.create_secret("mine", {"cluster-secret": new_secret()})
+        self.create_secret("other", {"cluster-secret": new_secret()})
+        self.upgrade({"existingSecret": "mine"})
+        for values, reason in [
+            ({}, "--reuse-values"),
+            ({"existingSecret": "other"}, "NEW,OLD"),
+            ({"clusterSecret": "short"}, "32 characters"),
+            ({"tls": {"nodes": {"secretName": "nodes"}}}, "allow_plain"),
+        ]:
+            with self.subTest(reason), self.assertRaisesRegex(HelmError, reason):
+                self.upgrade(values)
+
+    def test_api_server_accepts_all_values(self):
+        self.upgrade(EVERYTHING)
+        # The controllers can create only pods that the security level of the namespace allows.
+        until("all pods", lambda: len(plane.call("GET", f"{self.kubelet.path}/pods").json()["items"]) == 5)

@@ -1,0 +1,131 @@
+# Alert rules for Prometheus: add this file to `rule_files`. docs/runbook.md says what to do for each alert.
+#
+# Nodes with the same labels `cluster`, `namespace` and `job` count as one cluster. Only `job` must be set. The rules find
+# every cluster that has answered within the last day. The job `flotilla` is expected even if it has never answered: if
+# yours has another name, change it in the first two rules.
+groups:
+  - name: flotilla
+    rules:
+      # Needs action now.
+      - alert: FlotillaNodeDown
+        expr: |
+          up{job="flotilla"} == 0
+          or (up == 0 and on (cluster, namespace, job, instance) last_over_time(flotilla_raft_is_leader[1d]))
+        for: 1m
+        labels: { severity: page }
+        annotations: { summary: "{{ $labels.instance }} does not answer. If another of three nodes fails, the cluster has no quorum" }
+      - alert: FlotillaNoNodes
+        # Discovery drops a pod that is deleted or has no address. All its series end, including `up`.
+        expr: |
+          (
+            group by (cluster, namespace, job) (last_over_time(flotilla_raft_is_leader[1d]))
+            unless on (cluster, namespace, job) flotilla_raft_is_leader
+          )
+          or on (job) absent(up{job="flotilla"})
+        for: 1m
+        labels: { severity: page }
+        annotations: { summary: "no node of the cluster answers, or Prometheus finds none" }
+      - alert: FlotillaVoterDown
+        # `min`, because a node that is cut off sees all others as down. A node that has not joined yet knows no voters.
+        expr: |
+          min by (cluster, namespace, job) (flotilla_members_down{role="voter"} and flotilla_members{role="voter"} > 0) > 0
+        for: 3m
+        labels: { severity: page }
+        annotations: { summary: "voters that are down: {{ $value }}. Without a majority of its voters, the cluster has no quorum" }
+      - alert: FlotillaNoLeader
+        expr: sum by (cluster, namespace, job) (flotilla_raft_is_leader) != 1
+        for: 30s
+        labels: { severity: page }
+        annotations: { summary: "no leader, or more than one node reports to lead. Joins, logins and replicated emits fail" }
+      - alert: FlotillaChangesRefused
+        expr: rate(flotilla_raft_changes_refused_total[5m]) > 0
+        for: 2m
+        labels: { severity: page }
+        annotations: { summary: "{{ $labels.instance }} refuses changes: no quorum, or too much load" }
+      - alert: FlotillaNoWorkers
+        # Version 0.1.1 does not report whether it has a gateway. For its nodes, a worker within the last day counts.
+        expr: |
+          sum by (cluster, namespace, job) (flotilla_workers) == 0
+          and on (cluster, namespace, job) (
+            flotilla_gateway_enabled == 1
+            or (max_over_time(flotilla_workers[1d]) > 0 unless on (cluster, namespace, job) flotilla_gateway_enabled)
+          )
+        for: 1m
+        labels: { severity: page }
+        annotations: { summary: "no worker is connected to any node. New clients are refused, and events wait" }
+      - alert: FlotillaCertificateExpires
+        expr: flotilla_certificate_expiry_timestamp_seconds - time() < 86400
+        for: 1m
+        labels: { severity: page }
+        annotations: { summary: "{{ $labels.setting }} of {{ $labels.instance }} expires within a day, or has expired" }
+      # Needs action within a day.
+      - alert: FlotillaCertificateExpiresSoon
+        expr: 86400 <= flotilla_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 1m
+        labels: { severity: ticket }
+        annotations: { summary: "{{ $labels.setting }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}" }
+      - alert: FlotillaNodesMissing
+        # A cluster forgets a silent learner after ten minutes, so the nodes are also compared with those of the last hour.
+        # That part ignores a planned change: at least three nodes stay, and members were down for less than five minutes.
+        expr: |
+          count by (cluster, namespace, job) (flotilla_raft_is_leader)
+            < max by (cluster, namespace, job) (sum without (role) (flotilla_members))
+          or (
+            count by (cluster, namespace, job) (flotilla_raft_is_leader)
+              < max_over_time(count by (cluster, namespace, job) (flotilla_raft_is_leader)[1h:1m])
+            unless (
+              count by (cluster, namespace, job) (flotilla_raft_is_leader) >= 3
+              and sum_over_time((max by (cluster, namespace, job) (flotilla_members_down) > bool 0)[1h:1m]) < 5
+            )
+          )
+        for: 5m
+        labels: { severity: ticket }
+        annotations: { summary: "a node is missing. Nodes that answer: {{ $value }}" }
+      - alert: FlotillaPeersMissing
+        expr: |
+          flotilla_peers_up
+            < on (cluster, namespace, job) group_left () count by (cluster, namespace, job) (flotilla_peers_up) - 1
+        for: 1m
+        labels: { severity: ticket }
+        annotations: { summary: "{{ $labels.instance }} cannot reach all other nodes" }
+      - alert: FlotillaFallsBehind
+        # A node that gets no entries does not know of new ones. So each node is compared with the one that knows most.
+        expr: |
+          max by (cluster, namespace, job) (flotilla_raft_commit_index offset 1m)
+            - on (cluster, namespace, job) group_right () flotilla_raft_applied_index > 0
+        for: 2m
+        labels: { severity: ticket }
+        annotations: { summary: "{{ $labels.instance }} lacks {{ $value }} log entries that are older than a minute" }
+      - alert: FlotillaRecoveryWindowShort
+        expr: min by (cluster, namespace, job) (flotilla_recovery_window_coverage_ratio) < 0.95
+        for: 10m
+        labels: { severity: ticket }
+        annotations: { summary: "a recovery window covers only {{ $value | humanizePercentage }} of its max_age. Raise its max_bytes" }
+      - alert: FlotillaSlowDisk
+        expr: histogram_quantile(0.99, rate(flotilla_raft_proposal_duration_seconds_bucket[5m])) > 0.1
+        for: 5m
+        labels: { severity: ticket }
+        annotations: { summary: "commits take {{ $value }} s on {{ $labels.instance }}. The usual cause is a slow disk" }
+      - alert: FlotillaLeaderChanges
+        expr: increase(flotilla_raft_leader_changes_total[15m]) > 3
+        labels: { severity: ticket }
+        annotations: { summary: "{{ $labels.instance }} saw {{ $value }} changes of leader in 15 minutes" }
+      - alert: FlotillaRelaysFail
+        expr: rate(flotilla_relay_failures_total{reason="unreachable"}[5m]) > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations: { summary: "a node does not answer requests that {{ $labels.instance }} relays. Its clients connect again" }
+      - alert: FlotillaTooManyClients
+        expr: increase(flotilla_client_streams_refused_total[5m]) > 0
+        labels: { severity: ticket }
+        annotations: { summary: "{{ $labels.instance }} has no open files left for new clients" }
+      - alert: FlotillaSlowConsumers
+        expr: rate(flotilla_connections_closed_total{reason="slow_consumer"}[5m]) > 0
+        for: 10m
+        labels: { severity: ticket }
+        annotations: { summary: "clients of {{ $labels.instance }} are disconnected because they read too slowly" }
+      - alert: FlotillaNamesakes
+        expr: flotilla_namesakes > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations: { summary: "another node has the same node.name as {{ $labels.instance }}" }

@@ -1,0 +1,46 @@
+{{/*
+Decides once what the objects of a release contain, and stores that as `.plan`. Templates call this first.
+
+`helm upgrade --reuse-values` takes the defaults of the installed chart, not those of this one. So each value that 0.1.1
+does not have may be missing, and a path to it needs parentheses: (.Values.push).enabled
+*/}}
+{{- define "flotilla.plan" }}
+  {{- if not (hasKey . "plan") }}
+    {{- $extra := list }}
+    {{- range .Values.extraEnv }}{{ $extra = append $extra .name }}{{ end }}
+    {{- $plan := dict "settings" (dict) "flags" (list) "refs" (dict) "callerRefs" (dict) "written" (dict) "extraVariables" $extra }}
+    {{- $_ := set . "plan" $plan }}
+    {{- include "flotilla.readInstalled" . }}
+    {{- include "flotilla.planSettings" . }}
+    {{- include "flotilla.checkScaling" . }}
+    {{- include "flotilla.planSecrets" . }}
+  {{- end }}
+{{- end }}
+
+{{/* Sets `.plan.installed` to what runs now. It is empty before the installation, and for `helm template`. */}}
+{{- define "flotilla.readInstalled" }}
+  {{- $installed := dict }}
+  {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+    {{- $variables := dict }}
+    {{- range .spec.template.spec.containers }}
+      {{- if eq .name "flotilla" }}
+        {{- range .env }}{{ $_ := set $variables .name . }}{{ end }}
+      {{- end }}
+    {{- end }}
+    {{- $isSeen := eq (int .metadata.generation) (int .status.observedGeneration) }}
+    {{- $isRolledOut := and $isSeen (eq (int .status.updatedReplicas) (int .spec.replicas)) }}
+    {{- $installed = dict "replicas" (int .spec.replicas) "variables" $variables "isRolledOut" $isRolledOut }}
+  {{- end }}
+  {{- $_ := set .plan "installed" $installed }}
+{{- end }}
+
+{{/* Kubernetes stops all surplus pods at once. A voter that finds no learner for its vote stays a voter. */}}
+{{- define "flotilla.checkScaling" }}
+  {{- $wanted := int .Values.replicas }}
+  {{- with .plan.installed }}
+    {{- $voters := max 3 (int (.variables.FLOTILLA_CLUSTER__BOOTSTRAP_EXPECT).value) }}
+    {{- if and (gt $wanted 0) (lt $wanted .replicas) (lt $wanted $voters) }}
+      {{- fail (printf "replicas: going from %d to %d nodes would stop voters that no other node can replace, and could end the quorum. Remove one node at a time first: docs/kubernetes.md#scale" .replicas $wanted) }}
+    {{- end }}
+  {{- end }}
+{{- end }}

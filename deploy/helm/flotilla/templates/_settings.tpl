@@ -1,0 +1,111 @@
+{{/* Fills `.plan.settings` with the text of each setting by its key, and notes the applications and their ports. */}}
+{{- define "flotilla.planSettings" }}
+  {{- $plan := .plan }}
+  {{- $settings := $plan.settings }}
+  {{- include "flotilla.flatten" (dict "plan" $plan "prefix" "" "table" .Values.settings) }}
+
+  {{- $apps := regexFindAll "[a-z-]+" (lower (get $settings "apps")) -1 }}
+  {{- if and (.Values.workers).enabled (not (has "gateway" $apps)) }}
+    {{- with without $apps "admin" }}
+      {{- fail (printf "workers.enabled: workers cannot run beside %s. Remove it from settings.apps. For the HTTP API, set push.enabled" (join ", " .)) }}
+    {{- end }}
+    {{- $apps = append $apps "gateway" }}
+    {{- $_ := set $settings "apps" (join "," $apps) }}
+  {{- end }}
+  {{- $_ := set $plan "apps" $apps }}
+
+  {{- /* From 0.1.2 on, [::] also works on a machine without IPv6. */}}
+  {{- $any := ternary "0.0.0.0" "[::]" (regexMatch `^v?0\.1\.[01]$` (toString .Values.image.tag)) }}
+  {{- $own := dict
+    "listen.address" (print $any ":3001")
+    "admin.address" (print $any ":4001")
+    "cluster.address" (print $any ":5001")
+    "cluster.advertise" "$(POD_IP):5001"
+    "cluster.seeds" (print .Release.Name "-nodes:5001")
+    "cluster.bootstrap_expect" (min (int .Values.voters) (int .Values.replicas | default .Values.voters) | toString) }}
+  {{- if has "gateway" $apps }}
+    {{- $_ := set $own "gateway.address" (print $any ":6001") }}
+  {{- end }}
+  {{- if or (.Values.push).enabled (has "push" $apps) }}
+    {{- $_ := set $own "push.address" (print $any ":7001") }}
+  {{- end }}
+  {{- if has "push" $apps }}
+    {{- $_ := set $own "auth.namespaces" "/" }}
+  {{- end }}
+  {{- if ((.Values.tls).clients).secretName }}
+    {{- $_ := set $own "listen.tls.certificate" "/etc/flotilla/tls-clients/tls.crt" }}
+    {{- $_ := set $own "listen.tls.key" "/etc/flotilla/tls-clients/tls.key" }}
+  {{- end }}
+  {{- if ((.Values.tls).nodes).secretName }}
+    {{- $_ := set $own "cluster.tls.ca" "/etc/flotilla/tls-nodes/ca.crt" }}
+    {{- $_ := set $own "cluster.tls.certificate" "/etc/flotilla/tls-nodes/tls.crt" }}
+    {{- $_ := set $own "cluster.tls.key" "/etc/flotilla/tls-nodes/tls.key" }}
+  {{- end }}
+  {{- $_ := merge $settings $own }}
+
+  {{- $ports := dict }}
+  {{- range $name, $section := dict "clients" "listen" "admin" "admin" "nodes" "cluster" "gateway" "gateway" "push" "push" }}
+    {{- with get $settings (print $section ".address") }}
+      {{- $port := regexFind ":[1-9][0-9]*$" . | trimPrefix ":" }}
+      {{- $_ := set $ports $name (required (printf "settings: %s.address needs a fixed port, or leave it to the chart" $section) $port) }}
+    {{- end }}
+  {{- end }}
+  {{- $_ := set $plan "ports" (ternary $ports (omit $ports "gateway") (has "gateway" $apps)) }}
+{{- end }}
+
+{{/* Adds the settings of a table. Nested tables come last, so that they override the defaults, which have dots. */}}
+{{- define "flotilla.flatten" }}
+  {{- $plan := .plan }}
+  {{- $prefix := .prefix }}
+  {{- range $wantsTable := list false true }}
+    {{- range $name, $value := $.table }}
+      {{- $key := print $prefix $name }}
+      {{- $isTable := and (kindIs "map" $value) (not (empty $value)) }}
+      {{- $setting := lower $key | replace "__" "." }}
+      {{- if ne $isTable $wantsTable }}
+      {{- else if kindIs "invalid" $value }}
+        {{- $_ := unset $plan.settings $setting }}
+      {{- else if regexMatch `^namespaces(\.|$)` $key }}
+        {{- /* The name of a namespace does not fit into the name of a variable. */}}
+        {{- $_ := set $plan "flags" (append $plan.flags (printf "--set=%s=%s" $key (include "flotilla.text" $value))) }}
+      {{- else if $isTable }}
+        {{- include "flotilla.flatten" (dict "plan" $plan "prefix" (print $key ".") "table" $value) }}
+      {{- else if or (contains "." $setting) (not (kindIs "map" $value)) }}
+        {{- $_ := set $plan.settings $setting (include "flotilla.text" $value) }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+
+{{/* A value as the node reads it from a variable or a flag. */}}
+{{- define "flotilla.text" }}
+  {{- if kindIs "string" . }}{{ . }}{{ else }}{{ include "flotilla.toml" . }}{{ end }}
+{{- end }}
+
+{{/* A value in TOML. Single values are written as JSON, so that large numbers keep all their digits. */}}
+{{- define "flotilla.toml" }}
+  {{- $items := list }}
+  {{- if kindIs "map" . }}
+    {{- range $key, $value := . }}
+      {{- $items = append $items (printf "%s=%s" (toRawJson $key) (include "flotilla.toml" $value)) }}
+    {{- end }}
+    {{- printf "{%s}" (join "," $items) }}
+  {{- else if kindIs "slice" . }}
+    {{- range . }}{{ $items = append $items (include "flotilla.toml" .) }}{{ end }}
+    {{- printf "[%s]" (join "," $items) }}
+  {{- else }}
+    {{- toRawJson . }}
+  {{- end }}
+{{- end }}
+
+{{/* The variable that sets a key. */}}
+{{- define "flotilla.variable" }}FLOTILLA_{{ replace "." "__" . | upper }}{{ end }}
+
+{{/* The items of a list in a variable, as a JSON array. Tables are left out. */}}
+{{- define "flotilla.items" }}
+  {{- $items := list }}
+  {{- range regexReplaceAll `\{[^}]*\}` . "" | trim | trimAll "[]" | splitList "," }}
+    {{- $items = append $items (trim . | trimAll `"'`) }}
+  {{- end }}
+  {{- compact $items | toJson }}
+{{- end }}

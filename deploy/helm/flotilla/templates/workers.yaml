@@ -1,0 +1,97 @@
+{{- if (.Values.workers).enabled }}
+{{- include "flotilla.plan" . }}
+{{- $plan := .plan }}
+{{- $workers := .Values.workers }}
+{{- $image := required "workers.image.repository: name the image of your application" ($workers.image).repository }}
+{{- with $workers.image.tag }}{{ $image = print $image ":" (include "flotilla.text" .) }}{{ end }}
+{{- $s := ternary "s" "" (hasKey $plan.settings "listen.tls.key") }}
+{{- $env := list (dict "name" "FLOTILLA_URL" "value" (printf "ws%s://%s-gateway:%s" $s .Release.Name $plan.ports.gateway)) }}
+{{- with $plan.ports.push }}
+  {{- $env = append $env (dict "name" "FLOTILLA_PUSH_URL" "value" (printf "http%s://%s-push:%s" $s $.Release.Name .)) }}
+{{- end }}
+{{- $keys := dict }}
+{{- range $name, $key := dict "FLOTILLA_KEY" "gateway-key" "FLOTILLA_PUSH_KEY" "push-key" }}
+  {{- with get $plan.callerRefs $key }}
+    {{- $env = append $env (dict "name" $name "valueFrom" (dict "secretKeyRef" .)) }}
+    {{- with dig .name $key "" $plan.written }}{{ $_ := set $keys $key . }}{{ end }}
+  {{- end }}
+{{- end }}
+{{- if not (or (hasKey $plan.callerRefs "gateway-key") $workers.extraEnvFrom (contains `"FLOTILLA_KEY"` (toJson $workers.extraEnv))) }}
+  {{- fail "workers.enabled: the chart does not know a key of gateway.keys. Leave that setting out, or set FLOTILLA_KEY in workers.extraEnv" }}
+{{- end }}
+{{- $volumes := $workers.extraVolumes | default list }}
+{{- $mounts := $workers.extraVolumeMounts | default list }}
+{{- $tls := (.Values.tls).clients | default dict }}
+{{- if and $tls.secretName $tls.privateCa }}
+  {{- /* Only the CA: the private key stays with the nodes. */}}
+  {{- $volumes = append $volumes (dict "name" "flotilla-ca" "secret" (dict "secretName" $tls.secretName "items" (list (dict "key" "ca.crt" "path" "ca.crt")))) }}
+  {{- $mounts = append $mounts (dict "name" "flotilla-ca" "mountPath" "/etc/flotilla" "readOnly" true) }}
+  {{- $env = append $env (dict "name" "FLOTILLA_TLS_CA" "value" "/etc/flotilla/ca.crt") }}
+{{- end }}
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ .Release.Name }}-workers
+  labels:
+    {{- include "flotilla.workerLabels" . | nindent 4 }}
+spec:
+  {{- if not (kindIs "invalid" $workers.replicas) }}
+  replicas: {{ $workers.replicas }}
+  {{- end }}
+  # An old worker stops only when a new one has run for a while. A worker with a wrong key ends before that.
+  minReadySeconds: 10
+  strategy:
+    rollingUpdate:
+      maxUnavailable: 0
+  selector:
+    matchLabels:
+      {{- include "flotilla.workerLabels" . | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- merge (include "flotilla.workerLabels" . | fromYaml) ($workers.podLabels | default dict) | toYaml | nindent 8 }}
+      {{- include "flotilla.podAnnotations" (dict "given" $workers.podAnnotations "secrets" $keys) | nindent 6 }}
+    spec:
+      terminationGracePeriodSeconds: {{ $workers.terminationGracePeriodSeconds | default 30 }}
+      automountServiceAccountToken: {{ not (empty $workers.serviceAccountName) }}
+      enableServiceLinks: false
+      {{- include "flotilla.pod" (dict "root" . "values" $workers "user" 1000) | nindent 6 }}
+      containers:
+        - name: worker
+          image: {{ quote $image }}
+          imagePullPolicy: {{ $workers.image.pullPolicy | default "IfNotPresent" }}
+          env:
+            {{- include "flotilla.env" (dict "own" $env "extra" $workers.extraEnv) | nindent 12 }}
+          securityContext:
+            {{- include "flotilla.securityContext" (dict "given" $workers.securityContext "isReadOnly" false) | nindent 12 }}
+          {{- $optional := merge (dict "envFrom" $workers.extraEnvFrom "volumeMounts" $mounts) (pick $workers "command" "args" "resources" "readinessProbe") }}
+          {{- with $workers.port }}
+          {{- $_ := set $optional "ports" (list (dict "name" "http" "containerPort" (int .))) }}
+          {{- $_ := set $optional "readinessProbe" ($workers.readinessProbe | default (dict "tcpSocket" (dict "port" "http"))) }}
+          {{- end }}
+          {{- range $name, $value := $optional }}
+          {{- with $value }}
+          {{- dict $name . | toYaml | nindent 10 }}
+          {{- end }}
+          {{- end }}
+      {{- with $volumes }}
+      volumes:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+{{- if $workers.port }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-workers
+  labels:
+    {{- include "flotilla.workerLabels" . | nindent 4 }}
+spec:
+  selector:
+    {{- include "flotilla.workerLabels" . | nindent 4 }}
+  ports:
+    - name: http
+      port: 80
+      targetPort: http
+{{- end }}
+{{- end }}
