@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::history::{At, ClientId, Label};
 
+mod closures;
 mod delivery;
 mod order;
 mod recovery;
@@ -73,6 +74,16 @@ pub enum Violation {
         between: [ClientId; 2],
         at: [Option<Label>; 2],
     },
+    /// A node closed a connection, although at most one other node had a fault.
+    Evicted {
+        client: ClientId,
+        machine: usize,
+        ms: u64,
+    },
+    /// At the end, a machine still had parcels.
+    Hoarded {
+        machine: usize,
+    },
     /// Two replicas differ at the same index.
     Diverged {
         index: u64,
@@ -137,6 +148,10 @@ impl fmt::Display for Violation {
             Self::Gap { between, at } => {
                 write!(f, "clients {between:?} heard {at:?} at the same place")
             }
+            Self::Evicted { client, machine, ms } => {
+                write!(f, "healthy machine {machine} closed client {client} at {ms} ms")
+            }
+            Self::Hoarded { machine } => write!(f, "machine {machine} ended with parcels"),
             Self::Diverged { index, machines } => {
                 write!(f, "machines {machines:?} differ at index {index}")
             }
@@ -168,6 +183,7 @@ pub(super) fn check(events: &[At], skew_ms: u64) -> Vec<Violation> {
     let story = Story::of(events);
     let mut violations = delivery::check(&story);
     violations.extend(order::check(&story));
+    violations.extend(closures::check(events));
     violations.extend(recovery::check(&story, skew_ms));
     violations
 }

@@ -100,9 +100,11 @@ impl Client {
                 tokio::time::sleep(Duration::from_millis(random::number() % LAG_MS)).await;
             }
             self.listen();
-            if self.recipient.outbox.closing().is_some()
-                || self.recipient.phase() >= Phase::Disconnected
-            {
+            let is_closed = self.recipient.outbox.closing().is_some();
+            if is_closed && self.traveller.is_none() {
+                self.history.note_closed(self.id);
+            }
+            if is_closed || self.recipient.phase() >= Phase::Disconnected {
                 self.end();
             }
         }

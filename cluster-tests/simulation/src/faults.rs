@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use clap::ValueEnum;
 use flotilla::random::Sequence;
 use serde::{Deserialize, Serialize};
 use turmoil::Sim;
@@ -9,7 +10,9 @@ use turmoil::Sim;
 use super::machine::name;
 
 /// The classes of faults. Each must come up in a series of runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ValueEnum,
+)]
 pub enum FaultKind {
     /// A process dies; its connections end at once.
     Kill,
@@ -26,7 +29,7 @@ pub enum FaultKind {
     IsolateLeader,
     /// Nothing arrives at a machine, or nothing leaves it.
     OneWay,
-    /// Two machines cannot reach each other, the third reaches both.
+    /// Two machines cannot reach each other, the others reach both.
     Bridge,
     /// The network holds back a machine's traffic in both directions, then delivers it all at once.
     Hold,
@@ -36,10 +39,17 @@ pub enum FaultKind {
     Latency,
     /// The leader is isolated, and another machine is killed.
     TwoAtOnce,
+    /// A process dies just after the keepers have confirmed its parcel. This kind and the next two
+    /// act as a [`Kill`](Self::Kill) if the machine makes no parcels.
+    KillSender,
+    /// A keeper of that parcel dies instead.
+    KillKeeper,
+    /// The sender and all keepers die.
+    KillHolders,
 }
 
 impl FaultKind {
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 16] = [
         Self::Kill,
         Self::KillLeader,
         Self::KillAll,
@@ -53,11 +63,18 @@ impl FaultKind {
         Self::Loss,
         Self::Latency,
         Self::TwoAtOnce,
+        Self::KillSender,
+        Self::KillKeeper,
+        Self::KillHolders,
     ];
 
     /// Maps any number to a kind.
     pub(super) fn of(number: u64) -> Self {
         Self::ALL[(number % Self::ALL.len() as u64) as usize]
+    }
+
+    pub(super) fn waits_for_parcel(self) -> bool {
+        matches!(self, Self::KillSender | Self::KillKeeper | Self::KillHolders)
     }
 
     /// Whether the fault targets the leader.
@@ -120,7 +137,13 @@ impl Network {
         let Fault { kind, machine, outward } = fault;
         let others: Vec<usize> = (0..self.machines).filter(|other| *other != machine).collect();
         match kind {
-            FaultKind::Kill | FaultKind::KillLeader | FaultKind::KillAll | FaultKind::DiskLoss => {}
+            FaultKind::Kill
+            | FaultKind::KillLeader
+            | FaultKind::KillAll
+            | FaultKind::DiskLoss
+            | FaultKind::KillSender
+            | FaultKind::KillKeeper
+            | FaultKind::KillHolders => {}
             FaultKind::PowerCut
             | FaultKind::Isolate
             | FaultKind::IsolateLeader

@@ -20,6 +20,8 @@ pub type Label = (ClientId, u32);
 pub enum Aim {
     All,
     Room(u8),
+    /// The members of either room.
+    Rooms(u8, u8),
     /// All clients whose session has this group.
     Group(u8),
     /// One socket, by its id.
@@ -99,6 +101,11 @@ pub enum Event {
         client: ClientId,
         visit: u32,
         label: Label,
+    },
+    /// The node closed the connection of a client that cannot recover its socket.
+    Closed {
+        client: ClientId,
+        machine: usize,
     },
     /// The client left, was disconnected, or died with its machine. It receives nothing more.
     Ended {
@@ -200,6 +207,12 @@ impl History {
     /// Whether connection number `visit` is the client's latest connection and is not lost.
     pub(super) fn is_living(&self, client: ClientId, visit: u32) -> bool {
         self.lock().living.get(&client).is_some_and(|now| now.visit == visit)
+    }
+
+    /// Records that the client's node has closed its connection.
+    pub(super) fn note_closed(&self, client: ClientId) {
+        let machine = self.lock().living.get(&client).map(|now| now.machine);
+        machine.into_iter().for_each(|machine| self.add(Event::Closed { client, machine }));
     }
 
     pub(super) fn living(&self) -> Vec<ClientId> {

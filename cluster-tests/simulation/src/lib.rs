@@ -1,5 +1,5 @@
-//! Simulates a cluster deterministically. Three machines run the production raft, peers and adapter
-//! modules in one thread, with a simulated network, a simulated clock and seeded random numbers.
+//! Simulates a cluster deterministically. Three or five machines run the production raft, peers and
+//! adapter modules in one thread, with a simulated network, clock and disk, and seeded random numbers.
 //!
 //! Run only one simulation per process. When a simulated machine crashes, tokio drops its tasks in
 //! an order that depends on their ids, and task ids are global to the process. Two concurrent
@@ -22,10 +22,10 @@ mod travel;
 
 pub use checks::Violation;
 pub use faults::{Fault, FaultKind};
-pub use flotilla::raft::PlantedBug;
+pub use flotilla::raft::{ParcelBug, PlantedBug};
 pub use forming::{Formed, Forming};
 pub use gateway::{Served, serve_clients};
 pub use history::{Aim, Alteration, Answer, At, ClientId, Event, History, Label};
 pub use report::{Answers, Report, Returns};
 pub use restarts::{Restarted, restart_all};
-pub use run::{Coverage, MACHINES, Outcome, Run};
+pub use run::{Coverage, Outcome, Run};

@@ -11,7 +11,7 @@ use flotilla::backbone::Backbone;
 use flotilla::net::{BoxedIo, Dialer, Incoming};
 use flotilla::raft::config::{ClusterConfig, RaftConfig};
 use flotilla::raft::state::SessionKeys;
-use flotilla::raft::{MemoryDisk, Options, Raft, Status, Threads};
+use flotilla::raft::{MemoryDisk, Options, ParcelSettings, Raft, Status, Threads};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use turmoil::net::{TcpListener, TcpStream};
@@ -40,6 +40,7 @@ pub(super) struct Machine {
     pub(super) disk: Mutex<MemoryDisk>,
     /// How far this machine's clock is ahead of the simulated time.
     pub(super) skew_ms: u64,
+    pub(super) parcels: ParcelSettings,
     pub(super) history: History,
     pub(super) town: Town,
     /// The raft instance of the running process, if there is one.
@@ -66,6 +67,7 @@ impl Machine {
             expected,
             disk: Mutex::new(disk),
             skew_ms: 0,
+            parcels: ParcelSettings::default(),
             history: History::default(),
             town: Town::default(),
             raft: Mutex::default(),
@@ -98,6 +100,7 @@ impl Machine {
         let incoming = incoming(listener);
         let backbone =
             Backbone::start(options, incoming, Encoder::default(), tasks.clone(), stop).await?;
+        backbone.raft.configure_parcels(self.parcels.clone());
         *self.raft.lock().expect("nothing panics while it holds it") =
             Arc::downgrade(&backbone.raft);
         Ok(backbone)
@@ -135,6 +138,7 @@ impl Machine {
         let (name, mode) = (travel::NAMESPACE.into(), DeliveryMode::Replicated);
         Gate {
             machine: self.number,
+            machines: self.count,
             adapter: backbone.cluster.recoverable_adapter(&name, mode, Some(travel::WINDOW)),
             raft: backbone.raft.clone(),
             clients: clients.clone(),

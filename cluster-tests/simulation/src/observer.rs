@@ -154,6 +154,11 @@ impl Observer {
         missing: &BTreeSet<SocketId>,
     ) {
         let views: Vec<_> = machines.iter().filter_map(|machine| machine.raft()).collect();
+        for (machine, raft) in views.iter().enumerate() {
+            if raft.parcel_stats().stored_bytes > 0 {
+                self.violate(Violation::Hoarded { machine });
+            }
+        }
         let views: Vec<_> = views.iter().map(|raft| raft.view()).collect();
         for (machine, view) in views.iter().enumerate() {
             let waits =

@@ -5,19 +5,22 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use flotilla::raft::{MemoryDisk, PlantedBug, Status};
+use flotilla::raft::{MemoryDisk, ParcelBug, ParcelSettings, PlantedBug, Status};
 use flotilla::random::{self, Sequence};
 use serde::{Deserialize, Serialize};
 use turmoil::Sim;
 
 use super::checks::{self, Violation};
-use super::faults::{Episode, Fault, FaultKind, LONG_CALM_MS, Network, simulated_network};
+use super::faults::{
+    Episode, Fault, FaultKind, LONG_CALM_MS, MAX_LATENCY, Network, simulated_network,
+};
 use super::history::{Event, History};
 use super::machine::{Machine, name};
 use super::observer::Observer;
 use super::traffic::Town;
 
-pub const MACHINES: usize = 3;
+/// How long a fault waits for a machine's next parcel.
+const PARCEL_WAIT_MS: u64 = 2_000;
 
 /// How long a cluster may take to form.
 const FORMING_MS: u64 = 20_000;
@@ -40,6 +43,9 @@ pub struct Run {
     /// How long new faults are injected.
     pub trouble: Duration,
     pub bug: Option<PlantedBug>,
+    pub parcel_bug: Option<ParcelBug>,
+    /// The kind of all faults. Otherwise the seed chooses them.
+    pub only: Option<FaultKind>,
 }
 
 /// The result of a run.
@@ -63,6 +69,10 @@ pub struct Coverage {
     pub fences_checked: usize,
     /// Checks that a dead node's sockets were gone.
     pub deaths_checked: usize,
+    /// Tickets in the log.
+    pub tickets: u64,
+    /// Faults that hit a sender or its keepers just after a parcel.
+    pub parcels_hit: usize,
 }
 
 impl Coverage {
@@ -75,17 +85,39 @@ impl Coverage {
         self.writes_lost += other.writes_lost;
         self.fences_checked += other.fences_checked;
         self.deaths_checked += other.deaths_checked;
+        self.tickets += other.tickets;
+        self.parcels_hit += other.parcels_hit;
     }
 }
 
 impl Run {
     pub fn execute(self) -> Outcome {
         let _seeded = random::seed_thread(self.seed);
-        let mut world = World::new(self.seed, self.bug);
-        if let Err(error) = world.live(self.trouble.as_millis() as u64) {
+        let mut world = World::new(self);
+        if let Err(error) = world.live(self.trouble.as_millis() as u64, self.only) {
             world.observer.violate(Violation::Failed(error));
         }
         world.close()
+    }
+
+    /// The number of machines, and of those that vote. Parcels need five machines.
+    fn size(self) -> (usize, usize) {
+        match self.seed % 6 {
+            0 | 3 => (3, 3),
+            2 => (5, 5),
+            _ => (5, 3),
+        }
+    }
+
+    fn parcel_settings(self) -> ParcelSettings {
+        let mut settings = ParcelSettings::default();
+        // A client sends one or two packets at once. 1,200 bytes need several.
+        settings.parcel_bytes = if self.seed % 7 == 6 { 1_200 } else { 1 };
+        if self.seed.is_multiple_of(5) {
+            settings.store_bytes = 64 << 10;
+        }
+        settings.bug = self.parcel_bug;
+        settings
     }
 }
 
@@ -110,22 +142,24 @@ struct World {
 type Broken = String;
 
 impl World {
-    fn new(seed: u64, bug: Option<PlantedBug>) -> Self {
+    fn new(run: Run) -> Self {
+        let (Run { seed, bug, .. }, (count, expected)) = (run, run.size());
         let mut draw = Sequence::new(seed);
         let mut sim = simulated_network(seed, Duration::from_millis(TICK_MS));
         let (history, town) = (History::default(), Town::default());
         // Half of the seeds have a small skew, because the time that a client may stay away is
         // certain only if the clocks agree.
         let max_skew_ms = if seed.is_multiple_of(2) { 20_000 } else { 2_000 };
-        let machines: Vec<_> = (0..MACHINES)
+        let machines: Vec<_> = (0..count)
             .map(|number| {
                 // Many disks confirm a write immediately, like an operating system's page cache.
                 let sync_time = Duration::from_millis(draw.below(9).saturating_sub(3));
                 let disk = MemoryDisk::slow(sync_time).with_planted_bug(bug);
                 Arc::new(Machine {
                     number,
-                    count: MACHINES,
-                    expected: MACHINES,
+                    count,
+                    expected,
+                    parcels: run.parcel_settings(),
                     disk: Mutex::new(disk),
                     skew_ms: draw.below(max_skew_ms),
                     history: history.clone(),
@@ -135,6 +169,10 @@ impl World {
                 })
             })
             .collect();
+        // A released version would hold parcels back until its machine crashes.
+        if count > 3 && !seed.is_multiple_of(4) {
+            machines[0].skip_released_version();
+        }
         for machine in &machines {
             let machine = machine.clone();
             sim.host(name(machine.number), move || machine.clone().run());
@@ -145,8 +183,8 @@ impl World {
             seed,
             draw,
             machines,
-            network: Network::new(MACHINES),
-            observer: Observer::new(MACHINES),
+            network: Network::new(count),
+            observer: Observer::new(count),
             history,
             town,
             coverage: Coverage::default(),
@@ -156,7 +194,7 @@ impl World {
         }
     }
 
-    fn live(&mut self, trouble_ms: u64) -> Result<(), Broken> {
+    fn live(&mut self, trouble_ms: u64, only: Option<FaultKind>) -> Result<(), Broken> {
         self.form()?;
         self.pass(1_000)?;
         let until = self.ms + trouble_ms;
@@ -164,7 +202,7 @@ impl World {
         let mut next_kind = Some(FaultKind::of(self.seed));
         while self.ms < until {
             let kind = next_kind.take().unwrap_or_else(|| FaultKind::of(self.draw.next()));
-            let episode = Episode::draw(kind, &mut self.draw, MACHINES);
+            let episode = Episode::draw(only.unwrap_or(kind), &mut self.draw, self.machines.len());
             self.suffer(episode)?;
         }
         self.pass(LONG_CALM_MS)?;
@@ -211,14 +249,22 @@ impl World {
         if fault.kind.means_leader() {
             fault.machine = self.leader().unwrap_or(fault.machine);
         }
+        let keepers = if fault.kind.waits_for_parcel() {
+            self.await_parcel(fault.machine)?
+        } else {
+            Vec::new()
+        };
+        if fault.kind == FaultKind::KillKeeper {
+            fault.machine = keepers.first().copied().unwrap_or(fault.machine);
+        }
         *self.coverage.faults.entry(fault.kind).or_default() += 1;
         self.history.add_at(self.ms, Event::Fault(fault));
         self.observer.forget_dead();
         self.network.begin(&mut self.sim, fault);
-        let victims = Self::victims(fault);
+        let victims = self.victims(fault, keepers);
         for victim in &victims {
             self.kill(*victim, fault.kind);
-            let apart_ms = self.draw.below(50);
+            let apart_ms = if fault.kind.waits_for_parcel() { 0 } else { self.draw.below(50) };
             self.pass(apart_ms)?;
         }
         self.pass(lasts_ms)?;
@@ -237,14 +283,43 @@ impl World {
         Ok(())
     }
 
+    /// Waits until the machine's next ticket is on its way, and returns the machines that keep the
+    /// parcel.
+    fn await_parcel(&mut self, sender: usize) -> Result<Vec<usize>, Broken> {
+        let sender = self.machines[sender].clone();
+        let stats = || sender.raft().map(|raft| raft.parcel_stats()).unwrap_or_default();
+        let (before, until) = (stats().sent, self.ms + PARCEL_WAIT_MS);
+        while stats().sent == before {
+            if self.ms >= until {
+                return Ok(Vec::new());
+            }
+            self.pass(TICK_MS)?;
+        }
+        let keepers = stats().keepers;
+        let later_ms = self.draw.below(2 * MAX_LATENCY.as_millis() as u64);
+        self.pass(later_ms)?;
+        self.coverage.parcels_hit += 1;
+        let keeps = |machine: &&Arc<Machine>| {
+            machine.raft().is_some_and(|raft| keepers.contains(&raft.node_id()))
+        };
+        Ok(self.machines.iter().filter(keeps).map(|machine| machine.number).collect())
+    }
+
     /// The machines whose processes the fault kills.
-    fn victims(Fault { kind, machine, .. }: Fault) -> Vec<usize> {
+    fn victims(&self, Fault { kind, machine, .. }: Fault, keepers: Vec<usize>) -> Vec<usize> {
+        let count = self.machines.len();
         match kind {
-            FaultKind::Kill | FaultKind::KillLeader | FaultKind::PowerCut | FaultKind::DiskLoss => {
+            FaultKind::Kill
+            | FaultKind::KillLeader
+            | FaultKind::PowerCut
+            | FaultKind::DiskLoss
+            | FaultKind::KillSender
+            | FaultKind::KillKeeper => {
                 vec![machine]
             }
-            FaultKind::TwoAtOnce => vec![(machine + 1) % MACHINES],
-            FaultKind::KillAll => (machine..machine + MACHINES).map(|m| m % MACHINES).collect(),
+            FaultKind::KillHolders => [machine].into_iter().chain(keepers).collect(),
+            FaultKind::TwoAtOnce => vec![(machine + 1) % count],
+            FaultKind::KillAll => (machine..machine + count).map(|m| m % count).collect(),
             FaultKind::Isolate
             | FaultKind::IsolateLeader
             | FaultKind::OneWay
@@ -257,7 +332,8 @@ impl World {
 
     fn kill(&mut self, machine: usize, kind: FaultKind) {
         let victim = self.machines[machine].clone();
-        let is_only_fault = !matches!(kind, FaultKind::KillAll | FaultKind::TwoAtOnce);
+        let is_only_fault =
+            !matches!(kind, FaultKind::KillAll | FaultKind::TwoAtOnce | FaultKind::KillHolders);
         if let (true, Some(raft)) = (is_only_fault && self.was_settled, victim.raft()) {
             self.observer.note_death(self.ms, &raft);
         }
@@ -295,6 +371,10 @@ impl World {
     fn close(self) -> Outcome {
         let Self { sim, observer, history, mut coverage, machines, .. } = self;
         let skew_ms = machines.iter().map(|machine| machine.skew_ms).max().unwrap_or_default();
+        let applied = machines.iter().filter_map(|machine| machine.raft()).map(|raft| {
+            raft.view().applied_changes().find(|(kind, _)| *kind == "ticket").map_or(0, |it| it.1)
+        });
+        coverage.tickets = applied.max().unwrap_or(0);
         // Stop the processes before the check, because they write to the history.
         drop(sim);
         let mut violations = observer.violations;

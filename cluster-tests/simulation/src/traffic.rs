@@ -19,7 +19,10 @@ use super::history::{Aim, Alteration, Answer, ClientId, Event};
 use super::travel::Travellers;
 
 /// The number of rooms, and of session groups.
-const CIRCLES: u64 = 3;
+const CIRCLES: u64 = ROOMS.len() as u64;
+
+/// The first two have the same hash in a ticket.
+const ROOMS: [&str; 4] = ["plumless", "buckeroo", "room-2", "room-3"];
 
 /// The average pause between two actions of a client.
 const PAUSE_MS: u64 = 250;
@@ -145,7 +148,12 @@ impl Life {
         let to =
             |room: ByteString| Target { rooms: [room].into_iter().collect(), ..Target::default() };
         match draw.below(8) {
-            0 => (Aim::Room(circle), to(room(circle))),
+            0 | 3 => (Aim::Room(circle), to(room(circle))),
+            4 => {
+                let other = draw.below(CIRCLES) as u8;
+                let rooms = [circle, other].into_iter().map(room).collect();
+                (Aim::Rooms(circle, other), Target { rooms, ..Target::default() })
+            }
             1 => {
                 let filter = SessionFilter::try_from(json!({"group": circle}));
                 let filter = Some(filter.expect("it is an object of scalars"));
@@ -207,5 +215,5 @@ impl Life {
 }
 
 fn room(circle: u8) -> ByteString {
-    format!("room-{circle}").into()
+    ROOMS[usize::from(circle)].into()
 }

@@ -14,7 +14,6 @@ use tokio_util::task::TaskTracker;
 use super::client::{Client, Clients, Counts, outbox};
 use super::frames::Connect;
 use super::history::{ClientId, Event, History, now_ms};
-use super::run::MACHINES;
 use super::traffic::{Life, Town};
 
 /// The recoverable namespace.
@@ -70,6 +69,7 @@ enum Stage {
 #[derive(Clone, Copy)]
 struct Journey {
     until_ms: u64,
+    /// Its remainder by the number of machines is the chosen machine.
     towards: usize,
 }
 
@@ -84,11 +84,11 @@ impl Journey {
             7..9 => 4_000 + draw.below(12_000),
             _ => return None,
         };
-        Some(Self { until_ms: now_ms + lasts_ms, towards: draw.below(MACHINES as u64) as usize })
+        Some(Self { until_ms: now_ms + lasts_ms, towards: draw.below(1 << 20) as usize })
     }
 
-    fn ends_at(self, machine: usize, now_ms: u64) -> bool {
-        let patience = if self.towards == machine { 0 } else { BALANCER_MS };
+    fn ends_at(self, machine: usize, machines: usize, now_ms: u64) -> bool {
+        let patience = if self.towards % machines == machine { 0 } else { BALANCER_MS };
         self.until_ms + patience <= now_ms
     }
 }
@@ -177,20 +177,20 @@ impl Travellers {
 
     /// Takes a client that is due to reconnect to `machine`. With `all_due`, every client that is
     /// away is due.
-    fn arrival(&self, machine: usize, all_due: bool) -> Option<Arc<Traveller>> {
+    fn arrival(&self, machine: usize, machines: usize, all_due: bool) -> Option<Arc<Traveller>> {
         let now_ms = now_ms();
-        let wants_in = |traveller: &&Arc<Traveller>| matches!(traveller.stage(), Stage::Away(way) if all_due || way.ends_at(machine, now_ms));
+        let wants_in = |traveller: &&Arc<Traveller>| matches!(traveller.stage(), Stage::Away(way) if all_due || way.ends_at(machine, machines, now_ms));
         let traveller = self.lock().values().find(wants_in).cloned()?;
         traveller.lock().stage = Stage::Here;
         Some(traveller)
     }
 
     /// Whether another client is needed, and `machine` is next to create one.
-    fn want_another(&self, machine: usize) -> bool {
+    fn want_another(&self, machine: usize, machines: usize) -> bool {
         let travellers = self.lock();
         let is_there = |one: &&Arc<Traveller>| matches!(one.stage(), Stage::Here | Stage::Away(_));
         travellers.values().filter(is_there).count() < POPULATION
-            && travellers.len() % MACHINES == machine
+            && travellers.len() % machines == machine
     }
 
     fn add(&self, traveller: Arc<Traveller>) {
@@ -205,6 +205,7 @@ impl Travellers {
 /// Accepts recoverable clients on one machine.
 pub(super) struct Gate {
     pub(super) machine: usize,
+    pub(super) machines: usize,
     pub(super) adapter: Arc<Adapter>,
     pub(super) raft: Arc<Raft>,
     pub(super) clients: Clients,
@@ -222,10 +223,10 @@ impl Gate {
             // The sender lives as long as the process.
             let _ = status.wait_for(|status| *status == Status::Ready).await;
             let is_quiet = self.town.is_quiet();
-            while let Some(traveller) = travellers.arrival(self.machine, is_quiet) {
+            while let Some(traveller) = travellers.arrival(self.machine, self.machines, is_quiet) {
                 self.readmit(traveller);
             }
-            if !is_quiet && travellers.want_another(self.machine) {
+            if !is_quiet && travellers.want_another(self.machine, self.machines) {
                 self.admit_another();
             }
             tokio::time::sleep(GATE_INTERVAL).await;

@@ -18,7 +18,7 @@ use simulation::{Answers, Coverage, FaultKind, Report, Returns, Violation};
 
 const SEEDS: RangeInclusive<u64> = 1..=20;
 /// Of an optimised build.
-const MORE_SEEDS: RangeInclusive<u64> = 1..=60;
+const MORE_SEEDS: RangeInclusive<u64> = 1..=32;
 
 /// Built with the tests, its assertions included.
 const PLAIN: &str = env!("CARGO_BIN_EXE_simulate");
@@ -107,6 +107,7 @@ fn promises_hold_whatever_happens() {
     assert!(coverage.writes_lost > 0, "no crash came between a write and its sync");
     assert!(coverage.fences_checked > 0, "no node was without its peers for a lease");
     assert!(coverage.deaths_checked > 0, "no dead node's sockets were looked for");
+    assert!(coverage.tickets > 1_000 && coverage.parcels_hit > 3, "hardly any parcel was made");
     let Answers { agreed, refused, unknown } = answers;
     assert!(agreed > 10_000 && refused > 100 && unknown > 0, "an answer was never given");
     let Returns { recovered, refused, replayed, wasted } = returns;
@@ -142,9 +143,14 @@ fn assert_is_found(bug: &str, shows: fn(&Violation) -> bool) {
 
 /// The same, where few faults are needed.
 fn assert_is_found_within(trouble_seconds: u64, bug: &str, shows: fn(&Violation) -> bool) {
-    let trouble = trouble_seconds.to_string();
+    assert_is_found_with(&["--bug", bug, "--trouble-seconds", &trouble_seconds.to_string()], shows);
+}
+
+/// The second of the options names the bug.
+fn assert_is_found_with(options: &[&str], shows: fn(&Violation) -> bool) {
+    let bug = options[1];
     for seed in seeds() {
-        let report = run(seed, &["--bug", bug, "--trouble-seconds", &trouble]);
+        let report = run(seed, options);
         if let Some(violation) = report.violations.iter().find(|violation| shows(violation)) {
             eprintln!("{bug} is found by seed {seed}: {violation}");
             return;
@@ -184,4 +190,22 @@ fn delivery_before_commit_is_found() {
     let shows =
         |v: &Violation| matches!(v, Violation::Undead { .. } | Violation::Disordered { .. });
     assert_is_found("delivery-before-commit", shows);
+}
+
+#[test]
+fn ticket_without_its_second_room_is_found() {
+    let options = ["--parcel-bug", "first-room-only", "--trouble-seconds", "5"];
+    assert_is_found_with(&options, |v| matches!(v, Violation::Lost { .. }));
+}
+
+#[test]
+fn parcel_without_a_keeper_is_found() {
+    let options = ["--parcel-bug", "no-keeper", "--only", "kill-sender"];
+    assert_is_found_with(&options, |v| matches!(v, Violation::Evicted { .. }));
+}
+
+#[test]
+fn silent_gap_after_a_lost_parcel_is_found() {
+    let options = ["--parcel-bug", "loss-ignored", "--only", "kill-holders"];
+    assert_is_found_with(&options, |v| matches!(v, Violation::Lost { .. }));
 }

@@ -139,7 +139,7 @@ async fn handle_batches(
     let waiting = std::iter::from_fn(|| applied.try_recv().ok());
     let batches: Vec<_> = [first].into_iter().chain(waiting).take(MAX_FETCHED_BATCHES).collect();
     let count = batches.len();
-    let redeemed = Box::pin(adapter.redeem_tickets(&batches));
+    let redeemed = Box::pin(adapter.redeem_tickets(adapter.find_wanted(&batches)));
     if let Some(mut tickets) = adapter.cluster.shutdown.run_until_cancelled(redeemed).await {
         batches.into_iter().for_each(|batch| handle_batch(adapter, batch, &mut tickets));
     } else {

@@ -28,6 +28,9 @@ static WARNINGS: WarningLimit = WarningLimit::new();
 
 type Hashes = HashSet<TargetHash, FixedState>;
 
+/// Each ticket, with its sender and the places of its wanted packets.
+type WantedByTicket = Vec<(Owner, Ticket, Vec<u32>)>;
+
 /// What this node has for one ticket.
 pub(super) enum Redeemed {
     /// The wanted packets, each with the number of packets that follow it in the ticket.
@@ -127,9 +130,8 @@ impl Adapter {
         packet.ack.is_some() || self.has_projector() || self.local.may_match(&packet.target)
     }
 
-    /// Fetches the wanted packets of all tickets in these batches.
-    pub(super) async fn redeem_tickets(&self, batches: &[DeliveryBatch]) -> RedeemedTickets {
-        let tickets = self.find_wanted(batches);
+    /// Fetches the packets that [`find_wanted`](Self::find_wanted) has found.
+    pub(super) async fn redeem_tickets(&self, tickets: WantedByTicket) -> RedeemedTickets {
         let wanted = tickets.iter().filter(|(_, _, places)| !places.is_empty());
         let wanted = wanted.map(|(sender, ticket, places)| WantedPackets {
             sender: *sender,
@@ -137,7 +139,8 @@ impl Adapter {
             keepers: ticket.keepers.clone(),
             numbers: places.iter().map(|place| ticket.first.saturating_add(*place)).collect(),
         });
-        let mut fetched = self.cluster.raft.parcels().fetch(wanted.collect()).await.into_iter();
+        let wanted = wanted.collect();
+        let mut fetched = self.cluster.raft.parcels().fetch(wanted).await.into_iter();
         let mut redeemed = RedeemedTickets::default();
         for (_, ticket, places) in tickets {
             let packets =
@@ -157,29 +160,16 @@ impl Adapter {
         redeemed
     }
 
-    /// Each ticket, with its sender and the places of its wanted packets.
-    fn find_wanted(&self, batches: &[DeliveryBatch]) -> Vec<(Owner, Ticket, Vec<u32>)> {
-        let parcels = self.cluster.raft.parcels();
+    pub(super) fn find_wanted(&self, batches: &[DeliveryBatch]) -> WantedByTicket {
         let mut look_ahead = self.look_ahead();
-        let mut left = Vec::new();
         let mut tickets = Vec::new();
         for effect in batches.iter().flat_map(effects) {
-            match effect {
-                Effect::Packet(packet, sender) => {
-                    let Some(mut ticket) = Ticket::of_packet(packet) else { continue };
-                    ticket.hashes.iter_mut().filter(|hash| left.contains(&**hash)).for_each(
-                        |hash| {
-                            *hash = 0;
-                        },
-                    );
-                    let places = look_ahead.wanted(&ticket);
-                    tickets.push((*sender, ticket, places));
-                }
-                Effect::Left { rooms, .. } if parcels.has_bug(ParcelBug::LeavesCount) => {
-                    left.extend(rooms.iter().map(|room| room_hash(room)));
-                }
-                Effect::Joined { .. } if parcels.has_bug(ParcelBug::JoinsIgnored) => {}
-                _ => look_ahead.note(effect),
+            look_ahead.note(effect);
+            if let Effect::Packet(packet, sender) = effect
+                && let Some(ticket) = Ticket::of_packet(packet)
+            {
+                let places = look_ahead.wanted(&ticket);
+                tickets.push((*sender, ticket, places));
             }
         }
         tickets

@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
-use simulation::{At, Forming, PlantedBug, Report, Run, restart_all, serve_clients};
+use simulation::{
+    At, FaultKind, Forming, ParcelBug, PlantedBug, Report, Run, restart_all, serve_clients,
+};
 
 /// Simulates a cluster with faults, and prints the result as one line of JSON.
 #[derive(Debug, Parser)]
@@ -31,6 +33,12 @@ struct Arguments {
     /// A deliberate bug to enable in the nodes.
     #[arg(long)]
     bug: Option<Bug>,
+    /// The same for parcels.
+    #[arg(long)]
+    parcel_bug: Option<BugOfParcels>,
+    /// Injects only faults of this kind.
+    #[arg(long, value_name = "KIND")]
+    only: Option<FaultKind>,
     /// Writes the history to this file, one event per line.
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
@@ -61,6 +69,23 @@ impl From<Bug> for PlantedBug {
     }
 }
 
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum BugOfParcels {
+    FirstRoomOnly,
+    NoKeeper,
+    LossIgnored,
+}
+
+impl From<BugOfParcels> for ParcelBug {
+    fn from(bug: BugOfParcels) -> Self {
+        match bug {
+            BugOfParcels::FirstRoomOnly => Self::FirstRoomOnly,
+            BugOfParcels::NoKeeper => Self::NoKeeper,
+            BugOfParcels::LossIgnored => Self::LossIgnored,
+        }
+    }
+}
+
 fn main() -> io::Result<()> {
     let arguments = Arguments::parse();
     let (seed, bug) = (arguments.seed, arguments.bug.map(PlantedBug::from));
@@ -76,7 +101,9 @@ fn main() -> io::Result<()> {
         println!("{}", serde_json::to_string(&serve_clients(seed))?);
         return Ok(());
     }
-    let run = Run { seed, trouble: Duration::from_secs(arguments.trouble_seconds), bug };
+    let trouble = Duration::from_secs(arguments.trouble_seconds);
+    let parcel_bug = arguments.parcel_bug.map(ParcelBug::from);
+    let run = Run { seed, trouble, bug, parcel_bug, only: arguments.only };
     let outcome = run.execute();
     if let Some(path) = &arguments.history {
         write_history(path, &outcome.history.events())?;

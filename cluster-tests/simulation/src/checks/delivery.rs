@@ -43,8 +43,8 @@ fn check_heard(story: &Story, life: &Life, violations: &mut Vec<Violation>) {
 }
 
 /// Checks the targeted clients that were connected when the packet was emitted. Each must have
-/// received it, unless the client has ended. Clients of the emitter's node must have received it
-/// before it was acknowledged.
+/// received it, unless the client has ended before it received any later packet. Clients of the
+/// emitter's node must have received it before it was acknowledged.
 fn check_agreed(story: &Story, label: Label, packet: &Packet, violations: &mut Vec<Violation>) {
     let Some((answered, _)) = packet.answered else { return };
     let Some(emitter) = story.clients.get(&label.0) else { return };
@@ -56,7 +56,10 @@ fn check_agreed(story: &Story, label: Label, packet: &Packet, violations: &mut V
             continue;
         }
         let (by, heard) = (life.id, life.heard_at(label));
-        if life.ended.is_none() && heard.is_none() {
+        let is_later = |(_, other): &(_, Label)| {
+            story.packets.get(other).is_some_and(|other| other.emitted > answered)
+        };
+        if heard.is_none() && (life.ended.is_none() || life.heard.iter().any(is_later)) {
             violations.push(Violation::Lost { label, by });
         }
         // A node that lost its lease may keep the connections of recoverable sockets. It does not

@@ -132,7 +132,7 @@ impl Story {
                 last.expect("it was begun before").done = Some((place, answer));
             }
             Event::Fenced { machine } => self.fences.push((place, machine)),
-            Event::Fault(_) | Event::Healed(_) => {}
+            Event::Closed { .. } | Event::Fault(_) | Event::Healed(_) => {}
         }
     }
 
@@ -208,7 +208,18 @@ impl Life {
     /// Whether a packet of the client's namespace targeted the client. None if that is undecided,
     /// because the client's rooms or session changed concurrently, or may have changed.
     pub(super) fn is_meant(&self, packet: &Packet) -> Option<bool> {
-        let mut is_meant = match packet.aim {
+        self.is_aimed_at(packet.aim, packet)
+    }
+
+    fn is_aimed_at(&self, aim: Aim, packet: &Packet) -> Option<bool> {
+        let mut is_meant = match aim {
+            Aim::Rooms(one, other) => {
+                return match [one, other].map(|room| self.is_aimed_at(Aim::Room(room), packet)) {
+                    [Some(true), _] | [_, Some(true)] => Some(true),
+                    [Some(false), Some(false)] => Some(false),
+                    _ => None,
+                };
+            }
             Aim::All => return Some(true),
             Aim::Client(client) => return Some(client == self.id),
             Aim::Room(_) | Aim::Group(_) => Some(false),
@@ -217,7 +228,7 @@ impl Life {
             if altered.begun > packet.agreed_by() {
                 break;
             }
-            let Some(after) = effect(altered.alteration, packet.aim) else { continue };
+            let Some(after) = effect(altered.alteration, aim) else { continue };
             let is_before = altered.done.is_some_and(|(done, _)| done < packet.emitted);
             is_meant = match altered.done {
                 Some((_, Answer::Refused)) => is_meant,

@@ -1,6 +1,7 @@
 //! Tests the checks with small histories that each break one guarantee or none.
 
 use super::*;
+use crate::faults::{Fault, FaultKind};
 use crate::history::{Aim, Alteration, Answer, Event};
 use crate::travel::NAMESPACE;
 
@@ -68,6 +69,23 @@ fn loss_is_found_unless_the_client_went() {
     assert_eq!(violations(lost.clone()), [Violation::Lost { label: A, by: 3 }]);
     let went = lost.into_iter().chain([Event::Ended { client: 3 }]);
     assert_eq!(violations(went), []);
+}
+
+#[test]
+fn gap_is_found_although_the_client_went() {
+    let lost = [emit(A, Aim::Client(3)), answer(A, Answer::Agreed)];
+    let later = [emit(B, Aim::Client(3)), hear(3, B), Event::Ended { client: 3 }];
+    assert_eq!(violations(lost.into_iter().chain(later)), [Violation::Lost { label: A, by: 3 }]);
+}
+
+#[test]
+fn closed_socket_is_excused_only_by_a_fault_of_its_machine_or_by_two_faults() {
+    let kill = |machine| Event::Fault(Fault { kind: FaultKind::Kill, machine, outward: false });
+    let after = |faults: &[Event]| {
+        violations(faults.iter().cloned().chain([Event::Closed { client: 3, machine: 1 }]))
+    };
+    assert_eq!(after(&[kill(0)]), [Violation::Evicted { client: 3, machine: 1, ms: 0 }]);
+    assert_eq!((after(&[kill(1)]), after(&[kill(0), kill(2)])), (vec![], vec![]));
 }
 
 #[test]

@@ -29,10 +29,6 @@ pub enum PlantedBug {
 pub enum ParcelBug {
     /// A ticket has only the hash of each packet's first room.
     FirstRoomOnly,
-    /// A node does not look ahead for joins.
-    JoinsIgnored,
-    /// A node that looks ahead takes a room for empty once one socket has left it.
-    LeavesCount,
     /// Only the sender has a parcel.
     NoKeeper,
     /// The sockets of lost packets stay connected.

@@ -121,6 +121,18 @@ impl RaftConnection {
         self.client_pool.client(self.target, &self.address, kind).map_err(|e| unreachable(&e))
     }
 
+    fn with_fewer_notices<S>(
+        &self,
+        requests: S,
+    ) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static + use<S>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
+    {
+        let (client_pool, target) = (self.client_pool.clone(), self.target);
+        let held = Box::pin(hold_until_committed(requests, move || client_pool.is_learner(target)));
+        merge_notices(held, |request| request.entries.is_empty(), self.batch.clone())
+    }
+
     /// Asks for a vote, or for a pre-vote. Votes use the connection of the heartbeats, because
     /// both must arrive while entries pile up.
     async fn ask_vote(
@@ -222,10 +234,7 @@ impl NetStreamAppend<TypeConfig> for RaftConnection {
                 let result = result.map_err(|elapsed| unreachable(&elapsed))??;
                 return Ok(stream::iter([Ok(result)]).boxed());
             }
-            let (client_pool, target) = (self.client_pool.clone(), self.target);
-            let input = hold_until_committed(input, move || client_pool.is_learner(target)).boxed();
-            let input =
-                merge_notices(input, |request| request.entries.is_empty(), self.batch.clone());
+            let input = self.with_fewer_notices(input);
             match open_append(self.client(self.kind), input, option.soft_ttl()).await {
                 Ok(results) => Ok(results),
                 Err(error) => {
