@@ -3,7 +3,6 @@
 pub(super) mod ack_emit;
 pub(super) mod into_rooms;
 pub(super) mod operator;
-pub(super) mod parent_operator;
 pub(super) mod receipts;
 pub(super) mod remote_sockets;
 pub(crate) mod room_names;

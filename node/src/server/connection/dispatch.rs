@@ -18,7 +18,7 @@ use crate::server::handlers::handler;
 use crate::server::objects::handler_call::{AckOnce, BoxEventMiddleware, Context, Event, Occasion};
 use crate::server::objects::socket_object::Socket;
 use crate::server::socket::companions;
-use crate::server::socket::interceptors::Interceptors;
+use crate::server::socket::socket_listeners::Interceptors;
 use crate::socketio::Payload;
 
 /// Handles one event. As with the official server, the catch-all listeners also get the events

@@ -112,19 +112,6 @@ impl Ack {
     }
 }
 
-impl Socket {
-    /// Answers the event with the ack id `id`. Does not wait for the events that this node has
-    /// emitted.
-    pub(crate) fn answer_now(&self, id: u64, payload: &Payload) {
-        if self.is_connected() {
-            let adapter = self.adapter();
-            let packet = adapter.encoder().packet(Kind::Ack, adapter.name(), Some(id), payload);
-            self.recipient().note_ack(id);
-            self.recipient().outbox.push_own(packet);
-        }
-    }
-}
-
 /// Answers an event with the error of a handler, unless another handler answers it.
 #[derive(Debug)]
 pub(in crate::server) struct ErrorAck {

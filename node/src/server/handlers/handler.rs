@@ -6,17 +6,18 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use futures_util::FutureExt as _;
-use tracing::error;
+use tracing::{debug, error, warn};
 
+use super::ack::ErrorAck;
 use super::extract::FromContext;
 use super::handler_result::{HandlerResult, UnitByDefault};
-use super::unfit_events;
 use crate::adapter::Cluster;
+use crate::limits::{WarningLimit, shorten};
 use crate::metrics;
 use crate::server::base::event_values::ExtractError;
 use crate::server::objects::handler_call::{BoxHandler, Context, HandlerFuture, Occasion};
 use crate::server::objects::socket_object::Socket;
-use crate::socketio::Payload;
+use crate::socketio::{Payload, argument_number, explain_arguments};
 use crate::state::SocketId;
 
 /// A handler: an async function with up to six arguments that implement [`FromContext`]. It
@@ -108,7 +109,7 @@ pub(crate) fn run(handler: &BoxHandler, context: &Context<'_>, cluster: &Cluster
         },
         Ok(Err(error)) => {
             metrics::EVENTS_REFUSED.add(1);
-            unfit_events::report(context, &error);
+            report(context, &error);
         }
         Err(_) => log_panic(Some(context.socket.id())),
     }
@@ -167,4 +168,43 @@ fn poll_then_spawn<Guard: Send + 'static>(
 
 fn log_panic(socket: Option<SocketId>) {
     error!(socket = socket.map(tracing::field::display), "handler panicked");
+}
+
+static WARNINGS: WarningLimit = WarningLimit::new();
+
+/// Reports that a handler did not run, because the arguments of the event do not fit its types: in
+/// the log, and to a client that waits for an ack.
+fn report(context: &Context<'_>, error: &ExtractError) {
+    log(context, error);
+    let Some(ack) = ErrorAck::of(&context.occasion) else { return };
+    let message = match error {
+        ExtractError::Shape(_) => explain(error),
+        // A fault of the application.
+        ExtractError::Absent(_) => "internal server error".to_owned(),
+    };
+    ack.send(context.socket.clone(), &message);
+}
+
+/// Logs a warning once a minute for each name of an event, and otherwise a debug message.
+fn log(context: &Context<'_>, error: &ExtractError) {
+    let name = context.occasion.name();
+    let name = shorten(&name);
+    let namespace = context.socket.namespace_name();
+    let (sid, socket) = (&context.socket.handshake().sid, context.socket.id());
+    let error = explain(error);
+    if WARNINGS.admit(name) {
+        warn!(event = %name, %namespace, %socket, %error, "event does not fit its handler");
+    } else {
+        debug!(event = %name, %namespace, %sid, %socket, %error, "event does not fit its handler");
+    }
+}
+
+/// Names the argument and the expected type, if the client's data does not fit.
+fn explain(error: &ExtractError) -> String {
+    match error {
+        ExtractError::Shape(cause) if argument_number(cause).is_some() => explain_arguments(cause),
+        // Not about the arguments of an event, but for example about `Auth`.
+        ExtractError::Shape(cause) => format!("{error}: {cause}"),
+        ExtractError::Absent(_) => error.to_string(),
+    }
 }

@@ -4,4 +4,3 @@ pub(super) mod ack;
 pub(super) mod extract;
 pub(super) mod handler;
 pub(super) mod handler_result;
-mod unfit_events;

@@ -20,7 +20,7 @@ use crate::server::base::connect_error::ConnectError;
 use crate::server::base::parent_rule::Rule;
 use crate::server::base::token_refusals;
 use crate::server::broadcast::into_rooms::IntoRooms;
-use crate::server::broadcast::parent_operator::ParentOperator;
+use crate::server::broadcast::operator::Operator;
 use crate::server::broadcast::receipts::Agreed;
 use crate::server::handlers::handler;
 use crate::server::handlers::handler::Handler;
@@ -223,5 +223,50 @@ impl ParentNamespace {
     /// [`NamespaceHandle::add_companion`].
     pub(crate) fn add_companion(&self, make: MakeCompanion) {
         self.0.registry().add_companion(make);
+    }
+}
+
+/// Selects sockets of all children of a [`ParentNamespace`].
+///
+/// As in Socket.IO, `fetch_sockets` is not available for a parent: call it on each child.
+#[derive(Clone)]
+pub struct ParentOperator(Vec<Operator>);
+
+impl ParentOperator {
+    /// See [`Operator::to`].
+    pub fn to(self, rooms: impl IntoRooms) -> Self {
+        let rooms = rooms.into_rooms();
+        self.each(|operator| operator.to(rooms.clone()))
+    }
+
+    /// See [`Operator::except`].
+    pub fn except(self, rooms: impl IntoRooms) -> Self {
+        let rooms = rooms.into_rooms();
+        self.each(|operator| operator.except(rooms.clone()))
+    }
+
+    /// See [`Operator::local`].
+    pub fn local(self) -> Self {
+        self.each(Operator::local)
+    }
+
+    /// See [`Operator::volatile`].
+    pub fn volatile(self) -> Self {
+        self.each(Operator::volatile)
+    }
+
+    /// See [`Operator::compress`].
+    pub fn compress(self, compress: bool) -> Self {
+        self.each(|operator| operator.compress(compress))
+    }
+
+    /// Sends an event to the selected sockets. Resolves when the emits to all children have ended.
+    /// If any emit failed, the result is the first error.
+    pub fn emit(self, event: &str, args: impl Serialize) -> Agreed {
+        self.0.into_iter().map(|operator| operator.emit(event, &args)).collect()
+    }
+
+    fn each(self, step: impl Fn(Operator) -> Operator) -> Self {
+        Self(self.0.into_iter().map(step).collect())
     }
 }

@@ -1,8 +1,6 @@
 //! The session of a client: a replicated JSON object.
 
 mod http_layer;
-mod session_edits;
-mod session_keys;
 pub(super) mod session_lookup;
 
 use std::future::Future;
@@ -11,17 +9,24 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use bytestring::ByteString;
 use http::HeaderValue;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use tokio::sync::oneshot;
+use tracing::debug;
 
 use super::base::session_store::pending_session::Edit;
 use super::base::session_store::session_results::{Reading, SessionError};
 use super::base::session_store::sessions::{SessionRef, Sessions};
+use super::base::session_store::total_limit::SessionsFull;
 use super::objects::server_object::Io;
+use super::objects::socket_object::Socket;
 use crate::raft::{ProposeError, Receipt};
-use crate::state::{Change, Outcome, SessionId};
+use crate::state::{
+    Change, LogChange, Namespace, Outcome, SessionEdit, SessionId, SessionMerge, Target,
+};
 
 pub use http_layer::{SessionLayer, SessionService};
 
@@ -258,6 +263,43 @@ impl Session {
         self.io.cluster().raft().proposals().propose_with(change, waiter);
         SessionUpdate(updated)
     }
+
+    /// Returns the value of one key, as this node knows it. It is `null` if the session does not
+    /// have the key.
+    pub fn value(&self, key: &str) -> Value {
+        self.get().get(key).cloned().unwrap_or_default()
+    }
+
+    /// Sets one key to `value`. A reference counts as its value. The other keys stay as they are.
+    ///
+    /// Resolves like [`update`](Self::update). If the new value depends on the old one, use
+    /// `update`, so that no write of another node is lost.
+    pub fn set(&self, key: &str, value: impl Serialize) -> SessionUpdate {
+        let value = match serde_json::to_value(value) {
+            Ok(value) => value,
+            Err(error) => {
+                debug!(key, %error, "value for a session cannot be written as JSON");
+                return SessionUpdate::done(Err(SessionError::TooDeep));
+            }
+        };
+        let key = key.to_owned();
+        self.update(move |object| {
+            object.insert(key.clone(), value.clone());
+        })
+    }
+
+    /// Removes one key. The other keys stay as they are.
+    pub fn remove(&self, key: &str) -> SessionUpdate {
+        let key = key.to_owned();
+        self.update(move |object| {
+            object.remove(&key);
+        })
+    }
+
+    /// The object as JSON text, and its revision.
+    pub(crate) fn text(&self) -> (ByteString, u64) {
+        self.io.pending_writes().read_text(self.io.cluster(), self.id)
+    }
 }
 
 impl std::fmt::Debug for Session {
@@ -291,5 +333,64 @@ impl Future for SessionUpdate {
             Ok(result) => result,
             Err(_) => Err(SessionError::Propose(ProposeError::Timeout)),
         })
+    }
+}
+
+impl Socket {
+    /// Returns the session of the client: a JSON object that all nodes share.
+    pub fn session(&self) -> Session {
+        match self.session_ref() {
+            Some(session_ref) => Session::from_ref(session_ref.clone(), self.io()),
+            None => Session::new(self.session_id(), self.io()),
+        }
+    }
+
+    /// Edits the session of a socket that the cluster may not know yet, as middleware does.
+    pub(crate) fn edit_session_early(&self, edit: SessionEdit) {
+        let (updated, socket) =
+            (self.session().update(move |object| edit.apply_to(object)), self.id());
+        self.cluster().spawn(async move {
+            if let Err(error) = updated.await {
+                debug!(%socket, %error, "the session of a connecting socket was not set");
+            }
+        });
+    }
+}
+
+impl Io {
+    pub(crate) fn max_session_bytes(&self) -> usize {
+        self.0.settings.session.max_bytes
+    }
+
+    /// Sets `session.max_total_bytes`.
+    pub(crate) fn limit_sessions(&self, max_total_bytes: u64) {
+        self.pending_writes().total_limit.set(max_total_bytes);
+    }
+
+    /// Whether the cluster may create this session, unless it has it already.
+    pub(in crate::server) fn check_new_session(&self, id: SessionId) -> Result<(), SessionsFull> {
+        self.pending_writes().total_limit.check(self.cluster(), Some(id), 0)
+    }
+
+    /// The change that edits the sessions of a target. It needs feature level 3.
+    pub(crate) fn session_merge(
+        &self,
+        namespace: Namespace,
+        target: Target,
+        edit: SessionEdit,
+    ) -> Result<LogChange, SessionsFull> {
+        let (limit, bytes) = (&self.pending_writes().total_limit, edit.set_text().len());
+        if !edit.set.is_empty() {
+            limit.check(self.cluster(), None, bytes)?;
+        }
+        let (salt, max_bytes) = (crate::random::number(), self.max_session_bytes() as u64);
+        Ok(LogChange::SessionMerge(Box::new(SessionMerge {
+            namespace,
+            target,
+            edit,
+            salt,
+            max_bytes,
+            max_total_bytes: limit.for_text_of(bytes),
+        })))
     }
 }

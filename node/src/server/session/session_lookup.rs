@@ -11,7 +11,6 @@ use crate::server::base::session_store::config::SessionSource;
 use crate::server::base::session_store::credentials;
 use crate::server::base::session_store::sessions::{FoundSession, NoSession, SessionRef, Sessions};
 use crate::server::objects::server_object::Io;
-use crate::server::objects::socket_object::Socket;
 use crate::state::{Change, Outcome, SessionId};
 use crate::transport::{Admitted, Denied, Forbidden, Refusal};
 
@@ -136,16 +135,6 @@ impl Io {
         match self.sessions() {
             Some(sessions) => Session::from_ref(sessions.existing_session(id), self.clone()),
             None => Session::new(id, self.clone()),
-        }
-    }
-}
-
-impl Socket {
-    /// Returns the session of the client: a JSON object that all nodes share.
-    pub fn session(&self) -> Session {
-        match self.session_ref() {
-            Some(session_ref) => Session::from_ref(session_ref.clone(), self.io()),
-            None => Session::new(self.session_id(), self.io()),
         }
     }
 }

@@ -11,8 +11,7 @@ use tracing::error;
 
 use crate::server::handlers::ack::Ack;
 use crate::server::handlers::extract::FromContext as _;
-use crate::server::handlers::handler;
-use crate::server::objects::handler_call::{Context, HandlerFuture};
+use crate::server::objects::handler_call::Context;
 use crate::server::objects::namespace_object::AttachCompanion;
 use crate::server::objects::socket_object::Socket;
 use crate::socketio::Payload;
@@ -34,14 +33,6 @@ pub(crate) type MakeCompanion = Arc<dyn Fn(&Socket) -> Arc<dyn Companion> + Send
 
 /// The companions of a socket. They are stored as an extension of the socket.
 struct Companions(Vec<Arc<dyn Companion>>);
-
-impl Socket {
-    /// Polls `future` once in the task of the caller. If it has not finished then, it continues in
-    /// a task of its own.
-    pub(crate) fn run_in_place(&self, future: HandlerFuture) {
-        handler::run_for_event(future, self, None);
-    }
-}
 
 /// Returns a function that calls `make`, and stores the new companion in its socket.
 pub(in crate::server) fn attacher(make: MakeCompanion) -> AttachCompanion {

@@ -6,11 +6,8 @@
 
 use std::net::SocketAddr;
 
-use bytestring::ByteString;
-
 use crate::adapter::OutboxSize;
-use crate::engineio::{Revision, ServerCause, TransportKind};
-use crate::server::base::socketio2_clients;
+use crate::engineio::{ServerCause, TransportKind};
 use crate::server::handlers::handler;
 use crate::server::handlers::handler::{Handler, boxed};
 use crate::server::objects::handler_call::{Context, Occasion};
@@ -151,26 +148,5 @@ impl SharedConnection {
 fn run(handlers: &SocketHandlers, occasion: Occasion<'_>) {
     for (socket, handler) in handlers {
         handler::run(handler, &Context { socket, occasion }, socket.cluster());
-    }
-}
-
-impl Socket {
-    /// Returns the id by which the client knows the socket. This is [`id`](Self::id), except for
-    /// clients of Socket.IO 2: they use the `sid` in `/`, and `/<namespace>#<sid>` in other
-    /// namespaces. The `sid` is the `id` only of the first socket that a connection has in `/`.
-    /// Emits to either id reach the socket.
-    pub fn client_id(&self) -> ByteString {
-        match self.recipient().outbox.revision() {
-            Revision::V4 => self.id().as_str().into(),
-            Revision::V3 => {
-                socketio2_clients::client_id(self.namespace_name(), &self.handshake().sid)
-            }
-        }
-    }
-
-    /// Returns the Engine.IO connection, which all sockets of the client share (`socket.conn` in
-    /// Socket.IO).
-    pub fn conn(&self) -> Conn {
-        Conn::new(self.clone())
     }
 }

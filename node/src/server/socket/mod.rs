@@ -1,26 +1,392 @@
-//! The methods of [`Socket`]. This file implements [`SocketHandler`], through which the adapter
-//! calls a socket.
+//! The methods of [`Socket`]: its emits, its rooms and its data. This file also implements
+//! [`SocketHandler`], through which the adapter calls a socket. `socket_listeners.rs` has the
+//! methods for listeners and middleware.
+//!
+//! After a recovery, `socket.data` has two sources. If the cluster knows that the old connection is
+//! lost, the replicated state has a copy of the data (`SocketDetached`). If the client reconnects
+//! before anyone has noticed the loss, only the old owner has the data: this node asks that owner,
+//! and then proposes the claim.
 
 pub(super) mod companions;
 pub(super) mod conn;
-pub(super) mod interceptors;
-mod restore_data;
-mod socket_data;
-mod socket_emits;
-mod socket_listeners;
-mod socket_rooms;
+pub(super) mod socket_listeners;
 
+use std::any::TypeId;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
-use super::objects::socket_object::{Socket, SocketInner};
-use crate::adapter::SocketHandler;
-use crate::socketio::Payload;
+use bytestring::ByteString;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+use tracing::debug;
+
+use super::base::socketio2_clients;
+use super::broadcast::ack_emit::AckEmit;
+use super::broadcast::into_rooms::{IntoRooms, without_duplicates};
+use super::broadcast::operator::{Operator, check_event};
+use super::broadcast::receipts::{Agreed, EmitError};
+use super::broadcast::remote_sockets::RemoteSocket;
+use super::broadcast::socket_details;
+use super::handlers::handler;
+use super::objects::handler_call::HandlerFuture;
+use super::objects::socket_object::{
+    CollectedRooms, MiddlewareRooms, PreviousSocket, Socket, SocketInner,
+};
+use crate::adapter::{Claim, Phase, SocketHandler};
+use crate::engineio::Revision;
+use crate::metrics;
+use crate::raft::Receipt;
+use crate::socketio::codec::Kind;
+use crate::socketio::{Payload, to_payload};
+use crate::state::{MAX_ROOMS, Rooms, Target};
+use conn::Conn;
+
+/// The longest data, as JSON text, that is kept while a client is away. Each node keeps a copy,
+/// and so does the log.
+const MAX_DATA_BYTES: usize = 16 << 10;
+
+/// How long a recovery waits for the data from the old owner. A live node answers much earlier.
+/// After this time, the client gets its socket without the data.
+const DATA_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Socket {
     /// Lets the adapter call this socket, and lets [`Socket::of`] find it.
     pub(super) fn attach_to_recipient(&self) {
         let inner: Weak<SocketInner> = Arc::downgrade(&self.0);
         self.recipient().set_handler(inner);
+    }
+
+    /// Sends an event to this client. A tuple or an array of fixed length is several arguments,
+    /// `()` is none, and any other value is one. A reference counts as its value.
+    ///
+    /// In middleware, the client gets the event before it is connected. `Ok` does not mean that
+    /// the client has received the event: use [`emit_with_ack`](Self::emit_with_ack) for that.
+    pub fn emit(&self, event: &str, args: impl Serialize) -> Agreed {
+        match to_payload(Some(event), &args) {
+            Ok(payload) => self.emit_payload(payload),
+            Err(error) => Agreed::refused(EmitError::Encode(error)),
+        }
+    }
+
+    /// Sends an event that is encoded already, for example by
+    /// [`Args::into_event`](crate::server::Args::into_event).
+    pub fn emit_payload(&self, payload: Payload) -> Agreed {
+        if let Err(error) = check_event(&payload) {
+            return Agreed::refused(error);
+        }
+        if self.recipient().phase() == Phase::Connecting {
+            let adapter = self.adapter();
+            let payload = adapter.stamped_early(payload, self.raw_auth());
+            let packet = adapter.encoder().packet(Kind::Event, adapter.name(), None, &payload);
+            self.recipient().outbox.push_own(packet);
+            self.call_outgoing(&payload);
+            return Receipt::done().into();
+        }
+        let target = Target::by_id(self.id().into_rooms());
+        self.adapter().emit(target, payload, Default::default()).into()
+    }
+
+    /// Sends the event `message`.
+    pub fn send(&self, args: impl Serialize) -> Agreed {
+        self.emit("message", args)
+    }
+
+    /// Sends an event, and expects an ack from the client. Read it with [`AckEmit::answer`].
+    pub fn emit_with_ack(&self, event: &str, args: impl Serialize) -> AckEmit {
+        self.itself().emit_with_ack(event, args)
+    }
+
+    /// Returns an operator for this socket alone, for example `socket.itself().direct()`.
+    pub fn itself(&self) -> Operator {
+        Operator::for_socket(self.adapter().clone(), self.id())
+    }
+
+    /// Returns an operator for this socket whose events may be lost: see [`Operator::volatile`].
+    pub fn volatile(&self) -> Operator {
+        self.itself().volatile()
+    }
+
+    /// Returns an operator for this socket with this compression: see [`Operator::compress`].
+    pub fn compress(&self, compress: bool) -> Operator {
+        self.itself().compress(compress)
+    }
+
+    /// Returns an operator for this socket that waits this long for an ack: see
+    /// [`Operator::timeout`].
+    pub fn timeout(&self, timeout: Duration) -> Operator {
+        self.itself().timeout(timeout)
+    }
+
+    /// Selects all sockets of the namespace on this node, except this one.
+    pub fn local(&self) -> Operator {
+        self.broadcast().local()
+    }
+
+    /// Selects all sockets of the namespace, except this one.
+    pub fn broadcast(&self) -> Operator {
+        Operator::new(self.adapter().clone()).except(self.id())
+    }
+
+    /// Selects the sockets in these rooms, except this one: see [`Operator::to`].
+    pub fn to(&self, rooms: impl IntoRooms) -> Operator {
+        self.broadcast().to(rooms)
+    }
+
+    /// Same as [`to`](Self::to) (`in` in Socket.IO, which is a keyword of Rust).
+    pub fn within(&self, rooms: impl IntoRooms) -> Operator {
+        self.to(rooms)
+    }
+
+    /// Selects all sockets of the namespace, except this one and those in these rooms.
+    pub fn except(&self, rooms: impl IntoRooms) -> Operator {
+        self.broadcast().except(rooms)
+    }
+
+    /// Disconnects the client from the namespace, after the events that were emitted before. If
+    /// `close` is true, also closes the connection.
+    ///
+    /// If the cluster has no quorum, this call fails, but it still disconnects the client. In
+    /// middleware the call has no effect: return an error there to reject the client.
+    pub fn disconnect(&self, close: bool) -> Agreed {
+        self.itself().disconnect_sockets(close)
+    }
+
+    /// Joins one or several rooms.
+    ///
+    /// When the result is `Ok`, replicated emits to the room from any node reach the socket.
+    /// Direct emits of this node reach it as soon as this method has been called, and those of
+    /// another node once that node has applied the join. In middleware, the join takes effect when
+    /// the client connects.
+    ///
+    /// A socket can be in 4,096 rooms, with names of up to 4,096 bytes. Other joins fail with
+    /// [`EmitError::TooManyRooms`].
+    pub fn join(&self, rooms: impl IntoRooms) -> Agreed {
+        let rooms = without_duplicates(self.without_own_room(rooms));
+        if !self.adapter().admits_room_names(&rooms) {
+            return Agreed::refused(EmitError::TooManyRooms);
+        }
+        match self.change_middleware_rooms(|collected| add_rooms(&mut collected.joined, &rooms)) {
+            Some(Ok(())) => Receipt::done().into(),
+            Some(Err(error)) => Agreed::refused(error),
+            None => self.adapter().join(self.id(), rooms).into(),
+        }
+    }
+
+    /// Leaves one or several rooms. When the result is `Ok`, emits to the room do not reach the
+    /// socket any more. In middleware, a recovered socket leaves only after it has connected,
+    /// and `Ok` does not tell whether that succeeds.
+    pub fn leave(&self, rooms: impl IntoRooms) -> Agreed {
+        let rooms = self.without_own_room(rooms);
+        let remove = |collected: &mut CollectedRooms| {
+            collected.joined.retain(|room| !rooms.contains(room));
+            if self.recovered() {
+                collected.left.extend(rooms.iter().cloned());
+            }
+        };
+        match self.change_middleware_rooms(remove) {
+            Some(()) => Receipt::done().into(),
+            None => self.adapter().leave(self.id(), rooms).into(),
+        }
+    }
+
+    /// Changes the rooms that are collected while middleware runs. Returns `None` once they are
+    /// taken, or the socket is no longer connecting.
+    fn change_middleware_rooms<R>(
+        &self,
+        change: impl FnOnce(&mut CollectedRooms) -> R,
+    ) -> Option<R> {
+        if self.recipient().phase() != Phase::Connecting {
+            return None;
+        }
+        match &mut *self.middleware_rooms() {
+            MiddlewareRooms::Collected(rooms) => Some(change(rooms.get_or_insert_default())),
+            MiddlewareRooms::Proposed => None,
+        }
+    }
+
+    /// Removes the room that is named after the socket's id. A socket can neither join nor leave
+    /// it.
+    fn without_own_room(&self, rooms: impl IntoRooms) -> Rooms {
+        let mut rooms = rooms.into_rooms();
+        rooms.retain(|room| room.as_bytes() != self.id().as_str().as_bytes());
+        rooms
+    }
+
+    /// Returns the rooms that the socket is in, including the room that is named after its id. A
+    /// room is in the list once the cluster has committed the join.
+    pub fn rooms(&self) -> Vec<ByteString> {
+        let mut rooms = vec![ByteString::from(self.id().as_str())];
+        if let Some(row) = self.adapter().view().socket(self.id()) {
+            rooms.extend(row.rooms().map(ByteString::from));
+        }
+        rooms
+    }
+
+    /// Proposes the joins and leaves of middleware for a socket that has been recovered. Nobody
+    /// learns if they fail.
+    pub(in crate::server) fn propose_middleware_rooms(&self) {
+        let CollectedRooms { joined, mut left } = self.take_middleware_rooms();
+        left.retain(|room| !joined.contains(room));
+        if !left.is_empty() {
+            drop(self.leave(left));
+        }
+        if !joined.is_empty() {
+            drop(self.join(joined));
+        }
+    }
+
+    /// Takes the joins and leaves of middleware. After this call, each join or leave is proposed
+    /// as a change of its own.
+    pub(in crate::server) fn take_middleware_rooms(&self) -> CollectedRooms {
+        match std::mem::replace(&mut *self.middleware_rooms(), MiddlewareRooms::Proposed) {
+            MiddlewareRooms::Collected(rooms) => rooms.map(|rooms| *rooms).unwrap_or_default(),
+            MiddlewareRooms::Proposed => CollectedRooms::default(),
+        }
+    }
+
+    /// Decodes the [data](Self::data) of the socket.
+    pub fn data_as<T: DeserializeOwned>(&self) -> Result<T, serde_json::Error> {
+        serde_json::from_value(Value::Object(Map::clone(&self.data())))
+    }
+
+    /// Changes the [data](Self::data) of the socket. Returns the result of `change`.
+    ///
+    /// `change` must not use this socket, because the socket is locked meanwhile.
+    pub fn update_data<R>(&self, change: impl FnOnce(&mut Map<String, Value>) -> R) -> R {
+        self.change_own(|own| change(Arc::make_mut(own.current_data())))
+    }
+
+    /// Replaces the [data](Self::data) by the text of a JSON object, without parsing it.
+    pub(crate) fn set_data_text(&self, text: &str) {
+        self.change_own(|own| text.clone_into(own.data_text.get_or_insert_default()));
+    }
+
+    /// Returns the [data](Self::data) as JSON text.
+    pub(crate) fn data_text(&self) -> String {
+        let text = self.own().and_then(|own| own.data_text.clone());
+        text.unwrap_or_else(|| serde_json::to_string(&*self.data()).expect("an object is JSON"))
+    }
+
+    /// Stores a Rust value in the socket, one for each type. Returns the previous value of this
+    /// type.
+    ///
+    /// The value exists only on this node. A [recovered](Self::recovered) socket does not get it
+    /// back. The value stays after the disconnect, so it must not own this socket: neither would
+    /// ever be freed.
+    pub fn set_extension<T: Send + Sync + 'static>(&self, value: T) -> Option<Arc<T>> {
+        let value = Arc::new(value);
+        let old = self.change_own(|own| own.extensions.insert(TypeId::of::<T>(), value));
+        old.and_then(|old| old.downcast().ok())
+    }
+
+    /// Returns the value of this type that [`set_extension`](Self::set_extension) has stored.
+    pub fn extension<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
+        let value = self.own()?.extensions.get(&TypeId::of::<T>()).cloned();
+        value.and_then(|value| value.downcast().ok())
+    }
+
+    /// Returns the [`data`](Self::data) that the cluster keeps while the client is away, as JSON
+    /// text. `None` if it is empty or too long.
+    pub(in crate::server) fn data_to_keep(&self) -> Option<String> {
+        let data = self.data();
+        if data.is_empty() {
+            return None;
+        }
+        let text = serde_json::to_string(&*data).expect("a JSON object can be written");
+        if text.len() > MAX_DATA_BYTES {
+            metrics::RECOVERIES.data_left_out.add(1);
+            let (sid, bytes) = (&self.handshake().sid, text.len());
+            debug!(%sid, socket = %self.id(), bytes, "data too large to be kept");
+            return None;
+        }
+        Some(text)
+    }
+
+    /// Gets the data of the claimed socket from its old owner, if a connection still has the
+    /// socket.
+    pub(in crate::server) async fn find_previous_socket(&self, claim: &Claim) {
+        let adapter = self.adapter();
+        let Some(owner) = adapter.owner_of(claim) else { return };
+        let previous = if owner == adapter.node_id() {
+            let recipient = adapter.local_recipient(&claim.socket);
+            recipient.and_then(|recipient| Self::of(&recipient)).map(PreviousSocket::Here)
+        } else if adapter.cluster().is_connected_to(owner) {
+            let socket = RemoteSocket {
+                id: claim.socket,
+                node: owner,
+                session: self.session_id(),
+                rooms: Vec::new(),
+                adapter: adapter.clone(),
+            };
+            let fetched = socket_details::fetch_details(adapter, vec![socket], DATA_TIMEOUT).await;
+            let details = fetched.sockets.into_iter().find_map(|(_, details)| details);
+            details.map(|details| PreviousSocket::Elsewhere(details.data))
+        } else {
+            None
+        };
+        if let Some(previous) = previous {
+            self.change_own(|own| own.previous = Some(previous));
+        }
+    }
+
+    /// Restores the data after a recovery. `kept` is the copy from the replicated state. Keys that
+    /// middleware has written in the meantime are not overwritten.
+    pub(in crate::server) fn restore_data(&self, kept: Option<&str>) {
+        let previous = self.own().and_then(|mut own| own.previous.take());
+        let data = match (kept, previous) {
+            // The text is an object, unless a node of a later version has written it.
+            (Some(text), _) => serde_json::from_str(text).map(Arc::new).unwrap_or_default(),
+            (None, Some(PreviousSocket::Here(socket))) => socket.data(),
+            (None, Some(PreviousSocket::Elsewhere(data))) => Arc::new(data),
+            (None, None) => return,
+        };
+        if data.is_empty() {
+            return;
+        }
+        self.change_own(|own| {
+            let written = std::mem::replace(own.current_data(), data);
+            if !written.is_empty() {
+                let written = Arc::unwrap_or_clone(written);
+                Arc::make_mut(&mut own.data).extend(written);
+            }
+        });
+    }
+
+    /// Returns the id by which the client knows the socket. This is [`id`](Self::id), except for
+    /// clients of Socket.IO 2: they use the `sid` in `/`, and `/<namespace>#<sid>` in other
+    /// namespaces. The `sid` is the `id` only of the first socket that a connection has in `/`.
+    /// Emits to either id reach the socket.
+    pub fn client_id(&self) -> ByteString {
+        match self.recipient().outbox.revision() {
+            Revision::V4 => self.id().as_str().into(),
+            Revision::V3 => {
+                socketio2_clients::client_id(self.namespace_name(), &self.handshake().sid)
+            }
+        }
+    }
+
+    /// Returns the Engine.IO connection, which all sockets of the client share (`socket.conn` in
+    /// Socket.IO).
+    pub fn conn(&self) -> Conn {
+        Conn::new(self.clone())
+    }
+
+    /// Polls `future` once in the task of the caller. If it has not finished then, it continues in
+    /// a task of its own.
+    pub(crate) fn run_in_place(&self, future: HandlerFuture) {
+        handler::run_for_event(future, self, None);
+    }
+
+    /// Answers the event with the ack id `id`. Does not wait for the events that this node has
+    /// emitted.
+    pub(crate) fn answer_now(&self, id: u64, payload: &Payload) {
+        if self.is_connected() {
+            let adapter = self.adapter();
+            let packet = adapter.encoder().packet(Kind::Ack, adapter.name(), Some(id), payload);
+            self.recipient().note_ack(id);
+            self.recipient().outbox.push_own(packet);
+        }
     }
 }
 
@@ -36,4 +402,18 @@ impl SocketHandler for SocketInner {
     fn restore(self: Arc<Self>, data: Option<&str>) {
         Socket(self).restore_data(data);
     }
+}
+
+/// Adds all `rooms`, or none if there would be more than [`MAX_ROOMS`] different ones.
+fn add_rooms(collected: &mut Rooms, rooms: &Rooms) -> Result<(), EmitError> {
+    if collected.len() + rooms.len() <= MAX_ROOMS {
+        collected.extend(rooms.iter().cloned());
+        return Ok(());
+    }
+    let all = without_duplicates(collected.iter().chain(rooms).cloned().collect());
+    if all.len() > MAX_ROOMS {
+        return Err(EmitError::TooManyRooms);
+    }
+    *collected = all;
+    Ok(())
 }

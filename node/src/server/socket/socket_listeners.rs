@@ -1,16 +1,23 @@
-//! The listeners of one socket: to its events, its disconnect and its errors.
+//! The listeners of one socket: to its events, its disconnect and its errors. Also its middleware
+//! and catch-all listeners, which see all events.
 //!
 //! The methods follow `EventEmitter` of Node.js. For each event, the handlers of the namespace run
 //! first, then those of the socket, each group in the order of registration.
 
 use std::mem::take;
+use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 
+use crate::server::base::event_values::EventError;
 use crate::server::base::listeners::{HandlerList, ListenerId, Listeners};
+use crate::server::handlers::handler;
 use crate::server::handlers::handler::{Handler, boxed};
-use crate::server::objects::handler_call::BoxHandler;
+use crate::server::objects::handler_call::{
+    BoxEventMiddleware, BoxHandler, Context, Event, Occasion,
+};
 use crate::server::objects::namespace_object::Handlers;
 use crate::server::objects::socket_object::{OwnState, Socket};
+use crate::socketio::Payload;
 
 impl Socket {
     /// Adds a handler for an event of this client.
@@ -122,7 +129,7 @@ impl Socket {
     }
 
     /// Calls `add`, which adds a handler. Drops that handler again if the socket has ended.
-    pub(super) fn add_handler<R>(&self, add: impl FnOnce(&mut OwnState) -> R) -> R {
+    fn add_handler<R>(&self, add: impl FnOnce(&mut OwnState) -> R) -> R {
         let added = self.change_own(add);
         // Pairs with the fence in `drop_handlers`: that call sees the handler, or this call sees
         // the flag. The lock is not enough, because `own` and its lock may not have existed before
@@ -146,7 +153,7 @@ impl Socket {
 
     /// Calls `remove`, and drops the handlers that it returns. The lock is free by then, because
     /// the destructor of a value that a handler owns may use the socket.
-    pub(super) fn remove_handlers<R>(&self, remove: impl FnOnce(&mut OwnState) -> R) {
+    fn remove_handlers<R>(&self, remove: impl FnOnce(&mut OwnState) -> R) {
         let Some(mut own) = self.own() else { return };
         let removed = remove(&mut own);
         drop(own);
@@ -165,6 +172,102 @@ impl Socket {
         }
         handlers
     }
+
+    /// Adds middleware for the events of this client (`socket.use` in Socket.IO).
+    ///
+    /// The middleware runs for each event, before the handlers, in the order of registration. If
+    /// it returns an error, the handlers do not run, and the [`on_error`](Self::on_error) handlers
+    /// get the error.
+    pub fn with<F, Fut>(&self, middleware: F)
+    where
+        F: Fn(Event) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<(), EventError>> + Send + 'static,
+    {
+        let middleware: BoxEventMiddleware = Arc::new(move |event| Box::pin(middleware(event)));
+        self.add_handler(|own| own.middleware.push(middleware));
+    }
+
+    /// Adds a catch-all listener. It runs for every event of this client, before the middleware
+    /// and the handlers.
+    pub fn on_any<Args>(&self, handler: impl Handler<Args>) -> ListenerId {
+        let handler = boxed(handler);
+        self.add_handler(|own| own.incoming.append(handler))
+    }
+
+    /// Like [`on_any`](Self::on_any), but the listener runs before the existing ones.
+    pub fn prepend_any<Args>(&self, handler: impl Handler<Args>) -> ListenerId {
+        let handler = boxed(handler);
+        self.add_handler(|own| own.incoming.prepend(handler))
+    }
+
+    /// Removes a listener that [`on_any`](Self::on_any) has added, or all of them (`None`).
+    pub fn off_any(&self, listener: impl Into<Option<ListenerId>>) {
+        self.remove_handlers(|own| own.incoming.remove(listener.into()));
+    }
+
+    /// Returns the listeners of [`on_any`](Self::on_any), in the order in which they run.
+    pub fn listeners_any(&self) -> Vec<ListenerId> {
+        self.own().map(|own| own.incoming.ids()).unwrap_or_default()
+    }
+
+    /// Adds a catch-all listener for outgoing events. It runs for every event that is sent to this
+    /// client, including broadcasts.
+    ///
+    /// Keep the listener short: until its first `await`, it delays the other packets of the
+    /// namespace.
+    pub fn on_any_outgoing<Args>(&self, handler: impl Handler<Args>) -> ListenerId {
+        let handler = boxed(handler);
+        let id = self.add_handler(|own| own.outgoing.append(handler));
+        self.update_outgoing_flag();
+        id
+    }
+
+    /// Like [`on_any_outgoing`](Self::on_any_outgoing), but the listener runs before the existing
+    /// ones.
+    pub fn prepend_any_outgoing<Args>(&self, handler: impl Handler<Args>) -> ListenerId {
+        let handler = boxed(handler);
+        let id = self.add_handler(|own| own.outgoing.prepend(handler));
+        self.update_outgoing_flag();
+        id
+    }
+
+    /// Removes a listener that [`on_any_outgoing`](Self::on_any_outgoing) has added, or all of
+    /// them (`None`).
+    pub fn off_any_outgoing(&self, listener: impl Into<Option<ListenerId>>) {
+        self.remove_handlers(|own| own.outgoing.remove(listener.into()));
+        self.update_outgoing_flag();
+    }
+
+    /// Returns the listeners of [`on_any_outgoing`](Self::on_any_outgoing), in the order in which
+    /// they run.
+    pub fn listeners_any_outgoing(&self) -> Vec<ListenerId> {
+        self.own().map(|own| own.outgoing.ids()).unwrap_or_default()
+    }
+
+    /// Tells the adapter whether this socket has listeners for outgoing events.
+    fn update_outgoing_flag(&self) {
+        // The lock stays held, so that an older value cannot overwrite a newer one.
+        let Some(own) = self.own() else { return };
+        self.adapter().set_outgoing_listeners(self.recipient(), !own.outgoing.is_empty());
+    }
+
+    /// Returns the catch-all listeners and the middleware for incoming events, or `None` if there
+    /// are none.
+    pub(crate) fn interceptors(&self) -> Option<Interceptors> {
+        self.own()?.interceptors()
+    }
+
+    pub(super) fn call_outgoing(&self, event: &Payload) {
+        let listeners = self.own().map(|own| own.outgoing.handlers()).unwrap_or_default();
+        let name = if listeners.is_empty() { None } else { event.event_name() };
+        let Some(name) = name else { return };
+        let occasion =
+            Occasion::Event { name: &name, payload: event, ack_id: None, answered: None };
+        let context = Context { socket: self, occasion };
+        for listener in &listeners {
+            handler::run(listener, &context, self.cluster());
+        }
+    }
 }
 
 impl OwnState {
@@ -178,4 +281,19 @@ impl OwnState {
         };
         std::mem::replace(self, values)
     }
+
+    /// Returns `None` if events go straight to their handlers.
+    pub(crate) fn interceptors(&self) -> Option<Interceptors> {
+        let is_empty = self.incoming.is_empty() && self.middleware.is_empty();
+        (!is_empty).then(|| Interceptors {
+            incoming: self.incoming.handlers(),
+            middleware: self.middleware.clone(),
+        })
+    }
+}
+
+/// The catch-all listeners and the middleware that run before the handlers of an event.
+pub(crate) struct Interceptors {
+    pub(crate) incoming: HandlerList<BoxHandler>,
+    pub(crate) middleware: Vec<BoxEventMiddleware>,
 }
