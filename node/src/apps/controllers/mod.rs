@@ -14,7 +14,6 @@ mod call;
 mod controller;
 #[doc(hidden)]
 pub mod controller_macro;
-mod discovery;
 mod handler_error;
 mod instance;
 mod sequence;
@@ -23,10 +22,9 @@ mod server_state;
 
 pub use call::{Arguments, Call, Inject, Occurrence, State};
 pub use controller::{Controller, Description, Matcher, Method, Subscription};
-pub use discovery::Discovered;
 pub use handler_error::Error;
 pub use sequence::{DefaultSequence, Invocation, Output, Reply, Sequence};
-pub use server::{RouteError, Routed, SocketServer};
+pub use server::{Discovered, RouteError, Routed, SocketServer};
 
 /// Makes an `impl` block a [`Controller`], bound to a namespace.
 ///

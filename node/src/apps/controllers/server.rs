@@ -10,7 +10,6 @@ use arc_swap::ArcSwap;
 
 use super::call::{Call, Inject};
 use super::controller::{Controller, Matcher};
-use super::discovery;
 use super::instance::event_matcher::EventMatcher;
 use super::instance::{Binding, Instance};
 use super::sequence::{AnySequence, DefaultSequence, Sequence};
@@ -139,7 +138,7 @@ impl SocketServer {
     /// Returns the names of the types that it has bound. Types are bound in the order of their
     /// names.
     pub fn discover_and_register(&self) -> Result<Vec<&'static str>, RouteError> {
-        let found = discovery::all();
+        let found = Discovered::all();
         let new = found.into_iter().filter(|found| !self.is_registered((found.type_id)()));
         new.map(|found| (found.register)(self).map(|_routed| found.name)).collect()
     }
@@ -223,3 +222,25 @@ impl Inject for SocketServer {
         Ok(call.server())
     }
 }
+
+/// A controller that `#[controller]` has added to the program's list.
+pub struct Discovered {
+    name: &'static str,
+    type_id: fn() -> TypeId,
+    register: fn(&SocketServer) -> Result<Routed, RouteError>,
+}
+
+impl Discovered {
+    pub const fn of<C: Controller>() -> Self {
+        Self { name: C::NAME, type_id: TypeId::of::<C>, register: SocketServer::controller::<C> }
+    }
+
+    /// All controllers, sorted by name, because the linker gives them no particular order.
+    fn all() -> Vec<&'static Self> {
+        let mut all: Vec<_> = inventory::iter::<Self>.into_iter().collect();
+        all.sort_by_key(|found| found.name);
+        all
+    }
+}
+
+inventory::collect!(Discovered);

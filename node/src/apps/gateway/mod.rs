@@ -21,7 +21,6 @@
 
 mod clients;
 mod config;
-mod fast_map;
 mod placement;
 mod protocol;
 #[cfg(feature = "planted-bugs")]
@@ -33,6 +32,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
+use hashbrown::HashMap;
 use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::time::{Interval, MissedTickBehavior};
@@ -45,7 +45,6 @@ use crate::server::{Io, ParentNamespace};
 use crate::socketio::Payload;
 use crate::state::{FeatureLevel, NodeId};
 use clients::{RemoteWorkers, Router};
-use fast_map::FastMap;
 use protocol::{ChannelId, Notice, NoticeContent};
 
 pub use config::GatewayConfig;
@@ -56,6 +55,10 @@ const FINISH_POLL: Duration = Duration::from_millis(10);
 
 /// How long a node that stops waits for its workers, after its clients have left.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The hash map of the gateway. Its hasher is faster than that of the standard library. The seed
+/// is fixed, because a simulation must repeat the order of its entries. Clients choose no keys.
+type FastMap<K, V> = HashMap<K, V, foldhash::fast::FixedState>;
 
 /// The gateway of one node.
 pub(crate) struct Gateway {

@@ -14,7 +14,6 @@ use super::parser::{Decoder, OutgoingPacket, Parser};
 use super::{Body, Packet, ProtocolError};
 use crate::engineio::Message;
 
-mod date;
 mod reader;
 #[cfg(test)]
 mod tests;

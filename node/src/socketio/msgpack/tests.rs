@@ -3,9 +3,9 @@
 use proptest::prelude::*;
 use serde_json::{Value as Json, json};
 
-use super::super::{MAX_DEPTH, Payload, codec::Kind};
-use super::date::iso_date;
-use super::reader::MAX_ATTACHMENTS;
+use super::super::codec::Kind;
+use super::super::{MAX_DEPTH, Payload};
+use super::reader::{MAX_ATTACHMENTS, iso_date};
 use super::*;
 
 fn bytes(hex: &str) -> Bytes {

@@ -9,8 +9,6 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use tracing::warn;
 
-use super::Router;
-use crate::apps::gateway::protocol::ConnectionNumber;
 use crate::apps::gateway::{Gateway, ticks};
 use crate::limits::WarningLimit;
 use crate::state::{FeatureLevel, LogChange, bucket_of};
@@ -90,39 +88,5 @@ impl Gateway {
             }
         }
         (free_buckets, !router.unplaced.is_empty())
-    }
-}
-
-impl Router {
-    /// While no worker had this name, another one may have got it as a key. Closes the connections
-    /// there, so that their clients come to the worker that now has the key.
-    fn name_worker(&mut self, agent: u64, name: u64) {
-        for worker in self.workers.values_mut() {
-            if worker.agent == agent {
-                worker.name = Some(name);
-            } else if worker.name.is_some_and(|other| other != name) {
-                let own = worker
-                    .queue
-                    .connections
-                    .iter()
-                    .filter_map(|number| self.connections.get(number));
-                own.filter(|connection| connection.key == Some(name))
-                    .for_each(|connection| connection.conn.close());
-            }
-        }
-    }
-
-    /// Gives the connections with this key to the worker of `agent`, as long as it takes clients.
-    fn place(&mut self, key: u64, agent: u64) {
-        let Some((&id, _)) = self.workers.iter().find(|(_, worker)| worker.agent == agent) else {
-            return;
-        };
-        let with_key = (key, ConnectionNumber(0))..=(key, ConnectionNumber(u64::MAX));
-        while self.workers.get(&id).is_some_and(|worker| worker.queue.takes_clients(&self.config))
-            && let Some(&(_, number)) = self.unplaced.range(with_key.clone()).next()
-        {
-            self.unplaced.remove(&(key, number));
-            self.assign(number, id);
-        }
     }
 }

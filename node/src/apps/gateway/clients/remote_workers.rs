@@ -7,12 +7,11 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::WorkerId;
-use crate::apps::gateway::fast_map::FastMap;
 use crate::apps::gateway::protocol::{
     ChannelId, ChannelLoss, FrameBatch, InOrder, Liveness, Notice, NoticeContent, SocketNumber,
     TICK, Unconfirmed, WorkerCommand, WorkerReply, parse_message,
 };
-use crate::apps::gateway::{Gateway, lock, ticks};
+use crate::apps::gateway::{FastMap, Gateway, lock, ticks};
 use crate::fairness::yield_to_ready;
 use crate::socketio::Payload;
 

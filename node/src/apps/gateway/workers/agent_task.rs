@@ -12,9 +12,8 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, Interval};
 use tracing::{info, warn};
 
-use super::standing::Listing;
 use super::worker_stream::{StreamEnd, WorkerMessage, WorkerStream};
-use super::{AgentPhase, WorkerAgent};
+use super::{AgentPhase, Listing, WorkerAgent};
 use crate::apps::gateway::protocol::{
     Frames, Hello, Notice, OWN_SLOT, TICK, VERSION, parse_message,
 };

@@ -3,9 +3,8 @@
 
 use std::time::Duration;
 
-use super::WorkerAgent;
-use super::standing::Listing;
 use super::worker_stream::StreamEnd;
+use super::{Listing, WorkerAgent};
 use crate::apps::gateway::placement::hash_of;
 use crate::raft::Receipt;
 use crate::state::{FeatureLevel, LogChange, Outcome, WorkerStep};

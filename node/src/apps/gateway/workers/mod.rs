@@ -8,7 +8,6 @@ mod channels;
 mod listing;
 mod outages;
 mod pending_changes;
-mod standing;
 mod worker_actions;
 mod worker_commands;
 mod worker_port;
@@ -25,18 +24,16 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tracing::debug;
 
-use super::Gateway;
 use super::clients::WorkerId;
-use super::fast_map::FastMap;
 use super::protocol::{
     ChannelId, FrameBatch, Frames, Hello, Json, OWN_SLOT, RouterSlot, SocketNumber, WorkerFrame,
 };
+use super::{FastMap, Gateway};
 use crate::metrics::worker_metrics::FRAMES_REFUSED;
-use crate::state::NodeId;
+use crate::state::{Incarnation, NodeId};
 use agent_sockets::AgentSocket;
 use channels::RouterChannel;
 use pending_changes::PendingChanges;
-use standing::{Listing, Outage};
 
 /// While this many bytes wait to be written to a worker, its agent takes no frames from its own
 /// router or from the tasks in `asks.rs`, and drops warnings. `gateway.max_pending_bytes` limits
@@ -177,4 +174,41 @@ impl WorkerAgent {
             self.queue_frame(kind, format_args!(""));
         }
     }
+}
+
+/// How an agent stands with the cluster. `outages.rs` acts on it.
+struct Outage {
+    /// The incarnation of the node when the worker connected.
+    incarnation: Incarnation,
+    fenced_ticks: u128,
+    /// The incarnation has ended.
+    has_node_ended: bool,
+    /// Set once an action is lost with the incarnation: whether it was certainly not committed.
+    lost_action: Option<bool>,
+    /// An action of the worker's present message has failed.
+    has_message_failed: bool,
+}
+
+impl Outage {
+    fn none(incarnation: Incarnation) -> Self {
+        Self {
+            incarnation,
+            fenced_ticks: 0,
+            has_node_ended: false,
+            lost_action: None,
+            has_message_failed: false,
+        }
+    }
+}
+
+/// What the state knows, or must still learn, of the worker. `listing.rs` acts on it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Listing {
+    Unlisted,
+    Listed,
+    /// The worker is gone, but the queue has not accepted this change yet.
+    Leaving {
+        may_return: bool,
+    },
+    Left,
 }
