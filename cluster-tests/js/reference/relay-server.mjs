@@ -15,7 +15,9 @@ import { milliseconds } from "../lib/milliseconds.mjs";
 import { parser } from "../lib/parser.mjs";
 import { printVersions } from "../lib/versions.mjs";
 
-const PAGE = ["head", "chat"].map((part) => new URL(`../../../node/src/apps/relay/${part}.html`, import.meta.url));
+const pagePart = (name) => readFileSync(new URL(`../../../node/src/apps/services/relay/${name}`, import.meta.url), "utf8");
+/** As `CHAT_PAGE` of the node. */
+const PAGE = `${pagePart("head.html")}${pagePart("demo.html")}<script>\n${pagePart("demo_page.js")}</script>\n</html>\n`;
 
 /** With REFERENCE_APP=scenarios, the application of the shared scenarios beside the relay. */
 const app = process.env.REFERENCE_APP === "scenarios" ? await import("./scenario-app.mjs") : undefined;
@@ -91,7 +93,7 @@ function engineSettings() {
 function listen(id) {
   const http = createServer((request, response) => {
     if (request.url.split("?")[0] !== "/") return response.writeHead(404).end();
-    response.writeHead(200, { "content-type": "text/html; charset=utf-8" }).end(Buffer.concat(PAGE.map((part) => readFileSync(part))));
+    response.writeHead(200, { "content-type": "text/html; charset=utf-8" }).end(PAGE);
   });
   io.attach(http);
   return new Promise((resolve) => {

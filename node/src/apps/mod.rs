@@ -1,17 +1,10 @@
-//! Dialects in which applications can be written (`api`, `controllers`, `routes`), and the
-//! built-in applications (`gateway`, `push`, `relay`, `admin_ui`, `conformance`).
-//!
-//! The attribute macros of the dialects are in `node/macros`.
+//! Dialects in which applications can be written ([`api`], [`controllers`], [`routes`]), and the
+//! services of the binary ([`gateway`], `push`, [`relay`], [`admin_ui`], `conformance`).
 
-pub mod admin_ui;
-pub mod api;
-mod by_type;
+mod dialects;
+mod services;
+
+pub use dialects::{api, controllers, routes};
+pub use services::{admin_ui, gateway, relay};
 #[doc(hidden)]
-pub mod conformance;
-pub mod controllers;
-pub mod gateway;
-mod keys;
-#[doc(hidden)]
-pub mod push;
-pub mod relay;
-pub mod routes;
+pub use services::{conformance, push};

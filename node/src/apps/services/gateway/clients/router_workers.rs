@@ -1,0 +1,612 @@
+//! The router's methods for workers: adds and removes them, moves connections from one to another,
+//! turns their queued items into frames, acts on their replies, and asks them questions.
+
+use std::mem::{replace, take};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytestring::ByteString;
+use serde_json::json;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
+use tracing::{debug, warn};
+
+use super::routing::{ConnectPhase, Item, Stage, WorkerQueue, choose_worker};
+use super::{RoutedSocket, Router, Worker, WorkerId, WorkerQuestion};
+use crate::apps::services::gateway::protocol::{
+    AgentUpdate, ConnectionNumber, FrameBatch, Frames, Json, OWN_SLOT, RouterSlot, SocketAction,
+    SocketNumber, WorkerCommand, WorkerReply, names_for_worker, without_slot,
+};
+use crate::apps::services::gateway::{FastMap, Gateway, ticks};
+use crate::metrics::worker_metrics::{ACKS_WITHHELD, DELAY, MOVES_LOST, MOVES_RELEASED};
+use crate::server::{ConnectError, Socket};
+use crate::socketio::Payload;
+
+/// The time between two checks of adoptions. In an *adoption*, a worker takes over a socket that
+/// is already connected. The third check ends it, so the worker has 30 to 45 seconds to accept.
+const ADOPTION_CHECK: Duration = Duration::from_secs(15);
+
+/// A batch takes no more items at this size.
+const BATCH_BYTES: usize = 256 << 10;
+const BATCH_UPDATES: usize = 1024;
+
+/// Why the connections of a worker move to other workers.
+#[derive(Clone, Copy)]
+enum HandoverCause {
+    /// The worker has sent `release`. It still answers the events that it has handled.
+    Released,
+    Lost {
+        at: Instant,
+    },
+}
+
+impl Gateway {
+    pub(crate) async fn watch_adoptions(self: Arc<Self>) {
+        let mut checks = ticks(ADOPTION_CHECK);
+        loop {
+            checks.tick().await;
+            self.router().end_late_adoptions();
+        }
+    }
+}
+
+impl Router {
+    /// Stops holding items for an `accept` that does not come. Otherwise their connection could
+    /// never be removed.
+    fn end_late_adoptions(&mut self) {
+        let mut late = Vec::new();
+        for (number, connection) in &mut self.connections {
+            late.extend(connection.queue.check_adoption().map(|socket| (*number, socket)));
+        }
+        // One line for all sockets, because a stuck worker may have thousands.
+        if let Some(first) = late.iter().find_map(|(_, socket)| self.sockets.get(socket)) {
+            let (socket, sockets) = (first.socket.id(), late.len());
+            warn!(%socket, sockets, "no verdict of a worker in time; sending held events anyway");
+        }
+        late.into_iter().for_each(|(number, _)| self.forward(number));
+    }
+
+    /// The caller must call [`next_batch`](Self::next_batch) each time the `Notify` wakes it.
+    pub(crate) fn add_worker(
+        &mut self,
+        agent: u64,
+        slot: RouterSlot,
+        checks_requests: bool,
+    ) -> (WorkerId, Arc<Notify>) {
+        let worker =
+            Worker { agent, queue: WorkerQueue::new(slot), checks_requests, ..Worker::default() };
+        let (id, wake) = (WorkerId(self.next_number()), worker.wake.clone());
+        self.workers.insert(id, worker);
+        self.assign_waiting();
+        self.placement_due.notify_one();
+        self.report_workers();
+        (id, wake)
+    }
+
+    /// The workers that are not draining, even if they are full or unreachable.
+    pub(crate) fn active_workers(&self) -> impl Iterator<Item = WorkerId> {
+        self.workers.iter().filter(|(_, worker)| !worker.queue.is_draining()).map(|(id, _)| *id)
+    }
+
+    /// Wakes the agents of this node, so that they tell their workers the new number of workers.
+    fn report_workers(&self) {
+        self.workers.values().for_each(|worker| worker.wake.notify_one());
+    }
+
+    /// The worker for a new connection.
+    pub(super) fn choose_worker(&self) -> Option<WorkerId> {
+        choose_worker(self.workers.iter().map(|(id, worker)| (*id, &worker.queue)), &self.config)
+    }
+
+    /// Gives the connections without a worker to workers, the oldest first.
+    pub(super) fn assign_waiting(&mut self) {
+        self.worker_available.notify_waiters();
+        while let Some(id) = self.choose_worker()
+            && let Some(number) = self.waiting.pop_first()
+        {
+            self.assign(number, id);
+        }
+    }
+
+    pub(super) fn assign(&mut self, number: ConnectionNumber, id: WorkerId) {
+        if let Some(connection) = self.connections.get_mut(&number)
+            && let Some(worker) = self.workers.get_mut(&id)
+        {
+            connection.queue.assign(id);
+            worker.queue.connections.insert(number);
+            self.forward(number);
+        }
+    }
+
+    /// Lists a connection without a worker. The caller must then call `assign_waiting`.
+    pub(super) fn let_wait(&mut self, number: ConnectionNumber) {
+        if let Some(key) = self.connections.get(&number).and_then(|connection| connection.key) {
+            self.unplaced.insert((key, number));
+            self.placement_due.notify_one();
+        } else {
+            self.waiting.insert(number);
+        }
+    }
+
+    pub(super) fn set_reachable(&mut self, id: WorkerId, is_reachable: bool) {
+        if let Some(worker) = self.workers.get_mut(&id)
+            && worker.queue.set_reachable(is_reachable)
+        {
+            self.assign_waiting();
+        }
+    }
+
+    /// Gives a worker no more clients and events.
+    pub(crate) fn drain_worker(&mut self, id: WorkerId) {
+        let Some(worker) = self.workers.get_mut(&id) else { return };
+        worker.queue.start_draining();
+        worker.push(None, Item::AgentUpdate(AgentUpdate::Drained.into()));
+        self.report_workers();
+    }
+
+    /// Hands over the connections of a worker that can still answer the events that it has
+    /// handled.
+    pub(super) fn release_worker(&mut self, id: WorkerId) {
+        MOVES_RELEASED.add(self.hand_over(id, HandoverCause::Released));
+        if let Some(worker) = self.workers.get_mut(&id) {
+            worker.push(None, Item::AgentUpdate(AgentUpdate::Released.into()));
+        }
+    }
+
+    pub(crate) fn remove_worker(&mut self, id: WorkerId, now: Instant) {
+        MOVES_LOST.add(self.hand_over(id, HandoverCause::Lost { at: now }));
+        self.workers.remove(&id);
+        self.report_workers();
+    }
+
+    /// Takes all connections and items from a worker. Returns the number of connections.
+    fn hand_over(&mut self, id: WorkerId, cause: HandoverCause) -> u64 {
+        let Some(worker) = self.workers.get_mut(&id) else { return 0 };
+        worker.queue.start_draining();
+        for (number, item) in worker.queue.take_items().rev() {
+            if let Some(connection) = number.and_then(|number| self.connections.get_mut(&number)) {
+                connection.queue.put_back(item);
+            }
+        }
+        let connections = take(&mut worker.queue.connections);
+        connections.iter().for_each(|number| self.reset_connection(*number, cause));
+        self.assign_waiting();
+        connections.len() as u64
+    }
+
+    /// Makes a connection wait for its next worker.
+    fn reset_connection(&mut self, number: ConnectionNumber, cause: HandoverCause) {
+        let Some(connection) = self.connections.get_mut(&number) else { return };
+        connection.queue.unassign(connection.sockets.iter().filter_map(|&socket| {
+            Some((socket, self.sockets.get_mut(&socket)?.leave_worker(socket, cause)))
+        }));
+        self.let_wait(number);
+        self.forward(number);
+    }
+
+    /// Takes the items that the worker may get now. Wakes the caller again if more are ready.
+    pub(crate) fn next_batch(&mut self, id: WorkerId) -> FrameBatch {
+        let mut batch = FrameBatch::default();
+        let Some(worker) = self.workers.get_mut(&id) else { return batch };
+        let slot = worker.queue.slot;
+        while let Some((connection, item)) = worker.queue.pop_unsent(&self.config) {
+            if let Item::AgentUpdate(update) = item {
+                batch.updates.push(*update);
+                continue;
+            }
+            let before = batch.frames.count;
+            let mut writer = ItemWriter { batch: &mut batch, slot, sockets: &mut self.sockets };
+            // A question has no connection, and its frame does not use this number.
+            writer.write(connection.unwrap_or(ConnectionNumber(0)).with_slot(slot), &item);
+            if batch.frames.count > before {
+                worker.queue.push_sent(connection, item);
+            }
+            if batch.frames.bytes() >= BATCH_BYTES || batch.updates.len() >= BATCH_UPDATES {
+                worker.wake.notify_one();
+                break;
+            }
+        }
+        // Items without a frame leave the queue here. No `done` will come for them.
+        self.resume_clients(id);
+        batch
+    }
+
+    /// Handles a command that an agent has passed on. Only `done` calls `now`, so that an ack
+    /// costs no clock read.
+    pub(crate) fn handle_command(
+        &mut self,
+        worker: WorkerId,
+        command: WorkerCommand,
+        now: impl FnOnce() -> Instant,
+    ) {
+        match command {
+            WorkerCommand::Reply(number, reply) => {
+                self.handle_reply(worker, without_slot(number), reply)
+            }
+            WorkerCommand::Socket(number, action) => {
+                self.act_before_connect(worker, number.without_slot(), action)
+            }
+            WorkerCommand::Done(count) => self.handle_done(worker, count, now()),
+            WorkerCommand::Drain => self.drain_worker(worker),
+            WorkerCommand::Release => self.release_worker(worker),
+            // The agent carries these out.
+            WorkerCommand::Selected(..)
+            | WorkerCommand::Fetch(..)
+            | WorkerCommand::ServerEmit { .. } => {}
+        }
+    }
+
+    /// The kind of reply tells whether `number` is that of a socket, a question or a connection.
+    fn handle_reply(&mut self, worker: WorkerId, number: u64, reply: WorkerReply) {
+        match reply {
+            WorkerReply::Ack(answer, ack) => self.answer(SocketNumber(number), ack, &answer),
+            WorkerReply::Accept => self.handle_verdict(worker, SocketNumber(number), Ok(())),
+            WorkerReply::Refuse(error) => {
+                self.handle_verdict(worker, SocketNumber(number), Err(*error))
+            }
+            WorkerReply::Data(text) => {
+                if let Some(routed) = self.socket_of(worker, SocketNumber(number)) {
+                    routed.socket.set_data_text(&text);
+                }
+            }
+            WorkerReply::Answer(text) => {
+                let worker = self.workers.get_mut(&worker);
+                if let Some(requester) = worker.and_then(|worker| worker.questions.remove(&number))
+                {
+                    // This fails if the answer comes too late.
+                    let _ = requester.send(text);
+                }
+            }
+            WorkerReply::Close => {
+                if let Some(connection) = self.connections.get(&ConnectionNumber(number)) {
+                    connection.conn.close();
+                }
+            }
+        }
+    }
+
+    /// Sends an ack at once. The caller has ensured that the earlier actions are committed.
+    pub(crate) fn answer(&mut self, socket: SocketNumber, ack: u64, answer: &Payload) {
+        let worker =
+            self.has_failures.then(|| self.workers.get(&self.worker_of(socket)?)).flatten();
+        let failed_until = worker.and_then(|worker| worker.failed_until);
+        let Some((routed, id)) = self.sockets.get_mut(&socket).zip(ack.checked_sub(1)) else {
+            return;
+        };
+        let read_at = routed.unanswered.read_at(ack);
+        if read_at.is_some() && read_at <= failed_until {
+            return self.withhold_ack(socket, ack);
+        }
+        routed.socket.answer_now(id, answer);
+        routed.unanswered.remove(ack);
+    }
+
+    /// Leaves an event without its ack, because actions of its worker have failed.
+    pub(crate) fn withhold_ack(&mut self, socket: SocketNumber, ack: u64) {
+        ACKS_WITHHELD.add(1);
+        if let Some(routed) = self.sockets.get_mut(&socket) {
+            routed.unanswered.remove(ack);
+        }
+    }
+
+    /// Actions of a worker have failed. Any event that it has handled may have caused them.
+    pub(crate) fn handle_failure(&mut self, id: WorkerId) {
+        if let Some(worker) = self.workers.get_mut(&id) {
+            (worker.failed_until, self.has_failures) = (worker.handled_until, true);
+        }
+    }
+
+    /// The agent has given this router up. Its worker still handles all frames but the newest
+    /// `unreceived` ones, so the next worker must not get them too.
+    pub(super) fn handle_given_up(&mut self, id: WorkerId, unreceived: usize) {
+        let sent = self.workers.get(&id).map_or(0, |worker| worker.queue.sent().len());
+        self.handle_done(id, sent.saturating_sub(unreceived), Instant::now());
+    }
+
+    /// Returns the socket, if its connection is assigned to this worker.
+    fn socket_of(&mut self, worker: WorkerId, number: SocketNumber) -> Option<&mut RoutedSocket> {
+        let socket = self.sockets.get_mut(&number)?;
+        (self.connections.get(&socket.connection)?.queue.worker() == Some(worker)).then_some(socket)
+    }
+
+    fn handle_verdict(
+        &mut self,
+        worker: WorkerId,
+        number: SocketNumber,
+        verdict: Result<(), ConnectError>,
+    ) {
+        let Some(routed) = self.socket_of(worker, number) else { return };
+        match routed.progress.handle_verdict() {
+            ConnectPhase::Asking => {
+                // Refuse here and not in the middleware, because the worker's next frame may close
+                // the connection.
+                if let Err(error) = &verdict {
+                    routed.socket.reject(error);
+                }
+                if let Some(middleware) = routed.middleware.take() {
+                    // This fails if the client has left.
+                    let _ = middleware.send(verdict);
+                }
+                return;
+            }
+            ConnectPhase::Decided => return,
+            ConnectPhase::Connected | ConnectPhase::Served => {}
+        }
+        if let Err(error) = verdict
+            && !routed.progress.has_ended()
+        {
+            let (sid, socket) = (&routed.socket.handshake().sid, routed.socket.id());
+            debug!(%sid, %socket, %error, "a worker refused a connected socket");
+            routed.socket.disconnect(false);
+        }
+        let owner = routed.connection;
+        if let Some(connection) = self.connections.get_mut(&owner) {
+            connection.queue.handle_verdict(number);
+        }
+        self.forward(owner);
+    }
+
+    /// Carries out an action of middleware. Only this node can, because the cluster does not know
+    /// the socket yet.
+    fn act_before_connect(&mut self, worker: WorkerId, number: SocketNumber, action: SocketAction) {
+        let Some(RoutedSocket { socket, .. }) = self.socket_of(worker, number) else { return };
+        match action {
+            SocketAction::Emit { event, .. } => drop(socket.emit_payload(event)),
+            SocketAction::Rooms { rooms, joins: true } => drop(socket.join(rooms)),
+            SocketAction::Rooms { rooms, joins: false } => drop(socket.leave(rooms)),
+            SocketAction::Disconnect { close } => drop(socket.disconnect(close)),
+            SocketAction::SetSession(edit) => socket.edit_session_early(*edit),
+        }
+    }
+
+    /// The worker has handled the oldest `count` frames of this router.
+    pub(crate) fn handle_done(&mut self, id: WorkerId, count: usize, now: Instant) {
+        let Some(worker) = self.workers.get_mut(&id) else { return };
+        let sent = worker.queue.sent();
+        DELAY.record_all(sent.iter().take(count).filter_map(|(_, item)| match item {
+            Item::Event { read_at, .. } => {
+                worker.handled_until = worker.handled_until.max(Some(*read_at));
+                Some(now - *read_at)
+            }
+            _ => None,
+        }));
+        for _ in 0..count.min(sent.len()) {
+            self.finish_oldest(id);
+        }
+        let Some(worker) = self.workers.get_mut(&id) else { return };
+        if worker.queue.has_unsent() {
+            worker.wake.notify_one();
+        }
+        self.resume_clients(id);
+    }
+
+    /// Reads the clients of a worker again, and gives it new ones, if its queue has room.
+    pub(super) fn resume_clients(&mut self, id: WorkerId) {
+        if let Some(worker) = self.workers.get_mut(&id)
+            && !worker.queue.is_full(&self.config)
+        {
+            take(&mut worker.queue.paused).into_iter().for_each(|number| self.forward(number));
+            self.assign_waiting();
+        }
+    }
+
+    fn finish_oldest(&mut self, worker: WorkerId) -> Option<()> {
+        let worker = self.workers.get_mut(&worker)?;
+        let (connection, item) = worker.queue.pop_done()?;
+        match item {
+            Item::Event { socket, payload, ack, .. } if self.config.redeliver && ack != 0 => {
+                let unanswered = &mut self.sockets.get_mut(&socket)?.unanswered;
+                unanswered.keep(ack, payload, self.config.max_waiting_bytes);
+            }
+            Item::Connected(socket) => self.sockets.get_mut(&socket)?.progress.handle_served(),
+            Item::Disconnected(socket, _) => self.remove_socket(socket),
+            Item::Closed(_) => self.remove_connection(connection?),
+            _ => {}
+        }
+        Some(())
+    }
+
+    /// Sends a question to a worker. Returns false if the worker is gone or its queue takes no
+    /// more questions. `answer` is dropped in this case, and if the worker is lost later.
+    pub(crate) fn ask(
+        &mut self,
+        worker: WorkerId,
+        question: WorkerQuestion,
+        answer: Option<oneshot::Sender<ByteString>>,
+    ) -> bool {
+        let number = answer.is_some().then(|| self.next_number());
+        let Some(worker) = self.workers.get_mut(&worker) else { return false };
+        if !worker.queue.takes_questions(&self.config) {
+            return false;
+        }
+        // Before the map grows, drop the questions that have timed out.
+        if worker.questions.len() == worker.questions.capacity() {
+            worker.questions.retain(|_, requester| !requester.is_closed());
+        }
+        worker.questions.extend(number.zip(answer));
+        worker.push(None, Item::Question { number, question });
+        true
+    }
+
+    /// While no worker had this name, another one may have got it as a key. Closes the connections
+    /// there, so that their clients come to the worker that now has the key.
+    pub(super) fn name_worker(&mut self, agent: u64, name: u64) {
+        for worker in self.workers.values_mut() {
+            if worker.agent == agent {
+                worker.name = Some(name);
+            } else if worker.name.is_some_and(|other| other != name) {
+                let own = worker
+                    .queue
+                    .connections
+                    .iter()
+                    .filter_map(|number| self.connections.get(number));
+                own.filter(|connection| connection.key == Some(name))
+                    .for_each(|connection| connection.conn.close());
+            }
+        }
+    }
+
+    /// Gives the connections with this key to the worker of `agent`, as long as it takes clients.
+    pub(super) fn place(&mut self, key: u64, agent: u64) {
+        let Some((&id, _)) = self.workers.iter().find(|(_, worker)| worker.agent == agent) else {
+            return;
+        };
+        let with_key = (key, ConnectionNumber(0))..=(key, ConnectionNumber(u64::MAX));
+        while self.workers.get(&id).is_some_and(|worker| worker.queue.takes_clients(&self.config))
+            && let Some(&(_, number)) = self.unplaced.range(with_key.clone()).next()
+        {
+            self.unplaced.remove(&(key, number));
+            self.assign(number, id);
+        }
+    }
+}
+
+impl RoutedSocket {
+    /// Returns the events that the next worker must get again: see `gateway.redeliver`.
+    fn leave_worker(&mut self, socket: SocketNumber, cause: HandoverCause) -> Vec<Item> {
+        (self.has_stale_rooms, self.has_stale_session) = (false, false);
+        let kept = self.unanswered.take_kept().into_iter();
+        let HandoverCause::Lost { at } = cause else {
+            self.progress.handle_worker_released();
+            return Vec::new();
+        };
+        if self.progress.handle_worker_lost() {
+            let socket = self.socket.id();
+            warn!(%socket, "client refused: its workers were lost before their verdict");
+            self.middleware = None;
+        }
+        kept.map(|(ack, payload)| Item::Event { socket, payload, ack, read_at: at }).collect()
+    }
+}
+
+struct ItemWriter<'a> {
+    batch: &'a mut FrameBatch,
+    slot: RouterSlot,
+    sockets: &'a mut FastMap<SocketNumber, RoutedSocket>,
+}
+
+impl ItemWriter<'_> {
+    fn write(&mut self, connection: ConnectionNumber, item: &Item) {
+        let (FrameBatch { frames, updates }, slot) = (&mut *self.batch, self.slot);
+        match item {
+            Item::Event { socket, payload, ack, .. } => {
+                let (socket, args, count) =
+                    (socket.with_slot(slot), &payload.json, payload.attachments.len());
+                frames.push("event", format_args!("{socket},{args},{count},{ack}"));
+                frames.attach(&payload.attachments);
+            }
+            Item::Connect(socket, stage, _) => self.connect(*socket, connection, *stage),
+            Item::Connected(socket) => {
+                frames.push("connected", format_args!("{}", socket.with_slot(slot)));
+                updates.push(AgentUpdate::Connected(socket.with_slot(slot)));
+            }
+            Item::Error(socket, message) => {
+                frames.push("error", format_args!("{},{}", socket.with_slot(slot), Json(message)))
+            }
+            &Item::Room(socket, ref room, is_member) => updates.push(AgentUpdate::Room {
+                socket: socket.with_slot(slot),
+                room: room.clone(),
+                is_member,
+            }),
+            Item::Rooms(socket) => {
+                let Some(routed) = self.sockets.get_mut(socket) else { return };
+                routed.has_stale_rooms = false;
+                if routed.socket.is_connected() {
+                    updates.push(AgentUpdate::Rooms {
+                        socket: socket.with_slot(slot),
+                        rooms: rooms(&routed.socket),
+                    });
+                }
+            }
+            Item::Session(socket) => {
+                let Some(routed) = self.sockets.get_mut(socket) else { return };
+                routed.has_stale_session = false;
+                let (session, revision) = routed.socket.session().text();
+                if routed.socket.is_connected()
+                    && replace(&mut routed.session_revision, revision) != revision
+                {
+                    frames.push("session", format_args!("{},{session}", socket.with_slot(slot)));
+                }
+            }
+            Item::Disconnected(socket, reason) => {
+                frames.push(
+                    "disconnected",
+                    format_args!("{},{}", socket.with_slot(slot), Json(reason)),
+                );
+                updates.push(AgentUpdate::Disconnected(socket.with_slot(slot)));
+            }
+            Item::Upgraded => frames.push("upgraded", format_args!("{connection},\"websocket\"")),
+            Item::Closed(reason) => {
+                frames.push("closed", format_args!("{connection},{}", Json(reason)));
+                updates.push(AgentUpdate::Closed(connection));
+            }
+            Item::Question { number, question } => {
+                write_question(frames, number.map_or(0, |number| number + slot), question)
+            }
+            Item::Announce(_) | Item::AgentUpdate(_) => {}
+        }
+    }
+
+    fn connect(&mut self, number: SocketNumber, connection: ConnectionNumber, stage: Stage) {
+        let Some(RoutedSocket { socket, session_revision, .. }) = self.sockets.get_mut(&number)
+        else {
+            return;
+        };
+        let (session, revision) = socket.session().text();
+        *session_revision = revision;
+        let (handshake, conn) = (socket.handshake_details(), socket.conn());
+        let details = json!({
+            "id": conn.id(),
+            "protocol": conn.protocol(),
+            "transport": conn.transport().as_str(),
+            "address": handshake.address,
+            "secure": handshake.secure,
+            "issued": handshake.issued,
+            "url": handshake.url,
+            "headers": handshake.headers,
+            "query": handshake.query,
+            "remote": self.slot != OWN_SLOT,
+        });
+        let number = number.with_slot(self.slot);
+        let (id, namespace) = (socket.id().to_string(), socket.namespace_name().to_owned());
+        let rooms = if stage == Stage::Asking { Vec::new() } else { rooms(socket) };
+        self.batch.frames.push(
+            "connect",
+            format_args!(
+                "{number},{connection},\"{id}\",{},{},{},{details},{},{},{session}",
+                Json(&namespace),
+                stage as u8,
+                handshake.auth,
+                Json(names_for_worker(&rooms)),
+                socket.data_text()
+            ),
+        );
+        self.batch.updates.push(AgentUpdate::Socket {
+            socket: number,
+            connection,
+            id,
+            namespace,
+            rooms,
+        });
+        if stage != Stage::Asking {
+            self.batch.updates.push(AgentUpdate::Connected(number));
+        }
+    }
+}
+
+fn write_question(frames: &mut Frames, number: u64, question: &WorkerQuestion) {
+    match question {
+        WorkerQuestion::Request(text) => frames.push("request", format_args!("{number},{text}")),
+        WorkerQuestion::Namespace(text) => {
+            frames.push("namespace", format_args!("{number},{text}"))
+        }
+        WorkerQuestion::ServerEvent(text) => {
+            frames.push("server_event", format_args!("{text},{number}"))
+        }
+    }
+}
+
+/// The rooms of a socket, without the one that is named after its id.
+fn rooms(socket: &Socket) -> Vec<ByteString> {
+    socket.rooms().split_off(1)
+}

@@ -1,0 +1,93 @@
+//! The decisions of the router, without sockets, channels or a clock.
+//!
+//! An [`Item`] first waits in the [`ConnectionQueue`] of its client, and then in a [`WorkerQueue`]
+//! until the worker has handled it. [`SocketProgress`] decides how a worker learns of a socket.
+
+mod connection_queue;
+mod socket_progress;
+mod worker_queue;
+
+use bytes::Bytes;
+use bytestring::ByteString;
+use tokio::time::Instant;
+
+use crate::apps::services::gateway::protocol::{AgentUpdate, SocketNumber};
+use crate::socketio::Payload;
+
+pub(super) use connection_queue::ConnectionQueue;
+pub(super) use socket_progress::{ConnectPhase, MAX_LOST_WORKERS, NeededFrame, SocketProgress};
+pub(crate) use worker_queue::WorkerId;
+pub(super) use worker_queue::{WorkerQueue, choose_worker};
+
+/// The `stage` of a `connect` frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// The client waits for the verdict of the worker's middleware.
+    Asking = 0,
+    /// The socket is connected, but no `connection` handler has seen it.
+    Connected = 1,
+    /// The worker takes the socket over from another worker, or the client has recovered it.
+    ServedBefore = 2,
+}
+
+/// Something that a worker must learn. Most items become the frame of the same name.
+pub(crate) enum Item {
+    /// Becomes `Connect` or `Connected` when it is passed to a worker.
+    Announce(SocketNumber),
+    /// With the size of the handshake and the `auth`.
+    Connect(SocketNumber, Stage, usize),
+    Connected(SocketNumber),
+    Event {
+        socket: SocketNumber,
+        payload: Payload,
+        /// The client's ack id plus one, or 0 if it wants no ack.
+        ack: u64,
+        read_at: Instant,
+    },
+    Error(SocketNumber, String),
+    /// The socket has joined (true) or left a room.
+    Room(SocketNumber, ByteString, bool),
+    /// All rooms of the socket. They are read when the item is sent.
+    Rooms(SocketNumber),
+    /// The session of the socket may have changed. It is read when the item is sent.
+    Session(SocketNumber),
+    Disconnected(SocketNumber, &'static str),
+    Upgraded,
+    Closed(&'static str),
+    Question {
+        /// `None` if no answer is wanted.
+        number: Option<u64>,
+        question: WorkerQuestion,
+    },
+    /// For the agent only.
+    AgentUpdate(Box<AgentUpdate>),
+}
+
+/// A question to a worker, with the elements of its frame other than its number.
+#[derive(Clone)]
+pub(crate) enum WorkerQuestion {
+    Request(ByteString),
+    Namespace(ByteString),
+    ServerEvent(ByteString),
+}
+
+impl Item {
+    /// The size that counts towards the limits of the queues.
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            Self::Event { payload, .. } => payload_bytes(payload),
+            Self::Question { question, .. } => {
+                let (WorkerQuestion::Request(text)
+                | WorkerQuestion::Namespace(text)
+                | WorkerQuestion::ServerEvent(text)) = question;
+                text.len()
+            }
+            Self::Connect(.., bytes) => *bytes,
+            _ => 0,
+        }
+    }
+}
+
+pub(crate) fn payload_bytes(payload: &Payload) -> usize {
+    payload.json.len() + payload.attachments.iter().map(Bytes::len).sum::<usize>()
+}

@@ -1,0 +1,191 @@
+//! The connections and unhandled items of a worker, and the choice of a worker for a connection.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::mem::take;
+
+use super::Item;
+use crate::apps::services::gateway::GatewayConfig;
+use crate::apps::services::gateway::protocol::{ConnectionNumber, OWN_SLOT, RouterSlot};
+
+/// Clients fill the queue of a busy worker up to the limits. So questions may fill it to this
+/// multiple of the limits.
+const QUESTION_FACTOR: usize = 4;
+
+/// Names a worker within one router.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct WorkerId(pub(crate) u64);
+
+impl WorkerId {
+    /// Names no worker.
+    pub(crate) const NONE: Self = Self(0);
+}
+
+/// An item with its connection. Questions, `Drained` and `Released` have none.
+type QueuedItem = (Option<ConnectionNumber>, Item);
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Availability {
+    #[default]
+    Available,
+    /// The worker's node is out of reach. The worker keeps its clients, but gets no new ones.
+    Unreachable,
+    /// The worker gets no more clients and events. This is final.
+    Draining,
+}
+
+#[derive(Default)]
+pub(crate) struct WorkerQueue {
+    /// The slot that the worker's agent has given to this router.
+    pub(crate) slot: RouterSlot,
+    availability: Availability,
+    pub(crate) connections: BTreeSet<ConnectionNumber>,
+    /// The connections to resume when the queue is no longer full.
+    pub(crate) paused: BTreeSet<ConnectionNumber>,
+    unsent: VecDeque<QueuedItem>,
+    /// One entry for each frame that is sent and not done.
+    sent: VecDeque<QueuedItem>,
+    /// The size of the items in `unsent` and `sent`.
+    bytes: usize,
+    sent_bytes: usize,
+}
+
+/// Prefers the workers of this node, and then the worker with the fewest connections. A full
+/// worker is never chosen, so that its queue stays bounded.
+pub(crate) fn choose_worker<'a>(
+    workers: impl Iterator<Item = (WorkerId, &'a WorkerQueue)>,
+    config: &GatewayConfig,
+) -> Option<WorkerId> {
+    workers
+        .filter(|(_, queue)| queue.takes_clients(config))
+        .min_by_key(|(_, queue)| (queue.is_remote(), queue.connections.len()))
+        .map(|(id, _)| id)
+}
+
+impl WorkerQueue {
+    pub(crate) fn new(slot: RouterSlot) -> Self {
+        Self { slot, ..Self::default() }
+    }
+
+    pub(crate) fn is_remote(&self) -> bool {
+        self.slot != OWN_SLOT
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        self.availability == Availability::Draining
+    }
+
+    pub(crate) fn start_draining(&mut self) {
+        self.availability = Availability::Draining;
+    }
+
+    /// Returns whether the availability of the worker has changed.
+    pub(crate) fn set_reachable(&mut self, is_reachable: bool) -> bool {
+        self.availability = match self.availability {
+            Availability::Available if !is_reachable => Availability::Unreachable,
+            Availability::Unreachable if is_reachable => Availability::Available,
+            _ => return false,
+        };
+        true
+    }
+
+    /// The number of items that the worker has not handled.
+    pub(crate) fn pending(&self) -> usize {
+        self.unsent.len() + self.sent.len()
+    }
+
+    pub(crate) fn has_unsent(&self) -> bool {
+        !self.unsent.is_empty()
+    }
+
+    pub(crate) fn is_full(&self, config: &GatewayConfig) -> bool {
+        self.pending() >= config.max_pending_frames || self.bytes >= config.max_pending_bytes
+    }
+
+    pub(crate) fn takes_clients(&self, config: &GatewayConfig) -> bool {
+        self.availability == Availability::Available && !self.is_full(config)
+    }
+
+    pub(crate) fn takes_questions(&self, config: &GatewayConfig) -> bool {
+        self.pending() / QUESTION_FACTOR < config.max_pending_frames
+            && self.bytes / QUESTION_FACTOR < config.max_pending_bytes
+    }
+
+    pub(crate) fn push(&mut self, connection: Option<ConnectionNumber>, item: Item) {
+        self.bytes += item.bytes();
+        self.unsent.push_back((connection, item));
+    }
+
+    /// Takes the next item, unless the sent ones have reached a limit. If the item becomes a
+    /// frame, the caller must pass it to [`push_sent`](Self::push_sent).
+    pub(crate) fn pop_unsent(&mut self, config: &GatewayConfig) -> Option<QueuedItem> {
+        let may_send = self.sent.len() < config.max_pending_frames
+            && self.sent_bytes < config.max_pending_bytes;
+        if may_send { self.unsent.pop_front() } else { None }
+    }
+
+    pub(crate) fn push_sent(&mut self, connection: Option<ConnectionNumber>, item: Item) {
+        self.sent_bytes += item.bytes();
+        self.sent.push_back((connection, item));
+    }
+
+    pub(crate) fn sent(&self) -> &VecDeque<QueuedItem> {
+        &self.sent
+    }
+
+    /// Takes the oldest sent item, which the worker has now handled.
+    pub(crate) fn pop_done(&mut self) -> Option<QueuedItem> {
+        let (connection, item) = self.sent.pop_front()?;
+        self.bytes -= item.bytes();
+        self.sent_bytes -= item.bytes();
+        Some((connection, item))
+    }
+
+    /// Takes all items, the oldest first.
+    pub(crate) fn take_items(&mut self) -> impl DoubleEndedIterator<Item = QueuedItem> {
+        (self.bytes, self.sent_bytes) = (0, 0);
+        take(&mut self.sent).into_iter().chain(take(&mut self.unsent))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn one_frame() -> GatewayConfig {
+        GatewayConfig { max_pending_frames: 1, ..GatewayConfig::default() }
+    }
+
+    fn chosen(queues: &[WorkerQueue]) -> Option<u64> {
+        choose_worker((0..).map(WorkerId).zip(queues), &one_frame()).map(|id| id.0)
+    }
+
+    #[test]
+    fn local_worker_with_the_fewest_connections_is_chosen() {
+        let mut queues = [1, OWN_SLOT, OWN_SLOT].map(WorkerQueue::new);
+        queues[1].connections.extend([1, 2].map(ConnectionNumber));
+        queues[2].connections.insert(ConnectionNumber(3));
+        assert_eq!(chosen(&queues), Some(2));
+    }
+
+    #[test]
+    fn full_draining_and_unreachable_workers_are_not_chosen() {
+        let mut queues = [OWN_SLOT, 1, 1].map(WorkerQueue::new);
+        queues[0].push(None, Item::Upgraded);
+        queues[1].start_draining();
+        queues[2].set_reachable(false);
+        assert_eq!(chosen(&queues), None);
+        assert_eq!(queues.each_mut().map(|queue| queue.set_reachable(true)), [false, false, true]);
+        assert_eq!(chosen(&queues), Some(2));
+    }
+
+    #[test]
+    fn item_beyond_the_limit_is_sent_when_an_earlier_one_is_done() {
+        let (mut queue, config) = (WorkerQueue::default(), one_frame());
+        (0..QUESTION_FACTOR).for_each(|_| queue.push(None, Item::Upgraded));
+        let (connection, item) = queue.pop_unsent(&config).unwrap();
+        queue.push_sent(connection, item);
+        assert!(queue.pop_unsent(&config).is_none() && !queue.takes_questions(&config));
+        queue.pop_done();
+        assert!(queue.takes_questions(&config) && queue.pop_unsent(&config).is_some());
+    }
+}

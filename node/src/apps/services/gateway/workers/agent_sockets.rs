@@ -1,0 +1,206 @@
+//! The sockets of a worker as its agent knows them, from the updates of the routers.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use bytestring::ByteString;
+
+use super::pending_changes::Ticket;
+use super::{AgentPhase, WorkerAgent};
+use crate::adapter::Adapter;
+use crate::apps::services::gateway::Gateway;
+use crate::apps::services::gateway::protocol::{
+    AgentUpdate, Json, RouterSlot, SocketAction, SocketNumber, name_for_worker, names_for_worker,
+};
+use crate::server::NamespaceGuard;
+use crate::state::{MAX_ROOMS, SocketId};
+
+pub(super) struct AgentSocket {
+    pub(super) id: SocketId,
+    pub(super) namespace: Arc<UsedNamespace>,
+    pub(super) is_connected: bool,
+    /// Emits with an ack, which cannot be sent before the socket is connected.
+    pub(super) deferred: Vec<SocketAction>,
+    pub(super) rooms: KnownRooms,
+    /// The last ack for the socket that goes through the log.
+    pub(super) last_ack: Ticket,
+}
+
+/// A namespace that this node keeps, even if it has no client in it.
+pub(super) struct UsedNamespace {
+    pub(super) adapter: Arc<Adapter>,
+    _guard: Option<NamespaceGuard>,
+}
+
+impl Gateway {
+    pub(super) fn use_namespace(&self, name: &str) -> Arc<UsedNamespace> {
+        let existing = self.io.enter_namespace(name);
+        let (namespace, guard) =
+            existing.unwrap_or_else(|| self.io.enter_child_namespace(name, &self.parent.0));
+        Arc::new(UsedNamespace { adapter: namespace.adapter.clone(), _guard: guard })
+    }
+}
+
+impl WorkerAgent {
+    /// Queues `rooms` frames while there is capacity. Returns whether it has queued any.
+    pub(super) fn queue_stale_rooms(&mut self) -> bool {
+        let before = self.outgoing.count;
+        while self.has_capacity()
+            && let Some(socket) = self.stale_rooms.pop_first()
+        {
+            let Some(known) = self.sockets.get(&socket) else { continue };
+            let rooms = Json(names_for_worker(&known.rooms.rooms)).to_string();
+            self.queue_frame("rooms", format_args!("{socket},{rooms}"));
+        }
+        self.outgoing.count > before
+    }
+
+    /// Tells the worker which rooms a socket really has, after a join or a leave has failed.
+    pub(super) fn restore_rooms(&mut self, number: SocketNumber) {
+        let Some(known) = self.sockets.get_mut(&number) else { return };
+        let rooms = self.gateway.io.cluster().raft().read_state(|state| {
+            Some(state.socket(known.id)?.rooms().map(ByteString::from).collect())
+        });
+        if let Some(rooms) = rooms {
+            known.rooms = KnownRooms { rooms, own_changes: VecDeque::new() };
+            self.stale_rooms.insert(number);
+        }
+    }
+
+    pub(super) fn handle_update(&mut self, slot: RouterSlot, update: AgentUpdate) {
+        match update {
+            AgentUpdate::Socket { socket, connection, id, namespace, rooms } => {
+                let Ok(id) = id.parse() else { return };
+                let namespace = self.gateway.use_namespace(&namespace);
+                let rooms =
+                    KnownRooms { rooms: rooms.into_iter().collect(), own_changes: VecDeque::new() };
+                self.sockets.insert(
+                    socket,
+                    AgentSocket {
+                        id,
+                        namespace,
+                        is_connected: false,
+                        deferred: Vec::new(),
+                        rooms,
+                        last_ack: 0,
+                    },
+                );
+                if let Some(channel) = self.channels.get_mut(&slot) {
+                    channel.connections.insert(connection);
+                }
+            }
+            AgentUpdate::Connected(number) => {
+                let Some(socket) = self.sockets.get_mut(&number) else { return };
+                socket.is_connected = true;
+                for action in std::mem::take(&mut socket.deferred) {
+                    self.persistently(|agent| {
+                        agent.act_on_socket(number, action);
+                        agent.flush_message();
+                    });
+                }
+            }
+            AgentUpdate::Disconnected(number) => {
+                let Some(socket) = self.sockets.remove(&number) else { return };
+                socket.deferred.iter().for_each(|action| self.skip(action));
+            }
+            AgentUpdate::Closed(connection) => {
+                if let Some(channel) = self.channels.get_mut(&slot) {
+                    channel.connections.remove(&connection);
+                }
+            }
+            AgentUpdate::Room { socket, room, is_member } => {
+                let Some(known) = self.sockets.get_mut(&socket) else { return };
+                let must_report = known.rooms.handle_report(&room, is_member);
+                if must_report && !self.has_capacity() {
+                    self.stale_rooms.insert(socket);
+                } else if must_report {
+                    self.queue_frame(
+                        "room",
+                        format_args!("{socket},{},{is_member}", Json(name_for_worker(&room))),
+                    );
+                }
+            }
+            AgentUpdate::Rooms { socket, rooms } => {
+                let Some(known) = self.sockets.get_mut(&socket) else { return };
+                known.rooms.replace(rooms);
+                self.stale_rooms.insert(socket);
+            }
+            // A late confirmation of `drain` must not count as one of `release`.
+            AgentUpdate::Drained if matches!(self.phase, AgentPhase::Releasing(_)) => {}
+            AgentUpdate::Drained | AgentUpdate::Released => self.confirm_phase(slot),
+        }
+    }
+}
+
+/// The rooms of a socket as its worker knows them.
+///
+/// The router reports every change, also the worker's own. The agent must not pass those back to
+/// the worker, because a late report of a join would undo the leave that followed it.
+#[derive(Default)]
+pub(super) struct KnownRooms {
+    rooms: BTreeSet<ByteString>,
+    /// The changes of the worker that the router has not reported yet.
+    own_changes: VecDeque<(ByteString, bool)>,
+}
+
+impl KnownRooms {
+    /// Returns whether this changes the rooms.
+    pub(super) fn set(&mut self, room: &ByteString, is_member: bool) -> bool {
+        if is_member {
+            self.rooms.len() < MAX_ROOMS && self.rooms.insert(room.clone())
+        } else {
+            self.rooms.remove(room)
+        }
+    }
+
+    pub(super) fn handle_own_change(&mut self, room: &ByteString, is_member: bool) {
+        if self.set(room, is_member) {
+            self.own_changes.push_back((room.clone(), is_member));
+        }
+        // A change that failed is never reported, so its entry would stay for ever.
+        if self.own_changes.len() > 2 * MAX_ROOMS {
+            self.own_changes.pop_front();
+        }
+    }
+
+    /// Handles a change that the router reports. Returns whether the worker must be told.
+    fn handle_report(&mut self, room: &ByteString, is_member: bool) -> bool {
+        let Some(position) = self.own_changes.iter().position(|(own, _)| own == room) else {
+            return self.set(room, is_member);
+        };
+        if self.own_changes[position].1 == is_member {
+            self.own_changes.remove(position);
+        }
+        false
+    }
+
+    fn replace(&mut self, rooms: Vec<ByteString>) {
+        self.rooms = rooms.into_iter().collect();
+        for (room, is_member) in std::mem::take(&mut self.own_changes) {
+            self.set(&room, is_member);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn worker_is_told_only_the_changes_of_others() {
+        let (mut known, deck) = (KnownRooms::default(), "deck".into());
+        for is_member in [true, true, false] {
+            known.handle_own_change(&deck, is_member);
+        }
+        let told = [true, false, true, true].map(|is_member| known.handle_report(&deck, is_member));
+        assert_eq!(told, [false, false, true, false]);
+    }
+
+    #[test]
+    fn list_of_all_rooms_keeps_the_changes_that_are_on_their_way() {
+        let mut known = KnownRooms::default();
+        known.handle_own_change(&"deck".into(), true);
+        known.replace(vec!["hold".into()]);
+        assert!(known.rooms.iter().eq(["deck", "hold"]));
+    }
+}

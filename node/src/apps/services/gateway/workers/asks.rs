@@ -1,0 +1,173 @@
+//! Answers the questions of a worker: acks of clients, `fetch`, and `server_emit`.
+//!
+//! An *ask* is the number that the worker has given to its question, or 0 if it wants no answer.
+
+use std::future::poll_fn;
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use serde_json::{Value, json};
+use tokio::sync::oneshot;
+
+use super::WorkerAgent;
+use super::pending_changes::{ActionTarget, Confirmation, OpenAsk};
+use crate::apps::services::gateway::clients::WorkerQuestion;
+use crate::apps::services::gateway::protocol::{Frames, Json, Selection, names_for_worker};
+use crate::server::{RemoteSocket, SocketDetails};
+use crate::socketio::Payload;
+use crate::state::{SessionValue, State};
+
+/// How long a `server_emit` waits for answers, as with the official adapters.
+const SERVER_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a `fetch` waits for other nodes to confirm the worker's earlier `data` frames.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Limits the open questions of one worker: this many in `WorkerAgent::sends`, and up to twice as
+/// many in tasks. Further ones end at once, as incomplete.
+const MAX_OPEN_ASKS: usize = 100_000;
+
+impl WorkerAgent {
+    /// Passes the acks of clients to the worker: an `answer` frame for each, and then `answered`.
+    pub(super) fn stream_answers(&mut self, open: OpenAsk) {
+        let OpenAsk { ask, mut answers, timeout, namespace, target } = open;
+        // The agent polls the answer to a `send` itself: see `WorkerAgent::sends`.
+        if matches!(target, ActionTarget::Socket(_))
+            && self.sends.len() < MAX_OPEN_ASKS
+            && let Some(answers) = answers.take()
+        {
+            return self.sends.push(Box::pin(async move {
+                let all = answers.answers(timeout).await;
+                let mut frames = answer_frames(ask, all.answers);
+                frames.append(answered(ask, all.is_complete));
+                frames
+            }));
+        }
+        let agent = self.answers.clone();
+        self.spawn_ask(timeout, answered(ask, false), async move {
+            let (mut answers, _in_use) = (answers?, namespace);
+            loop {
+                let (more, end) = match poll_fn(|context| answers.poll_more(context)).await {
+                    ControlFlow::Continue(more) => (more, None),
+                    ControlFlow::Break(last) => (last.answers, Some(last.is_complete)),
+                };
+                let mut frames = answer_frames(ask, more);
+                if let Some(is_complete) = end {
+                    frames.append(answered(ask, is_complete));
+                    return Some(frames);
+                }
+                agent.send(frames).await.ok()?;
+            }
+        });
+    }
+
+    /// Fetches sockets once the other nodes have the `data` that the worker has written before.
+    pub(super) fn fetch(&mut self, selection: Selection, ask: u64, confirmed: Vec<Confirmation>) {
+        let (operator, _in_use) = self.select(selection);
+        let failed = Frames::one("sockets", format_args!("{ask},[],false"));
+        let cluster = self.gateway.io.cluster().clone();
+        // The operator has a timeout of its own.
+        self.spawn_ask(Duration::MAX, failed, async move {
+            // A node that does not confirm will not answer either. The result then says so.
+            let _ = tokio::time::timeout(CONFIRM_TIMEOUT, join_all(confirmed)).await;
+            let fetched = operator.fetch_details().await;
+            let state = cluster.view();
+            let sockets: Value =
+                fetched.sockets.into_iter().filter_map(|socket| describe(&state, socket)).collect();
+            Some(Frames::one("sockets", format_args!("{ask},{sockets},{}", fetched.is_complete)))
+        });
+    }
+
+    /// Sends an event to all other workers, and passes their answers on.
+    pub(super) fn server_emit(&mut self, namespace: &str, args: &str, ask: u64) {
+        let question = WorkerQuestion::ServerEvent(format!("{},{args}", Json(namespace)).into());
+        let (mut answers, mut is_complete) = (FuturesUnordered::new(), true);
+        let mut router = self.gateway.router();
+        let others: Vec<_> =
+            router.active_workers().filter(|other| *other != self.worker).collect();
+        for worker in others {
+            let (sender, answer) = (ask != 0).then(oneshot::channel).unzip();
+            is_complete &= router.ask(worker, question.clone(), sender);
+            answers.extend(answer);
+        }
+        drop(router);
+        if !is_complete {
+            self.warn("a worker has missed a server-side event, because too much waits for it");
+        }
+        if ask == 0 {
+            return;
+        }
+        let agent = self.answers.clone();
+        self.spawn_ask(SERVER_ANSWER_TIMEOUT, answered(ask, false), async move {
+            while let Some(answer) = answers.next().await {
+                let Ok(args) = answer else {
+                    is_complete = false;
+                    continue;
+                };
+                let frame = Frames::one("answer", format_args!("{ask},{args},0"));
+                agent.send(frame).await.ok()?;
+            }
+            Some(answered(ask, is_complete))
+        });
+    }
+
+    /// Runs `work` in a task that ends with the agent. The worker gets the resulting frames, or
+    /// `failed` if `work` times out or returns `None`.
+    fn spawn_ask(
+        &mut self,
+        timeout: Duration,
+        failed: Frames,
+        work: impl Future<Output = Option<Frames>> + Send + 'static,
+    ) {
+        // The senders of the queue count the open tasks: a task has one here, and may have one in
+        // `work`.
+        if self.answers.strong_count() > 2 * MAX_OPEN_ASKS {
+            self.warn(&format!(
+                "more than {MAX_OPEN_ASKS} questions of this worker wait for answers"
+            ));
+            return self.queue(None, failed);
+        }
+        let agent = self.answers.clone();
+        self.gateway.io.cluster().spawn(async move {
+            let result = tokio::select! {
+                result = tokio::time::timeout(timeout, work) => result.ok().flatten(),
+                () = agent.closed() => return,
+            };
+            // This fails if the agent has ended.
+            let _ = agent.send(result.unwrap_or(failed)).await;
+        });
+    }
+}
+
+fn answered(ask: u64, is_complete: bool) -> Frames {
+    Frames::one("answered", format_args!("{ask},{is_complete}"))
+}
+
+/// `None` if the node of the socket has not answered.
+fn describe(
+    state: &State,
+    (socket, details): (RemoteSocket, Option<SocketDetails>),
+) -> Option<Value> {
+    let SocketDetails { handshake, data } = details?;
+    let mut rooms = names_for_worker(&socket.rooms);
+    rooms.insert(0, socket.id.as_str());
+    let session =
+        state.session(socket.session).map_or_else(SessionValue::empty, |row| row.value.clone());
+    let (id, session) = (socket.id, &session.object);
+    Some(
+        json!({"id": id, "handshake": handshake, "rooms": rooms, "data": data, "session": session}),
+    )
+}
+
+fn answer_frames(ask: u64, answers: Vec<Payload>) -> Frames {
+    let mut frames = Frames::default();
+    for answer in answers {
+        let count = answer.attachments.len();
+        frames.push("answer", format_args!("{ask},{},{count}", answer.json));
+        frames.attach(&answer.attachments);
+    }
+    frames
+}

@@ -1,0 +1,301 @@
+//! The agent's end of a channel: passes the worker's replies to the router of another node.
+//!
+//! | Situation | The replies go | Reason |
+//! | --- | --- | --- |
+//! | no change of the worker is pending | over the stream | they can overtake nothing |
+//! | changes are pending | through the log, in their entry | see below |
+//! | the same, with direct delivery | over the stream, after them | direct emits use it too |
+//! | a replicated emit or a disconnect follows | through the log | it must not overtake them |
+//!
+//! Replies in the log have two results:
+//!
+//! - An ack reaches its client exactly between the emits before and after it.
+//! - If this node dies, the other node has the `done` of an event if and only if the cluster has
+//!   its changes. So the next worker gets exactly the events whose changes were not committed.
+
+use std::collections::BTreeSet;
+use std::mem::take;
+
+use tokio::sync::oneshot;
+use tracing::warn;
+
+use super::pending_changes::{Confirmation, PendingChanges, PendingStep};
+use super::{AgentPhase, WorkerAgent};
+use crate::adapter::{Adapter, Cluster, EmitFlags};
+use crate::apps::services::gateway::protocol::{
+    ChannelId, ConnectionNumber, FrameBatch, Frames, InOrder, Liveness, Notice, NoticeContent,
+    RouterSlot, SLOTS, Unconfirmed,
+};
+use crate::state::{Namespace, NodeId};
+
+pub(super) struct RouterChannel {
+    id: ChannelId,
+    /// The node of the router.
+    node: NodeId,
+    liveness: Liveness,
+    /// Whether the router has answered the offer.
+    pub(super) is_open: bool,
+    /// The router's connections that the worker serves.
+    pub(super) connections: BTreeSet<ConnectionNumber>,
+    frames: InOrder<Notice>,
+    /// The replies for the next notice.
+    pub(super) replies: Frames,
+    /// The namespace of the acks in `replies`, and whether its delivery is direct.
+    namespace: Option<(Namespace, bool)>,
+    /// The notices with replies, kept until the router confirms them.
+    notices: Unconfirmed<(Namespace, Notice)>,
+    /// Whether the next notice says that actions have failed.
+    pub(super) has_failed: bool,
+    /// The notices before this number were proposed to the log, or are confirmed.
+    logged: u64,
+    /// The notices before this number may be sent directly: no earlier change is pending.
+    sendable: u64,
+    /// Each sender is dropped when the notice with this number is confirmed.
+    confirmations: Vec<(u64, oneshot::Sender<()>)>,
+}
+
+impl RouterChannel {
+    /// Orders the next reply behind the packets of a namespace. A notice has only one namespace,
+    /// so the replies for another namespace are sent first.
+    pub(super) fn set_namespace(&mut self, adapter: &Adapter, pending: &mut PendingChanges) {
+        if self.namespace.as_ref().is_some_and(|(name, _)| name != adapter.name()) {
+            self.flush(adapter.cluster(), pending);
+        }
+        self.namespace.get_or_insert_with(|| {
+            (adapter.name().clone(), adapter.is_direct(EmitFlags::default()))
+        });
+    }
+
+    /// Sends the replies, behind the pending changes.
+    pub(super) fn flush(&mut self, cluster: &Cluster, pending: &mut PendingChanges) {
+        if self.replies.count == 0 && !self.needs_confirmation() && !self.has_failed {
+            return;
+        }
+        let is_direct = self.has_direct_acks();
+        let number = self.seal(false);
+        if !pending.has(pending.last_action) {
+            self.send_now(cluster, number);
+        } else if is_direct {
+            // In the log, the acks could overtake direct emits.
+            let step = PendingStep::Replies { slot: self.id.slot, number, is_logged: false };
+            pending.last_before_direct = pending.push(None, step);
+        } else {
+            self.log(cluster, pending);
+        }
+    }
+
+    /// Puts all unconfirmed replies into the log, so that the next change cannot overtake them.
+    pub(super) fn flush_to_log(&mut self, cluster: &Cluster, pending: &mut PendingChanges) {
+        if self.replies.count > 0 {
+            self.seal(false);
+        }
+        self.log(cluster, pending);
+    }
+
+    /// Tells the router that the worker is gone. No change may be pending.
+    pub(super) fn finish(&mut self, cluster: &Cluster) {
+        let number = self.seal(true);
+        self.send_now(cluster, number);
+    }
+
+    /// Whether a `fetch` waits for the confirmation of the next notice.
+    fn needs_confirmation(&self) -> bool {
+        self.confirmations.last().is_some_and(|(number, _)| *number == self.notices.next_number())
+    }
+
+    fn has_direct_acks(&self) -> bool {
+        matches!(self.namespace, Some((_, true)))
+    }
+
+    /// Makes a notice of the replies, and returns its number.
+    fn seal(&mut self, is_last: bool) -> u64 {
+        let number = self.notices.next_number();
+        let (text, attachments) = take(&mut self.replies).into_message();
+        let notice = Notice::new(
+            self.id,
+            self.frames.received(),
+            NoticeContent::Replies {
+                number,
+                is_last,
+                needs_confirmation: self.needs_confirmation(),
+                has_failed: self.has_failed,
+            },
+        );
+        let namespace =
+            self.namespace.take().map_or_else(|| Namespace::from_static("/"), |(name, _)| name);
+        self.notices.push((namespace, notice.with(text, attachments)));
+        number
+    }
+
+    /// Proposes the unconfirmed notices that were not proposed yet.
+    fn log(&mut self, cluster: &Cluster, pending: &mut PendingChanges) {
+        for (number, (namespace, notice)) in self.notices.since(self.logged) {
+            let payload = notice.encode(cluster.raft().feature_level());
+            let receipt = cluster.propose_notice(self.node, namespace.clone(), payload);
+            pending.push(
+                Some(receipt.into()),
+                PendingStep::Replies { slot: self.id.slot, number, is_logged: true },
+            );
+        }
+        self.logged = self.notices.next_number();
+    }
+
+    /// The actions before the notices that still wait count as failed.
+    pub(super) fn fail_unsent(&mut self) {
+        for (_, notice) in self.notices.since_mut(self.sendable) {
+            if let NoticeContent::Replies { has_failed, .. } = &mut notice.content {
+                *has_failed = true;
+            }
+        }
+    }
+
+    /// Allows a notice to be repeated directly. All earlier changes must be committed or have
+    /// failed.
+    pub(super) fn mark_sendable(&mut self, number: u64) {
+        self.sendable = self.sendable.max(number + 1);
+    }
+
+    /// Marks a notice as sendable, and sends it directly.
+    pub(super) fn send_now(&mut self, cluster: &Cluster, number: u64) {
+        self.mark_sendable(number);
+        self.send(cluster, number, number + 1);
+    }
+
+    fn send(&self, cluster: &Cluster, start: u64, end: u64) {
+        for (_, (namespace, notice)) in
+            self.notices.since(start).take_while(|(number, _)| *number < end)
+        {
+            let payload = notice.encode(cluster.raft().feature_level());
+            cluster.send_notice(self.node, Some(namespace.clone()), payload);
+        }
+    }
+}
+
+impl WorkerAgent {
+    /// Sends the replies so far, and asks their routers to confirm them at once.
+    pub(super) fn confirm_replies(&mut self) -> Vec<Confirmation> {
+        let used = self.channels.values_mut().filter(|channel| !channel.connections.is_empty());
+        let ask = |channel: &mut RouterChannel| {
+            let (sender, confirmation) = oneshot::channel();
+            channel.confirmations.push((channel.notices.next_number(), sender));
+            channel.flush(self.gateway.io.cluster(), &mut self.pending);
+            confirmation
+        };
+        used.map(ask).collect()
+    }
+
+    pub(super) fn handle_notice(&mut self, from: NodeId, notice: Notice) {
+        let slot = notice.channel.slot;
+        let Some(channel) = self.channels.get_mut(&slot).filter(|channel| channel.node == from)
+        else {
+            return match self.given_up.get(&slot) {
+                Some(&(node, received))
+                    if node == from && notice.content != NoticeContent::Closed =>
+                {
+                    self.gateway.notify(from, notice.channel, received, NoticeContent::Closed)
+                }
+                _ => self.gateway.refuse_notice(from, &notice),
+            };
+        };
+        channel.is_open = true;
+        channel.liveness.handle_notice();
+        channel.notices.confirm(notice.received);
+        channel.confirmations.retain(|(number, _)| *number >= notice.received);
+        match notice.content {
+            NoticeContent::Frames { number, .. } => channel.frames.insert(number, notice),
+            NoticeContent::Closed => self.close_channel(slot),
+            _ => {}
+        }
+        while let Some(notice) =
+            self.channels.get_mut(&slot).and_then(|channel| channel.frames.pop())
+        {
+            let NoticeContent::Frames { count, updates, .. } = notice.content else { continue };
+            let mut frames = Frames::default();
+            frames.append_parts(&notice.text, count, &notice.attachments);
+            self.handle_batch(slot, FrameBatch { frames, updates });
+        }
+    }
+
+    /// Offers the worker to new nodes, sends heartbeats, and repeats lost notices.
+    pub(super) fn check_channels(&mut self) {
+        if self.phase == AgentPhase::Serving && !self.outage.has_node_ended {
+            self.add_channels();
+        }
+        let cluster = self.gateway.io.cluster();
+        let mut lost = Vec::new();
+        for (slot, channel) in &mut self.channels {
+            let alive = cluster.raft().read_state(|state| state.alive(channel.node));
+            if let Some(cause) = channel.liveness.handle_tick(alive) {
+                let (peer, connections) = (channel.node, channel.connections.len());
+                if connections > 0 {
+                    let peer_name = self.gateway.peer_name(peer);
+                    warn!(peer, peer_name, connections, %cause, "a worker lost the clients of a node");
+                }
+                if !matches!(self.phase, AgentPhase::Releasing(_)) {
+                    self.given_up.insert(*slot, (peer, channel.frames.received()));
+                }
+                lost.push(*slot);
+                continue;
+            }
+            let content = if channel.is_open {
+                NoticeContent::Heartbeat
+            } else {
+                let incarnation = self.outage.incarnation;
+                NoticeContent::Offer { incarnation, checks_requests: self.hello.allow_request }
+            };
+            self.gateway.notify(channel.node, channel.id, channel.frames.received(), content);
+            if channel.notices.handle_tick() && cluster.is_connected_to(channel.node) {
+                channel.send(cluster, 0, channel.sendable);
+            }
+        }
+        lost.into_iter().for_each(|slot| self.close_channel(slot));
+    }
+
+    fn add_channels(&mut self) {
+        let cluster = self.gateway.io.cluster();
+        for node in cluster.other_nodes() {
+            if self.channels.values().any(|channel| channel.node == node) {
+                continue;
+            }
+            let Some(incarnation) = cluster.raft().read_state(|state| state.alive(node)) else {
+                continue;
+            };
+            // Slots are used in turn, because the worker may still name sockets of a lost router.
+            let mut slots = (self.last_slot + 1..SLOTS).chain(1..self.last_slot);
+            let Some(slot) = slots.find(|slot| !self.channels.contains_key(slot)) else { return };
+            self.last_slot = slot;
+            self.given_up.remove(&slot);
+            let channel = RouterChannel {
+                id: self.channel_id(slot),
+                node,
+                liveness: Liveness::of_router(incarnation),
+                is_open: false,
+                connections: BTreeSet::new(),
+                frames: InOrder::new(),
+                replies: Frames::default(),
+                namespace: None,
+                notices: Unconfirmed::new(),
+                has_failed: false,
+                logged: 0,
+                sendable: 0,
+                confirmations: Vec::new(),
+            };
+            self.channels.insert(slot, channel);
+        }
+    }
+
+    /// Removes the channel to a lost router, and tells the worker that its clients there are gone.
+    fn close_channel(&mut self, slot: RouterSlot) {
+        let Some(channel) = self.channels.remove(&slot) else { return };
+        let sockets: Vec<_> = self.sockets.extract_if(|number, _| number.slot() == slot).collect();
+        if !matches!(self.phase, AgentPhase::Releasing(_)) {
+            for (socket, _) in sockets {
+                self.queue_frame("disconnected", format_args!("{socket},\"transport close\""));
+            }
+            for connection in channel.connections {
+                self.queue_frame("closed", format_args!("{connection},\"transport close\""));
+            }
+        }
+        self.confirm_phase(slot);
+    }
+}

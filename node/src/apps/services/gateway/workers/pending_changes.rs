@@ -1,0 +1,259 @@
+//! Tracks the changes that an agent has proposed, and holds the steps that must come after them.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::agent_sockets::UsedNamespace;
+use crate::adapter::AnswersFuture;
+use crate::apps::services::gateway::protocol::{
+    RouterSlot, Selection, SocketNumber, WorkerCommand,
+};
+use crate::apps::services::gateway::{Gateway, lock};
+use crate::server::{Agreed, EmitError};
+use crate::socketio::Payload;
+use crate::state::Namespace;
+
+/// The sequence number of a step, counted from 1.
+pub(super) type Ticket = u64;
+
+/// Work that the agent does once the change of the step, and all earlier changes, are committed or
+/// have failed.
+pub(super) enum PendingStep {
+    /// An emit, a change of rooms or a disconnect. If it fails, the worker gets a warning, except
+    /// for [`EmitError::Gone`].
+    Action,
+    /// An action that joins or leaves rooms, for one socket.
+    Rooms(SocketNumber),
+    /// An action that changes a session.
+    Session,
+    /// An emit with an ack. If it has succeeded, the agent starts to pass its answers to the
+    /// worker.
+    Ask(Box<OpenAsk>),
+    /// A notice with replies for the router of another node. The agent sends it directly if it was
+    /// not proposed to the log (`is_logged`), or if the queue has refused it.
+    Replies { slot: RouterSlot, number: u64, is_logged: bool },
+    /// An ack for a client of this node that was proposed to the log. If the queue has refused it,
+    /// the agent sends the ack directly.
+    Ack { socket: SocketNumber, ack: u64, answer: Payload },
+    /// A `data` or a `done` for the router of this node.
+    OwnReply(Box<WorkerCommand>),
+    /// Tells the router of this node that actions before this step have failed.
+    Failure,
+    /// A `fetch` with its ask. It waits so that it sees the earlier joins.
+    Fetch(Selection, u64, Vec<Confirmation>),
+}
+
+/// An emit whose recipients answer.
+pub(super) struct OpenAsk {
+    pub(super) ask: u64,
+    /// `None` if the emit was refused.
+    pub(super) answers: Option<AnswersFuture>,
+    pub(super) timeout: Duration,
+    pub(super) namespace: Arc<UsedNamespace>,
+    pub(super) target: ActionTarget,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ActionTarget {
+    /// One socket, as in the frame `send`.
+    Socket(SocketNumber),
+    /// The sockets of a namespace or of rooms, as in the frame `emit`.
+    Selection,
+}
+
+/// Resolves when a router has handled the replies that came before a `fetch`, or is lost.
+pub(super) type Confirmation = oneshot::Receiver<()>;
+
+/// What has become of the change of a step.
+#[derive(Debug)]
+pub(super) enum StepOutcome {
+    Done,
+    /// The change was invalid, the queue has refused it, or the agent waits no longer.
+    Failed(EmitError),
+    /// The incarnation of the node has ended. If `is_certain`, the change was not committed.
+    Lost {
+        is_certain: bool,
+    },
+}
+
+struct Step {
+    change: Option<Agreed>,
+    /// The queue has accepted the change. It is persistent, so it fails only with the node.
+    is_accepted: bool,
+    step: PendingStep,
+}
+
+/// Acks for clients of this node that wait for a packet.
+enum HeldAcks {
+    Waiting(Vec<(SocketNumber, u64, Payload)>),
+    Committed,
+    Lost,
+}
+
+impl HeldAcks {
+    fn release(&mut self, gateway: &Gateway, is_committed: bool) {
+        let outcome = if is_committed { Self::Committed } else { Self::Lost };
+        if let Self::Waiting(acks) = std::mem::replace(self, outcome)
+            && is_committed
+        {
+            let mut router = gateway.router();
+            acks.into_iter().for_each(|(socket, ack, answer)| router.answer(socket, ack, &answer));
+        }
+    }
+}
+
+/// The last action, if it is a replicated emit.
+struct LastPacket {
+    namespace: Namespace,
+    acks: Option<Arc<Mutex<HeldAcks>>>,
+}
+
+#[derive(Default)]
+pub(super) struct PendingChanges {
+    steps: VecDeque<Step>,
+    /// The last step that has left the queue.
+    finished: Ticket,
+    /// The last action that had to wait for its commit. All later replies must follow it.
+    pub(super) last_action: Ticket,
+    last_packet: Option<LastPacket>,
+    /// The last [`PendingStep::OwnReply`].
+    pub(super) last_own_reply: Ticket,
+    /// The last step that a direct emit must not overtake.
+    pub(super) last_before_direct: Ticket,
+}
+
+impl PendingChanges {
+    pub(super) fn push(&mut self, change: Option<Agreed>, step: PendingStep) -> Ticket {
+        let is_accepted = change.as_ref().is_some_and(Agreed::is_pending);
+        self.steps.push_back(Step { change, is_accepted, step });
+        self.finished + self.steps.len() as u64
+    }
+
+    /// Adds an action. `packet_of` is its namespace, if it is an emit.
+    pub(super) fn push_action(
+        &mut self,
+        action: Agreed,
+        step: PendingStep,
+        packet_of: Option<&Namespace>,
+    ) -> Ticket {
+        let ticket = self.push(Some(action), step);
+        if self.steps.back().is_some_and(|step| step.is_accepted) {
+            self.last_action = ticket;
+            self.last_packet =
+                packet_of.map(|name| LastPacket { namespace: name.clone(), acks: None });
+        }
+        ticket
+    }
+
+    /// Whether an ack in this namespace can [wait for the last action](Self::hold_ack).
+    pub(super) fn can_hold_ack(&self, namespace: &Namespace) -> bool {
+        self.has(self.last_action)
+            && self.last_packet.as_ref().is_some_and(|packet| packet.namespace == *namespace)
+    }
+
+    /// Lets the delivery task send an ack directly behind the last action. This keeps the ack
+    /// before later packets, without a change of its own in the log.
+    pub(super) fn hold_ack(
+        &mut self,
+        gateway: &Arc<Gateway>,
+        socket: SocketNumber,
+        ack: u64,
+        answer: Payload,
+    ) {
+        let step = &mut self.steps[(self.last_action - self.finished - 1) as usize];
+        let Some(packet) = &mut self.last_packet else { return };
+        let held = packet.acks.get_or_insert_with(|| {
+            let held = Arc::new(Mutex::new(HeldAcks::Waiting(Vec::new())));
+            let (acks, gateway) = (held.clone(), gateway.clone());
+            let release = move |is_committed| lock(&acks).release(&gateway, is_committed);
+            step.change = step.change.take().map(|change| change.inspect(release));
+            held
+        });
+        match &mut *lock(held) {
+            HeldAcks::Waiting(acks) => acks.push((socket, ack, answer)),
+            HeldAcks::Committed => gateway.router().answer(socket, ack, &answer),
+            HeldAcks::Lost => {}
+        }
+    }
+
+    /// Stops waiting for the cluster: all pending changes count as failed, although they may still
+    /// be committed. Acks that wait in the log are sent only then.
+    pub(super) fn give_up(&mut self) {
+        self.last_packet = None;
+        for step in &mut self.steps {
+            step.is_accepted = false;
+            if matches!(step.step, PendingStep::Ack { .. }) {
+                (step.change, step.step) = (None, PendingStep::Action);
+            } else if step.change.is_some() {
+                step.change = Some(Agreed::refused(EmitError::NoQuorum));
+            }
+        }
+    }
+
+    /// Whether the step with this ticket is still pending.
+    pub(super) fn has(&self, ticket: Ticket) -> bool {
+        ticket > self.finished
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.steps.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.steps.is_empty()
+    }
+
+    /// Takes the oldest step once its change is committed or has failed.
+    pub(super) fn poll_next(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<(PendingStep, StepOutcome)> {
+        let result = match self.steps.front_mut() {
+            Some(Step { change: Some(change), .. }) => ready!(Pin::new(change).poll(context)),
+            Some(_) => Ok(()),
+            None => return Poll::Pending,
+        };
+        self.finished += 1;
+        let Step { is_accepted, step, .. } = self.steps.pop_front().expect("the first step exists");
+        let outcome = match result {
+            Ok(()) => StepOutcome::Done,
+            Err(EmitError::Timeout) if is_accepted => StepOutcome::Lost { is_certain: false },
+            Err(EmitError::NoQuorum | EmitError::Draining) if is_accepted => {
+                StepOutcome::Lost { is_certain: true }
+            }
+            Err(error) => StepOutcome::Failed(error),
+        };
+        Poll::Ready((step, outcome))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use super::*;
+    use crate::raft::{ProposeError, Receipt};
+
+    #[test]
+    fn step_waits_for_all_earlier_changes_even_if_they_fail() {
+        let context = &mut Context::from_waker(Waker::noop());
+        let (mut pending, (waiter, receipt)) = (PendingChanges::default(), Receipt::pending());
+        let first = pending.push(Some(receipt.into()), PendingStep::Action);
+        let second = pending.push(None, PendingStep::Action);
+        pending.push(Some(Receipt::refused(ProposeError::NoQuorum).into()), PendingStep::Action);
+        assert!(pending.poll_next(context).is_pending() && pending.has(first));
+        waiter.answer(Err(ProposeError::NoQuorum));
+        assert!(matches!(
+            pending.poll_next(context),
+            Poll::Ready((_, StepOutcome::Lost { is_certain: true }))
+        ));
+        assert!(!pending.has(first) && pending.has(second));
+        assert!(matches!(pending.poll_next(context), Poll::Ready((_, StepOutcome::Done))));
+        assert!(matches!(pending.poll_next(context), Poll::Ready((_, StepOutcome::Failed(_)))));
+    }
+}

@@ -1,0 +1,202 @@
+//! Carries out the emits, joins, leaves and disconnects of a worker, for clients of any node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::WorkerAgent;
+use super::agent_sockets::UsedNamespace;
+use super::pending_changes::{ActionTarget, OpenAsk, PendingStep, Ticket};
+use crate::adapter::EmitFlags;
+use crate::apps::services::gateway::protocol::{
+    OWN_SLOT, Selection, SocketAction, SocketNumber, name_for_worker,
+};
+use crate::server::{Agreed, IntoRooms as _, Operator};
+use crate::state::{FeatureLevel, Namespace, SessionEdit, SessionFilter, SocketId, Target};
+
+/// How many emits with an ack may wait for their socket to connect. Further ones are dropped.
+const MAX_DEFERRED: usize = 64;
+
+/// The time between two warnings about the type of a session filter.
+const HINT_INTERVAL: Duration = Duration::from_secs(60);
+
+impl WorkerAgent {
+    pub(super) fn act_on_socket(&mut self, number: SocketNumber, mut action: SocketAction) {
+        let socket = match self.sockets.get_mut(&number) {
+            Some(socket) if socket.is_connected => socket,
+            Some(socket) if socket.deferred.len() < MAX_DEFERRED => {
+                return socket.deferred.push(action);
+            }
+            Some(_) => {
+                self.warn(&format!(
+                    "more than {MAX_DEFERRED} emits with an ack wait for their socket to connect"
+                ));
+                return self.skip(&action);
+            }
+            None => return self.skip(&action),
+        };
+        let (id, namespace) = (socket.id, socket.namespace.clone());
+        if let SocketAction::Rooms { rooms, joins } = &mut action {
+            // A socket always stays in the room of its own id.
+            rooms.retain(|room| name_for_worker(room) != id.as_str());
+            if rooms.is_empty() {
+                return;
+            }
+            rooms.iter().for_each(|room| socket.rooms.handle_own_change(room, *joins));
+        }
+        let adapter = &namespace.adapter;
+        match action {
+            // The direct emits of this node see such a change at once, so they need not wait.
+            SocketAction::Rooms { rooms, joins } if number.slot() == OWN_SLOT => {
+                let receipt = if joins {
+                    adapter.join(id, rooms.into())
+                } else {
+                    adapter.leave(id, rooms.into())
+                };
+                self.track_action(receipt.into(), PendingStep::Rooms(number), None);
+            }
+            SocketAction::SetSession(edit) => self.set_session(adapter.name(), id, *edit),
+            action => self.act(
+                Operator::for_socket(adapter.clone(), id),
+                namespace,
+                action,
+                ActionTarget::Socket(number),
+            ),
+        }
+    }
+
+    /// Drops an action. If the worker waits for answers, tells it that none will come.
+    pub(super) fn skip(&mut self, action: &SocketAction) {
+        if let SocketAction::Emit { ask: ask @ 1.., .. } = action {
+            self.queue_frame("answered", format_args!("{ask},false"));
+        }
+    }
+
+    pub(super) fn act_on_selection(&mut self, selection: Selection, action: SocketAction) {
+        let (operator, namespace) = self.select(selection);
+        self.act(operator, namespace, action, ActionTarget::Selection);
+    }
+
+    pub(super) fn select(
+        &mut self,
+        Selection { namespace, rooms, except, filter }: Selection,
+    ) -> (Operator, Arc<UsedNamespace>) {
+        if let Some(filter) = &filter {
+            self.warn_of_wrong_type(filter);
+        }
+        let namespace = self.gateway.use_namespace(&namespace);
+        let operator = Operator::new(namespace.adapter.clone()).to(rooms).except(except);
+        (operator.with_filter(filter), namespace)
+    }
+
+    fn warn_of_wrong_type(&mut self, filter: &SessionFilter) {
+        let raft = self.gateway.io.cluster().raft();
+        if self.last_hint.is_none_or(|last| last.elapsed() >= HINT_INTERVAL)
+            && let Some(hint) = raft.read_state(|state| state.filter_hint(filter))
+        {
+            self.last_hint = Some(Instant::now());
+            self.warn(&hint);
+        }
+    }
+
+    fn set_session(&mut self, namespace: &Namespace, id: SocketId, edit: SessionEdit) {
+        let io = &self.gateway.io;
+        if self.gateway.level() < FeatureLevel::THIRD {
+            return self
+                .warn("a session cannot be set before all nodes of the cluster are upgraded");
+        }
+        let change = match io.session_merge(namespace.clone(), Target::by_id(id.into_rooms()), edit)
+        {
+            Ok(change) => change,
+            Err(limit) => return self.warn(&format!("a session was not set: {limit}")),
+        };
+        let receipt = io.cluster().raft().proposals().propose_logged(change);
+        self.pending.last_before_direct =
+            self.track_action(receipt.into(), PendingStep::Session, None);
+    }
+
+    fn act(
+        &mut self,
+        operator: Operator,
+        namespace: Arc<UsedNamespace>,
+        action: SocketAction,
+        target: ActionTarget,
+    ) {
+        match action {
+            SocketAction::Emit { event, flags, ask, timeout } => {
+                if namespace.adapter.is_direct(flags) {
+                    self.flush_replies();
+                } else {
+                    self.flush_replies_to_log();
+                }
+                let operator = with_flags(operator, flags);
+                let name = namespace.adapter.name().clone();
+                if ask == 0 {
+                    self.track_action(
+                        operator.emit_payload(event),
+                        PendingStep::Action,
+                        Some(&name),
+                    );
+                } else {
+                    let (emit, answers) = operator.emit_payload_with_ack(event).into_parts();
+                    let open = Box::new(OpenAsk { ask, answers, timeout, namespace, target });
+                    self.track_action(emit, PendingStep::Ask(open), Some(&name));
+                }
+            }
+            SocketAction::Rooms { rooms, joins } => {
+                let change = if joins {
+                    operator.sockets_join(rooms)
+                } else {
+                    operator.sockets_leave(rooms)
+                };
+                let step = match target {
+                    ActionTarget::Socket(number) => PendingStep::Rooms(number),
+                    ActionTarget::Selection => PendingStep::Action,
+                };
+                self.pending.last_before_direct = self.track_action(change, step, None);
+            }
+            SocketAction::Disconnect { close } => {
+                self.flush_replies_to_log();
+                self.pending.last_before_direct = self.track_action(
+                    operator.disconnect_sockets(close),
+                    PendingStep::Action,
+                    None,
+                );
+            }
+            // No frame sets the sessions of a selection.
+            SocketAction::SetSession(_) => {}
+        }
+    }
+
+    /// Sends the replies for other nodes, so that the next direct packet cannot overtake them.
+    pub(super) fn flush_replies(&mut self) {
+        for channel in self.channels.values_mut() {
+            channel.flush(self.gateway.io.cluster(), &mut self.pending);
+        }
+    }
+
+    /// Proposes the replies for other nodes, so that the next change cannot overtake them.
+    fn flush_replies_to_log(&mut self) {
+        for channel in self.channels.values_mut() {
+            channel.flush_to_log(self.gateway.io.cluster(), &mut self.pending);
+        }
+    }
+
+    fn track_action(
+        &mut self,
+        action: Agreed,
+        step: PendingStep,
+        packet_of: Option<&Namespace>,
+    ) -> Ticket {
+        if action.has_failed() {
+            self.fail_message();
+        }
+        self.pending.push_action(action, step, packet_of)
+    }
+}
+
+fn with_flags(operator: Operator, flags: EmitFlags) -> Operator {
+    let operator = operator.compress(!flags.uncompressed);
+    if flags.volatile { operator.volatile() } else { operator }
+}

@@ -1,0 +1,291 @@
+//! Carries out the frames of a worker in their order, and passes its replies to the routers.
+
+use std::collections::BTreeSet;
+
+use tokio::time::Instant;
+
+use super::pending_changes::{PendingStep, StepOutcome};
+use super::{AgentPhase, WorkerAgent};
+use crate::apps::services::gateway::protocol::{
+    Notice, NoticeContent, OWN_SLOT, RouterSlot, SocketAction, SocketNumber, WorkerCommand,
+    WorkerFrame, WorkerReply, slot_of,
+};
+use crate::metrics::CLIENT_LIMITS;
+use crate::server::EmitError;
+use crate::socketio::Payload;
+
+/// How much of an invalid frame a warning quotes.
+const QUOTED_CHARS: usize = 80;
+
+impl WorkerAgent {
+    /// Carries out the incoming frames, up to one that must wait for pending changes.
+    pub(super) fn run_incoming(&mut self) {
+        if self.incoming.front().is_none_or(|frame| self.must_wait(frame)) {
+            return;
+        }
+        if self.has_node_ended() {
+            return self.incoming.clear();
+        }
+        // The changes and the `done` of a message must share one log entry: see `channels.rs`.
+        self.persistently(|agent| {
+            while agent.incoming.front().is_some_and(|frame| !agent.must_wait(frame))
+                && let Some(frame) = agent.incoming.pop_front()
+            {
+                agent.run_frame(frame);
+            }
+            agent.flush_message();
+        });
+        self.retry_unlisting();
+    }
+
+    /// Sends the replies of the frames that were carried out.
+    pub(super) fn flush_message(&mut self) {
+        self.flush_replies();
+        if self.incoming.is_empty() {
+            self.finish_message();
+        }
+    }
+
+    /// Whether a frame would overtake pending changes, because it does not go through the log.
+    fn must_wait(&self, frame: &WorkerFrame) -> bool {
+        match &frame.command {
+            Some(WorkerCommand::Release | WorkerCommand::Reply(_, WorkerReply::Close)) => {
+                !self.pending.is_empty()
+            }
+            _ if !self.pending.has(self.pending.last_before_direct) => false,
+            Some(WorkerCommand::Socket(number, SocketAction::Emit { flags, .. })) => self
+                .sockets
+                .get(number)
+                .is_some_and(|socket| socket.namespace.adapter.is_direct(*flags)),
+            Some(WorkerCommand::Selected(selection, SocketAction::Emit { flags, .. })) => {
+                self.gateway.use_namespace(&selection.namespace).adapter.is_direct(*flags)
+            }
+            _ => false,
+        }
+    }
+
+    fn run_frame(&mut self, mut frame: WorkerFrame) {
+        // The agent keeps the names of a socket's rooms, too.
+        if let Some(WorkerCommand::Socket(number, SocketAction::Rooms { rooms, joins })) =
+            &mut frame.command
+            && let Some(socket) = self.sockets.get(number)
+        {
+            if *joins && !socket.namespace.adapter.admits_room_names(rooms) {
+                return self.warn("a join has failed, because the name of a room is too long");
+            }
+            rooms.retain(|room| socket.namespace.adapter.may_have_members(room));
+        }
+        let max_data_bytes = self.gateway.config.max_data_bytes;
+        match frame.command {
+            Some(WorkerCommand::Reply(socket, WorkerReply::Ack(answer, ack)))
+                if slot_of(socket) == OWN_SLOT =>
+            {
+                self.ack_local_client(SocketNumber(socket), ack, answer)
+            }
+            Some(WorkerCommand::Reply(_, WorkerReply::Data(text)))
+                if text.len() > max_data_bytes =>
+            {
+                self.warn("socket.data exceeds gateway.max_data_bytes, and is not kept")
+            }
+            Some(data @ WorkerCommand::Reply(socket, WorkerReply::Data(_)))
+                if slot_of(socket) == OWN_SLOT =>
+            {
+                self.reply_behind_actions(data)
+            }
+            Some(WorkerCommand::Socket(_, SocketAction::SetSession(ref edit)))
+                if edit.set_text().len() > self.gateway.io.max_session_bytes() =>
+            {
+                self.warn("a session was not set, because it would exceed session.max_bytes or max_total_bytes")
+            }
+            Some(WorkerCommand::Reply(number, _)) => self.pass_on(number, frame),
+            Some(WorkerCommand::Socket(number, ref action))
+                if self.record_if_early(number, action) =>
+            {
+                self.pass_on(number.0, frame)
+            }
+            Some(WorkerCommand::Socket(number, action)) => self.act_on_socket(number, action),
+            Some(WorkerCommand::Selected(selection, action)) => {
+                self.act_on_selection(selection, action)
+            }
+            Some(WorkerCommand::Fetch(selection, ask)) => {
+                let confirmed = self.confirm_replies();
+                self.pending.push(None, PendingStep::Fetch(selection, ask, confirmed));
+            }
+            Some(WorkerCommand::ServerEmit { namespace, args, ask }) => {
+                self.server_emit(&namespace, &args, ask)
+            }
+            Some(WorkerCommand::Done(count)) => self.pass_done(count),
+            Some(WorkerCommand::Drain) => {
+                self.list_as_draining();
+                self.phase = AgentPhase::Draining(self.pass_to_all(frame))
+            }
+            Some(WorkerCommand::Release) => {
+                self.unlist();
+                self.phase = AgentPhase::Releasing(self.pass_to_all(frame))
+            }
+            None => {
+                let start: String = frame.text.chars().take(QUOTED_CHARS).collect();
+                self.warn(&format!("unknown or invalid frame: {start}"));
+            }
+        }
+    }
+
+    /// Whether the router must carry out an action, because the socket is not connected yet. If
+    /// so, records its change of rooms.
+    fn record_if_early(&mut self, number: SocketNumber, action: &SocketAction) -> bool {
+        let Some(socket) = self.sockets.get_mut(&number).filter(|socket| !socket.is_connected)
+        else {
+            return false;
+        };
+        if let SocketAction::Rooms { rooms, joins } = action {
+            for room in rooms {
+                socket.rooms.set(room, *joins);
+            }
+        }
+        !matches!(action, SocketAction::Emit { ask: 1.., .. })
+    }
+
+    /// Passes a frame to the router that `number` belongs to.
+    fn pass_on(&mut self, number: u64, frame: WorkerFrame) {
+        if let Some(channel) = self.channels.get_mut(&slot_of(number)) {
+            // An ack or a `close` must follow the earlier packets of its socket. For `close`, the
+            // lookup finds the connection's first socket, which has the same number.
+            if let Some(WorkerCommand::Reply(_, WorkerReply::Ack(..) | WorkerReply::Close)) =
+                frame.command
+                && let Some(socket) = self.sockets.get(&SocketNumber(number))
+            {
+                channel.set_namespace(&socket.namespace.adapter, &mut self.pending);
+            }
+            channel.replies.push_text(&frame.text);
+            channel.replies.attach(frame.attachments());
+        } else if slot_of(number) == OWN_SLOT
+            && let Some(command) = frame.command
+        {
+            self.gateway.router().handle_command(self.worker, command, Instant::now);
+        }
+    }
+
+    /// Passes a frame to all routers that know the worker, and returns their slots.
+    fn pass_to_all(&mut self, frame: WorkerFrame) -> BTreeSet<RouterSlot> {
+        self.channels.retain(|_, channel| channel.is_open);
+        self.channels.values_mut().for_each(|channel| channel.replies.push_text(&frame.text));
+        self.pass_on(OWN_SLOT, frame);
+        self.channels.keys().copied().chain([OWN_SLOT]).collect()
+    }
+
+    /// Splits a `done` for `left` frames among the routers that have sent these frames.
+    fn pass_done(&mut self, mut left: usize) {
+        while left > 0
+            && let Some((origin, count)) = self.origins.pop_front()
+        {
+            let done = count.min(left);
+            left -= done;
+            if done < count {
+                self.origins.push_front((origin, count - done));
+            }
+            if origin == Some(OWN_SLOT) {
+                self.reply_behind_actions(WorkerCommand::Done(done));
+            } else if let Some(channel) = origin.and_then(|slot| self.channels.get_mut(&slot)) {
+                channel.replies.push("done", format_args!("{done}"));
+            }
+        }
+    }
+
+    /// Passes `data` or `done` to the router of this node, once the earlier actions are committed.
+    /// If they are lost, the next worker then gets the event, and the data from before it.
+    fn reply_behind_actions(&mut self, reply: WorkerCommand) {
+        if self.pending.has(self.pending.last_action.max(self.pending.last_own_reply)) {
+            self.pending.last_own_reply =
+                self.pending.push(None, PendingStep::OwnReply(Box::new(reply)));
+        } else {
+            self.gateway.router().handle_command(self.worker, reply, Instant::now);
+        }
+    }
+
+    /// Answers a client of this node, once the earlier actions are committed. The ack must still
+    /// come before later packets, so the delivery task sends it.
+    fn ack_local_client(&mut self, socket: SocketNumber, ack: u64, answer: Payload) {
+        let channel = self.channel_id(OWN_SLOT);
+        let Some(known) = self.sockets.get_mut(&socket) else { return };
+        let (adapter, last_action) = (&known.namespace.adapter, self.pending.last_action);
+        if self.outage.has_message_failed {
+            return self.gateway.router().withhold_ack(socket, ack);
+        }
+        if !self.pending.has(last_action.max(known.last_ack)) {
+            return self.gateway.router().answer(socket, ack, &answer);
+        }
+        if last_action > known.last_ack && self.pending.can_hold_ack(adapter.name()) {
+            return self.pending.hold_ack(&self.gateway, socket, ack, answer);
+        }
+        let notice = Notice::new(channel, 0, NoticeContent::Ack { socket, ack });
+        let notice = notice.with(answer.json.clone(), answer.attachments.clone());
+        let payload = notice.encode(self.gateway.level());
+        let receipt =
+            adapter.cluster().propose_notice(channel.node, adapter.name().clone(), payload);
+        known.last_ack =
+            self.pending.push(Some(receipt.into()), PendingStep::Ack { socket, ack, answer });
+        self.pending.last_before_direct = known.last_ack;
+    }
+
+    /// Runs a step after all earlier changes are committed or have failed.
+    pub(super) fn finish_step(&mut self, step: PendingStep, outcome: StepOutcome) {
+        let result = match outcome {
+            StepOutcome::Done => Ok(()),
+            StepOutcome::Failed(error) => Err(error),
+            StepOutcome::Lost { is_certain } => {
+                self.outage.has_node_ended = true;
+                if !matches!(step, PendingStep::Replies { .. } | PendingStep::Ack { .. }) {
+                    self.outage.lost_action = self.outage.lost_action.max(Some(is_certain));
+                }
+                return;
+            }
+        };
+        match (step, result) {
+            // An event that may have had its effects does not go to the next worker.
+            (PendingStep::OwnReply(reply), _) if self.outage.lost_action != Some(true) => {
+                self.gateway.router().handle_command(self.worker, *reply, Instant::now)
+            }
+            _ if self.outage.lost_action.is_some() => {}
+            (PendingStep::Failure, _) => self.gateway.router().handle_failure(self.worker),
+            (
+                PendingStep::Action | PendingStep::Rooms(_) | PendingStep::Session,
+                Ok(()) | Err(EmitError::Gone),
+            )
+            | (PendingStep::Ack { .. }, Ok(()))
+            | (PendingStep::OwnReply(_), _) => {}
+            (PendingStep::Session, Err(EmitError::TooManyRooms)) => {
+                CLIENT_LIMITS.large_sessions.add(1);
+                self.warn("a session was not set, because it would exceed session.max_bytes or max_total_bytes")
+            }
+            (PendingStep::Session, Err(error)) => {
+                self.warn(&format!("a session was not set: {error}"))
+            }
+            (step @ (PendingStep::Action | PendingStep::Rooms(_)), Err(error)) => {
+                self.warn(&format!("an emit, join, leave or disconnect has failed: {error}"));
+                if let PendingStep::Rooms(socket) = step {
+                    self.restore_rooms(socket);
+                }
+            }
+            (PendingStep::Ack { socket, ack, answer }, Err(_)) => {
+                self.gateway.router().answer(socket, ack, &answer)
+            }
+            (PendingStep::Replies { slot, number, is_logged }, outcome) => {
+                if let Some(channel) = self.channels.get_mut(&slot) {
+                    if is_logged && outcome.is_ok() {
+                        channel.mark_sendable(number);
+                    } else {
+                        channel.send_now(self.gateway.io.cluster(), number);
+                    }
+                }
+            }
+            (PendingStep::Ask(open), Ok(())) => self.stream_answers(*open),
+            (PendingStep::Ask(open), Err(error)) => {
+                self.warn(&format!("an emit has failed: {error}"));
+                self.queue_frame("answered", format_args!("{},false", open.ask));
+            }
+            (PendingStep::Fetch(selection, ask, confirmed), _) => {
+                self.fetch(selection, ask, confirmed)
+            }
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! Accepts workers at `gateway.address`: TLS, the key, and the hello.
+
+use std::collections::VecDeque;
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::num::NonZeroUsize;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use http::{StatusCode, header};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::time::Instant;
+use tokio_tungstenite::accept_hdr_async_with_config;
+use tokio_tungstenite::tungstenite::Error;
+use tokio_tungstenite::tungstenite::handshake::server::{
+    Callback, ErrorResponse, Request, Response,
+};
+use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
+use tokio_util::either::Either;
+use tracing::{debug, info, warn};
+
+use super::agent_task;
+use super::worker_stream::{StreamEnd, WorkerStream};
+use crate::apps::services::gateway::protocol::{Hello, VERSION};
+use crate::apps::services::gateway::{Gateway, lock};
+use crate::apps::services::keys;
+use crate::limits::{Rate, RateUsage};
+use crate::metrics::worker_metrics::LINKS_REFUSED;
+use crate::net::{self, BoxedIo};
+use crate::transport::Accept as _;
+
+const PATH: &str = "/v1/workers";
+
+const MAX_APPLICATION_BYTES: usize = 64;
+
+/// How long a worker may take from its TCP connection to its hello.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How many streams may be open without having sent a hello. A further one replaces the oldest, so
+/// that silent streams cannot keep workers out.
+const MAX_OPENING: usize = 256;
+
+/// The WebSocket library clears this much before each read. Its default is eight times as large.
+const READ_BUFFER_BYTES: usize = 16 << 10;
+
+impl Gateway {
+    pub(crate) async fn accept_workers(self: Arc<Self>, listener: TcpListener) {
+        info!(address = %self.node.address, "gateway accepts workers");
+        let permits = Arc::new(Semaphore::new(self.config.max_workers.min(Semaphore::MAX_PERMITS)));
+        // One sender for each stream without a hello. Dropping the sender closes its stream.
+        let mut opening = VecDeque::<oneshot::Sender<()>>::new();
+        let warnings = Arc::<Mutex<RateUsage>>::default();
+        let mut acceptor = net::Acceptor::new(listener, "workers");
+        loop {
+            let (stream, address) = acceptor.accept().await;
+            opening.retain(|stream| !stream.is_closed());
+            if opening.len() == MAX_OPENING {
+                opening.pop_front();
+            }
+            let (sender, replaced) = oneshot::channel();
+            opening.push_back(sender);
+            let handshake = WorkerHandshake {
+                gateway: self.clone(),
+                address,
+                permits: permits.clone(),
+                permit: None,
+                warnings: warnings.clone(),
+            };
+            self.io.cluster().spawn(handshake.serve(stream, replaced));
+        }
+    }
+
+    /// Serves a worker of the simulation, which has no TCP streams.
+    #[cfg(feature = "planted-bugs")]
+    pub(crate) async fn serve_simulated(self: Arc<Self>, stream: BoxedIo) {
+        let (address, permits) = (self.node.address, Arc::new(Semaphore::new(1)));
+        let mut handshake = WorkerHandshake {
+            gateway: self,
+            address,
+            permits,
+            permit: None,
+            warnings: Arc::default(),
+        };
+        if let Ok((stream, Some(hello))) = handshake.upgrade(Either::Right(stream)).await {
+            agent_task::run(handshake.gateway, hello, stream).await;
+        }
+    }
+}
+
+/// Decides whether one stream gets an agent.
+struct WorkerHandshake {
+    gateway: Arc<Gateway>,
+    address: SocketAddr,
+    permits: Arc<Semaphore>,
+    /// One of `gateway.max_workers`, once the key is checked.
+    permit: Option<OwnedSemaphorePermit>,
+    /// Limits the warnings about refusals, for all streams together.
+    warnings: Arc<Mutex<RateUsage>>,
+}
+
+impl WorkerHandshake {
+    async fn serve(mut self, stream: TcpStream, replaced: oneshot::Receiver<()>) {
+        let address = self.address;
+        let opened = tokio::select! {
+            opened = self.open(stream) => opened,
+            () = tokio::time::sleep(HELLO_TIMEOUT) => return debug!(%address, "worker sent no hello"),
+            _ = replaced => return debug!(%address, "too many streams without a hello"),
+        };
+        match opened {
+            Ok((stream, Some(hello))) if hello.application.len() > MAX_APPLICATION_BYTES => {
+                LINKS_REFUSED.add(1);
+                self.warn_of_refusal(StreamEnd::LongApplication);
+                stream.close(StreamEnd::LongApplication).await;
+            }
+            Ok((stream, Some(hello))) if hello.version == VERSION => {
+                agent_task::run(self.gateway, hello, stream).await
+            }
+            Ok((stream, _)) => {
+                LINKS_REFUSED.add(1);
+                self.warn_of_refusal(StreamEnd::Hello);
+                debug!(%address, error = %StreamEnd::Hello, "worker refused");
+                stream.close(StreamEnd::Hello).await;
+            }
+            Err(error) => {
+                LINKS_REFUSED.add(1);
+                debug!(%address, %error, "worker refused");
+            }
+        }
+    }
+
+    /// Reports a refusal that an operator must fix. Logs at most about one line a second.
+    fn warn_of_refusal(&self, reason: impl Display) {
+        if lock(&self.warnings).admit(Rate::per_second(NonZeroUsize::MIN), Instant::now()) {
+            warn!(address = %self.address, %reason, "worker cannot connect");
+        }
+    }
+
+    async fn open(
+        &mut self,
+        stream: TcpStream,
+    ) -> Result<(WorkerStream, Option<Hello>), Box<Error>> {
+        stream.set_nodelay(true).map_err(Error::Io)?;
+        let stream = match &self.gateway.node.tls {
+            Some(tls) => Either::Right(BoxedIo::new(tls.accept(stream).await.map_err(Error::Io)?)),
+            None => Either::Left(stream),
+        };
+        self.upgrade(stream).await
+    }
+
+    async fn upgrade(
+        &mut self,
+        stream: Either<TcpStream, BoxedIo>,
+    ) -> Result<(WorkerStream, Option<Hello>), Box<Error>> {
+        let max_bytes = self.gateway.config.max_message_bytes;
+        let limits = WebSocketConfig::default()
+            .read_buffer_size(READ_BUFFER_BYTES)
+            .max_message_size(Some(max_bytes))
+            .max_frame_size(Some(max_bytes));
+        let mut socket = accept_hdr_async_with_config(stream, self, Some(limits)).await?;
+        let hello = socket.next().await.ok_or(Error::ConnectionClosed)??;
+        Ok((WorkerStream::new(socket, max_bytes), serde_json::from_slice(&hello.into_data()).ok()))
+    }
+
+    fn check(&self, request: &Request) -> Result<OwnedSemaphorePermit, (StatusCode, &'static str)> {
+        let (config, headers) = (&self.gateway.config, request.headers());
+        if request.uri().path() != PATH {
+            return Err((StatusCode::NOT_FOUND, "this port is for workers, at /v1/workers"));
+        }
+        let needs_key = !config.keys.is_empty() || keys::is_from_browser(headers);
+        if needs_key && !keys::offered(headers).is_some_and(|key| config.has_key(key)) {
+            let reason = "the key is missing, or is none of gateway.keys";
+            self.warn_of_refusal(reason);
+            return Err((StatusCode::UNAUTHORIZED, reason));
+        }
+        let unavailable = |reason| (StatusCode::SERVICE_UNAVAILABLE, reason);
+        if self.gateway.io.ready().is_err() || self.gateway.stopping.is_cancelled() {
+            return Err(unavailable("the node is not ready, or is stopping"));
+        }
+        let permit = self.permits.clone().try_acquire_owned();
+        permit.map_err(|_full| {
+            let reason = "the node has gateway.max_workers";
+            self.warn_of_refusal(reason);
+            unavailable(reason)
+        })
+    }
+}
+
+impl Callback for &mut WorkerHandshake {
+    fn on_request(self, request: &Request, response: Response) -> Result<Response, ErrorResponse> {
+        match self.check(request) {
+            Ok(permit) => {
+                self.permit = Some(permit);
+                Ok(response)
+            }
+            Err((status, reason)) => {
+                let mut refusal = ErrorResponse::new(Some(reason.to_owned()));
+                *refusal.status_mut() = status;
+                refusal.headers_mut().insert(header::CONTENT_LENGTH, reason.len().into());
+                Err(refusal)
+            }
+        }
+    }
+}
