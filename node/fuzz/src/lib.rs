@@ -1,5 +1,5 @@
 //! What holds for any input to the codecs, and for any query of a subscriber. Shared by the fuzz targets and, with a fuzzer that
-//! needs no nightly compiler, by `node/tests/fuzz_short.rs`.
+//! needs no nightly compiler, by `node/tests/protocols/fuzz_short.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

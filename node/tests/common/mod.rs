@@ -5,6 +5,7 @@
 
 pub(crate) mod client;
 pub(crate) mod roaming;
+pub(crate) mod support;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,4 @@
-//! Checks that every test named in the feature tables of `docs/socketio.md` exists.
+//! Checks that every test named in the feature tables of `node/tests/README.md` exists.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -46,7 +46,7 @@ fn test_cells(page: &str) -> Vec<&str> {
 #[test]
 fn each_row_names_a_test_that_exists() {
     let root = root();
-    let page = fs::read_to_string(root.join("docs/socketio.md")).unwrap();
+    let page = fs::read_to_string(root.join("node/tests/README.md")).unwrap();
     let rust = [root.join("node/src"), root.join("node/tests"), root.join("cluster-tests/tests")]
         .map(|folder| texts(&folder, "rs"))
         .concat();
@@ -61,10 +61,10 @@ fn each_row_names_a_test_that_exists() {
             path.exists()
         }
         None if name.contains('/') => {
-            let places = [root.join(name), root.join("node/src").join(name)];
+            let places = ["", "node/src", "node/tests"].map(|folder| root.join(folder).join(name));
             places.iter().any(|path| path.exists())
         }
-        None if name.ends_with(".rs") => root.join("node/tests").join(name).exists(),
+        None if name.ends_with(".rs") => false,
         None if name.contains('_') => match name.strip_suffix('…') {
             Some(beginning) => rust.contains(&format!("fn {beginning}")),
             None => rust.contains(&format!("fn {name}(")),

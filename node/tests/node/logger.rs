@@ -117,7 +117,7 @@ async fn with_a_late_logger() {
 
 /// Runs one of the programs above, and returns what it writes to standard error.
 fn log_of(program: &str) -> String {
-    let name = format!("logger::{program}");
+    let name = format!("node::logger::{program}");
     let output = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", &name, "--ignored", "--nocapture"])
         .output()

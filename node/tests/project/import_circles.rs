@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use syn::{Item, ItemUse, UseTree, Visibility};
 
-use crate::architecture::{code, is_test, sources};
+use super::architecture::{code, is_test, sources};
 
 const MAX_CIRCLE: usize = 4;
 

@@ -15,13 +15,13 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
 #[allow(dead_code, reason = "the tests do not call `main`")]
-#[path = "../examples/axum.rs"]
+#[path = "../../examples/axum.rs"]
 mod axum_application;
 #[allow(dead_code, reason = "the tests do not call `main`")]
-#[path = "../examples/from_socketio.rs"]
+#[path = "../../examples/from_socketio.rs"]
 mod from_socketio;
 #[allow(dead_code, reason = "the tests do not call `main`")]
-#[path = "../examples/from_socketioxide.rs"]
+#[path = "../../examples/from_socketioxide.rs"]
 mod from_socketioxide;
 
 type Failure = Box<dyn Error + Send + Sync>;
@@ -159,7 +159,7 @@ fn code_in_the_guides_is_the_code_of_the_examples() {
     let lines = |text: &str| {
         text.lines().map(str::trim).filter(|line| !line.is_empty()).collect::<Vec<_>>().join("\n")
     };
-    let tested = lines(include_str!("header_fields.rs"));
+    let tested = lines(include_str!("../transport/header_fields.rs"));
     for (guide, example) in [
         ("migrate/from-socketioxide.md", "from_socketioxide.rs"),
         ("migrate/from-socket.io.md", "from_socketio.rs"),

@@ -18,7 +18,7 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 
 use crate::common::roaming::{Answer, Roamer, receive, send};
 use crate::common::{PATIENCE, TestNode, spawn, start_with, until};
-use crate::drain::{REFUSED, answer_late};
+use crate::node::drain::{REFUSED, answer_late};
 
 /// The reasons of all disconnects, on all nodes.
 type Ends = Arc<Mutex<Vec<String>>>;

@@ -17,7 +17,7 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 
 #[allow(dead_code, reason = "main is what a test does in its stead")]
-#[path = "../examples/sessions.rs"]
+#[path = "../../examples/sessions.rs"]
 mod application;
 
 const HANDSHAKE: &str = "GET /socket.io/?EIO=4&transport=polling HTTP/1.1\r\n";

@@ -1,7 +1,5 @@
 //! Starts a transport that echoes all messages, and provides clients for it.
 
-#![allow(dead_code, reason = "each test crate uses a part of this")]
-
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};

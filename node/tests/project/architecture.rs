@@ -164,21 +164,21 @@ fn files_that_comments_and_the_map_name_exist() {
 #[test]
 fn every_file_of_tests_belongs_to_a_program() {
     let node = Path::new(env!("CARGO_MANIFEST_DIR"));
-    for (folder, programs) in [
-        (node.join("tests"), &["main", "whole_process"][..]),
-        (node.join("../cluster-tests/tests"), &["stories"]),
-    ] {
-        let text = |program| fs::read_to_string(folder.join(program).with_extension("rs")).unwrap();
-        let roots: Vec<String> = programs.iter().map(text).collect();
+    let mut folders = vec![node.join("tests"), node.join("../cluster-tests/tests")];
+    while let Some(folder) = folders.pop() {
+        let roots = ["main.rs", "mod.rs", "stories.rs"].map(|root| folder.join(root));
+        let root: String = roots.iter().filter_map(|root| fs::read_to_string(root).ok()).collect();
         for entry in fs::read_dir(&folder).unwrap() {
             let path = entry.unwrap().path();
             let name = path.file_stem().unwrap().to_str().unwrap();
-            let module = format!("\nmod {name};\n");
-            assert!(
-                programs.contains(&name) || roots.iter().any(|root| root.contains(&module)),
-                "{} is in none of {programs:?}",
-                path.display()
-            );
+            let line = format!("mod {name};");
+            let is_named = root.lines().any(|it| it.trim_start_matches("pub(crate) ") == line);
+            // `whole_process/` is a program of its own.
+            let is_root = roots.contains(&path) || name == "whole_process";
+            assert!(is_named || is_root || name == "README", "no `{line}` for {}", path.display());
+            if path.is_dir() {
+                folders.push(path);
+            }
         }
     }
 }
@@ -195,7 +195,7 @@ fn guides_and_examples_name_no_hidden_module() {
     let path = format!(r"flotilla::({})(::\w+)*::[{{*\w]+[^=:\w]", hidden.join("|"));
     let path = regex::Regex::new(&path).unwrap();
     let mut files = vec![node.join("../README.md")];
-    crate::links::pages(&node.join("../docs"), &mut files);
+    super::links::pages(&node.join("../docs"), &mut files);
     let examples = fs::read_dir(node.join("examples")).unwrap().map(|entry| entry.unwrap().path());
     // The two benchmarks measure internals.
     files.extend(

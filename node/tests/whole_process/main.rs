@@ -5,6 +5,7 @@
 
 mod api_encodes;
 mod backpressure;
+#[path = "../common/mod.rs"]
 mod common;
 mod controllers_application;
 mod ended_runtime;

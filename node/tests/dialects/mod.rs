@@ -1,0 +1,7 @@
+//! Tests the dialects in which applications are written.
+
+mod api;
+mod api_attribute;
+mod controllers;
+mod routes;
+mod routes_http;

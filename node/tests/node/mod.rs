@@ -1,0 +1,10 @@
+//! Tests a node as its operator sees it: settings, logs, limits, encryption, start and stop.
+
+mod disconnect_logs;
+pub(crate) mod drain;
+mod encryption;
+mod limits;
+mod logger;
+mod open_files;
+mod settings;
+mod single_node;

@@ -1,0 +1,20 @@
+//! Tests the server API.
+
+mod ack_order;
+mod api;
+mod arguments;
+mod cluster;
+mod compiler_messages;
+mod conn;
+mod drops;
+mod dynamic;
+mod handlers;
+mod listeners;
+mod main_namespace;
+mod recovery;
+mod remote;
+mod rooms;
+mod server_side;
+mod session_layer;
+mod sessions;
+mod short_forms;
