@@ -53,8 +53,19 @@ CALM := FLOTILLA_CLUSTER__LEASE=20s FLOTILLA_RAFT__PROPOSE_TIMEOUT=20s
 	cluster-test client-test differential-test matrix-test balancer-test browser-test dialects-test \
 	sim-test sim-build sim-run fuzz-test fuzz-build fuzz-run bench reference
 
+# Prints a heading, and the commands whose names match a pattern but not a second one.
+help_group = awk -F ':.*\#\# ' 'BEGIN { print "$(1)" } /^[a-z-]+%?:.*\#\# / { sub("%", "NAME", $$1); sub(":.*", "", $$1); \
+	if ($$1 ~ /^($(2))$$/ && $$1 !~ /^($(3))$$/) printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+HELP_USE := cluster|run|example-.*|build|dist
+HELP_DEVELOP := setup|check|test|part-test
+HELP_MEASURE := bench.*|compare
+
 help: ## Lists these commands.
-	@awk -F ':.*## ' '/^[a-z-]+%?:.*## / { sub("%", "NAME", $$1); sub(":.*", "", $$1); printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@$(call help_group,Run and build,$(HELP_USE),none)
+	@$(call help_group,\nDevelop,$(HELP_DEVELOP),none)
+	@$(call help_group,\nSingle test suites,.*-test|reference,$(HELP_DEVELOP))
+	@$(call help_group,\nMeasure,$(HELP_MEASURE),none)
+	@$(call help_group,\nOther,.*,$(HELP_USE)|$(HELP_DEVELOP)|$(HELP_MEASURE)|.*-test|reference)
 
 setup: $(WEB_INSTALLED) $(JS_INSTALLED) $(PY_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) $(CHROMIUM) $(HAPROXY) ## Installs what the tests need: npm and Python packages, Chromium, HAProxy.
 

@@ -1,6 +1,6 @@
 //! Tests of several node processes with faults. A new file needs a `mod` line here.
 //!
-//! The tests run one at a time (`--test-threads=1`). Each starts several nodes, and on a busy
+//! `make cluster-test` runs at most two tests at once. Each starts several nodes, and on a busy
 //! machine a node could lose its lease without any injected fault.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
