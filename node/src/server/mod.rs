@@ -6,6 +6,38 @@
 //! `emit`, `join`, `leave` and similar calls act when you call them, in the order of the calls.
 //! They return a future. Await it to learn the outcome, or drop it.
 //!
+//! # From Socket.IO for Node.js
+//!
+//! Most calls keep their names, in snake case. Properties become methods. These differ:
+//!
+//! | Socket.IO | Flotilla |
+//! | --- | --- |
+//! | `io.of(/regex/)`, `io.of(fn)` | [`Io::of_pattern`], [`Io::of_when`] |
+//! | `io._nsps`, `io.on("new_namespace")` | [`Io::namespaces`], [`Io::on_new_namespace`] |
+//! | `use` | [`NamespaceHandle::with`], [`Socket::with`]; for all namespaces [`Io::with`] |
+//! | `on("connection")`, `once("connection")` | [`NamespaceHandle::on_connect`], [`NamespaceHandle::on_connect_once`] |
+//! | `socket.on("event")` | [`NamespaceHandle::on`] for all sockets, [`Socket::on`] for one |
+//! | `on("disconnecting")`, `on("disconnect")`, `on("error")` | [`Socket::on_disconnecting`], [`Socket::on_disconnect`], [`Socket::on_error`]; the same of a namespace |
+//! | `prependListener`, `prependOnceListener` | [`Socket::prepend`], [`Socket::prepend_once`] |
+//! | `off("event", f)`, `removeAllListeners("event")` | [`Socket::remove_listener`] with the id that `on` has returned, [`Socket::off`] |
+//! | `listenerCount`, `rawListeners`, `setMaxListeners` | [`Socket::listeners`]. Their number has no limit |
+//! | `socket.nsp`, `socket.connected` | [`Socket::namespace`], [`Socket::is_connected`] |
+//! | `socket.handshake`, `socket.request` | [`Socket::handshake_details`], [`Socket::handshake`] |
+//! | `socket.data.x = …` | [`Socket::update_data`] |
+//! | `socket.request.session` | [`Socket::session`] |
+//! | `socket.client`, `conn.writeBuffer.length` | [`Socket::conn`], [`Conn::queued`] |
+//! | `conn.on("upgrade")`, `"close"`, `"heartbeat"` | [`Conn::on_upgrade`], [`Conn::on_close`], [`Conn::on_heartbeat`] |
+//! | `emit("e", a, b)`, `write`, `in` | `emit("e", (a, b))`, [`Socket::send`], [`Operator::within`] |
+//! | `emit` with a callback, `emitWithAck` | [`Socket::emit_with_ack`] and [`AckEmit::answer`] |
+//! | `err.responses` | [`AckError::Partial`] |
+//! | `io.on("event")` for server-side events | [`NamespaceHandle::on_server_event`] |
+//! | `fetchSockets` | [`Operator::fetch_sockets`]; with handshake and data [`Operator::fetch_details`] |
+//! | `adapter.rooms`, `adapter.on("join-room")` | [`NamespaceHandle::rooms`], [`NamespaceHandle::on_room_event`] |
+//! | `io.engine.use`, `io.engine.on(…)` | `with` and `on_…` of [`Io::engine`] |
+//! | `allowRequest`, a function as `cors.origin` | `allow_request` and `allow_origin` of [`Io::engine`] |
+//!
+//! # The code
+//!
 //! Read the code in this order. Each step uses only the earlier ones.
 //!
 //! 1. `base/`: errors, settings, lists of listeners, session tokens and pending session writes

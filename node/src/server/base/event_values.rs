@@ -36,6 +36,9 @@ pub struct Args {
 impl Args {
     /// Returns the arguments as JSON text, separated by commas. Binary data is replaced by
     /// placeholders.
+    ///
+    /// Before you parse the text, pass it to [`to_well_formed`](crate::socketio::to_well_formed): a
+    /// client may have cut a string in the middle of a character.
     pub fn text(&self) -> &str {
         self.event.args().text()
     }

@@ -37,6 +37,9 @@ pub enum EmitError {
     #[error("too many rooms")]
     TooManyRooms,
     /// The name of the event is reserved, for example `connect` or `disconnect`.
+    ///
+    /// The others are `connect_error`, `disconnecting`, `newListener` and `removeListener`.
+    /// Server-side events cannot be named `connect`, `connection` or `new_namespace`.
     #[error("reserved event name")]
     Reserved,
     /// The arguments cannot be written as JSON.

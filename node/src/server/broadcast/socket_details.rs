@@ -113,6 +113,8 @@ impl Operator {
     /// Only the node of a socket knows these details, so this call asks the other nodes. Resolves
     /// when all nodes have answered or the [timeout](Self::timeout) has ended. The details of a
     /// socket are `None` if its node did not answer.
+    ///
+    /// A socket that has just disconnected is left out.
     pub async fn fetch_details(&self) -> FetchedSockets {
         fetch_details(&self.adapter, self.fetch_sockets(), self.timeout).await
     }

@@ -16,6 +16,14 @@ use crate::socketio::{Payload, from_event};
 ///
 /// Implement this trait to use types of your own. Handlers can also take
 /// `Result<T, ExtractError>`, to handle invalid arguments themselves.
+///
+/// | Type | Handlers |
+/// | --- | --- |
+/// | [`Socket`], [`Io`], [`NamespaceHandle`], [`Session`], [`Auth`] | all |
+/// | [`Data`], [`Args`], [`EventName`], [`Ack`] | of events |
+/// | [`Reason`] | `on_disconnecting`, `on_disconnect`, `on_close` |
+/// | [`EventError`] | `on_error` |
+/// | [`Transport`] | `on_upgrade` |
 #[diagnostic::on_unimplemented(
     message = "a handler cannot take `{Self}`",
     label = "this handler has an argument of the type `{Self}`",
@@ -54,6 +62,11 @@ impl FromContext for Session {
 /// first.
 ///
 /// A missing argument is read as `null`. Surplus arguments are ignored.
+///
+/// If the arguments do not fit `T`, the handler does not run. The node logs a warning once a minute
+/// for each event, and counts `flotilla_events_refused_total`. If no other handler answers, the ack
+/// is `{"error": {"message": …}}`. A string that the client has cut in the middle of a character
+/// ends in U+FFFD.
 #[derive(Debug)]
 pub struct Data<T>(pub T);
 

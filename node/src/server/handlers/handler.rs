@@ -22,6 +22,12 @@ use crate::state::SocketId;
 
 /// A handler: an async function with up to six arguments that implement [`FromContext`]. It
 /// returns a [`HandlerResult`].
+///
+/// If you add or remove a handler while an event is handled, the change applies from the next event
+/// on. A panic ends only its handler. When the node stops, it drops the handlers that still run.
+///
+/// An event that arrives while a stopping node closes its connection gets no ack. If it came by
+/// WebSocket, its handler still runs, unless the connection has a socket that can be recovered.
 #[diagnostic::on_unimplemented(
     message = "a handler has to be an `async` function with up to six arguments",
     label = "this cannot handle an event",

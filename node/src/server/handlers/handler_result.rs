@@ -22,6 +22,9 @@ use crate::server::session::SessionUpdate;
 ///   `{"error": {"message": …}}`. Errors of catch-all listeners are only logged.
 /// - [`Agreed`] or [`SessionUpdate`], which `emit`, `join` and similar calls return. The node
 ///   drops this value. To report a failure, await the call and return its `Result`.
+///
+/// The node logs an error as a warning once a minute for each event, and otherwise at `debug`. For
+/// several kinds of errors, use `Box<dyn Error + Send + Sync>`.
 #[diagnostic::on_unimplemented(
     message = "a handler cannot return `{Self}`",
     label = "this handler returns `{Self}`",

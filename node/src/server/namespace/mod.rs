@@ -149,6 +149,8 @@ impl NamespaceHandle {
     ///
     /// A join is reported when it is called. If the cluster does not commit it, a leave follows. A
     /// leave is reported when it has been committed.
+    ///
+    /// The events include the rooms that are named after sockets.
     pub fn on_room_event(&self, listener: impl Fn(RoomEvent) + Send + Sync + 'static) -> &Self {
         self.0.adapter.current_or_create().watch_rooms(listener);
         self
@@ -158,6 +160,9 @@ impl NamespaceHandle {
     /// for such a room by several events, each for the members of other rooms.
     ///
     /// Register the same projectors on all nodes, before they have sockets.
+    ///
+    /// An emit that expects acks is not replaced. With recovery, a socket must also be in the room
+    /// of the emit. Otherwise it does not get the packets that it missed.
     pub fn project(&self, prefix: &str, projector: Arc<dyn Projector>) -> &Self {
         self.0.adapter.current_or_create().project(prefix, projector);
         self

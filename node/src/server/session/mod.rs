@@ -179,6 +179,8 @@ impl Session {
     ///
     /// With the setting `session.sources`, later writes fail with [`SessionError::Over`], and the
     /// client gets a new session with its next connection or HTTP request.
+    ///
+    /// A socket that is recovered later has an empty session, too.
     pub fn destroy(&self) -> SessionUpdate {
         if let Some(session_ref) = &self.session_ref {
             session_ref.set_destroyed();

@@ -28,6 +28,8 @@ impl Socket {
     /// needs no memory for each socket.
     ///
     /// A socket that has ended drops each new handler at once, without calling it.
+    ///
+    /// The handlers of a socket end with it, so they may hold the `Socket` without leaking it.
     pub fn on<Args>(&self, event: &str, handler: impl Handler<Args>) -> ListenerId {
         let handler = boxed(handler);
         self.add_handler(|own| own.events.append(event, handler))
@@ -189,6 +191,8 @@ impl Socket {
 
     /// Adds a catch-all listener. It runs for every event of this client, before the middleware
     /// and the handlers.
+    ///
+    /// The listener may answer the event.
     pub fn on_any<Args>(&self, handler: impl Handler<Args>) -> ListenerId {
         let handler = boxed(handler);
         self.add_handler(|own| own.incoming.append(handler))
