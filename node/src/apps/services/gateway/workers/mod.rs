@@ -1,0 +1,214 @@
+//! The agent of one worker. It passes frames between the worker and the routers, and carries out
+//! the actions of the worker. One task owns it: start at `agent_task.rs`.
+
+mod agent_sockets;
+mod agent_task;
+mod asks;
+mod channels;
+mod listing;
+mod outages;
+mod pending_changes;
+mod worker_actions;
+mod worker_commands;
+mod worker_port;
+mod worker_stream;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt;
+use std::sync::Arc;
+use std::task::{Context, Waker};
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use tracing::debug;
+
+use super::clients::WorkerId;
+use super::protocol::{
+    ChannelId, FrameBatch, Frames, Hello, Json, OWN_SLOT, RouterSlot, SocketNumber, WorkerFrame,
+};
+use super::{FastMap, Gateway};
+use crate::metrics::worker_metrics::FRAMES_REFUSED;
+use crate::state::{Incarnation, NodeId};
+use agent_sockets::AgentSocket;
+use channels::RouterChannel;
+use pending_changes::PendingChanges;
+
+/// While this many bytes wait to be written to a worker, its agent takes no frames from its own
+/// router or from the tasks in `asks.rs`, and drops warnings. `gateway.max_pending_bytes` limits
+/// the frames from other routers.
+const MAX_OUTGOING_BYTES: usize = 256 << 10;
+
+struct WorkerAgent {
+    gateway: Arc<Gateway>,
+    /// Random, so that a restarted node does not use it again.
+    id: u64,
+    hello: Hello,
+    /// The id of the worker in the router of this node.
+    worker: WorkerId,
+    phase: AgentPhase,
+    channels: BTreeMap<RouterSlot, RouterChannel>,
+    last_slot: RouterSlot,
+    /// The routers that the agent has given up, each with the number of its notices that the
+    /// worker has got.
+    given_up: BTreeMap<RouterSlot, (NodeId, u64)>,
+    outage: Outage,
+    listing: Listing,
+    /// When the worker was last told of a filter with the wrong type.
+    last_hint: Option<Instant>,
+    /// The sockets of the worker, by the numbers that it knows.
+    sockets: FastMap<SocketNumber, AgentSocket>,
+    /// The sockets for which the worker gets a `rooms` frame as soon as `outgoing` has capacity.
+    stale_rooms: BTreeSet<SocketNumber>,
+    /// The frames of the worker's last message that are not carried out yet.
+    incoming: VecDeque<WorkerFrame>,
+    pending: PendingChanges,
+    outgoing: Frames,
+    /// The origins of the frames that the worker has not handled, in order: the slot of a router
+    /// (`None` for the agent itself), and the number of consecutive frames from it.
+    origins: VecDeque<(Option<RouterSlot>, usize)>,
+    /// The tasks in `asks.rs` send their frames for the worker through clones of this.
+    answers: mpsc::Sender<Frames>,
+    /// The awaited answers to `send` frames. The agent polls them before it queues a batch, so
+    /// that a client's later events cannot overtake its answer.
+    sends: FuturesUnordered<BoxFuture<'static, Frames>>,
+    /// The number in the last `workers` frame.
+    worker_count: usize,
+}
+
+/// How far the worker is in an orderly stop. Each set has the routers that have not confirmed the
+/// phase yet.
+#[derive(PartialEq, Eq)]
+enum AgentPhase {
+    Serving,
+    Draining(BTreeSet<RouterSlot>),
+    Releasing(BTreeSet<RouterSlot>),
+}
+
+impl WorkerAgent {
+    fn new(gateway: Arc<Gateway>, hello: Hello, answers: mpsc::Sender<Frames>) -> Self {
+        Self {
+            // No incarnation has the number 0, so the agent then ends at once.
+            outage: Outage::none(gateway.io.cluster().raft().incarnation().unwrap_or(0)),
+            gateway,
+            id: crate::random::number(),
+            hello,
+            worker: WorkerId::NONE,
+            given_up: BTreeMap::new(),
+            listing: Listing::Unlisted,
+            last_hint: None,
+            phase: AgentPhase::Serving,
+            channels: BTreeMap::new(),
+            last_slot: OWN_SLOT,
+            sockets: FastMap::default(),
+            stale_rooms: BTreeSet::new(),
+            incoming: VecDeque::new(),
+            pending: PendingChanges::default(),
+            outgoing: Frames::default(),
+            origins: VecDeque::new(),
+            answers,
+            worker_count: 0,
+            sends: FuturesUnordered::new(),
+        }
+    }
+
+    fn channel_id(&self, slot: RouterSlot) -> ChannelId {
+        ChannelId { node: self.gateway.io.cluster().raft().node_id(), agent: self.id, slot }
+    }
+
+    fn has_capacity(&self) -> bool {
+        self.outgoing.bytes() < MAX_OUTGOING_BYTES
+    }
+
+    fn queue(&mut self, origin: Option<RouterSlot>, frames: Frames) {
+        match self.origins.back_mut() {
+            _ if frames.count == 0 => return,
+            Some((last, count)) if *last == origin => *count += frames.count,
+            _ => self.origins.push_back((origin, frames.count)),
+        }
+        self.outgoing.append(frames);
+    }
+
+    /// Queues a frame of the agent itself for the worker.
+    fn queue_frame(&mut self, kind: &str, elements: fmt::Arguments<'_>) {
+        self.queue(None, Frames::one(kind, elements));
+    }
+
+    /// Tells the worker that one of its frames had no effect.
+    fn warn(&mut self, problem: &str) {
+        FRAMES_REFUSED.add(1);
+        debug!(worker = self.hello.name, problem, "frame of a worker refused");
+        if self.has_capacity() {
+            self.queue_frame("warning", format_args!("{}", Json(problem)));
+        }
+    }
+
+    fn take_from_own_router(&mut self) {
+        let mut router = self.gateway.router();
+        let (batch, count) = (router.next_batch(self.worker), router.active_workers().count());
+        drop(router);
+        if std::mem::replace(&mut self.worker_count, count) != count {
+            self.queue_frame("workers", format_args!("{count}"));
+        }
+        self.handle_batch(OWN_SLOT, batch);
+    }
+
+    fn handle_batch(&mut self, slot: RouterSlot, FrameBatch { frames, updates }: FrameBatch) {
+        // Answers that came before these frames go first. No waker is needed, because the task
+        // polls again before it sleeps.
+        self.finish_steps(&mut Context::from_waker(Waker::noop()));
+        self.queue(Some(slot), frames);
+        updates.into_iter().for_each(|update| self.handle_update(slot, update));
+    }
+
+    /// Records that a router has confirmed the phase, or is lost. After the last router, the
+    /// worker gets `drained` or `released`.
+    fn confirm_phase(&mut self, slot: RouterSlot) {
+        let (kind, awaited) = match &mut self.phase {
+            AgentPhase::Serving => return,
+            AgentPhase::Draining(awaited) => ("drained", awaited),
+            AgentPhase::Releasing(awaited) => ("released", awaited),
+        };
+        if awaited.remove(&slot) && awaited.is_empty() {
+            self.queue_frame(kind, format_args!(""));
+        }
+    }
+}
+
+/// How an agent stands with the cluster. `outages.rs` acts on it.
+struct Outage {
+    /// The incarnation of the node when the worker connected.
+    incarnation: Incarnation,
+    fenced_ticks: u128,
+    /// The incarnation has ended.
+    has_node_ended: bool,
+    /// Set once an action is lost with the incarnation: whether it was certainly not committed.
+    lost_action: Option<bool>,
+    /// An action of the worker's present message has failed.
+    has_message_failed: bool,
+}
+
+impl Outage {
+    fn none(incarnation: Incarnation) -> Self {
+        Self {
+            incarnation,
+            fenced_ticks: 0,
+            has_node_ended: false,
+            lost_action: None,
+            has_message_failed: false,
+        }
+    }
+}
+
+/// What the state knows, or must still learn, of the worker. `listing.rs` acts on it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Listing {
+    Unlisted,
+    Listed,
+    /// The worker is gone, but the queue has not accepted this change yet.
+    Leaving {
+        may_return: bool,
+    },
+    Left,
+}

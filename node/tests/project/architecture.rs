@@ -1,0 +1,208 @@
+//! The rules of docs/ARCHITECTURE.md that a test can check.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// Top to bottom; a part may use those below it.
+const PARTS: [&str; 24] = [
+    "application",
+    "node",
+    "admin",
+    "telemetry",
+    "config",
+    "apps",
+    "server",
+    "auth",
+    "transport",
+    "backbone",
+    "adapter",
+    "peers",
+    "raft",
+    "state",
+    "socketio",
+    "engineio",
+    "limits",
+    "scheduling",
+    "net",
+    "metrics",
+    "random",
+    "fairness",
+    "interim_log",
+    "errors",
+];
+
+/// The first parts are one level, and may use each other.
+const TOP_PARTS: usize = 5;
+
+const CORES: [&str; 3] = ["socketio", "engineio", "state"];
+
+/// Text that the code of a core must not contain.
+const IO: [&str; 7] =
+    [".await", "async ", "tokio::net", "tokio::spawn", "std::net::Tcp", "Mutex", "Instant::now"];
+
+pub(crate) fn sources(of: &str) -> Vec<(PathBuf, String)> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let mut found = Vec::new();
+    let mut folders = vec![root.join(of)];
+    let file = root.join(format!("{of}.rs"));
+    if file.exists() {
+        found.push(file);
+    }
+    while let Some(folder) = folders.pop() {
+        let Ok(entries) = fs::read_dir(folder) else { continue };
+        for entry in entries {
+            let path = entry.unwrap().path();
+            if path.is_dir() {
+                folders.push(path);
+            } else if path.extension().is_some_and(|extension| extension == "rs") {
+                found.push(path);
+            }
+        }
+    }
+    found.into_iter().map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect()
+}
+
+pub(crate) fn is_test(path: &Path) -> bool {
+    path.iter().any(|part| part == "tests" || part == "tests.rs")
+}
+
+/// The code without its comments, and without the module of tests at its end.
+pub(crate) fn code(text: &str) -> String {
+    let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
+    lines.filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n")
+}
+
+#[test]
+fn code_after_the_declaration_of_a_file_of_tests_is_checked() {
+    let code =
+        code("#[cfg(test)]\nmod tests;\nfn kept() {}\n#[cfg(test)]\nmod tests {\nfn cut() {}\n}");
+    assert!(code.contains("kept") && !code.contains("cut"), "{code}");
+}
+
+#[test]
+fn imports_point_down() {
+    let mut seen = 0;
+    for (index, part) in PARTS.iter().enumerate().skip(TOP_PARTS) {
+        for (path, text) in sources(part) {
+            seen += 1;
+            for above in &PARTS[..index] {
+                let import = format!("crate::{above}::");
+                assert!(
+                    !code(&text).contains(&import),
+                    "{} imports {above} from above",
+                    path.display()
+                );
+            }
+        }
+    }
+    assert!(seen > 40, "only {seen} files were looked at");
+}
+
+#[test]
+fn cores_do_no_io() {
+    for core in CORES {
+        for (path, text) in sources(core) {
+            if is_test(&path) {
+                continue;
+            }
+            for word in IO {
+                assert!(!code(&text).contains(word), "{} says {word}", path.display());
+            }
+        }
+    }
+}
+
+#[test]
+fn only_raft_names_openraft_and_every_file_says_what_it_is_for() {
+    for part in PARTS {
+        for (path, text) in sources(part) {
+            assert!(text.starts_with("//!"), "{} does not say what it is for", path.display());
+            let is_raft = path.to_string_lossy().contains("/src/raft/");
+            assert!(
+                is_raft || !code(&text).contains("openraft::"),
+                "{} names openraft",
+                path.display()
+            );
+        }
+    }
+}
+
+/// A parser may be another than the default one, whose text `Encoded` writes by itself.
+#[test]
+fn packets_are_encoded_by_the_servers_parser() {
+    for (path, text) in ["adapter", "server"].into_iter().flat_map(sources) {
+        let file = path.file_name().unwrap().to_string_lossy();
+        if ["outbox.rs", "encoder.rs"].contains(&&*file) || file.contains("tests") {
+            continue;
+        }
+        for call in ["Encoded::packet(", "Encoded::pieces("] {
+            assert!(!code(&text).contains(call), "{} says {call}..)", path.display());
+        }
+    }
+}
+
+#[test]
+fn files_that_comments_and_the_map_name_exist() {
+    let node = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let sources = sources("");
+    let pages = ["../docs/ARCHITECTURE.md", "../docs/formats.md"]
+        .map(|page| (PathBuf::from(page), fs::read_to_string(node.join(page)).unwrap()));
+    let file_name = regex::Regex::new(r"`([\w/-]+\.rs)`").unwrap();
+    let mut missing = Vec::new();
+    for (path, text) in sources.iter().chain(&pages) {
+        for (_, [name]) in file_name.captures_iter(text).map(|found| found.extract()) {
+            let is_outside = node.join(name).exists() || node.join("..").join(name).exists();
+            if !is_outside && !sources.iter().any(|(source, _)| source.ends_with(name)) {
+                missing.push(format!("{}: {name}", path.display()));
+            }
+        }
+    }
+    assert!(missing.is_empty(), "{missing:#?}");
+}
+
+/// A file that no program names is not compiled, and its tests do not run.
+#[test]
+fn every_file_of_tests_belongs_to_a_program() {
+    let node = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut folders = vec![node.join("tests"), node.join("../cluster-tests/tests")];
+    while let Some(folder) = folders.pop() {
+        let roots = ["main.rs", "mod.rs", "stories.rs"].map(|root| folder.join(root));
+        let root: String = roots.iter().filter_map(|root| fs::read_to_string(root).ok()).collect();
+        for entry in fs::read_dir(&folder).unwrap() {
+            let path = entry.unwrap().path();
+            let name = path.file_stem().unwrap().to_str().unwrap();
+            let line = format!("mod {name};");
+            let is_named = root.lines().any(|it| it.trim_start_matches("pub(crate) ") == line);
+            // `whole_process/` is a program of its own.
+            let is_root = roots.contains(&path) || name == "whole_process";
+            assert!(is_named || is_root || name == "README", "no `{line}` for {}", path.display());
+            if path.is_dir() {
+                folders.push(path);
+            }
+        }
+    }
+}
+
+/// New programs must not learn paths of internals.
+#[test]
+fn guides_and_examples_name_no_hidden_module() {
+    let node = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let library = fs::read_to_string(node.join("src/lib.rs")).unwrap();
+    let hidden = library.split("#[doc(hidden)]\npub mod ").skip(1);
+    let hidden: Vec<&str> = hidden.filter_map(|rest| rest.split(';').next()).collect();
+    assert!(hidden.contains(&"raft"), "{hidden:?}");
+    // A log target is a path too, but `=` and a level follow it.
+    let path = format!(r"flotilla::({})(::\w+)*::[{{*\w]+[^=:\w]", hidden.join("|"));
+    let path = regex::Regex::new(&path).unwrap();
+    let mut files = vec![node.join("../README.md")];
+    super::links::pages(&node.join("../docs"), &mut files);
+    let examples = fs::read_dir(node.join("examples")).unwrap().map(|entry| entry.unwrap().path());
+    // The two benchmarks measure internals.
+    files.extend(
+        examples.filter(|file| file.is_file() && !file.to_string_lossy().ends_with("_bench.rs")),
+    );
+    for file in files {
+        let text = fs::read_to_string(&file).unwrap();
+        assert!(path.find(&text).is_none(), "{}: {:?}", file.display(), path.find(&text));
+    }
+}
