@@ -14,6 +14,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use smallvec::{SmallVec, smallvec};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -48,17 +49,29 @@ pub(super) async fn run(
         tokio::select! {
             biased;
             batch = applied.recv() => match batch {
-                Some(batch) => _ = handle_batches(&adapter, batch, &mut applied).await,
+                Some(batch) if has_ticket(&batch) => {
+                    let handled = handle_batches(&adapter, batch, &mut applied);
+                    shutdown.run_until_cancelled(handled).await;
+                    // Under load, the next batch arrives during each fetch. So the direct packets
+                    // that wait get their turn now, all together.
+                    let waiting = inbound.len();
+                    let broadcasts = (0..waiting).map_while(|_| inbound.try_recv().ok()).collect();
+                    catch_up.deliver(&adapter, &mut applied, broadcasts).await;
+                }
+                Some(batch) => {
+                    handle_batch(&adapter, batch, &mut RedeemedTickets::default());
+                    continue;
+                }
                 None => return,
             },
-            Some((from, broadcast, _reservation)) = inbound.recv() => {
-                let caught_up = catch_up.wait_for(&adapter, &mut applied, broadcast.applied);
-                if shutdown.run_until_cancelled(caught_up).await.is_none() {
-                    return;
-                }
-                handle_broadcast(&adapter, from, &broadcast);
+            Some(broadcast) = inbound.recv() => {
+                catch_up.deliver(&adapter, &mut applied, smallvec![broadcast]).await;
             }
-            () = shutdown.cancelled() => return,
+            () = shutdown.cancelled() => {}
+        }
+        // The stop may have interrupted a fetch, and no packet may follow that gap.
+        if shutdown.is_cancelled() {
+            return;
         }
     }
 }
@@ -76,6 +89,24 @@ struct CatchUp {
 }
 
 impl CatchUp {
+    /// Delivers direct packets after the changes that their senders had, unless the node stops.
+    async fn deliver(
+        &mut self,
+        adapter: &Arc<Adapter>,
+        applied: &mut mpsc::Receiver<DeliveryBatch>,
+        broadcasts: SmallVec<[InboundBroadcast; 1]>,
+    ) {
+        let Some(index) = broadcasts.iter().map(|(_, broadcast, _)| broadcast.applied).max() else {
+            return;
+        };
+        let caught_up = self.wait_for(adapter, applied, index);
+        if adapter.cluster.shutdown.run_until_cancelled(caught_up).await.is_some() {
+            for (from, broadcast, _reservation) in broadcasts {
+                handle_broadcast(adapter, from, &broadcast);
+            }
+        }
+    }
+
     /// Handles committed changes up to `index`, or until it is time to give up.
     async fn wait_for(
         &mut self,
@@ -140,13 +171,8 @@ async fn handle_batches(
     let batches: Vec<_> = [first].into_iter().chain(waiting).take(MAX_FETCHED_BATCHES).collect();
     let count = batches.len();
     let redeemed = Box::pin(adapter.redeem_tickets(adapter.find_wanted(&batches)));
-    if let Some(mut tickets) = adapter.cluster.shutdown.run_until_cancelled(redeemed).await {
-        batches.into_iter().for_each(|batch| handle_batch(adapter, batch, &mut tickets));
-    } else {
-        // The node stops. No later packet may follow the missing ones.
-        applied.close();
-        while applied.try_recv().is_ok() {}
-    }
+    let mut tickets = redeemed.await;
+    batches.into_iter().for_each(|batch| handle_batch(adapter, batch, &mut tickets));
     count
 }
 

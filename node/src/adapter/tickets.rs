@@ -186,16 +186,19 @@ impl Adapter {
             self.local_recipients(&Target::default())
         } else if lost.hashes.iter().any(|hash| self.local.has_hash(*hash)) {
             self.local.with_hash(|hash| all.lost_hashes.contains(&hash))
+        } else if lost.hashes.contains(&node_hash(self.node_id())) {
+            // Only notices are lost. Their sender repeats them, if it lives.
+            Vec::new()
         } else {
             return;
         };
-        if !recipients.is_empty() && WARNINGS.admit(&self.name) {
+        if WARNINGS.admit(&self.name) {
             let name =
                 self.cluster.raft.read_state(|state| Some(state.node(sender)?.up.name.clone()));
             let (namespace, sockets) = (&self.name, recipients.len());
             warn!(
                 %namespace, sockets, peer = sender, peer_name = name.as_deref(),
-                "closing sockets: their packets could not be fetched from the sender or its keepers"
+                "packets could not be fetched from their sender or its keepers; closing their sockets"
             );
         }
         for recipient in recipients {

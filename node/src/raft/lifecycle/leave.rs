@@ -74,6 +74,7 @@ impl Raft {
         if self.unless_quorum_lost(limit, self.shared.proposals.drain()).await.is_none() {
             warn!("stopping with proposed changes whose outcome is unknown");
         }
+        self.unless_quorum_lost(limit, self.shared.parcels.linger()).await;
         if self.shared.member_state.leaves_for_good.is_cancelled() {
             if self.unless_quorum_lost(REMOVAL, self.leave_members()).await.is_none() {
                 warn!("could not leave the members of the cluster");

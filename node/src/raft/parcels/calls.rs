@@ -1,6 +1,7 @@
 //! Sends a parcel to its keepers, and fetches packets from the nodes that have them.
 
 use std::collections::BTreeMap;
+use std::mem;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -60,7 +61,7 @@ impl Parcels {
     }
 
     /// The packets for each element of `wanted`, or `None` if they are lost. Asks all senders at
-    /// once, and takes at most `cluster.lease`.
+    /// once, and gives up after `cluster.lease` without progress.
     pub(crate) async fn fetch(&self, wanted: Vec<WantedPackets>) -> Vec<Option<Packets>> {
         let mut found = Vec::with_capacity(wanted.len());
         let mut missing: BTreeMap<_, (Vec<usize>, Vec<proto::Wanted>)> = BTreeMap::new();
@@ -96,68 +97,74 @@ impl Parcels {
         holders.retain(|holder| *holder != self.client_pool.me);
         holders.sort_by_cached_key(|holder| self.lock().choice.is_avoided(*holder, Instant::now()));
         let mut found = vec![Vec::new(); parts.len()];
-        let ask = |holder, pause: Duration| async move {
+        // Asks for the parts from `start` on. The reply may end early.
+        let ask = |holder, start: usize, pause: Duration| async move {
             if !pause.is_zero() {
                 sleep(pause).await;
             }
-            (holder, self.ask(holder, parts).await)
+            (holder, start, self.ask(holder, &parts[start..]).await)
         };
-        let mut unasked = holders.iter().map(|holder| ask(*holder, Duration::ZERO));
-        let mut calls: FuturesUnordered<_> = unasked.next().into_iter().collect();
+        let missing_from = |found: &[Vec<Bytes>], start: usize| {
+            (start..found.len()).find(|at| found[*at].is_empty())
+        };
+        let mut unasked = holders.iter().copied();
+        let mut calls = FuturesUnordered::new();
         // Ticks are counted instead of time, so that a machine that was paused does not give up
         // when it wakes.
-        let mut ticks_left = self.lease.div_duration_f32(PATIENCE) as u32;
-        let mut ticks = every(PATIENCE);
+        let max_ticks = self.lease.div_duration_f32(PATIENCE) as u32;
+        let (mut ticks, mut idle_ticks) = (every(PATIENCE), 0);
         ticks.reset();
-        while ticks_left > 0 {
+        let mut asks_next = true;
+        while let Some(start) = missing_from(&found, 0).filter(|_| idle_ticks < max_ticks) {
+            if mem::replace(&mut asks_next, true) {
+                calls.extend(unasked.next().map(|holder| ask(holder, start, Duration::ZERO)));
+            }
             tokio::select! {
                 biased;
                 answer = calls.next() => match answer {
                     None => break,
-                    Some((holder, Ok(fetched))) => {
-                        for (packets, part) in found.iter_mut().zip(fetched) {
+                    Some((holder, start, Ok(fetched))) => {
+                        let end = start + fetched.len();
+                        for (packets, part) in found[start..].iter_mut().zip(fetched) {
                             if packets.is_empty() {
                                 *packets = part.packets;
                             }
                         }
-                        if found.iter().all(|packets| !packets.is_empty()) {
-                            if holder != holders[0] {
-                                self.lock().choice.avoid(holders[0], Instant::now());
-                            }
-                            break;
+                        if holder != holders[0] {
+                            self.lock().choice.avoid(holders[0], Instant::now());
+                        }
+                        if let Some(next) = missing_from(&found, end) {
+                            calls.push(ask(holder, next, Duration::ZERO));
+                            ticks.reset();
+                            (idle_ticks, asks_next) = (0, false);
                         }
                     }
-                    Some((holder, Err(status))) => {
+                    Some((holder, start, Err(status))) => {
                         self.avoid(holder, &status);
                         if self.view.read_state(|state| state.alive(holder)).is_some() {
-                            calls.push(ask(holder, PATIENCE));
+                            calls.push(ask(holder, start, PATIENCE));
                         }
                     }
                 },
-                _ = ticks.tick() => ticks_left -= 1,
+                _ = ticks.tick() => idle_ticks += 1,
             }
-            calls.extend(unasked.next());
         }
         found
     }
 
-    /// Returns one answer for each part.
+    /// Returns the answers for the first parts, at least one.
     async fn ask(
         &self,
         holder: NodeId,
         parts: &[proto::Wanted],
     ) -> Result<Vec<proto::Fetched>, Status> {
-        let mut client = self.client(holder)?;
-        let mut fetched = Vec::new();
-        while fetched.len() < parts.len() {
-            let request = proto::FetchRequest { parts: parts[fetched.len()..].to_vec() };
-            let reply = client.fetch(request).await?.into_inner();
-            if reply.parts.is_empty() {
-                return Err(Status::internal("the reply has no part"));
-            }
-            fetched.extend(reply.parts);
+        let request = proto::FetchRequest { parts: parts.to_vec() };
+        let fetched = self.client(holder)?.fetch(request).await?.into_inner().parts;
+        if fetched.is_empty() {
+            Err(Status::internal("the reply has no part"))
+        } else {
+            Ok(fetched)
         }
-        Ok(fetched)
     }
 
     fn client(&self, node: NodeId) -> Result<ParcelClient, Status> {

@@ -43,14 +43,13 @@ use crate::state::{
 pub(crate) use calls::WantedPackets;
 use keepers::KeeperChoice;
 use packing::Packing;
-use store::{ParcelId, ParcelStore, SWEEP_INTERVAL};
+use store::{MIN_AGE, ParcelId, ParcelStore, SWEEP_INTERVAL};
 
 /// In a smaller cluster, the copy for the keeper and the fetches cost as much as the log.
 const MIN_NODES: usize = 5;
 
-/// A reply takes no further parts once it has this size. With one more parcel, it still fits into
-/// a message.
-const FULL_REPLY_BYTES: usize = 8 << 20;
+/// A reply takes no further parts once it has this size, so that the caller sees progress.
+const FULL_REPLY_BYTES: usize = 1 << 20;
 
 /// The recipients of this many packets of a parcel are considered as its keepers.
 const SAMPLED_PACKETS: usize = 8;
@@ -102,6 +101,7 @@ struct Inner {
     choice: KeeperChoice,
     /// Sequence numbers are used again after a refusal, so they cannot name a parcel.
     last_number: u64,
+    last_stored: Option<Instant>,
     stats: ParcelStats,
 }
 
@@ -194,9 +194,19 @@ impl Parcels {
     /// Puts a parcel into the store. Returns false if that is full.
     pub(super) fn keep(&self, parcel: proto::Parcel) -> bool {
         let (id, max_bytes) = (ParcelId::from_wire(parcel.id), self.settings.load().store_bytes);
-        let is_kept = self.lock().store.insert(id, parcel.first_seq, parcel.packets, max_bytes);
+        let mut inner = self.lock();
+        inner.last_stored = Some(Instant::now());
         self.stored.notify_one();
-        is_kept
+        inner.store.insert(id, parcel.first_seq, parcel.packets, max_bytes)
+    }
+
+    /// Gives the other nodes time to fetch the newest parcel, before this node stops. Its other
+    /// holders may be stopping too.
+    pub(super) async fn linger(&self) {
+        let last_stored = self.lock().last_stored;
+        if let Some(stored) = last_stored {
+            tokio::time::sleep_until(stored + MIN_AGE).await;
+        }
     }
 
     /// Answers a fetch from the store.

@@ -13,7 +13,7 @@ use crate::state::Owner;
 pub(super) const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Even a full store keeps a parcel for this long after its ticket was applied.
-const MIN_AGE: Duration = Duration::from_secs(1);
+pub(super) const MIN_AGE: Duration = Duration::from_secs(1);
 
 /// The packets of a parcel may be slices of a receive buffer, which has at least this size.
 const PARCEL_OVERHEAD_BYTES: usize = 8 << 10;

@@ -149,3 +149,36 @@ fn workers_of_two_applications_are_never_listed_together() {
     log.declare_down(2, 1, 0);
     assert_eq!(log.step(2, 0, 21, other()), Outcome::Applied);
 }
+
+fn ticket() -> LogChange {
+    LogChange::Ticket(Box::new(Ticket::for_rooms(&[&["a"], &["b"], &["c"]])))
+}
+
+#[test]
+fn ticket_takes_a_number_for_each_packet_and_is_applied_once() {
+    let mut log = Log::at(FeatureLevel::THIRD);
+    let before = log.state.node(1).unwrap().last_seq;
+    let once = || LogChange::Once(Once { key: [1; 16], digest: 1, count: 3 });
+    let changes = vec![once(), ticket(), once(), ticket(), ticket()];
+    let first = LogProposal { changes: changes.clone(), ..log.next(1, 0, Vec::new()).into() };
+    let applied = log.propose_all(1, 0, changes);
+    let results = applied.iter().map(|change| (change.seq - before, change.effects.len()));
+    assert_eq!(results.collect::<Vec<_>>(), [(1, 0), (4, 1), (5, 0), (8, 0), (11, 1)]);
+    let mut again = Vec::new();
+    let verdict = log.state.apply_logged(log.index + 1, first, &mut again);
+    assert_eq!((verdict, again), (Verdict::Applied { skipped: 5 }, Vec::new()));
+    assert_eq!(log.state.node(1).unwrap().last_seq, before + 11);
+}
+
+#[test]
+fn no_client_recovers_across_a_ticket() {
+    let mut log = Log::at(FeatureLevel::THIRD);
+    let up = |n| recovery::up(n, recovery::LARGE_WINDOW, &[]).into();
+    log.propose_all(1, 0, vec![up(1), up(2), recovery::packet(Target::default()).into()]);
+    let before = LogPosition { index: log.index, position: 2 };
+    log.propose_all(1, 0, vec![ticket()]);
+    let after = LogPosition { index: log.index, position: 2 };
+    let claims = vec![recovery::claim(1, before, 7).into(), recovery::claim(2, after, 8).into()];
+    let outcomes = log.propose_all(1, 0, claims).into_iter().map(|claim| claim.outcome);
+    assert_eq!(outcomes.collect::<Vec<_>>(), [Outcome::Lost, Outcome::Applied]);
+}
