@@ -7,9 +7,9 @@
 //!
 //! 1. `/readyz` answers 503. For `drain_delay`, the node serves clients as before, and accepts new
 //!    ones, so that no client is refused until the load balancer has noticed.
-//! 2. One after the other, the connections are asked to end (`transport/shutdown/pacing.rs`).
+//! 2. One after the other, the connections are asked to end (`transport/shutdown.rs`).
 //!    The clients leave evenly over at most half of `drain_timeout`, so that they do not all
-//!    connect to the other nodes in the same moment. `transport/connection/ending/draining.rs`
+//!    connect to the other nodes in the same moment. `transport/connection/ending.rs`
 //!    describes how a connection ends.
 //! 3. The port stays open until the last polling client has left, because these clients come
 //!    through it.

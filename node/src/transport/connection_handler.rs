@@ -24,7 +24,7 @@ pub trait ConnectionHandler: Send + 'static {
     /// WebSocket gets the queued packets before this call, a poll after it.
     ///
     /// Returns true if a namespace has accepted the client. On a WebSocket, the transport then
-    /// delays the next packets (`connection/post_connect_delay.rs`).
+    /// delays the next packets (`connection/timers.rs`).
     fn handle_wake(&mut self) -> bool;
     fn handle_deadline(&mut self, now: Instant);
     /// When the task must call [`handle_deadline`](Self::handle_deadline). The task asks again

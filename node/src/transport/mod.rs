@@ -2,7 +2,7 @@
 //! WebSockets.
 //!
 //! `http/listener.rs` accepts streams on the node's own port. `embedding/layer.rs` gets requests
-//! from the HTTP server of an application. Both pass each request to `http/routes/`, which finds
+//! from the HTTP server of an application. Both pass each request to `http/routes.rs`, which finds
 //! out who answers it:
 //!
 //! 1. `http/cors.rs` checks the origin.
@@ -18,7 +18,6 @@ mod connection;
 mod connection_handler;
 pub(crate) mod embedding;
 mod http;
-mod outbox_memory_limit;
 mod polling;
 mod relay;
 mod shutdown;
@@ -27,16 +26,18 @@ mod websocket;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tracing::warn;
 
-use crate::adapter::{OutboxLimits, OutboxSize};
+use crate::adapter::{Encoded, OutboxLimits, OutboxSize};
 use crate::engineio::{CloseReason, EngineConfig, ServerCause};
-use crate::limits::ConnectionRates;
+use crate::limits::{ConnectionRates, RateLimits};
 use crate::peers::Tunnels;
-use connection::connection_registry::Connections;
+use connection::connection_registry::{Connections, disconnect_fullest};
 use http::cors::Cors;
-use shutdown::ShutdownPhases;
+use shutdown::{ACK_WAIT, STEP, ShutdownPhases};
 
 pub use connection_handler::{Accept, Admitted, ConnectionHandler, Denied, Handshake, Refusal};
 pub use embedding::either_response::{EitherBody, EitherFuture};
@@ -46,17 +47,19 @@ pub use embedding::engine_hooks::{
 pub use embedding::layer::{EngineLayer, EngineService, NotFound};
 pub use embedding::pages::Pages;
 pub(crate) use http::cookie::{cookie_pairs, decode_cookie, write_cookie};
-pub use http::stream::idle_timer::KEEP_ALIVE;
-pub use shutdown::pacing::Pace;
+pub use http::listener::KEEP_ALIVE;
+pub use shutdown::Pace;
 
 /// The name in version 0.1.0.
 #[doc(hidden)]
 pub use connection_handler::ConnectionHandler as Client;
 
+/// How often the node checks the memory of all packets.
+const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
 /// The transport of a node: its connections, and the HTTP server that clients connect to.
 ///
-/// Other modules add the methods for their jobs: `http/` serves requests, `relay/` relays them,
-/// `shutdown/pacing.rs` drains the node, and `outbox_memory_limit.rs` limits the memory.
+/// The methods that serve requests are in `http/`, and those that relay them in `relay/`.
 pub struct Transport {
     config: Arc<EngineConfig>,
     /// The path prefix of requests to Engine.IO.
@@ -117,6 +120,36 @@ impl Transport {
         let _ = self.keep_alive.set(keep_alive);
     }
 
+    /// Limits how many connections clients may open in a second. Only the first call with a limit
+    /// has an effect.
+    pub fn limit_connections(&self, limits: &RateLimits) {
+        if let Some(rates) = ConnectionRates::new(limits) {
+            let _ = self.connection_rates.set(Mutex::new(rates));
+        }
+    }
+
+    /// Whenever packets take more than `max_bytes` of memory, disconnects the clients with the
+    /// fullest outboxes. Runs until shutdown.
+    ///
+    /// A counter holds the size of all packets in memory. A packet is added when it is encoded, and
+    /// removed when its last recipient has it. A task checks the counter, and disconnects the clients
+    /// with the fullest outboxes while it is too high. This includes clients whose connection has
+    /// ended, and who have not fetched their last packets yet.
+    pub async fn bound_outboxes(self: Arc<Self>, max_bytes: usize) {
+        let mut ticks = tokio::time::interval(MEMORY_CHECK_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while self.stop_accepting.run_until_cancelled(ticks.tick()).await.is_some() {
+            let Some(excess) = Encoded::bytes_in_memory().checked_sub(max_bytes) else { continue };
+            let clients = disconnect_fullest(&self.connections, excess);
+            if clients > 0 {
+                warn!(
+                    clients,
+                    max_bytes, "outbox.max_total_bytes exceeded, disconnected the slowest clients"
+                );
+            }
+        }
+    }
+
     /// The number of open connections.
     pub fn connection_count(&self) -> usize {
         self.connections.len()
@@ -168,5 +201,43 @@ impl Transport {
     pub fn cut_off(&self) {
         self.close_all_because(ServerCause::CutOff);
         self.connections.phases.cut_off();
+    }
+
+    /// The number of clients that have to move if this node stops: its own connections, plus the
+    /// WebSockets and the open requests that it relays.
+    pub fn clients_to_move(&self) -> usize {
+        self.connection_count() + self.relayed_clients()
+    }
+
+    fn relayed_clients(&self) -> usize {
+        self.tunnels.get().map_or(0, Tunnels::opened)
+    }
+
+    /// Asks all clients to leave, evenly spread over `window`. Returns when all have been asked.
+    ///
+    /// Each connection is asked to end directly after its next ack. `ACK_WAIT` later, it is
+    /// asked to end as soon as no ack is due. Relayed WebSockets end by themselves in this time.
+    pub async fn leave_within(&self, window: Duration) {
+        self.connections.phases.start_draining_over(window);
+        let outboxes = self.connections.outboxes();
+        let (begun, count) = (Instant::now(), outboxes.len());
+        let (mut prepared, mut asked) = (0, 0);
+        while asked < count || (self.relayed_clients() > 0 && begun.elapsed() < window) {
+            let elapsed = begun.elapsed();
+            let due = shutdown::due(elapsed, window, count);
+            outboxes[prepared..due].iter().for_each(|outbox| outbox.end_after_ack());
+            prepared = due;
+            if let Some(elapsed) = elapsed.checked_sub(ACK_WAIT) {
+                let due = shutdown::due(elapsed, window, count);
+                outboxes[asked..due].iter().for_each(|outbox| outbox.end_when_answered());
+                asked = due;
+            }
+            tokio::time::sleep(STEP).await;
+        }
+    }
+
+    /// Tells the remaining connections that they will be cut off soon.
+    pub(crate) fn mark_all_overdue(&self) {
+        self.connections.outboxes().iter().for_each(|outbox| outbox.mark_overdue());
     }
 }

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use hashbrown::HashMap;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
+use tracing::debug;
 
 use crate::adapter::{Outbox, OutboxSize};
 use crate::engineio::{Revision, ServerCause, Sid, TransportKind};
@@ -209,5 +210,79 @@ pub(super) struct FlushingGuard {
 impl Drop for FlushingGuard {
     fn drop(&mut self) {
         lock(&self.connections.flushing).remove(&self.sid);
+    }
+}
+
+/// Disconnects the clients with the fullest outboxes, until these outboxes held more than `excess`
+/// bytes. Returns the number of clients.
+///
+/// A broadcast counts in each recipient's outbox, so this may free less memory than `excess`. The
+/// next check then disconnects more clients.
+pub(crate) fn disconnect_fullest(connections: &Connections, excess: usize) -> usize {
+    let mut outboxes: Vec<_> = connections
+        .outboxes_with_sids()
+        .into_iter()
+        .map(|(sid, outbox)| (outbox.size().bytes, sid, outbox))
+        .filter(|(bytes, ..)| *bytes > 0)
+        .collect();
+    outboxes.sort_unstable_by_key(|(bytes, ..)| std::cmp::Reverse(*bytes));
+    let (mut clients, mut freed) = (0, 0);
+    for (bytes, sid, outbox) in outboxes {
+        if freed > excess {
+            break;
+        }
+        debug!(%sid, bytes, "outbox.max_total_bytes exceeded, disconnecting this client");
+        outbox.close_slow_consumer();
+        clients += 1;
+        freed += bytes;
+    }
+    clients
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+    use crate::adapter::{Encoded, OutboxLimits};
+    use crate::engineio::CloseReason;
+
+    #[test]
+    fn fullest_outboxes_go_first_and_no_more_than_needed() {
+        let connections =
+            Arc::new(Connections::new(ShutdownPhases::new(&CancellationToken::new())));
+        let outboxes = [10, 4_000, 0, 3_000, 1_000].map(|bytes| {
+            let outbox = Arc::new(Outbox::new(OutboxLimits::default()));
+            if bytes > 0 {
+                outbox.push(Encoded::engine_text(&"4".repeat(bytes)));
+            }
+            outbox
+        });
+        let mut registrations = Vec::new();
+        for (n, outbox) in (0..).zip(&outboxes) {
+            let handle = ConnectionHandle { outbox: outbox.clone(), commands: None };
+            registrations.push(connections.register(Sid::new(1, [n; 9]), handle));
+        }
+        assert_eq!(disconnect_fullest(&connections, 5_000), 2);
+        let slow = Some(CloseReason::SlowConsumer);
+        assert_eq!(
+            outboxes.each_ref().map(|outbox| outbox.closing()),
+            [None, slow, None, slow, None]
+        );
+        assert_eq!(outboxes[1].size().bytes, 0, "its queued packets are dropped");
+    }
+
+    #[test]
+    fn packet_counts_once_and_until_its_last_recipient_has_it() {
+        // Other tests encode packets at the same time, but none as large.
+        const LARGE: usize = 64 << 20;
+        let before = Encoded::bytes_in_memory();
+        let packet = Encoded::engine_text(&"4".repeat(LARGE));
+        let other = packet.clone();
+        drop(packet);
+        let is_counted = || Encoded::bytes_in_memory() > before + LARGE / 2;
+        assert!(is_counted());
+        drop(other);
+        assert!(!is_counted());
     }
 }

@@ -1,27 +1,37 @@
-//! Accepts the streams of clients, and serves HTTP on them.
+//! Accepts the streams of clients, with or without TLS, and serves HTTP on them.
 
 use std::convert::Infallible;
+use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use http::Request;
 use hyper::body::Incoming;
+use hyper::rt::{Sleep, Timer};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::server::TlsStream;
 use tracing::{debug, warn};
 
 use super::body::RequestBody;
-use super::stream::http_stream::HttpStream;
-use super::stream::idle_timer::{IdleTimer, KEEP_ALIVE};
-use super::stream::{Stream, StreamSource};
-use crate::net::{Acceptor, ClientTls};
+use super::stream::{HttpStream, Stream, StreamSource};
+use crate::net::{Acceptor, ClientTls, begins_with_tls};
 use crate::transport::Transport;
 use crate::transport::embedding::layer::Secure;
 use crate::transport::relay::RelayedByNode;
 use crate::{limits, metrics};
+
+/// How long an HTTP connection may be idle by default. This is longer than common load balancers
+/// keep idle connections (60 s). Otherwise the node could close a connection while the balancer
+/// sends a request on it.
+pub const KEEP_ALIVE: Duration = Duration::from_secs(75);
 
 /// The number of header fields in a request, as for Node.js. By default hyper refuses more than
 /// 100, and some proxies add many.
@@ -30,6 +40,14 @@ const MAX_HEADERS: usize = 2000;
 /// 16 KiB, and does not count the four bytes of separators in each field. By default hyper would
 /// use up to 400 KiB.
 const MAX_BUFFER_BYTES: usize = 24 * 1024;
+
+/// The answer to clients that use HTTP without TLS.
+const NEEDS_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\n\
+    Connection: close\r\n\r\nThis port needs TLS: use https:// or wss://\n";
+
+/// How much is read of a request without TLS. If some of it remained unread, the system would
+/// reset the stream, and the client could lose the answer.
+const MAX_PLAIN_BYTES: usize = 16 * 1024;
 
 impl Transport {
     /// Serves clients until shutdown. Then the open connections end, each in its own task.
@@ -147,5 +165,75 @@ impl Transport {
             }
             None => debug!(%address, "HTTP connection cut off by the shutdown"),
         }
+    }
+
+    /// Serves the requests of one stream after the handshake of TLS.
+    async fn serve_tls(self: Arc<Self>, stream: TcpStream, address: SocketAddr, tls: ClientTls) {
+        let phases = self.connections.phases.clone();
+        // The handshake may take as long as the head of a request.
+        let accepted = tokio::time::timeout(self.config.ping_timeout, accept(stream, &tls));
+        match phases.until_cut_off(accepted).await {
+            Some(Ok(Ok(stream))) => {
+                self.serve_http(Stream::tls(stream), address, StreamSource::Client).await
+            }
+            Some(Ok(Err(error))) => {
+                if error.kind() == io::ErrorKind::InvalidData {
+                    metrics::PROTOCOL_ERRORS.http.add(1);
+                }
+                debug!(%error, %address, "TLS handshake failed");
+            }
+            Some(Err(_elapsed)) => {
+                debug!(%address, "TLS handshake took longer than engine.ping_timeout")
+            }
+            None => debug!(%address, "TLS handshake cut off by the shutdown"),
+        }
+    }
+}
+
+async fn accept(mut stream: TcpStream, tls: &ClientTls) -> io::Result<TlsStream<TcpStream>> {
+    if begins_with_tls(&stream).await? {
+        return tls.accept(stream).await;
+    }
+    if stream.read(&mut vec![0; MAX_PLAIN_BYTES]).await? == 0 {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    stream.write_all(NEEDS_TLS).await?;
+    stream.shutdown().await?;
+    Err(io::Error::new(io::ErrorKind::InvalidData, "the client does not use TLS"))
+}
+
+/// The timer of one HTTP connection.
+///
+/// hyper has a single timeout, which runs while the connection waits for a request's head. Before
+/// the first request, this timer keeps hyper's deadline. Later, the connection may have been idle,
+/// and gets `keep_alive` instead.
+struct IdleTimer {
+    keep_alive: Duration,
+    /// The time for the first request has begun.
+    has_begun: AtomicBool,
+}
+
+impl IdleTimer {
+    fn new(keep_alive: Duration) -> Self {
+        Self { keep_alive, has_begun: AtomicBool::new(false) }
+    }
+}
+
+impl Timer for IdleTimer {
+    fn sleep(&self, duration: Duration) -> Pin<Box<dyn Sleep>> {
+        TokioTimer::new().sleep(duration)
+    }
+
+    /// hyper calls this once for each request.
+    fn sleep_until(&self, deadline: Instant) -> Pin<Box<dyn Sleep>> {
+        if self.has_begun.swap(true, Ordering::Relaxed) {
+            self.sleep(self.keep_alive)
+        } else {
+            TokioTimer::new().sleep_until(deadline)
+        }
+    }
+
+    fn now(&self) -> Instant {
+        TokioTimer::new().now()
     }
 }

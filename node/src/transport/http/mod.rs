@@ -5,6 +5,6 @@ pub(super) mod body;
 pub(super) mod compression;
 pub(super) mod cookie;
 pub(super) mod cors;
-mod listener;
-pub(super) mod routes;
+pub(super) mod listener;
+mod routes;
 pub(super) mod stream;

@@ -2,7 +2,7 @@
 //!
 //! This node passes on HTTP requests and the bytes of WebSockets, and does not parse the packets
 //! in them. The owner serves the relayed stream like one of its own, with the same timeouts,
-//! limits, errors and headers (`owner_side.rs`).
+//! limits, errors and headers.
 //!
 //! 1. The sid of a request names the owner. A request is not relayed if it has no sid, if this
 //!    node is the owner, or if another node has relayed it already.
@@ -18,7 +18,6 @@
 //! poll, so that the next poll comes through another node, and ends the connections of relayed
 //! WebSockets.
 
-mod owner_side;
 mod splice;
 
 use std::net::SocketAddr;
@@ -35,12 +34,15 @@ use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use tracing::debug;
 
+use super::connection::connection_registry::ConnectionHandle;
 use super::http::body::RequestBody;
-use super::http::stream::http_stream::HttpStream;
+use super::http::stream::{HttpStream, Stream, StreamSource};
+use super::polling::PollingCommand;
+use super::shutdown::end_relayed;
 use super::{Transport, websocket};
 use crate::engineio::{EngineConfig, Sid};
 use crate::metrics::Counter;
-use crate::peers::{OpenError, StopNotifier, Tunnel, Tunnels};
+use crate::peers::{Accepted, OpenError, StopNotifier, Tunnel, Tunnels};
 use crate::{engineio, metrics};
 use splice::Splice;
 
@@ -238,6 +240,48 @@ impl Transport {
         };
         let left = tokio::time::timeout(LEAVE_TIMEOUT, left);
         self.connections.phases.until_cut_off(left).await;
+    }
+}
+
+/// Serves the streams that other nodes relay to this node, which owns their connections.
+impl Transport {
+    /// Begins to relay requests to the owners of their connections, and to serve the requests that
+    /// other nodes relay.
+    pub fn relay_through(self: &Arc<Self>, tunnels: Tunnels) {
+        if self.tunnels.set(tunnels.clone()).is_ok() {
+            self.tasks.spawn(Arc::clone(self).serve_tunnels(tunnels));
+        }
+    }
+
+    async fn serve_tunnels(self: Arc<Self>, tunnels: Tunnels) {
+        while let Some(Some(accepted)) =
+            self.stop_accepting.run_until_cancelled(tunnels.accept()).await
+        {
+            let Accepted { mut tunnel, sid, client } = accepted;
+            let transport = Arc::clone(&self);
+            tunnel.on_stopping(move || transport.handle_relay_stopping(sid));
+            let served = Arc::clone(&self).serve_http(
+                Stream::boxed(tunnel),
+                client,
+                StreamSource::RelayingNode,
+            );
+            self.tasks.spawn(served);
+        }
+        tunnels.close().await;
+    }
+
+    /// The node that relays requests of this connection is stopping. An open poll is answered, so
+    /// that the next one comes through another node. A WebSocket must be closed.
+    fn handle_relay_stopping(&self, sid: Sid) {
+        let Some(ConnectionHandle { outbox, commands }) = self.connections.get(sid) else { return };
+        if let Some(commands) = commands {
+            // If the command queue is full, the connection answers its polls anyway.
+            let _ = commands.try_send(PollingCommand::EndPoll);
+        } else {
+            debug!(%sid, "the node that relays this websocket is stopping");
+            let ending = async move { end_relayed(&outbox).await };
+            self.tasks.spawn(self.stop_accepting.clone().run_until_cancelled_owned(ending));
+        }
     }
 }
 

@@ -25,8 +25,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Control
 use crate::adapter::{Encoded, Outbox};
 use crate::engineio::{Encoding, Packet};
 
-use super::http::stream::Stream;
-use super::http::stream::http_stream::HttpStream;
+use super::http::stream::{HttpStream, Stream};
 use frames::{FrameReader, FrameWriter, Scratch, close_content};
 
 /// An open WebSocket. While it is idle, it holds no buffer.

@@ -6,7 +6,7 @@ use crate::engineio::{CloseCause, CloseReason};
 
 /// How far a connection has come. The stage only moves forward.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::transport::connection) enum ConnectionStage {
+pub(super) enum ConnectionStage {
     Open,
     /// The end is decided, and the task will call `end` next.
     Ending(CloseCause, EndMode),
@@ -26,18 +26,18 @@ impl ConnectionStage {
         }
     }
 
-    pub(in crate::transport::connection) fn takes_input(self) -> bool {
+    pub(super) fn takes_input(self) -> bool {
         matches!(self, Self::Open | Self::LastInput)
     }
 
-    pub(in crate::transport::connection) fn is_ended_by_close_packet(self) -> bool {
+    pub(super) fn is_ended_by_close_packet(self) -> bool {
         matches!(self, Self::Ending(CloseCause::ClosePacket, _))
     }
 }
 
 /// What happens to the packets that are under way when a connection ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::transport::connection) enum EndMode {
+pub(super) enum EndMode {
     /// The queued packets are dropped.
     Abort,
     /// The client gets its queued packets. Its input is ignored.

@@ -1,8 +1,49 @@
-//! A short delay between the answer to a CONNECT and the packets that follow it.
+//! The timer of a connection, and the short delay that follows the answer to a CONNECT.
 
+use std::pin::Pin;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep};
+
+/// A timer that is rarely set. Most deadlines move to a later time before they are reached. So the
+/// timer is set again only when a deadline moves to an earlier time, or when the timer fires too
+/// early.
+pub(super) struct Timer {
+    sleep: Pin<Box<Sleep>>,
+    /// The timer will wake the task, and need not be polled before it has fired.
+    is_armed: bool,
+}
+
+impl Timer {
+    pub(super) fn new(deadline: Instant) -> Self {
+        Self { sleep: Box::pin(tokio::time::sleep_until(deadline)), is_armed: false }
+    }
+
+    /// Ready once `deadline` has come. Only one task may poll the timer: a later poll by another
+    /// task does not change which task is woken.
+    pub(super) fn poll(&mut self, context: &mut Context<'_>, deadline: Instant) -> Poll<()> {
+        if deadline < self.sleep.deadline() {
+            self.reset(deadline);
+        }
+        if self.is_armed && !self.sleep.is_elapsed() {
+            return Poll::Pending;
+        }
+        while self.sleep.as_mut().poll(context).is_ready() {
+            if deadline <= self.sleep.deadline() {
+                return Poll::Ready(());
+            }
+            self.reset(deadline);
+        }
+        self.is_armed = true;
+        Poll::Pending
+    }
+
+    fn reset(&mut self, deadline: Instant) {
+        self.sleep.as_mut().reset(deadline);
+        self.is_armed = false;
+    }
+}
 
 /// Some clients, such as those of the official test suites, wait for one packet and only then
 /// begin to wait for the next. They lose the second packet if both arrive in the same read.
@@ -56,7 +97,23 @@ impl PostConnectDelay {
 
 #[cfg(test)]
 mod tests {
+    use std::future::poll_fn;
+
     use super::*;
+
+    #[tokio::test]
+    async fn timer_fires_at_the_last_deadline_it_was_given() {
+        let start = Instant::now();
+        let millis = |millis| start + Duration::from_millis(millis);
+        let mut timer = Timer::new(millis(5));
+        poll_fn(|context| timer.poll(context, millis(20))).await;
+        assert!(Instant::now() >= millis(20), "it was set too early, and is set again");
+
+        let mut timer = Timer::new(start + Duration::from_secs(3600));
+        poll_fn(|context| timer.poll(context, millis(30))).await;
+        let fired = Instant::now();
+        assert!(fired >= millis(30) && fired < start + Duration::from_secs(600));
+    }
 
     #[test]
     fn queued_packets_wait_until_the_delay_is_over() {

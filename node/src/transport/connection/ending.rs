@@ -1,0 +1,340 @@
+//! Ends a connection.
+//!
+//! 1. Every cause goes to [`ConnectionTask::end_because`]. `end_rules.rs` decides what happens to
+//!    the packets that are under way.
+//! 2. [`ConnectionTask::end`] logs and counts the reason, closes the outbox and tells the handler.
+//!    If the node stops, `handle_last_input` first handles the last input.
+//! 3. `end_websocket` or `end_polling` closes the transport.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use tokio::time::{Instant, timeout_at};
+use tracing::{Level, event};
+
+use super::connection_registry::RegistryGuard;
+use super::end_rules::{ConnectionStage, EndMode, OpenWork, close_code};
+use super::{ActiveTransport, ConnectionTask, Wake};
+use crate::adapter::{Encoded, Outbox};
+use crate::engineio::{CloseCause, CloseReason, DISCONNECTS_TARGET, Packet, ServerCause};
+use crate::metrics;
+use crate::state::SocketId;
+use crate::transport::connection_handler::Handshake;
+use crate::transport::polling::last_poll::{LastPoll, LastPollStep};
+use crate::transport::polling::{Polling, PollingCommand, PollingEvent, PostAnswer};
+use crate::transport::shutdown::ShutdownPhases;
+use crate::transport::websocket::{CLOSE_TIMEOUT, WebSocket, encoded};
+
+/// A client closes its connection by a POST. Clients always keep a poll open, but that poll may
+/// arrive after the POST. This is how long the POST waits for it. The official server has one
+/// thread, and so sees both requests in order.
+const POLL_GRACE: Duration = Duration::from_millis(200);
+
+/// How long a client may take to fetch its queued packets.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A connection can have thousands of sockets. The line names this many.
+const MAX_SOCKETS: usize = 8;
+
+impl ConnectionTask {
+    /// Stops the input, and makes the task end the connection. Only the first cause counts.
+    pub(super) fn end_because(&mut self, cause: impl Into<CloseCause>) {
+        // The core may have found a cause whose output the task has not handled yet.
+        let cause = self.core.close_cause().unwrap_or_else(|| cause.into());
+        let mode = EndMode::of(cause, self.outbox.is_asked_to_end());
+        if mode == EndMode::Abort {
+            // The core then ignores the remaining packets of a POST.
+            self.core.close_because(cause);
+        }
+        self.stage = self.stage.after(cause, mode);
+    }
+
+    /// The last step of every connection.
+    pub(super) async fn end(mut self: Box<Self>, cause: CloseCause, mode: EndMode) {
+        let reason = cause.reason();
+        if cause.concerns_operator() {
+            // The log may show the sid at level `info`, so requests must not be able to use it any
+            // more. These causes abort the connection, which therefore needs no further poll.
+            self.registration.unregister();
+        }
+        self.log_close(cause);
+        metrics::connection_closed(reason.as_str());
+        // From now on the outbox drops new packets. The queued ones stay in it.
+        self.outbox.close(reason);
+        if mode == EndMode::LastInput {
+            self.stage = ConnectionStage::LastInput;
+            self.handle_last_input().await;
+        }
+        self.stage = ConnectionStage::Closed;
+        self.call_handler(|handler| handler.handle_close(reason));
+        let Self { transport, outbox, registration, handler, .. } = *self;
+        drop(handler);
+        match transport {
+            ActiveTransport::Polling(polling) => {
+                end_polling(polling, &outbox, registration, reason, mode).await;
+            }
+            ActiveTransport::WebSocket(websocket) => {
+                let phases = registration.phases();
+                let _flushing = registration.into_flushing(&outbox);
+                phases.until_cut_off(end_websocket(websocket, &outbox, cause, mode)).await;
+            }
+        }
+    }
+
+    /// Writes the log line `connection closed`, which `docs/disconnects.md` explains.
+    fn log_close(&self, cause: CloseCause) {
+        // The level of an event must be a constant.
+        macro_rules! log_at {
+            ($level:expr) => {
+                event!(
+                    target: DISCONNECTS_TARGET,
+                    $level,
+                    sid = %self.registration.sid(),
+                    reason = %cause.reason(),
+                    %cause,
+                    sockets = %self.logged_sockets(),
+                    address = self.handler.handshake().map(|handshake| display(handshake.address)),
+                    transport = %self.transport.kind().as_str(),
+                    age = self.handler.handshake().map(|handshake| debug(age(handshake))),
+                    "connection closed"
+                )
+            };
+        }
+        if cause.concerns_operator() && self.registration.may_report_close(Instant::now()) {
+            log_at!(Level::INFO);
+        } else {
+            log_at!(Level::DEBUG);
+        }
+    }
+
+    fn logged_sockets(&self) -> String {
+        let sockets = self.handler.socket_ids();
+        let ids: Vec<_> = sockets.iter().take(MAX_SOCKETS).map(SocketId::as_str).collect();
+        ids.join(",")
+    }
+}
+
+/// Ends the connections of a node that stops, each when its client has all its acks.
+///
+/// A connection that is asked to end works as before until no ack is due and there is nothing to
+/// read or write. Then the client learns of the end:
+///
+/// - A polling client gets the close packet in a payload without other packets. If no poll is
+///   open, the node waits for the next one (`polling/last_poll.rs`): two seconds, unless its port
+///   is closed already.
+/// - A WebSocket gets a close frame. The node still handles what the client sent before it saw
+///   that frame.
+/// - A client that may recover its sockets is an exception: its sockets are detached before the
+///   close frame is written, so that another node finds them free. What the client sends at that
+///   moment is lost.
+impl ConnectionTask {
+    /// Whether the connection can end now, provided that there is nothing to read or to write.
+    pub(super) fn may_end(&self) -> bool {
+        self.outbox.is_asked_to_end() && self.open_work().allows_end()
+    }
+
+    fn open_work(&self) -> OpenWork {
+        let is_transport_busy = match &self.transport {
+            ActiveTransport::Polling(polling) => polling.has_post() || polling.probe.is_some(),
+            ActiveTransport::WebSocket(websocket) => websocket.is_stalled(),
+        };
+        OpenWork {
+            has_unanswered: !self.outbox.is_all_answered() || self.handler.holds_messages(),
+            is_transferring: is_transport_busy || self.post_connect_delay.deadline().is_some(),
+            has_unread_input: self.is_websocket() && self.outbox.is_input_paused(),
+            is_overdue: self.outbox.is_overdue(),
+        }
+    }
+
+    /// Why the connection was asked to end.
+    pub(super) fn drain_cause(&self) -> ServerCause {
+        if self.registration.phases().is_draining() {
+            ServerCause::Drained
+        } else {
+            ServerCause::RelayDrained
+        }
+    }
+
+    /// Handles what the client still sends before it learns of the end.
+    ///
+    /// If the client may recover its sockets, this function leaves the WebSocket open: the close
+    /// frame must follow after the sockets are detached.
+    async fn handle_last_input(&mut self) {
+        self.await_last_poll().await;
+        // The client may have upgraded instead of polling.
+        if self.is_websocket() && self.stage.takes_input() && !self.handler.may_recover() {
+            self.close_and_read().await;
+        }
+    }
+
+    /// Serves a polling client until a poll is open for the close packet, or until it upgrades.
+    async fn await_last_poll(&mut self) {
+        let phases = self.registration.phases();
+        let mut last_poll = LastPoll::new(phases.last_poll_timeout(), Instant::now());
+        while self.stage.takes_input()
+            && let ActiveTransport::Polling(polling) = &self.transport
+        {
+            let queued = polling.pending.len() + self.outbox.queued_packets();
+            match last_poll.next_step(polling.has_poll(), queued, Instant::now()) {
+                LastPollStep::Close => return,
+                LastPollStep::SendQueued => self.answer_poll(),
+                LastPollStep::WaitUntil(deadline) => match self.next_input(&phases, deadline).await
+                {
+                    Some(Wake::Requests(PollingEvent::Command(PollingCommand::Poll(answer)))) => {
+                        self.open_http_poll(answer)
+                    }
+                    Some(Wake::Requests(event)) => self.handle_polling_event(event),
+                    Some(Wake::Received(Ok(received))) => self.handle_received(received),
+                    Some(Wake::Received(Err(error))) => self.handle_stream_lost(Some(&error)),
+                    _ => return,
+                },
+            }
+            self.handle_outputs();
+        }
+    }
+
+    /// Returns `None` at `deadline`, or when the node cuts off its clients.
+    async fn next_input(&mut self, phases: &ShutdownPhases, deadline: Instant) -> Option<Wake> {
+        let input = timeout_at(deadline, poll_fn(|context| self.poll_transport(context)));
+        phases.until_cut_off(input).await?.ok()
+    }
+
+    /// Writes the close frame, and handles what the client sends before its own close frame. Acks
+    /// cannot reach the client any more.
+    async fn close_and_read(&mut self) {
+        let ActiveTransport::WebSocket(websocket) = &mut self.transport else { return };
+        let phases = self.registration.phases();
+        let flush_by = Instant::now() + FLUSH_TIMEOUT;
+        let outbox = &self.outbox;
+        let finished = async {
+            websocket.flush_outbox(outbox, flush_by).await && websocket.finish(None, flush_by).await
+        };
+        if phases.until_cut_off(finished).await != Some(true) {
+            return;
+        }
+        let until = Instant::now() + CLOSE_TIMEOUT;
+        while self.stage.takes_input() {
+            let Some(Wake::Received(Ok(received))) = self.next_input(&phases, until).await else {
+                return;
+            };
+            self.handle_received(received);
+            self.handle_outputs();
+        }
+    }
+}
+
+async fn end_websocket(
+    mut websocket: WebSocket,
+    outbox: &Outbox,
+    cause: CloseCause,
+    mode: EndMode,
+) {
+    let flush_by = Instant::now() + FLUSH_TIMEOUT;
+    let can_close = match mode {
+        EndMode::Abort => {
+            outbox.take_pending(&mut VecDeque::new());
+            outbox.mark_writable(false);
+            !websocket.is_stalled()
+        }
+        EndMode::Flush | EndMode::LastInput => websocket.flush_outbox(outbox, flush_by).await,
+    };
+    if can_close { websocket.close(close_code(cause), flush_by).await } else { websocket.abort() }
+}
+
+/// Answers the last poll with a close packet, or with a noop if the client itself has closed.
+async fn end_polling(
+    mut polling: Box<Polling>,
+    outbox: &Outbox,
+    registration: RegistryGuard,
+    reason: CloseReason,
+    mode: EndMode,
+) {
+    drop(polling.take_probe());
+    let mut queued = std::mem::take(&mut polling.pending);
+    let mut pushed = VecDeque::new();
+    outbox.take_pending(&mut pushed);
+    queued.extend(pushed);
+    match mode {
+        EndMode::Abort => {
+            queued.clear();
+            let is_client_close = reason == CloseReason::TransportClose;
+            if let Some(post) = polling.take_post().filter(|_| is_client_close) {
+                let _ = tokio::time::timeout(POLL_GRACE, next_http_poll(&mut polling)).await;
+                drop(registration);
+                polling.answer_poll(queued, Some(&encoded(&Packet::Noop)), Instant::now());
+                let _ = post.answer.send(PostAnswer::Taken);
+                return;
+            }
+        }
+        EndMode::Flush => {
+            polling.answer_post(PostAnswer::Taken);
+            let phases = registration.phases();
+            let is_shutdown = reason == CloseReason::ServerShutdown;
+            let timeout = if is_shutdown { phases.last_poll_timeout() } else { FLUSH_TIMEOUT };
+            let flushed = flush_polling(&mut polling, outbox, &mut queued, timeout);
+            let flushed = outbox.until_discarded(flushed);
+            phases.until_cut_off(phases.until_polling_ends(flushed)).await;
+        }
+        // `handle_last_input` has waited for the polls already.
+        EndMode::LastInput => queued.clear(),
+    }
+    drop(registration);
+    let close = encoded(&Packet::Close);
+    polling.answer_poll(queued, Some(&close), Instant::now());
+}
+
+/// Sends the queued packets, and waits until a poll is open for the close packet.
+async fn flush_polling(
+    polling: &mut Polling,
+    outbox: &Outbox,
+    queued: &mut VecDeque<Arc<Encoded>>,
+    timeout: Duration,
+) {
+    if polling.has_poll() && queued.is_empty() {
+        return;
+    }
+    let mut last_poll = LastPoll::new(timeout, Instant::now());
+    loop {
+        let now = Instant::now();
+        match last_poll.next_step(polling.has_poll(), queued.len(), now) {
+            LastPollStep::SendQueued => {
+                polling.answer_poll(std::mem::take(queued), None, now);
+                outbox.mark_writable(false);
+            }
+            LastPollStep::WaitUntil(deadline) => {
+                if timeout_at(deadline, next_http_poll(polling)).await.is_err() {
+                    return;
+                }
+            }
+            // A poll that had to be awaited gets a noop before the close packet, as with the
+            // official server.
+            LastPollStep::Close => return queued.push_back(encoded(&Packet::Noop)),
+        }
+    }
+}
+
+/// Waits for a poll. The client may also post, because it does not know yet that the connection
+/// has ended.
+async fn next_http_poll(polling: &mut Polling) {
+    while !polling.has_poll() {
+        match poll_fn(|context| polling.poll_event(context, true)).await {
+            PollingEvent::Command(PollingCommand::Poll(answer)) => polling.open_http_poll(answer),
+            PollingEvent::Command(PollingCommand::Post(post)) => {
+                polling.open_post(post);
+                polling.answer_post(PostAnswer::Taken);
+            }
+            PollingEvent::Command(PollingCommand::WebSocket(_) | PollingCommand::EndPoll)
+            | PollingEvent::PostBody(_)
+            | PollingEvent::PollAborted
+            | PollingEvent::NewProbe(_) => {}
+        }
+    }
+}
+
+/// The time since the handshake, in whole milliseconds.
+fn age(handshake: &Handshake) -> Duration {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    Duration::from_millis((now.as_millis() as u64).saturating_sub(handshake.issued_ms))
+}
