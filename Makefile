@@ -196,7 +196,7 @@ sim-build:
 sim-run:
 	FLOTILLA_SIMULATE=$(CURDIR)/$(SIMULATE) $(TEST) --test 'sim*'
 
-client-test: programs $(JS_INSTALLED) ## Official and raw clients against real clusters.
+client-test: programs $(JS_INSTALLED) $(PY_INSTALLED) $(CHROMIUM) $(HAPROXY) ## Official and raw clients against real clusters.
 	$(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent client
 	$(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent raw
 	$(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent grpc
@@ -304,6 +304,10 @@ bench: build ## Starts a cluster with the local settings and measures deliveries
 bench-push: build $(JS_INSTALLED) ## CPU time of a publish by HTTP, beside nchan, and of a connect with a token.
 	@command -v wrk > /dev/null && [ -f /usr/lib/nginx/modules/ngx_nchan_module.so ] || $(call debian,wrk nginx libnginx-mod-nchan)
 	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/push/benchmark.mjs
+
+.PHONY: bench-compression
+bench-compression: build $(JS_INSTALLED) ## CPU time, bytes and memory with compressed WebSocket messages, beside the official server.
+	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/options/compression-benchmark.mjs
 
 # A separate package, like rust-client.
 .PHONY: compare

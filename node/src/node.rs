@@ -154,6 +154,10 @@ impl Node {
             tasks.clone(),
             stop_accepting.clone(),
         );
+        if let Some(compression) = full.websocket_compression {
+            transport.compress_websockets(compression);
+        }
+        transport.expect_proxy_protocol(full.proxy_protocol.clone());
         io.set_transport(&transport);
         let gateway = ports.workers.map(|port| {
             built_in_apps::start_gateway(&io, &full, port, &addresses, client_tls.clone())

@@ -1,11 +1,16 @@
-//! Tests `compress(false)`: which responses to polls are compressed, on one node and across nodes.
+//! Tests `compress(false)`: which responses to polls and which WebSocket messages are compressed,
+//! on one node and across nodes.
 
 use std::net::SocketAddr;
 
+use flate2::{Decompress, FlushDecompress};
+use flotilla::config::{CompressionConfig, FullConfig};
 use flotilla::server::{Ack, Io, Operator};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
 
 use crate::common::roaming::{self, Roamer};
-use crate::common::{TestNode, start, start_three, until};
+use crate::common::{PATIENCE, TestNode, start, start_full, start_three, until};
 
 /// A text that is longer than the threshold for compression.
 fn long() -> String {
@@ -78,6 +83,91 @@ async fn opting_out_of_compression_applies_on_other_nodes() {
             operator.compress(compress).emit("long", &long()).await.unwrap();
             let (is_compressed, _) = poll(&roamer, address(entry)).await;
             assert_eq!(is_compressed, compress);
+        }
+    }
+}
+
+/// A WebSocket that offers `permessage-deflate`, which tungstenite's client does not know.
+struct DeflateClient(BufReader<TcpStream>);
+
+impl DeflateClient {
+    /// Upgrades a connection through `node`.
+    async fn upgrade(roamer: &Roamer, node: SocketAddr) -> Self {
+        let mut stream = BufReader::new(TcpStream::connect(node).await.unwrap());
+        let head = roamer.head("GET").replace("polling", "websocket")
+            + "Host: test\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
+               Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\
+               Sec-WebSocket-Extensions: permessage-deflate\r\n\r\n";
+        stream.write_all(head.as_bytes()).await.unwrap();
+        let mut response = String::new();
+        while !response.ends_with("\r\n\r\n") {
+            assert_ne!(stream.read_line(&mut response).await.unwrap(), 0, "{response}");
+        }
+        let mut client = Self(stream);
+        client.send("2probe").await;
+        assert_eq!(client.next().await, (false, "3probe".to_owned()));
+        client.send("5").await;
+        client
+    }
+
+    async fn send(&mut self, text: &str) {
+        let frame = [&[0x81, 0x80 | text.len() as u8, 0, 0, 0, 0], text.as_bytes()].concat();
+        self.0.write_all(&frame).await.unwrap();
+    }
+
+    /// Whether the next message is compressed, and its text. Skips pings.
+    async fn next(&mut self) -> (bool, String) {
+        loop {
+            let first = tokio::time::timeout(PATIENCE, self.0.read_u8()).await.unwrap().unwrap();
+            let len = match self.0.read_u8().await.unwrap() {
+                126 => self.0.read_u16().await.unwrap(),
+                len => len.into(),
+            };
+            let mut content = vec![0; len.into()];
+            self.0.read_exact(&mut content).await.unwrap();
+            let is_compressed = first & 0x40 != 0;
+            if is_compressed {
+                let input = [&content[..], b"\0\0\xff\xff"].concat();
+                content = Vec::with_capacity(1 << 16);
+                let mut inflater = Decompress::new(false);
+                inflater.decompress_vec(&input, &mut content, FlushDecompress::Sync).unwrap();
+            }
+            if content != b"2" {
+                return (is_compressed, String::from_utf8(content).unwrap());
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn owner_of_a_websocket_compresses_long_packets_unless_they_opt_out() {
+    let register = |io: &Io| drop(io.of("/"));
+    let compress = |config: &mut FullConfig| {
+        config.websocket_compression = Some(CompressionConfig::default());
+    };
+    let on = start_full("n1", Vec::new(), compress, register).await;
+    let seeds = vec![on.node.addresses().cluster.to_string()];
+    let join = |config: &mut FullConfig| config.base.cluster.bootstrap_expect = 3;
+    let off = start_full("n2", seeds, join, register).await;
+    let mut clients = Vec::new();
+    for (owner, entry) in [(&on, &off), (&off, &on)] {
+        until("the link", async || (entry.node.peers_up() == 1).then_some(())).await;
+        let roamer = Roamer::open(address(owner)).await;
+        roamer.connect([address(owner); 2]).await;
+        clients.push(DeflateClient::upgrade(&roamer, address(entry)).await);
+    }
+    for sender in [&on, &off] {
+        let io = sender.io();
+        until("both sockets", async || (io.fetch_sockets().len() == 2).then_some(())).await;
+        for (text, wish, is_compressed) in
+            [(long(), true, true), (long(), false, false), ("x".repeat(1000), true, false)]
+        {
+            for operator in [io.operator(), io.direct()] {
+                operator.compress(wish).emit("news", &text).await.unwrap();
+                let packet = format!(r#"42["news","{text}"]"#);
+                assert_eq!(clients[0].next().await, (is_compressed, packet.clone()));
+                assert_eq!(clients[1].next().await, (false, packet));
+            }
         }
     }
 }

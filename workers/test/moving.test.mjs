@@ -199,6 +199,7 @@ test("options that differ are printed as TOML, and a node with this TOML agrees 
     cors: { origin: ["https://a.test", /\.b\.test$/i], methods: "GET,POST", credentials: true, maxAge: 60 },
     cookie: { name: "route", sameSite: true },
     httpCompression: { threshold: 2048 },
+    perMessageDeflate: { threshold: 512, zlibDeflateOptions: { level: 3 } },
     transports: ["websocket"],
     pingInterval: 10_000,
     pingTimeout: 20_000,
@@ -233,6 +234,22 @@ test("options in another form than the node's settings, or at their defaults, ar
   };
   assert.equal(differingSettings(options, ["/"], settings), "");
   assert.match(differingSettings({ cors: { origin() {} } }, ["/"], settings), /^# cors is a function/m);
+});
+
+test("compress(false) reaches WebSockets, also through the application's port", async (t) => {
+  const compressing = await startCluster(t, 1, { "engine.websocket_compression": true });
+  const io = await serveAny(t, compressing, { perMessageDeflate: true });
+  const [client, socket] = await connected(t, io, io.url);
+  const stream = client.io.engine.transport.ws._socket;
+  const text = "so it goes, ".repeat(500);
+  for (const sender of [socket, io]) {
+    for (const wish of [false, true]) {
+      const before = stream.bytesRead;
+      sender.compress(wish).emit("news", text);
+      assert.equal(await next(client, "news"), text);
+      assert.equal(stream.bytesRead - before < text.length, wish);
+    }
+  }
 });
 
 test("an HTTP/2 server passes polling on", async (t) => {

@@ -17,10 +17,10 @@ const MODES = {
 };
 
 /** Starts HAProxy before `nodes`, with its files in `directory`; resolves to `{url, stop}` once it takes clients. */
-export async function startBalancer(mode, nodes, directory) {
+export async function startBalancer(mode, nodes, directory, serverOptions = "") {
   const port = await freePort();
   const file = join(directory, `haproxy-${mode}.cfg`);
-  await writeFile(file, configuration(MODES[mode], port, nodes));
+  await writeFile(file, configuration(MODES[mode], port, nodes, serverOptions));
   const child = spawn(HAPROXY, ["-db", "-f", file], { stdio: "inherit" });
   const ended = new Promise((resolve) => child.on("exit", resolve));
   let failure;
@@ -38,8 +38,8 @@ export async function startBalancer(mode, nodes, directory) {
   };
 }
 
-function configuration(mode, port, nodes) {
-  const servers = nodes.map((node) => `  server ${node.id} ${new URL(node.url).host}`);
+function configuration(mode, port, nodes, serverOptions) {
+  const servers = nodes.map((node) => `  server ${node.id} ${new URL(node.url).host} ${serverOptions}`);
   return `defaults
   ${mode}
   timeout connect 5s

@@ -38,6 +38,7 @@ pub use namespace::Adapter;
 pub(crate) use namespace::joins::MAX_ROOM_NAME_BYTES;
 pub use namespace::new_sockets::ConnectSession;
 pub use node_messages::questions::{InboundQuestion, Reply};
+pub(crate) use packets::deflated_frames::Deflate;
 pub use packets::emit_flags::{DeliveryMode, EmitFlags};
 pub use packets::encoded::Encoded;
 pub use packets::encoder::Encoder;

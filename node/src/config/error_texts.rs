@@ -41,7 +41,7 @@ pub(super) fn problem(key: &str, kind: &Kind) -> String {
     match kind {
         Kind::UnknownField(_, expected) => {
             let section = key.rsplit_once('.').map_or("", |(section, _)| section);
-            let keys = [*expected, options::keys_of(section)].concat();
+            let keys = [*expected, &options::keys_of(section)].concat();
             format!("unknown key; there are {}", keys.join(", "))
         }
         Kind::UnknownVariant(found, expected) => {

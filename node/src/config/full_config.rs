@@ -7,6 +7,7 @@ use serde::Deserialize;
 use super::setting_checks::{SettingProblem, require};
 use super::{App, Args, AuthConfig, Config, Placement, PushConfig};
 use super::{ConfigError, sources};
+use crate::engineio::{CompressionConfig, TrustProxy, switch};
 use crate::server::DEFAULT_TOTAL_BYTES;
 
 /// All settings of a node: a [`Config`], and the settings that it cannot get without breaking
@@ -23,6 +24,11 @@ pub struct FullConfig {
     pub placement: Option<Placement>,
     /// The setting `session.max_total_bytes`.
     pub max_session_total_bytes: u64,
+    /// The setting `engine.websocket_compression`.
+    pub websocket_compression: Option<CompressionConfig>,
+    /// The setting `listen.proxy_protocol`: the proxies that must send a header of the PROXY
+    /// protocol.
+    pub proxy_protocol: TrustProxy,
 }
 
 /// These settings as the file has them.
@@ -33,6 +39,21 @@ pub(super) struct NewerKeys {
     pub(super) auth: AuthConfig,
     pub(super) gateway: GatewayKeys,
     pub(super) session: SessionKeys,
+    pub(super) engine: EngineKeys,
+    pub(super) listen: ListenKeys,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct EngineKeys {
+    #[serde(deserialize_with = "switch")]
+    websocket_compression: Option<CompressionConfig>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct ListenKeys {
+    proxy_protocol: TrustProxy,
 }
 
 #[derive(Default, Deserialize)]
@@ -67,9 +88,19 @@ impl Default for FullConfig {
 
 impl FullConfig {
     pub(super) fn new(base: Config, has_push_app: bool, newer: NewerKeys) -> Self {
-        let NewerKeys { push, auth, gateway: GatewayKeys { placement }, session } = newer;
+        let NewerKeys { push, auth, gateway: GatewayKeys { placement }, session, engine, listen } =
+            newer;
         let max_session_total_bytes = session.max_total_bytes.unwrap_or(DEFAULT_TOTAL_BYTES);
-        Self { base, has_push_app, push, auth, placement, max_session_total_bytes }
+        Self {
+            base,
+            has_push_app,
+            push,
+            auth,
+            placement,
+            max_session_total_bytes,
+            websocket_compression: engine.websocket_compression,
+            proxy_protocol: listen.proxy_protocol,
+        }
     }
 
     /// Loads the settings of this process, from the same sources as [`Config::load`].
@@ -90,6 +121,8 @@ impl FullConfig {
             ("apps", self.has_push_app),
             ("gateway.placement", self.placement.is_some()),
             ("session.max_total_bytes", self.max_session_total_bytes != DEFAULT_TOTAL_BYTES),
+            ("engine.websocket_compression", self.websocket_compression.is_some()),
+            ("listen.proxy_protocol", self.proxy_protocol != TrustProxy::Nobody),
         ];
         keys.into_iter().find_map(|(key, is_set)| is_set.then_some(key))
     }
@@ -119,6 +152,8 @@ impl FullConfig {
             "gateway.placement",
             "needs the application gateway",
         )?;
+        let is_level = self.websocket_compression.is_none_or(|it| (1..=9).contains(&it.level));
+        require(is_level, "engine.websocket_compression.level", "must be from 1 to 9")?;
         let is_enough = self.max_session_total_bytes >= 1 << 20;
         require(is_enough, "session.max_total_bytes", "must be at least 1048576")
     }

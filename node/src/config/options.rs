@@ -21,8 +21,13 @@ type Keys = [(&'static str, &'static [&'static str])];
 pub(super) const OPTION_KEYS: &Keys = &[("listen", &["keep_alive", "tls"]), ("admin", &["token"])];
 
 /// The keys that only a `FullConfig` has.
-pub(super) const NEWER_KEYS: &Keys =
-    &[("", &["push", "auth"]), ("gateway", &["placement"]), ("session", &["max_total_bytes"])];
+pub(super) const NEWER_KEYS: &Keys = &[
+    ("", &["push", "auth"]),
+    ("engine", &["websocket_compression"]),
+    ("listen", &["proxy_protocol"]),
+    ("gateway", &["placement"]),
+    ("session", &["max_total_bytes"]),
+];
 
 /// The settings of the client port, beyond its address.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -83,7 +88,7 @@ pub(super) fn take_push_app(settings: &mut Value) -> bool {
 }
 
 /// The keys that [`take`] removes from a section, for the error about an unknown key.
-pub(super) fn keys_of(section: &str) -> &'static [&'static str] {
-    let mut all = OPTION_KEYS.iter().chain(NEWER_KEYS);
-    all.find(|(name, _)| *name == section).map_or(&[], |(_, keys)| *keys)
+pub(super) fn keys_of(section: &str) -> Vec<&'static str> {
+    let all = OPTION_KEYS.iter().chain(NEWER_KEYS);
+    all.filter(|(name, _)| *name == section).flat_map(|(_, keys)| keys.iter().copied()).collect()
 }

@@ -77,6 +77,8 @@ const NUMBERS: &[&str] = &[
     "engine.http_compression.level",
     "engine.http_compression.threshold_bytes",
     "engine.max_payload_bytes",
+    "engine.websocket_compression.level",
+    "engine.websocket_compression.threshold_bytes",
     "limits.address_rate",
     "limits.connection_rate",
     "limits.event_rate",
@@ -176,6 +178,7 @@ const SECTIONS: &[&str] = &[
     "engine.cookie",
     "engine.cors",
     "engine.http_compression",
+    "engine.websocket_compression",
     "limits",
     "listen",
     "log",
@@ -230,7 +233,10 @@ fn value_of_another_type_is_refused_in_words_for_operators() {
         of(SECTIONS, &["0", "-1", "1.5", "\"\"", "\"on\""]),
         of(&["cluster.secret"], &["0", "1.5", "true", "\"\"", "{}", "[1]", "[\"short\"]"]),
         of(&["node.name"], &["1.5", "true", "\"\"", "\"two words\"", "[]", "{}"]),
-        of(&["engine.trust_proxy"], &["0", "\"\"", "\"balancer\"", "[1]", "{}"]),
+        of(
+            &["engine.trust_proxy", "listen.proxy_protocol"],
+            &["0", "\"\"", "\"balancer\"", "[1]", "{}"],
+        ),
         of(&["engine.cors_origins"], &["0", "true", "[1]", "{}"]),
         of(&["engine.cors.origin"], &["0", "{}", "[1]"]),
     ];
@@ -257,8 +263,14 @@ fn every_documented_key_is_tried() {
         .map(|key| key.replace("<name>", "/"))
         .collect();
     assert!(keys.len() > 50, "{keys:?}");
-    let others =
-        ["cluster.secret", "engine.cors_origins", "engine.trust_proxy", "node.name"].as_slice();
+    let others = [
+        "cluster.secret",
+        "engine.cors_origins",
+        "engine.trust_proxy",
+        "listen.proxy_protocol",
+        "node.name",
+    ]
+    .as_slice();
     let tried = [SWITCHES, DURATIONS, NUMBERS, WORDS, ADDRESSES, TEXTS, LISTS, SECTIONS, others];
     let tried = tried.concat();
     for key in &keys {
@@ -375,6 +387,7 @@ const UNUSABLE: &[(&str, &str, &str)] = &[
     ("engine.cookie.path", "\"a\"", "start with a slash"),
     ("engine.cookie.max_age", "\"0s\"", "at least a second"),
     ("engine.http_compression.level", "0", "from 1 to 9"),
+    ("engine.websocket_compression.level", "0", "from 1 to 9"),
     ("engine.trust_proxy", "[\"10.0.0.0/99\"]", "neither an address nor a network"),
     ("socketio.connect_timeout", "\"0s\"", "more than zero"),
     ("socketio.connect_timeout", "\"9999999years\"", "a day"),

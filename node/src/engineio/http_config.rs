@@ -116,11 +116,11 @@ pub enum Origins {
     Listed(Vec<String>),
 }
 
-/// The compression of polling responses, with gzip or deflate as the client accepts.
+/// The compression of polling responses, or that of WebSocket messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct CompressionConfig {
-    /// Shorter bodies are not compressed.
+    /// Shorter bodies or messages are not compressed.
     pub threshold_bytes: usize,
     /// From 1 (fastest) to 9 (smallest).
     pub level: u32,
@@ -238,7 +238,7 @@ pub(crate) fn pattern(origin: &str) -> Option<Result<regex::Regex, regex::Error>
 }
 
 /// Reads a setting that can be `false`, `true` (the defaults) or a table.
-pub(super) fn switch<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
+pub(crate) fn switch<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
 where
     D: Deserializer<'de>,
     T: Deserialize<'de> + Default,

@@ -24,10 +24,10 @@ pub use connection::{Connection, Output, Overlap, UpgradeRefused};
 pub use encoding::{Encoding, Revision};
 pub use handshake::{Request, RequestError, TransportKind, open_packet};
 pub(crate) use handshake::{decode, query_parameter};
-pub(crate) use http_config::pattern as origin_pattern;
 pub use http_config::{
     CompressionConfig, CookieConfig, CookiePriority, CorsConfig, Origins, SameSite,
 };
+pub(crate) use http_config::{pattern as origin_pattern, switch};
 pub use message::Message;
 pub use packet::{Packet, ParseError};
 pub use proxies::TrustProxy;

@@ -11,7 +11,7 @@ use super::start_error::StartError;
 use crate::apps::gateway::{Gateway, NodeDetails};
 use crate::apps::{admin_ui, api, conformance, push, relay};
 use crate::auth::Tokens;
-use crate::config::{App, Config, FullConfig, ParserChoice};
+use crate::config::{App, CompressionConfig, Config, FullConfig, ParserChoice};
 use crate::net::ClientTls;
 use crate::server::Io;
 use crate::transport::{Accept, Pages};
@@ -82,7 +82,7 @@ pub(super) fn pages(config: &Config) -> Result<Pages, StartError> {
 /// Starts the gateway, which accepts workers at `port`.
 pub(super) fn start_gateway(
     io: &Io,
-    FullConfig { base: config, placement, .. }: &FullConfig,
+    FullConfig { base: config, placement, websocket_compression, .. }: &FullConfig,
     port: Port,
     addresses: &Addresses,
     tls: Option<ClientTls>,
@@ -95,7 +95,7 @@ pub(super) fn start_gateway(
         tls,
         lease: config.cluster.lease,
         placement: placement.clone(),
-        settings: settings_for_workers(config),
+        settings: settings_for_workers(config, *websocket_compression),
     };
     let gateway = Gateway::start(io, config.gateway.clone(), details);
     io.cluster().spawn(gateway.clone().accept_workers(port.listener));
@@ -103,7 +103,10 @@ pub(super) fn start_gateway(
 }
 
 /// The settings that Socket.IO has as options of its server. Durations are in milliseconds.
-fn settings_for_workers(config: &Config) -> Value {
+fn settings_for_workers(
+    config: &Config,
+    websocket_compression: Option<CompressionConfig>,
+) -> Value {
     let Config { engine, socketio, .. } = config;
     let millis = |duration: Duration| duration.as_millis() as u64;
     let with_max_age = |mut table: Value, max_age: Option<Duration>| {
@@ -125,6 +128,7 @@ fn settings_for_workers(config: &Config) -> Value {
         "engine.ping_timeout": millis(engine.ping_timeout),
         "engine.transports": engine.transports,
         "engine.upgrade_timeout": millis(engine.upgrade_timeout),
+        "engine.websocket_compression": or_off(websocket_compression.map(|table| json!(table))),
         "socketio.cleanup_empty_child_namespaces": socketio.cleanup_empty_child_namespaces,
         "socketio.connect_timeout": millis(socketio.connect_timeout),
         "socketio.parser": match socketio.parser {

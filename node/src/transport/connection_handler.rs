@@ -114,7 +114,8 @@ pub struct Handshake {
     /// The connection's Engine.IO id.
     pub sid: ByteString,
     /// The client's address: that of the stream, or the one that a trusted proxy reports. If the
-    /// proxy does not report a port, the port is 0. `engineio/proxies.rs` has the rules.
+    /// proxy does not report a port, the port is 0. `engineio/proxies.rs` and
+    /// `http/proxy_protocol.rs` have the rules.
     pub address: SocketAddr,
     /// Whether the client uses TLS: on the node's own port, or as the embedding application or a
     /// trusted proxy reports.

@@ -32,7 +32,7 @@ use tokio_util::task::TaskTracker;
 use tracing::warn;
 
 use crate::adapter::{Encoded, OutboxLimits, OutboxSize};
-use crate::engineio::{CloseReason, EngineConfig, ServerCause};
+use crate::engineio::{CloseReason, CompressionConfig, EngineConfig, ServerCause, TrustProxy};
 use crate::limits::{ConnectionRates, RateLimits};
 use crate::peers::Tunnels;
 use connection::connection_registry::{Connections, disconnect_fullest};
@@ -77,6 +77,10 @@ pub struct Transport {
     keep_alive: OnceLock<Duration>,
     /// Set by [`limit_connections`](Self::limit_connections).
     connection_rates: OnceLock<Mutex<ConnectionRates>>,
+    /// Set by [`compress_websockets`](Self::compress_websockets).
+    websocket_compression: OnceLock<CompressionConfig>,
+    /// Set by [`expect_proxy_protocol`](Self::expect_proxy_protocol).
+    proxy_protocol: OnceLock<TrustProxy>,
     tasks: TaskTracker,
     /// Cancelled when the node closes its port for clients.
     stop_accepting: CancellationToken,
@@ -109,6 +113,8 @@ impl Transport {
             tunnels: OnceLock::new(),
             keep_alive: OnceLock::new(),
             connection_rates: OnceLock::new(),
+            websocket_compression: OnceLock::new(),
+            proxy_protocol: OnceLock::new(),
             tasks,
             stop_accepting,
         })
@@ -118,6 +124,17 @@ impl Transport {
     /// [`KEEP_ALIVE`]. Only the first call has an effect.
     pub fn set_keep_alive(&self, keep_alive: Duration) {
         let _ = self.keep_alive.set(keep_alive);
+    }
+
+    /// Accepts `permessage-deflate` from clients that offer it. Only the first call has an effect.
+    pub(crate) fn compress_websockets(&self, config: CompressionConfig) {
+        let _ = self.websocket_compression.set(config);
+    }
+
+    /// Requires a header of the PROXY protocol from these proxies. Only the first call has an
+    /// effect.
+    pub(crate) fn expect_proxy_protocol(&self, proxies: TrustProxy) {
+        let _ = self.proxy_protocol.set(proxies);
     }
 
     /// Limits how many connections clients may open in a second. Only the first call with a limit

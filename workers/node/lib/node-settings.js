@@ -56,6 +56,10 @@ function cookie(options) {
 const compression = (options) =>
   typeof options === "object" ? { threshold_bytes: options.threshold, level: options.level } : Boolean(options);
 
+/** @param {any} options those of `perMessageDeflate` */
+const deflate = (options) =>
+  compression(options instanceof Object ? { ...options.zlibDeflateOptions, threshold: options.threshold } : options);
+
 /**
  * For each option: its setting, the default of that, and the conversion if it needs one.
  * @type {Record<string, [string, unknown, ((value: any) => unknown)?]>}
@@ -69,6 +73,7 @@ const SETTINGS = {
   cors: ["engine.cors", false, cors],
   httpCompression: ["engine.http_compression", true, compression],
   maxHttpBufferSize: ["engine.max_payload_bytes", 1e6, (bytes) => Math.min(bytes, 2 ** 30)],
+  perMessageDeflate: ["engine.websocket_compression", false, deflate],
   pingInterval: ["engine.ping_interval", 25_000],
   pingTimeout: ["engine.ping_timeout", 20_000],
   transports: [
@@ -97,6 +102,7 @@ const TABLES = {
   },
   http_compression: { threshold_bytes: 1024, level: 6 },
   recovery: { max_age: 120_000, skip_middlewares: true },
+  websocket_compression: { threshold_bytes: 1024, level: 6 },
 };
 
 /** @param {Table} table */

@@ -21,6 +21,6 @@ pub struct EmitFlags {
     pub volatile: bool,
     /// Send only to sockets of this node. Implies direct delivery.
     pub local: bool,
-    /// This packet alone is no reason to compress the HTTP response that contains it.
+    /// A WebSocket gets this packet uncompressed, and it is no reason to compress an HTTP response.
     pub uncompressed: bool,
 }

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use tokio_tungstenite::tungstenite::protocol::frame::FrameHeader;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{Control, Data, OpCode};
 
+use super::deflated_frames::{Deflate, DeflatedForms};
 use super::engineio3_frames::EngineIo3Forms;
 use crate::engineio::v3::{Form, Piece};
 use crate::engineio::{Encoding, Message};
@@ -26,9 +27,10 @@ pub struct Encoded {
     frames: Box<[u8]>,
     polling: OnceLock<Box<[u8]>>,
     engineio3: EngineIo3Forms,
+    deflated: DeflatedForms,
     /// A full outbox may drop this packet to make space for others.
     pub(in crate::adapter) is_volatile: bool,
-    /// This packet alone is no reason to compress the HTTP response that contains it.
+    /// A WebSocket gets this packet uncompressed, and it is no reason to compress an HTTP response.
     is_uncompressed: bool,
     /// When the packet was encoded. `None` for a [replay](Self::into_replay).
     encoded_at: Option<Instant>,
@@ -123,6 +125,7 @@ impl Encoded {
             frames: frames.into_boxed_slice(),
             polling: OnceLock::new(),
             engineio3: EngineIo3Forms::default(),
+            deflated: DeflatedForms::default(),
             is_volatile: false,
             is_uncompressed: false,
             encoded_at: Some(Instant::now()),
@@ -137,8 +140,7 @@ impl Encoded {
         self
     }
 
-    /// Marks a packet as no reason to compress a response. Has no effect if the packet is shared
-    /// already.
+    /// Marks a packet with `compress(false)`. Has no effect if the packet is shared already.
     pub fn into_uncompressed(mut self: Arc<Self>) -> Arc<Self> {
         if let Some(packet) = Arc::get_mut(&mut self) {
             packet.is_uncompressed = true;
@@ -181,6 +183,17 @@ impl Encoded {
             Encoding::V3Bytes => self.engineio3.bytes_frames(&self.frames),
             Encoding::V3Text => self.engineio3.text_frames(&self.frames),
         }
+    }
+
+    /// Like [`frames_in`](Self::frames_in), for a WebSocket with `permessage-deflate`. The first
+    /// call compresses the frames.
+    pub(crate) fn deflated_frames(&self, encoding: Encoding, deflate: Deflate) -> &[u8] {
+        let frames = self.frames_in(encoding);
+        if self.is_uncompressed || !deflate.applies_to(frames.len()) {
+            return frames;
+        }
+        let encoding = if std::ptr::eq(frames, self.frames()) { Encoding::V4 } else { encoding };
+        self.deflated.frames((encoding, deflate), frames.len(), || pieces(frames)).unwrap_or(frames)
     }
 
     /// Whether the packet contains binary data, such as an attachment.

@@ -1,6 +1,7 @@
 //! Encodes packets for clients, and queues them for each connection.
 
 pub(super) mod connection_control;
+pub(super) mod deflated_frames;
 pub(super) mod emit_flags;
 pub(super) mod encoded;
 pub(super) mod encoder;

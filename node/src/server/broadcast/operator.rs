@@ -132,7 +132,8 @@ impl Operator {
     /// Sets whether the event may be compressed. The default is true.
     ///
     /// The node compresses a response to a polling client if it is long enough, unless all packets
-    /// in it have `compress(false)`. It never compresses WebSocket messages.
+    /// in it have `compress(false)`. It compresses WebSocket messages only with the setting
+    /// `engine.websocket_compression`.
     pub fn compress(mut self, compress: bool) -> Self {
         self.flags.uncompressed = !compress;
         self

@@ -163,7 +163,15 @@ impl ConnectionTask {
                     self.handle_outbox();
                 }
                 Wake::Writable => self.write_frames(),
-                Wake::Received(Ok(received)) => self.handle_received(received),
+                Wake::Received(Ok(received)) => {
+                    self.handle_received(received);
+                    // Tokio's budget counts reads, but a short read can inflate to megabytes.
+                    if let ActiveTransport::WebSocket(websocket) = &mut self.transport
+                        && websocket.reader.take_inflated()
+                    {
+                        yield_to_ready().await;
+                    }
+                }
                 Wake::Received(Err(error)) => self.handle_stream_lost(Some(&error)),
                 Wake::Requests(event) => self.handle_polling_event(event),
                 Wake::MayEnd => self.end_because(self.drain_cause()),

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,6 +21,7 @@ use tokio_rustls::server::TlsStream;
 use tracing::{debug, warn};
 
 use super::body::RequestBody;
+use super::proxy_protocol::{ProxiedClient, read_header, warn_of_unexpected_header};
 use super::stream::{HttpStream, Stream, StreamSource};
 use crate::net::{Acceptor, ClientTls, begins_with_tls};
 use crate::transport::Transport;
@@ -102,7 +103,9 @@ impl Transport {
         tls: Option<&ClientTls>,
     ) {
         let transport = Arc::clone(self);
+        let is_proxy = self.proxy_protocol.get().is_some_and(|listed| listed.trusts(address.ip()));
         match tls {
+            _ if is_proxy => self.tasks.spawn(transport.serve_proxy(stream, address, tls.cloned())),
             Some(tls) => self.tasks.spawn(transport.serve_tls(stream, address, tls.clone())),
             None => self.tasks.spawn(transport.serve_http(
                 Stream::Tcp(stream),
@@ -110,6 +113,34 @@ impl Transport {
                 StreamSource::Client,
             )),
         };
+    }
+
+    /// Serves the requests of one stream after its header of the PROXY protocol. From there on, the
+    /// client in the header counts as the other end of the stream.
+    async fn serve_proxy(
+        self: Arc<Self>,
+        mut stream: TcpStream,
+        proxy: SocketAddr,
+        tls: Option<ClientTls>,
+    ) {
+        // The header may take as long as the head of a request.
+        let read = read_header(&mut stream, proxy.ip());
+        let read = tokio::time::timeout(self.config.ping_timeout, read);
+        let ProxiedClient { address, is_secure } =
+            match self.connections.phases.until_cut_off(read).await {
+                Some(Ok(Ok(client))) => client,
+                Some(Ok(Err(error))) => return debug!(%error, %proxy, "no PROXY protocol header"),
+                Some(Err(_elapsed)) => {
+                    return debug!(%proxy, "no PROXY protocol header within engine.ping_timeout");
+                }
+                None => return debug!(%proxy, "PROXY protocol header cut off by the shutdown"),
+            };
+        let address = address.unwrap_or(proxy);
+        let source = if is_secure { StreamSource::TlsProxy } else { StreamSource::Client };
+        match tls {
+            Some(tls) => self.serve_tls(stream, address, tls).await,
+            None => self.serve_http(Stream::Tcp(stream), address, source).await,
+        }
     }
 
     /// Serves the requests of one stream.
@@ -125,8 +156,8 @@ impl Transport {
         // heartbeat, too.
         let timeout = self.config.ping_timeout;
         let idle_timer = IdleTimer::new(self.keep_alive.get().copied().unwrap_or(KEEP_ALIVE));
-        let is_secure = stream.is_tls();
-        let stream = HttpStream::new(stream, timeout);
+        let is_secure = stream.is_tls() || source == StreamSource::TlsProxy;
+        let stream = HttpStream::new(stream, timeout).checking_first_bytes(address.ip());
         let service = service_fn(move |mut request: Request<Incoming>| {
             if source == StreamSource::RelayingNode {
                 request.extensions_mut().insert(RelayedByNode);
@@ -171,7 +202,8 @@ impl Transport {
     async fn serve_tls(self: Arc<Self>, stream: TcpStream, address: SocketAddr, tls: ClientTls) {
         let phases = self.connections.phases.clone();
         // The handshake may take as long as the head of a request.
-        let accepted = tokio::time::timeout(self.config.ping_timeout, accept(stream, &tls));
+        let accepted = accept(stream, address.ip(), &tls);
+        let accepted = tokio::time::timeout(self.config.ping_timeout, accepted);
         match phases.until_cut_off(accepted).await {
             Some(Ok(Ok(stream))) => {
                 self.serve_http(Stream::tls(stream), address, StreamSource::Client).await
@@ -190,13 +222,19 @@ impl Transport {
     }
 }
 
-async fn accept(mut stream: TcpStream, tls: &ClientTls) -> io::Result<TlsStream<TcpStream>> {
+async fn accept(
+    mut stream: TcpStream,
+    peer: IpAddr,
+    tls: &ClientTls,
+) -> io::Result<TlsStream<TcpStream>> {
     if begins_with_tls(&stream).await? {
         return tls.accept(stream).await;
     }
-    if stream.read(&mut vec![0; MAX_PLAIN_BYTES]).await? == 0 {
+    let mut plain = Vec::with_capacity(MAX_PLAIN_BYTES);
+    if stream.read_buf(&mut plain).await? == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
+    warn_of_unexpected_header(&plain, peer);
     stream.write_all(NEEDS_TLS).await?;
     stream.shutdown().await?;
     Err(io::Error::new(io::ErrorKind::InvalidData, "the client does not use TLS"))

@@ -17,7 +17,7 @@ use tracing::{debug, error};
 use super::answer::{RefusedRequest, RequestInfo, add_headers};
 use super::body::RequestBody;
 use super::cookie::{header_text, set_cookie};
-use crate::adapter::{Encoded, Outbox};
+use crate::adapter::{Deflate, Encoded, Outbox};
 use crate::engineio::{Encoding, RequestError, Sid, TransportKind, TrustProxy, open_packet};
 use crate::limits::ExceededRate;
 use crate::transport::connection::ConnectionTask;
@@ -28,6 +28,7 @@ use crate::transport::embedding::layer::Secure;
 use crate::transport::polling::{Polling, PollingCommand, empty};
 use crate::transport::relay::Relayed;
 use crate::transport::websocket::WebSocket;
+use crate::transport::websocket::deflate::negotiate;
 use crate::transport::{Transport, connection, polling, websocket};
 use crate::{engineio, metrics, random};
 
@@ -142,6 +143,21 @@ impl Transport {
         }
     }
 
+    /// The response to the handshake of a WebSocket, and the compression that it agrees on.
+    fn accept_websocket(
+        &self,
+        request: &Request<RequestBody>,
+    ) -> Result<(Response<Full<Bytes>>, Option<Deflate>), RequestError> {
+        let mut response = websocket::accept(request).ok_or(RequestError::BadRequest)?;
+        let config = self.websocket_compression.get();
+        let agreed = config.and_then(|config| negotiate(request.headers(), *config));
+        let (deflate, answer) = agreed.unzip();
+        if let Some(answer) = answer {
+            response.headers_mut().insert(header::SEC_WEBSOCKET_EXTENSIONS, answer);
+        }
+        Ok((response, deflate))
+    }
+
     /// Waits until the response to the handshake is written, and returns the WebSocket. Returns
     /// `None` if the client went away.
     async fn upgraded(
@@ -149,12 +165,13 @@ impl Transport {
         sid: Sid,
         request: Request<RequestBody>,
         encoding: Encoding,
+        deflate: Option<Deflate>,
     ) -> Option<(WebSocket, Bytes)> {
         match hyper::upgrade::on(request).await {
             Ok(upgraded) => {
                 let (stream, read_ahead) = websocket::into_stream(upgraded);
                 let max_bytes = self.config.max_payload_bytes;
-                Some((WebSocket::new(stream, encoding, max_bytes), read_ahead))
+                Some((WebSocket::new(stream, encoding, deflate, max_bytes), read_ahead))
             }
             Err(error) => {
                 debug!(%sid, %error, "client went away during its websocket handshake");
@@ -240,12 +257,12 @@ impl Transport {
         encoding: Encoding,
         address: SocketAddr,
     ) -> Result<Response<Full<Bytes>>, RequestError> {
-        let response = websocket::accept(&request).ok_or(RequestError::BadRequest)?;
+        let (response, deflate) = self.accept_websocket(&request)?;
         let sid = self.new_sid();
         let handshake = Arc::new(self.handshake(sid, &mut request, address));
         let transport = Arc::clone(self);
         self.tasks.spawn(async move {
-            let upgraded = transport.upgraded(sid, request, encoding).await;
+            let upgraded = transport.upgraded(sid, request, encoding, deflate).await;
             let Some((websocket, read_ahead)) = upgraded else { return };
             tokio::time::sleep(OPEN_DELAY).await;
             transport.start_websocket(sid, handshake, websocket, read_ahead);
@@ -425,14 +442,14 @@ impl Transport {
         encoding: Encoding,
         commands: Option<mpsc::Sender<PollingCommand>>,
     ) -> Result<Response<Full<Bytes>>, RequestError> {
-        let response = websocket::accept(&request).ok_or(RequestError::BadRequest)?;
+        let (response, deflate) = self.accept_websocket(&request)?;
         let probe_sender = match commands {
             Some(commands) => polling::announce(&commands).await,
             None => None,
         };
         let transport = Arc::clone(&self);
         self.tasks.spawn(async move {
-            let upgraded = transport.upgraded(sid, request, encoding).await;
+            let upgraded = transport.upgraded(sid, request, encoding, deflate).await;
             let Some((websocket, read_ahead)) = upgraded else { return };
             let opened = (Box::new(websocket), read_ahead);
             let unwanted = match probe_sender {

@@ -1,10 +1,11 @@
 //! The byte stream of a client: plain TCP, or a boxed stream such as TLS.
 
 use std::io::{self, IoSlice};
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Poll, Wake, Waker, ready};
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
@@ -13,12 +14,15 @@ use tokio::net::TcpStream;
 use tokio::time::Sleep;
 use tokio_rustls::server::TlsStream;
 
+use super::proxy_protocol::warn_of_unexpected_header;
 use crate::net::{BoxedIo, ByteStream};
 
 /// Who has opened a stream to this node.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::transport) enum StreamSource {
     Client,
+    /// A proxy that has ended the TLS of its client, and says so by the PROXY protocol.
+    TlsProxy,
     RelayingNode,
 }
 
@@ -207,11 +211,19 @@ pub(crate) struct HttpStream {
     write_timeout: Duration,
     /// The timer that runs while the stream takes no bytes.
     stall_timer: Option<Pin<Box<Sleep>>>,
+    /// The other end, until its first bytes are read.
+    unread_peer: Option<IpAddr>,
 }
 
 impl HttpStream {
     pub(crate) fn new(stream: Stream, write_timeout: Duration) -> Self {
-        Self { stream, write_timeout, stall_timer: None }
+        Self { stream, write_timeout, stall_timer: None, unread_peer: None }
+    }
+
+    /// Warns if `peer` begins with a header of the PROXY protocol. hyper would refuse that like any
+    /// invalid request.
+    pub(crate) fn checking_first_bytes(self, peer: IpAddr) -> Self {
+        Self { unread_peer: Some(peer), ..self }
     }
 
     pub(crate) fn into_inner(self) -> Stream {
@@ -240,7 +252,11 @@ impl AsyncRead for HttpStream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(context, buffer)
+        ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
+        if let Some(peer) = self.unread_peer.take() {
+            warn_of_unexpected_header(buffer.filled(), peer);
+        }
+        Poll::Ready(Ok(()))
     }
 }
 

@@ -5,6 +5,8 @@ use std::io::Cursor;
 use tokio_tungstenite::tungstenite::protocol::frame::FrameHeader;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Control, Data, OpCode};
 
+use super::deflate::inflate;
+
 mod frame_writer;
 mod scratch;
 #[cfg(test)]
@@ -28,6 +30,12 @@ pub(crate) struct FrameReader {
     /// it.
     lent: Option<Lent>,
     max_message_bytes: usize,
+    /// The client has agreed on `permessage-deflate`.
+    may_be_deflated: bool,
+    /// The message that has begun last is compressed.
+    is_deflated: bool,
+    /// A message was inflated since the last call of [`take_inflated`](Self::take_inflated).
+    has_inflated: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,15 +77,37 @@ enum ContentLocation<'a> {
 /// The maximum length of a control frame's content (RFC 6455, section 5.5).
 const MAX_CONTROL_BYTES: usize = 125;
 
+/// How many bytes one read takes beyond the frame that has begun, if messages may be compressed.
+/// All messages of a read are handled before the input can pause, and they may inflate to a
+/// thousand times their length.
+const DEFLATED_READ_BYTES: usize = 2048;
+
 impl FrameReader {
-    pub(crate) fn new(max_message_bytes: usize) -> Self {
+    pub(crate) fn new(max_message_bytes: usize, may_be_deflated: bool) -> Self {
         Self {
             partial: Vec::new(),
             message: Vec::new(),
             message_kind: None,
             lent: None,
             max_message_bytes,
+            may_be_deflated,
+            is_deflated: false,
+            has_inflated: false,
         }
+    }
+
+    /// How many bytes the next read may take.
+    pub(crate) fn read_limit(&self) -> usize {
+        if !self.may_be_deflated {
+            return usize::MAX;
+        }
+        let begun = self.parse_header(&self.partial).ok().flatten();
+        DEFLATED_READ_BYTES + begun.map_or(0, |(_, _, end)| end.saturating_sub(self.partial.len()))
+    }
+
+    /// Whether a message was inflated since the last call.
+    pub(crate) fn take_inflated(&mut self) -> bool {
+        std::mem::take(&mut self.has_inflated)
     }
 
     /// Returns the next message in `input`, and removes its bytes from there. Returns `None` when
@@ -97,6 +127,9 @@ impl FrameReader {
             match header.opcode {
                 OpCode::Control(kind) => return self.lend_control(kind, content).map(Some),
                 OpCode::Data(kind) => {
+                    if kind != Data::Continue {
+                        self.is_deflated = header.rsv1;
+                    }
                     if let Some((kind, content)) = self.join(kind, header.is_final, content)? {
                         return self.lend_message(kind, content).map(Some);
                     }
@@ -173,8 +206,11 @@ impl FrameReader {
     }
 
     fn check(&self, header: &FrameHeader, len: u64) -> Result<(), FrameError> {
-        if header.rsv1 || header.rsv2 || header.rsv3 {
+        if (header.rsv1 && !self.may_be_deflated) || header.rsv2 || header.rsv3 {
             return Err(FrameError::Protocol("reserved bit without an extension"));
+        }
+        if header.rsv1 && !matches!(header.opcode, OpCode::Data(Data::Text | Data::Binary)) {
+            return Err(FrameError::Protocol("compression bit on a frame that begins no message"));
         }
         if header.mask.is_none() {
             return Err(FrameError::Protocol("unmasked frame from a client"));
@@ -231,11 +267,20 @@ impl FrameReader {
         kind: Data,
         content: ContentLocation<'a>,
     ) -> Result<Frame<'a>, FrameError> {
-        let bytes = self.lend(content);
+        let bytes =
+            if self.is_deflated { self.lend_inflated(content)? } else { self.lend(content) };
         match kind {
             Data::Text => str::from_utf8(bytes).map(Frame::Text).map_err(|_| FrameError::Utf8),
             _ => Ok(Frame::Binary(bytes)),
         }
+    }
+
+    fn lend_inflated(&mut self, content: ContentLocation<'_>) -> Result<&[u8], FrameError> {
+        let max_bytes = self.max_message_bytes;
+        self.message = inflate(self.lend(content), max_bytes)?;
+        self.partial = Vec::new();
+        self.has_inflated = true;
+        Ok(self.lend(ContentLocation::Message))
     }
 
     fn lend_control<'a>(

@@ -1,5 +1,6 @@
 //! WebSockets: the handshake, reading and writing, and the close.
 
+pub(super) mod deflate;
 pub(super) mod frames;
 
 use std::collections::{HashSet, VecDeque};
@@ -22,7 +23,7 @@ use tokio::time::Instant;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Control};
 
-use crate::adapter::{Encoded, Outbox};
+use crate::adapter::{Deflate, Encoded, Outbox};
 use crate::engineio::{Encoding, Packet};
 
 use super::http::stream::{HttpStream, Stream};
@@ -54,12 +55,17 @@ enum ClientSide {
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl WebSocket {
-    pub(crate) fn new(stream: Stream, encoding: Encoding, max_message_bytes: usize) -> Self {
-        let reader = FrameReader::new(max_message_bytes);
+    pub(crate) fn new(
+        stream: Stream,
+        encoding: Encoding,
+        deflate: Option<Deflate>,
+        max_message_bytes: usize,
+    ) -> Self {
+        let reader = FrameReader::new(max_message_bytes, deflate.is_some());
         Self {
             stream,
             reader,
-            writer: FrameWriter::new(encoding),
+            writer: FrameWriter::new(encoding, deflate),
             is_stalled: false,
             is_finished: false,
             client: ClientSide::Open,
@@ -81,7 +87,8 @@ impl WebSocket {
         context: &mut Context<'_>,
     ) -> Poll<io::Result<ReceivedBytes>> {
         let mut scratch = Scratch::take();
-        let mut buffer = ReadBuf::new(&mut scratch);
+        let limit = self.reader.read_limit().min(scratch.len());
+        let mut buffer = ReadBuf::new(&mut scratch[..limit]);
         // Unlike `try_read`, this notices that a short read has emptied the stream, and saves a
         // system call at the next wait.
         ready!(Pin::new(&mut self.stream).poll_read(context, &mut buffer))?;
@@ -426,7 +433,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (stream, _) = listener.accept().await.unwrap();
-        let mut websocket = WebSocket::new(Stream::Tcp(stream), Encoding::V4, 100);
+        let mut websocket = WebSocket::new(Stream::Tcp(stream), Encoding::V4, None, 100);
         mark(&mut websocket);
         let start = Instant::now();
         websocket.close(None, start + CLOSE_TIMEOUT).await;

@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::Control;
 
-use crate::adapter::{Encoded, OutboxSize};
+use crate::adapter::{Deflate, Encoded, OutboxSize};
 use crate::engineio::Encoding;
 use crate::metrics;
 
@@ -30,6 +30,7 @@ pub(crate) struct FrameWriter {
     pub(crate) unwritten_bytes: usize,
     /// Decides which form of a packet is written.
     encoding: Encoding,
+    deflate: Option<Deflate>,
     /// How many bytes of the first packet are written.
     written_bytes: usize,
 }
@@ -41,8 +42,8 @@ enum WriteSlice {
 }
 
 impl FrameWriter {
-    pub(crate) fn new(encoding: Encoding) -> Self {
-        Self { encoding, ..Self::default() }
+    pub(crate) fn new(encoding: Encoding, deflate: Option<Deflate>) -> Self {
+        Self { encoding, deflate, ..Self::default() }
     }
 
     pub(crate) fn encoding(&self) -> Encoding {
@@ -142,8 +143,15 @@ impl FrameWriter {
         parts
     }
 
+    fn frames<'a>(&self, packet: &'a Encoded) -> &'a [u8] {
+        match self.deflate {
+            None => packet.frames_in(self.encoding),
+            Some(deflate) => packet.deflated_frames(self.encoding, deflate),
+        }
+    }
+
     fn unwritten(&self, index: usize) -> &[u8] {
-        let frames = self.pending[index].frames_in(self.encoding);
+        let frames = self.frames(&self.pending[index]);
         if index == 0 { &frames[self.written_bytes..] } else { frames }
     }
 
@@ -151,7 +159,7 @@ impl FrameWriter {
         let mut left = self.written_bytes + written;
         let mut complete = 0;
         for packet in &self.pending {
-            let len = packet.frames_in(self.encoding).len();
+            let len = self.frames(packet).len();
             if left < len {
                 break;
             }
@@ -159,7 +167,12 @@ impl FrameWriter {
             complete += 1;
         }
         self.written_bytes = left;
-        self.unwritten_bytes = self.unwritten_bytes.saturating_sub(written);
+        // The outbox counts packets with their length before compression.
+        let released = match self.deflate {
+            None => written,
+            Some(_) => self.pending.range(..complete).map(|packet| packet.frames().len()).sum(),
+        };
+        self.unwritten_bytes = self.unwritten_bytes.saturating_sub(released);
         metrics::SENT_BYTES.add(written as u64);
         metrics::PACKETS_SENT.add(complete as u64);
         let packets = self.pending.drain(..complete);
@@ -264,6 +277,20 @@ mod tests {
         assert_eq!(result.unwrap_err().kind(), io::ErrorKind::WouldBlock);
         writer.answer_ping(b"e");
         assert_eq!(writer.pending.len(), 2, "an answer that has begun cannot be replaced");
+    }
+
+    #[test]
+    fn compressed_packet_leaves_the_outbox_with_its_whole_length() {
+        let deflate = Deflate::new(Default::default(), 15);
+        let mut writer = FrameWriter::new(Encoding::V4, Some(deflate));
+        let packet = Encoded::engine_text(&"4".repeat(5000));
+        writer.pending.extend([packet.clone(), packet.clone()]);
+        writer.unwritten_bytes = 2 * packet.frames().len();
+        let first = packet.deflated_frames(Encoding::V4, deflate).len();
+        let mut writes = [Ok(first + 1), Err(io::ErrorKind::WouldBlock.into())].into_iter();
+        writer.write(|_| writes.next().unwrap(), Instant::now()).unwrap_err();
+        let bytes = packet.frames().len();
+        assert_eq!(writer.unwritten_size(), OutboxSize { bytes, packets: 1 });
     }
 
     #[test]

@@ -35,7 +35,14 @@ impl From<Frame<'_>> for Read {
 
 /// Reads `bytes` as if they had come in pieces that end at `ends`, followed by the rest.
 fn read(bytes: &[u8], ends: &[usize], limit: usize) -> Result<Vec<Read>, FrameError> {
-    let mut reader = FrameReader::new(limit);
+    read_with(FrameReader::new(limit, false), bytes, ends)
+}
+
+fn read_with(
+    mut reader: FrameReader,
+    bytes: &[u8],
+    ends: &[usize],
+) -> Result<Vec<Read>, FrameError> {
     let mut all = Vec::new();
     let mut start = 0;
     for &end in ends.iter().chain([&bytes.len()]) {
@@ -226,6 +233,47 @@ fn invalid_frames_are_protocol_errors() {
         let error = read_at_once(&bytes).expect_err(rule);
         assert!(matches!(error, FrameError::Protocol(_)), "{rule}: {error}");
     }
+}
+
+const DEFLATED: u8 = 0x40;
+const DEFLATED_HELLO: &[u8] = b"\xf2\x48\xcd\xc9\xc9\x07\x00";
+
+#[test]
+fn compressed_messages_may_be_fragmented_and_mixed_with_plain_ones() {
+    let bytes = [
+        frame(FINAL | DEFLATED | TEXT, DEFLATED_HELLO),
+        frame(DEFLATED | TEXT, &DEFLATED_HELLO[..3]),
+        frame(FINAL | PING, b"x"),
+        frame(FINAL, &DEFLATED_HELLO[3..]),
+        frame(FINAL | TEXT, b"Hello"),
+    ]
+    .concat();
+    let hello = || Read::Text("Hello".to_owned());
+    let expected = Ok(vec![hello(), Read::Ping(b"x".to_vec()), hello(), hello()]);
+    for end in 0..=bytes.len() {
+        assert_eq!(read_with(FrameReader::new(LIMIT, true), &bytes, &[end]), expected, "{end}");
+    }
+}
+
+#[test]
+fn only_the_first_frame_of_a_message_has_the_compression_bit() {
+    for bytes in [
+        frame(FINAL | DEFLATED | PING, b""),
+        [frame(DEFLATED | TEXT, b""), frame(FINAL | DEFLATED, DEFLATED_HELLO)].concat(),
+    ] {
+        let read = read_with(FrameReader::new(LIMIT, true), &bytes, &[]);
+        assert!(matches!(read, Err(FrameError::Protocol(_))), "{read:?}");
+    }
+}
+
+#[test]
+fn reads_of_compressed_messages_are_short_but_take_the_rest_of_a_frame() {
+    assert_eq!(FrameReader::new(LIMIT, false).read_limit(), usize::MAX);
+    let mut reader = FrameReader::new(LIMIT, true);
+    assert_eq!(reader.read_limit(), DEFLATED_READ_BYTES);
+    let mut bytes = client_bytes([Message::text("x".repeat(50_000))]);
+    assert_eq!(reader.next(&mut &mut bytes[..100]), Ok(None));
+    assert_eq!(reader.read_limit(), bytes.len() - 100 + DEFLATED_READ_BYTES);
 }
 
 #[test]
