@@ -12,15 +12,20 @@ import { within } from "../lib/until.mjs";
 const [WARM_CLIENTS, CLIENTS, ECHO_CLIENTS, ROUNDS, ROUND_MS] = [200, 1200, 50, 3, 1500];
 
 /** 2 kB of JSON, as in a list of orders. */
-const DATA = JSON.stringify(
-  Array.from({ length: 20 }, (_, n) => ({
+function orders(first) {
+  const order = (n) => ({
     id: Math.imul(n + 1, 2654435761) >>> 0,
     customer: `customer-${(n * 7919) % 1000}`,
     status: ["open", "paid", "shipped"][n % 3],
     total: ((n * 104729) % 50_000) / 100,
     at: 1_790_000_000_000 + n * 86_413,
-  })),
-);
+  });
+  return JSON.stringify(Array.from({ length: 20 }, (_, n) => order(first + n)));
+}
+
+/** Each message differs, because the official server refers to earlier ones. */
+let sent = 0;
+const nextData = () => orders(20 * sent++);
 
 /** The official server, with the two events of the application `relay` that are measured. */
 async function serveOfficial(perMessageDeflate) {
@@ -92,12 +97,13 @@ const residentKiB = ({ pid }) => Number(/RssAnon:\s+(\d+)/.exec(readFileSync(`/p
 
 /** Resolves to the length of each delivery. */
 function broadcast(clients) {
-  clients[0].send(`42["bcast",${DATA}]`);
+  clients[0].send(`42["bcast",${nextData()}]`);
   return within("a broadcast", Promise.all(clients.map((client) => client.next())));
 }
 
 function echo(clients) {
-  for (const client of clients) client.send(`421["echo",${DATA}]`);
+  const packet = `421["echo",${nextData()}]`;
+  for (const client of clients) client.send(packet);
   return within("the acks", Promise.all(clients.map((client) => client.next())));
 }
 
@@ -116,6 +122,7 @@ async function cpuForEach(server, deliver) {
 /** Memory is measured after a broadcast, because a compressor may be created for the first message. */
 async function measure(name, server, url) {
   const clients = [];
+  sent = 0;
   async function grow(count) {
     while (clients.length < count) {
       const added = Array.from({ length: 10 }, () => Client.connect(url));
@@ -126,8 +133,8 @@ async function measure(name, server, url) {
   }
   const warm = await grow(WARM_CLIENTS);
   const memory = ((await grow(CLIENTS)) - warm) / (CLIENTS - WARM_CLIENTS);
-  const [bytes] = await broadcast(clients);
   const toAll = await cpuForEach(server, () => broadcast(clients));
+  const [bytes] = await broadcast(clients);
   const toOne = await cpuForEach(server, () => echo(clients.slice(0, ECHO_CLIENTS)));
   console.log(`| ${name} | ${toAll.toFixed(1)} | ${toOne.toFixed(0)} | ${bytes} | ${memory.toFixed(1)} |`);
   for (const { stream } of clients) stream.destroy();

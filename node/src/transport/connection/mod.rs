@@ -166,10 +166,11 @@ impl ConnectionTask {
                 Wake::Received(Ok(received)) => {
                     self.handle_received(received);
                     // Tokio's budget counts reads, but a short read can inflate to megabytes.
+                    // Unlike `yield_to_ready`, this lets the thread check the other sockets.
                     if let ActiveTransport::WebSocket(websocket) = &mut self.transport
-                        && websocket.reader.take_inflated()
+                        && websocket.reader.has_inflated_much()
                     {
-                        yield_to_ready().await;
+                        tokio::task::yield_now().await;
                     }
                 }
                 Wake::Received(Err(error)) => self.handle_stream_lost(Some(&error)),

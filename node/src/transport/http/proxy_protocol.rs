@@ -55,9 +55,20 @@ fn parse(bytes: &[u8]) -> Parsed {
             let is_secure = header.ssl().is_some_and(|ssl| ssl.client_ssl());
             Parsed::Header(ProxiedClient { address, is_secure }, len)
         }
-        Err(proxy_header::Error::BufferTooShort) => Parsed::Incomplete,
+        Err(proxy_header::Error::BufferTooShort) if !is_whole_version_2(bytes) => {
+            Parsed::Incomplete
+        }
         Err(_) => Parsed::Invalid,
     }
+}
+
+/// Whether all bytes have come that a header of version 2 announces. The parser asks for more if
+/// these are too few for its addresses.
+fn is_whole_version_2(bytes: &[u8]) -> bool {
+    let Some([_, _, high, low, content @ ..]) = bytes.strip_prefix(SIGNATURES[1]) else {
+        return false;
+    };
+    content.len() >= usize::from(u16::from_be_bytes([*high, *low]))
 }
 
 /// Takes the header out of the stream, and no byte more. A header has at most 64 KiB.

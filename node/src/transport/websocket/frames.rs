@@ -34,8 +34,8 @@ pub(crate) struct FrameReader {
     may_be_deflated: bool,
     /// The message that has begun last is compressed.
     is_deflated: bool,
-    /// A message was inflated since the last call of [`take_inflated`](Self::take_inflated).
-    has_inflated: bool,
+    /// Counts for [`has_inflated_much`](Self::has_inflated_much), up to its maximum.
+    inflated_bytes: u16,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,7 +92,7 @@ impl FrameReader {
             max_message_bytes,
             may_be_deflated,
             is_deflated: false,
-            has_inflated: false,
+            inflated_bytes: 0,
         }
     }
 
@@ -105,9 +105,13 @@ impl FrameReader {
         DEFLATED_READ_BYTES + begun.map_or(0, |(_, _, end)| end.saturating_sub(self.partial.len()))
     }
 
-    /// Whether a message was inflated since the last call.
-    pub(crate) fn take_inflated(&mut self) -> bool {
-        std::mem::take(&mut self.has_inflated)
+    /// Whether 64 KiB have been inflated since this function last returned true.
+    pub(crate) fn has_inflated_much(&mut self) -> bool {
+        let is_much = self.inflated_bytes == u16::MAX;
+        if is_much {
+            self.inflated_bytes = 0;
+        }
+        is_much
     }
 
     /// Returns the next message in `input`, and removes its bytes from there. Returns `None` when
@@ -279,7 +283,8 @@ impl FrameReader {
         let max_bytes = self.max_message_bytes;
         self.message = inflate(self.lend(content), max_bytes)?;
         self.partial = Vec::new();
-        self.has_inflated = true;
+        let len = self.message.len().try_into().unwrap_or(u16::MAX);
+        self.inflated_bytes = self.inflated_bytes.saturating_add(len);
         Ok(self.lend(ContentLocation::Message))
     }
 

@@ -277,6 +277,16 @@ fn reads_of_compressed_messages_are_short_but_take_the_rest_of_a_frame() {
 }
 
 #[test]
+fn reader_tells_once_that_it_has_inflated_much() {
+    let mut reader = FrameReader::new(LIMIT, true);
+    let mut is_much_after_hello = || {
+        reader.next(&mut &mut frame(FINAL | DEFLATED | TEXT, DEFLATED_HELLO)[..]).unwrap();
+        reader.has_inflated_much()
+    };
+    assert_eq!((0..30_000).filter(|_| is_much_after_hello()).count(), 2, "in 150,000 bytes");
+}
+
+#[test]
 fn close_codes_are_checked() {
     let close = |code: u16, reason: &[u8]| {
         read_at_once(&frame(CLOSE, &[&code.to_be_bytes(), reason].concat()))
