@@ -24,7 +24,7 @@ pub trait ConnectionHandler: Send + 'static {
     /// WebSocket gets the queued packets before this call, a poll after it.
     ///
     /// Returns true if a namespace has accepted the client. On a WebSocket, the transport then
-    /// delays the next packets (`connection/post_connect_delay.rs`).
+    /// delays the next packets (`connection/timers.rs`).
     fn handle_wake(&mut self) -> bool;
     fn handle_deadline(&mut self, now: Instant);
     /// When the task must call [`handle_deadline`](Self::handle_deadline). The task asks again
@@ -114,7 +114,8 @@ pub struct Handshake {
     /// The connection's Engine.IO id.
     pub sid: ByteString,
     /// The client's address: that of the stream, or the one that a trusted proxy reports. If the
-    /// proxy does not report a port, the port is 0. `engineio/proxies.rs` has the rules.
+    /// proxy does not report a port, the port is 0. `engineio/proxies.rs` and
+    /// `http/proxy_protocol.rs` have the rules.
     pub address: SocketAddr,
     /// Whether the client uses TLS: on the node's own port, or as the embedding application or a
     /// trusted proxy reports.
