@@ -1,6 +1,6 @@
 # The node as a container image, with the client library for browsers in it. From the root of the checkout:
 #   docker build --file deploy/Dockerfile --tag flotilla .
-# docs/deploy.md says how to run the image, and how to put your own application into it.
+# docs/kubernetes.md says how to run the image, and how to put your own application into it.
 
 FROM node:22-bookworm-slim AS client
 WORKDIR /client
@@ -16,11 +16,17 @@ COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/flotilla/target \
     cargo build --release --locked --package flotilla --bin flotilla \
-    && strip -o /usr/local/bin/flotilla target/release/flotilla
+    && strip -o /usr/local/bin/flotilla target/release/flotilla \
+    && install -D --mode=644 LICENSE /licences/LICENSE \
+    && python3 deploy/notices.py > /licences/THIRD-PARTY-NOTICES
 
 # The same release of Debian as above: the program uses the C library of the system.
 FROM debian:bookworm-slim
+# The node needs the public authorities to load `auth.jwks` from an https:// address.
+RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/*
 COPY --from=build /usr/local/bin/flotilla /usr/local/bin/
+COPY --from=build /licences /usr/share/doc/flotilla
+LABEL org.opencontainers.image.title="Flotilla" org.opencontainers.image.licenses="Apache-2.0"
 # A new volume gets the owner of this directory.
 RUN install --directory --owner=10001 --group=10001 /var/lib/flotilla
 USER 10001:10001
