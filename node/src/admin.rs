@@ -30,7 +30,7 @@ use crate::net::Acceptor;
 use crate::telemetry::Exporter;
 use access::AccessDenied;
 
-pub use access::AdminToken;
+pub use crate::config::AdminToken;
 pub use cluster_report::{ClusterReport, MemberReport};
 
 /// Returns the reason if the check fails.

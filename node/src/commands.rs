@@ -3,12 +3,12 @@
 
 use std::error::Error;
 use std::io::{self, Write as _};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla::admin::{ClusterReport, MemberReport};
-use flotilla::config::{Args, AskedNode, Config};
+use flotilla::config::{Args, AskedNode, SettingsReport};
 use http::header::{AUTHORIZATION, CONNECTION, HOST};
 use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt as _, Full};
@@ -60,8 +60,14 @@ fn ask(
     limit: Duration,
 ) -> Result<String, Failure> {
     let args = Args { config: node.config.clone(), ..Args::default() };
-    let config = Config::load_for_command(&args)?;
+    let settings = SettingsReport::read_for_command(&args)?;
+    let mut token_warnings = settings.warnings();
+    token_warnings.retain(|warning| warning.contains("admin.token"));
+    let config = settings.into_config().base;
     let address = match &node.admin {
+        Some(host) if !host.contains(':') || host.ends_with(']') => {
+            format!("{host}:{}", config.admin.address.port())
+        }
         Some(address) => address.clone(),
         None => reachable(config.admin.address).to_string(),
     };
@@ -85,17 +91,18 @@ fn ask(
     match status {
         StatusCode::NOT_FOUND => Err(format!("the node at {address} has an older version").into()),
         status if status.is_success() => Ok(text),
-        _ => Err(text.trim().into()),
+        _ => {
+            crate::print_warnings(&token_warnings);
+            Err(text.trim().into())
+        }
     }
 }
 
 /// A node that listens at all addresses can be reached at the loopback address.
 fn reachable(mut address: SocketAddr) -> SocketAddr {
     if address.ip().is_unspecified() {
-        address.set_ip(match address.ip() {
-            IpAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
-            IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
-        });
+        // `[::]` serves IPv4 too, and many containers have no `::1`.
+        address.set_ip(Ipv4Addr::LOCALHOST.into());
     }
     address
 }
@@ -188,7 +195,7 @@ n1 has 7 clients. Feature level: 2
     fn node_that_listens_everywhere_is_asked_on_this_machine() {
         let reachable = |address: &str| reachable(address.parse().unwrap()).to_string();
         assert_eq!(reachable("0.0.0.0:4001"), "127.0.0.1:4001");
-        assert_eq!(reachable("[::]:4001"), "[::1]:4001");
+        assert_eq!(reachable("[::]:4001"), "127.0.0.1:4001");
         assert_eq!(reachable("10.0.0.1:4001"), "10.0.0.1:4001");
     }
 }

@@ -2,21 +2,29 @@
 //!
 //! Most sections are defined in the part that uses them, with their checks.
 //! `config/setting_checks.rs` checks the other sections, and the rules that span sections.
-//! `config/settings_file.rs` reads the file, and `config/sources.rs` merges the sources and
-//! remembers where each key was set. `config/spelling.rs` accepts values as people type them, and
-//! `config/error_texts.rs` explains errors. A new key must be added to `config/values_tests.rs`
-//! and to docs/settings.md, or a test fails.
+//! `config/sources.rs` merges the sources, and calls the other steps of reading in their order.
+//! `config/spelling.rs` accepts values as people type them, `config/error_texts.rs` explains errors,
+//! and `config/report.rs` warns. A new key must be added to `config/listing.rs`,
+//! `config/values_tests.rs` and docs/settings.md, or a test fails.
 
+mod addresses;
+mod admin_token;
 mod args;
 mod config_error;
 mod error_texts;
 mod full_config;
+mod key_kinds;
+mod listing;
 mod log_config;
 mod options;
+mod places;
+mod report;
+mod secrets;
 mod setting_checks;
 mod settings_file;
 mod sources;
 mod spelling;
+mod variables;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -29,11 +37,10 @@ use serde::{Deserialize, Deserializer};
 use crate::adapter::OutboxLimits;
 
 pub use crate::adapter::{DeliveryMode, OutboxPolicy, RecoveryConfig};
-pub use crate::admin::AdminToken;
 pub use crate::apps::admin_ui::{AdminUiConfig, AdminUiMode};
 pub use crate::apps::gateway::{GatewayConfig, Placement};
 pub use crate::apps::push::{PushConfig, PushKey, Scope};
-pub use crate::auth::{AuthConfig, TokenSecret};
+pub use crate::auth::AuthConfig;
 pub use crate::engineio::{
     CompressionConfig, CookieConfig, CookiePriority, CorsConfig, EngineConfig, Origins, SameSite,
     TransportKind, TrustProxy,
@@ -45,11 +52,14 @@ pub use crate::scheduling::Scheduling;
 pub use crate::server::SessionConfig;
 pub use crate::socketio::ParserChoice;
 
+pub use admin_token::AdminToken;
 pub use args::{Args, AskedNode, Command};
 pub use config_error::ConfigError;
 pub use full_config::FullConfig;
 pub use log_config::{LogConfig, LogFormat};
 pub use options::{AdminOptions, ListenOptions};
+pub use report::SettingsReport;
+pub(crate) use report::log_warnings;
 
 /// The settings of a node. They are fixed when it starts. [`FullConfig`] adds push, tokens and
 /// placement.
@@ -257,17 +267,7 @@ impl Default for OutboxConfig {
     }
 }
 
-impl Config {
-    /// Loads the settings of this process. The sources are the defaults, the file, the
-    /// environment, and flags. A later one overrides an earlier one.
-    ///
-    /// Fails if a key is set that only a [`FullConfig`] has.
-    pub fn load(args: &Args) -> Result<Self, ConfigError> {
-        Self::from_sources(args, sources::environment()?)
-    }
-}
-
-/// Reads a text, or a number that is meant as text: `FLOTILLA_NODE__NAME=1` looks like a number.
+/// Reads a text, or a number that is meant as text: `name = 1` in a file.
 fn text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "must be a text")]
@@ -281,5 +281,7 @@ fn text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> 
     })
 }
 
+#[cfg(test)]
+mod report_tests;
 #[cfg(test)]
 mod values_tests;

@@ -1,6 +1,7 @@
 //! Reads the settings, and runs the node until it ends.
 
 mod commands;
+mod manual;
 mod push_command;
 
 use std::error::Error;
@@ -8,8 +9,8 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, FromArgMatches as _, Subcommand};
-use flotilla::config::{Args, AskedNode, Command, ConfigError, FullConfig};
+use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Subcommand};
+use flotilla::config::{Args, AskedNode, Command, ConfigError, FullConfig, SettingsReport};
 use flotilla::node::{Node, Signals};
 use flotilla::scheduling::schedule;
 use flotilla::{limits, raft, random, telemetry};
@@ -36,17 +37,35 @@ enum ProgramCommand {
     Push(push_command::PushCall),
     /// Print a new key for a backend or a worker, and its hash for push.keys or gateway.keys
     Key,
+    /// Print the settings that a node would have, each with its source, without secrets
+    Settings,
+    /// Print the completions for a shell
+    Completions { shell: clap_complete::Shell },
+    /// Print the manual page
+    Man,
+}
+
+fn command_line() -> clap::Command {
+    let node = Args::command();
+    let flags: Vec<_> = node.get_arguments().cloned().collect();
+    let about = node.get_about().cloned().unwrap_or_default();
+    ProgramCommand::augment_subcommands(node).about(about).mut_subcommand("settings", |settings| {
+        settings.args(flags).mut_arg("check_config", |flag| flag.hide(true))
+    })
 }
 
 fn main() -> ExitCode {
-    let matches = ProgramCommand::augment_subcommands(Args::command()).get_matches();
-    let result = if matches.subcommand_name().is_some_and(ProgramCommand::has_subcommand) {
-        ProgramCommand::from_arg_matches(&matches).map(run_command)
-    } else {
-        Args::from_arg_matches(&matches).map(|args| run_args(&args))
+    let matches = command_line().get_matches();
+    let result = match matches.subcommand() {
+        Some((name, flags)) if ProgramCommand::has_subcommand(name) => {
+            ProgramCommand::from_arg_matches(&matches).map(|command| run_command(command, flags))
+        }
+        _ => Args::from_arg_matches(&matches).map(|args| run_args(&args)),
     };
     match result.unwrap_or_else(|usage| usage.exit()) {
         Ok(()) => ExitCode::SUCCESS,
+        // The reader has seen enough, as in `flotilla settings | head`.
+        Err(failure) if is_closed_pipe(&failure) => ExitCode::FAILURE,
         Err(failure) => {
             report(&*failure);
             ExitCode::from(if failure.is::<ConfigError>() { 2 } else { 1 })
@@ -54,11 +73,18 @@ fn main() -> ExitCode {
     }
 }
 
-fn run_command(command: ProgramCommand) -> Result<(), Failure> {
+fn is_closed_pipe(failure: &Failure) -> bool {
+    failure.downcast_ref::<io::Error>().is_some_and(|it| it.kind() == io::ErrorKind::BrokenPipe)
+}
+
+fn run_command(command: ProgramCommand, flags: &ArgMatches) -> Result<(), Failure> {
     match command {
         ProgramCommand::Leave { node } => commands::leave(&node),
         ProgramCommand::Push(call) => push_command::push(call),
         ProgramCommand::Key => push_command::key(),
+        ProgramCommand::Settings => settings(&Args::from_arg_matches(flags)?),
+        ProgramCommand::Completions { shell } => manual::completions(command_line(), shell),
+        ProgramCommand::Man => manual::man(command_line()),
     }
 }
 
@@ -113,12 +139,37 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 fn check_config(args: &Args) -> Result<(), Failure> {
-    FullConfig::load(args)?;
-    Ok(writeln!(io::stdout(), "the settings are right")?)
+    let settings = SettingsReport::read(args)?;
+    print_warnings(&settings.warnings());
+    settings.check()?;
+    let verdict = if settings.warnings().is_empty() {
+        "the settings are right"
+    } else {
+        "a node would start, but see the warnings"
+    };
+    Ok(writeln!(io::stdout(), "{verdict}")?)
+}
+
+/// Also prints settings that cannot work, because their sources help to find the mistake.
+fn settings(args: &Args) -> Result<(), Failure> {
+    let settings = SettingsReport::read(args)?;
+    write!(io::stdout(), "{settings}")?;
+    print_warnings(&settings.warnings());
+    Ok(settings.check()?)
+}
+
+fn print_warnings(warnings: &[String]) {
+    for warning in warnings {
+        // If this fails, there is no other place for the warning.
+        let _ = writeln!(io::stderr(), "flotilla: warning: {warning}");
+    }
 }
 
 fn run(args: &Args) -> Result<(), Failure> {
-    let config = FullConfig::load(args)?;
+    let settings = SettingsReport::read(args)?;
+    // A warning may name the cause of the error, and no log will start.
+    settings.check().inspect_err(|_| print_warnings(&settings.warnings()))?;
+    let config = settings.into_config();
     telemetry::start_log(&config.base.log)?;
     limits::raise_open_files();
     schedule(config.base.node.scheduling);
@@ -133,11 +184,11 @@ fn run(args: &Args) -> Result<(), Failure> {
     if threads == 1 {
         runtime.disable_lifo_slot();
     }
-    runtime.build()?.block_on(serve(config))
+    runtime.build()?.block_on(serve(config, args))
 }
 
-async fn serve(config: FullConfig) -> Result<(), Failure> {
-    let mut signals = Signals::new()?;
+async fn serve(config: FullConfig, args: &Args) -> Result<(), Failure> {
+    let mut signals = Signals::new()?.with_reload(args)?;
     let node = tokio::select! {
         started = Node::start_full(config, |_io| {}) => started?,
         () = signals.received() => return Ok(()),

@@ -9,6 +9,7 @@ mod drain_schedule;
 mod health;
 mod operations;
 mod ports;
+mod reload;
 mod run;
 mod start_error;
 #[cfg(test)]
@@ -27,10 +28,10 @@ use crate::apps::gateway::Gateway;
 use crate::apps::push::PushPort;
 use crate::auth::USER_KEY;
 use crate::backbone::Backbone;
-use crate::config::{App, Config, FullConfig, OutboxConfig};
+use crate::config::{App, Config, FullConfig, OutboxConfig, log_warnings};
 use crate::limits::Rate;
 use crate::net;
-use crate::net::{ClientTls, Dialer, NodeTls};
+use crate::net::{Certificates, ClientTls, Dialer, NodeTls};
 use crate::raft::{Options, Status, Threads};
 use crate::server::{Io, SessionLayer, Settings};
 use crate::state::SessionKeys;
@@ -40,6 +41,7 @@ use admin_view::AdminView;
 use health::Health;
 use operations::NodeOperations;
 use ports::{Port, Ports, warn_of_open_admin_port, warn_of_plain_links};
+use reload::Reloadable;
 
 pub use crate::transport::EngineLayer;
 pub use drain::DrainError;
@@ -66,6 +68,7 @@ pub struct Node {
     /// Cancelled when an operator asks for a drain, or when a drain begins for another reason.
     drain_requested: CancellationToken,
     health: Health,
+    reloadable: Reloadable,
 }
 
 impl Node {
@@ -124,12 +127,14 @@ impl Node {
         full: FullConfig,
         register: impl FnOnce(&Io),
     ) -> Result<Self, StartError> {
+        log_warnings(&full.base);
         let config = Arc::new(with_user_index(&full));
         let ports = Ports::bind(&config, clients).await?;
         let push =
             full.push.address.map(|address| Port::bind("push.address", address)).transpose()?;
         let addresses = ports.addresses(&config);
         let (node_tls, client_tls) = config.encryption()?;
+        let certificates = Certificates { nodes: node_tls.clone(), clients: client_tls.clone() };
         let pages = built_in_apps::pages(&config)?;
 
         let tasks = TaskTracker::new();
@@ -159,7 +164,19 @@ impl Node {
             built_in_apps::start_gateway(&io, &full, port, &addresses, client_tls.clone())
         });
 
+        let push_port = push.is_some().then(|| {
+            let (index, keep_alive) = (&config.session.index, config.listen_options.keep_alive);
+            Arc::new(PushPort::new(&io, full.push.clone(), index, client_tls.clone(), keep_alive))
+        });
+
         let node = Self {
+            reloadable: Reloadable {
+                started: Arc::new(full),
+                certificates,
+                io: io.clone(),
+                gateway: gateway.clone(),
+                push: push_port.clone(),
+            },
             gateway,
             push_address: push.as_ref().map(|port| port.address),
             addresses,
@@ -179,11 +196,9 @@ impl Node {
             return Err(error);
         }
         node.watch_health();
+        node.watch_certificates();
         let has_client_port = ports.clients.is_some();
-        if let Some(port) = push {
-            let keep_alive = node.config.listen_options.keep_alive;
-            let index = &node.config.session.index;
-            let push = PushPort::new(&node.io, full.push, index, client_tls.clone(), keep_alive);
+        if let Some((port, push)) = push.zip(push_port) {
             node.tasks.spawn(push.serve(
                 port.listener,
                 node.tasks.clone(),

@@ -31,9 +31,6 @@ const PARTS: [&str; 24] = [
     "errors",
 ];
 
-/// The first parts are one level, and may use each other.
-const TOP_PARTS: usize = 5;
-
 const CORES: [&str; 3] = ["socketio", "engineio", "state"];
 
 /// Text that the code of a core must not contain.
@@ -82,7 +79,7 @@ fn code_after_the_declaration_of_a_file_of_tests_is_checked() {
 #[test]
 fn imports_point_down() {
     let mut seen = 0;
-    for (index, part) in PARTS.iter().enumerate().skip(TOP_PARTS) {
+    for (index, part) in PARTS.iter().enumerate() {
         for (path, text) in sources(part) {
             seen += 1;
             for above in &PARTS[..index] {

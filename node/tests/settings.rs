@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::common::capture_log;
-use flotilla::config::{Config, ListenConfig};
+use flotilla::config::{Args, Config, ListenConfig};
 use flotilla::net;
 use flotilla::node::Node;
 
@@ -100,6 +100,87 @@ fn secret_is_not_shown() {
 fn settings_can_be_checked_without_a_start() {
     let output = flotilla(&["--check-config", "--set", "engine.ping_interval=1s"], &[]);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
+}
+
+#[test]
+fn ignored_variable_is_named_by_a_check_and_beside_an_error() {
+    let variables = [("FLOTILLA_GATEWAY_KEYS", "hunter7274"), ("FLOTILLA_PORT", "tcp://n1:80")];
+    let warning = "flotilla: warning: environment variable FLOTILLA_GATEWAY_KEYS is ignored; to set \
+                   gateway.keys, write FLOTILLA_GATEWAY__KEYS\n";
+    let output = flotilla(&["--check-config"], &variables);
+    assert_eq!(String::from_utf8_lossy(&output.stderr), warning);
+    assert_eq!(output.stdout, b"a node would start, but see the warnings\n");
+    assert!(output.status.success());
+    let message = refusal(&["--set", "gateway.address=0.0.0.0:0"], &variables);
+    assert!(message.starts_with(warning) && message.contains("needs gateway.keys"), "{message}");
+}
+
+#[test]
+fn settings_are_printed_with_the_flags_of_a_node() {
+    let output = flotilla(&["settings", "--name", "n7"], &[]);
+    assert!(output.status.success(), "{output:?}");
+    let text = String::from_utf8(output.stdout).unwrap();
+    let line = text.lines().find(|line| line.starts_with("node.name = \"n7\" "));
+    assert!(line.is_some_and(|line| line.ends_with("# flag --name")), "{text}");
+}
+
+#[test]
+fn completions_and_the_manual_have_commands_and_flags() {
+    for args in [&["completions", "bash"][..], &["completions", "zsh"], &["man"]] {
+        let output = flotilla(args, &[]);
+        assert!(output.status.success(), "{output:?}");
+        let text = String::from_utf8(output.stdout).unwrap().replace("\\-", "-");
+        for word in ["status", "leave", "--bootstrap-expect", "--idempotency-key"] {
+            assert!(text.contains(word), "{word} is not in {args:?}");
+        }
+    }
+}
+
+/// Returns the warnings of a program that loads its settings and has handlers or none.
+fn warnings_at_start(variables: &[(&str, &str)]) -> Vec<String> {
+    let data = tempfile::tempdir().unwrap();
+    let (_crate, module) = module_path!().split_once("::").unwrap();
+    let program = format!("{module}::program_that_loads_its_settings");
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    command.args(["--ignored", "--exact", "--nocapture", &program]).env_clear();
+    command.env("FLOTILLA_DATA_DIR", data.path()).env("FLOTILLA_RAFT__DURABILITY", "memory");
+    command.env("FLOTILLA_ADMIN__ADDRESS", "127.0.0.1:0").envs(variables.iter().copied());
+    let output = command.output().unwrap();
+    let log = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.success() && log.contains("node is up"), "{log}");
+    let lines = log.lines().take_while(|line| !line.contains("node is up"));
+    lines.filter(|line| line.contains("WARN")).map(str::to_owned).collect()
+}
+
+#[tokio::test]
+#[ignore = "`warnings_at_start` runs it"]
+async fn program_that_loads_its_settings() {
+    let config = Config::load(&Args::default()).unwrap();
+    let has_handlers = config.node.name == "with-handlers";
+    let node = Node::embed(config.into(), |io| {
+        if has_handlers {
+            io.of("/").on("hello", async || {});
+        }
+    });
+    let node = node.await.unwrap();
+    node.ready().await;
+    node.drain().await.unwrap();
+}
+
+#[test]
+fn node_logs_ignored_variables_and_a_relay_that_can_do_harm() {
+    let count = |warnings: &[String], text: &str| warnings.concat().matches(text).count();
+    let relay = ("FLOTILLA_APPS", "relay");
+    assert_eq!(count(&warnings_at_start(&[relay]), "application relay"), 0);
+    let warnings = warnings_at_start(&[
+        relay,
+        ("FLOTILLA_NODE__NAME", "with-handlers"),
+        ("FLOTILLA_LISTEN__ADDRESS", "0.0.0.0:0"),
+        ("FLOTILLA_CLUSTER_SECRET", "hunter7274"),
+    ]);
+    for text in ["FLOTILLA_CLUSTER__SECRET", "beyond loopback", "beside other handlers"] {
+        assert_eq!(count(&warnings, text), 1, "{text} in {warnings:#?}");
+    }
 }
 
 #[tokio::test]

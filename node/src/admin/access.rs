@@ -1,56 +1,22 @@
 //! Decides who may change something through the admin port.
 
-use std::fmt;
 use std::net::IpAddr;
 
 use http::header::{AUTHORIZATION, FORWARDED, ORIGIN};
 use http::{HeaderMap, HeaderName};
-use serde::Deserialize;
-use sha2::{Digest as _, Sha256};
 
-/// The secret that operators send with requests that change something (`admin.token`). Its `Debug`
-/// output does not show it.
-#[derive(Clone, PartialEq, Eq, Deserialize)]
-#[serde(transparent)]
-pub struct AdminToken(String);
+use crate::config::AdminToken;
 
 /// Headers that browsers and proxies add. Such a request does not come from an operator on this
 /// machine, even if its connection does.
 const PROXY_AND_BROWSER_HEADERS: [HeaderName; 3] =
     [FORWARDED, ORIGIN, HeaderName::from_static("x-forwarded-for")];
 
-impl AdminToken {
-    /// Whether the token is long enough, and fits into a header.
-    pub(crate) fn is_usable(&self) -> bool {
-        (16..=256).contains(&self.0.len()) && self.0.bytes().all(|byte| byte.is_ascii_graphic())
-    }
-
-    /// Returns the value of the header `Authorization` that carries this token.
-    pub fn authorization(&self) -> String {
-        format!("Bearer {}", self.0)
-    }
-
-    fn is_in(&self, headers: &HeaderMap) -> bool {
-        let value = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
-        let Some((scheme, token)) = value.and_then(|value| value.split_once(' ')) else {
-            return false;
-        };
-        // The hashes are compared, so the time that this takes tells nothing about the token.
-        scheme.eq_ignore_ascii_case("bearer")
-            && Sha256::digest(token.trim()) == Sha256::digest(&self.0)
-    }
-}
-
-impl<T: Into<String>> From<T> for AdminToken {
-    fn from(text: T) -> Self {
-        Self(text.into())
-    }
-}
-
-impl fmt::Debug for AdminToken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("AdminToken(…)")
-    }
+fn has_token(headers: &HeaderMap, token: &AdminToken) -> bool {
+    let value = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
+    value.and_then(|value| value.split_once(' ')).is_some_and(|(scheme, offered)| {
+        scheme.eq_ignore_ascii_case("bearer") && token.matches(offered.trim())
+    })
 }
 
 /// Why a request may not change anything.
@@ -73,7 +39,7 @@ pub(super) fn check(
     is_open_by_default: bool,
 ) -> Result<(), AccessDenied> {
     if let Some(token) = token {
-        return if token.is_in(headers) { Ok(()) } else { Err(AccessDenied::NoToken) };
+        return if has_token(headers, token) { Ok(()) } else { Err(AccessDenied::NoToken) };
     }
     let is_local = from.to_canonical().is_loopback()
         && !PROXY_AND_BROWSER_HEADERS.iter().any(|name| headers.contains_key(name));

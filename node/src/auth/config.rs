@@ -1,10 +1,9 @@
 //! The settings of tokens: the section `[auth]`.
 
-use std::fmt;
-
 use http::Uri;
 use serde::Deserialize;
 
+use super::secret::Secret;
 use crate::engineio::InvalidSetting;
 
 /// RFC 7518, section 3.2.
@@ -18,7 +17,7 @@ pub struct AuthConfig {
     /// The namespaces whose clients need a token. `*` is all but that of the admin UI.
     pub namespaces: Vec<String>,
     /// The secrets for HS256. The first one signs, all of them verify.
-    pub secrets: Vec<TokenSecret>,
+    pub secrets: Vec<Secret>,
     /// The URL or the file of an identity provider's public keys.
     pub jwks: Option<String>,
     /// If set, each token must have this `iss`.
@@ -27,29 +26,6 @@ pub struct AuthConfig {
     pub audience: Option<String>,
     /// Claims that become keys of the session, for providers that cannot nest claims.
     pub session_claims: Vec<String>,
-}
-
-/// A secret that signs tokens. Its `Debug` output does not show it.
-#[derive(Clone, PartialEq, Eq, Deserialize)]
-#[serde(transparent)]
-pub struct TokenSecret(String);
-
-impl TokenSecret {
-    pub(super) fn as_bytes(&self) -> &[u8] {
-        self.0.as_bytes()
-    }
-}
-
-impl<T: Into<String>> From<T> for TokenSecret {
-    fn from(text: T) -> Self {
-        Self(text.into())
-    }
-}
-
-impl fmt::Debug for TokenSecret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("TokenSecret(…)")
-    }
 }
 
 impl AuthConfig {
@@ -69,7 +45,7 @@ impl AuthConfig {
         let is_name = |name: &String| name == "*" || (name.starts_with('/') && !name.contains(','));
         let problem = "must be names with a slash, such as \"/chat\", or \"*\" for all";
         require(self.namespaces.iter().all(is_name), "namespaces", problem)?;
-        let is_long = |secret: &TokenSecret| secret.0.len() >= MIN_SECRET_BYTES;
+        let is_long = |secret: &Secret| secret.as_bytes().len() >= MIN_SECRET_BYTES;
         let problem = "a secret has at least 32 characters; `flotilla secret` prints one";
         require(self.secrets.iter().all(is_long), "secrets", problem)?;
         if let Some(jwks) = &self.jwks {

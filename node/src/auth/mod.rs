@@ -11,6 +11,7 @@ mod grant;
 mod jwks;
 mod key_set;
 mod ring_provider;
+mod secret;
 #[cfg(test)]
 mod tests;
 
@@ -25,8 +26,9 @@ use crate::metrics::push_metrics::TokenOutcome;
 use jwks::Jwks;
 use key_set::KeySet;
 
-pub use config::{AuthConfig, TokenSecret};
+pub use config::AuthConfig;
 pub(crate) use grant::{Grant, MayJoin, USER_KEY};
+pub use secret::Secret;
 
 const MAX_TOKEN_BYTES: usize = 8 << 10;
 
@@ -91,6 +93,13 @@ impl Tokens {
     pub(crate) async fn keep_keys(&self) {
         if let Some(jwks) = &self.jwks {
             jwks.keep_loading().await;
+        }
+    }
+
+    /// Loads the JWKS now.
+    pub(crate) async fn reload_keys(&self) {
+        if let Some(jwks) = &self.jwks {
+            jwks.reload().await;
         }
     }
 

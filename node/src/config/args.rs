@@ -15,10 +15,11 @@ Settings have four sources; a later one overrides an earlier one:
      [push] [auth]
   3. the environment: FLOTILLA_ENGINE__PING_INTERVAL=10s sets engine.ping_interval
   4. flags: --set engine.ping_interval=10s, and the ones above for what is set often
+A secret can stand in a file of its own: cluster.secret_file sets cluster.secret.
 
 Examples:
   A node on its own, to try things out:
-    flotilla --apps relay --bootstrap-expect 1
+    flotilla --apps relay
 
   One of three, on three machines:
     flotilla --config /etc/flotilla.toml --name n1 --cluster-address 10.0.0.1:5001 \\
@@ -69,7 +70,7 @@ pub struct Args {
     #[arg(long, value_name = "DIR", help_heading = "This node")]
     pub data_dir: Option<String>,
 
-    /// Built-in applications, comma-separated: relay, admin, conformance, engine-echo, gateway
+    /// Built-in applications, comma-separated: relay, admin, conformance, engine-echo, gateway, push
     #[arg(long, value_name = "APPS", help_heading = "This node")]
     pub apps: Option<String>,
 

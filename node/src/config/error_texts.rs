@@ -4,26 +4,12 @@ use std::borrow::Cow;
 
 use figment::error::{Actual, Kind};
 
-use super::options;
-
-/// The sections with secrets, and the key of each that holds them.
-const SECRETS: [(&str, &str); 7] = [
-    ("admin", "token"),
-    ("admin_ui", "password"),
-    ("auth", "secrets"),
-    ("cluster", "secret"),
-    ("gateway", "keys"),
-    ("push", "keys"),
-    ("session", "secrets"),
-];
+use super::{key_kinds, options};
 
 /// Whether the value of a key, or a part of it, is secret.
 pub(super) fn is_secret(key: &str) -> bool {
     let mut parts = key.split('.');
-    let section = parts.next();
-    let Some((_, secret)) = SECRETS.into_iter().find(|(name, _)| section == Some(*name)) else {
-        return false;
-    };
+    let Some(secret) = parts.next().and_then(key_kinds::secret_of) else { return false };
     // A section may also be given as a list of its values.
     parts.next().is_none_or(|part| part == secret || part.parse::<usize>().is_ok())
 }
@@ -32,8 +18,9 @@ pub(super) fn is_secret(key: &str) -> bool {
 /// only the key.
 pub(super) fn redacted_argument(argument: &str) -> &str {
     let is_of_key = |c: char| c.is_ascii_alphanumeric() || "._-/\"".contains(c);
-    let key = argument.split(|c| !is_of_key(c)).next().unwrap_or_default();
-    if is_secret(key) { key } else { argument }
+    let key = argument.trim_start().split(|c| !is_of_key(c)).next().unwrap_or_default();
+    // The URL of `auth.jwks` may have a password.
+    if is_secret(key) || key == "auth.jwks" { key } else { argument }
 }
 
 /// Explains what is wrong with the value of a key.
@@ -42,15 +29,17 @@ pub(super) fn problem(key: &str, kind: &Kind) -> String {
         Kind::UnknownField(_, expected) => {
             let section = key.rsplit_once('.').map_or("", |(section, _)| section);
             let keys = [*expected, options::keys_of(section)].concat();
-            format!("unknown key; there are {}", keys.join(", "))
+            let file = key_kinds::secret_of(section).map(|secret| format!(", {secret}_file"));
+            format!("unknown key; there are {}{}", keys.join(", "), file.unwrap_or_default())
         }
         Kind::UnknownVariant(found, expected) => {
             let push = if key.starts_with("apps") { ", push" } else { "" };
             format!("{found:?} is none of {}{push}", expected.join(", "))
         }
         Kind::InvalidType(found, expected) | Kind::InvalidValue(found, expected) => {
+            let fix = if lacks_quotes(kind) { "; put it in quotes" } else { "" };
             let found = if is_secret(key) { "this".into() } else { describe(found) };
-            format!("{found} is not {}", expected_type(expected))
+            format!("{found} is not {}{fix}", expected_type(expected))
         }
         Kind::ISizeOutOfRange(number) => format!("{number} is out of range"),
         Kind::USizeOutOfRange(number) => format!("{number} is out of range"),
@@ -59,6 +48,13 @@ pub(super) fn problem(key: &str, kind: &Kind) -> String {
         }
         other => other.to_string(),
     }
+}
+
+/// Whether a key needs a text, and has got a number or a boolean.
+pub(super) fn lacks_quotes(kind: &Kind) -> bool {
+    let Kind::InvalidType(found, expected) = kind else { return false };
+    matches!(found, Actual::Bool(_) | Actual::Unsigned(_) | Actual::Signed(_) | Actual::Float(_))
+        && matches!(expected.as_str(), "a string" | "path string")
 }
 
 fn describe(found: &Actual) -> Cow<'static, str> {

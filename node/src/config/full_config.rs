@@ -5,8 +5,7 @@ use std::sync::Arc;
 use serde::Deserialize;
 
 use super::setting_checks::{SettingProblem, require};
-use super::{App, Args, AuthConfig, Config, Placement, PushConfig};
-use super::{ConfigError, sources};
+use super::{App, AuthConfig, Config, ConfigError, Placement, PushConfig};
 use crate::server::DEFAULT_TOTAL_BYTES;
 
 /// All settings of a node: a [`Config`], and the settings that it cannot get without breaking
@@ -70,11 +69,6 @@ impl FullConfig {
         let NewerKeys { push, auth, gateway: GatewayKeys { placement }, session } = newer;
         let max_session_total_bytes = session.max_total_bytes.unwrap_or(DEFAULT_TOTAL_BYTES);
         Self { base, has_push_app, push, auth, placement, max_session_total_bytes }
-    }
-
-    /// Loads the settings of this process, from the same sources as [`Config::load`].
-    pub fn load(args: &Args) -> Result<Self, ConfigError> {
-        Self::from_sources(args, sources::environment()?)
     }
 
     /// Refuses settings that cannot work, like [`Config::check`].

@@ -10,7 +10,7 @@ use std::time::Duration;
 use figment::value::{Dict, Value};
 use serde::Deserialize;
 
-use crate::admin::AdminToken;
+use super::admin_token::AdminToken;
 use crate::net::ListenTls;
 use crate::transport::KEEP_ALIVE;
 

@@ -4,9 +4,8 @@ use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use super::ConfigError;
-use super::{App, Config, NamespaceConfig};
+use super::{AdminToken, App, Config, NamespaceConfig};
 use crate::adapter::DeliveryMode;
-use crate::admin::AdminToken;
 use crate::limits::RateLimits;
 use crate::net::{ClientTls, FileError, NodeTls};
 use crate::state::KEPT_PACKET_BYTES;
@@ -173,6 +172,8 @@ impl Config {
         require_wait(self.drain_timeout, "drain_timeout")?;
         self.check_rates()?;
         require_wait(self.listen_options.keep_alive, "listen.keep_alive")?;
+        let is_empty = self.admin_options.token.as_ref().is_some_and(AdminToken::is_empty);
+        require(!is_empty, "admin.token", "is empty; give it a value, or remove it")?;
         let is_token = self.admin_options.token.as_ref().is_none_or(AdminToken::is_usable);
         let problem = "must be 16 to 256 letters, digits or other characters of ASCII, no spaces";
         require(is_token, "admin.token", problem)?;

@@ -29,6 +29,12 @@ impl SettingsFile {
         &self.text
     }
 
+    /// A template or a ConfigMap that came out empty would start a node with the defaults.
+    pub(super) fn warning(&self) -> Option<String> {
+        let is_empty = Toml::from_str::<Dict>(&self.text).is_ok_and(|keys| keys.is_empty());
+        is_empty.then(|| format!("{}: the settings file sets nothing", self.path.display()))
+    }
+
     /// Returns the file and the line that sets a key, as in `node.toml:7`. For a section, this is
     /// the line of its header. An inline table, or a value that takes several lines, is found by
     /// its first line.
@@ -49,12 +55,14 @@ fn parse(bytes: &[u8]) -> Result<String, String> {
     let message = error.message().lines().collect::<Vec<_>>().join(", ");
     // The line itself is not shown, because it may contain a secret.
     Err(match advice(text.lines().nth(line - 1).unwrap_or_default()) {
+        Some(advice) if message.is_empty() => format!("{line}: {advice}"),
         Some(advice) => format!("{line}: {message}; {advice}"),
         None => format!("{line}: {message}"),
     })
 }
 
-fn decode(bytes: &[u8]) -> Result<&str, String> {
+/// Returns the text of a file, or the line and what is wrong with its encoding.
+pub(super) fn decode(bytes: &[u8]) -> Result<&str, String> {
     // A settings file begins with an ASCII character. In UTF-16, one of its two bytes is zero.
     let has_half_zero = bytes.len() > 1 && (bytes[0] == 0) != (bytes[1] == 0);
     if has_half_zero || bytes.starts_with(&[0xFF, 0xFE]) || bytes.starts_with(&[0xFE, 0xFF]) {

@@ -1,64 +1,52 @@
-//! Merges the sources of settings, and remembers where each key was set.
+//! Merges the sources of settings: the file, the environment and flags.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use figment::Figment;
-use figment::error::Kind;
 use figment::providers::{Format, Toml};
 use figment::value::Value;
+use serde::de::DeserializeOwned;
 
 use super::full_config::FullConfig;
 use super::options::{self, SectionOptions};
+use super::places::{Override, Places, Source};
+use super::report::SettingsReport;
 use super::setting_checks::SettingProblem;
 use super::settings_file::SettingsFile;
-use super::{Args, Config, ConfigError, error_texts, spelling};
+use super::{Args, Config, ConfigError, addresses, error_texts, secrets, spelling, variables};
 
-const PREFIX: &str = "FLOTILLA_";
-
-/// Keys without a section. A variable `FLOTILLA_X` that names no section is ignored unless X is
-/// one of these keys. The reason: if there is a Kubernetes service named `flotilla`, every
-/// container has variables such as `FLOTILLA_PORT`.
-const TOP_LEVEL: [&str; 5] = ["apps", "data_dir", "drain_delay", "drain_rate", "drain_timeout"];
-
-/// Keys whose values are lists. In the environment and in flags, commas separate the items.
-const LISTS: [&str; 13] = [
-    "apps",
-    "auth.namespaces",
-    "auth.secrets",
-    "auth.session_claims",
-    "push.keys",
-    "cluster.secret",
-    "cluster.seeds",
-    "engine.cors_origins",
-    "engine.transports",
-    "session.index",
-    "gateway.keys",
-    "session.secrets",
-    "session.sources",
-];
-
-/// One key that the environment or a flag sets.
-struct Override {
-    key: String,
-    text: String,
-    place: String,
+/// Who reads the settings.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Reader {
+    Node,
+    /// A command that sends requests to a node. It may run on another machine, or for a user who
+    /// cannot read the files of the node.
+    Command,
 }
 
 impl Config {
+    /// Loads the settings of this process. The sources are the defaults, the file, the
+    /// environment, and flags. A later one overrides an earlier one. The node logs a warning for
+    /// each setting that is probably a mistake.
+    ///
+    /// Fails if a key is set that only a [`FullConfig`] has.
+    pub fn load(args: &Args) -> Result<Self, ConfigError> {
+        Self::from_sources(args, variables::of_process()?)
+    }
+
     pub(super) fn from_sources(
         args: &Args,
         environment: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self, ConfigError> {
-        let (config, places) = FullConfig::merge(args, environment)?;
+        let report = merge(args, environment, Reader::Node)?;
         // A node that ignored `[auth]` would let everybody in.
-        if let Some(key) = config.newer_key() {
+        if let Some(key) = report.config.newer_key() {
             let problem = "this program does not read this setting; it must call FullConfig::load and Node::start_full";
-            return Err(
-                places.error(SettingProblem { key: key.to_owned(), problem: problem.to_owned() })
-            );
+            let problem = SettingProblem { key: key.to_owned(), problem: problem.to_owned() };
+            return Err(report.places.error(problem));
         }
-        config.base.find_invalid_setting().map_err(|invalid| places.error(invalid))?;
-        Ok(config.base)
+        report.check()?;
+        Ok(report.into_config().base)
     }
 
     /// Loads the settings of a node for a command that sends requests to it. The command may run
@@ -70,92 +58,96 @@ impl Config {
 }
 
 impl FullConfig {
+    /// Loads the settings of this process, from the same sources as [`Config::load`].
+    pub fn load(args: &Args) -> Result<Self, ConfigError> {
+        Self::from_sources(args, variables::of_process()?)
+    }
+
     pub(super) fn from_sources(
         args: &Args,
         environment: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self, ConfigError> {
-        let (config, places) = Self::merge(args, environment)?;
-        config.find_invalid_setting().map_err(|invalid| places.error(invalid))?;
-        Ok(config)
-    }
-
-    /// Merges the sources. Refuses values of a wrong type, but does not check whether the settings
-    /// can work.
-    fn merge(
-        args: &Args,
-        environment: impl IntoIterator<Item = (String, String)>,
-    ) -> Result<(Self, Places), ConfigError> {
-        let file = args.config.as_deref().map(SettingsFile::read).transpose()?;
-        let mut figment = Figment::new();
-        if let Some(file) = &file {
-            figment = figment.merge(Toml::string(file.text()));
-        }
-        let mut overrides = from_environment(environment);
-        overrides.extend(from_flags(args)?);
-        let mut places = Places { file, overrides: BTreeMap::new() };
-        for Override { key, text, place } in overrides {
-            let value = value(&key, &text);
-            figment = figment.merge((key.as_str(), value));
-            places.overrides.insert(key, place);
-        }
-        let mut settings: Value = figment.extract().map_err(|error| places.explain(&error))?;
-        let options = options::take(&mut settings, options::OPTION_KEYS);
-        let newer = options::take(&mut settings, options::NEWER_KEYS);
-        let has_push_app = options::take_push_app(&mut settings);
-        let mut config: Config =
-            spelling::read(settings).map_err(|error| places.explain(&error))?;
-        let options: SectionOptions =
-            spelling::read(options).map_err(|error| places.explain(&error))?;
-        config.listen_options = options.listen;
-        config.admin_options = options.admin;
-        let newer = spelling::read(newer).map_err(|error| places.explain(&error))?;
-        Ok((Self::new(config, has_push_app, newer), places))
+        let report = merge(args, environment, Reader::Node)?;
+        report.check()?;
+        Ok(report.into_config())
     }
 
     /// Like [`Config::load_for_command`].
     pub fn load_for_command(args: &Args) -> Result<Self, ConfigError> {
-        Ok(Self::merge(args, environment()?)?.0)
+        Ok(SettingsReport::read_for_command(args)?.config)
     }
 }
 
-/// Returns the environment variables of this process. Fails if one sets a key but is not text.
-pub(super) fn environment() -> Result<Vec<(String, String)>, ConfigError> {
-    let mut variables = Vec::new();
-    for (name, value) in std::env::vars_os() {
-        let Ok(name) = name.into_string() else { continue };
-        match (value.into_string(), key_of(&name)) {
-            (Ok(value), _) => variables.push((name, value)),
-            (Err(_), Some(key)) => {
-                let problem = "is not in UTF-8, but in a code page such as Windows-1252 or latin1";
-                return Err(ConfigError::Setting {
-                    place: format!("environment variable {name}"),
-                    key,
-                    problem: problem.to_owned(),
-                });
-            }
-            (Err(_), None) => {}
+impl SettingsReport {
+    /// Reads the settings of this process. They still need a [`check`](Self::check).
+    pub fn read(args: &Args) -> Result<Self, ConfigError> {
+        merge(args, variables::of_process()?, Reader::Node)
+    }
+
+    /// Like [`read`](Self::read), but a secret whose file cannot be read is only a warning.
+    pub fn read_for_command(args: &Args) -> Result<Self, ConfigError> {
+        merge(args, variables::of_process()?, Reader::Command)
+    }
+}
+
+/// Merges the sources. Refuses values of a wrong type, but does not check whether the settings can
+/// work.
+pub(super) fn merge(
+    args: &Args,
+    environment: impl IntoIterator<Item = (String, String)>,
+    reader: Reader,
+) -> Result<SettingsReport, ConfigError> {
+    let mut warnings = Vec::new();
+    let file = args.config.as_deref().map(SettingsFile::read).transpose()?;
+    let mut figment = Figment::new();
+    if let Some(file) = &file {
+        figment = figment.merge(Toml::string(file.text()));
+        warnings.extend(file.warning());
+    }
+    let mut places = Places::new(file);
+    for set in variables::read(environment, &mut warnings).into_iter().chain(from_flags(args)?) {
+        figment = figment.merge((set.key.as_str(), spelling::value_of(&set.key, &set.text)));
+        places.add(set);
+    }
+    let mut settings: Value = figment.extract().map_err(|error| places.explain(&error))?;
+
+    for error in secrets::read_files(&mut settings, &mut places) {
+        match reader {
+            Reader::Node => return Err(error),
+            Reader::Command => warnings.push(error.to_string()),
         }
     }
-    Ok(variables)
+    secrets::trim_password(&mut settings);
+    spelling::normalize(&mut settings);
+    warnings.extend(secrets::warnings(&settings, &places));
+    let data_dir = settings.find_ref("data_dir").and_then(Value::as_str);
+    if data_dir.is_some_and(|dir| dir.starts_with('\'')) {
+        warnings.push(places.warning("data_dir", "has quotes, which count as part of the path"));
+    }
+    addresses::complete(&mut settings).map_err(|problem| places.error(problem))?;
+
+    let mut given = BTreeSet::new();
+    collect_keys("", &settings, &mut given);
+    let options = options::take(&mut settings, options::OPTION_KEYS);
+    let newer = options::take(&mut settings, options::NEWER_KEYS);
+    let has_push_app = options::take_push_app(&mut settings);
+    let mut config: Config = convert(settings, &places)?;
+    let options: SectionOptions = convert(options, &places)?;
+    config.listen_options = options.listen;
+    config.admin_options = options.admin;
+    let config = FullConfig::new(config, has_push_app, convert(newer, &places)?);
+    Ok(SettingsReport { config, places, given, source_warnings: warnings })
 }
 
-/// The key that an environment variable sets, if it sets one.
-fn key_of(variable: &str) -> Option<String> {
-    let key = variable.strip_prefix(PREFIX)?.to_ascii_lowercase().replace("__", ".");
-    let counts = key.contains('.') || TOP_LEVEL.contains(&key.as_str());
-    counts.then_some(key)
+fn convert<T: DeserializeOwned>(settings: Value, places: &Places) -> Result<T, ConfigError> {
+    spelling::read(settings, |key| places.text_of(key)).map_err(|error| places.explain(&error))
 }
 
-fn from_environment(environment: impl IntoIterator<Item = (String, String)>) -> Vec<Override> {
-    let mut overrides: Vec<Override> = environment
-        .into_iter()
-        .filter_map(|(name, text)| {
-            let key = key_of(&name)?;
-            Some(Override { key, text, place: format!("environment variable {name}") })
-        })
-        .collect();
-    overrides.sort_by(|a, b| a.key.cmp(&b.key));
-    overrides
+fn collect_keys(prefix: &str, value: &Value, keys: &mut BTreeSet<String>) {
+    for (name, value) in value.as_dict().into_iter().flatten() {
+        collect_keys(&format!("{prefix}{name}."), value, keys);
+        keys.insert(format!("{prefix}{name}"));
+    }
 }
 
 fn from_flags(args: &Args) -> Result<Vec<Override>, ConfigError> {
@@ -169,6 +161,7 @@ fn from_flags(args: &Args) -> Result<Vec<Override>, ConfigError> {
             key: key.trim().to_owned(),
             text: text.trim().to_owned(),
             place: format!("flag --set {}", error_texts::redacted_argument(argument)),
+            source: Source::Flag,
         });
     }
     for (flag, key, text) in args.named() {
@@ -176,71 +169,10 @@ fn from_flags(args: &Args) -> Result<Vec<Override>, ConfigError> {
             key: key.to_owned(),
             text: text.to_owned(),
             place: format!("flag {flag}"),
+            source: Source::Flag,
         }));
     }
     Ok(overrides)
-}
-
-/// Converts text to the value that the key needs: a list, a number, a boolean, or the text itself.
-fn value(key: &str, text: &str) -> Value {
-    if LISTS.contains(&key) && !text.starts_with('[') {
-        let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
-        return Value::from(items.map(Value::from).collect::<Vec<_>>());
-    }
-    if ["admin.token", "admin_ui.password", "auth.issuer", "auth.audience"].contains(&key) {
-        // Such a text may consist of digits, or begin like a list.
-        return Value::from(text);
-    }
-    match text.trim().to_ascii_lowercase().as_str() {
-        "true" => Value::from(true),
-        "false" => Value::from(false),
-        _ => text.parse().unwrap_or_else(|never: std::convert::Infallible| match never {}),
-    }
-}
-
-/// Where each key was set.
-struct Places {
-    file: Option<SettingsFile>,
-    overrides: BTreeMap<String, String>,
-}
-
-impl Places {
-    /// Returns where a key was set. If its whole section was set, returns where that was done.
-    fn of(&self, key: &str) -> String {
-        // A list or a section may have been set as a whole.
-        let mut whole = Some(key);
-        while let Some(set) = whole {
-            if let Some(place) = self.overrides.get(set) {
-                return place.clone();
-            }
-            whole = set.rsplit_once('.').map(|(parent, _)| parent);
-        }
-        if let Some(place) = self.file.as_ref().and_then(|file| file.place_of(key)) {
-            return place;
-        }
-        let within =
-            |set: &str| set.starts_with(key) && set.as_bytes().get(key.len()) == Some(&b'.');
-        if let Some((_, place)) = self.overrides.iter().find(|(set, _)| within(set)) {
-            return place.clone();
-        }
-        "default".to_owned()
-    }
-
-    fn error(&self, SettingProblem { key, problem }: SettingProblem) -> ConfigError {
-        ConfigError::Setting { place: self.of(&key), key, problem }
-    }
-
-    fn explain(&self, error: &figment::Error) -> ConfigError {
-        let mut path = error.path.clone();
-        if let Kind::UnknownField(name, _) = &error.kind
-            && path.last() != Some(name)
-        {
-            path.push(name.clone());
-        }
-        let key = path.join(".");
-        let problem = error_texts::problem(&key, &error.kind);
-        ConfigError::Setting { place: self.of(&key), key, problem }
-    }
 }
 
 #[cfg(test)]

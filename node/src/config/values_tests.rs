@@ -328,7 +328,7 @@ const UNUSABLE: &[(&str, &str, &str)] = &[
     ("auth.jwks", "'https://example.com/keys'", "is needed with auth.jwks"),
     ("session.max_total_bytes", "1", "at least 1048576"),
     ("cluster.address", "\"http://10.0.0.1:5001\"", "host:port"),
-    ("cluster.address", "\"::1:5001\"", "host:port"),
+    ("cluster.address", "\"fd00::1:7\"", "write [fd00::1]:7"),
     ("cluster.address", "\"10.0.0.1:99999\"", "host:port"),
     ("cluster.advertise", "\"n1:0\"", "connect to"),
     ("cluster.seeds", "[\"n1\"]", "\"n1\" is not host:port"),
@@ -472,7 +472,7 @@ fn errors_never_contain_secrets() {
     let error = Config::from_sources(&Args::default(), [variable]).unwrap_err().to_string();
     assert_eq!(
         error,
-        "environment variable FLOTILLA_SESSION__SECRETS: session.secrets.0: this is not a text"
+        "environment variable FLOTILLA_SESSION__SECRETS: session.secrets.0: this is not a text; put it in quotes"
     );
     let secrets = "session.secrets = ['hunter7274']\nadmin.token = 'a-long-hunter-7274'";
     let config = load(secrets).unwrap();

@@ -19,6 +19,12 @@ use crate::transport::{Accept, Pages};
 /// Registers the namespaces and handlers of the built-in applications.
 pub(super) fn register(io: &Io, config: &Config, addresses: &Addresses) {
     if config.apps.contains(&App::Relay) {
+        if io.has_application() {
+            warn!(
+                "the demo application relay runs beside other handlers, and lets their clients \
+                 join any room, send to anybody and log in as anybody; remove it from apps"
+            );
+        }
         relay::register(io);
         relay::demo::register(io, addresses.listen);
     }

@@ -35,6 +35,13 @@ impl Io {
         self
     }
 
+    /// Whether a namespace, a parent of dynamic ones, or middleware has been registered.
+    pub(crate) fn has_application(&self) -> bool {
+        !self.namespaces().is_empty()
+            || !self.0.parents.load().is_empty()
+            || !self.middleware().is_empty()
+    }
+
     /// Whether this node leads the cluster, as far as it knows. Use this for work that one node
     /// should do for all, such as an emit on a timer.
     ///

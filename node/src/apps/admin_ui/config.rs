@@ -35,7 +35,7 @@ pub enum AdminUiMode {
 }
 
 /// Admins can disconnect every client. So the password must be hard to guess.
-const MIN_PASSWORD_BYTES: usize = 12;
+pub(crate) const MIN_PASSWORD_BYTES: usize = 12;
 
 impl Default for AdminUiConfig {
     fn default() -> Self {

@@ -12,6 +12,7 @@
 
 mod admin_commands;
 mod config;
+mod hidden_values;
 mod journal;
 mod login;
 mod recorder;
@@ -31,6 +32,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::debug;
 
+pub(crate) use config::MIN_PASSWORD_BYTES;
 pub use config::{AdminUiConfig, AdminUiMode};
 #[doc(hidden)]
 pub use ui_files::add_pages;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Parser;
 
+use super::super::key_kinds::TOP_LEVEL;
 use super::super::{App, DeliveryMode, LogFormat, OutboxPolicy, ParserChoice};
 use super::*;
 use crate::engineio::TrustProxy;

@@ -1,10 +1,10 @@
 //! The settings of sessions: the section `[session]`.
 
-use std::fmt;
 use std::time::Duration;
 
 use serde::Deserialize;
 
+pub use crate::auth::Secret;
 use crate::engineio::{CookieConfig, InvalidSetting, SameSite};
 
 /// The settings of sessions: the section `[session]`. If `sources` is empty, each connection has a
@@ -115,29 +115,6 @@ impl SessionCookieConfig {
     }
 }
 
-/// A key for signatures, or a password. Its `Debug` output does not show the text.
-#[derive(Clone, PartialEq, Eq, Deserialize)]
-#[serde(transparent)]
-pub struct Secret(String);
-
-impl Secret {
-    pub(crate) fn as_bytes(&self) -> &[u8] {
-        self.0.as_bytes()
-    }
-}
-
-impl<T: Into<String>> From<T> for Secret {
-    fn from(text: T) -> Self {
-        Self(text.into())
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret(…)")
-    }
-}
-
 /// One year. The limit keeps timestamps in milliseconds far from an overflow.
 const LONGEST_MAX_AGE: Duration = Duration::from_secs(366 * 24 * 60 * 60);
 
@@ -169,7 +146,7 @@ impl SessionConfig {
             "cookie.same_site",
             "\"none\" needs cookie.secure, or browsers drop it",
         )?;
-        let are_keys = self.secrets.iter().all(|secret| !secret.0.is_empty());
+        let are_keys = self.secrets.iter().all(|secret| !secret.as_bytes().is_empty());
         require(are_keys, "secrets", "must not be empty texts")?;
         let can_verify = !self.is_on() || !self.require_signed || !self.secrets.is_empty();
         require(can_verify, "secrets", "must have a key; or set session.require_signed = false")?;

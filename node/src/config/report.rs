@@ -1,0 +1,120 @@
+//! Tells an operator which settings are in effect, and which ones are probably mistakes.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::{Mutex, PoisonError};
+use std::time::SystemTime;
+
+use serde_json::Value;
+use tracing::warn;
+
+use super::key_kinds::SECRETS;
+use super::listing::{self, Row};
+use super::places::Places;
+use super::{App, Config, ConfigError, FullConfig};
+use crate::net::Certificates;
+
+/// The warnings about the sources of the settings that were loaded last. The log starts later, and
+/// the closed `Config` cannot carry them to the node.
+static UNLOGGED: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+/// The settings as they were read, for the commands of the program. Its text is TOML: each key
+/// with its value and its source, without secrets.
+#[doc(hidden)]
+pub struct SettingsReport {
+    pub(super) config: FullConfig,
+    pub(super) places: Places,
+    /// The keys that any source sets.
+    pub(super) given: BTreeSet<String>,
+    pub(super) source_warnings: Vec<String>,
+}
+
+impl SettingsReport {
+    /// Refuses settings that cannot work, and names their place.
+    pub fn check(&self) -> Result<(), ConfigError> {
+        self.config.find_invalid_setting().map_err(|invalid| self.places.error(invalid))
+    }
+
+    /// Describes the settings that a node accepts, but that are probably mistakes.
+    pub fn warnings(&self) -> Vec<String> {
+        let of_values = value_warnings(&self.config.base);
+        let of_values = of_values.map(|(key, problem)| self.places.warning(key, problem));
+        let (nodes, clients) = self.config.base.encryption().unwrap_or_default();
+        let of_files = Certificates { nodes, clients }.warnings(SystemTime::now()).into_iter();
+        let of_files = of_files.map(|file| self.places.warning(file.setting, &file.problem));
+        self.source_warnings.iter().cloned().chain(of_values).chain(of_files).collect()
+    }
+
+    /// Returns the settings. The next node that starts logs the warnings.
+    pub fn into_config(self) -> FullConfig {
+        *UNLOGGED.lock().unwrap_or_else(PoisonError::into_inner) = self.source_warnings;
+        self.config
+    }
+
+    fn line(&self, Row { path, value }: &Row) -> String {
+        let key = path.join(".");
+        let place = if self.given.contains(&key) { self.places.of(&key) } else { "default".into() };
+        let place = place.replace(char::is_control, " ");
+        let is_bare = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        let quote =
+            |name: &String| if is_bare(name) { name.clone() } else { toml(&name.clone().into()) };
+        let name = path.iter().map(quote).collect::<Vec<_>>().join(".");
+        let count = value.as_array().map_or_else(|| usize::from(!value.is_null()), Vec::len);
+        let setting = match (SECRETS.contains(&key.as_str()), count) {
+            (true, 0) => format!("# {name} is not set"),
+            (true, 1) => format!("# {name} has 1 secret"),
+            (true, _) => format!("# {name} has {count} secrets"),
+            (false, _) if value.is_null() => format!("# {name} is not set"),
+            (false, _) => format!("{name} = {}", toml(value)),
+        };
+        format!("{setting:55} # {place}")
+    }
+}
+
+/// Numbers, booleans and strings of JSON are valid TOML.
+fn toml(value: &Value) -> String {
+    match value {
+        Value::Array(items) => {
+            format!("[{}]", items.iter().map(toml).collect::<Vec<_>>().join(", "))
+        }
+        _ => value.to_string(),
+    }
+}
+
+impl fmt::Display for SettingsReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        listing::rows(&self.config).iter().try_for_each(|row| writeln!(f, "{}", self.line(row)))
+    }
+}
+
+/// The keys and problems of values that are probably mistakes, wherever they were set.
+fn value_warnings(config: &Config) -> impl Iterator<Item = (&'static str, &'static str)> {
+    let is_public = !config.listen.address.ip().to_canonical().is_loopback();
+    let is_v4 = |address: &str| address.parse::<SocketAddr>().ok().map(|it| it.is_ipv4());
+    let cluster = &config.cluster;
+    let advertises_v6 = cluster.advertise.as_deref().and_then(is_v4) == Some(false);
+    let warnings = [
+        (
+            is_public && config.apps.contains(&App::Relay),
+            "apps",
+            "the demo application relay listens beyond loopback, and lets every client join any \
+             room, send to anybody and log in as anybody; remove it in production",
+        ),
+        (
+            advertises_v6 && is_v4(&cluster.address) == Some(true),
+            "cluster.address",
+            "is for IPv4 only, but cluster.advertise is an IPv6 address; listen on [::]",
+        ),
+    ];
+    warnings.into_iter().filter_map(|(holds, key, problem)| holds.then_some((key, problem)))
+}
+
+/// Logs the warnings about the settings of a node that starts.
+pub(crate) fn log_warnings(config: &Config) {
+    let of_sources = std::mem::take(&mut *UNLOGGED.lock().unwrap_or_else(PoisonError::into_inner));
+    let of_values = value_warnings(config).map(|(key, problem)| format!("{key}: {problem}"));
+    for problem in of_sources.into_iter().chain(of_values) {
+        warn!(%problem, "a setting is probably a mistake");
+    }
+}

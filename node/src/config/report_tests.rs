@@ -1,0 +1,278 @@
+//! Tests values as containers and files supply them, the warnings, and the listed settings.
+
+use std::fs;
+
+use tempfile::TempDir;
+
+use super::key_kinds::{LISTS, SECRETS};
+use super::sources::{Reader, merge};
+use super::{Args, FullConfig, SettingsReport, listing};
+use crate::server::Secret;
+
+const SECRET: &str = "hunter7274-0123456789abcdef0123456789";
+
+/// A settings file, and files beside it.
+struct Files(TempDir);
+
+impl Files {
+    fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+
+    fn write(&self, name: &str, bytes: impl AsRef<[u8]>) -> String {
+        let path = self.0.path().join(name);
+        fs::write(&path, bytes).unwrap();
+        path.to_str().unwrap().to_owned()
+    }
+
+    fn args(&self, settings: &str) -> Args {
+        Args { config: Some(self.write("node.toml", settings).into()), ..Args::default() }
+    }
+}
+
+/// Reads settings, with a variable for each of the keys.
+fn read(args: &Args, keys: &[(&str, &str)]) -> Result<SettingsReport, String> {
+    let variable = |key: &str| format!("FLOTILLA_{}", key.to_uppercase().replace('.', "__"));
+    let variables = keys.iter().map(|(key, text)| (variable(key), (*text).to_owned()));
+    merge(args, variables, Reader::Node).map_err(|error| error.to_string())
+}
+
+fn report(keys: &[(&str, &str)]) -> SettingsReport {
+    read(&Args::default(), keys).unwrap()
+}
+
+fn config(key: &str, text: &str) -> FullConfig {
+    report(&[(key, text)]).config
+}
+
+#[test]
+fn line_break_after_a_secret_does_not_count() {
+    for key in SECRETS {
+        for end in ["\n", "\r\n", "\r"] {
+            let report = report(&[(key, &format!("{SECRET}{end}"))]);
+            assert_eq!(report.warnings(), [""; 0]);
+            assert_eq!(report.config, config(key, SECRET), "{key}");
+        }
+    }
+}
+
+#[test]
+fn secrets_keep_what_the_releases_keep_and_get_a_warning() {
+    let quoted = format!("\"{SECRET}\"");
+    assert_eq!(config("cluster.secret", &quoted).base.cluster.secret, [quoted.as_str().into()]);
+    for key in SECRETS {
+        for quote in ['"', '\''] {
+            let warnings = report(&[(key, &format!("{quote}{SECRET}{quote}"))]).warnings().concat();
+            assert!(warnings.contains(&format!(": {key}: has quotes")), "{warnings}");
+            assert!(!warnings.contains("7274"), "{warnings}");
+        }
+    }
+    let files = Files::new();
+    let text = "session.secrets = [\"key\\n\"]\nadmin_ui.password = \"11 letters.\\n\"";
+    let report = read(&files.args(text), &[]).unwrap();
+    report.check().unwrap();
+    assert_eq!(report.config.base.session.secrets, [Secret::from("key\n")]);
+    assert_eq!(report.warnings().concat().matches("or a line break").count(), 2);
+}
+
+#[test]
+fn empty_secret_is_named() {
+    for key in SECRETS {
+        for text in ["", "\n"] {
+            let report = report(&[(key, text)]);
+            let error = report.check().err().map(|error| error.to_string());
+            assert_eq!(error.is_some(), key == "admin.token", "{key}: {error:?}");
+            let said = error.unwrap_or_else(|| report.warnings().concat());
+            assert!(said.contains(&format!(": {key}: is empty")), "{key}: {said}");
+        }
+    }
+    assert_eq!(report(&[("gateway.keys", "[]")]).warnings(), [""; 0]);
+}
+
+#[test]
+fn file_of_a_secret_gives_the_same_as_its_variable() {
+    let files = Files::new();
+    for key in SECRETS {
+        let file_key = format!("{key}_file");
+        for text in [SECRET.to_owned(), format!("{SECRET}\n\n"), format!("\u{feff}{SECRET}\r\n")] {
+            let path = files.write("secret", text);
+            let in_file = read(&files.args(&format!("{file_key} = '{path}'")), &[]).unwrap();
+            for report in [in_file, report(&[(&file_key, &path), (key, "")])] {
+                assert_eq!(report.warnings(), [""; 0]);
+                assert_eq!(report.config, config(key, SECRET), "{key}");
+            }
+        }
+    }
+    let path = files.write("keys", "first\rsecond,\r\n\nthird\r\n");
+    assert_eq!(config("gateway.keys_file", &path), config("gateway.keys", "first,second,third"));
+    let path =
+        files.write("keys", "[\n  { key = 'a', scopes = ['emit'] }, # the shop\n  'b',\n]\n");
+    assert_eq!(config("push.keys_file", &path).push.keys.len(), 2);
+}
+
+#[test]
+fn later_source_decides_between_a_secret_and_its_file() {
+    let files = Files::new();
+    let path = files.write("secret", "of-the-file");
+    let token = |settings: &str, keys: &[(&str, &str)]| {
+        let report = read(&files.args(settings), keys)?;
+        Ok::<_, String>(report.config.base.admin_options.token.unwrap().authorization())
+    };
+    let (direct, file) = (("admin.token", "direct"), ("admin.token_file", path.as_str()));
+    assert_eq!(token("admin.token = 'direct'", &[file]).unwrap(), "Bearer of-the-file");
+    assert_eq!(token("admin.token_file = '/nowhere'", &[direct]).unwrap(), "Bearer direct");
+    assert!(token("", &[direct, file]).unwrap_err().contains("admin.token is set too"));
+}
+
+#[test]
+fn file_without_a_secret_stops_a_node_but_no_command() {
+    let files = Files::new();
+    for (path, problem) in [
+        (files.write("empty", " \n"), "empty is empty"),
+        (files.write("utf16", b"\xFF\xFEa\0"), "UTF-16"),
+        (files.write("large", vec![b'a'; 2 << 20]), "larger than 1 MiB"),
+        (files.write("missing", "") + ".txt", "missing.txt: the file cannot be read"),
+        (SECRET.to_owned(), "secret_file: the file cannot be read"),
+        (String::new(), "must be the path of a file"),
+    ] {
+        let args = files.args(&format!("cluster.secret_file = '{path}'"));
+        let error = read(&args, &[]).err().unwrap();
+        assert!(error.contains("node.toml:1: cluster.secret_file: "), "{error}");
+        assert!(error.contains(problem) && !error.contains("hunter"), "{error}");
+        assert_eq!(merge(&args, [], Reader::Command).unwrap().warnings(), [error]);
+    }
+}
+
+#[test]
+fn texts_that_look_like_numbers_stay_as_they_were_typed() {
+    for text in ["1001", "007", "1.50", "True"] {
+        let keys = ["admin_ui.username", "data_dir", "node.name", "session.cookie.domain"];
+        let base = report(&keys.map(|key| (key, text))).config.base;
+        assert_eq!([&base.admin_ui.username, &base.node.name], [text; 2]);
+        assert_eq!(base.data_dir.to_str(), Some(text));
+        assert_eq!(base.session.cookie.domain.as_deref(), Some(text));
+    }
+    report(&[("node.name", "''")]).check().unwrap();
+    let error = read(&Files::new().args("admin_ui.username = 1001"), &[]).err().unwrap();
+    assert!(error.ends_with("1001 is not a text; put it in quotes"), "{error}");
+}
+
+#[test]
+fn kept_quotes_and_line_breaks_do_not_change_other_values() {
+    let lists = LISTS.into_iter().filter(|key| !SECRETS.contains(key)).map(|key| match key {
+        "apps" => (key, "relay,admin"),
+        "engine.transports" => (key, "polling"),
+        "session.sources" => (key, "auth,query"),
+        _ => (key, "a,b"),
+    });
+    let others = [
+        ("admin_ui.username", "1001"),
+        ("auth.issuer", "https://example.com"),
+        ("cluster.bootstrap_expect", "3"),
+        ("engine.cookie", "true"),
+        ("engine.ping_interval", "7s"),
+        ("engine.trust_proxy", "10.0.0.0/8,fd00::/8"),
+        ("listen.address", "[::]:80"),
+        ("log.filter", "warn,flotilla=debug"),
+    ];
+    for (key, text) in lists.chain(others) {
+        for typed in [format!("\"{text}\""), format!("'{text}'"), format!("{text}\r\n")] {
+            assert_eq!(config(key, &typed), config(key, text), "{key}={typed}");
+        }
+    }
+}
+
+#[test]
+fn seeds_may_be_ipv6_addresses_and_take_the_port_of_the_node() {
+    for seeds in [
+        "[fd00::1]:7,[fd00::2]:7",
+        "[fd00::1]:7 [fd00::2]:7",
+        "[[fd00::1]:7, [fd00::2]:7]",
+        "['[fd00::1]:7', \"[fd00::2]:7\"]",
+        "\"[fd00::1]:7\",\"[fd00::2]:7\"",
+        "[fd00::1],[fd00::2]",
+        "fd00::1,fd00::2",
+    ] {
+        let report = report(&[
+            ("cluster.address", "[::]:7"),
+            ("cluster.advertise", "fd00::1"),
+            ("cluster.seeds", seeds),
+        ]);
+        report.check().unwrap();
+        let cluster = report.config.base.cluster;
+        assert_eq!(cluster.seeds, ["[fd00::1]:7", "[fd00::2]:7"], "{seeds}");
+        assert_eq!(cluster.advertise.as_deref(), Some("[fd00::1]:7"));
+    }
+}
+
+#[test]
+fn probable_mistakes_get_a_warning() {
+    let warnings = |keys: &[(&str, &str)]| report(keys).warnings().concat();
+    assert_eq!(warnings(&[("apps", "relay"), ("listen.address", "::1")]), "");
+    assert_eq!(warnings(&[("listen.address", "::")]), "");
+    assert!(warnings(&[("apps", "relay"), ("listen.address", "::")]).contains("beyond loopback"));
+    let families = [("cluster.address", "0.0.0.0"), ("cluster.advertise", "fd00::1")];
+    assert!(warnings(&families).contains("cluster.address: is for IPv4 only"));
+    assert!(warnings(&[("data_dir", "'/data'")]).contains("data_dir: has quotes"));
+    let files = Files::new();
+    for text in ["", "# apps = []\n"] {
+        let warnings = read(&files.args(text), &[]).unwrap().warnings().concat();
+        assert!(warnings.ends_with("node.toml: the settings file sets nothing"), "{warnings}");
+    }
+}
+
+#[test]
+fn printed_settings_can_be_read_again() {
+    let files = Files::new();
+    let settings = r#"
+        apps = ["engine-echo", "push"]
+        data_dir = "a \"b\"\n"
+        node.threads = 3
+        raft.threads = 0
+        outbox = { policy = "drop_volatile", max_total_bytes = 7 }
+        engine = { cookie = true, cors = true, http_compression = false, trust_proxy = ["::1"] }
+        gateway.placement = "query:Doc"
+        listen.tls = { certificate = "c", key = "k" }
+        namespaces."/a.b".recovery.max_age = "90s""#;
+    let first = read(&files.args(settings), &[]).unwrap();
+    let second = read(&files.args(&first.to_string()), &[]).unwrap();
+    assert_eq!(first.config, second.config);
+}
+
+#[test]
+fn printed_settings_have_their_sources_and_no_secrets() {
+    let files = Files::new();
+    let mut args = files.args("\nengine.cookie = { name = 'sid' }");
+    args.set.push(format!(" cluster.secret={SECRET}"));
+    args.set.push(format!("auth.jwks=https://u:{SECRET}@example.com/keys?key={SECRET}"));
+    let text = read(&args, &SECRETS.map(|key| (key, SECRET))).unwrap().to_string();
+    assert!(!text.contains("hunter"), "{text}");
+    for (start, end) in [
+        ("engine.cookie.name = \"sid\" ", "node.toml:2"),
+        ("engine.cookie.path = \"/\" ", "# default"),
+        ("# admin.token has 1 secret ", "# environment variable FLOTILLA_ADMIN__TOKEN"),
+        ("# cluster.secret has 1 secret ", "# flag --set cluster.secret"),
+        ("# drain_rate is not set ", "# default"),
+    ] {
+        let is_line = |line: &str| line.starts_with(start) && line.ends_with(end);
+        assert!(text.lines().any(is_line), "{start} is not in\n{text}");
+    }
+}
+
+/// The error for an unknown key names all keys of its section.
+#[test]
+fn every_key_is_listed() {
+    let (files, keys) = (Files::new(), listing::all_keys());
+    let sections = keys.iter().filter_map(|key| Some(format!("{}.", key.rsplit_once('.')?.0)));
+    let mut sections: std::collections::BTreeSet<_> = sections.collect();
+    sections.insert(String::new());
+    for section in sections {
+        let unknown = format!("{}unknown = 1", section.replace('/', "'/'"));
+        let error = read(&files.args(&unknown), &[]).err().unwrap();
+        for name in error.split_once("there are ").unwrap().1.split(", ") {
+            let wanted = format!("{section}{name}.");
+            let is_listed = keys.iter().any(|key| format!("{key}.").starts_with(&wanted));
+            assert!(is_listed, "{section}{name} is not in config/listing.rs");
+        }
+    }
+}
