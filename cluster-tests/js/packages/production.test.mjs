@@ -1,0 +1,144 @@
+// Pastes the commands of docs/production.md into a shell, unchanged, with three network namespaces as the machines.
+//
+// Real: the .deb and dpkg, the npm package, HAProxy, Prometheus, curl, the official client.
+// Not real: systemd, ssh, scp and apt-get. The scripts in stand-ins/ take their places, and say what they leave out.
+
+import assert from "node:assert/strict";
+import { execFileSync, spawn, spawnSync } from "node:child_process";
+import { once } from "node:events";
+import { chmodSync, cpSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { test } from "node:test";
+import { fileURLToPath } from "node:url";
+import { until } from "../lib/until.mjs";
+
+const path = (name) => fileURLToPath(new URL(name, import.meta.url));
+const PAGE = readFileSync(path("../../../docs/production.md"), "utf8");
+const BLOCKS = [...PAGE.matchAll(/^```sh\n(.*?)^```/gms)].map(([, text]) => text);
+// For one block. Installing packages and restarting three machines take a while on a busy machine.
+const PATIENCE = 180_000;
+const UNSHARE = ["--pid", "--fork", "--mount-proc", "--kill-child"];
+
+function obstacle() {
+  if (process.getuid() !== 0) return "only root can make the namespaces";
+  const probe = spawnSync("unshare", [...UNSHARE, "--net", "true"], { encoding: "utf8" });
+  if (probe.status !== 0) return `this machine allows no namespaces: ${probe.stderr ?? probe.error}`;
+  const missing = ["haproxy", "prometheus"].find((name) => !existsSync(`/lib/systemd/system/${name}.service`));
+  return missing ? `it needs Debian's package ${missing}` : false;
+}
+
+/** Opens the shell on the user's computer, in a folder with all that the page asks for. */
+function openShell(t) {
+  const directory = mkdtempSync(join(tmpdir(), "flotilla-production-"));
+  chmodSync(directory, 0o755);
+  const cwd = join(directory, "folder");
+  cpSync(process.env.FLOTILLA_DIST, cwd, { recursive: true });
+  const certificate = "req -x509 -newkey rsa:2048 -nodes -keyout privkey.pem -out fullchain.pem -subj /CN=chat.example.com";
+  execFileSync("openssl", [...certificate.split(" "), "-addext", "subjectAltName=DNS:chat.example.com"], { cwd, stdio: "pipe" });
+  const trusted = join(directory, "trusted.pem");
+  const authorities = [join(cwd, "fullchain.pem"), process.env.NODE_EXTRA_CA_CERTS].filter((file) => file && existsSync(file));
+  writeFileSync(trusted, authorities.map((file) => readFileSync(file, "utf8")).join("\n"));
+  const env = {
+    ...process.env,
+    NODE_EXTRA_CA_CERTS: trusted,
+    CURL_CA_BUNDLE: trusted,
+    no_proxy: `chat.example.com,10.0.0.1,10.0.0.2,10.0.0.3,${process.env.no_proxy ?? ""}`,
+    npm_config_cache: join(directory, "npm"),
+    npm_config_audit: "false",
+  };
+
+  const child = spawn("unshare", [...UNSHARE, path("machines.sh"), directory], { cwd, env });
+  const closed = once(child, "close");
+  t.after(async () => {
+    child.kill("SIGKILL");
+    await closed;
+    rmSync(directory, { recursive: true });
+  });
+  let [stdout, screen] = ["", ""];
+  child.stdout.setEncoding("utf8").on("data", (text) => ((stdout += text), (screen += text)));
+  child.stderr.setEncoding("utf8").on("data", (text) => (screen += text));
+  // If the shell has ended, `waitFor` fails with its output.
+  child.stdin.on("error", () => {});
+
+  async function waitFor(what, probe) {
+    await until(what, () => probe() || child.exitCode !== null, () => screen.slice(-400), PATIENCE);
+    assert.equal(child.exitCode, null, screen.slice(-2000));
+  }
+  /** Resolves to the standard output of the commands. The first one that fails ends the shell. */
+  async function paste(commands) {
+    stdout = "";
+    child.stdin.write(`${commands}\n[ $? = 0 ]; echo "<done>"\n`);
+    await waitFor(commands, () => stdout.includes("<done>\n"));
+    return stdout.split("<done>")[0];
+  }
+  const shows = (pattern) => waitFor(pattern, () => pattern.test(screen));
+  return { paste, shows };
+}
+
+test("docs/production.md leads from three empty machines to production", { skip: obstacle() }, async (t) => {
+  const { paste, shows } = openShell(t);
+  const eventually = (commands, pattern) => {
+    let last;
+    return until(commands, async () => pattern.test((last = await paste(`sleep 0.2; ${commands} || true`))), () => last, PATIENCE);
+  };
+  const emit = (event) => paste(`push emit '{"to": {"rooms": ["user:7"]}, "event": "${event}"}' -H "Idempotency-Key: ${event}"`);
+  // The client may print at any time, so its lines stay out of the output of later commands.
+  const startClient = (commands) => paste(`{\n${commands}} >&2`);
+  const [connect, pay, change] = BLOCKS.slice(-3);
+
+  for (const block of BLOCKS.slice(0, -3)) await paste(block);
+  await eventually("ssh -n root@$N1 flotilla status", /(^10\.0\.0\.\d +(leader|voter) +alive .*\n){3}/m);
+  await startClient(connect);
+  await shows(/welcome 7 10\.0\.0\.100\n/);
+  await paste(pay);
+  await shows(/paid \S*81/);
+  await eventually("curl -sS https://$DOMAIN/", /^your pages\n$/);
+
+  await t.test("each port refuses a caller without its key", async () => {
+    const status = (request) => paste(`curl -s -o /dev/null -w '%{http_code}' ${request}`);
+    assert.equal(await status(`https://$DOMAIN:8443/v1/token -d '{"sub": "7"}'`), "401");
+    assert.equal(await status("-X POST $N1:4001/drain"), "401");
+    const upgrade = "-H 'Connection: upgrade' -H 'Upgrade: websocket' -H 'Sec-WebSocket-Version: 13'";
+    assert.equal(await status(`$N1:6001/v1/workers ${upgrade} -H 'Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA=='`), "401");
+    const client = "require('./opt/chat/node_modules/socket.io-client')('https://$DOMAIN')";
+    const refusal = "(error) => (console.log(error.data?.code), process.exit())";
+    assert.equal(await paste(`node -e "${client}.on('connect_error', ${refusal}).on('connect', process.exit)"`), "NoToken\n");
+  });
+
+  await t.test("only root reads the secrets, systemd accepts the units, and the node warns of no setting", async () => {
+    const modes = await paste("ssh -n root@$N2 stat -c %U:%a /etc/flotilla.env /etc/chat.env /etc/haproxy/site.pem /etc");
+    assert.equal(modes, "root:600\nroot:600\nroot:600\nroot:755\n");
+    const verify = "! command -v systemd-analyze > /dev/null || systemd-analyze verify flotilla.service chat.service 2>&1";
+    assert.doesNotMatch(await paste(`ssh -n root@$N2 '${verify}'`), /flotilla|chat/);
+    assert.doesNotMatch(await paste("ssh -n root@$N2 cat /run/flotilla.log"), /WARN.*(relay|encrypt|admin\.token|FLOTILLA_)/);
+  });
+
+  await t.test("a reload does not end the node", async () => {
+    assert.match(await paste("ssh -n root@$N2 'systemctl reload flotilla && flotilla status'"), /10\.0\.0\.2 +\w+ +alive/);
+  });
+
+  await t.test("a change reaches all machines, and the client comes back", async () => {
+    await paste("sed -i s/welcome/changed/ opt/chat/app.js");
+    await paste(change);
+    await shows(/changed 7 /);
+    assert.equal(await paste("for N in $N1 $N2 $N3; do ssh -n root@$N grep -c changed /opt/chat/app.js; done"), "1\n1\n1\n");
+  });
+
+  await t.test("a lost machine raises an alert, and the others serve", async () => {
+    const alerts = "curl -s $N1:9090/api/v1/alerts";
+    await eventually(alerts, /^(?!.*FlotillaNodeDown).*"alerts":/);
+    await paste("kill $!; ip link set cable3 down");
+    await eventually(alerts, /"alertname":"FlotillaNodeDown","instance":"10\.0\.0\.3:4001"/);
+    await eventually("ssh -n root@$N1 flotilla status", /10\.0\.0\.3 +\w+ +down/);
+    await startClient(connect.replace("onAny(console.log)", "onAny((event) => console.log('second', event))"));
+    await shows(/second changed/);
+    await emit("survived");
+    await shows(/second survived/);
+  });
+
+  await t.test("purging the package keeps the data", async () => {
+    const left = await paste("ssh -n root@$N3 'dpkg --purge --no-triggers flotilla > /dev/null; ls -d /etc/flotilla* /usr/*/flotilla* /var/lib/flotilla/addresses.json 2> /dev/null; true'");
+    assert.equal(left, "/etc/flotilla.env\n/var/lib/flotilla/addresses.json\n");
+  });
+});
