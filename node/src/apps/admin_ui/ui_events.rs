@@ -12,6 +12,7 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 
+use super::hidden_values::hide_credentials;
 use crate::engineio::TransportKind;
 use crate::server::{Args, HandshakeDetails, Socket};
 use crate::socketio::{Payload, to_json};
@@ -44,21 +45,14 @@ struct SocketJson<'a> {
     rooms: &'a [ByteString],
 }
 
-/// Headers that prove who a client is. With them, an admin could act as the client.
-const HIDDEN_HEADERS: [&str; 3] = ["authorization", "cookie", "proxy-authorization"];
-
 /// How long the arguments of an event may be. Longer ones are replaced by their length.
 const MAX_ARGUMENT_BYTES: usize = 10 * 1024;
 
 /// Returns the JSON object of a socket.
 pub(super) fn write_socket(socket: &Socket, state: &SocketState) -> String {
     let mut handshake = socket.handshake_details();
-    handshake.auth = Value::Null;
-    for name in HIDDEN_HEADERS {
-        if let Some(value) = handshake.headers.get_mut(name) {
-            *value = Value::from("(hidden)");
-        }
-    }
+    let io = socket.io();
+    hide_credentials(&mut handshake, io.sessions().map(|sessions| sessions.query_parameter()));
     let id = socket.id();
     let row = SocketJson {
         id: id.as_str(),

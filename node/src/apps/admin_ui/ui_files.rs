@@ -42,9 +42,11 @@ pub fn add_pages(
     for (name, body) in files {
         let Some(content_type) = content_type(&name) else { continue };
         if name == "index.html" {
-            let page = Bytes::from(with_defaults(&body, engine_path, parser));
-            for path in [NAMESPACE.to_owned(), format!("{NAMESPACE}/")] {
-                pages = pages.with_file(&path, content_type, page.clone());
+            // The links are relative, because a proxy may serve the node below a path.
+            let folder = format!("{NAMESPACE}/");
+            for (path, base) in [(NAMESPACE, format!(".{folder}")), (&folder, "./".to_owned())] {
+                let page = with_defaults(&body, &base, engine_path, parser);
+                pages = pages.with_file(path, content_type, page.into());
             }
         } else {
             pages = pages.with_file(&format!("{NAMESPACE}/{name}"), content_type, body);
@@ -88,17 +90,28 @@ fn content_type(name: &str) -> Option<&'static str> {
     })
 }
 
-/// Adds two elements to the head of the page. The first makes its links work without a slash at
-/// the end of the URL. The second fills the login form with the address of this node, unless the
-/// admin has used the form before. The page reads these values from `localStorage`.
-fn with_defaults(page: &[u8], engine_path: &str, parser: &ParserChoice) -> String {
+/// Fills the login form, whose values the page keeps in `localStorage`. A value that the admin has
+/// changed stays. A proxy may have stripped a prefix from the path of the page. Then it does the
+/// same for clients, unless `engine.path` has that prefix.
+const PROPOSE_NODE: &str = r#"(path, parser) => {
+    const prefix = new URL("..", document.baseURI).pathname;
+    if (!path.startsWith(prefix)) path = prefix + path.slice(1);
+    for (const [key, value] of Object.entries({server_url: location.origin, path, parser})) {
+        const proposed = `proposed_${key}`;
+        if (!localStorage[key] || localStorage[key] === localStorage[proposed]) {
+            localStorage[key] = localStorage[proposed] = value;
+        }
+    }
+}"#;
+
+/// Adds two elements to the head of the page. The first makes its links relative to `base`, so
+/// that they work without a slash at the end of the URL. The second runs [`PROPOSE_NODE`].
+fn with_defaults(page: &[u8], base: &str, engine_path: &str, parser: &ParserChoice) -> String {
     let parser = if matches!(parser, ParserChoice::Msgpack) { "msgpack" } else { "default" };
-    let defaults = json!({"path": engine_path, "parser": parser});
-    let head = format!(
-        "<head><base href=\"{NAMESPACE}/\"><script>\
-         for (const [key, value] of Object.entries({{server_url: location.origin, ...{defaults}}}))\
-         localStorage[key] ||= value;</script>"
-    );
+    // `</script>` would end the element, even inside of a string.
+    let arguments = json!([engine_path, parser]).to_string().replace('<', "\\u003c");
+    let head =
+        format!("<head><base href=\"{base}\"><script>({PROPOSE_NODE})(...{arguments})</script>");
     String::from_utf8_lossy(page).replacen("<head>", &head, 1)
 }
 
@@ -131,9 +144,9 @@ mod tests {
 
     #[test]
     fn login_form_proposes_this_node() {
-        let page = with_defaults(b"<head><title>", "/io", &ParserChoice::Msgpack);
-        assert!(page.starts_with("<head><base href=\"/admin/\"><script>"), "{page}");
-        assert!(page.contains(r#"...{"path":"/io","parser":"msgpack"}"#), "{page}");
+        let page = with_defaults(b"<head><title>", "./", "/io</script>", &ParserChoice::Msgpack);
+        assert!(page.starts_with("<head><base href=\"./\"><script>"), "{page}");
+        assert!(page.contains(r#"...["/io\u003c/script>","msgpack"]"#), "{page}");
         assert!(page.ends_with("</script><title>"), "{page}");
     }
 }

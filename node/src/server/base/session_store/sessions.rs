@@ -144,6 +144,10 @@ impl Sessions {
         Self { cookie: config.cookie.attributes(), signer, config }
     }
 
+    pub(crate) fn query_parameter(&self) -> &str {
+        &self.config.query_parameter
+    }
+
     /// Returns a new session with a random id. It costs nothing until a socket uses it, or until
     /// it is written.
     pub(in crate::server) fn new_session(&self) -> Arc<SessionRef> {
