@@ -1,12 +1,13 @@
 //! Binds TCP ports, and accepts their connections.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 use std::{fmt, io};
 
 use futures_util::FutureExt as _;
+use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tracing::warn;
+use tracing::{info, warn};
 
 use crate::errors::write_with_causes;
 
@@ -21,21 +22,47 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// in the same second. If the system's queue is full, a client waits until TCP tries again. So
 /// this queue is as long as the system allows (`net.core.somaxconn`). That of
 /// [`TcpListener::bind`] holds 128.
+///
+/// The address `[::]` serves IPv6 and IPv4, or only IPv4 on a machine without IPv6.
 pub fn listen(address: SocketAddr) -> Result<TcpListener, ListenError> {
-    let bound = || {
-        let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-        // A node that restarts can bind its port again at once.
-        socket.set_reuseaddr(true)?;
-        socket.bind(address)?;
-        socket.listen(BACKLOG)
-    };
-    bound().map_err(|source| ListenError { address, source })
+    or_ipv4(address, bind).map_err(|source| ListenError { address, source })
+}
+
+fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    if is_any_ipv6(address) {
+        // The default depends on the system (`net.ipv6.bindv6only`).
+        SockRef::from(&socket).set_only_v6(false)?;
+    }
+    // A node that restarts can bind its port again at once.
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
+}
+
+/// Binds `0.0.0.0` in place of `[::]`, if that fails for another reason than a port in use.
+fn or_ipv4<T>(address: SocketAddr, bind: impl Fn(SocketAddr) -> io::Result<T>) -> io::Result<T> {
+    match bind(address) {
+        Err(error) if is_any_ipv6(address) && error.kind() != io::ErrorKind::AddrInUse => {
+            let bound = bind((Ipv4Addr::UNSPECIFIED, address.port()).into())?;
+            info!(%address, %error, "machine has no IPv6, the port serves only IPv4");
+            Ok(bound)
+        }
+        bound => bound,
+    }
+}
+
+fn is_any_ipv6(address: SocketAddr) -> bool {
+    address.ip() == Ipv6Addr::UNSPECIFIED
 }
 
 /// Binds the port for other nodes, and returns the bound address too. Unlike [`listen`], it
-/// accepts a host name, and has the default backlog.
+/// accepts a host name.
 pub async fn bind_cluster_port(address: &str) -> io::Result<(SocketAddr, TcpListener)> {
-    let listener = TcpListener::bind(address).await?;
+    let listener = match address.parse() {
+        Ok(address) if is_any_ipv6(address) => listen(address)?,
+        _ => TcpListener::bind(address).await?,
+    };
     Ok((listener.local_addr()?, listener))
 }
 
@@ -82,6 +109,9 @@ async fn accept(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
     let (stream, address) = listener.accept().await?;
     // This fails if the stream has already ended. The first read then reports it.
     let _ = stream.set_nodelay(true);
+    // At `[::]`, the system reports a client with IPv4 as `::ffff:192.0.2.1`.
+    let ip = address.ip().to_canonical();
+    let address = if ip.is_ipv4() { SocketAddr::new(ip, address.port()) } else { address };
     Ok((stream, address))
 }
 
@@ -133,6 +163,30 @@ mod tests {
         let connected = futures_util::future::try_join_all(connecting);
         let connected = tokio::time::timeout(Duration::from_secs(30), connected).await;
         assert_eq!(connected.expect("all fit").unwrap().len(), count);
+    }
+
+    #[tokio::test]
+    async fn port_at_all_addresses_serves_both_families() {
+        let has_ipv6 = bind("[::1]:0".parse().unwrap()).is_ok();
+        let (_, for_nodes) = bind_cluster_port("[::]:0").await.unwrap();
+        for listener in [listen("[::]:0".parse().unwrap()).unwrap(), for_nodes] {
+            let port = listener.local_addr().unwrap().port();
+            for host in std::iter::once("127.0.0.1").chain(has_ipv6.then_some("::1")) {
+                let client = TcpStream::connect((host, port)).await.unwrap();
+                assert_eq!(accept(&listener).await.unwrap().1, client.local_addr().unwrap());
+            }
+        }
+    }
+
+    #[test]
+    fn only_a_port_at_all_addresses_falls_back_to_ipv4() {
+        let bound = |address: &str, failure: io::ErrorKind| {
+            let bind = |at: SocketAddr| if at.is_ipv4() { Ok(at) } else { Err(failure.into()) };
+            or_ipv4(address.parse().unwrap(), bind).ok().map(|at| at.to_string())
+        };
+        assert_eq!(bound("[::]:80", io::ErrorKind::Unsupported).as_deref(), Some("0.0.0.0:80"));
+        assert_eq!(bound("[::]:80", io::ErrorKind::AddrInUse), None);
+        assert_eq!(bound("[::1]:80", io::ErrorKind::Unsupported), None);
     }
 
     #[tokio::test]
