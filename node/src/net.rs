@@ -24,7 +24,7 @@ pub use http_client::send_request;
 pub use tcp_listener::bind_cluster_port;
 pub(crate) use tcp_listener::{Acceptor, listen_advice};
 pub use tcp_listener::{ListenError, listen};
-pub(crate) use tls::{ClientTls, FileError, NodeTls, begins_with_tls, read_secrets};
+pub(crate) use tls::{Certificates, ClientTls, FileError, NodeTls, begins_with_tls, read_secrets};
 pub use tls::{ClusterSecret, ClusterTls, ListenTls};
 
 // The names of version 0.1.0.

@@ -41,6 +41,7 @@ mod push;
 mod recovery;
 mod relay;
 mod relay_application;
+mod reload;
 mod routes;
 mod routes_http;
 mod rows;

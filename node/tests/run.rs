@@ -25,6 +25,8 @@ async fn signal_stops_a_running_node_and_disconnects_its_clients() {
         let mut client = node.connect().await;
         let mut running = Box::pin(node.node.run());
         assert!(poll!(&mut running).is_pending(), "it listens to signals from now on");
+        // Without a handler, this would end the test process.
+        send_signal("HUP");
         send_signal(signal);
         running.await.unwrap();
         client.expect_closed().await;

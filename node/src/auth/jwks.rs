@@ -66,6 +66,10 @@ impl Jwks {
         }
     }
 
+    pub(super) async fn reload(&self) {
+        self.load(&mut *self.loads.lock().await).await;
+    }
+
     /// The keys for a token. Loads them first if none fits it.
     pub(super) async fn keys_for(&self, header: &Header) -> Result<Arc<KeySet>, TokenRefusal> {
         let fitting = || self.keys.load_full().filter(|keys| keys.has_key_for(header));

@@ -1,25 +1,35 @@
 //! Encrypts and authenticates streams with TLS: between nodes, and from clients and workers.
 
+#[cfg(test)]
+mod certificate_tests;
+mod certificates;
+mod chain_status;
 mod client_tls;
+mod identity;
 mod link_configs;
 mod mismatch;
 mod node_tls;
 mod peer_failures;
 mod pem_file;
+mod pem_text;
 mod reloaded;
 mod secret_keys;
 #[cfg(test)]
 mod tests;
 mod tls_settings;
+mod x509;
 
 use std::io;
 
 use tokio::net::TcpStream;
 
+pub(crate) use certificates::Certificates;
+use chain_status::ChainStatus;
 pub(crate) use client_tls::ClientTls;
 pub(super) use mismatch::find_mismatch;
 pub(crate) use node_tls::NodeTls;
 pub(crate) use pem_file::FileError;
+pub(super) use pem_file::PemFile;
 pub(crate) use tls_settings::read_secrets;
 pub use tls_settings::{ClusterSecret, ClusterTls, ListenTls};
 

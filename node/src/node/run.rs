@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::{DrainError, Node};
+use crate::config::Args;
 use crate::errors::write_with_causes;
 use crate::interim_log;
 
@@ -50,19 +51,33 @@ impl fmt::Debug for RunError {
 
 /// Receives SIGTERM and SIGINT (Ctrl-C). Once a value of this type was created, these signals no
 /// longer end the process by themselves, even after the value is dropped.
-#[derive(Debug)]
 pub struct Signals {
     terminate: Signal,
     interrupt: Signal,
+    /// SIGHUP, and where the settings come from.
+    reload: Option<(Signal, Args)>,
+}
+
+impl fmt::Debug for Signals {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The arguments may have secrets.
+        f.debug_struct("Signals").finish_non_exhaustive()
+    }
 }
 
 impl Signals {
     pub fn new() -> io::Result<Self> {
         let (terminate, interrupt) = (SignalKind::terminate(), SignalKind::interrupt());
-        Ok(Self { terminate: signal(terminate)?, interrupt: signal(interrupt)? })
+        Ok(Self { terminate: signal(terminate)?, interrupt: signal(interrupt)?, reload: None })
     }
 
-    /// Resolves at the next signal. Cancel-safe.
+    /// Also receives SIGHUP from now on. At this signal, [`Node::run_until`] then loads the
+    /// settings from `args` again, and [takes their keys](Node::replace_keys).
+    pub fn with_reload(self, args: &Args) -> io::Result<Self> {
+        Ok(Self { reload: Some((signal(SignalKind::hangup())?, args.clone())), ..self })
+    }
+
+    /// Resolves at the next SIGTERM or SIGINT. Cancel-safe.
     pub async fn received(&mut self) {
         tokio::select! {
             _ = self.terminate.recv() => {}
@@ -85,6 +100,9 @@ impl Node {
     /// second signal ends the drain at once. The first one never does, even if the drain has
     /// begun.
     ///
+    /// At SIGHUP, the node [reloads](Self::reload) its certificates. It drains only if standard
+    /// error was a terminal, and that has been closed.
+    ///
     /// ```no_run
     /// # use flotilla::{config::Config, node::Node};
     /// # #[tokio::main]
@@ -106,7 +124,7 @@ impl Node {
         let drain_ended = CancellationToken::new();
         // There is no HTTP server that has to end.
         let nothing = drain_ended.clone().cancelled_owned().map(Ok).boxed();
-        self.run_beside(signals.into_stream(), nothing, drain_ended).await
+        self.run_with_signals(signals, nothing, drain_ended).await
     }
 
     /// Like [`run`](Self::run), for a node [inside an application](Self::embed) with its own HTTP
@@ -133,9 +151,23 @@ impl Node {
         let server = serve(drain_ended.clone().cancelled_owned().boxed()).into_future();
         let server = server.map(|served| served.map_err(Into::into)).boxed();
         match Signals::new() {
-            Ok(signals) => self.run_beside(signals.into_stream(), server, drain_ended).await,
+            Ok(signals) => self.run_with_signals(signals, server, drain_ended).await,
             Err(error) => self.drain_and_fail(RunError::Signals(error)).await,
         }
+    }
+
+    async fn run_with_signals(
+        self,
+        mut signals: Signals,
+        server: BoxFuture<'static, Result<(), BoxError>>,
+        drain_ended: CancellationToken,
+    ) -> Result<(), RunError> {
+        let (hangups, args) = signals.reload.take().unzip();
+        match hangups.map_or_else(|| signal(SignalKind::hangup()), Ok) {
+            Ok(hangups) => self.reload_at(hangups, args),
+            Err(error) => return self.drain_and_fail(RunError::Signals(error)).await,
+        }
+        self.run_beside(signals.into_stream(), server, drain_ended).await
     }
 
     /// Stops the node before it returns `failure`, because the caller cannot stop it any more.

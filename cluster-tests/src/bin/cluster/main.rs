@@ -5,7 +5,7 @@
 mod instructions;
 
 use std::collections::HashMap;
-use std::io::{self, Read as _};
+use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{ExitCode, ExitStatus};
@@ -122,7 +122,8 @@ async fn run(arguments: &Arguments) -> io::Result<ExitCode> {
         }
         stop.wait().await;
     };
-    println!("stopping {} nodes …", watched.cluster.running().len());
+    // The terminal may be closed.
+    let _ = writeln!(io::stdout(), "stopping {} nodes …", watched.cluster.running().len());
     tokio::select! {
         stuck = watched.cluster.stop() => for id in stuck {
             eprintln!("{id} did not end in time and was killed");
@@ -347,22 +348,28 @@ fn exit_code(status: ExitStatus) -> ExitCode {
     ExitCode::from(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1))
 }
 
-/// Ctrl-C in a terminal, or SIGTERM.
+/// Ctrl-C in a terminal, the end of that terminal, or SIGTERM.
 struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
+    /// `None` without a terminal, so that `nohup` works.
+    hangup: Option<Signal>,
 }
 
 impl StopSignals {
     fn listen() -> io::Result<Self> {
         let interrupt = signal(SignalKind::interrupt())?;
-        Ok(Self { interrupt, terminate: signal(SignalKind::terminate())? })
+        let has_terminal = io::stdout().is_terminal() || io::stderr().is_terminal();
+        let hangup = has_terminal.then(|| signal(SignalKind::hangup())).transpose()?;
+        Ok(Self { interrupt, terminate: signal(SignalKind::terminate())?, hangup })
     }
 
     async fn wait(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}
+            // A terminal may send it twice. That is no reason to kill the nodes.
+            Some(()) = async { self.hangup.as_mut()?.recv().await } => self.hangup = None,
         }
     }
 }

@@ -33,6 +33,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::time::{Interval, MissedTickBehavior};
@@ -61,6 +62,8 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Gateway {
     io: Io,
     config: Arc<GatewayConfig>,
+    /// The settings at the last reload. Only their keys are used.
+    reloaded: ArcSwap<GatewayConfig>,
     node: NodeDetails,
     /// The parent of all namespaces that workers serve, except `/`.
     parent: ParentNamespace,
@@ -98,6 +101,7 @@ impl Gateway {
             io: io.clone(),
             parent: clients::add_parent(io, gateway.clone()),
             router: Mutex::new(Router::new(config.clone(), node.placement.clone())),
+            reloaded: ArcSwap::new(config.clone()),
             config,
             node,
             remote_workers: Mutex::default(),
@@ -120,6 +124,16 @@ impl Gateway {
 
     pub(crate) fn address(&self) -> SocketAddr {
         self.node.address
+    }
+
+    /// Admits new workers by the keys of `config`. Returns false, and changes nothing, if that
+    /// would admit everybody.
+    pub(crate) fn replace_keys(&self, config: &GatewayConfig) -> bool {
+        let is_safe = !config.keys.is_empty() || self.reloaded.load().keys.is_empty();
+        if is_safe {
+            self.reloaded.store(Arc::new(config.clone()));
+        }
+        is_safe
     }
 
     /// The gauges of the gateway. All others are zero.

@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
@@ -59,9 +60,9 @@ pub(crate) struct PushPort {
     config: PushConfig,
     /// `openapi.json`, with the keys of `session.index`.
     description: Bytes,
-    keys: Vec<Permissions>,
+    keys: ArcSwap<Vec<Arc<Permissions>>>,
     /// For a node without keys.
-    anybody: Permissions,
+    anybody: Arc<Permissions>,
     tls: Option<ClientTls>,
     /// How long a connection may be idle between two requests.
     keep_alive: Duration,
@@ -76,6 +77,10 @@ struct Caller {
     permit: OnceLock<OwnedSemaphorePermit>,
 }
 
+fn permissions(config: &PushConfig) -> Vec<Arc<Permissions>> {
+    config.keys.iter().filter_map(Permissions::of).map(Arc::new).collect()
+}
+
 impl PushPort {
     pub(crate) fn new(
         io: &Io,
@@ -88,8 +93,8 @@ impl PushPort {
         Self {
             description: OPENAPI.replace(INDEXED_KEYS, &keys.to_string()).into(),
             push: Push { io: io.clone() },
-            keys: config.keys.iter().filter_map(Permissions::of).collect(),
-            anybody: Permissions::default(),
+            keys: ArcSwap::from_pointee(permissions(&config)),
+            anybody: Arc::default(),
             permits: Arc::new(Semaphore::new(config.max_connections)),
             config,
             tls,
@@ -97,9 +102,20 @@ impl PushPort {
         }
     }
 
+    /// Admits calls by the keys of `config`. Returns false, and changes nothing, if that would
+    /// admit everybody.
+    pub(crate) fn replace_keys(&self, config: &PushConfig) -> bool {
+        let keys = permissions(config);
+        let is_safe = !keys.is_empty() || self.keys.load().is_empty();
+        if is_safe {
+            self.keys.store(Arc::new(keys));
+        }
+        is_safe
+    }
+
     /// Answers calls until `stop` is cancelled. The connections run on `tasks`.
     pub(crate) async fn serve(
-        self,
+        self: Arc<Self>,
         listener: TcpListener,
         tasks: TaskTracker,
         stop: CancellationToken,
@@ -107,7 +123,7 @@ impl PushPort {
         if let Ok(address) = listener.local_addr() {
             info!(%address, "push accepts calls");
         }
-        let (port, mut acceptor) = (Arc::new(self), Acceptor::new(listener, "push"));
+        let (port, mut acceptor) = (self, Acceptor::new(listener, "push"));
         // One sender for each new connection. Dropping it closes the connection, unless that has
         // shown a key. So silent connections cannot keep callers out.
         let mut newest = VecDeque::<oneshot::Sender<()>>::new();
@@ -226,7 +242,7 @@ impl PushPort {
         caller: &Caller,
     ) -> Result<Answer, CallError> {
         let name = call_name(head)?;
-        let permissions = self.admit(&head.headers, caller)?;
+        let permissions = &*self.admit(&head.headers, caller)?;
         let body = self.read_body(body).await?;
         let once = idempotency(&head.headers, permissions, name, &body)?;
         let answer = self.push.run(Call::parse(name, &body)?, permissions, once).await?;
@@ -234,12 +250,13 @@ impl PushPort {
         Ok(answer)
     }
 
-    fn admit(&self, headers: &HeaderMap, caller: &Caller) -> Result<&Permissions, CallError> {
-        let permissions = if self.keys.is_empty() && !keys::is_from_browser(headers) {
+    fn admit(&self, headers: &HeaderMap, caller: &Caller) -> Result<Arc<Permissions>, CallError> {
+        let known = self.keys.load();
+        let permissions = if known.is_empty() && !keys::is_from_browser(headers) {
             &self.anybody
         } else {
             let offered = keys::offered(headers).map(keys::hash);
-            self.keys.iter().find(|key| Some(key.hash) == offered).ok_or_else(|| {
+            known.iter().find(|key| Some(key.hash) == offered).ok_or_else(|| {
                 if WARNINGS.admit("key") {
                     warn!(address = %caller.address, "push call refused, because its key is none of push.keys");
                 }
@@ -255,7 +272,7 @@ impl PushPort {
             })?;
             caller.permit.get_or_init(|| permit);
         }
-        Ok(permissions)
+        Ok(permissions.clone())
     }
 
     async fn read_body(&self, body: &mut Incoming) -> Result<Bytes, CallError> {

@@ -9,39 +9,56 @@ use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::server::TlsStream;
 
+use super::chain_status::ChainStatus;
+use super::identity::Identity;
 use super::pem_file::PemFile;
 use super::reloaded::Reloaded;
+use super::x509::SERVER_AUTH;
 use super::{FileError, ListenTls};
 
 /// The server's side of TLS with clients. Clones share the certificate.
 #[derive(Clone)]
-pub(crate) struct ClientTls(Arc<Reloaded<TlsAcceptor>>);
+pub(crate) struct ClientTls(Arc<Reloaded<Served>>);
+
+#[derive(Clone)]
+struct Served {
+    acceptor: TlsAcceptor,
+    status: Arc<ChainStatus>,
+}
 
 impl ClientTls {
     pub(crate) fn new(settings: &ListenTls) -> Result<Self, FileError> {
         let certificate = PemFile::new("listen.tls.certificate", &settings.certificate);
         let key = PemFile::new("listen.tls.key", &settings.key);
         let files = vec![certificate.path(), key.path()];
-        Ok(Self(Arc::new(Reloaded::new(files, move || acceptor(&certificate, &key))?)))
+        Ok(Self(Arc::new(Reloaded::new(files, move || read(&certificate, &key))?)))
     }
 
     /// Waits for the handshake.
     pub(crate) async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-        let acceptor = self.0.current();
+        let acceptor = self.0.current().acceptor;
         acceptor.accept(stream).await
+    }
+
+    pub(super) fn reload(&self) {
+        self.0.reload();
+    }
+
+    pub(super) fn status(&self) -> Arc<ChainStatus> {
+        self.0.current().status
     }
 }
 
-fn acceptor(certificate: &PemFile, key: &PemFile) -> Result<TlsAcceptor, FileError> {
-    let (chain, private_key) = (certificate.certificates()?, key.private_key()?);
+fn read(certificate: &PemFile, key: &PemFile) -> Result<Served, FileError> {
+    let identity = Identity::read(certificate, key)?;
     let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .expect("the provider has all versions")
         .with_no_client_auth()
-        .with_single_cert(chain, private_key)
-        .map_err(|error| key.error(&format!("does not fit the certificate: {error}")))?;
+        .with_cert_resolver(identity.resolver());
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     // With a ticket, a client resumes its session. This costs less than a full handshake.
     config.ticketer = ring::Ticketer::new().expect("the operating system has random numbers");
-    Ok(Arc::new(config).into())
+    let status = Arc::new(ChainStatus::new(certificate, identity.chain(), &[SERVER_AUTH]));
+    Ok(Served { acceptor: Arc::new(config).into(), status })
 }

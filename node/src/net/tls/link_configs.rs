@@ -1,6 +1,7 @@
 //! Configures rustls for the streams between nodes: with a shared secret, or with certificates.
 
 use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
@@ -10,17 +11,22 @@ use tokio_rustls::rustls::crypto::{
     WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature,
 };
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{
     NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier,
 };
 use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{
-    ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig, SignatureScheme,
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig,
+    SignatureScheme,
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+use super::chain_status::ChainStatus;
+use super::identity::Identity;
 use super::pem_file::PemFile;
 use super::secret_keys::SecretKeys;
+use super::x509::{CLIENT_AUTH, SERVER_AUTH};
 use super::{ClusterSecret, FileError};
 
 /// The two ends of a stream between nodes. Both sides prove who they are.
@@ -28,6 +34,8 @@ use super::{ClusterSecret, FileError};
 pub(super) struct LinkConfigs {
     pub(super) connector: TlsConnector,
     pub(super) acceptor: TlsAcceptor,
+    /// `None` with a secret.
+    pub(super) status: Option<Arc<ChainStatus>>,
 }
 
 /// The files of `cluster.tls`.
@@ -69,23 +77,25 @@ impl LinkConfigs {
         let algorithms = provider.signature_verification_algorithms;
         let servers = Arc::new(SignedByCa { roots, algorithms });
 
-        let (chain, key) = (files.certificate.certificates()?, files.key.private_key()?);
-        let key_mismatch =
-            |error: Error| files.key.error(&format!("does not fit the certificate: {error}"));
+        let identity = Identity::read(&files.certificate, &files.key)?;
+        let mut status =
+            ChainStatus::new(&files.certificate, identity.chain(), &[SERVER_AUTH, CLIENT_AUTH]);
+        if status.faults.is_empty() {
+            let refusal = own_refusal(&*clients, identity.chain(), status.start());
+            status.faults.extend(refusal);
+        }
         let server = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])
             .expect(HAS_TLS13)
             .with_client_cert_verifier(clients)
-            .with_single_cert(chain.clone(), key.clone_key())
-            .map_err(key_mismatch)?;
+            .with_cert_resolver(identity.resolver());
         let client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
             .expect(HAS_TLS13)
             .dangerous()
             .with_custom_certificate_verifier(servers)
-            .with_client_auth_cert(chain, key)
-            .map_err(key_mismatch)?;
-        Ok(Self::new(client, server))
+            .with_client_cert_resolver(identity.resolver());
+        Ok(Self { status: Some(Arc::new(status)), ..Self::new(client, server) })
     }
 
     fn new(mut client: ClientConfig, mut server: ServerConfig) -> Self {
@@ -96,8 +106,37 @@ impl LinkConfigs {
         server.send_tls13_tickets = 0;
         // Nodes are not known by a name.
         client.enable_sni = false;
-        Self { connector: Arc::new(client).into(), acceptor: Arc::new(server).into() }
+        Self { connector: Arc::new(client).into(), acceptor: Arc::new(server).into(), status: None }
     }
+}
+
+/// Why a node with the same CA would refuse `chain`, apart from its dates.
+fn own_refusal(
+    verifier: &dyn ClientCertVerifier,
+    chain: &[CertificateDer<'_>],
+    valid_at: SystemTime,
+) -> Option<String> {
+    let time = UnixTime::since_unix_epoch(valid_at.duration_since(UNIX_EPOCH).ok()?);
+    let error = verifier.verify_client_cert(&chain[0], &chain[1..], time).err()?;
+    let Error::InvalidCertificate(error) = error else { return None };
+    let problem = match error {
+        CertificateError::Expired | CertificateError::ExpiredContext { .. } => return None,
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            "is not issued by a CA in cluster.tls.ca; add the intermediate certificates to this \
+             file, or its CA to that one"
+        }
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            "has a signature that nodes cannot verify; let a CA with a key of RSA, P-256 or P-384 \
+             sign it with SHA-256 or SHA-384"
+        }
+        // rustls has no variant for this error of webpki.
+        CertificateError::Other(other) if format!("{other:?}").contains("CaUsedAsEndEntity") => {
+            "is the certificate of a CA; issue one with basicConstraints = CA:FALSE"
+        }
+        error => return Some(format!("is refused by other nodes ({error}); issue it again")),
+    };
+    Some(problem.to_owned())
 }
 
 /// Accepts each node with a certificate from the CA. The name in the certificate does not count,

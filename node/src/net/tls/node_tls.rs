@@ -14,6 +14,7 @@ use tokio_rustls::rustls::{AlertDescription, CertificateError, Error};
 use tokio_rustls::server::TlsStream;
 use tracing::{info, warn};
 
+use super::chain_status::ChainStatus;
 use super::link_configs::{LinkConfigs, LinkFiles};
 use super::peer_failures::PeerFailures;
 use super::pem_file::PemFile;
@@ -56,6 +57,15 @@ impl NodeTls {
     fn new(configs: Reloaded<LinkConfigs>, allow_plain: bool) -> Self {
         let (dialled, accepted) = (PeerFailures::default(), PeerFailures::default());
         Self(Arc::new(NodeTlsState { configs, allow_plain, dialled, accepted }))
+    }
+
+    pub(super) fn reload(&self) {
+        self.0.configs.reload();
+    }
+
+    /// `None` if nodes recognise each other by a secret.
+    pub(super) fn status(&self) -> Option<Arc<ChainStatus>> {
+        self.0.configs.current().status
     }
 
     /// Connects to a node.

@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -26,6 +26,9 @@ struct Loaded<T> {
     value: T,
     versions: Vec<Option<Version>>,
     checked_at: Instant,
+    /// Why the last attempt to read has failed. Each check then tries again, because a change of
+    /// the permissions, also of a directory, does not change the version.
+    failure: Option<FileError>,
 }
 
 /// Differs after a file was written, or replaced by another one.
@@ -44,7 +47,7 @@ impl<T: Clone> Reloaded<T> {
     ) -> Result<Self, FileError> {
         // If a file changes while it is read, the next check finds a newer version.
         let versions = versions_of(&files);
-        let state = Loaded { value: read()?, versions, checked_at: Instant::now() };
+        let state = Loaded { value: read()?, versions, checked_at: Instant::now(), failure: None };
         Ok(Self { files, read: Box::new(read), state: Mutex::new(state) })
     }
 
@@ -59,26 +62,45 @@ impl<T: Clone> Reloaded<T> {
     /// Returns the value. Checks the files at most once in [`CHECK_INTERVAL`], and reads them if
     /// they have changed. If they cannot be used, the value stays as it is.
     ///
-    /// This blocks for as long as it takes to read a few small files, after each change of them.
+    /// This blocks for as long as it takes to read a few small files, after each change of them,
+    /// and at each check while they cannot be used.
     pub(super) fn current(&self) -> T {
-        let mut state = self.state.lock().expect("no code panics under this lock");
+        let mut state = self.lock();
         if state.checked_at.elapsed() >= CHECK_INTERVAL {
             state.checked_at = Instant::now();
-            let versions = versions_of(&self.files);
-            if versions != state.versions {
-                state.versions = versions;
-                match (self.read)() {
-                    Ok(value) => {
-                        state.value = value;
-                        info!(files = ?self.files, "changed certificate is in use");
-                    }
-                    Err(error) => {
-                        warn!(%error, "changed certificate cannot be used, the old one stays");
-                    }
-                }
+            if state.failure.is_some() || versions_of(&self.files) != state.versions {
+                self.read_into(&mut state);
             }
         }
         state.value.clone()
+    }
+
+    /// Reads the files now, and logs the result even if it is the same as before.
+    pub(super) fn reload(&self) {
+        if !self.files.is_empty() {
+            let mut state = self.lock();
+            state.failure = None;
+            self.read_into(&mut state);
+        }
+    }
+
+    fn read_into(&self, state: &mut Loaded<T>) {
+        state.versions = versions_of(&self.files);
+        match (self.read)() {
+            Ok(value) => {
+                (state.value, state.failure) = (value, None);
+                info!(files = ?self.files, "certificate was read again, and is in use");
+            }
+            Err(error) if state.failure.as_ref() == Some(&error) => {}
+            Err(error) => {
+                warn!(%error, "changed certificate cannot be used, the old one stays");
+                state.failure = Some(error);
+            }
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Loaded<T>> {
+        self.state.lock().expect("no code panics under this lock")
     }
 }
 
@@ -117,5 +139,21 @@ mod tests {
             seen.push(number.current());
         }
         assert_eq!(seen, [22, 22, 333]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn failed_read_is_repeated_without_a_new_version() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let denied = FileError { setting: "key", problem: "cannot be read".to_owned() };
+        let results = Mutex::new(vec![Ok(3), Ok(2), Err(denied.clone()), Err(denied), Ok(1)]);
+        let read = move || results.lock().unwrap().pop().unwrap();
+        let number = Reloaded::new(vec![file.path().to_owned()], read).unwrap();
+        fs::write(&file, "renewed").unwrap();
+        for expected in [1, 1, 2, 2] {
+            tokio::time::advance(CHECK_INTERVAL).await;
+            assert_eq!(number.current(), expected);
+        }
+        number.reload();
+        assert_eq!(number.current(), 3);
     }
 }

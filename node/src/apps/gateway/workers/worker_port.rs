@@ -164,7 +164,7 @@ impl WorkerHandshake {
     }
 
     fn check(&self, request: &Request) -> Result<OwnedSemaphorePermit, (StatusCode, &'static str)> {
-        let (config, headers) = (&self.gateway.config, request.headers());
+        let (config, headers) = (self.gateway.reloaded.load(), request.headers());
         if request.uri().path() != PATH {
             return Err((StatusCode::NOT_FOUND, "this port is for workers, at /v1/workers"));
         }
