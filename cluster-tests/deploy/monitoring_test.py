@@ -11,25 +11,45 @@ import unittest
 from pathlib import Path
 
 import requests
-import socketio
 import yaml
 
-from deployment import DEPLOY, NODES, ROOT, documents
+from deployment import DEPLOY, FLOTILLA, NODES, ROOT, documents
 
 PATIENCE = 60
 
 CONFIGURATION = DEPLOY / "prometheus/prometheus.yml"
 
-METRICS = set(re.findall(r"flotilla_[a-z_]+", (ROOT / "docs/metrics.md").read_text()))
+METRIC = r"(?:flotilla|process)_[a-z_]+"
+
+METRICS = set(re.findall(METRIC, (ROOT / "docs/metrics.md").read_text()))
 
 
-def queries():
-    """The queries of all dashboards: where each one is, and the text that Grafana sends."""
+def targets():
+    """The queries of all dashboards: where each one is, the type of its panel, and the query as it is stored."""
     for path in sorted((DEPLOY / "grafana").glob("*.json")):
         for panel in json.loads(path.read_text())["panels"]:
             for target in panel["targets"]:
-                query = target["expr"].replace("$job", "flotilla").replace("$__rate_interval", "1m")
-                yield f"{path.name}, {panel['title']}", query
+                yield f"{path.name}, {panel['title']}", panel["type"], target
+
+
+def sent(target):
+    """The text that Grafana sends for a query."""
+    values = {"job": "flotilla", "namespace": "", "cluster": "", "__rate_interval": "1m"}
+    return re.sub(r"\$(\w+)", lambda variable: values[variable[1]], target["expr"])
+
+
+def free_address():
+    with socket.socket() as free:
+        free.bind(("127.0.0.1", 0))
+        return f"127.0.0.1:{free.getsockname()[1]}"
+
+
+def scrape(admin):
+    """The metrics of a node; empty while it does not listen."""
+    try:
+        return requests.get(f"{admin}/metrics", timeout=PATIENCE).text
+    except requests.ConnectionError:
+        return ""
 
 
 def until(what, probe):
@@ -44,9 +64,20 @@ def until(what, probe):
 
 class Dashboards(unittest.TestCase):
     def test_metrics_exist(self):
-        for place, query in queries():
-            for name in re.findall(r"flotilla_[a-z_]+", query):
+        for place, _, target in targets():
+            for name in re.findall(METRIC, target["expr"]):
                 self.assertIn(name.removesuffix("_bucket"), METRICS, place)
+
+    def test_each_query_selects_one_cluster(self):
+        for place, _, target in targets():
+            selector = "cluster='$cluster', namespace='$namespace', job='$job'"
+            self.assertEqual(target["expr"].count(selector), target["expr"].count("{"), place)
+
+    def test_numbers_come_from_instant_queries(self):
+        # Of a range query, Grafana shows the last value, however old it is.
+        for place, kind, target in targets():
+            if kind == "stat":
+                self.assertEqual((target.get("instant"), target.get("range")), (True, False), place)
 
     def test_grafana_finds_them(self):
         (compose,) = documents(DEPLOY / "compose.yaml")
@@ -61,8 +92,8 @@ class Dashboards(unittest.TestCase):
 
 @unittest.skipUnless(shutil.which("promtool"), "needs promtool, of Debian's package prometheus")
 class Files(unittest.TestCase):
-    def promtool(self, *arguments):
-        checked = subprocess.run(["promtool", "check", *arguments], capture_output=True, text=True, timeout=60)
+    def promtool(self, *arguments, text=""):
+        checked = subprocess.run(["promtool", "check", *arguments], input=text, capture_output=True, text=True, timeout=60)
         self.assertEqual(checked.returncode, 0, checked.stdout + checked.stderr)
 
     def test_promtool_accepts_the_alert_rules(self):
@@ -70,6 +101,27 @@ class Files(unittest.TestCase):
 
     def test_promtool_accepts_the_configuration_with_its_rules(self):
         self.promtool("config", CONFIGURATION)
+
+    def test_promtool_accepts_the_metrics_of_a_node(self):
+        text = scrape(NODES[0]["admin"])
+        self.assertIn('\nflotilla_connections_closed_total{reason="slow_consumer"} 0\n', text)
+        self.promtool("metrics", text=text)
+
+
+class OwnCluster(unittest.TestCase):
+    def test_killed_voter_is_down_also_without_a_quorum(self):
+        directory = self.enterContext(tempfile.TemporaryDirectory())
+        seeds, admins, nodes = [free_address() for _ in range(3)], [free_address() for _ in range(3)], []
+        for number, (seed, admin) in enumerate(zip(seeds, admins, strict=True)):
+            own = ["--name", f"n{number}", "--data-dir", f"{directory}/{number}", "--admin", admin, "--cluster-address", seed]
+            common = ["--listen", "127.0.0.1:0", "--seeds", ",".join(seeds), "--bootstrap-expect", "3", "--durability", "os"]
+            nodes.append(subprocess.Popen([FLOTILLA, *own, *common, "--apps", "relay", "--log", "off"]))
+            self.addCleanup(nodes[-1].wait)
+            self.addCleanup(nodes[-1].kill)
+        for down in range(3):
+            lines = {'flotilla_members{role="voter"} 3', f'flotilla_members_down{{role="voter"}} {down}'}
+            until(lines, lambda lines=lines: lines <= set(scrape(f"http://{admins[0]}").splitlines()))
+            nodes.pop().kill()
 
 
 @unittest.skipUnless(shutil.which("prometheus"), "needs Debian's package prometheus")
@@ -82,18 +134,28 @@ class RunningCluster(unittest.TestCase):
         (configuration,) = documents(CONFIGURATION)
         configuration["global"] = {"scrape_interval": "1s", "evaluation_interval": "1s"}
         configuration["rule_files"] = [str((CONFIGURATION.parent / path).resolve()) for path in configuration["rule_files"]]
-        targets = [node["admin"].removeprefix("http://") for node in NODES]
-        configuration["scrape_configs"][0]["static_configs"] = [{"targets": targets}]
+        cls.discovered = directory / "targets.json"
+        cls.discover(NODES)
+        del configuration["scrape_configs"][0]["static_configs"]
+        configuration["scrape_configs"][0]["file_sd_configs"] = [{"files": [str(cls.discovered)], "refresh_interval": "1s"}]
         (directory / "prometheus.yml").write_text(yaml.safe_dump(configuration))
-        with socket.socket() as free:
-            free.bind(("127.0.0.1", 0))
-            address = f"127.0.0.1:{free.getsockname()[1]}"
+        address = free_address()
         cls.api = f"http://{address}/api/v1"
         command = ["prometheus", f"--config.file={directory}/prometheus.yml", f"--storage.tsdb.path={directory}/data"]
         prometheus = subprocess.Popen([*command, f"--web.listen-address={address}", "--log.level=warn"])
         cls.addClassCleanup(prometheus.wait)
         cls.addClassCleanup(prometheus.terminate)
-        until("all nodes in Prometheus", lambda: len(cls.query("up{job='flotilla'} == 1")) == len(NODES))
+
+    def setUp(self):
+        self.discover(NODES)
+        until("all nodes in Prometheus", lambda: len(self.query("up{job='flotilla'} == 1")) == len(NODES))
+
+    @classmethod
+    def discover(cls, nodes):
+        """Makes these nodes the targets, as Kubernetes does with the pods that exist."""
+        draft = cls.discovered.with_suffix(".draft")
+        draft.write_text(json.dumps([{"targets": [node["admin"].removeprefix("http://") for node in nodes]}]))
+        draft.replace(cls.discovered)
 
     @classmethod
     def get(cls, path, **parameters):
@@ -114,12 +176,24 @@ class RunningCluster(unittest.TestCase):
         return found["result"] if found else []
 
     def test_each_query_of_the_dashboards_has_data(self):
-        # Some metrics appear when the first client has left.
-        with socketio.SimpleClient() as client:
-            client.connect(NODES[0]["url"], transports=["websocket"])
-            self.assertEqual(client.call("echo", "hello"), "hello")
-        for place, query in queries():
-            until(f"data for {place}: {query}", lambda query=query: self.query(query))
+        for place, _, target in targets():
+            query = sent(target)
+            if "certificate" in query:
+                self.assertEqual(self.query(query), [], "these nodes have no certificate")
+            else:
+                until(f"data for {place}: {query}", lambda query=query: self.query(query))
+
+    def test_loss_of_all_targets_shows_in_panels_and_alerts(self):
+        numbers = {place: sent(target) for place, kind, target in targets() if kind == "stat"}
+
+        def shown(place):
+            return [series["value"][1] for series in self.query(numbers[place])]
+
+        until("a leader", lambda: shown("overview.json, Leaders") == ["1"])
+        self.discover([])
+        until("no node", lambda: shown("overview.json, Nodes") == shown("overview.json, Leaders") == ["0"])
+        self.assertEqual(shown("consensus.json, Leader"), [])
+        until("the alert", lambda: self.query("ALERTS{alertname='FlotillaNoNodes'}"))
 
     def test_alert_rules_can_be_evaluated(self):
         def evaluated():
