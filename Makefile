@@ -95,7 +95,7 @@ WEB_IF_NPM := $(if $(shell command -v npm),$(WEB_INSTALLED))
 build: $(WEB_IF_NPM) ## Builds the node and the tools, optimised.
 	@$(BUILD) --release --bins
 
-dist: $(WEB_IF_NPM) ## Packs the node for other machines: target/dist/*.deb and *.tar.gz.
+dist: $(WEB_IF_NPM) ## Packs the node for other machines: .deb, .tar.gz, the npm package and their checksums in target/dist.
 	@$(BUILD) --release --bin flotilla
 	deploy/dist.sh $(FLOTILLA)
 
@@ -116,7 +116,7 @@ cluster: local-build ## Starts a local cluster with the demo until Ctrl-C; NODES
 run: local-build ## Starts one node in the foreground, with deploy/single.toml.
 	@exec target/$(PROFILE)/flotilla --config deploy/single.toml --data-dir target/single
 
-check: format js-check workers-check ## Format and lints; a warning is an error.
+check: format js-check workers-check packages-check ## Format and lints; a warning is an error.
 	cargo clippy --workspace --all-targets --locked -- -D warnings
 
 format:
@@ -129,7 +129,7 @@ js-check: $(WORKERS_INSTALLED)
 
 # The parts of `make test`. WAITING_PARTS mostly wait for timers and clients, so BUSY_PARTS run in parallel with them.
 PARTS := setup deploy-tools format js-check test-build programs unit-test doc-test cluster-test
-WAITING_PARTS := client-test differential-test balancer-test browser-test dialects-test deploy-test matrix-test workers-test push-test
+WAITING_PARTS := client-test differential-test balancer-test browser-test dialects-test deploy-test matrix-test workers-test push-test packages-test
 BUSY_PARTS := rust-client sim-build sim-run fuzz-build fuzz-run released-build
 LAST_PARTS := released-test started-test
 
@@ -271,6 +271,19 @@ push-test: programs $(JS_INSTALLED) $(CHROMIUM) ## The HTTP API and tokens on re
 	@command -v php > /dev/null && command -v go > /dev/null && command -v curl > /dev/null && command -v openssl > /dev/null || \
 		$(call debian,php-cli golang-go curl openssl)
 	FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla npm --prefix $(JS) run --silent push
+
+.PHONY: packages-check packages-test
+packages-check: $(WORKERS_PY_INSTALLED) ## The licences of the dependencies, and lints and types of the scripts that pack.
+	deploy/notices.py > /dev/null
+	cd workers && .venv/bin/ruff check --config ruff.toml ../deploy && .venv/bin/ruff format --check --config ruff.toml ../deploy
+	cd workers && .venv/bin/mypy --strict ../deploy/*.py
+	@command -v shellcheck > /dev/null || $(call debian,shellcheck)
+	shellcheck deploy/dist.sh $(JS)/packages/*.sh $(JS)/packages/stand-ins/*/*
+
+packages-test: programs packages-check deploy-tools $(JS_INSTALLED) $(HAPROXY) ## The packages, and docs/production.md on three network namespaces.
+	@for tool in lintian ip curl openssl; do command -v $$tool > /dev/null || $(call debian,lintian iproute2 curl openssl); done
+	rm -rf target/$@ && deploy/dist.sh $(PROGRAMS)/flotilla target/$@
+	FLOTILLA_DIST=$(CURDIR)/target/$@ node --test --test-reporter=spec --test-concurrency=1 --test-timeout=900000 $(JS)/packages/*.test.mjs
 
 example-node: local-build $(WORKERS_INSTALLED) ## Runs a Node.js chat as two processes on three nodes until Ctrl-C.
 	@PORT=$(PORT) FLOTILLA_BIN="$(CURDIR)/target/$(PROFILE)/flotilla" exec node workers/example/run.mjs
