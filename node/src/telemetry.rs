@@ -74,6 +74,8 @@ where
 {
     let filter = EnvFilter::try_new(config.directives())?;
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer);
+    // The report of a failed write would panic if standard error is a terminal that was closed.
+    let builder = builder.log_internal_errors(false);
     Ok(match config.format {
         // Colours help only in a terminal, and a log is mostly read from a file.
         LogFormat::Text => Box::new(builder.with_ansi(false).finish()),
