@@ -1,5 +1,6 @@
 """What the chart makes of its values."""
 
+import re
 import subprocess
 import tempfile
 import unittest
@@ -8,7 +9,7 @@ from pathlib import Path
 import kubernetes_validate
 import yaml
 
-from deployment import CHART, DEPLOY, FLOTILLA, HelmError, check_settings, contents, documents, helm, new_secret, pod
+from deployment import CHART, DEPLOY, FLOTILLA, ROOT, HelmError, check_settings, contents, documents, helm, new_secret, pod
 from deployment import pod_environment, released_chart, rendered
 
 POD_VALUES = {
@@ -57,6 +58,12 @@ class Chart(unittest.TestCase):
         for name, each in rendered(EVERYTHING).items():
             with self.subTest(name):
                 kubernetes_validate.validate(each, "1.28", strict=True)
+
+    def test_values_of_the_guide_work(self):
+        blocks = re.findall(r"```yaml\n(.*?)```", (ROOT / "docs/kubernetes.md").read_text(), re.DOTALL)
+        objects = rendered(yaml.safe_load("".join(blocks)), "--set=existingSecret=mine")
+        self.assertLessEqual({"Deployment flotilla-workers", "Ingress flotilla", "PrometheusRule flotilla"}, set(objects))
+        check_settings(self, *node(objects, OWN_SECRET))
 
     def test_nodes_run_no_application_unasked(self):
         self.assertNotIn("FLOTILLA_APPS", node(rendered())[0])
@@ -126,7 +133,8 @@ class Chart(unittest.TestCase):
             (container,) = spec["containers"]
             for name in ("nodeSelector", "tolerations", "affinity", "serviceAccountName", "imagePullSecrets"):
                 self.assertEqual(spec[name], EVERYTHING[name])
-            for name, found in {"extraEnv": container["env"], "extraVolumes": spec["volumes"], "extraVolumeMounts": container["volumeMounts"]}.items():
+            lists = {"extraEnv": container["env"], "extraVolumes": spec["volumes"], "extraVolumeMounts": container["volumeMounts"]}
+            for name, found in lists.items():
                 self.assertIn(POD_VALUES[name][0], found)
             self.assertEqual([metadata["labels"]["team"], metadata["annotations"]["example.com/team"]], ["chat", "chat"])
             self.assertEqual([spec["securityContext"]["runAsUser"], container["securityContext"]["readOnlyRootFilesystem"]], [2000, False])
@@ -136,7 +144,8 @@ class Chart(unittest.TestCase):
         (public,) = (each["spec"] for each in objects.values() if each.get("spec", {}).get("type") == "LoadBalancer")
         self.assertEqual(public["ports"], [{"name": "clients", "port": 443, "targetPort": "clients"}])
         paths = objects["Ingress flotilla"]["spec"]["rules"][0]["http"]["paths"]
-        self.assertEqual({each["path"]: each["backend"]["service"]["name"] for each in paths}, {"/socket.io": "flotilla", "/": "flotilla-workers"})
+        services = {each["path"]: each["backend"]["service"]["name"] for each in paths}
+        self.assertEqual(services, {"/socket.io": "flotilla", "/": "flotilla-workers"})
 
     def test_nodes_read_mounted_certificates(self):
         objects = rendered({"tls": {"clients": {"secretName": "a"}, "nodes": {"secretName": "b"}}})

@@ -44,7 +44,7 @@ class ControlPlane(contextlib.ExitStack):
         self.kubeconfig.touch(0o600)
         self.kubeconfig.write_text(yaml.safe_dump(config))
 
-        self.run("etcd", data_dir="etcd-data", listen_client_urls=etcd, advertise_client_urls=etcd, listen_peer_urls=peers, unsafe_no_fsync="true")
+        self.run("etcd", listen_client_urls=etcd, advertise_client_urls=etcd, listen_peer_urls=peers, unsafe_no_fsync="true")
         self.run(
             "kube-apiserver",
             etcd_servers=etcd,

@@ -59,7 +59,8 @@ class Kubelet:
                 assert running.process.poll() is None, running.log.read_text()
                 if running.is_ready != self.probe(pod, running):
                     running.is_ready = not running.is_ready
-                    condition = {"type": "Ready", "status": str(running.is_ready), "lastTransitionTime": pod["metadata"]["creationTimestamp"]}
+                    since = pod["metadata"]["creationTimestamp"]
+                    condition = {"type": "Ready", "status": str(running.is_ready), "lastTransitionTime": since}
                     self.plane.call("PATCH", f"{path}/status", {"status": {"phase": "Running", "conditions": [condition]}})
 
     def address(self, name):

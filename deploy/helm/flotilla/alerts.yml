@@ -105,11 +105,11 @@ groups:
         expr: histogram_quantile(0.99, rate(flotilla_raft_proposal_duration_seconds_bucket[5m])) > 0.1
         for: 5m
         labels: { severity: ticket }
-        annotations: { summary: "commits take {{ $value }} s on {{ $labels.instance }}. The usual cause is a slow disk" }
+        annotations: { summary: "commits take {{ $value | humanizeDuration }} on {{ $labels.instance }}. The usual cause is a slow disk" }
       - alert: FlotillaLeaderChanges
         expr: increase(flotilla_raft_leader_changes_total[15m]) > 3
         labels: { severity: ticket }
-        annotations: { summary: "{{ $labels.instance }} saw {{ $value }} changes of leader in 15 minutes" }
+        annotations: { summary: "{{ $labels.instance }} saw {{ $value | printf \"%.0f\" }} changes of leader in 15 minutes" }
       - alert: FlotillaRelaysFail
         expr: rate(flotilla_relay_failures_total{reason="unreachable"}[5m]) > 0
         for: 5m

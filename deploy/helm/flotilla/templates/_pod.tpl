@@ -30,5 +30,11 @@
   {{- range .own }}
     {{- if not (has .name $names) }}{{ $env = append $env . }}{{ end }}
   {{- end }}
-  {{- concat $env $extra | toYaml }}
+  {{- $lines := list }}
+  {{- range concat $env $extra }}
+    {{- $lines = append $lines (printf "- name: %s" .name) }}
+    {{- if hasKey . "value" }}{{ $lines = append $lines (printf "  value: %s" (toRawJson .value)) }}{{ end }}
+    {{- with .valueFrom }}{{ $lines = append $lines (dict "valueFrom" . | toYaml | indent 2) }}{{ end }}
+  {{- end }}
+  {{- join "\n" $lines }}
 {{- end }}
