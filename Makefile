@@ -209,15 +209,15 @@ differential-test: programs $(JS_INSTALLED) ## Raw scripts against a node and th
 		FLOTILLA_ENGINE__ALLOW_EIO3=$$eio3 $(CALM) $(TEST_CLUSTER) --exec bash $(JS)/reference/differential.sh || exit 1; \
 	done
 
-# Debian has no package of Helm. Without Helm and without micromamba, the tests of the chart are skipped.
+# Debian has no packages of Helm and of Kubernetes' servers. Without them and without micromamba, the tests of the chart are skipped.
 .PHONY: deploy-tools deploy-test
 deploy-tools deploy-test: export PATH := $(PATH):$(CURDIR)/target/helm/bin
 deploy-tools:
 	@command -v promtool > /dev/null || $(call debian,prometheus)
-	@command -v helm > /dev/null || ! command -v micromamba > /dev/null || \
-		micromamba create --quiet --yes --prefix $(CURDIR)/target/helm --channel conda-forge kubernetes-helm
+	@hash helm etcd kube-apiserver kube-controller-manager 2> /dev/null || ! command -v micromamba > /dev/null || \
+		micromamba create --quiet --yes --prefix $(CURDIR)/target/helm --channel conda-forge kubernetes-helm kubernetes-server etcd
 
-deploy-test: programs deploy-tools $(JS_INSTALLED) $(PY_INSTALLED) ## The files in deploy/, with a running cluster and Prometheus.
+deploy-test: programs deploy-tools $(JS_INSTALLED) $(PY_INSTALLED) $(WORKERS_INSTALLED) ## The files in deploy/, with a running cluster and Prometheus.
 	$(PY)/.venv/bin/ruff check --no-cache --select E4,E7,E9,F,B cluster-tests/deploy
 	$(CALM) $(TEST_CLUSTER) --exec $(PY)/.venv/bin/python cluster-tests/deploy/run.py
 
