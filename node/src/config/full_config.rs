@@ -5,9 +5,9 @@ use std::sync::Arc;
 use serde::Deserialize;
 
 use super::setting_checks::{SettingProblem, require};
-use super::{App, Args, AuthConfig, Config, Placement, PushConfig};
-use super::{ConfigError, sources};
+use super::{App, AuthConfig, Config, ConfigError, Placement, PushConfig};
 use crate::engineio::{CompressionConfig, TrustProxy, switch};
+use crate::raft::DEFAULT_PARCEL_BYTES;
 use crate::server::DEFAULT_TOTAL_BYTES;
 
 /// All settings of a node: a [`Config`], and the settings that it cannot get without breaking
@@ -29,6 +29,8 @@ pub struct FullConfig {
     /// The setting `listen.proxy_protocol`: the proxies that must send a header of the PROXY
     /// protocol.
     pub proxy_protocol: TrustProxy,
+    /// The setting `raft.parcel_bytes`.
+    pub parcel_bytes: usize,
 }
 
 /// These settings as the file has them.
@@ -41,6 +43,13 @@ pub(super) struct NewerKeys {
     pub(super) session: SessionKeys,
     pub(super) engine: EngineKeys,
     pub(super) listen: ListenKeys,
+    pub(super) raft: RaftKeys,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct RaftKeys {
+    parcel_bytes: Option<usize>,
 }
 
 #[derive(Default, Deserialize)]
@@ -88,24 +97,19 @@ impl Default for FullConfig {
 
 impl FullConfig {
     pub(super) fn new(base: Config, has_push_app: bool, newer: NewerKeys) -> Self {
-        let NewerKeys { push, auth, gateway: GatewayKeys { placement }, session, engine, listen } =
-            newer;
+        let NewerKeys { push, auth, gateway, session, engine, listen, raft } = newer;
         let max_session_total_bytes = session.max_total_bytes.unwrap_or(DEFAULT_TOTAL_BYTES);
         Self {
             base,
             has_push_app,
             push,
             auth,
-            placement,
+            placement: gateway.placement,
             max_session_total_bytes,
             websocket_compression: engine.websocket_compression,
             proxy_protocol: listen.proxy_protocol,
+            parcel_bytes: raft.parcel_bytes.unwrap_or(DEFAULT_PARCEL_BYTES),
         }
-    }
-
-    /// Loads the settings of this process, from the same sources as [`Config::load`].
-    pub fn load(args: &Args) -> Result<Self, ConfigError> {
-        Self::from_sources(args, sources::environment()?)
     }
 
     /// Refuses settings that cannot work, like [`Config::check`].
@@ -122,6 +126,7 @@ impl FullConfig {
             ("gateway.placement", self.placement.is_some()),
             ("session.max_total_bytes", self.max_session_total_bytes != DEFAULT_TOTAL_BYTES),
             ("engine.websocket_compression", self.websocket_compression.is_some()),
+            ("raft.parcel_bytes", self.parcel_bytes != DEFAULT_PARCEL_BYTES),
             ("listen.proxy_protocol", self.proxy_protocol != TrustProxy::Nobody),
         ];
         keys.into_iter().find_map(|(key, is_set)| is_set.then_some(key))

@@ -10,7 +10,7 @@ use std::time::Duration;
 use figment::value::{Dict, Value};
 use serde::Deserialize;
 
-use crate::admin::AdminToken;
+use super::admin_token::AdminToken;
 use crate::net::ListenTls;
 use crate::transport::KEEP_ALIVE;
 
@@ -25,6 +25,7 @@ pub(super) const NEWER_KEYS: &Keys = &[
     ("", &["push", "auth"]),
     ("engine", &["websocket_compression"]),
     ("listen", &["proxy_protocol"]),
+    ("raft", &["parcel_bytes"]),
     ("gateway", &["placement"]),
     ("session", &["max_total_bytes"]),
 ];

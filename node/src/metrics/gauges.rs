@@ -84,6 +84,8 @@ declare_gauges! {
         "flotilla_gateway_enabled" { has_gateway: bool }
         /// The share of its max_age that a recovery window covers, for the worst namespace.
         "flotilla_recovery_window_coverage_ratio" { window_coverage: f64 }
+        /// Size of the parcels that this node has sent or keeps.
+        "flotilla_parcel_store_bytes" { parcel_store_bytes: f64 }
     }
 }
 

@@ -50,6 +50,7 @@ impl AdminView {
         MoreGauges {
             members: by_role(&|_| true),
             members_down: by_role(&is_down),
+            parcel_store_bytes: raft.parcel_stats().stored_bytes as f64,
             has_gateway: self.gateway.is_some(),
             window_coverage: view.window_coverage(raft.cluster_time_ms()),
         }

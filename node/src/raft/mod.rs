@@ -66,7 +66,7 @@ pub use membership::leader_watch::LeaderWatch;
 pub use membership::member::role::Role;
 pub use membership::member::status::Status;
 pub use membership::operator_commands::{GroupMember, RemoveError};
-pub(crate) use parcels::WantedPackets;
+pub(crate) use parcels::{DEFAULT_PARCEL_BYTES, WantedPackets};
 pub use parcels::{ParcelSettings, ParcelStats};
 pub(crate) use proposals::Persistence;
 pub use proposals::ProposalQueue;

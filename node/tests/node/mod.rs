@@ -6,5 +6,6 @@ mod encryption;
 mod limits;
 mod logger;
 mod open_files;
+mod reload;
 mod settings;
 mod single_node;

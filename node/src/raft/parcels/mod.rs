@@ -45,6 +45,8 @@ use keepers::KeeperChoice;
 use packing::Packing;
 use store::{MIN_AGE, ParcelId, ParcelStore, SWEEP_INTERVAL};
 
+pub(crate) const DEFAULT_PARCEL_BYTES: usize = 64 << 10;
+
 /// In a smaller cluster, the copy for the keeper and the fetches cost as much as the log.
 const MIN_NODES: usize = 5;
 
@@ -67,7 +69,7 @@ pub struct ParcelSettings {
 
 impl Default for ParcelSettings {
     fn default() -> Self {
-        Self { parcel_bytes: 64 << 10, store_bytes: 256 << 20, bug: None }
+        Self { parcel_bytes: DEFAULT_PARCEL_BYTES, store_bytes: 256 << 20, bug: None }
     }
 }
 
