@@ -1,6 +1,7 @@
 //! Serves the gRPC calls of consensus from other nodes.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use flotilla_proto::parcels;
 use flotilla_proto::parcels::parcels_server::{Parcels, ParcelsServer};
@@ -27,6 +28,7 @@ use crate::raft::membership::raft_shared::RaftShared;
 use crate::raft::network::client_pool::{
     CLUSTER_KEY, FEATURE_LEVEL_KEY, MAX_MESSAGE_BYTES, TO_KEY,
 };
+use crate::raft::network::commit_notices::gather_replies;
 use crate::raft::network::wire;
 use crate::raft::network::wire::WireError;
 use crate::raft::proposals::batch_timing::Proposer;
@@ -164,13 +166,21 @@ impl Raft for RaftService {
         self.admit(&request)?;
         let requests = self.valid_messages(request.into_inner(), leader_of, wire::append_from_wire);
         let requests = requests.take_until(self.stop.clone().cancelled_owned());
+        // One more than the index up to which the leader has committed.
+        let committed = Arc::new(AtomicU64::new(0));
+        let noted = committed.clone();
+        let requests = requests.inspect(move |request| {
+            noted.store(request.leader_commit.map_or(0, |id| id.index + 1), Ordering::Relaxed);
+        });
         let results = self.consensus().stream_append(requests);
         let mut last_sent = None;
         let replies = results.filter_map(move |result| {
+            let may_wait =
+                matches!(result, Ok(Ok(Some(id))) if id.index < committed.load(Ordering::Relaxed));
             let reply = result.map(|result| new_reply(&result, &mut last_sent));
-            std::future::ready(reply.map_err(fatal).transpose())
+            std::future::ready(reply.map_err(fatal).transpose().map(|reply| (reply, may_wait)))
         });
-        Ok(Response::new(Box::pin(replies)))
+        Ok(Response::new(Box::pin(gather_replies(Box::pin(replies)))))
     }
 
     type HeartbeatStream = Replies<proto::AppendReply>;

@@ -43,7 +43,8 @@ pub(in crate::raft) async fn watch_leader(
             let member = now.membership_config.get_node(&node)?.clone();
             Some((node, member))
         });
-        client_pool.set_roles(now.current_leader, now.membership_config.voter_ids().collect());
+        client_pool.roles().leader = now.current_leader;
+        client_pool.roles().voters = now.membership_config.voter_ids().collect();
         let is_only_voter = now.membership_config.voter_ids().eq([now.id]);
         let next = KnownLeader { leader, term: now.vote.leader_id.term, is_only_voter };
         let members = now.membership_config.nodes().map(|(node, _)| *node);

@@ -3,9 +3,8 @@
 use std::collections::HashMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Mutex, MutexGuard};
 
-use arc_swap::ArcSwap;
 use flotilla_proto::parcels::parcels_client::ParcelsClient;
 use flotilla_proto::raft::raft_client::RaftClient;
 use tonic::metadata::AsciiMetadataValue;
@@ -14,6 +13,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
+use super::roles::Roles;
 use crate::net::Dialer;
 use crate::raft::base::agreed_level::AgreedLevel;
 use crate::state::NodeId;
@@ -66,13 +66,6 @@ pub(crate) enum ConnectionKind {
     Parcels,
 }
 
-/// A moment behind the membership. Empty until this node has a cluster.
-#[derive(Debug, Default)]
-struct Roles {
-    leader: Option<NodeId>,
-    voters: Vec<NodeId>,
-}
-
 /// Knows the address and the role of each node, and keeps the connections.
 #[derive(Debug)]
 pub(crate) struct ClientPool {
@@ -80,7 +73,7 @@ pub(crate) struct ClientPool {
     cluster: AtomicU64,
     takes_part: AtomicBool,
     agreed_level: AgreedLevel,
-    roles: ArcSwap<Roles>,
+    roles: Mutex<Roles>,
     dialer: Dialer,
     /// Addresses that the nodes themselves reported. They are newer than the membership if a node
     /// has moved.
@@ -95,7 +88,7 @@ impl ClientPool {
             cluster: AtomicU64::new(cluster),
             takes_part: AtomicBool::new(true),
             agreed_level,
-            roles: ArcSwap::default(),
+            roles: Mutex::default(),
             dialer,
             addresses: Mutex::default(),
             channels: Mutex::default(),
@@ -119,21 +112,8 @@ impl ClientPool {
         self.takes_part.store(takes_part, Ordering::Release);
     }
 
-    pub(crate) fn set_roles(&self, leader: Option<NodeId>, voters: Vec<NodeId>) {
-        self.roles.store(Arc::new(Roles { leader, voters }));
-    }
-
-    pub(crate) fn leader(&self) -> Option<NodeId> {
-        self.roles.load().leader
-    }
-
-    pub(crate) fn voter_count(&self) -> usize {
-        self.roles.load().voters.len()
-    }
-
-    pub(crate) fn is_learner(&self, node: NodeId) -> bool {
-        let voters = &self.roles.load().voters;
-        !voters.is_empty() && !voters.contains(&node)
+    pub(crate) fn roles(&self) -> MutexGuard<'_, Roles> {
+        self.roles.lock().expect("no code panics under this lock")
     }
 
     pub(crate) fn learn(&self, node: NodeId, address: &str) {

@@ -5,8 +5,9 @@
 //!
 //! - A notice waits for the next batch, if that batch is waiting already. Without this, a
 //!   replicated message to one client costs a sixth more CPU time on three nodes.
-//! - Entries for a learner wait for their commit, before which the learner cannot apply them anyway.
-//!   This halves the leader's messages to learners.
+//! - Entries for a [spare](super::roles) follower wait for their commit, before which it cannot apply
+//!   them anyway. This halves the leader's messages to it.
+//! - The leader does not need the replies to such entries soon, so they leave several at a time.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -15,13 +16,13 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _, stream};
 use openraft::raft::AppendEntriesRequest;
+use smallvec::{SmallVec, smallvec};
 use tokio::time::{Instant, timeout_at};
 
 use crate::raft::base::types::TypeConfig;
 
-/// How long entries wait for their commit at most. A learner that has just become a voter may be
-/// needed for it.
-const MAX_HOLD: Duration = Duration::from_millis(10);
+/// How long a reply waits for others, if its entries are committed already.
+const REPLY_DELAY: Duration = Duration::from_millis(20);
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
@@ -43,7 +44,7 @@ pub(super) fn merge_notices<T: Send>(
         let (number, mut request) = requests.next().await?;
         // The first request finds out where the follower's log ends, and needs its own reply.
         if number > 0
-            && is_notice(&request)
+            && is_notice(&request) && crate::raft::x("X_NOTICE") > 0
             && let Some(deadline) = batch.expected_by()
             && let Ok(Some((_, next))) = timeout_at(deadline, requests.next()).await
         {
@@ -53,35 +54,67 @@ pub(super) fn merge_notices<T: Send>(
     })
 }
 
-/// Forwards the requests for one follower. While it `is_learner`, entries leave with their commit.
+/// Forwards the requests for one follower. Entries wait for their commit as long as `hold_for` says.
+/// If it does not come, `missed` is called.
 pub(super) fn hold_until_committed(
     requests: impl Stream<Item = Request> + Send + Unpin,
-    is_learner: impl Fn() -> bool + Send,
+    hold_for: impl Fn() -> Option<Duration> + Send,
+    missed: impl Fn() + Send,
 ) -> impl Stream<Item = Request> + Send {
     let held = VecDeque::<(Instant, Request)>::new();
-    let state = (requests.enumerate().fuse(), held, is_learner);
-    stream::unfold(state, |(mut requests, mut held, is_learner)| async move {
+    let state = (requests.enumerate().fuse(), held, hold_for, missed);
+    stream::unfold(state, |(mut requests, mut held, hold_for, missed)| async move {
         loop {
             let next = match held.front() {
                 None => requests.next().await,
                 Some((_, first)) if is_committed(first) => break,
-                Some((until, _)) => timeout_at(*until, requests.next()).await.ok().flatten(),
+                Some((until, _)) => match timeout_at(*until, requests.next()).await {
+                    Ok(next) => next,
+                    Err(_elapsed) => {
+                        missed();
+                        break;
+                    }
+                },
             };
             let Some((number, request)) = next else { break };
             // The first request finds out where the follower's log ends.
-            if held.is_empty() && (number == 0 || is_committed(&request) || !is_learner()) {
-                return Some((request, (requests, held, is_learner)));
+            let hold = if number == 0 || is_committed(&request) { None } else { hold_for() };
+            if held.is_empty() && hold.is_none() {
+                return Some((request, (requests, held, hold_for, missed)));
             }
             for (_, earlier) in &mut held {
                 earlier.leader_commit = request.leader_commit;
             }
             if !request.entries.is_empty() {
-                held.push_back((Instant::now() + MAX_HOLD, request));
+                held.push_back((Instant::now() + hold.unwrap_or_default(), request));
             }
         }
         let (_, request) = held.pop_front()?;
-        Some((request, (requests, held, is_learner)))
+        Some((request, (requests, held, hold_for, missed)))
     })
+}
+
+/// Forwards the replies of a follower, each with whether it may wait. Those that do leave together,
+/// so that they cost one write and wake the leader once.
+pub(in crate::raft) fn gather_replies<T: Send>(
+    replies: impl Stream<Item = (T, bool)> + Send + Unpin,
+) -> impl Stream<Item = T> + Send {
+    // The first reply tells the leader where to go on.
+    let gathered = stream::unfold(replies.enumerate().fuse(), |mut replies| async move {
+        let (number, (first, may_wait)) = replies.next().await?;
+        let mut gathered: SmallVec<[T; 1]> = smallvec![first];
+        if may_wait && number > 0 && crate::raft::x("X_LAZY") > 0 {
+            let until = Instant::now() + REPLY_DELAY;
+            while let Ok(Some((_, (reply, may_wait)))) = timeout_at(until, replies.next()).await {
+                gathered.push(reply);
+                if !may_wait || Instant::now() >= until {
+                    break;
+                }
+            }
+        }
+        Some((stream::iter(gathered), replies))
+    });
+    gathered.flatten()
 }
 
 fn is_committed(request: &Request) -> bool {
@@ -96,8 +129,10 @@ mod tests {
     use super::*;
     use crate::raft::base::types::{Entry, LogId, Vote};
 
+    const HOLD: Duration = Duration::from_millis(10);
+
     /// Each request is the index of its entry, or 0, and the commit index.
-    async fn held(requests: &[(u64, u64)], is_learner: bool) -> Vec<(u64, u64)> {
+    async fn held(requests: &[(u64, u64)], is_spare: bool) -> Vec<(u64, u64)> {
         let id = |index| LogId::new_term_index(1, index);
         let requests = requests.iter().map(|&(entry, commit)| Request {
             vote: Vote::new_committed(1, 1),
@@ -106,15 +141,15 @@ mod tests {
             leader_commit: Some(id(commit)),
         });
         let requests = stream::iter(requests).chain(stream::pending());
-        let sent = hold_until_committed(requests, || is_learner).map(|request| {
+        let sent = hold_until_committed(requests, || is_spare.then_some(HOLD), || {}).map(|request| {
             let entry = request.entries.first().map_or(0, |entry| entry.log_id.index);
             (entry, request.leader_commit.unwrap().index)
         });
-        sent.take_until(tokio::time::sleep(10 * MAX_HOLD)).collect().await
+        sent.take_until(tokio::time::sleep(10 * HOLD)).collect().await
     }
 
     #[tokio::test(start_paused = true)]
-    async fn learner_gets_each_entry_with_its_commit() {
+    async fn spare_follower_gets_each_entry_with_its_commit() {
         let requests = [(1, 0), (0, 1), (2, 1), (0, 2), (3, 2), (4, 2), (5, 3), (0, 5)];
         assert_eq!(held(&requests, false).await, requests);
         assert_eq!(held(&requests, true).await, [(1, 0), (0, 1), (2, 2), (3, 3), (4, 5), (5, 5)]);
@@ -123,6 +158,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn entry_leaves_without_its_commit_if_that_does_not_come() {
         assert_eq!(held(&[(1, 0), (2, 0), (0, 1)], true).await, [(1, 0), (2, 1)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn replies_wait_only_until_one_is_urgent_or_the_delay_ends() {
+        let start = Instant::now();
+        let replies = stream::iter([('a', true), ('b', true), ('c', false), ('d', true)]);
+        let sent = gather_replies(replies.chain(stream::pending()));
+        let sent: Vec<_> = sent.map(|reply| (reply, start.elapsed())).take(4).collect().await;
+        let at_once = Duration::ZERO;
+        assert_eq!(sent, [('a', at_once), ('b', at_once), ('c', at_once), ('d', REPLY_DELAY)]);
     }
 
     impl WaitingBatch for bool {

@@ -3,4 +3,5 @@
 pub(super) mod client_pool;
 pub(super) mod commit_notices;
 pub(super) mod raft_connection;
+mod roles;
 pub(crate) mod wire;

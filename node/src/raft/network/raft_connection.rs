@@ -18,6 +18,7 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, RaftNetworkFactory};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
@@ -129,7 +130,10 @@ impl RaftConnection {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         let (client_pool, target) = (self.client_pool.clone(), self.target);
-        let held = Box::pin(hold_until_committed(requests, move || client_pool.is_learner(target)));
+        let pool = client_pool.clone();
+        let hold_for = move || pool.roles().hold_for(pool.me, target, Instant::now());
+        let missed = move || client_pool.roles().note_missed(target, Instant::now());
+        let held = Box::pin(hold_until_committed(requests, hold_for, missed));
         merge_notices(held, |request| request.entries.is_empty(), self.batch.clone())
     }
 

@@ -178,9 +178,9 @@ impl Parcels {
         &self,
         sample: impl Iterator<Item = &'a LogChange>,
     ) -> Option<(u64, Keepers)> {
-        let (me, leader) = (self.client_pool.me, self.client_pool.leader());
+        let (me, leader) = (self.client_pool.me, self.client_pool.roles().leader);
         // A parcel survives as many failures as the log does.
-        let count = (self.client_pool.voter_count() / 2).clamp(1, 2);
+        let count = (self.client_pool.roles().voters.len() / 2).clamp(1, 2);
         let mut inner = self.lock();
         let keepers = self.view.read_state(|state| {
             let serving = state.nodes().filter(|(_, row)| row.status == NodeStatus::Alive);
