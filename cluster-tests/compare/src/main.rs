@@ -5,11 +5,12 @@ use std::env;
 use std::error::Error;
 
 use axum::Router;
+use axum::body::Bytes;
 use axum::serve::ListenerExt;
 use serde_json::Value;
 use socketioxide::SocketIo;
 use socketioxide::adapter::Adapter;
-use socketioxide::extract::{AckSender, Data, SocketRef};
+use socketioxide::extract::{AckSender, Data, SocketRef, TryData};
 use socketioxide_redis::{RedisAdapter, RedisAdapterCtr};
 use tokio::net::TcpListener;
 
@@ -54,9 +55,17 @@ async fn connected<A: Adapter>(socket: SocketRef<A>) {
             ack.send(&()).ok();
         },
     );
-    socket.on("bcast", async |io: SocketIo<A>, Data(data): Data<Value>| {
-        io.emit("msg", &data).await.ok();
-    });
+    // A `Value` would turn an attachment into a list of numbers.
+    socket.on(
+        "bcast",
+        async |io: SocketIo<A>, TryData(text): TryData<String>, TryData(file): TryData<Bytes>| {
+            if let Ok(text) = text {
+                io.emit("msg", &text).await.ok();
+            } else if let Ok(file) = file {
+                io.emit("msg", &file).await.ok();
+            }
+        },
+    );
     socket.on("room", async |io: SocketIo<A>, Data((room, data)): Data<(String, Value)>| {
         io.to(room).emit("msg", &data).await.ok();
     });

@@ -84,11 +84,21 @@ impl Fleet {
     /// Emits the client's next message, which `audience` clients should receive. `before` holds the
     /// arguments that precede the data, with a trailing comma.
     pub(super) fn send(&self, client: usize, event: &str, before: &str, audience: u32) {
-        let link = &self.links[client];
-        let message = self.inbox.sending(link.index(), audience);
+        let message = self.next_message(client, self.payload_bytes, audience);
+        self.links[client].emit(event, &format!("{before}\"{message}\""));
+    }
+
+    /// Like [`send`](Self::send), but the message is an attachment of at least `bytes`.
+    pub(super) fn send_binary(&self, client: usize, event: &str, bytes: usize, audience: u32) {
+        let message = self.next_message(client, bytes.max(self.payload_bytes), audience);
+        self.links[client].emit_binary(event, message.as_bytes());
+    }
+
+    fn next_message(&self, client: usize, bytes: usize, audience: u32) -> String {
+        let message = self.inbox.sending(self.links[client].index(), audience);
         let head = format!("{}:{}:{}:", message.sender, message.number, self.inbox.micros());
-        let padding = self.payload_bytes.saturating_sub(head.len());
-        link.emit(event, &format!("{before}\"{head}{:x<padding$}\"", ""));
+        let padding = "x".repeat(bytes.saturating_sub(head.len()));
+        head + padding.as_str()
     }
 
     /// Waits until all sent messages have arrived, or deliveries stop. Returns the time of the last

@@ -165,6 +165,13 @@ impl Link {
         self.send(&format!("42{}[\"{event}\",{arguments}]", self.namespace));
     }
 
+    /// Emits an event whose only argument is an attachment.
+    pub(super) fn emit_binary(&self, event: &str, attachment: &[u8]) {
+        const PLACEHOLDER: &str = r#"{"_placeholder":true,"num":0}"#;
+        self.send(&format!("451-{}[\"{event}\",{PLACEHOLDER}]", self.namespace));
+        self.send_frame(frames::BINARY, attachment);
+    }
+
     /// Emits an event and waits for its ack; false if that says `{error: …}` or never comes.
     pub(super) async fn call(&self, event: &str, arguments: &str) -> bool {
         let (answer, answered) = oneshot::channel();
@@ -213,6 +220,8 @@ impl Link {
         match packet {
             [b'4', b'2', rest @ ..] => self.handle_event(rest, now),
             [b'4', b'3', rest @ ..] => self.handle_ack(rest),
+            // An event with one attachment. The message is in the binary frame that follows.
+            [b'4', b'5', b'1', b'-', ..] => Ok(()),
             [b'2'] => {
                 self.send("3");
                 Ok(())
@@ -226,6 +235,10 @@ impl Link {
     fn handle_event(&self, packet: &[u8], now: u64) -> Result<(), Unexpected> {
         let data = packet.strip_prefix(self.namespace.as_bytes()).ok_or(Unexpected)?;
         let data = data.strip_prefix(b"[\"msg\",\"").ok_or(Unexpected)?;
+        self.handle_message(data, now)
+    }
+
+    fn handle_message(&self, data: &[u8], now: u64) -> Result<(), Unexpected> {
         let (sender, data) = number(data)?;
         let (number_, data) = number(data)?;
         let (sent_at, _padding) = number(data)?;
@@ -337,6 +350,7 @@ fn handle_frames(link: &Link, bytes: &[u8]) -> Result<usize, Unexpected> {
     while let Some(frame) = frames::read(&bytes[taken..]).map_err(|_unsupported| Unexpected)? {
         match frame.opcode {
             frames::TEXT => link.handle_packet(frame.payload, now)?,
+            frames::BINARY => link.handle_message(frame.payload, now)?,
             frames::PING => link.send_frame(frames::PONG, frame.payload),
             frames::PONG => {}
             _ => return Err(Unexpected),

@@ -11,13 +11,14 @@ use std::io;
 use super::{Plan, Row};
 
 /// All scenarios, in the order in which they are reported.
-pub const SCENARIOS: [(&str, &str); 10] = [
+pub const SCENARIOS: [(&str, &str); 11] = [
     ("idle", "connections that do nothing: memory each"),
     ("connect", "connect, then close: CPU each"),
     ("echo", "each client emits when its last ack came"),
     ("bcast", "20 broadcasts a second to all clients"),
     ("bcast-max", "16 broadcasts in flight, to all clients"),
     ("burst", "300 broadcasts at once, to all clients"),
+    ("binary", "20 broadcasts a second to all clients, with an attachment of 10 KiB"),
     ("room", "rooms of 10, 10,000 deliveries a second"),
     ("rooms-max", "rooms of 10, one message in flight for each member"),
     ("dm", "1,000 messages a second, to a client at another server"),
@@ -34,6 +35,7 @@ pub async fn run(scenario: &str, plan: &Plan) -> io::Result<Row> {
         "bcast" => broadcasts::paced(plan).await,
         "bcast-max" => broadcasts::closed_loop(plan).await,
         "burst" => broadcasts::burst(plan).await,
+        "binary" => broadcasts::binary(plan).await,
         "room" => rooms::paced(plan).await,
         "rooms-max" => rooms::closed_loop(plan).await,
         "dm" => rooms::direct_messages(plan).await,

@@ -51,7 +51,8 @@ struct Arguments {
     /// The minimum length of a message.
     #[arg(long, default_value_t = 32)]
     payload_bytes: usize,
-    /// `all`, or any of: idle, connect, echo, bcast, bcast-max, burst, room, rooms-max, dm, join.
+    /// `all`, or any of: idle, connect, echo, bcast, bcast-max, burst, binary, room, rooms-max, dm,
+    /// join.
     #[arg(long, value_delimiter = ',', default_value = "all", value_name = "NAME,…")]
     scenario: Vec<String>,
     /// Writes the figures to this file, too.

@@ -10,11 +10,23 @@ const CLIENTS: usize = 1000;
 const PER_SECOND: u32 = 20;
 const IN_FLIGHT: usize = 16;
 const BURST: usize = 300;
+const ATTACHMENT_BYTES: usize = 10 << 10;
 
 pub(super) async fn paced(plan: &Plan) -> io::Result<Row> {
     let fleet = connect(plan).await?;
     measure::steady("bcast", plan, fleet, async |fleet, stop| {
         measure::paced(PER_SECOND, stop, |turn| broadcast(fleet, turn % plan.urls.len())).await;
+    })
+    .await
+}
+
+pub(super) async fn binary(plan: &Plan) -> io::Result<Row> {
+    let fleet = connect(plan).await?;
+    measure::steady("binary", plan, fleet, async |fleet, stop| {
+        measure::paced(PER_SECOND, stop, |turn| {
+            fleet.send_binary(turn % plan.urls.len(), "bcast", ATTACHMENT_BYTES, everyone(fleet));
+        })
+        .await;
     })
     .await
 }
@@ -56,6 +68,9 @@ async fn connect(plan: &Plan) -> io::Result<Fleet> {
 }
 
 fn broadcast(fleet: &Fleet, sender: usize) {
-    let audience = u32::try_from(fleet.links.len()).expect("indices of clients are u32");
-    fleet.send(sender, "bcast", "", audience);
+    fleet.send(sender, "bcast", "", everyone(fleet));
+}
+
+fn everyone(fleet: &Fleet) -> u32 {
+    u32::try_from(fleet.links.len()).expect("indices of clients are u32")
 }
