@@ -99,16 +99,18 @@ export class Cluster {
 
   /** Starts one node or three, and waits until all of them vote. */
   async start(count, settings = {}) {
-    const first = await this.#addNode(settings);
-    while (this.nodes.length < count) await this.#addNode({ ...settings, "cluster.seeds": first.addresses.cluster });
+    while (this.nodes.length < count) await this.addNode(settings);
+    const [first] = this.nodes;
     const voters = async () => (await first.status()).members.filter(({ role }) => role !== "learner").length;
     await first.until(`${count} voters`, async () => (await voters()) === count);
     return this;
   }
 
-  #addNode(settings) {
+  /** Resolves to a ready node. After `start(3)`, it is a learner. */
+  addNode(settings) {
     const name = `n${this.nodes.length + 1}`;
-    const all = { ...SETTINGS, "node.name": name, data_dir: join(this.directory, name), ...settings };
+    const seeds = this.nodes.length > 0 && { "cluster.seeds": this.nodes[0].addresses.cluster };
+    const all = { ...SETTINGS, "node.name": name, data_dir: join(this.directory, name), ...seeds, ...settings };
     const args = Object.entries(all).flatMap(([key, value]) => ["--set", `${key}=${value}`]);
     const program = this.programs[this.nodes.length] ?? FLOTILLA;
     const node = new Node(program, args, { FLOTILLA_GATEWAY__KEYS: `["${this.key}"]` });
