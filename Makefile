@@ -14,8 +14,9 @@ DELIVERY ?= replicated
 RESTART ?= 8
 # The build that `make cluster`, `make run` and the examples run: `quick` compiles fast, `release` runs fast.
 PROFILE ?= quick
-# Options of `make bench`, `make compare` and `make fuzz-test`.
+# Options of `make bench`, `make bench-growth`, `make compare` and `make fuzz-test`.
 BENCH_ARGS ?=
+GROWTH_ARGS ?=
 COMPARE_ARGS ?=
 FUZZ_SECONDS ?= 20
 
@@ -140,7 +141,7 @@ js-check: $(WORKERS_INSTALLED)
 
 # The parts of `make test`. WAITING_PARTS mostly wait for timers and clients, so BUSY_PARTS run in parallel with them.
 PARTS := setup deploy-tools format js-check test-build programs unit-test doc-test cluster-test
-WAITING_PARTS := client-test differential-test balancer-test browser-test dialects-test deploy-test matrix-test workers-test push-test
+WAITING_PARTS := client-test differential-test balancer-test browser-test dialects-test deploy-test matrix-test workers-test push-test parcels-test
 BUSY_PARTS := rust-client sim-build sim-run fuzz-build fuzz-run released-build
 LAST_PARTS := released-test started-test
 
@@ -272,6 +273,7 @@ workers-check: $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## Format, lints and
 	cd workers && .venv/bin/ruff check --config ruff.toml . ../cluster-tests/compare ../cluster-tests/released
 	cd workers && .venv/bin/ruff format --check --config ruff.toml . ../cluster-tests/compare ../cluster-tests/released
 	cd workers && .venv/bin/mypy --strict python ../cluster-tests/released/write_api.py
+	cd workers && .venv/bin/mypy --strict $(addprefix ../cluster-tests/compare/,nodes.py growth.py charts.py)
 
 workers-test: programs workers-check $(CHROMIUM) ## Workers for Node.js and Python on real clusters, under load and with restarts.
 	@command -v openssl > /dev/null || $(call debian,openssl)
@@ -282,6 +284,10 @@ push-test: programs $(JS_INSTALLED) $(CHROMIUM) ## The HTTP API and tokens on re
 	@command -v php > /dev/null && command -v go > /dev/null && command -v curl > /dev/null && command -v openssl > /dev/null || \
 		$(call debian,php-cli golang-go curl openssl)
 	FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla npm --prefix $(JS) run --silent push
+
+.PHONY: parcels-test
+parcels-test: programs $(JS_INSTALLED) $(WORKERS_INSTALLED) ## Packets that travel beside the log, on five and six nodes, also with kills.
+	FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla npm --prefix $(JS) run --silent parcels
 
 example-node: local-build $(WORKERS_INSTALLED) ## Runs a Node.js chat as two processes on three nodes until Ctrl-C.
 	@PORT=$(PORT) FLOTILLA_BIN="$(CURDIR)/target/$(PROFILE)/flotilla" exec node workers/example/run.mjs
@@ -307,9 +313,17 @@ fuzz-run:
 			-verbosity=0 -print_final_stats=1 > $$found.log 2>&1; status=$$?; \
 		echo "fuzzing {} for $(FUZZ_SECONDS) s"; [ $$status = 0 ] && grep ^stat:: $$found.log || cat $$found.log; exit $$status'
 
-bench: build ## Starts a cluster with the local settings and measures deliveries, latencies, losses, server CPU. BENCH_ARGS="--scenario echo"
+GROWTH = { command -v ss > /dev/null || $(call debian,iproute2); } && \
+	python3 cluster-tests/compare/growth.py --flotilla $(FLOTILLA) $(GROWTH_ARGS)
+
+bench: build ## Starts a cluster with the local settings and measures deliveries, latencies, losses, server CPU; then bench-growth. Only one load: BENCH_ARGS="--scenario echo"
 	FLOTILLA_RAFT__DURABILITY=os FLOTILLA_NODE__SCHEDULING=batch \
 		target/release/bench --start $(NODES) --flotilla $(FLOTILLA) $(BENCH_ARGS)
+	$(if $(BENCH_ARGS),,@$(GROWTH))
+
+.PHONY: bench-growth
+bench-growth: build ## What one emit costs each kind of node, on 3 to 15 nodes, with and without parcels. GROWTH_ARGS="--nodes 5,9"
+	@$(GROWTH)
 
 .PHONY: bench-push
 bench-push: build $(JS_INSTALLED) ## CPU time of a publish by HTTP, beside nchan, and of a connect with a token.

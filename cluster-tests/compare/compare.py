@@ -5,7 +5,6 @@ machine affects all servers alike. The table shows medians, and includes the CPU
 """
 
 import argparse
-import collections
 import contextlib
 import json
 import os
@@ -17,27 +16,16 @@ import subprocess
 import sys
 import tempfile
 import time
-import urllib.request
 from pathlib import Path
 
+from nodes import environment, free_port, start_nodes, wait_for_page
+
 HERE = Path(__file__).parent
-SCENARIOS = "idle,connect,echo,lone,bcast,bcast-max,burst,room,rooms-max,dm,join"
+SCENARIOS = "idle,connect,echo,lone,bcast,bcast-max,burst,binary,room,rooms-max,dm,join"
 FAULTS = ("lost", "doubled", "misordered", "split", "refused", "broken")
 CORES = sorted(os.sched_getaffinity(0))
 LONE = ["--scenario", "echo", "--clients", "1"]
 DIRECT = ["--namespace", "/relay-direct", "--direct"]
-RECENT_PORTS: collections.deque[int] = collections.deque(maxlen=64)
-
-
-def free_port() -> int:
-    """The system may offer a port again before the server that got it listens, so recent ports are skipped."""
-    while True:
-        with socket.socket() as probe:
-            probe.bind(("127.0.0.1", 0))
-            port = probe.getsockname()[1]
-        if port not in RECENT_PORTS:
-            RECENT_PORTS.append(port)
-            return port
 
 
 def wait_for(port, process):
@@ -67,7 +55,7 @@ class Contestant:
         self.name, self.nodes, self.command, self.namespace = name, nodes, command, namespace
         self.binary = binary
 
-    def is_started_by_bench(self) -> bool:
+    def is_plain_flotilla(self) -> bool:
         return self.command is None
 
     def measure(self, scenario, options):
@@ -84,8 +72,9 @@ class Contestant:
             return json.load(report)["rows"][0]
 
     def servers(self, running, options):
-        if self.is_started_by_bench():
-            return ["--start", str(self.nodes), "--flotilla", self.binary or options.flotilla, *self.namespace]
+        if self.is_plain_flotilla():
+            nodes = start_nodes(running, self.binary or options.flotilla, self.nodes, ["apps=relay"])
+            return [*measured([node.url for node in nodes], [node.pid for node in nodes]), *self.namespace]
         env, pids, urls = environment(), [], []
         if self.name.endswith("Redis"):
             port = free_port()
@@ -97,49 +86,29 @@ class Contestant:
             pids.append(running.enter_context(started([*self.command(options), str(port)], port, env)))
             urls.append(f"http://127.0.0.1:{port}")
         # Neither server promises that all clients receive messages in the same order.
-        return ["--urls", ",".join(urls), "--pids", ",".join(map(str, pids)), "--direct"]
+        return [*measured(urls, pids), "--direct"]
 
 
 class Gateway(Contestant):
     """Nodes that each have the official server's application as their worker. The CPU time of both counts."""
 
-    def is_started_by_bench(self) -> bool:
+    def is_plain_flotilla(self) -> bool:
         return False
 
     def servers(self, running, options):
         key = secrets.token_hex(16)
-        ports = [{part: free_port() for part in ("listen", "admin", "cluster", "gateway")} for _ in range(self.nodes)]
-        seeds = ",".join(f"127.0.0.1:{own['cluster']}" for own in ports)
-        env, pids = environment() | {"FLOTILLA_GATEWAY__KEYS": json.dumps([key]), "FLOTILLA_KEY": key}, []
-        for number, own in enumerate(ports, 1):
-            node = [options.flotilla, "--apps", "gateway", "--name", f"n{number}", "--log", "off"]
-            node += ["--data-dir", running.enter_context(tempfile.TemporaryDirectory())]
-            node += ["--seeds", seeds, "--bootstrap-expect", str(self.nodes), "--set=drain_timeout=1s"]
-            node += [f"--set={part}.address=127.0.0.1:{port}" for part, port in own.items()]
-            pids.append(running.enter_context(started(node, own["admin"], env)))
-        for own in ports:
-            wait_for_page(own["admin"], "/readyz", "")
-            port, link = free_port(), {"FLOTILLA_URL": f"ws://127.0.0.1:{own['gateway']}"}
-            pids.append(running.enter_context(started([*official(options), str(port)], port, env | link)))
-            wait_for_page(own["admin"], "/metrics", "\nflotilla_workers 1")
-        urls = ",".join(f"http://127.0.0.1:{own['listen']}" for own in ports)
-        return ["--urls", urls, "--pids", ",".join(map(str, pids))]
+        settings = ["apps=gateway", "gateway.address=127.0.0.1:0", f"gateway.keys={json.dumps([key])}"]
+        nodes = start_nodes(running, options.flotilla, self.nodes, settings)
+        pids = [node.pid for node in nodes]
+        for node in nodes:
+            port, link = free_port(), {"FLOTILLA_URL": f"ws://{node.addresses['gateway']}", "FLOTILLA_KEY": key}
+            pids.append(running.enter_context(started([*official(options), str(port)], port, environment() | link)))
+            wait_for_page(node, "/metrics", "\nflotilla_workers 1")
+        return measured([node.url for node in nodes], pids)
 
 
-def wait_for_page(port, path, text):
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    deadline = time.monotonic() + 60
-    while time.monotonic() < deadline:
-        with contextlib.suppress(OSError), opener.open(f"http://127.0.0.1:{port}{path}", timeout=5) as page:
-            if text in page.read().decode():
-                return
-        time.sleep(0.05)
-    sys.exit(f"waited a minute for {path} of a node to show {text!r}")
-
-
-def environment():
-    """The settings of `make cluster`: the log is not synced, and a thread that wakes does not preempt another."""
-    return {"FLOTILLA_RAFT__DURABILITY": "os", "FLOTILLA_NODE__SCHEDULING": "batch"} | os.environ
+def measured(urls: list[str], pids: list[int]) -> list[str]:
+    return ["--urls", ",".join(urls), "--pids", ",".join(map(str, pids))]
 
 
 def socketioxide(options):
@@ -170,19 +139,21 @@ def with_baseline(contestants: list[Contestant], binary: str) -> list[Contestant
     columns = []
     for own in contestants:
         columns.append(own)
-        if own.is_started_by_bench():
+        if own.is_plain_flotilla():
             columns.append(Contestant(f"{own.name} (baseline)", own.nodes, namespace=own.namespace, binary=binary))
     return columns
 
 
-def figure(scenario, row):
-    if scenario == "lone":
-        return row["latency_micros"]["p50"]
+def latency(row: dict) -> float:
+    return row["latency_micros"]["p50"]
+
+
+def cost(row: dict) -> float:
     return row.get("server_cpu_micros_each") or row.get("server_kib_each") or 0
 
 
-def cell(scenario, rows):
-    each = [figure(scenario, row) for row in rows]
+def cell(figure, rows):
+    each = [figure(row) for row in rows]
     median = statistics.median(each)
     text = f"{median:.3g}" if median < 100 else f"{median:.0f}"
     faults = {fault: sum(row.get(fault) or 0 for row in rows) for fault in FAULTS}
@@ -206,8 +177,6 @@ def main():
     if options.baseline:
         contestants = with_baseline(contestants, options.baseline)
     if options.pin:
-        if any(c.is_started_by_bench() for c in contestants):
-            parser.error("--pin needs --only Node: the load generator starts the other nodes on its own core")
         os.sched_setaffinity(0, CORES[:1])
     print("| µs of server CPU each (idle: KiB, lone: µs until the ack) |", " | ".join(c.name for c in contestants), "|")
     print("| --- |", " --- |" * len(contestants))
@@ -217,7 +186,11 @@ def main():
         for turn in range(options.rounds):
             for contestant in contestants if turn % 2 == 0 else contestants[::-1]:
                 rows[contestant].append(contestant.measure(scenario, options))
-        print(f"| `{scenario}` |", " | ".join(cell(scenario, rows[c]) for c in contestants), "|", flush=True)
+        figures = {f"`{scenario}`": latency if scenario == "lone" else cost}
+        if scenario == "dm":
+            figures["`dm`, median latency in µs"] = latency
+        for name, figure in figures.items():
+            print(f"| {name} |", " | ".join(cell(figure, rows[c]) for c in contestants), "|", flush=True)
         reports[scenario] = {c.name: rows[c] for c in contestants}
         if options.json:
             options.json.write_text(json.dumps(reports))

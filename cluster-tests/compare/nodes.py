@@ -1,0 +1,96 @@
+"""Starts clusters of Flotilla on free ports, for the measurements."""
+
+import collections
+import contextlib
+import json
+import os
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.request
+from collections.abc import Callable
+from pathlib import Path
+
+MAX_VOTERS = 3
+RECENT_PORTS: collections.deque[int] = collections.deque(maxlen=64)
+WITHOUT_PROXY = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+
+def free_port() -> int:
+    """The system may offer a port again before the server that got it listens, so recent ports are skipped."""
+    while True:
+        with socket.socket() as probe:
+            probe.bind(("127.0.0.1", 0))
+            port: int = probe.getsockname()[1]
+        if port not in RECENT_PORTS:
+            RECENT_PORTS.append(port)
+            return port
+
+
+def environment() -> dict[str, str]:
+    """The settings of `make cluster`: the log is not synced, and a thread that wakes does not preempt another."""
+    return {"FLOTILLA_RAFT__DURABILITY": "os", "FLOTILLA_NODE__SCHEDULING": "batch"} | dict(os.environ)
+
+
+class Node:
+    """A process that ends with `running`."""
+
+    def __init__(self, running: contextlib.ExitStack, binary: str, settings: list[str]) -> None:
+        self.directory = Path(running.enter_context(tempfile.TemporaryDirectory(prefix="flotilla-")))
+        own = [f"data_dir={self.directory / 'data'}", "listen.address=127.0.0.1:0", "admin.address=127.0.0.1:0"]
+        command = [binary, *(f"--set={setting}" for setting in own + settings)]
+        with (self.directory / "log").open("w") as log:
+            try:
+                self.process = subprocess.Popen(command, env=environment(), stdout=log, stderr=log)
+            except OSError as error:
+                sys.exit(f"cannot start {binary}: {error.strerror}")
+        running.callback(self.process.wait)
+        running.callback(self.process.kill)
+        self.pid = self.process.pid
+        addresses = self.directory / "data/addresses.json"
+        self.wait_until("its addresses", addresses.exists)
+        self.addresses: dict[str, str] = json.loads(addresses.read_text())
+        self.url = f"http://{self.addresses['listen']}"
+
+    def page(self, path: str) -> str:
+        with WITHOUT_PROXY.open(f"http://{self.addresses['admin']}{path}", timeout=10) as page:
+            return bytes(page.read()).decode()
+
+    def metric(self, series: str) -> float:
+        """0 if this build does not have it."""
+        lines = (line for line in self.page("/metrics").splitlines() if line.startswith(f"{series} "))
+        return sum(float(line.rpartition(" ")[2]) for line in lines)
+
+    def wait_until(self, what: str, is_there: Callable[[], bool]) -> None:
+        """Exits with the node's log if the node ends, or after a minute."""
+        deadline = time.monotonic() + 60
+        while time.monotonic() < deadline and self.process.poll() is None:
+            with contextlib.suppress(OSError):
+                if is_there():
+                    return
+            time.sleep(0.02)
+        sys.exit(f"waited in vain for a node to show {what}. Its log:\n{(self.directory / 'log').read_text()}")
+
+    def has_newest_level(self) -> bool:
+        return self.metric("flotilla_feature_level") == self.metric("flotilla_known_feature_level")
+
+
+def wait_for_page(node: Node, path: str, text: str) -> None:
+    node.wait_until(f"{text!r} in {path}", lambda: text in node.page(path))
+
+
+def start_nodes(running: contextlib.ExitStack, binary: str, count: int, settings: list[str]) -> list[Node]:
+    """Returns when all nodes are ready. The first three vote."""
+    seeds = [f"127.0.0.1:{free_port()}" for _ in range(min(count, MAX_VOTERS))]
+    common = [f"cluster.seeds={','.join(seeds)}", f"cluster.bootstrap_expect={len(seeds)}", *settings]
+    nodes: list[Node] = []
+    for addresses in seeds, ["127.0.0.1:0"] * (count - len(seeds)):
+        for address in addresses:
+            own = [f"node.name=n{len(nodes) + 1}", f"cluster.address={address}"]
+            nodes.append(Node(running, binary, own + common))
+        for node in nodes:
+            wait_for_page(node, "/readyz", "")
+            node.wait_until("the newest feature level", node.has_newest_level)
+    return nodes
