@@ -192,7 +192,7 @@ def medians(clusters: dict[str, Cluster], size: int, rounds: int, seconds: float
 
 
 def cell(figure: float | None) -> str:
-    return "" if figure is None else f"{figure:.1f}" if figure < 100 else f"{figure:,.0f}"
+    return "" if figure is None else f"{figure:.1f}" if figure < 99.95 else f"{figure:,.0f}"
 
 
 def numbers(text: str) -> list[int]:

@@ -15,6 +15,7 @@ const { nodes } = await start({ after }, [INDEXED, INDEXED, INDEXED, { ...INDEXE
   "namespaces./recoverable.recovery.max_age": "2m",
 });
 const [, sender, , switchedOff, withoutIndex] = nodes;
+const voters = nodes.slice(0, 3);
 const SENDER = nodes.indexOf(sender);
 
 const inParcels = (scenario) => withParcels([sender], nodes, scenario);
@@ -121,14 +122,17 @@ test("a batch that is repeated with its idempotency key arrives once, and later 
 });
 
 test("an emit by an indexed filter reaches its sessions, also on a node without the index", async (t) => {
-  const clients = await connectAll(t, nodes);
+  const clients = await connectAll(t, [...nodes, ...nodes]);
+  // A keeper fetches nothing. With recipients on all nodes, no node is the keeper of all three senders.
   for (const receivers of [nodes.slice(0, 4), [withoutIndex]]) {
-    await withParcels([sender], receivers, async () => {
+    await withParcels(voters, receivers, async () => {
       const [ann, bob] = ["ann", "bob"].map(unique);
-      const names = [ann, bob, ann, ann, ann];
+      const names = [...forAll(ann), ...forAll(bob)];
       await Promise.all(clients.map((client, at) => client.done("login", names[at])));
-      for (const username of [ann, "nobody", bob]) await clients[SENDER].done("tell", { username }, message(username));
-      assert.deepEqual(await heardBy(clients), names.map((name) => [name]));
+      for (const client of clients.slice(0, voters.length)) {
+        for (const username of [ann, "nobody", bob]) await client.done("tell", { username }, message(username));
+      }
+      assert.deepEqual(await heardBy(clients), names.map((name) => voters.map(() => name)));
     });
   }
 });
@@ -177,9 +181,9 @@ test("packets of a namespace with recovery, and emits with an ack, stay in the l
 test("a node with raft.parcel_bytes = 0 makes no parcels, but fetches those of others", async (t) => {
   const room = unique("room");
   const clients = await membersOf(t, nodes, room);
-  await withParcels([sender], [switchedOff], async () => {
-    for (const node of [switchedOff, sender]) await clients[nodes.indexOf(node)].done("room", room, message(node.id));
-    assert.deepEqual(await heardBy(clients), forAll([switchedOff.id, sender.id]));
+  await withParcels(voters, [switchedOff], async () => {
+    for (const [at, client] of clients.entries()) await client.done("room", room, message(at));
+    assert.deepEqual(await heardBy(clients), forAll(range(5)));
   });
   assert.equal(await packed([switchedOff]), 0);
 });

@@ -44,10 +44,9 @@ test("kill -9 of a sender under load loses nothing of the others, and closes no 
 });
 
 test("a node that cannot fetch from sender or keeper closes just the concerned sockets, without a gap", async (t) => {
-  const { members } = await nodes[0].status();
-  const follower = members.find(({ role }) => role === "follower").name;
-  const [stopped, sender, keeper] = [nodes.find(({ id }) => id === follower), nodes[3], nodes[4]];
-  const other = nodes.slice(0, 3).find((node) => node !== stopped);
+  const stopped = (await nodes[1].metric("flotilla_raft_is_leader")) ? nodes[2] : nodes[1];
+  const [sender, keeper] = nodes.slice(3);
+  const other = nodes[0];
   const room = unique("room");
   const [concerned, atKeeper] = await membersOf(t, [stopped, keeper], room);
   const [unconcerned] = await membersOf(t, [stopped], unique("room"));

@@ -6,7 +6,7 @@ import { connectAll, fence } from "../lib/client.mjs";
 import { until } from "../lib/until.mjs";
 
 /** On five nodes, one emit with this text is enough for a parcel. */
-export const PADDING = "x".repeat(20_000);
+const PADDING = "x".repeat(20_000);
 
 export const range = (count) => Array.from({ length: count }, (_, number) => number);
 

@@ -3,8 +3,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { serve } from "../../../workers/test/lib/servers.mjs";
-import { connectAll } from "../lib/client.mjs";
-import { message, namesIn, PADDING, range, start, withParcels } from "./parcels.mjs";
+import { connectAll, unique } from "../lib/client.mjs";
+import { message, namesIn, range, start, withParcels } from "./parcels.mjs";
 
 test("a worker's emits and acks reach clients on other nodes once and in order", async (t) => {
   // The worker ends before its node does.
@@ -17,7 +17,10 @@ test("a worker's emits and acks reach clients on other nodes once and in order",
   const { nodes } = cluster;
   const io = await serve(first, cluster, { node: nodes[1] });
   io.on("connection", (socket) => {
-    socket.on("echo", (data, ack) => ack(data));
+    socket.on("echo", (data, ack) => {
+      socket.join(data.name);
+      ack(data);
+    });
     socket.on("visit", (number, ack) => {
       const room = `${socket.id}/${number}`;
       socket.emit("msg", message(`own ${number}`));
@@ -42,9 +45,10 @@ test("a worker's emits and acks reach clients on other nodes once and in order",
     }
   });
 
-  // Here the worker sends nothing but acks.
+  // An ack goes directly to the client's node, unless it must follow a change. Here only acks are large.
   await withParcels([nodes[1]], nodes, async () => {
-    const echoes = clients.map((client) => client.ask("echo", PADDING + client.id));
-    assert.deepEqual(await Promise.all(echoes), clients.map((client) => [PADDING + client.id]));
+    const messages = range(5).map(() => message(unique("room")));
+    const echoes = clients.map((client) => Promise.all(messages.map((data) => client.ask("echo", data))));
+    for (const answers of await Promise.all(echoes)) assert.deepEqual(answers.flat(), messages);
   });
 });
