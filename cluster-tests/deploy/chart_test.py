@@ -167,7 +167,9 @@ class Chart(unittest.TestCase):
         self.assertTrue(same, "run: cp deploy/alerts.yml deploy/helm/flotilla/")
         values = {"prometheusRule": {"enabled": True}, "serviceMonitor": {"labels": {"release": "monitoring"}}}
         rule = rendered(values)["PrometheusRule flotilla"]
-        self.assertEqual([rule["spec"]], documents(DEPLOY / "alerts.yml"))
+        # Another release with the same job must not hide one whose pods never start.
+        own = (DEPLOY / "alerts.yml").read_text().replace('job="flotilla"', 'job="flotilla",namespace="shop"')
+        self.assertEqual(rendered(values, "--namespace=shop")["PrometheusRule flotilla"]["spec"], yaml.safe_load(own))
         self.assertEqual(rule["metadata"]["labels"]["release"], "monitoring")
         renamed = rendered(values, "--set=serviceMonitor.job=chat")["PrometheusRule flotilla"]
         self.assertNotIn('"flotilla"', " ".join(each["expr"] for group in renamed["spec"]["groups"] for each in group["rules"]))

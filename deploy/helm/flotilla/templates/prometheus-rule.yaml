@@ -8,5 +8,5 @@ metadata:
     {{- merge (dict) $labels (include "flotilla.labels" . | fromYaml) | toYaml | nindent 4 }}
 spec:
   {{- /* Helm reads no file outside of the chart. So this is a copy of deploy/alerts.yml, and a test compares the two. */}}
-  {{- .Files.Get "alerts.yml" | replace `job="flotilla"` (printf "job=%q" .Values.serviceMonitor.job) | fromYaml | toYaml | nindent 2 }}
+  {{- .Files.Get "alerts.yml" | replace `job="flotilla"` (printf "job=%q,namespace=%q" .Values.serviceMonitor.job .Release.Namespace) | fromYaml | toYaml | nindent 2 }}
 {{- end }}

@@ -74,7 +74,6 @@ impl Raft {
         if self.unless_quorum_lost(limit, self.shared.proposals.drain()).await.is_none() {
             warn!("stopping with proposed changes whose outcome is unknown");
         }
-        self.unless_quorum_lost(limit, self.shared.parcels.linger()).await;
         if self.shared.member_state.leaves_for_good.is_cancelled() {
             if self.unless_quorum_lost(REMOVAL, self.leave_members()).await.is_none() {
                 warn!("could not leave the members of the cluster");
@@ -87,6 +86,7 @@ impl Raft {
             warn!("could not leave the voters; this node's vote is lost with its in-memory log");
         }
         self.unless_quorum_lost(DRAIN_STEP, report_exit(&self.shared)).await;
+        self.shared.parcels.linger().await;
     }
 
     /// Returns the result of `work`, or None if `limit` passes or the quorum is lost before.

@@ -43,7 +43,7 @@ use crate::state::{
 pub(crate) use calls::WantedPackets;
 use keepers::KeeperChoice;
 use packing::Packing;
-use store::{MIN_AGE, ParcelId, ParcelStore, SWEEP_INTERVAL};
+use store::{ParcelId, ParcelStore, SWEEP_INTERVAL};
 
 pub(crate) const DEFAULT_PARCEL_BYTES: usize = 64 << 10;
 
@@ -52,6 +52,9 @@ const MIN_NODES: usize = 5;
 
 /// A reply takes no further parts once it has this size, so that the caller sees progress.
 const FULL_REPLY_BYTES: usize = 1 << 20;
+
+/// A node that stops waits until its newest parcel is a lease old, but no longer than this.
+const MAX_LINGER: Duration = Duration::from_secs(3);
 
 /// The recipients of this many packets of a parcel are considered as its keepers.
 const SAMPLED_PACKETS: usize = 8;
@@ -207,7 +210,7 @@ impl Parcels {
     pub(super) async fn linger(&self) {
         let last_stored = self.lock().last_stored;
         if let Some(stored) = last_stored {
-            tokio::time::sleep_until(stored + MIN_AGE).await;
+            tokio::time::sleep_until(stored + self.lease.min(MAX_LINGER)).await;
         }
     }
 
