@@ -361,8 +361,3 @@ impl Raft {
 
 #[cfg(test)]
 mod tests;
-
-pub(crate) fn x(name: &str) -> u64 {
-    static ALL: std::sync::LazyLock<Vec<(String, u64)>> = std::sync::LazyLock::new(|| std::env::vars().filter(|(k, _)| k.starts_with("X_")).map(|(k, v)| (k, v.parse().unwrap())).collect());
-    ALL.iter().find(|(k, _)| k == name).map_or(1, |(_, v)| *v)
-}

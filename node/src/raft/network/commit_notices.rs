@@ -1,17 +1,16 @@
-//! Saves commit notices, by sending the commit together with entries.
+//! Saves messages between the leader and the followers that are [spare](super::roles).
 //!
-//! A commit notice is a request without entries. Any other request carries the commit index too, so
-//! it can replace the notice.
+//! A follower learns of a commit from the next request. If no entries follow, that is a *commit
+//! notice*: a request without entries.
 //!
-//! - A notice waits for the next batch, if that batch is waiting already. Without this, a
-//!   replicated message to one client costs a sixth more CPU time on three nodes.
-//! - Entries for a [spare](super::roles) follower wait for their commit, before which it cannot apply
-//!   them anyway. This halves the leader's messages to it.
+//! - Entries for a spare follower wait for their commit, before which it cannot apply them anyway.
+//!   So it needs no notice.
 //! - The leader does not need the replies to such entries soon, so they leave several at a time.
+//!
+//! A round among three nodes then takes four messages instead of six, and about a seventh less CPU
+//! time. Each learner takes one message instead of three.
 
 use std::collections::VecDeque;
-use std::fmt;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _, stream};
@@ -25,34 +24,6 @@ use crate::raft::base::types::TypeConfig;
 const REPLY_DELAY: Duration = Duration::from_millis(20);
 
 type Request = AppendEntriesRequest<TypeConfig>;
-
-/// The view that the network has of the batcher.
-pub(crate) trait WaitingBatch: fmt::Debug + Send + Sync {
-    /// The time by which the next batch is expected in the log. `None` if a notice must not wait.
-    fn expected_by(&self) -> Option<Instant>;
-}
-
-/// Forwards the requests for one follower, and drops each notice that a later request replaces.
-pub(super) fn merge_notices<T: Send>(
-    requests: impl Stream<Item = T> + Send + Unpin,
-    is_notice: fn(&T) -> bool,
-    batch: Arc<dyn WaitingBatch>,
-) -> impl Stream<Item = T> + Send {
-    // Fused, because the requests may end while a notice waits.
-    let requests = requests.enumerate().fuse();
-    stream::unfold((requests, batch), move |(mut requests, batch)| async move {
-        let (number, mut request) = requests.next().await?;
-        // The first request finds out where the follower's log ends, and needs its own reply.
-        if number > 0
-            && is_notice(&request) && crate::raft::x("X_NOTICE") > 0
-            && let Some(deadline) = batch.expected_by()
-            && let Ok(Some((_, next))) = timeout_at(deadline, requests.next()).await
-        {
-            request = next;
-        }
-        Some((request, (requests, batch)))
-    })
-}
 
 /// Forwards the requests for one follower. Entries wait for their commit as long as `hold_for` says.
 /// If it does not come, `missed` is called.
@@ -103,7 +74,7 @@ pub(in crate::raft) fn gather_replies<T: Send>(
     let gathered = stream::unfold(replies.enumerate().fuse(), |mut replies| async move {
         let (number, (first, may_wait)) = replies.next().await?;
         let mut gathered: SmallVec<[T; 1]> = smallvec![first];
-        if may_wait && number > 0 && crate::raft::x("X_LAZY") > 0 {
+        if may_wait && number > 0 {
             let until = Instant::now() + REPLY_DELAY;
             while let Ok(Some((_, (reply, may_wait)))) = timeout_at(until, replies.next()).await {
                 gathered.push(reply);
@@ -141,10 +112,11 @@ mod tests {
             leader_commit: Some(id(commit)),
         });
         let requests = stream::iter(requests).chain(stream::pending());
-        let sent = hold_until_committed(requests, || is_spare.then_some(HOLD), || {}).map(|request| {
-            let entry = request.entries.first().map_or(0, |entry| entry.log_id.index);
-            (entry, request.leader_commit.unwrap().index)
-        });
+        let sent =
+            hold_until_committed(requests, || is_spare.then_some(HOLD), || {}).map(|request| {
+                let entry = request.entries.first().map_or(0, |entry| entry.log_id.index);
+                (entry, request.leader_commit.unwrap().index)
+            });
         sent.take_until(tokio::time::sleep(10 * HOLD)).collect().await
     }
 
@@ -168,32 +140,5 @@ mod tests {
         let sent: Vec<_> = sent.map(|reply| (reply, start.elapsed())).take(4).collect().await;
         let at_once = Duration::ZERO;
         assert_eq!(sent, [('a', at_once), ('b', at_once), ('c', at_once), ('d', REPLY_DELAY)]);
-    }
-
-    impl WaitingBatch for bool {
-        fn expected_by(&self) -> Option<Instant> {
-            self.then(|| Instant::now() + Duration::from_millis(2))
-        }
-    }
-
-    /// A dot is a notice, and a letter is a request with entries.
-    fn sent(
-        requests: impl Stream<Item = char> + Send + Unpin,
-        is_batch_waiting: bool,
-    ) -> impl Stream<Item = char> {
-        merge_notices(requests, |request| *request == '.', Arc::new(is_batch_waiting))
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn only_later_notices_are_replaced_and_only_while_a_batch_waits() {
-        let requests = || stream::iter(".ab.c.".chars());
-        assert_eq!(sent(requests(), true).collect::<String>().await, ".abc.");
-        assert_eq!(sent(requests(), false).collect::<String>().await, ".ab.c.");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn notice_is_sent_if_the_batch_does_not_come() {
-        let requests = stream::iter("a.".chars()).chain(stream::pending());
-        assert_eq!(sent(requests, true).take(2).collect::<String>().await, "a.");
     }
 }

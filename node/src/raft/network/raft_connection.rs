@@ -23,7 +23,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::client_pool::{ClientPool, ConnectionKind, NodeClient};
-use super::commit_notices::{WaitingBatch, hold_until_committed, merge_notices};
+use super::commit_notices::hold_until_committed;
 use super::wire;
 use crate::raft::base::types::{MemberInfo, Snapshot, TypeConfig, Vote};
 use crate::state::NodeId;
@@ -42,7 +42,6 @@ const SNAPSHOT_CHUNK: usize = 1 << 20;
 #[derive(Clone, Debug)]
 pub(crate) struct ConnectionFactory {
     pub(crate) client_pool: Arc<ClientPool>,
-    pub(crate) batch: Arc<dyn WaitingBatch>,
 }
 
 impl ConnectionFactory {
@@ -53,8 +52,8 @@ impl ConnectionFactory {
         kind: ConnectionKind,
     ) -> RaftConnection {
         let address = member.address.clone();
-        let Self { client_pool, batch } = self.clone();
-        RaftConnection { client_pool, batch, target, address, kind, heartbeats: None }
+        let client_pool = self.client_pool.clone();
+        RaftConnection { client_pool, target, address, kind, heartbeats: None }
     }
 }
 
@@ -82,7 +81,6 @@ impl RaftNetworkFactory<TypeConfig> for ConnectionFactory {
 #[derive(Debug)]
 pub(crate) struct RaftConnection {
     client_pool: Arc<ClientPool>,
-    batch: Arc<dyn WaitingBatch>,
     target: NodeId,
     /// The node's address in the membership.
     address: String,
@@ -133,8 +131,7 @@ impl RaftConnection {
         let pool = client_pool.clone();
         let hold_for = move || pool.roles().hold_for(pool.me, target, Instant::now());
         let missed = move || client_pool.roles().note_missed(target, Instant::now());
-        let held = Box::pin(hold_until_committed(requests, hold_for, missed));
-        merge_notices(held, |request| request.entries.is_empty(), self.batch.clone())
+        hold_until_committed(requests, hold_for, missed)
     }
 
     /// Asks for a vote, or for a pre-vote. Votes use the connection of the heartbeats, because

@@ -35,14 +35,14 @@ impl Roles {
         if !self.voters.contains(&node) {
             return (!self.voters.is_empty()).then_some(LEARNER_HOLD);
         }
-        if crate::raft::x("X_THRIFT") == 0 { return None; }
         let first = match self.missed {
             Some((_, at)) if now < at + CAUTION => return None,
             Some((missed, _)) => missed,
             None => me,
         };
         let rank = |voter: NodeId| voter.wrapping_sub(first);
-        let earlier = self.voters.iter().filter(|voter| **voter != me && rank(**voter) < rank(node));
+        let earlier =
+            self.voters.iter().filter(|voter| **voter != me && rank(**voter) < rank(node));
         (earlier.count() >= self.voters.len() / 2).then_some(VOTER_HOLD)
     }
 
@@ -79,7 +79,8 @@ mod tests {
 
     #[test]
     fn voter_that_was_missed_takes_the_place_of_another() {
-        let (mut roles, now) = (Roles { voters: vec![1, 2, 3], ..Roles::default() }, Instant::now());
+        let (mut roles, now) =
+            (Roles { voters: vec![1, 2, 3], ..Roles::default() }, Instant::now());
         roles.note_missed(9, now);
         assert_eq!(spare(&roles, now), [1, 9]);
         roles.note_missed(1, now);

@@ -7,8 +7,8 @@
 //!   Clients that were answered together usually send their next changes together, too. Without
 //!   this rule, a join costs at least a quarter more.
 //! - **On the leader, small batches are `raft.gather_interval` apart.** Without this rule, a
-//!   message to a client or a room costs a third to a half more. Longer intervals save no more,
-//!   and lower the throughput.
+//!   message to a client or a room costs a third to a half more. Longer intervals save more,
+//!   but add latency, and slow down a caller that awaits one change after the other.
 
 use std::time::Duration;
 
@@ -88,12 +88,6 @@ impl NextBatch {
         };
         let latest = earliest.max(now + MAX_WAIT);
         *self.window.get_or_insert(BatchWindow { earliest, latest })
-    }
-
-    /// The time by which a batch that waits only for the interval is in the log. `None` while a
-    /// burst is expected: its proposer must first learn that its last burst is committed.
-    pub(super) fn expected_by(&self) -> Option<Instant> {
-        self.window.filter(|_| self.expected.is_empty()).map(|window| window.earliest + MAX_WAIT)
     }
 
     /// The size of the burst that is expected of a proposer. 0 if none is expected.
@@ -182,17 +176,6 @@ mod tests {
         assert!(batch.add(OWN));
         batch.release(now);
         assert!(!batch.add(OWN), "the next batch begins empty");
-    }
-
-    #[test]
-    fn commit_notice_waits_only_for_an_open_batch_without_bursts() {
-        let now = Instant::now();
-        for (changes, expected_by) in [(1, Some(now + INTERVAL + MAX_WAIT)), (BURST, None)] {
-            let mut batch = after(&[(OTHER, changes)], now);
-            assert_eq!(batch.expected_by(), None);
-            batch.open(ReplicatedLog, now);
-            assert_eq!(batch.expected_by(), expected_by);
-        }
     }
 
     #[test]

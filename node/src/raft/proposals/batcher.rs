@@ -17,7 +17,6 @@ use tokio::time::{Instant, sleep_until};
 use super::batch_timing::{Destination, NextBatch, Proposer};
 use super::queue::ChangeQueue;
 use crate::fairness::yield_to_ready;
-use crate::raft::network::commit_notices::WaitingBatch;
 
 #[derive(Debug)]
 pub(crate) struct Batcher {
@@ -102,12 +101,6 @@ impl Batcher {
 
     fn lock(&self) -> MutexGuard<'_, NextBatch> {
         self.next.lock().expect("nothing panics while it holds the next batch")
-    }
-}
-
-impl WaitingBatch for Batcher {
-    fn expected_by(&self) -> Option<Instant> {
-        self.lock().expected_by()
     }
 }
 

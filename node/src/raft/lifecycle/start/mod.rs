@@ -108,7 +108,7 @@ async fn build(
     // A node with data first asks the others whether something is wrong with that.
     client_pool.set_takes_part(identity.cluster == 0);
     let batcher = Arc::new(Batcher::new(options.raft.gather_interval));
-    let network = ConnectionFactory { client_pool: client_pool.clone(), batch: batcher.clone() };
+    let network = ConnectionFactory { client_pool: client_pool.clone() };
     let StartedConsensus { consensus, log_released, sync_waiter, compaction, log_end } =
         start_consensus(&options, &storage, &identity, network, &outputs, &view).await?;
     let (quorum_sender, quorum_watch) = watch::channel(QuorumWatch::default());
