@@ -106,8 +106,9 @@ impl Cluster {
         let adapter = Adapter::new(self.clone(), name.clone(), mode, recovery, inbound, unhandled);
         if recovery.is_none() {
             let adapter = Arc::downgrade(&adapter);
-            let filter =
-                move |packet: &_| adapter.upgrade().is_some_and(|it| it.is_concerned_by(packet));
+            let filter = move |packet: &_| {
+                adapter.upgrade().is_some_and(|it| it.redeemer().is_concerned_by(packet))
+            };
             self.raft.filter_packets(name, Arc::new(filter));
         }
         let delivery = delivery::run(adapter.clone(), applied, from_peers, self.shutdown.clone());

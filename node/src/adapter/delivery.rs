@@ -170,7 +170,8 @@ async fn handle_batches(
     let waiting = std::iter::from_fn(|| applied.try_recv().ok());
     let batches: Vec<_> = [first].into_iter().chain(waiting).take(MAX_FETCHED_BATCHES).collect();
     let count = batches.len();
-    let redeemed = Box::pin(adapter.redeem_tickets(adapter.find_wanted(&batches)));
+    let redeemer = adapter.redeemer();
+    let redeemed = Box::pin(redeemer.redeem_tickets(redeemer.find_wanted(&batches)));
     let mut tickets = redeemed.await;
     batches.into_iter().for_each(|batch| handle_batch(adapter, batch, &mut tickets));
     count
@@ -195,7 +196,7 @@ fn handle_batch(
                         }
                     }
                     Redeemed::Lost(ticket) => {
-                        adapter.close_recipients(&ticket, sender.node, tickets)
+                        adapter.redeemer().close_recipients(&ticket, sender.node, tickets)
                     }
                 }
             }

@@ -14,14 +14,13 @@ use hashbrown::HashSet;
 use tracing::warn;
 
 use super::local::Local;
-use super::namespace::Adapter;
 use crate::engineio::ServerCause;
 use crate::limits::WarningLimit;
 use crate::metrics;
-use crate::raft::{DeliveryBatch, DeliveryEvent, ParcelBug, WantedPackets};
+use crate::raft::{DeliveryBatch, DeliveryEvent, ParcelBug, Raft, WantedPackets};
 use crate::state::{
-    Effect, NodeId, Owner, Packet, SessionValue, SocketId, Target, TargetHash, Ticket, node_hash,
-    room_hash,
+    Effect, Namespace, NodeId, Owner, Packet, SessionValue, SocketId, TargetHash, Ticket,
+    node_hash, room_hash,
 };
 
 static WARNINGS: WarningLimit = WarningLimit::new();
@@ -117,7 +116,15 @@ pub(super) fn has_ticket(batch: &DeliveryBatch) -> bool {
         .any(|effect| matches!(effect, Effect::Packet(packet, _) if Ticket::is_in(packet)))
 }
 
-impl Adapter {
+/// The parts of a namespace that its tickets concern.
+pub(super) struct Redeemer<'a> {
+    pub(super) namespace: &'a Namespace,
+    pub(super) local: &'a Local,
+    pub(super) raft: &'a Raft,
+    pub(super) has_projector: bool,
+}
+
+impl Redeemer<'_> {
     /// Whether the delivery task may have something to do for a packet, a notice or a ticket, if it
     /// has handled everything before.
     pub(super) fn is_concerned_by(&self, packet: &Packet) -> bool {
@@ -125,9 +132,9 @@ impl Adapter {
             return !self.look_ahead().wanted(&ticket).is_empty();
         }
         if let Some(to) = packet.target.notice_receiver(&packet.payload) {
-            return to == self.node_id();
+            return to == self.raft.node_id();
         }
-        packet.ack.is_some() || self.has_projector() || self.local.may_match(&packet.target)
+        packet.ack.is_some() || self.has_projector || self.local.may_match(&packet.target)
     }
 
     /// Fetches the packets that [`find_wanted`](Self::find_wanted) has found.
@@ -140,7 +147,7 @@ impl Adapter {
             numbers: places.iter().map(|place| ticket.first.saturating_add(*place)).collect(),
         });
         let wanted = wanted.collect();
-        let mut fetched = self.cluster.raft.parcels().fetch(wanted).await.into_iter();
+        let mut fetched = self.raft.parcels().fetch(wanted).await.into_iter();
         let mut redeemed = RedeemedTickets::default();
         for (_, ticket, places) in tickets {
             let packets =
@@ -179,23 +186,22 @@ impl Adapter {
     /// on with a gap. Finding them takes a look at every socket. So this also closes those of the
     /// lost tickets that follow, which then find nobody.
     pub(super) fn close_recipients(&self, lost: &Ticket, sender: NodeId, all: &RedeemedTickets) {
-        if self.cluster.raft.parcels().has_bug(ParcelBug::LossIgnored) {
+        if self.raft.parcels().has_bug(ParcelBug::LossIgnored) {
             return;
         }
-        let recipients = if self.has_projector() || !self.local.indexes_all(&lost.session_keys) {
-            self.local_recipients(&Target::default())
+        let recipients = if self.has_projector || !self.local.indexes_all(&lost.session_keys) {
+            self.local.with_hash(|_| true)
         } else if lost.hashes.iter().any(|hash| self.local.has_hash(*hash)) {
             self.local.with_hash(|hash| all.lost_hashes.contains(&hash))
-        } else if lost.hashes.contains(&node_hash(self.node_id())) {
+        } else if lost.hashes.contains(&node_hash(self.raft.node_id())) {
             // Only notices are lost. Their sender repeats them, if it lives.
             Vec::new()
         } else {
             return;
         };
-        if WARNINGS.admit(&self.name) {
-            let name =
-                self.cluster.raft.read_state(|state| Some(state.node(sender)?.up.name.clone()));
-            let (namespace, sockets) = (&self.name, recipients.len());
+        if WARNINGS.admit(self.namespace) {
+            let name = self.raft.read_state(|state| Some(state.node(sender)?.up.name.clone()));
+            let (namespace, sockets) = (self.namespace, recipients.len());
             warn!(
                 %namespace, sockets, peer = sender, peer_name = name.as_deref(),
                 "packets could not be fetched from their sender or its keepers; closing their sockets"
@@ -208,11 +214,7 @@ impl Adapter {
     }
 
     fn look_ahead(&self) -> LookAhead<'_> {
-        LookAhead::new(&self.local, self.node_id(), self.has_projector())
-    }
-
-    fn has_projector(&self) -> bool {
-        !self.projections.load().is_empty()
+        LookAhead::new(self.local, self.raft.node_id(), self.has_projector)
     }
 }
 

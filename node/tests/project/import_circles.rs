@@ -13,7 +13,7 @@ const MAX_CIRCLE: usize = 4;
 /// The reading orders that the `mod.rs` of these parts give.
 const READING_ORDERS: [(&str, &str); 3] = [
     ("server", "base objects broadcast session handlers socket namespace io connection"),
-    ("raft", "config base network storage apply proposals membership lifecycle"),
+    ("raft", "config base network storage apply parcels proposals membership lifecycle"),
     ("state", "change nodes sockets sessions once_keys workers recovery lookup apply snapshot"),
 ];
 

@@ -35,6 +35,7 @@ use super::packets::encoder::Encoder;
 use super::packets::projection::Projection;
 use super::recovery::offsets::Stamper;
 use super::recovery::{Recovery, RecoveryConfig};
+use super::tickets::Redeemer;
 use crate::peers::Broadcast;
 use crate::raft::{Receipt, UnhandledBatches};
 use crate::socketio::Payload;
@@ -210,6 +211,16 @@ impl Adapter {
 
     pub(super) fn stamper(&self) -> Stamper<'_> {
         Stamper::new(self.recovery.as_ref(), &self.local, &self.cluster.raft)
+    }
+
+    pub(super) fn redeemer(&self) -> Redeemer<'_> {
+        let has_projector = !self.projections.load().is_empty();
+        Redeemer {
+            namespace: &self.name,
+            local: &self.local,
+            raft: &self.cluster.raft,
+            has_projector,
+        }
     }
 
     pub(super) fn propose(&self, change: Change) -> Receipt {
