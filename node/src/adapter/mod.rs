@@ -37,8 +37,8 @@ pub use local::recipient::{Recipient, SocketHandler};
 pub use local::room_events::RoomEvent;
 pub use local::room_membership::Plane;
 pub use namespace::Adapter;
-pub(crate) use namespace::joins::MAX_ROOM_NAME_BYTES;
-pub use namespace::new_sockets::ConnectSession;
+pub use namespace::sockets::ConnectSession;
+pub(crate) use namespace::sockets::MAX_ROOM_NAME_BYTES;
 pub use node_messages::questions::{InboundQuestion, Reply};
 pub(crate) use packets::deflated_frames::Deflate;
 pub use packets::emit_flags::{DeliveryMode, EmitFlags};
@@ -55,6 +55,6 @@ pub use acks::ack_collectors::AnswersFuture as Gathering;
 #[doc(hidden)]
 pub use local::recipient::SocketHandler as Above;
 #[doc(hidden)]
-pub use namespace::new_sockets::ConnectSession as Brought;
+pub use namespace::sockets::ConnectSession as Brought;
 #[doc(hidden)]
 pub use node_messages::questions::InboundQuestion as Asked;

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use crate::state::{SocketId, Target};
 
 /// An ack that has waited this long is sent at the next check (`CHECK_INTERVAL` in
-/// `namespace/handler_acks.rs`). A commit usually takes a few milliseconds.
+/// `namespace/emits.rs`). A commit usually takes a few milliseconds.
 pub(super) const MAX_WAIT: Duration = Duration::from_secs(1);
 /// How many acks of a namespace wait at most. Further ones are sent at once.
 const MAX_WAITING: usize = 10_000;

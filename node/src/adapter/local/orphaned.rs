@@ -3,7 +3,7 @@
 //!
 //! In a namespace with recovery, all sockets become orphaned when the cluster declares this node
 //! dead. The node marks them when it has registered again. See
-//! [`reclaim`](crate::adapter::recovery::reclaim) for how the node gets them back.
+//! [`recover_socket`](crate::adapter::recovery::recover_socket) for how the node gets them back.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -3,7 +3,7 @@
 //! | New phase | Cause | The connection's task then |
 //! | --- | --- | --- |
 //! | `Connecting` | the client's CONNECT | runs the middleware, and proposes the socket |
-//! | `Provisional` | an early accept (`new_sockets.rs`) | holds the client's events |
+//! | `Provisional` | an early accept (`namespace/sockets.rs`) | holds the client's events |
 //! | `Connected` | the commit, or `accept_without_commit` | runs connect handlers, held events |
 //! | `Rejected` | middleware, or a bad session | forgets the socket |
 //! | `NotRecovered` | the cluster refuses a claim | starts again with a new socket |

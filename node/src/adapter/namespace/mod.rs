@@ -1,18 +1,12 @@
 //! The adapter of one namespace on one node. This file has its state. Its operations are in:
 //!
-//! - `new_sockets`, `joins`, `disconnects`: propose the changes of sockets.
-//! - `emits`: sends a packet through the log or directly. `without_log` is the shortcut of a
-//!   single node.
+//! - `sockets`: proposes new sockets, joins and leaves, and the ends of sockets.
+//! - `emits`: sends a packet through the log or directly, and queues the ack of a handler behind it.
 //! - `fan_out`: puts a packet into the outboxes of this node.
-//! - `handler_acks`: queues the ack of a handler behind its emits.
 
-pub(super) mod disconnects;
 pub(super) mod emits;
 pub(super) mod fan_out;
-pub(super) mod handler_acks;
-pub(super) mod joins;
-pub(super) mod new_sockets;
-pub(super) mod without_log;
+pub(super) mod sockets;
 
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -83,7 +77,7 @@ pub struct Adapter {
     pub(super) inbound: mpsc::Sender<InboundBroadcast>,
     pub(super) unhandled: UnhandledBatches,
     /// Held by the thread that acts on a committed change or packet, so that these are handled one
-    /// after the other. See [`without_log`].
+    /// after the other. See "Without the log" in [`emits`].
     pub(super) delivery_lock: Mutex<()>,
     pub(super) cluster: Arc<Cluster>,
 }

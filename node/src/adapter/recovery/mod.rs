@@ -27,22 +27,20 @@
 //! | window, stays | | `packets.rs`, `window_packet.rs`, `socket_history.rs` |
 //! | detach | `recover_socket.rs` | `mod.rs` |
 //! | claim | `claim.rs`, `recover_socket.rs` | |
-//! | backlog, replay | `replay.rs`, `replay_cache.rs` | `claim_backlog.rs`, `missed_packets.rs` |
-//! | orphaned, reclaim | `reclaim.rs` | |
+//! | backlog, replay | `recover_socket.rs`, `replay_cache.rs` | `claim_backlog.rs`, `missed_packets.rs` |
+//! | orphaned, reclaim | `recover_socket.rs` | |
 //! | departed: ended while it had no owner | | `departures.rs` |
 //!
 //! Each claim has a random key, which then identifies the connection that has the socket
 //! (`Recipient::claim`). So a late change of an old connection cannot end a recovered socket.
 //!
-//! `namespace/` is built on `claim.rs`, `offsets.rs` and `part_marks.rs`. `replay.rs`,
-//! `recover_socket.rs` and `reclaim.rs` are built on `namespace/`.
+//! `namespace/` is built on `claim.rs`, `offsets.rs` and `part_marks.rs`. `recover_socket.rs` is
+//! built on `namespace/`.
 
 pub(super) mod claim;
 pub(super) mod offsets;
 pub(super) mod part_marks;
-pub(super) mod reclaim;
 pub(super) mod recover_socket;
-mod replay;
 pub(super) mod replay_cache;
 
 use std::sync::atomic::AtomicBool;

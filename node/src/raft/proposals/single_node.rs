@@ -1,6 +1,6 @@
 //! Tracks whether this node is the only member of the raft group.
 //!
-//! Such a node may deliver packets without the log. `adapter/namespace/without_log.rs` explains
+//! Such a node may deliver packets without the log. `adapter/namespace/emits.rs` explains
 //! when it does, and which guarantees hold.
 
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,3 +1,7 @@
+//! Proposes the changes of sockets: their start, their rooms, and their end.
+//!
+//! # New sockets
+//!
 //! Adds new sockets to a namespace: proposes each one to the cluster, and answers its CONNECT.
 //!
 //! Usually the delivery task answers the CONNECT, when the [`SocketUp`](Change::SocketUp) of the
@@ -19,18 +23,33 @@
 //!   sockets whose `SocketUp` is committed before that change.
 //! - If the node loses its quorum, the socket [continues](Adapter::accept_without_commit) without
 //!   being committed. Its joins fail until the cluster knows it.
+//!
+//! # Rooms
+//!
+//! Proposes joins and leaves.
+//!
+//! On this node, a join counts for direct packets as soon as it is called. When it is committed,
+//! the delivery task makes it count for replicated packets too, and then answers the receipt.
+//!
+//! # Ends
+//!
+//! Ends sockets, because their client has left or the application disconnects them.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytestring::ByteString;
+use tracing::warn;
 
 use super::Adapter;
+use crate::adapter::cluster::{AckReport, EndUrgency};
 use crate::adapter::local::connecting::{Connecting, PidBinding, stored_pid};
 use crate::adapter::local::phase::Phase;
 use crate::adapter::local::recipient::Recipient;
+use crate::adapter::local::room_events::{RoomEvent, RoomEventWatcher};
+use crate::adapter::local::room_membership::Plane;
 use crate::adapter::local::socket_rules::{
-    AcceptTime, ConnectStep, accept_time, accepts_at_commit, connect_step,
+    AcceptTime, ConnectStep, EndStep, accept_time, accepts_at_commit, connect_step, end_step,
     must_propose_while_fenced,
 };
 use crate::adapter::packets::emit_flags::DeliveryMode;
@@ -38,11 +57,14 @@ use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::recovery::Recovery;
 use crate::adapter::recovery::claim::pid_text;
 use crate::engineio::Revision;
-use crate::raft::{ProposeError, Receipt};
+use crate::limits::WarningLimit;
+use crate::metrics;
+use crate::raft::{ProposeError, Receipt, Waiter};
 use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
 use crate::state::{
-    Change, NO_CLAIM, Rooms, SessionId, SessionValue, SocketId, SocketUp, State, Target,
+    Change, NO_CLAIM, Outcome, RoomAction, Rooms, SessionId, SessionValue, SocketId, SocketUp,
+    State, Target,
 };
 
 /// The error for an attempt to connect a socket that has ended. The proposal queue answers a
@@ -274,5 +296,222 @@ impl Adapter {
         };
         let payload = Payload { json: json.into(), attachments: Vec::new() };
         self.encode(Kind::Connect, None, &payload)
+    }
+}
+
+/// Every node stores the name of each room, and clients often choose it.
+pub(crate) const MAX_ROOM_NAME_BYTES: usize = 4096;
+
+static WARNINGS: WarningLimit = WarningLimit::new();
+
+/// The outcome of a join that `Adapter::admits_room_names` has refused.
+fn refused_join() -> Receipt {
+    let (waiter, receipt) = Receipt::pending();
+    waiter.answer(Ok(Outcome::TooManyRooms));
+    receipt
+}
+
+impl Adapter {
+    /// Whether sockets may join rooms with these names. Reports a refusal.
+    pub(crate) fn admits_room_names(&self, rooms: &[ByteString]) -> bool {
+        let Some(room) = rooms.iter().find(|room| room.len() > MAX_ROOM_NAME_BYTES) else {
+            return true;
+        };
+        metrics::CLIENT_LIMITS.long_room_names.add(1);
+        if WARNINGS.admit("room name") {
+            let (namespace, bytes, max_bytes) = (&self.name, room.len(), MAX_ROOM_NAME_BYTES);
+            warn!(%namespace, bytes, max_bytes, "join refused, because a room name is too long");
+        }
+        false
+    }
+
+    /// Whether a leave of this room has to be replicated. A name that is too long has members only
+    /// if a node of a release has let them in.
+    pub(crate) fn may_have_members(&self, room: &str) -> bool {
+        room.len() <= MAX_ROOM_NAME_BYTES || !self.view().nodes_of_room(&self.name, room).is_empty()
+    }
+
+    /// Proposes a join. The receipt resolves once this node has applied it.
+    pub fn join(self: &Arc<Self>, socket: SocketId, rooms: Rooms) -> Receipt {
+        if !self.admits_room_names(&rooms) {
+            return refused_join();
+        }
+        self.propose_rooms(socket, rooms, RoomAction::Join)
+    }
+
+    pub fn leave(self: &Arc<Self>, socket: SocketId, mut rooms: Rooms) -> Receipt {
+        rooms.retain(|room| self.may_have_members(room));
+        self.propose_rooms(socket, rooms, RoomAction::Leave)
+    }
+
+    fn propose_rooms(
+        self: &Arc<Self>,
+        socket: SocketId,
+        rooms: Rooms,
+        action: RoomAction,
+    ) -> Receipt {
+        let claim = self.local.begin_room_call(&socket, &rooms, action);
+        let (waiter, receipt) = Receipt::pending();
+        let (adapter, called_rooms) = (self.clone(), rooms.clone());
+        let waiter = waiter.before_answer(move |_answer| {
+            if let Some(claim) = claim {
+                adapter.local.end_room_call(&socket, claim, &called_rooms);
+            }
+        });
+        let change = match action {
+            RoomAction::Join => Change::Join { socket, rooms },
+            RoomAction::Leave => Change::Leave { socket, rooms },
+        };
+        self.cluster.raft.proposals().propose_with(change, waiter);
+        receipt
+    }
+
+    pub fn join_matching(self: &Arc<Self>, target: Target, rooms: Rooms) -> Receipt {
+        if !self.admits_room_names(&rooms) {
+            return refused_join();
+        }
+        self.propose_join_matching(Change::JoinMatching {
+            namespace: self.name.clone(),
+            target: target.into(),
+            rooms,
+        })
+    }
+
+    pub fn leave_matching(&self, target: Target, mut rooms: Rooms) -> Receipt {
+        rooms.retain(|room| self.may_have_members(room));
+        self.propose(Change::LeaveMatching {
+            namespace: self.name.clone(),
+            target: target.into(),
+            rooms,
+        })
+    }
+
+    /// Calls `listener` for each change in this node's rooms from now on, in order, in a task of
+    /// its own.
+    pub fn watch_rooms(&self, listener: impl Fn(RoomEvent) + Send + Sync + 'static) {
+        self.watch_rooms_and_drops(listener, || {});
+    }
+
+    /// Like `watch_rooms`. If the listener was so slow that events were dropped, calls
+    /// `on_dropped` once it has caught up.
+    pub(crate) fn watch_rooms_and_drops(
+        &self,
+        listener: impl Fn(RoomEvent) + Send + Sync + 'static,
+        on_dropped: impl Fn() + Send + 'static,
+    ) {
+        let (watcher, run_listener) =
+            RoomEventWatcher::new(self.name.clone(), Box::new(listener), on_dropped);
+        self.local.watch(watcher);
+        self.cluster.spawn(run_listener);
+    }
+}
+
+impl Adapter {
+    /// Ends a socket of this node. Its client cannot recover it.
+    pub fn leave_namespace(&self, recipient: &Recipient) {
+        let socket = recipient.id;
+        self.end(recipient, Change::SocketGone { socket, claim: recipient.claim });
+    }
+
+    /// Removes a socket from this node, and proposes `end`, the change that ends or detaches it.
+    pub(in crate::adapter) fn end(&self, recipient: &Recipient, end: Change) {
+        let mut connecting = self.connecting();
+        let is_proposed = connecting.remove(&(recipient.id, recipient.claim)).is_some();
+        let step = end_step(recipient.phase(), is_proposed);
+        recipient.advance(Phase::Gone);
+        let must_propose = match step {
+            EndStep::Nothing => false,
+            EndStep::Propose => true,
+            EndStep::WithdrawOrPropose => !self.withdraw_socket(recipient.id),
+        };
+        if must_propose {
+            // With recovery, the cluster must know at once that the socket has ended or is
+            // detached.
+            let urgency =
+                if self.recovery.is_some() { EndUrgency::Urgent } else { EndUrgency::Deferrable };
+            self.cluster.propose_socket_end(end, urgency);
+        }
+        drop(connecting);
+        self.local.remove_recipient(recipient);
+        self.set_outgoing_listeners(recipient, false);
+        for requester in recipient.take_pending_acks() {
+            self.cluster.report_ack(requester, AckReport::Answer(None));
+        }
+    }
+
+    /// Removes a deferred `SocketUp` from the proposal queue. Returns false if the queue does not
+    /// find it among its newest changes.
+    fn withdraw_socket(&self, id: SocketId) -> bool {
+        self.accepts_early() && self.cluster.raft.proposals().withdraw(id)
+    }
+
+    /// Disconnects all sockets that match `target`, in order with the packets. If the change is
+    /// refused or times out, this node still disconnects its own sockets.
+    pub fn disconnect_matching(self: &Arc<Self>, target: Target, close: bool) -> Receipt {
+        let (waiter, receipt) = self.disconnect_waiter(&target, close);
+        let change = Change::DisconnectMatching {
+            namespace: self.name.clone(),
+            target: target.into(),
+            close,
+        };
+        self.cluster.raft.proposals().propose_with(change, waiter);
+        receipt
+    }
+
+    /// A waiter that disconnects local sockets itself. If the change fails, it disconnects all
+    /// matching sockets. Otherwise it disconnects the matching sockets that the cluster has not
+    /// committed yet.
+    pub(super) fn disconnect_waiter(
+        self: &Arc<Self>,
+        target: &Target,
+        close: bool,
+    ) -> (Waiter, Receipt) {
+        let (waiter, receipt) = Receipt::pending();
+        let adapter = self.clone();
+        // The answer may take seconds. Sockets that connect or join meanwhile stay connected.
+        let matching = self.local.matching(target, Plane::Direct);
+        let uncommitted = self.uncommitted_sockets(target);
+        let waiter = waiter.before_answer(move |answer| {
+            // After a timeout the change may still be committed, but only once there is a quorum.
+            if answer.is_err() {
+                for id in matching {
+                    adapter.disconnect_local(&id, close);
+                }
+                return;
+            }
+            for id in uncommitted {
+                if adapter.connecting().contains_key(&(id, NO_CLAIM)) {
+                    adapter.disconnect_local(&id, close);
+                }
+            }
+        });
+        (waiter, receipt)
+    }
+
+    /// Disconnects a socket of this node, whichever connection has it.
+    pub fn disconnect_local(&self, id: &SocketId, close: bool) {
+        if let Some(recipient) = self.local.remove(id) {
+            self.send_disconnect(
+                &recipient,
+                if close { Phase::Closed } else { Phase::Disconnected },
+            );
+        }
+    }
+
+    /// Disconnects a socket of one connection. Does nothing if another connection has recovered
+    /// it.
+    pub fn disconnect_recipient(&self, recipient: &Recipient) {
+        if let Some(recipient) = self.local.take_recipient(recipient) {
+            self.send_disconnect(&recipient, Phase::Disconnected);
+        }
+    }
+
+    /// Queues the DISCONNECT. The connection's task does the rest when it wakes up.
+    fn send_disconnect(&self, recipient: &Recipient, phase: Phase) {
+        // The phase first: the client may connect again as soon as it gets the packet.
+        if recipient.advance(phase) {
+            let packet = self.encode(Kind::Disconnect, None, &Payload::default());
+            recipient.outbox.push_and_nudge(packet);
+        }
     }
 }
