@@ -88,7 +88,7 @@ def comparison(reports: dict[str, dict[str, list[dict[str, Any]]]]) -> str:
             y, (left, right) = top + row * place + 6 + bar * number, sorted((x_of(1), x_of(ratio)))
             chart.box(left, y, right - left, bar - 2, SERVERS[name][1])
             x, anchor = (left - 5, "end") if ratio < 1 else (right + 5, "start")
-            chart.text(x, y + 10, f"{ratio:.2f}" if ratio < 3 else f"{ratio:.1f}", anchor)
+            chart.text(x, y + 10, f"{ratio:.1f}" if ratio < 3 else f"{ratio:.0f}", anchor)
     chart.box(x_of(1), top, 1, bottom - top, INK)
     return chart.svg(bottom + 32)
 

@@ -101,6 +101,9 @@ pub enum Durability {
     Memory,
 }
 
+/// It is valid beside any heartbeat interval.
+const DEFAULT_GATHER_INTERVAL: Duration = Duration::from_micros(1500);
+
 impl Default for RaftConfig {
     fn default() -> Self {
         Self {
@@ -109,7 +112,7 @@ impl Default for RaftConfig {
             heartbeat_interval: Duration::from_millis(80),
             election_timeout_min: Duration::from_millis(250),
             election_timeout_max: Duration::from_millis(500),
-            gather_interval: Duration::from_millis(1),
+            gather_interval: DEFAULT_GATHER_INTERVAL,
             propose_timeout: Duration::from_secs(5),
             max_queued_changes: 200_000,
             max_queued_bytes: 64 << 20,
@@ -246,7 +249,7 @@ impl RaftConfig {
             "must be more than election_timeout_min",
         )?;
         require(
-            self.gather_interval <= self.heartbeat_interval,
+            self.gather_interval <= self.heartbeat_interval.max(DEFAULT_GATHER_INTERVAL),
             "raft.gather_interval",
             "must be at most heartbeat_interval",
         )?;
