@@ -24,6 +24,10 @@ impl Upgrade {
         let status = load.cluster.terminate(id).await;
         assert!(status.success(), "{id} ended with {status}\n{}", load.cluster.logs());
         load.work().await;
+        // 0.1.0 can fail if it writes a snapshot while it installs the leader's. So a node that is
+        // rolled back writes none. The releases have written theirs before their first stop.
+        let interval = if binary.is_some() { 1_000_000 } else { 100 };
+        load.cluster.set_setting(&["raft", "snapshot_interval"], interval);
         load.cluster.set_binary(id, binary);
         load.cluster.restart(id).await;
         load.cluster.wait_peers().await;
