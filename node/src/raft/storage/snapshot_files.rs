@@ -128,10 +128,15 @@ fn write(directory: &Path, snapshot: &Snapshot, origin: &str) -> io::Result<()> 
     File::open(directory)?.sync_all()?;
     let mut files = list(directory)?;
     let old = files.len().saturating_sub(FILES_KEPT);
-    for path in files.drain(..old) {
-        fs::remove_file(path)?;
+    files.drain(..old).try_for_each(|path| remove_old(&path))
+}
+
+/// A node may write its own snapshot while it installs the leader's. Both then remove old files.
+fn remove_old(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
     }
-    Ok(())
 }
 
 /// Encodes the head of a file: magic bytes, checksum of all that follows, length of the metadata,
@@ -305,5 +310,14 @@ mod tests {
         let snapshots = Snapshots::open(directory.path()).unwrap();
         fs::write(directory.path().join("00000000000000000009-1.tmp"), b"half").unwrap();
         assert!(snapshots.newest().await.unwrap().is_none());
+    }
+
+    #[test]
+    fn old_file_may_be_removed_by_two_writers() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("old");
+        fs::write(&path, b"old").unwrap();
+        assert!(remove_old(&path).is_ok() && remove_old(&path).is_ok() && !path.exists());
+        assert!(remove_old(directory.path()).is_err(), "other failures count");
     }
 }
