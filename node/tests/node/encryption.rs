@@ -115,6 +115,13 @@ async fn client_connects_by_tls_and_sees_a_replaced_certificate() {
         connect_by_tls(node.node.addresses().listen, newer.path()).await.ok()
     })
     .await;
+
+    let newest = new_certificate();
+    for name in ["key.pem", "certificate.pem"] {
+        fs::copy(newest.path().join(name), dir.path().join(name)).unwrap();
+    }
+    node.node.reload().await;
+    assert!(connect_by_tls(address, newest.path()).await.is_ok(), "a reload takes effect at once");
     client.send(Message::text("41")).await.unwrap();
 }
 
