@@ -105,7 +105,7 @@ BUILD = if [ -f $(WEB_INSTALLED) ]; then export FLOTILLA_CLIENT_DIR="$(CURDIR)/$
 WEB_IF_NPM := $(if $(shell command -v npm),$(WEB_INSTALLED))
 
 build: $(WEB_IF_NPM) ## Builds the node and the tools, optimised.
-	@$(BUILD) --release --bins
+	@$(BUILD) --release --bin flotilla --bin bench --bin cluster
 
 dist: $(WEB_IF_NPM) ## Packs the node for other machines: .deb, .tar.gz, the npm package and their checksums in target/dist.
 	@$(BUILD) --release --bin flotilla

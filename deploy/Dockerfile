@@ -15,7 +15,7 @@ ENV FLOTILLA_CLIENT_DIR=/client FLOTILLA_ADMIN_UI_DIR=/admin-ui
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/flotilla/target \
-    cargo build --release --locked --package flotilla --bin flotilla \
+    CARGO_PROFILE_RELEASE_DEBUG=0 cargo build --release --locked --package flotilla --bin flotilla \
     && strip -o /usr/local/bin/flotilla target/release/flotilla \
     && install -D --mode=644 LICENSE /licences/LICENSE \
     && python3 deploy/notices.py > /licences/THIRD-PARTY-NOTICES
