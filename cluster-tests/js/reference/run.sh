@@ -12,7 +12,8 @@ reference npm run --silent raw
 (. timers/settings.sh && reference npm run --silent timers)
 # shellcheck source=../msgpack/settings.sh
 (. msgpack/settings.sh && reference npm run --silent msgpack)
-reference npm run --silent browser
+# The tests of the demo page are left out: its namespace reports on the nodes of a cluster.
+reference node --test --test-reporter=spec --test-timeout=900000 browser/eio3.test.mjs
 
 # The shared scenarios, with both parsers.
 for parser in default msgpack; do
