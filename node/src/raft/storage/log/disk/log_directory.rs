@@ -14,17 +14,28 @@ use crate::raft::storage::log::record::{LogState, ReadResult, Record, damaged};
 
 const LOCK_FILE: &str = "lock";
 
-/// Keeps other processes out of the log in `directory`, as long as the returned file is open.
+#[derive(Debug)]
+pub(crate) struct DirectoryLock(File);
+
+impl Drop for DirectoryLock {
+    fn drop(&mut self) {
+        // To close the file is not enough: a child process that another thread is starting has it
+        // open too, for a moment. If this fails, the lock ends after that moment.
+        let _ = self.0.unlock();
+    }
+}
+
+/// Keeps other processes out of the log in `directory`, until the result is dropped.
 /// Creates the directory if there is none. If another process has the lock, the error is of kind
 /// `WouldBlock`.
-pub(crate) fn lock(directory: &Path) -> io::Result<File> {
+pub(crate) fn lock(directory: &Path) -> io::Result<DirectoryLock> {
     fs::create_dir_all(directory)?;
     let lock = File::create(directory.join(LOCK_FILE))?;
     lock.try_lock().map_err(|error| match error {
         TryLockError::WouldBlock => io::ErrorKind::WouldBlock.into(),
         TryLockError::Error(error) => error,
     })?;
-    Ok(lock)
+    Ok(DirectoryLock(lock))
 }
 
 pub(crate) fn is_lock(file: &Path) -> bool {
@@ -85,4 +96,19 @@ pub(super) fn create_first_file(directory: &Path) -> io::Result<()> {
 pub(super) fn put_head(state: &LogState, out: &mut Vec<u8>) {
     out.extend_from_slice(MAGIC);
     record::put(&Record::State(state.clone()), out);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lock_ends_although_a_child_process_has_inherited_its_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let held = lock(directory.path()).unwrap();
+        let _inherited = held.0.try_clone().unwrap();
+        assert_eq!(lock(directory.path()).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+        drop(held);
+        lock(directory.path()).unwrap();
+    }
 }

@@ -11,7 +11,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use openraft::storage::IOFlushed;
 use tokio_util::sync::DropGuard;
 
-use super::log_directory::{create_first_file, file_numbers, lock, put_head, remove_headless_file};
+use super::log_directory::{
+    DirectoryLock, create_first_file, file_numbers, lock, put_head, remove_headless_file,
+};
 use crate::raft::base::types::{Entry, LogId, TypeConfig, Vote};
 use crate::raft::config::Durability;
 use crate::raft::storage::log::files::{LogFiles, LogWriter, WriteWaiter, path_of};
@@ -58,7 +60,7 @@ pub(super) struct OpenLog {
     /// The number of the file that was read last, and the file.
     reader: Option<(u64, File)>,
     /// Keeps other processes out while the log is open.
-    _lock: File,
+    _lock: DirectoryLock,
     /// Tells that the log is closed. This is the last field, because fields are dropped in their
     /// order.
     _released: DropGuard,
