@@ -11,8 +11,6 @@ pub mod cluster;
 #[cfg(feature = "suites")]
 pub mod dialects;
 pub mod follow;
-#[cfg(feature = "suites")]
-pub mod host;
 pub mod http;
 pub mod limits;
 pub mod metrics;

@@ -23,6 +23,7 @@ mod operating;
 mod packages;
 mod partition;
 mod pauses;
+mod program;
 mod quorum_loss;
 mod reclaim;
 mod recovery;

@@ -6,13 +6,11 @@
 mod nodes;
 
 use std::error::Error;
-use std::sync::Arc;
+use std::process::ExitCode;
 
-use clap::Parser as _;
+use flotilla::Program;
 use flotilla::apps::api::{Api, ApiHandle, RegisterError, api};
-use flotilla::config::Args;
 use flotilla::prelude::*;
-use flotilla::telemetry;
 use serde_json::{Value, json};
 
 /// The page at `/`.
@@ -86,13 +84,14 @@ fn application(io: &Io) -> Result<(), RegisterError> {
     Ok(())
 }
 
-#[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
-    let config = Config::load(&Args::parse())?;
-    telemetry::start_log(&config.log)?;
+async fn serve(config: FullConfig) -> Result<(), Box<dyn Error>> {
     let mut registered = Ok(());
-    let node = Node::start_with(Arc::new(config), |io| registered = application(io)).await?;
+    let node = Node::start_full(config, |io| registered = application(io)).await?;
     registered?;
     nodes::tell_pages(&node);
     Ok(node.run().await?)
+}
+
+fn main() -> ExitCode {
+    Program::new().run(serve)
 }

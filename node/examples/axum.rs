@@ -10,17 +10,15 @@
 
 use std::error::Error;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::process::ExitCode;
 
 use axum::Router;
 use axum::extract::{ConnectInfo, Path, Request, State};
 use axum::middleware::{Next, from_fn};
 use axum::response::Response;
 use axum::routing::get;
-use clap::Parser as _;
-use flotilla::config::Args;
+use flotilla::Program;
 use flotilla::prelude::*;
-use flotilla::telemetry;
 use tokio::net::TcpListener;
 
 type Failure = Box<dyn Error + Send + Sync>;
@@ -71,17 +69,14 @@ fn application(node: &Node) -> Router {
         .layer(from_fn(recognize))
 }
 
-pub(crate) async fn serve(listener: TcpListener, config: Config) -> Result<(), Failure> {
-    let node = Node::embed(Arc::new(config), sockets).await?;
+pub(crate) async fn serve(listener: TcpListener, config: FullConfig) -> Result<(), Failure> {
+    let node = Node::embed_full(config, sockets).await?;
     let application = application(&node).into_make_service_with_connect_info::<SocketAddr>();
     let serve = |drained| axum::serve(listener, application).with_graceful_shutdown(drained);
     Ok(node.run_with(serve).await?)
 }
 
-#[tokio::main]
-async fn main() -> Result<(), Failure> {
-    let config = Config::load(&Args::parse())?;
-    telemetry::start_log(&config.log)?;
-    let listener = flotilla::net::listen(config.listen.address)?;
-    serve(listener, config).await
+fn main() -> ExitCode {
+    Program::new()
+        .run(async |config| serve(flotilla::net::listen(config.base.listen.address)?, config).await)
 }

@@ -8,14 +8,10 @@
 //! It accepts the same settings as the program `flotilla`, so you can also start several nodes as a
 //! cluster.
 
-use std::error::Error;
-use std::sync::Arc;
+use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::Parser as _;
-use flotilla::config::Args;
 use flotilla::prelude::*;
-use flotilla::telemetry;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -70,10 +66,6 @@ fn chat(io: &Io) {
         });
 }
 
-#[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
-    let config = Config::load(&Args::parse())?;
-    telemetry::start_log(&config.log)?;
-    let node = Node::start_with(Arc::new(config), chat).await?;
-    Ok(node.run().await?)
+fn main() -> ExitCode {
+    flotilla::main(chat)
 }

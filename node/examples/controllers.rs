@@ -7,17 +7,15 @@ mod nodes;
 
 use std::error::Error as StdError;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::process::ExitCode;
 
 use axum::Router;
 use axum::extract::ConnectInfo;
 use axum::response::Html;
 use axum::routing::get;
-use clap::Parser as _;
+use flotilla::Program;
 use flotilla::apps::controllers::{Error, RouteError, SocketServer, controller};
-use flotilla::config::Args as Arguments;
 use flotilla::prelude::*;
-use flotilla::telemetry;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tracing::info;
@@ -125,17 +123,17 @@ fn pages(node: &Node) -> Router {
     Router::new().route("/", get(async || Html(PAGE))).layer(sockets)
 }
 
-#[tokio::main]
-async fn main() -> Result<(), Failure> {
-    let config = Config::load(&Arguments::parse())?;
-    telemetry::start_log(&config.log)?;
-    let listener = flotilla::net::listen(config.listen.address)?;
-
+async fn serve(config: FullConfig) -> Result<(), Failure> {
+    let listener = flotilla::net::listen(config.base.listen.address)?;
     let mut registered = Ok(());
-    let node = Node::embed(Arc::new(config), |io| registered = application(io)).await?;
+    let node = Node::embed_full(config, |io| registered = application(io)).await?;
     registered?;
     nodes::tell_pages(&node);
     let pages = pages(&node).into_make_service_with_connect_info::<SocketAddr>();
     let serve = |drained| axum::serve(listener, pages).with_graceful_shutdown(drained);
     Ok(node.run_with(serve).await?)
+}
+
+fn main() -> ExitCode {
+    Program::new().run(serve)
 }

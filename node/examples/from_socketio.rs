@@ -1,26 +1,20 @@
 //! A small Socket.IO application that was ported from Node.js. `docs/migrate/from-socket.io.md`
 //! shows the original.
 
-use std::error::Error;
-use std::sync::Arc;
+use std::process::ExitCode;
 
-use clap::Parser as _;
-use flotilla::config::{Args, CookieConfig, CorsConfig, EngineConfig, Origins};
+use flotilla::Program;
+use flotilla::config::{CookieConfig, CorsConfig, Origins};
 use flotilla::prelude::*;
 use http::HeaderValue;
 use serde_json::Value;
 
-type Failure = Box<dyn Error + Send + Sync>;
-
 /// The options that the original passes to `new Server`. They could also be in the settings file.
-pub(crate) fn options(config: Config) -> Config {
+pub(crate) fn options(config: &mut FullConfig) {
+    let engine = &mut config.base.engine;
     let origin = Origins::One("https://app.example".to_owned());
-    let engine = EngineConfig {
-        cors: Some(CorsConfig { origin, credentials: true, ..CorsConfig::default() }),
-        cookie: Some(CookieConfig::default()),
-        ..config.engine
-    };
-    Config { engine, ..config }
+    engine.cors = Some(CorsConfig { origin, credentials: true, ..CorsConfig::default() });
+    engine.cookie = Some(CookieConfig::default());
 }
 
 pub(crate) fn votes(io: &Io) {
@@ -47,9 +41,6 @@ pub(crate) fn votes(io: &Io) {
         });
 }
 
-#[tokio::main]
-async fn main() -> Result<(), Failure> {
-    let config = options(Config::load(&Args::parse())?);
-    let node = Node::start_with(Arc::new(config), votes).await?;
-    Ok(node.run().await?)
+fn main() -> ExitCode {
+    Program::new().configure(options).main(votes)
 }

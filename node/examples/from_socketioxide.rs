@@ -2,13 +2,12 @@
 //! the original.
 
 use std::error::Error;
-use std::sync::Arc;
+use std::process::ExitCode;
 
 use axum::Router;
 use axum::extract::{Path, State};
 use axum::routing::{get, post};
-use clap::Parser as _;
-use flotilla::config::Args;
+use flotilla::Program;
 use flotilla::prelude::*;
 use serde::Deserialize;
 use tokio::net::TcpListener;
@@ -46,8 +45,8 @@ async fn close(State(io): State<Io>, Path(poll): Path<String>) {
     io.of("/votes").to(poll).emit("closed", ());
 }
 
-pub(crate) async fn serve(listener: TcpListener, config: Config) -> Result<(), Failure> {
-    let node = Node::embed(Arc::new(config), votes).await?;
+pub(crate) async fn serve(listener: TcpListener, config: FullConfig) -> Result<(), Failure> {
+    let node = Node::embed_full(config, votes).await?;
     let app = Router::new()
         .route("/", get(async || "votes"))
         .route("/close/{poll}", post(close))
@@ -57,9 +56,7 @@ pub(crate) async fn serve(listener: TcpListener, config: Config) -> Result<(), F
     Ok(node.run_with(serve).await?)
 }
 
-#[tokio::main]
-async fn main() -> Result<(), Failure> {
-    let config = Config::load(&Args::parse())?;
-    let listener = flotilla::net::listen(config.listen.address)?;
-    serve(listener, config).await
+fn main() -> ExitCode {
+    Program::new()
+        .run(async |config| serve(flotilla::net::listen(config.base.listen.address)?, config).await)
 }

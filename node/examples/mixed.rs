@@ -10,19 +10,17 @@ mod nodes;
 
 use std::error::Error;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::process::ExitCode;
 
 use axum::Router;
 use axum::extract::ConnectInfo;
 use axum::response::Html;
 use axum::routing::get;
-use clap::Parser as _;
+use flotilla::Program;
 use flotilla::apps::api::{Api, ApiError, ApiHandle, api};
 use flotilla::apps::controllers::{self, SocketServer, controller};
 use flotilla::apps::routes::{Group, Request, RouteError, Routes, Table};
-use flotilla::config::Args;
 use flotilla::prelude::*;
-use flotilla::telemetry;
 use serde_json::{Map, Value};
 
 type Failure = Box<dyn Error + Send + Sync>;
@@ -121,17 +119,17 @@ fn pages(routes: &Routes, node: &Node) -> Result<Router, Failure> {
         .layer(sockets))
 }
 
-#[tokio::main]
-async fn main() -> Result<(), Failure> {
-    let config = Config::load(&Args::parse())?;
-    telemetry::start_log(&config.log)?;
-    let listener = flotilla::net::listen(config.listen.address)?;
-
+async fn serve(config: FullConfig) -> Result<(), Failure> {
+    let listener = flotilla::net::listen(config.base.listen.address)?;
     let mut routes = None;
-    let node = Node::embed(Arc::new(config), |io| routes = Some(application(io))).await?;
+    let node = Node::embed_full(config, |io| routes = Some(application(io))).await?;
     let routes = routes.expect("a node that starts registers its application")?;
     nodes::tell_pages(&node);
     let pages = pages(&routes, &node)?.into_make_service_with_connect_info::<SocketAddr>();
     let serve = |drained| axum::serve(listener, pages).with_graceful_shutdown(drained);
     Ok(node.run_with(serve).await?)
+}
+
+fn main() -> ExitCode {
+    Program::new().run(serve)
 }

@@ -7,18 +7,16 @@ mod nodes;
 
 use std::error::Error;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::process::ExitCode;
 
 use axum::Router;
 use axum::extract::{ConnectInfo, Request as HttpRequest, State};
 use axum::response::Html;
 use axum::routing::{any, get};
-use clap::Parser as _;
+use flotilla::Program;
 use flotilla::apps::routes::{Group, InvalidRoute, Request, RouteError, Routes, Table};
-use flotilla::config::Args;
 use flotilla::prelude::*;
 use flotilla::server::{Secret, SessionSource};
-use flotilla::telemetry;
 use serde_json::{Value, json};
 
 type Failure = Box<dyn Error + Send + Sync>;
@@ -151,27 +149,26 @@ fn pages(app: &Routes, node: &Node) -> Result<Router, Failure> {
 
 /// Sets up sessions as in express.io: a client sends a signed cookie, or a whole cookie header in
 /// the query of the handshake.
-fn with_sessions(mut config: Config) -> Config {
+fn with_sessions(FullConfig { base: config, .. }: &mut FullConfig) {
     config.session.sources = vec![SessionSource::Cookie, SessionSource::Query];
     config.session.cookie.name = "connect.sid".to_owned();
     config.session.query_parameter = "cookie".to_owned();
     if config.session.secrets.is_empty() {
         config.session.secrets = vec![Secret::from("an example's")];
     }
-    config
 }
 
-#[tokio::main]
-async fn main() -> Result<(), Failure> {
-    let config = with_sessions(Config::load(&Args::parse())?);
-    telemetry::start_log(&config.log)?;
-    let listener = flotilla::net::listen(config.listen.address)?;
-
+async fn serve(config: FullConfig) -> Result<(), Failure> {
+    let listener = flotilla::net::listen(config.base.listen.address)?;
     let mut app = None;
-    let node = Node::embed(Arc::new(config), |io| app = Some(application(io))).await?;
+    let node = Node::embed_full(config, |io| app = Some(application(io))).await?;
     let app = app.expect("a node that starts registers its application")?;
     nodes::tell_pages(&node);
     let pages = pages(&app, &node)?.into_make_service_with_connect_info::<SocketAddr>();
     let serve = |drained| axum::serve(listener, pages).with_graceful_shutdown(drained);
     Ok(node.run_with(serve).await?)
+}
+
+fn main() -> ExitCode {
+    Program::new().configure(with_sessions).run(serve)
 }

@@ -8,17 +8,15 @@
 //! logged in at all nodes.
 
 use std::error::Error;
-use std::sync::Arc;
+use std::process::ExitCode;
 
 use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Extension, Router};
-use clap::Parser as _;
-use flotilla::config::Args;
+use flotilla::Program;
 use flotilla::prelude::*;
 use flotilla::server::SessionSource;
-use flotilla::telemetry;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::net::TcpListener;
@@ -98,24 +96,21 @@ fn application(node: &Node) -> Router {
         .layer(node.layer())
 }
 
-fn with_sessions(mut config: Config) -> Config {
+fn with_sessions(FullConfig { base: config, .. }: &mut FullConfig) {
     config.session.sources = vec![SessionSource::Cookie];
     config.session.cookie.name = "sid".to_owned();
     config.session.index = vec!["name".to_owned()];
-    config
 }
 
-pub(crate) async fn serve(listener: TcpListener, config: Config) -> Result<(), Failure> {
-    let node = Node::embed(Arc::new(with_sessions(config)), sockets).await?;
+pub(crate) async fn serve(listener: TcpListener, config: FullConfig) -> Result<(), Failure> {
+    let node = Node::embed_full(config, sockets).await?;
     let application = application(&node);
     let serve = |drained| axum::serve(listener, application).with_graceful_shutdown(drained);
     Ok(node.run_with(serve).await?)
 }
 
-#[tokio::main]
-async fn main() -> Result<(), Failure> {
-    let config = Config::load(&Args::parse())?;
-    telemetry::start_log(&config.log)?;
-    let listener = flotilla::net::listen(config.listen.address)?;
-    serve(listener, config).await
+fn main() -> ExitCode {
+    Program::new()
+        .configure(with_sessions)
+        .run(async |config| serve(flotilla::net::listen(config.base.listen.address)?, config).await)
 }

@@ -1,29 +1,31 @@
 //! All settings of a node: their defaults and checks.
 //!
-//! Most sections are defined in the part that uses them, with their checks.
-//! `config/setting_checks.rs` checks the other sections, and the rules that span sections.
-//! `config/sources.rs` merges the sources, and calls the other steps of reading in their order.
-//! `config/spelling.rs` accepts values as people type them, `config/error_texts.rs` explains errors,
-//! and `config/report.rs` warns. A new key must be added to `config/listing.rs`,
-//! `config/values_tests.rs` and docs/settings.md, or a test fails.
+//! `config/table.rs` declares each key. Most sections are structs in the part that uses them, with
+//! their checks. `config/setting_checks.rs` checks the other sections, and the rules that span
+//! sections. `config/sources.rs` merges the sources, and calls the other steps of reading in their
+//! order. `config/spelling.rs` accepts values as people type them, `config/error_texts.rs` explains
+//! errors, and `config/report.rs` warns.
 
 mod addresses;
 mod admin_token;
 mod args;
+mod asked_command;
 mod config_error;
 mod error_texts;
 mod full_config;
-mod key_kinds;
 mod listing;
 mod log_config;
 mod options;
 mod places;
 mod report;
 mod secrets;
+mod setting;
 mod setting_checks;
 mod settings_file;
 mod sources;
 mod spelling;
+mod table;
+mod values;
 mod variables;
 
 use std::collections::BTreeMap;
@@ -54,15 +56,17 @@ pub use crate::socketio::ParserChoice;
 
 pub use admin_token::AdminToken;
 pub use args::{Args, AskedNode, Command};
+pub(crate) use asked_command::refuse_if_asked_for_command;
 pub use config_error::ConfigError;
-pub use full_config::FullConfig;
+pub(crate) use full_config::Reread;
 pub use log_config::{LogConfig, LogFormat};
 pub use options::{AdminOptions, ListenOptions};
 pub use report::SettingsReport;
 pub(crate) use report::log_warnings;
+pub use table::FullConfig;
 
-/// The settings of a node. They are fixed when it starts. [`FullConfig`] adds push, tokens and
-/// placement.
+/// The settings that version 0.1.1 has. They are the field `base` of a [`FullConfig`], which has
+/// all settings.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
@@ -281,6 +285,8 @@ fn text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> 
     })
 }
 
+#[cfg(test)]
+mod manual_tests;
 #[cfg(test)]
 mod report_tests;
 #[cfg(test)]

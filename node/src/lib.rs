@@ -9,18 +9,17 @@
 //!     });
 //! }
 //!
-//! #[tokio::main]
-//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     let node = Node::start_with(Config::default().into(), chat).await?;
-//!     Ok(node.run().await?)
+//! fn main() -> std::process::ExitCode {
+//!     flotilla::main(chat)
 //! }
 //! ```
 //!
 //! | To | Start at |
 //! | --- | --- |
 //! | write an application | [`server::Io`], or a dialect in [`apps`] |
-//! | run it, or put it into your own HTTP server | [`node::Node`] |
-//! | change settings | [`config::Config`] |
+//! | run it | [`main`], or [`Program`] for flags, a runtime or an HTTP server of your own |
+//! | start and stop nodes yourself | [`node::Node`] |
+//! | change settings | [`config::FullConfig`] |
 //!
 //! Paths that this documentation does not show are internals. `docs/ARCHITECTURE.md` explains
 //! them.
@@ -64,3 +63,16 @@ mod errors;
 mod fairness;
 mod interim_log;
 mod old_names;
+mod program;
+mod released;
+
+pub use program::{Program, ProgramResult, main};
+
+/// Compiles the examples on these pages as documentation tests.
+#[cfg(doctest)]
+mod manual {
+    #[doc = include_str!("../../README.md")]
+    mod readme {}
+    #[doc = include_str!("../../docs/server-api/program.md")]
+    mod program {}
+}

@@ -28,7 +28,9 @@ use crate::apps::gateway::Gateway;
 use crate::apps::push::PushPort;
 use crate::auth::USER_KEY;
 use crate::backbone::Backbone;
-use crate::config::{App, Config, FullConfig, OutboxConfig, log_warnings};
+use crate::config::{
+    App, Config, FullConfig, OutboxConfig, log_warnings, refuse_if_asked_for_command,
+};
 use crate::limits::Rate;
 use crate::net;
 use crate::net::{Certificates, ClientTls, Dialer, NodeTls};
@@ -52,7 +54,7 @@ pub use start_error::StartError;
 /// A running node. Dropping it does not stop it: [`run`](Self::run) waits for a reason to stop
 /// it. [`drain`](Self::drain) stops it without such a wait.
 pub struct Node {
-    config: Arc<Config>,
+    config: Arc<FullConfig>,
     addresses: Addresses,
     io: Io,
     backbone: Backbone,
@@ -91,15 +93,12 @@ impl Node {
         Self::start_full(config.into(), register).await
     }
 
-    /// Like [`start_with`](Self::start_with), with the settings of push, tokens and placement.
+    /// Like [`start_with`](Self::start_with), with all settings.
     pub async fn start_full(
         config: FullConfig,
         register: impl FnOnce(&Io),
     ) -> Result<Self, StartError> {
-        config.check()?;
-        start_log_of_node(&config.base.log).await;
-        let clients = Port::bind("listen.address", config.base.listen.address)?;
-        Self::start_parts(Some(clients), config, register).await
+        Self::start_parts(true, config, infallible(register)).await
     }
 
     /// Like [`start_with`](Self::start_with), for an application that has its own HTTP server. The
@@ -112,45 +111,49 @@ impl Node {
         Self::embed_full(config.into(), register).await
     }
 
-    /// Like [`embed`](Self::embed), with the settings of push, tokens and placement.
+    /// Like [`embed`](Self::embed), with all settings.
     pub async fn embed_full(
         config: FullConfig,
         register: impl FnOnce(&Io),
     ) -> Result<Self, StartError> {
-        config.check()?;
-        start_log_of_node(&config.base.log).await;
-        Self::start_parts(None, config, register).await
+        Self::start_parts(false, config, infallible(register)).await
     }
 
-    async fn start_parts(
-        clients: Option<Port>,
-        full: FullConfig,
-        register: impl FnOnce(&Io),
-    ) -> Result<Self, StartError> {
-        log_warnings(&full.base);
-        let config = Arc::new(with_user_index(&full));
-        let ports = Ports::bind(&config, clients).await?;
+    /// If `register` fails, the node stops before it has served a client.
+    pub(crate) async fn start_parts<E: From<StartError>>(
+        has_client_port: bool,
+        mut full: FullConfig,
+        register: impl FnOnce(&Io) -> Result<(), E>,
+    ) -> Result<Self, E> {
+        refuse_if_asked_for_command().and_then(|()| full.check()).map_err(StartError::from)?;
+        start_log_of_node(&full.base.log).await;
+        add_user_index(&mut full);
+        let full = Arc::new(full);
+        let config = &full.base;
+        let clients = has_client_port.then(|| Port::bind("listen.address", config.listen.address));
+        let clients = clients.transpose()?;
+        log_warnings(config);
+        let ports = Ports::bind(config, clients).await?;
         let push =
             full.push.address.map(|address| Port::bind("push.address", address)).transpose()?;
-        let addresses = ports.addresses(&config);
-        let (node_tls, client_tls) = config.encryption()?;
+        let addresses = ports.addresses(config);
+        let (node_tls, client_tls) = config.encryption().map_err(StartError::from)?;
         let certificates = Certificates { nodes: node_tls.clone(), clients: client_tls.clone() };
-        let pages = built_in_apps::pages(&config)?;
+        let pages = built_in_apps::pages(config)?;
 
         let tasks = TaskTracker::new();
         let (stop_accepting, stop_tasks) = (CancellationToken::new(), CancellationToken::new());
-        let backbone =
-            start_backbone(&config, ports.cluster, node_tls, &tasks, &stop_tasks).await?;
+        let backbone = start_backbone(config, ports.cluster, node_tls, &tasks, &stop_tasks).await?;
 
         let parcel_bytes = full.parcel_bytes;
         backbone.raft.configure_parcels(ParcelSettings { parcel_bytes, ..Default::default() });
 
         // Raft runs now. From here on, an error must stop the node before it is returned.
-        let io = Io::new(backbone.cluster.clone(), server_settings(&config));
+        let io = Io::new(backbone.cluster.clone(), server_settings(config));
         io.limit_sessions(full.max_session_total_bytes);
-        register(&io);
+        let registered = register(&io);
         built_in_apps::require_tokens(&io, &full);
-        built_in_apps::register(&io, &config, &addresses);
+        built_in_apps::register(&io, config, &addresses);
 
         let OutboxConfig { max_bytes, max_packets, policy, .. } = config.outbox;
         let transport = Transport::new(
@@ -178,7 +181,7 @@ impl Node {
 
         let node = Self {
             reloadable: Reloadable {
-                started: Arc::new(full),
+                started: full.clone(),
                 certificates,
                 io: io.clone(),
                 gateway: gateway.clone(),
@@ -195,16 +198,15 @@ impl Node {
             stop_tasks,
             drain_requested: CancellationToken::new(),
             health: Health::default(),
-            config,
+            config: full,
         };
         // The ports are bound, so a client that finds the address can connect already.
-        if let Err(error) = node.publish_addresses() {
+        if let Err(error) = registered.and_then(|()| Ok(node.publish_addresses()?)) {
             node.abort_start().await;
             return Err(error);
         }
         node.watch_health();
         node.watch_certificates();
-        let has_client_port = ports.clients.is_some();
         if let Some((port, push)) = push.zip(push_port) {
             node.tasks.spawn(push.serve(
                 port.listener,
@@ -221,7 +223,7 @@ impl Node {
     async fn abort_start(self) {
         self.stop_tasks.cancel();
         self.tasks.close();
-        if tokio::time::timeout(self.config.drain_timeout, self.tasks.wait()).await.is_err() {
+        if tokio::time::timeout(self.config.base.drain_timeout, self.tasks.wait()).await.is_err() {
             warn!(tasks = self.tasks.len(), "tasks of a failed start have not ended in time");
         }
         self.backbone.raft.stop().await;
@@ -229,23 +231,24 @@ impl Node {
 
     fn serve_clients(&self, port: Option<Port>, tls: Option<ClientTls>) {
         self.transport.relay_through(self.backbone.tunnels.clone());
-        self.tasks.spawn(self.transport.clone().bound_outboxes(self.config.outbox.total_bytes()));
-        self.transport.set_keep_alive(self.config.listen_options.keep_alive);
-        self.transport.limit_connections(&self.config.limits);
+        self.tasks
+            .spawn(self.transport.clone().bound_outboxes(self.config.base.outbox.total_bytes()));
+        self.transport.set_keep_alive(self.config.base.listen_options.keep_alive);
+        self.transport.limit_connections(&self.config.base.limits);
         if let Some(port) = port {
             self.tasks.spawn(self.transport.clone().serve_with_tls(port.listener, tls));
         }
     }
 
     fn serve_admin(&self, port: Port, has_client_port: bool) {
-        warn_of_open_admin_port(&self.config, port.address);
+        warn_of_open_admin_port(&self.config.base, port.address);
         let admin = self.admin(has_client_port);
         self.tasks.spawn(admin.serve(port.listener, self.tasks.clone(), self.stop_tasks.clone()));
     }
 
     fn publish_addresses(&self) -> Result<(), StartError> {
         let optional = [("gateway", self.gateway_address()), ("push", self.push_address)];
-        self.addresses.write(&self.config.data_dir, optional)?;
+        self.addresses.write(&self.config.base.data_dir, optional)?;
         let Addresses { name, listen, admin, cluster, .. } = &self.addresses;
         info!(%name, %listen, %admin, %cluster, "node is up");
         Ok(())
@@ -323,21 +326,25 @@ impl Node {
             (admin_view.clone(), admin_view.clone(), admin_view.clone());
         let exporter = measured.exporter();
         let admin = Admin::new(exporter, move || ready.readiness(), self.drain_requested.clone());
-        let operations = NodeOperations { name: self.config.node.name.clone(), admin_view };
+        let operations = NodeOperations { name: self.config.base.node.name.clone(), admin_view };
         let admin = admin.with_health(move || healthy.health()).with_operations(operations);
-        Arc::new(admin.with_token(self.config.admin_options.token.clone()))
+        Arc::new(admin.with_token(self.config.base.admin_options.token.clone()))
     }
 }
 
 /// Tokens, push and workers address clients by `user`. So this key then always has an index.
-fn with_user_index(full: &FullConfig) -> Config {
-    let mut config = full.base.clone();
-    let is_used =
-        full.auth.is_on() || full.push.address.is_some() || config.apps.contains(&App::Gateway);
-    if is_used && !config.session.index.iter().any(|key| key == USER_KEY) {
-        config.session.index.insert(0, USER_KEY.to_owned());
+fn add_user_index(FullConfig { base, auth, push, .. }: &mut FullConfig) {
+    let is_used = auth.is_on() || push.address.is_some() || base.apps.contains(&App::Gateway);
+    if is_used && !base.session.index.iter().any(|key| key == USER_KEY) {
+        base.session.index.insert(0, USER_KEY.to_owned());
     }
-    config
+}
+
+fn infallible(register: impl FnOnce(&Io)) -> impl FnOnce(&Io) -> Result<(), StartError> {
+    |io| {
+        register(io);
+        Ok(())
+    }
 }
 
 async fn start_backbone(

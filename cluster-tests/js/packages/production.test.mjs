@@ -85,9 +85,9 @@ test("docs/production.md leads from three empty machines to production", { skip:
   const emit = (event) => paste(`push emit '{"to": {"rooms": ["user:7"]}, "event": "${event}"}' -H "Idempotency-Key: ${event}"`);
   // The client may print at any time, so its lines stay out of the output of later commands.
   const startClient = (commands) => paste(`{\n${commands}} >&2`);
-  const [connect, pay, change] = BLOCKS.slice(-3);
+  const [connect, pay, change, rust] = BLOCKS.slice(-4);
 
-  for (const block of BLOCKS.slice(0, -3)) await paste(block);
+  for (const block of BLOCKS.slice(0, -4)) await paste(block);
   await eventually("ssh -n root@$N1 flotilla status", /(^10\.0\.0\.\d +(leader|voter) +alive .*\n){3}/m);
   await startClient(connect);
   await shows(/welcome 7 10\.0\.0\.100\n/);
@@ -135,6 +135,21 @@ test("docs/production.md leads from three empty machines to production", { skip:
     await shows(/second changed/);
     await emit("survived");
     await shows(/second survived/);
+  });
+
+  await t.test("a Rust program takes the place of the node, with the same tokens and push", async () => {
+    await paste(`kill $!; ip link set cable3 up; strip -o chat ${path("../../../target/programs/examples/chat")}`);
+    await eventually("ssh -n root@$N1 flotilla status", /(^10\.0\.0\.\d +(leader|voter) +alive .*\n){3}/m);
+    await paste(rust);
+    await paste(change);
+    await paste("ssh -n root@$N2 'set -a; . /etc/flotilla.env; /opt/chat/chat --config /etc/flotilla.toml --check-config'");
+    assert.match(await paste("ssh -n root@$N2 'systemctl reload flotilla && /opt/chat/chat status'"), /10\.0\.0\.2 +\w+ +alive/);
+    assert.equal(await paste("ssh -n root@$N2 'cat /proc/$(cat /run/flotilla.main-pid)/comm'"), "chat\n");
+    const listeners = "on('connect', () => console.log('third is in')).onAny((event) => console.log('third', event))";
+    await startClient(connect.replace("onAny(console.log)", listeners));
+    await shows(/third is in/);
+    await emit("rusty");
+    await shows(/third rusty/);
   });
 
   await t.test("purging the package keeps the data", async () => {

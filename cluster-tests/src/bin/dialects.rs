@@ -2,11 +2,11 @@
 
 use std::process::ExitCode;
 
-use cluster_tests::{dialects, host};
+use cluster_tests::dialects;
 use flotilla::server::Io;
 
 fn main() -> ExitCode {
-    host::main(register)
+    flotilla::main(register)
 }
 
 fn register(io: &Io) {

@@ -4,7 +4,6 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use cluster_tests::host;
 use flotilla::apps::relay;
 use flotilla::server::{
     Ack, AckEmit, AckError, Args, ConnectError, Data, Io, NamespaceHandle, Reason, Socket,
@@ -17,7 +16,7 @@ const PATIENT: Duration = Duration::from_secs(15);
 const BRIEF: Duration = Duration::from_millis(200);
 
 fn main() -> ExitCode {
-    host::main(register)
+    flotilla::main(register)
 }
 
 /// Adds the scenarios' own namespaces and handlers. The configuration enables the relay itself.

@@ -6,13 +6,13 @@ use std::net::{Ipv4Addr, Ipv6Addr, UdpSocket};
 
 use figment::value::Value;
 
-use super::key_kinds::LISTENING;
 use super::setting_checks::SettingProblem;
 use super::spelling;
+use super::table::SETTINGS;
 
 /// Rewrites each address as `host:port`. A text that is no address stays, for the checks to refuse.
 pub(super) fn complete(settings: &mut Value) -> Result<(), SettingProblem> {
-    for (key, port) in LISTENING {
+    for (key, port) in SETTINGS.iter().filter_map(|it| Some((it.key, it.port?))) {
         complete_key(settings, key, port)?;
     }
     let own = settings.find_ref("cluster.address").and_then(Value::as_str);

@@ -4,14 +4,15 @@ use std::borrow::Cow;
 
 use figment::error::{Actual, Kind};
 
-use super::{key_kinds, options};
+use super::setting;
 
 /// Whether the value of a key, or a part of it, is secret.
 pub(super) fn is_secret(key: &str) -> bool {
-    let mut parts = key.split('.');
-    let Some(secret) = parts.next().and_then(key_kinds::secret_of) else { return false };
+    let is_within = |key: &str, whole: &str| format!("{key}.").starts_with(&format!("{whole}."));
     // A section may also be given as a list of its values.
-    parts.next().is_none_or(|part| part == secret || part.parse::<usize>().is_ok())
+    let named = key.split('.').take_while(|part| part.parse::<usize>().is_err());
+    let named = named.collect::<Vec<_>>().join(".");
+    setting::secrets().any(|secret| is_within(key, secret) || is_within(secret, &named))
 }
 
 /// Returns an argument of `--set` in a form that may be shown. If the value is secret, this is
@@ -26,20 +27,16 @@ pub(super) fn redacted_argument(argument: &str) -> &str {
 /// Explains what is wrong with the value of a key.
 pub(super) fn problem(key: &str, kind: &Kind) -> String {
     match kind {
-        Kind::UnknownField(_, expected) => {
-            let section = key.rsplit_once('.').map_or("", |(section, _)| section);
-            let keys = [*expected, &options::keys_of(section)].concat();
-            let file = key_kinds::secret_of(section).map(|secret| format!(", {secret}_file"));
-            format!("unknown key; there are {}{}", keys.join(", "), file.unwrap_or_default())
-        }
+        Kind::UnknownField(_, expected) => unknown_key(key, expected),
         Kind::UnknownVariant(found, expected) => {
-            let push = if key.starts_with("apps") { ", push" } else { "" };
-            format!("{found:?} is none of {}{push}", expected.join(", "))
+            format!("{found:?} is none of {}", expected.join(", "))
         }
         Kind::InvalidType(found, expected) | Kind::InvalidValue(found, expected) => {
             let fix = if lacks_quotes(kind) { "; put it in quotes" } else { "" };
             let found = if is_secret(key) { "this".into() } else { describe(found) };
-            format!("{found} is not {}{fix}", expected_type(expected))
+            let size = "a size, such as 65536, 512 KiB or 16 MB";
+            let expected = if setting::is_size(key) { size } else { expected_type(expected) };
+            format!("{found} is not {expected}{fix}")
         }
         Kind::ISizeOutOfRange(number) => format!("{number} is out of range"),
         Kind::USizeOutOfRange(number) => format!("{number} is out of range"),
@@ -48,6 +45,14 @@ pub(super) fn problem(key: &str, kind: &Kind) -> String {
         }
         other => other.to_string(),
     }
+}
+
+/// Names the keys that the section of `key` has.
+pub(super) fn unknown_key(key: &str, names: &[&str]) -> String {
+    let section = key.rsplit_once('.').map_or("", |(section, _)| section);
+    let secrets = names.iter().filter(|name| setting::is_secret(&format!("{section}.{name}")));
+    let files: String = secrets.map(|name| format!(", {name}_file")).collect();
+    format!("unknown key; there are {}{files}", names.join(", "))
 }
 
 /// Whether a key needs a text, and has got a number or a boolean.

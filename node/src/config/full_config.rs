@@ -1,85 +1,26 @@
-//! The settings that came after [`Config`] was closed, together with it.
+//! What [`FullConfig`] has beyond its declarations, such as the rules that span settings.
 
+use std::fmt;
 use std::sync::Arc;
 
-use serde::Deserialize;
-
 use super::setting_checks::{SettingProblem, require};
-use super::{App, AuthConfig, Config, ConfigError, Placement, PushConfig};
-use crate::engineio::{CompressionConfig, TrustProxy, switch};
-use crate::raft::DEFAULT_PARCEL_BYTES;
-use crate::server::DEFAULT_TOTAL_BYTES;
+use super::table::{FullConfig, SETTINGS};
+use super::{App, Config, ConfigError};
 
-/// All settings of a node: a [`Config`], and the settings that it cannot get without breaking
-/// programs. [`Node::start_full`](crate::node::Node::start_full) starts a node with them.
-#[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
-pub struct FullConfig {
-    pub base: Config,
-    /// Whether `apps` has `push`: the node serves `auth.namespaces` without an application.
-    pub has_push_app: bool,
-    pub push: PushConfig,
-    pub auth: AuthConfig,
-    /// The setting `gateway.placement`.
-    pub placement: Option<Placement>,
-    /// The setting `session.max_total_bytes`.
-    pub max_session_total_bytes: u64,
-    /// The setting `engine.websocket_compression`.
-    pub websocket_compression: Option<CompressionConfig>,
-    /// The setting `listen.proxy_protocol`: the proxies that must send a header of the PROXY
-    /// protocol.
-    pub proxy_protocol: TrustProxy,
-    /// The setting `raft.parcel_bytes`.
-    pub parcel_bytes: usize,
+/// Reads the settings of a program again, at SIGHUP.
+#[derive(Clone)]
+pub(crate) struct Reread(pub(crate) Arc<dyn Fn() -> Result<FullConfig, ConfigError> + Send + Sync>);
+
+/// Equal values are equal settings, wherever they come from.
+impl PartialEq for Reread {
+    fn eq(&self, _other: &Self) -> bool {
+        true
+    }
 }
 
-/// These settings as the file has them.
-#[derive(Default, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub(super) struct NewerKeys {
-    pub(super) push: PushConfig,
-    pub(super) auth: AuthConfig,
-    pub(super) gateway: GatewayKeys,
-    pub(super) session: SessionKeys,
-    pub(super) engine: EngineKeys,
-    pub(super) listen: ListenKeys,
-    pub(super) raft: RaftKeys,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub(super) struct RaftKeys {
-    parcel_bytes: Option<usize>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub(super) struct EngineKeys {
-    #[serde(deserialize_with = "switch")]
-    websocket_compression: Option<CompressionConfig>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub(super) struct ListenKeys {
-    proxy_protocol: TrustProxy,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub(super) struct GatewayKeys {
-    pub(super) placement: Option<Placement>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub(super) struct SessionKeys {
-    pub(super) max_total_bytes: Option<u64>,
-}
-
-impl From<Config> for FullConfig {
-    fn from(base: Config) -> Self {
-        Self::new(base, false, NewerKeys::default())
+impl fmt::Debug for Reread {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Reread")
     }
 }
 
@@ -96,40 +37,9 @@ impl Default for FullConfig {
 }
 
 impl FullConfig {
-    pub(super) fn new(base: Config, has_push_app: bool, newer: NewerKeys) -> Self {
-        let NewerKeys { push, auth, gateway, session, engine, listen, raft } = newer;
-        let max_session_total_bytes = session.max_total_bytes.unwrap_or(DEFAULT_TOTAL_BYTES);
-        Self {
-            base,
-            has_push_app,
-            push,
-            auth,
-            placement: gateway.placement,
-            max_session_total_bytes,
-            websocket_compression: engine.websocket_compression,
-            proxy_protocol: listen.proxy_protocol,
-            parcel_bytes: raft.parcel_bytes.unwrap_or(DEFAULT_PARCEL_BYTES),
-        }
-    }
-
     /// Refuses settings that cannot work, like [`Config::check`].
     pub fn check(&self) -> Result<(), ConfigError> {
         self.find_invalid_setting().map_err(SettingProblem::set_by_application)
-    }
-
-    /// The first key that is set, and that a [`Config`] cannot have.
-    pub(super) fn newer_key(&self) -> Option<&'static str> {
-        let keys = [
-            ("auth", self.auth != AuthConfig::default()),
-            ("push", self.push != PushConfig::default()),
-            ("apps", self.has_push_app),
-            ("gateway.placement", self.placement.is_some()),
-            ("session.max_total_bytes", self.max_session_total_bytes != DEFAULT_TOTAL_BYTES),
-            ("engine.websocket_compression", self.websocket_compression.is_some()),
-            ("raft.parcel_bytes", self.parcel_bytes != DEFAULT_PARCEL_BYTES),
-            ("listen.proxy_protocol", self.proxy_protocol != TrustProxy::Nobody),
-        ];
-        keys.into_iter().find_map(|(key, is_set)| is_set.then_some(key))
     }
 
     pub(super) fn find_invalid_setting(&self) -> Result<(), SettingProblem> {
@@ -159,7 +69,8 @@ impl FullConfig {
         )?;
         let is_level = self.websocket_compression.is_none_or(|it| (1..=9).contains(&it.level));
         require(is_level, "engine.websocket_compression.level", "must be from 1 to 9")?;
-        let is_enough = self.max_session_total_bytes >= 1 << 20;
-        require(is_enough, "session.max_total_bytes", "must be at least 1048576")
+        SETTINGS.iter().try_for_each(|setting| {
+            require((setting.is_valid)(self), setting.key, &format!("must be {}", setting.bounds))
+        })
     }
 }

@@ -9,10 +9,11 @@ use std::time::SystemTime;
 use serde_json::Value;
 use tracing::warn;
 
-use super::key_kinds::SECRETS;
 use super::listing::{self, Row};
-use super::places::Places;
-use super::{App, Config, ConfigError, FullConfig};
+use super::places::{Override, Places, Source};
+use super::setting_checks::SettingProblem;
+use super::table::SETTINGS;
+use super::{App, Config, ConfigError, FullConfig, setting};
 use crate::net::Certificates;
 
 /// The warnings about the sources of the settings that were loaded last. The log starts later, and
@@ -52,6 +53,32 @@ impl SettingsReport {
         self.config
     }
 
+    pub(crate) fn into_checked(self) -> Result<FullConfig, ConfigError> {
+        self.check().map(|()| self.into_config())
+    }
+
+    /// Applies the program's own changes, and makes it the source of each value that it changes.
+    pub(crate) fn changed_by(mut self, configure: impl Fn(&mut FullConfig)) -> Self {
+        let before = listing::rows(&self.config);
+        configure(&mut self.config);
+        for row in listing::rows(&self.config).iter().filter(|row| !before.contains(row)) {
+            let (key, place) = (row.path.join("."), "the application".to_owned());
+            self.given.insert(key.clone());
+            self.places.add(Override { key, text: String::new(), place, source: Source::Flag });
+        }
+        self
+    }
+
+    /// Fails with `problem` at the first setting that would be lost if only `base` were used.
+    pub(crate) fn require_only_base(&self, problem: &str) -> Result<(), ConfigError> {
+        let base = FullConfig::from(self.config.base.clone());
+        let lost = SETTINGS.iter().find(|it| (it.listed)(&self.config) != (it.listed)(&base));
+        lost.map_or(Ok(()), |setting| {
+            let (key, problem) = (setting.key.to_owned(), problem.to_owned());
+            Err(self.places.error(SettingProblem { key, problem }))
+        })
+    }
+
     fn line(&self, Row { path, value }: &Row) -> String {
         let key = path.join(".");
         let place = if self.given.contains(&key) { self.places.of(&key) } else { "default".into() };
@@ -61,7 +88,7 @@ impl SettingsReport {
             |name: &String| if is_bare(name) { name.clone() } else { toml(&name.clone().into()) };
         let name = path.iter().map(quote).collect::<Vec<_>>().join(".");
         let count = value.as_array().map_or_else(|| usize::from(!value.is_null()), Vec::len);
-        let setting = match (SECRETS.contains(&key.as_str()), count) {
+        let setting = match (setting::is_secret(&key), count) {
             (true, 0) => format!("# {name} is not set"),
             (true, 1) => format!("# {name} has 1 secret"),
             (true, _) => format!("# {name} has {count} secrets"),

@@ -4,9 +4,10 @@ use std::fs;
 
 use tempfile::TempDir;
 
-use super::key_kinds::{LISTS, SECRETS};
+use super::setting::{self, INNER_LISTS, secrets};
 use super::sources::{Reader, merge};
-use super::{Args, FullConfig, SettingsReport, listing};
+use super::table::SETTINGS;
+use super::{Args, AuthConfig, Config, FullConfig, PushConfig, SettingsReport, listing};
 use crate::server::Secret;
 
 const SECRET: &str = "hunter7274-0123456789abcdef0123456789";
@@ -47,7 +48,7 @@ fn config(key: &str, text: &str) -> FullConfig {
 
 #[test]
 fn line_break_after_a_secret_does_not_count() {
-    for key in SECRETS {
+    for key in secrets() {
         for end in ["\n", "\r\n", "\r"] {
             let report = report(&[(key, &format!("{SECRET}{end}"))]);
             assert_eq!(report.warnings(), [""; 0]);
@@ -60,7 +61,7 @@ fn line_break_after_a_secret_does_not_count() {
 fn secrets_keep_what_the_releases_keep_and_get_a_warning() {
     let quoted = format!("\"{SECRET}\"");
     assert_eq!(config("cluster.secret", &quoted).base.cluster.secret, [quoted.as_str().into()]);
-    for key in SECRETS {
+    for key in secrets() {
         for quote in ['"', '\''] {
             let warnings = report(&[(key, &format!("{quote}{SECRET}{quote}"))]).warnings().concat();
             assert!(warnings.contains(&format!(": {key}: has quotes")), "{warnings}");
@@ -77,7 +78,7 @@ fn secrets_keep_what_the_releases_keep_and_get_a_warning() {
 
 #[test]
 fn empty_secret_is_named() {
-    for key in SECRETS {
+    for key in secrets() {
         for text in ["", "\n"] {
             let report = report(&[(key, text)]);
             let error = report.check().err().map(|error| error.to_string());
@@ -92,7 +93,7 @@ fn empty_secret_is_named() {
 #[test]
 fn file_of_a_secret_gives_the_same_as_its_variable() {
     let files = Files::new();
-    for key in SECRETS {
+    for key in secrets() {
         let file_key = format!("{key}_file");
         for text in [SECRET.to_owned(), format!("{SECRET}\n\n"), format!("\u{feff}{SECRET}\r\n")] {
             let path = files.write("secret", text);
@@ -159,7 +160,8 @@ fn texts_that_look_like_numbers_stay_as_they_were_typed() {
 
 #[test]
 fn kept_quotes_and_line_breaks_do_not_change_other_values() {
-    let lists = LISTS.into_iter().filter(|key| !SECRETS.contains(key)).map(|key| match key {
+    let lists = SETTINGS.iter().filter(|it| it.is_list && !it.is_secret).map(|it| it.key);
+    let lists = lists.chain(INNER_LISTS).map(|key| match key {
         "apps" => (key, "relay,admin"),
         "engine.transports" => (key, "polling"),
         "session.sources" => (key, "auth,query"),
@@ -245,7 +247,8 @@ fn printed_settings_have_their_sources_and_no_secrets() {
     let mut args = files.args("\nengine.cookie = { name = 'sid' }");
     args.set.push(format!(" cluster.secret={SECRET}"));
     args.set.push(format!("auth.jwks=https://u:{SECRET}@example.com/keys?key={SECRET}"));
-    let text = read(&args, &SECRETS.map(|key| (key, SECRET))).unwrap().to_string();
+    let text =
+        read(&args, &secrets().map(|key| (key, SECRET)).collect::<Vec<_>>()).unwrap().to_string();
     assert!(!text.contains("hunter"), "{text}");
     for (start, end) in [
         ("engine.cookie.name = \"sid\" ", "node.toml:2"),
@@ -256,6 +259,100 @@ fn printed_settings_have_their_sources_and_no_secrets() {
     ] {
         let is_line = |line: &str| line.starts_with(start) && line.ends_with(end);
         assert!(text.lines().any(is_line), "{start} is not in\n{text}");
+    }
+}
+
+#[test]
+fn secrets_are_known_by_their_types() {
+    let released = "admin.token cluster.secret session.secrets admin_ui.password gateway.keys \
+                    push.keys auth.secrets";
+    for key in released.split(' ') {
+        assert!(secrets().any(|secret| secret == key), "{key}");
+    }
+}
+
+#[test]
+fn sizes_have_units_in_every_source() {
+    let files = Files::new();
+    let sizes = [
+        ("512 KiB", 512 << 10),
+        ("1GiB", 1 << 30),
+        ("16 MB", 16_000_000),
+        ("2 kb", 2_000),
+        ("1.5 mib", 3 << 19),
+        ("64Mi", 64 << 20),
+        ("2048\u{a0}B", 2048),
+    ];
+    let keys = listing::all_keys().into_iter().filter(|key| key.ends_with("_bytes"));
+    for key in keys {
+        for (text, bytes) in sizes {
+            let expected = config(&key, &u64::to_string(&bytes));
+            assert_ne!(expected, config(&key, "7"), "{key}");
+            assert_eq!(config(&key, text), expected, "{key}={text}");
+            let line = format!("{} = '{text}'", key.replace('/', "'/'"));
+            assert_eq!(read(&files.args(&line), &[]).unwrap().config, expected, "{line}");
+        }
+    }
+    for text in ["16M", "KiB", "-1 KiB", "1,5 GiB", "1.2.3 MB", "9999999999 TiB", "5 Mbit", "1 µB"]
+    {
+        let error = read(&Args::default(), &[("outbox.max_bytes", text)]).err().unwrap();
+        assert!(error.ends_with("is not a size, such as 65536, 512 KiB or 16 MB"), "{error}");
+    }
+    assert!(read(&Args::default(), &[("outbox.max_packets", "1 KiB")]).is_err());
+}
+
+#[test]
+fn values_that_a_program_changes_have_it_as_their_source() {
+    let report = report(&[("node.name", "n7"), ("drain_delay", "1s")]);
+    let text = report.changed_by(|config| config.base.node.name = "own".to_owned()).to_string();
+    let line = |start| text.lines().find(|line| line.starts_with(start)).unwrap();
+    assert!(line("node.name = \"own\"").ends_with("# the application"), "{text}");
+    assert!(line("drain_delay").ends_with("FLOTILLA_DRAIN_DELAY"), "{text}");
+}
+
+#[test]
+fn each_setting_outside_of_the_base_is_noticed() {
+    assert!(report(&[("listen.keep_alive", "1s")]).require_only_base("is lost").is_ok());
+    for (key, text) in [
+        ("apps", "push"),
+        ("auth.secrets", SECRET),
+        ("push.max_connections", "7"),
+        ("raft.parcel_bytes", "0"),
+        ("engine.websocket_compression", "true"),
+    ] {
+        let error = report(&[(key, text)]).require_only_base("is lost").unwrap_err().to_string();
+        assert!(error.ends_with(&format!(": {key}: is lost")), "{error}");
+    }
+}
+
+/// A field that is not declared could not be set. The error of its struct names all fields.
+#[test]
+fn every_field_of_a_section_is_declared() {
+    fn fields<T: serde::de::DeserializeOwned>(path: &str) -> Vec<String> {
+        let unknown = figment::util::nest(&format!("{path}unknown"), 1.into());
+        let figment::error::Kind::UnknownField(_, names) =
+            unknown.deserialize::<T>().err().unwrap().kind
+        else {
+            return Vec::new();
+        };
+        let nested = |name: &&str| {
+            let key = format!("{path}{name}");
+            if setting::names_below(&format!("{key}.")).is_empty() {
+                vec![key]
+            } else {
+                fields::<T>(&format!("{key}."))
+            }
+        };
+        names.iter().flat_map(nested).collect()
+    }
+    let of = |section: &str, keys: Vec<String>| -> Vec<_> {
+        keys.iter().map(|key| format!("{section}{key}")).collect()
+    };
+    let push = of("push.", fields::<PushConfig>(""));
+    let keys = [fields::<Config>(""), push, of("auth.", fields::<AuthConfig>(""))].concat();
+    assert!(keys.len() > 90, "{keys:?}");
+    for key in keys {
+        assert!(setting::find(&key).is_some(), "{key} is not in config/table.rs");
     }
 }
 

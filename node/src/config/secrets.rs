@@ -9,10 +9,9 @@ use std::path::Path;
 
 use figment::value::Value;
 
-use super::key_kinds::SECRETS;
 use super::places::{Override, Places};
 use super::setting_checks::SettingProblem;
-use super::{ConfigError, settings_file, spelling};
+use super::{ConfigError, setting, settings_file, spelling};
 use crate::apps::admin_ui::MIN_PASSWORD_BYTES;
 
 /// Ends the reading of a device such as `/dev/urandom`.
@@ -21,7 +20,7 @@ const MAX_FILE_BYTES: u64 = 1 << 20;
 /// Replaces each `KEY_file` by `KEY`. Returns the errors of the files that could not be used.
 pub(super) fn read_files(settings: &mut Value, places: &mut Places) -> Vec<ConfigError> {
     let mut errors = Vec::new();
-    for key in SECRETS {
+    for key in setting::secrets() {
         if let Err(problem) = replace_file(settings, places, key) {
             errors.push(places.error(SettingProblem { key: format!("{key}_file"), problem }));
         }
@@ -111,7 +110,7 @@ pub(super) fn warnings(settings: &Value, places: &Places) -> Vec<String> {
         };
         Some(places.warning(key, problem))
     };
-    SECRETS.into_iter().filter_map(warning).collect()
+    setting::secrets().filter_map(warning).collect()
 }
 
 fn stray_characters(secret: &str) -> Option<&'static str> {

@@ -3,17 +3,21 @@
 use std::collections::BTreeSet;
 
 use figment::Figment;
+use figment::error::Kind;
 use figment::providers::{Format, Toml};
 use figment::value::Value;
-use serde::de::DeserializeOwned;
 
-use super::full_config::FullConfig;
-use super::options::{self, SectionOptions};
 use super::places::{Override, Places, Source};
 use super::report::SettingsReport;
 use super::setting_checks::SettingProblem;
 use super::settings_file::SettingsFile;
-use super::{Args, Config, ConfigError, addresses, error_texts, secrets, spelling, variables};
+use super::table::{FullConfig, SETTINGS};
+use super::values::ReadResult;
+use super::{
+    Args, ConfigError, addresses, asked_command, error_texts, secrets, setting, spelling, variables,
+};
+
+type Read = dyn Fn(&mut FullConfig, &Value) -> ReadResult<()>;
 
 /// Who reads the settings.
 #[derive(Clone, Copy, PartialEq)]
@@ -24,63 +28,37 @@ pub(super) enum Reader {
     Command,
 }
 
-impl Config {
+impl FullConfig {
     /// Loads the settings of this process. The sources are the defaults, the file, the
     /// environment, and flags. A later one overrides an earlier one. The node logs a warning for
     /// each setting that is probably a mistake.
     ///
-    /// Fails if a key is set that only a [`FullConfig`] has.
+    /// This carries out no command, such as `status` or `--check-config`. If `args` has one, no
+    /// node starts afterwards. [`Program`](crate::Program) carries them out.
     pub fn load(args: &Args) -> Result<Self, ConfigError> {
-        Self::from_sources(args, variables::of_process()?)
-    }
-
-    pub(super) fn from_sources(
-        args: &Args,
-        environment: impl IntoIterator<Item = (String, String)>,
-    ) -> Result<Self, ConfigError> {
-        let report = merge(args, environment, Reader::Node)?;
-        // A node that ignored `[auth]` would let everybody in.
-        if let Some(key) = report.config.newer_key() {
-            let problem = "this program does not read this setting; it must call FullConfig::load and Node::start_full";
-            let problem = SettingProblem { key: key.to_owned(), problem: problem.to_owned() };
-            return Err(report.places.error(problem));
-        }
-        report.check()?;
-        Ok(report.into_config().base)
+        SettingsReport::read(args)?.into_checked()
     }
 
     /// Loads the settings of a node for a command that sends requests to it. The command may run
     /// on another machine, or for a user who cannot read the files of the node. So this does not
     /// check whether the node could start.
     pub fn load_for_command(args: &Args) -> Result<Self, ConfigError> {
-        Ok(FullConfig::load_for_command(args)?.base)
-    }
-}
-
-impl FullConfig {
-    /// Loads the settings of this process, from the same sources as [`Config::load`].
-    pub fn load(args: &Args) -> Result<Self, ConfigError> {
-        Self::from_sources(args, variables::of_process()?)
+        Ok(SettingsReport::read_for_command(args)?.config)
     }
 
+    #[cfg(test)]
     pub(super) fn from_sources(
         args: &Args,
         environment: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self, ConfigError> {
-        let report = merge(args, environment, Reader::Node)?;
-        report.check()?;
-        Ok(report.into_config())
-    }
-
-    /// Like [`Config::load_for_command`].
-    pub fn load_for_command(args: &Args) -> Result<Self, ConfigError> {
-        Ok(SettingsReport::read_for_command(args)?.config)
+        merge(args, environment, Reader::Node)?.into_checked()
     }
 }
 
 impl SettingsReport {
     /// Reads the settings of this process. They still need a [`check`](Self::check).
     pub fn read(args: &Args) -> Result<Self, ConfigError> {
+        asked_command::note(args);
         merge(args, variables::of_process()?, Reader::Node)
     }
 
@@ -128,19 +106,61 @@ pub(super) fn merge(
 
     let mut given = BTreeSet::new();
     collect_keys("", &settings, &mut given);
-    let options = options::take(&mut settings, options::OPTION_KEYS);
-    let newer = options::take(&mut settings, options::NEWER_KEYS);
-    let has_push_app = options::take_push_app(&mut settings);
-    let mut config: Config = convert(settings, &places)?;
-    let options: SectionOptions = convert(options, &places)?;
-    config.listen_options = options.listen;
-    config.admin_options = options.admin;
-    let config = FullConfig::new(config, has_push_app, convert(newer, &places)?);
+    refuse_unknown_keys("", &settings).map_err(|problem| places.error(problem))?;
+    let config = convert(settings, &places)?;
     Ok(SettingsReport { config, places, given, source_warnings: warnings })
 }
 
-fn convert<T: DeserializeOwned>(settings: Value, places: &Places) -> Result<T, ConfigError> {
-    spelling::read(settings, |key| places.text_of(key)).map_err(|error| places.explain(&error))
+/// Looks at the sections. A table that is one setting, such as `engine.cors`, checks its own keys.
+fn refuse_unknown_keys(prefix: &str, section: &Value) -> Result<(), SettingProblem> {
+    let names = setting::names_below(prefix);
+    for (name, value) in section.as_dict().into_iter().flatten() {
+        let key = format!("{prefix}{name}");
+        let problem = match value {
+            _ if !names.contains(&name.as_str()) => error_texts::unknown_key(&key, &names),
+            _ if setting::find(&key).is_some() => continue,
+            // The struct of a section also reads a list of its values.
+            Value::Dict(..) | Value::Array(..) => {
+                refuse_unknown_keys(&format!("{key}."), value)?;
+                continue;
+            }
+            _ => {
+                error_texts::problem(&key, &Kind::InvalidType(value.to_actual(), "struct ".into()))
+            }
+        };
+        return Err(SettingProblem { key, problem });
+    }
+    Ok(())
+}
+
+fn convert(mut settings: Value, places: &Places) -> Result<FullConfig, ConfigError> {
+    let mut config = FullConfig::default();
+    let mut read = |key, given: Option<Value>, read: &Read| {
+        let Some(given) = given else { return Ok(()) };
+        spelling::read(key, given, |key| places.text_of(key), |given| read(&mut config, given))
+            .map_err(|error| places.explain(&error))
+    };
+    // The structs of the sections would refuse these keys.
+    let alone = SETTINGS.iter().filter_map(|setting| Some((setting.key, setting.read?)));
+    let alone: Vec<_> = alone.map(|(key, read)| (key, take(&mut settings, key), read)).collect();
+    let [push, auth] = ["push", "auth"].map(|key| take(&mut settings, key));
+    if let Value::Dict(_, sections) = &mut settings {
+        // A section may have only such keys, and no struct.
+        let is_used_up = |value: &Value| value.as_dict().is_some_and(|keys| keys.is_empty());
+        sections.retain(|name, value| !is_used_up(value) || setting::find(name).is_some());
+    }
+    read("", Some(settings), &|it, given| Ok(given.deserialize().map(|base| it.base = base)?))?;
+    read("push", push, &|it, given| Ok(given.deserialize().map(|push| it.push = push)?))?;
+    read("auth", auth, &|it, given| Ok(given.deserialize().map(|auth| it.auth = auth)?))?;
+    alone.into_iter().try_for_each(|(key, given, reader)| read(key, given, &reader))?;
+    Ok(config)
+}
+
+fn take(settings: &mut Value, key: &str) -> Option<Value> {
+    let mut sections = key.split('.');
+    let name = sections.next_back()?;
+    let Value::Dict(_, entries) = spelling::find(settings, sections)? else { return None };
+    entries.remove(name)
 }
 
 fn collect_keys(prefix: &str, value: &Value, keys: &mut BTreeSet<String>) {

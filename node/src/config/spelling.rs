@@ -1,13 +1,12 @@
-//! Accepts values as people type them: `"OS"`, `"25 S"`, `"True"`, `"3"`.
+//! Accepts values as people type them: `"OS"`, `"25 S"`, `"True"`, `"3"`, `"16 MiB"`.
 
 use figment::Error;
 use figment::error::Kind;
 use figment::providers::{Format, Toml};
 use figment::value::{Dict, Num, Value};
-use serde::de::DeserializeOwned;
 
-use super::error_texts;
-use super::key_kinds::{LISTENING, LISTS, SECRETS};
+use super::values::ReadResult;
+use super::{error_texts, setting};
 
 /// Converts the text of a variable, a flag or a secret's file to the value that the key needs: a
 /// list, a number, a boolean, or the text itself.
@@ -15,8 +14,8 @@ use super::key_kinds::{LISTENING, LISTS, SECRETS};
 /// `docker --env-file` and lists in Compose keep the quotes around a value. They are removed here,
 /// except where a release has used them: as part of a secret, or of the data directory.
 pub(super) fn value_of(key: &str, text: &str) -> Value {
-    let is_secret = SECRETS.contains(&key);
-    if LISTS.contains(&key) {
+    let is_secret = setting::is_secret(key);
+    if setting::is_list(key) {
         return list_of(key, if is_secret { text } else { unquoted(text) });
     }
     // The releases start with `''` as a name, and would not with an empty one.
@@ -24,7 +23,8 @@ pub(super) fn value_of(key: &str, text: &str) -> Value {
         return Value::from(text);
     }
     let plain = unquoted(text);
-    let is_address = key == "cluster.advertise" || LISTENING.iter().any(|(name, _)| *name == key);
+    let is_address =
+        key == "cluster.advertise" || setting::find(key).is_some_and(|it| it.port.is_some());
     // These texts may look like numbers, or begin like a list.
     let is_text = ["node.name", "auth.issuer", "auth.audience"].contains(&key);
     if is_text || (is_address && plain.starts_with('[')) {
@@ -61,7 +61,7 @@ fn list_of(key: &str, mut text: &str) -> Value {
         "cluster.seeds" => &[',', '\r', '\n', ' '],
         _ => &[',', '\r', '\n'],
     };
-    let clean = if SECRETS.contains(&key) { str::trim } else { unquoted };
+    let clean = if setting::is_secret(key) { str::trim } else { unquoted };
     let items = text.split(separators).map(clean).filter(|item| !item.is_empty());
     Value::from(items.map(Value::from).collect::<Vec<_>>())
 }
@@ -76,34 +76,35 @@ fn unquoted(text: &str) -> &str {
     inside('"').or_else(|| inside('\'')).unwrap_or(text)
 }
 
-/// Converts values to settings, after [`normalize`]. If a setting refuses a string, tries again
-/// with the result of [`coerce`]. If it needs one, tries again with the text that `typed` has for
-/// the key, so that `007` keeps its zeros.
-pub(super) fn read<'t, T: DeserializeOwned>(
-    mut settings: Value,
+/// Passes the value of `key` to `convert`, after [`normalize`]. The key `""` is the top level. If a
+/// setting refuses a string, tries again with the result of [`coerce`]. If it needs one, tries again
+/// with the text that `typed` has for the key, so that `007` keeps its zeros.
+pub(super) fn read<'t>(
+    key: &str,
+    mut given: Value,
     typed: impl Fn(&str) -> Option<&'t str>,
-) -> Result<T, Box<Error>> {
-    let mut replaced: Option<Error> = None;
-    loop {
-        let error = match settings.deserialize::<T>() {
-            Ok(read) => return Ok(read),
-            Err(error) => error,
-        };
+    mut convert: impl FnMut(&Value) -> ReadResult<()>,
+) -> ReadResult<()> {
+    let mut replaced: Option<Box<Error>> = None;
+    while let Err(mut error) = convert(&given) {
+        let value = find(&mut given, error.path.iter().map(String::as_str));
+        error.path.splice(..0, key.split_terminator('.').map(str::to_owned));
         // The coerced value is refused too. The first error shows what was typed.
         if let Some(first) = replaced.take_if(|first| first.path == error.path) {
-            return Err(Box::new(first));
+            return Err(first);
         }
-        let path = error.path.iter().map(String::as_str);
-        let Some(value) = find(&mut settings, path) else { return Err(Box::new(error)) };
+        let Some(value) = value else { return Err(error) };
+        let key = error.path.join(".");
         let coerced = if error_texts::lacks_quotes(&error.kind) {
-            typed(&error.path.join(".")).map(|text| Value::from(unquoted(text)))
+            typed(&key).map(|text| Value::from(unquoted(text)))
         } else {
-            value.as_str().and_then(|text| coerce(text, &error.kind))
+            value.as_str().and_then(|text| coerce(&key, text, &error.kind))
         };
-        let Some(coerced) = coerced else { return Err(Box::new(error)) };
+        let Some(coerced) = coerced else { return Err(error) };
         *value = coerced;
         replaced = Some(error);
     }
+    Ok(())
 }
 
 /// Removes spaces around texts, except in `secrets` and `admin_ui.password`. Makes numbers
@@ -141,8 +142,13 @@ pub(super) fn find<'v, 'p>(
 }
 
 /// Converts a string to a boolean, a number or lower case. `None` if no conversion applies.
-fn coerce(text: &str, problem: &Kind) -> Option<Value> {
+fn coerce(key: &str, text: &str, problem: &Kind) -> Option<Value> {
     let lowercase = text.to_lowercase();
+    if setting::is_size(key)
+        && let Some(bytes) = bytes_of(&lowercase)
+    {
+        return Some(Value::from(bytes));
+    }
     if let Kind::UnknownVariant(_, words) = problem {
         return words.iter().find(|word| **word == lowercase).map(|word| Value::from(*word));
     }
@@ -155,4 +161,19 @@ fn coerce(text: &str, problem: &Kind) -> Option<Value> {
             Err(_) => (lowercase != text).then(|| Value::from(lowercase)),
         },
     }
+}
+
+/// Reads a size in lower case, such as `512 kib` or `1.5gb`. `16m` is none: it is 16 MiB for nginx,
+/// and 16 MB for Kubernetes.
+fn bytes_of(size: &str) -> Option<i64> {
+    let (number, unit) = size.split_at(size.find(|c: char| !c.is_ascii_digit() && c != '.')?);
+    let unit = unit.trim_start();
+    let factor = match unit.split_at_checked(1)? {
+        ("b", "") => 1.0,
+        (prefix, "b") => 1000_f64.powi("kmgt".find(prefix)? as i32 + 1),
+        (prefix, "ib" | "i") => 1024_f64.powi("kmgt".find(prefix)? as i32 + 1),
+        _ => return None,
+    };
+    let bytes = (number.parse::<f64>().ok()? * factor).round();
+    (bytes < i64::MAX as f64).then_some(bytes as i64)
 }

@@ -4,7 +4,8 @@
 use std::fs;
 
 use super::ConfigError;
-use super::{Args, Config, FullConfig};
+use super::table::SETTINGS;
+use super::{Args, FullConfig};
 
 /// Reads settings from the text of a file.
 fn load(text: &str) -> Result<FullConfig, String> {
@@ -252,32 +253,23 @@ fn value_of_another_type_is_refused_in_words_for_operators() {
     }
 }
 
-/// Reads the keys from the first column of the table of settings.
+/// This needs no entry in the lists above.
 #[test]
-fn every_documented_key_is_tried() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/settings.md");
-    let text = fs::read_to_string(path).unwrap();
-    let rows = text.lines().skip_while(|line| !line.starts_with("| Key | Default | Flag"));
-    let rows = rows.skip(2).take_while(|line| line.starts_with('|'));
-    let keys: Vec<String> = rows
-        .flat_map(|row| row.split('|').nth(1).unwrap().split('`').skip(1).step_by(2))
-        .map(|key| key.replace("<name>", "/"))
-        .collect();
-    assert!(keys.len() > 50, "{keys:?}");
-    let others = [
-        "cluster.secret",
-        "engine.cors_origins",
-        "engine.trust_proxy",
-        "listen.proxy_protocol",
-        "node.name",
-    ]
-    .as_slice();
-    let tried = [SWITCHES, DURATIONS, NUMBERS, WORDS, ADDRESSES, TEXTS, LISTS, SECTIONS, others];
-    let tried = tried.concat();
-    for key in &keys {
-        let is_tried = |tried: &&str| tried == key || tried.starts_with(&format!("{key}."));
-        assert!(tried.iter().any(is_tried), "{key} is not tried");
+fn every_declared_key_refuses_wrong_values_in_words_for_operators() {
+    for key in SETTINGS.iter().map(|setting| setting.key) {
+        for value in ["1.5", "[[]]", "{ unknown = 1.5 }"] {
+            let error = refused(key, value);
+            let reason = error.strip_prefix(&format!("file:1: {key}"));
+            let is_plain = |reason: &str| !RUST.iter().any(|word| reason.contains(word));
+            assert!(reason.is_some_and(is_plain), "{key} = {value}: {error}");
+        }
     }
+}
+
+#[test]
+fn section_may_be_empty_or_a_list_of_its_values() {
+    assert_eq!(load("[push]\n[listen]\n[session.cookie]").unwrap(), FullConfig::default());
+    assert_eq!(load("listen = ['[::]:7']").unwrap().base.listen.address.port(), 7);
 }
 
 #[test]
@@ -478,12 +470,12 @@ fn errors_never_contain_secrets() {
         let args = Args { set: vec![flag.to_owned()], ..Args::default() };
         assert!(!format!("{args:?}").contains("7274"), "{args:?}");
         let broken = ("FLOTILLA_SESSION__MAX_AGE".to_owned(), "0s".to_owned());
-        let error = Config::from_sources(&args, [broken]).unwrap_err();
+        let error = FullConfig::from_sources(&args, [broken]).unwrap_err();
         assert!(!error.to_string().contains("7274"), "{flag}: {error}");
         assert!(!format!("{error:?}").contains("7274"), "{flag}: {error:?}");
     }
     let variable = ("FLOTILLA_SESSION__SECRETS".to_owned(), "[7274]".to_owned());
-    let error = Config::from_sources(&Args::default(), [variable]).unwrap_err().to_string();
+    let error = FullConfig::from_sources(&Args::default(), [variable]).unwrap_err().to_string();
     assert_eq!(
         error,
         "environment variable FLOTILLA_SESSION__SECRETS: session.secrets.0: this is not a text; put it in quotes"

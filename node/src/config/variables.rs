@@ -3,9 +3,8 @@
 //! A variable without `__` is no error, because other programs use the prefix too. If there is a
 //! Kubernetes service named `flotilla`, every container has variables such as `FLOTILLA_PORT`.
 
-use super::key_kinds::TOP_LEVEL;
 use super::places::{Override, Source};
-use super::{Args, ConfigError, listing};
+use super::{Args, ConfigError, listing, setting};
 
 const PREFIX: &str = "FLOTILLA_";
 
@@ -56,7 +55,8 @@ fn place_of(variable: &str) -> String {
 /// The key that an environment variable sets, if it sets one.
 fn key_of(variable: &str) -> Option<String> {
     let key = variable.strip_prefix(PREFIX)?.to_ascii_lowercase().replace("__", ".");
-    let counts = key.contains('.') || TOP_LEVEL.contains(&key.as_str());
+    // Like a section, `namespaces` has a variable for each of its keys.
+    let counts = key.contains('.') || (setting::find(&key).is_some() && key != "namespaces");
     counts.then_some(key)
 }
 

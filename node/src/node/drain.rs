@@ -90,9 +90,9 @@ impl Node {
         self.drain_requested.cancel();
         // The clients of a node that has failed are gone already.
         if self.health.failure().is_none() {
-            tokio::time::sleep(self.config.drain_delay).await;
+            tokio::time::sleep(self.config.base.drain_delay).await;
         }
-        let timeout = self.config.drain_timeout;
+        let timeout = self.config.base.drain_timeout;
         let start = Instant::now();
         let window = self.drain_window();
         let schedule = DrainSchedule::new(start, timeout, window);
@@ -133,7 +133,8 @@ impl Node {
     /// Returns the time over which the clients are asked to leave.
     fn drain_window(&self) -> Duration {
         let clients = self.transport.clients_to_move();
-        let pace = Pace { rate: self.config.drain_rate, limit: self.config.drain_timeout / 2 };
+        let pace =
+            Pace { rate: self.config.base.drain_rate, limit: self.config.base.drain_timeout / 2 };
         let window = pace.window(clients);
         info!(clients, ?window, "clients leave");
         if !pace.fits_limit(clients) {

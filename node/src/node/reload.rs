@@ -11,7 +11,7 @@ use tracing::{info, warn};
 use super::Node;
 use crate::apps::gateway::Gateway;
 use crate::apps::push::PushPort;
-use crate::config::{Args, ConfigError, FullConfig};
+use crate::config::{ConfigError, FullConfig, Reread};
 use crate::net::Certificates;
 use crate::server::Io;
 
@@ -55,9 +55,9 @@ impl Node {
         self.tasks.spawn(self.stop_tasks.clone().run_until_cancelled_owned(watching));
     }
 
-    /// Reloads at each SIGHUP, and also loads the settings of `args` again. The signal comes from
+    /// Reloads at each SIGHUP, and also reads the settings again with `reread`. The signal comes from
     /// a terminal that closes, too. If the log went there, the node drains.
-    pub(super) fn reload_at(&self, mut hangups: Signal, args: Option<Args>) {
+    pub(super) fn reload_at(&self, mut hangups: Signal, reread: Option<Reread>) {
         let (reloadable, drain_requested) = (self.reloadable.clone(), self.drain_requested.clone());
         let had_terminal = io::stderr().is_terminal();
         let reloading = async move {
@@ -68,7 +68,7 @@ impl Node {
                         return drain_requested.cancel();
                     }
                 }
-                match args.as_ref().map(FullConfig::load) {
+                match reread.as_ref().map(|Reread(read)| read()) {
                     Some(Ok(config)) => reloadable.replace_keys(&config),
                     Some(Err(error)) => warn!(%error, "settings are wrong, the old keys stay"),
                     None => {}

@@ -5,6 +5,7 @@ use std::error::Error;
 use std::fmt;
 use std::future::IntoFuture;
 use std::io;
+use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, FusedFuture as _};
 use futures_util::stream::{self, BoxStream};
@@ -15,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::{DrainError, Node};
-use crate::config::Args;
+use crate::config::{Args, FullConfig, Reread};
 use crate::errors::write_with_causes;
 use crate::interim_log;
 
@@ -55,7 +56,7 @@ pub struct Signals {
     terminate: Signal,
     interrupt: Signal,
     /// SIGHUP, and where the settings come from.
-    reload: Option<(Signal, Args)>,
+    reload: Option<(Signal, Reread)>,
 }
 
 impl fmt::Debug for Signals {
@@ -74,7 +75,12 @@ impl Signals {
     /// Also receives SIGHUP from now on. At this signal, [`Node::run_until`] then loads the
     /// settings from `args` again, and [takes their keys](Node::replace_keys).
     pub fn with_reload(self, args: &Args) -> io::Result<Self> {
-        Ok(Self { reload: Some((signal(SignalKind::hangup())?, args.clone())), ..self })
+        let args = args.clone();
+        self.rereading(Reread(Arc::new(move || FullConfig::load(&args))))
+    }
+
+    pub(crate) fn rereading(self, reread: Reread) -> io::Result<Self> {
+        Ok(Self { reload: Some((signal(SignalKind::hangup())?, reread)), ..self })
     }
 
     /// Resolves at the next SIGTERM or SIGINT. Cancel-safe.
@@ -100,8 +106,9 @@ impl Node {
     /// second signal ends the drain at once. The first one never does, even if the drain has
     /// begun.
     ///
-    /// At SIGHUP, the node [reloads](Self::reload) its certificates. It drains only if standard
-    /// error was a terminal, and that has been closed.
+    /// At SIGHUP, the node [reloads](Self::reload) its certificates. If its settings are from a
+    /// [`Program`](crate::Program), it also [takes their keys](Self::replace_keys) again. It drains
+    /// only if standard error was a terminal, and that has been closed.
     ///
     /// ```no_run
     /// # use flotilla::{config::Config, node::Node};
@@ -162,9 +169,9 @@ impl Node {
         server: BoxFuture<'static, Result<(), BoxError>>,
         drain_ended: CancellationToken,
     ) -> Result<(), RunError> {
-        let (hangups, args) = signals.reload.take().unzip();
+        let (hangups, reread) = signals.reload.take().unzip();
         match hangups.map_or_else(|| signal(SignalKind::hangup()), Ok) {
-            Ok(hangups) => self.reload_at(hangups, args),
+            Ok(hangups) => self.reload_at(hangups, reread.or_else(|| self.config.reread.clone())),
             Err(error) => return self.drain_and_fail(RunError::Signals(error)).await,
         }
         self.run_beside(signals.into_stream(), server, drain_ended).await
@@ -200,7 +207,7 @@ impl Node {
         };
         let mut second_signal = signals.skip(usize::from(!had_signal));
         info!("draining");
-        let until = Instant::now() + self.config.drain_delay + self.config.drain_timeout;
+        let until = Instant::now() + self.config.base.drain_delay + self.config.base.drain_timeout;
         let draining = async {
             let _ends_server = drain_ended.drop_guard();
             self.drain().await

@@ -4,7 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Top to bottom; a part may use those below it.
-const PARTS: [&str; 24] = [
+const PARTS: [&str; 25] = [
+    "program",
     "application",
     "node",
     "admin",

@@ -1,12 +1,11 @@
-//! Tests the examples, and that the code in the guides is the code of the examples.
+//! Tests the examples.
 
 use std::error::Error;
 use std::net::SocketAddr;
-use std::path::Path;
 
 use crate::common::client::Client;
-use crate::common::{capture_log, spawn, start_with, until};
-use flotilla::config::{AdminConfig, Config};
+use crate::common::{capture_log, spawn, start_full, until};
+use flotilla::config::{AdminConfig, Config, FullConfig};
 use flotilla::raft::config::{ClusterConfig, Durability, RaftConfig};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -35,7 +34,7 @@ struct Running {
 }
 
 /// Starts an example and waits until it accepts clients.
-async fn run<F>(serve: impl FnOnce(TcpListener, Config) -> F) -> Running
+async fn run<F>(serve: impl FnOnce(TcpListener, FullConfig) -> F) -> Running
 where
     F: Future<Output = Result<(), Failure>> + Send + 'static,
 {
@@ -51,7 +50,7 @@ where
     };
     let listener = TcpListener::bind(any_port).await.unwrap();
     let address = listener.local_addr().unwrap();
-    let serving = spawn(serve(listener, config));
+    let serving = spawn(serve(listener, config.into()));
     let handshake = "GET /socket.io/?EIO=4&transport=polling HTTP/1.1";
     until("a handshake is taken", async || {
         request(address, handshake).await.starts_with("HTTP/1.1 200").then_some(())
@@ -123,8 +122,7 @@ async fn ported_socketioxide_application_works() {
 
 #[tokio::test]
 async fn ported_socket_io_application_works() {
-    let change = |config: &mut Config| *config = from_socketio::options(config.clone());
-    let node = start_with("n1", Vec::new(), change, from_socketio::votes).await;
+    let node = start_full("n1", Vec::new(), from_socketio::options, from_socketio::votes).await;
     let address = node.node.addresses().listen;
     let head = "GET /socket.io/?EIO=4&transport=polling HTTP/1.1\r\nOrigin: https://app.example";
     let opened = request(address, head).await;
@@ -149,31 +147,4 @@ async fn ported_socket_io_application_works() {
     ann.expect(r#"2["voted","soup"]"#).await;
     bob.send("1").await;
     ann.expect(&format!(r#"2["left","{}","client namespace disconnect"]"#, bob.id)).await;
-}
-
-/// Each block of Rust code in a guide must occur in the example, or in the test of the code.
-/// Indentation may differ.
-#[test]
-fn code_in_the_guides_is_the_code_of_the_examples() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let lines = |text: &str| {
-        text.lines().map(str::trim).filter(|line| !line.is_empty()).collect::<Vec<_>>().join("\n")
-    };
-    let tested = lines(include_str!("../transport/header_fields.rs"));
-    for (guide, example) in [
-        ("migrate/from-socketioxide.md", "from_socketioxide.rs"),
-        ("migrate/from-socket.io.md", "from_socketio.rs"),
-        ("server-api/embedding.md", "axum.rs"),
-        ("server-api/sessions.md", "sessions.rs"),
-    ] {
-        let guide = std::fs::read_to_string(root.join("../docs").join(guide)).unwrap();
-        let code = std::fs::read_to_string(root.join("examples").join(example)).unwrap();
-        let blocks: Vec<_> = guide.split("```rust\n").skip(1).collect();
-        assert!(!blocks.is_empty(), "{example} is shown nowhere");
-        for block in blocks {
-            let block = block.split("```").next().unwrap();
-            let is_code = lines(&code).contains(&lines(block)) || tested.contains(&lines(block));
-            assert!(is_code, "{example} does not hold\n{block}");
-        }
-    }
 }

@@ -4,4 +4,6 @@ mod architecture;
 mod examples;
 mod import_circles;
 mod links;
+mod manual_code;
+mod manual_pieces;
 mod rows;

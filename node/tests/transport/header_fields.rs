@@ -22,7 +22,7 @@ use crate::common::{roaming, spawn, start};
 
 // docs/server-api/embedding.md shows this function.
 #[expect(clippy::disallowed_methods, reason = "applications have no `TaskTracker` of the node")]
-async fn serve(
+pub(crate) async fn serve(
     mut listener: TcpListener,
     application: Router,
     mut drained: Drained,

@@ -4,7 +4,7 @@ mod compression;
 mod embed;
 mod engine_hooks;
 mod engine_options;
-mod header_fields;
+pub(crate) mod header_fields;
 mod isolation;
 mod polling;
 mod proxies;

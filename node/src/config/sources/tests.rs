@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use clap::Parser;
 
-use super::super::key_kinds::TOP_LEVEL;
-use super::super::{App, DeliveryMode, LogFormat, OutboxPolicy, ParserChoice};
+use super::super::{App, Config, DeliveryMode, LogFormat, OutboxPolicy, ParserChoice};
 use super::*;
 use crate::engineio::TrustProxy;
 use crate::raft::config::Durability;
@@ -21,7 +20,7 @@ fn load(text: &str, variables: &[(&str, &str)], flags: &[&str]) -> Result<Config
     let args = ["flotilla", "--config", path.to_str().unwrap()];
     let args = Args::try_parse_from(args.iter().chain(flags)).unwrap();
     let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
-    Config::from_sources(&args, variables.iter().map(owned))
+    Ok(FullConfig::from_sources(&args, variables.iter().map(owned))?.base)
 }
 
 /// Returns the text of the error, without the directory of the file.
@@ -34,8 +33,8 @@ fn refused(text: &str, variables: &[(&str, &str)], flags: &[&str]) -> String {
 
 #[test]
 fn nothing_set_gives_defaults() {
-    let config = Config::from_sources(&Args::default(), []).unwrap();
-    assert_eq!(config, Config::default());
+    let config = FullConfig::from_sources(&Args::default(), []).unwrap();
+    assert_eq!(config, FullConfig::default());
 }
 
 #[test]
@@ -321,7 +320,7 @@ fn file_with_a_syntax_error_is_refused_with_the_line() {
     let error = refused("[engine]\npath = \n", &[], &[]);
     assert!(error.starts_with("node.toml:2: invalid string"), "{error}");
     let args = Args { config: Some("/nowhere/node.toml".into()), ..Args::default() };
-    let error = Config::from_sources(&args, []).unwrap_err();
+    let error = FullConfig::from_sources(&args, []).unwrap_err();
     assert_eq!(error.to_string(), "/nowhere/node.toml: cannot be read");
 }
 
@@ -341,7 +340,7 @@ fn help_names_every_section() {
     // The error for an unknown section lists all sections.
     let error = load("[none]", &[], &[]).unwrap_err().to_string();
     let (_, sections) = error.split_once("there are ").unwrap();
-    let sections = sections.split(", ").filter(|key| !TOP_LEVEL.contains(key));
+    let sections = sections.split(", ").filter(|key| setting::find(key).is_none());
     for section in sections {
         assert!(help.contains(&format!("[{section}")), "[{section}] is not in\n{help}");
     }

@@ -7,8 +7,6 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla::admin::{ClusterReport, MemberReport};
-use flotilla::config::{Args, AskedNode, SettingsReport};
 use http::header::{AUTHORIZATION, CONNECTION, HOST};
 use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt as _, Full};
@@ -17,7 +15,12 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::runtime::Builder;
 
-use crate::Failure;
+use super::terminal::{Failure, print_warnings};
+use crate::admin::{ClusterReport, MemberReport};
+use crate::config::{Args, AskedNode, FullConfig, SettingsReport};
+
+/// The program's own changes of the settings, which may set the admin port or its token.
+pub(super) type Configure<'a> = &'a dyn Fn(&mut FullConfig);
 
 /// How long to wait for an answer. The cluster may take 10 s to remove a member.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -26,27 +29,35 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Shows the members of the cluster, and what is wrong.
-pub(crate) fn status(node: &AskedNode, json: bool) -> Result<(), Failure> {
-    let answer = ask(node, Method::GET, "/status", "", TIMEOUT)?;
+pub(super) fn status(
+    node: &AskedNode,
+    configure: Configure<'_>,
+    json: bool,
+) -> Result<(), Failure> {
+    let answer = ask(node, configure, Method::GET, "/status", "", TIMEOUT)?;
     let text = if json { answer } else { describe(&serde_json::from_str(&answer)?) };
     Ok(io::stdout().write_all(text.as_bytes())?)
 }
 
 /// Asks the node to drain and stop. Does not wait for that.
-pub(crate) fn drain(node: &AskedNode) -> Result<(), Failure> {
-    let answer = ask(node, Method::POST, "/drain", "", TIMEOUT)?;
+pub(super) fn drain(node: &AskedNode, configure: Configure<'_>) -> Result<(), Failure> {
+    let answer = ask(node, configure, Method::POST, "/drain", "", TIMEOUT)?;
     Ok(io::stdout().write_all(answer.as_bytes())?)
 }
 
 /// Asks the node to drain and to leave its cluster, and waits until it has.
-pub(crate) fn leave(node: &AskedNode) -> Result<(), Failure> {
-    let answer = ask(node, Method::POST, "/leave", "", LEAVE_TIMEOUT)?;
+pub(super) fn leave(node: &AskedNode, configure: Configure<'_>) -> Result<(), Failure> {
+    let answer = ask(node, configure, Method::POST, "/leave", "", LEAVE_TIMEOUT)?;
     Ok(io::stdout().write_all(answer.as_bytes())?)
 }
 
 /// Removes a member that is gone for good.
-pub(crate) fn remove(node: &AskedNode, member: &str) -> Result<(), Failure> {
-    let answer = ask(node, Method::POST, "/remove", member, TIMEOUT)?;
+pub(super) fn remove(
+    node: &AskedNode,
+    configure: Configure<'_>,
+    member: &str,
+) -> Result<(), Failure> {
+    let answer = ask(node, configure, Method::POST, "/remove", member, TIMEOUT)?;
     Ok(io::stdout().write_all(answer.as_bytes())?)
 }
 
@@ -54,13 +65,14 @@ pub(crate) fn remove(node: &AskedNode, member: &str) -> Result<(), Failure> {
 /// refuses the request.
 fn ask(
     node: &AskedNode,
+    configure: Configure<'_>,
     method: Method,
     path: &str,
     body: &str,
     limit: Duration,
 ) -> Result<String, Failure> {
     let args = Args { config: node.config.clone(), ..Args::default() };
-    let settings = SettingsReport::read_for_command(&args)?;
+    let settings = SettingsReport::read_for_command(&args)?.changed_by(configure);
     let mut token_warnings = settings.warnings();
     token_warnings.retain(|warning| warning.contains("admin.token"));
     let config = settings.into_config().base;
@@ -92,7 +104,7 @@ fn ask(
         StatusCode::NOT_FOUND => Err(format!("the node at {address} has an older version").into()),
         status if status.is_success() => Ok(text),
         _ => {
-            crate::print_warnings(&token_warnings);
+            print_warnings(&token_warnings);
             Err(text.trim().into())
         }
     }

@@ -4,7 +4,6 @@ use std::io::{self, Read as _, Write as _};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla::net::send_request;
 use http::Request;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http_body_util::{BodyExt as _, Full};
@@ -12,7 +11,8 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use tokio::runtime::Builder;
 
-use crate::Failure;
+use super::terminal::{Failure, hex, random_digits};
+use crate::net::send_request;
 
 const KEY_VARIABLE: &str = "FLOTILLA_PUSH_KEY";
 const URL_VARIABLE: &str = "FLOTILLA_PUSH_URL";
@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 #[derive(clap::Args)]
 #[command(after_help = "The key comes from the environment variable FLOTILLA_PUSH_KEY.\n\n\
     Example:\n  flotilla push emit '{\"to\": {\"rooms\": [\"news\"]}, \"event\": \"hello\"}'")]
-pub(crate) struct PushCall {
+pub(super) struct PushCall {
     /// emit, ask, join, leave, disconnect, set_session, sockets, batch or token
     call: String,
     /// The body. With `-` it is read from standard input
@@ -38,7 +38,7 @@ pub(crate) struct PushCall {
 }
 
 /// Makes one call, and prints its answer.
-pub(crate) fn push(call: PushCall) -> Result<(), Failure> {
+pub(super) fn push(call: PushCall) -> Result<(), Failure> {
     #[expect(clippy::disallowed_methods, reason = "a command, not a node with settings")]
     let variable = |name| std::env::var(name).ok().filter(|value| !value.trim().is_empty());
     let urls =
@@ -97,8 +97,8 @@ pub(crate) fn push(call: PushCall) -> Result<(), Failure> {
 }
 
 /// Prints a new key, and the form that keeps it out of the settings.
-pub(crate) fn key() -> Result<(), Failure> {
-    let key = crate::random_digits();
-    let hash = crate::hex(&Sha256::digest(&key));
+pub(super) fn key() -> Result<(), Failure> {
+    let key = random_digits();
+    let hash = hex(&Sha256::digest(&key));
     Ok(writeln!(io::stdout(), "key:  {key}\nhash: sha256:{hash}")?)
 }

@@ -7,20 +7,20 @@ use clap_complete::Shell;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, roman};
 
-use crate::Failure;
+use super::terminal::{Failure, program_name};
 
-pub(crate) fn completions(mut program: Command, shell: Shell) -> Result<(), Failure> {
+pub(super) fn completions(mut program: Command, shell: Shell) -> Result<(), Failure> {
     // The generator would panic if it wrote to a closed pipe.
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut program, "flotilla", &mut script);
+    clap_complete::generate(shell, &mut program, program_name(), &mut script);
     Ok(io::stdout().write_all(&script)?)
 }
 
 /// Prints one page for the program and all its commands.
-pub(crate) fn man(program: Command) -> Result<(), Failure> {
+pub(super) fn man(program: Command) -> Result<(), Failure> {
     let mut program = program.disable_help_subcommand(true);
     program.build();
-    let man = Man::new(program.clone());
+    let man = Man::new(program.clone()).title(program_name());
     let out = &mut io::stdout().lock();
     man.render_title(out)?;
     man.render_name_section(out)?;

@@ -1,0 +1,51 @@
+//! One node in each form that a `main` can have, for `tests/program.rs`. `FORM` chooses it.
+
+use std::error::Error;
+use std::process::{ExitCode, Termination as _};
+
+use clap::Parser as _;
+use flotilla::Program;
+use flotilla::config::Args as NodeArgs;
+use flotilla::prelude::*;
+
+type Failure = Box<dyn Error>;
+
+// It has the name of the node's own struct of flags, as in many programs.
+#[derive(clap::Args)]
+struct Args {
+    #[arg(long)]
+    motto: Option<String>,
+}
+
+fn main() -> ExitCode {
+    let program = Program::new().configure(|it| it.base.node.name = "named-in-code".to_owned());
+    match std::env::var_os("FORM").unwrap_or_default().to_str() {
+        Some("main") => program.main(|_io| {}),
+        Some("run") => program.run(serve),
+        Some("flags") => with_flags(program).report(),
+        Some("failing") => flotilla::main(|_io| Err::<(), _>("the database is away")),
+        form => released(form == Some("released-check")).report(),
+    }
+}
+
+async fn serve(config: FullConfig) -> Result<(), Failure> {
+    Ok(Node::start_full(config, |_io| {}).await?.run().await?)
+}
+
+#[tokio::main]
+async fn with_flags(program: Program) -> Result<(), Failure> {
+    let (config, Args { motto }) = program.parse_with();
+    tracing::info!(motto, "flags are read");
+    serve(config).await
+}
+
+/// As the guides of the releases have it.
+#[tokio::main]
+async fn released(knows_check: bool) -> Result<(), Failure> {
+    let args = NodeArgs::parse();
+    let config = Config::load(&args)?;
+    if knows_check && args.check_config {
+        return Ok(());
+    }
+    Ok(Node::start(config.into()).await?.run().await?)
+}

@@ -1,0 +1,181 @@
+//! A program in Rust has the commands, settings and signals of the binary. A released program
+//! starts no node in place of a command.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader};
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use tempfile::TempDir;
+
+const KEY: &str = "0123456789abcdef0123456789abcdef";
+
+/// Runs `src/bin/programs.rs` as one of its programs, in a folder with a file of settings.
+struct Program {
+    form: &'static str,
+    folder: TempDir,
+}
+
+/// A node that is killed if the test fails.
+struct Running {
+    child: Child,
+    log: BufReader<std::process::ChildStderr>,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.child.kill().and_then(|()| self.child.wait());
+    }
+}
+
+impl Running {
+    fn read_until(&mut self, text: &str) {
+        let mut log = String::new();
+        while !log.contains(text) {
+            assert_ne!(self.log.read_line(&mut log).unwrap(), 0, "no {text:?} in\n{log}");
+        }
+    }
+
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).unwrap();
+    }
+}
+
+impl Program {
+    fn new(form: &'static str, more_settings: &str) -> Self {
+        let program = Self { form, folder: tempfile::tempdir().unwrap() };
+        program.write_settings(more_settings);
+        program
+    }
+
+    fn write_settings(&self, more: &str) {
+        let ports = "listen.address = '127.0.0.1:0'\nadmin.address = '127.0.0.1:0'";
+        let text = format!("{ports}\nraft.durability = 'memory'\n{more}");
+        fs::write(self.path("node.toml"), text).unwrap();
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    fn command(&self, args: &[&str]) -> Command {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_programs"));
+        command.args(args).env_clear().env("FORM", self.form).current_dir(&self.folder);
+        command
+    }
+
+    /// Returns the exit code, and all that the program has printed.
+    fn run(&self, args: &[&str]) -> (i32, String) {
+        let output = self.command(args).output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        (output.status.code().unwrap(), text)
+    }
+
+    fn start(&self, flags: &[&str]) -> Running {
+        let mut command = self.command(&["--config", "node.toml"]);
+        let mut child = command.args(flags).stderr(Stdio::piped()).spawn().unwrap();
+        Running { log: BufReader::new(child.stderr.take().unwrap()), child }
+    }
+
+    fn address(&self, name: &str) -> String {
+        let addresses = fs::read(self.path("data/addresses.json")).unwrap();
+        serde_json::from_slice::<Value>(&addresses).unwrap()[name].as_str().unwrap().to_owned()
+    }
+}
+
+fn with_push(key: &str) -> String {
+    format!(
+        "push = {{ address = '127.0.0.1:0', keys = ['{key}'] }}\n\
+         auth = {{ namespaces = ['/'], secrets = ['{KEY}'] }}"
+    )
+}
+
+#[test]
+fn each_form_of_program_carries_out_the_commands() {
+    for form in ["main", "run", "flags"] {
+        let program = Program::new(form, &with_push(KEY));
+        for (args, code, text) in [
+            (&["--config", "node.toml", "--check-config"][..], 0, "the settings are right"),
+            (&["--check-config", "--durability", "maybe"], 2, "flag --durability"),
+            (&["--durability", "maybe"], 2, "flag --durability"),
+            (&["settings"], 0, "# the application"),
+            (&["key"], 0, "hash: sha256:"),
+            (&["inspect", "--data-dir", "nowhere"], 1, "nowhere"),
+            (&["completions", "bash"], 0, " programs\n"),
+        ] {
+            let (ended, output) = program.run(args);
+            assert!(ended == code && output.contains(text), "{form} {args:?}: {ended} {output}");
+        }
+        assert!(!program.path("data").exists(), "{form} has started a node");
+    }
+}
+
+#[test]
+fn each_form_of_program_has_push_and_tokens_takes_new_keys_and_drains() {
+    for form in ["main", "run", "flags"] {
+        let program = Program::new(form, &with_push(KEY));
+        let mut node = program.start(&[]);
+        node.read_until("node is up");
+        // The node answers once it runs, and then it has its signals.
+        let (code, status) = program.run(&["status", "--admin", &program.address("admin")]);
+        assert!(code == 0 && status.contains("named-in-code has 0 clients"), "{status}");
+        let has_token = |key: &str| {
+            let call = ["push", "token", r#"{"sub": "7"}"#, "--url", &program.address("push")];
+            program.command(&call).env("FLOTILLA_PUSH_KEY", key).output().unwrap().status.success()
+        };
+        let new_key = KEY.to_uppercase();
+        assert!(has_token(KEY) && !has_token(&new_key), "{form}");
+        program.write_settings(&with_push(&new_key));
+        node.signal(Signal::HUP);
+        node.read_until("reload has ended");
+        assert!(!has_token(KEY) && has_token(&new_key), "{form}");
+        node.signal(Signal::TERM);
+        node.read_until("draining");
+        assert!(node.child.wait().unwrap().success(), "{form}");
+    }
+}
+
+#[test]
+fn own_flags_reach_the_program_and_its_help() {
+    let program = Program::new("flags", "");
+    program.start(&["--motto", "ahoy"]).read_until("motto=\"ahoy\"");
+    assert!(program.run(&["--help"]).1.contains("--motto"));
+    assert_eq!(program.run(&["settings", "--motto", "ahoy"]).0, 0);
+}
+
+#[test]
+fn program_whose_registration_fails_says_why_and_serves_nobody() {
+    let program = Program::new("failing", "");
+    let (code, output) = program.run(&["--config", "node.toml"]);
+    assert!(code == 1 && output.ends_with("flotilla: the database is away\n"), "{output}");
+    assert!(!program.path("data/addresses.json").exists());
+}
+
+#[test]
+fn released_program_starts_no_node_in_place_of_a_command() {
+    let program = Program::new("released", "");
+    let data = ["--data-dir", "data"];
+    for args in [
+        &["--check-config"][..],
+        &["status"],
+        &["drain"],
+        &["secret"],
+        &["remove", "n2"],
+        &["inspect", data[0], data[1]],
+        &["recover", data[0], data[1]],
+    ] {
+        let (code, output) = program.run(args);
+        let refusal = format!("{}: this program does not carry out this command", args[0]);
+        assert!(code == 1 && output.contains(&refusal), "{args:?}: {output}");
+    }
+    assert!(!program.path("data").exists());
+    program.start(&[]).read_until("node is up");
+}
+
+#[test]
+fn released_program_that_checks_its_settings_itself_still_does() {
+    let program = Program::new("released-check", "");
+    assert_eq!(program.run(&["--check-config"]).0, 0);
+}

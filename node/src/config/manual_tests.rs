@@ -1,0 +1,75 @@
+//! Holds the table in docs/settings.md to the declarations. With `UPDATE_MANUAL=1`, writes it.
+
+use std::fs;
+
+use serde_json::Value;
+
+use super::setting::{self, Setting};
+use super::table::SETTINGS;
+use super::{Args, FullConfig};
+
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/settings.md");
+const HEAD: &str = "| Key | Default | Flag | Meaning | Bounds |\n| --- | --- | --- | --- | --- |\n";
+
+fn default_of(setting: &Setting, value: &Value) -> String {
+    let text = match value {
+        _ if !setting.default.is_empty() => return setting.default.to_owned(),
+        Value::Null => return String::new(),
+        // A table that is on by default.
+        Value::Object(keys) if keys.values().any(|value| !value.is_null()) => "true".to_owned(),
+        Value::Object(_) => return String::new(),
+        Value::Array(_) => value.to_string().replace(',', ", "),
+        Value::String(text) => text.clone(),
+        Value::Number(bytes) if setting::is_size(setting.key) => size(bytes.as_u64().unwrap()),
+        _ => value.to_string(),
+    };
+    format!("`{text}`")
+}
+
+fn size(bytes: u64) -> String {
+    let units = [(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB"), (1_000_000, "MB")];
+    let unit = units.into_iter().find(|(factor, _)| bytes > 0 && bytes.is_multiple_of(*factor));
+    unit.map_or_else(|| bytes.to_string(), |(factor, unit)| format!("{} {unit}", bytes / factor))
+}
+
+fn row(setting: &Setting) -> String {
+    let Setting { key, meaning, bounds, .. } = setting;
+    let value = (setting.listed)(&FullConfig::default());
+    // The keys of a table without defaults are explained nowhere else.
+    let inner = value.as_object().filter(|keys| keys.values().all(Value::is_null));
+    let inner = inner.into_iter().flatten().map(|(name, _)| format!("`{key}.{name}`"));
+    let keys = inner.reduce(|a, b| format!("{a}, {b}")).unwrap_or_else(|| format!("`{key}`"));
+    let args = Args::default();
+    let flag = args.named().into_iter().find(|(_, of, _)| of == key);
+    let flag = flag.map(|(flag, ..)| format!("`{flag}`")).unwrap_or_default();
+    let default = default_of(setting, &value);
+    format!("| {keys} | {default} | {flag} |{meaning} | {bounds} |\n")
+        .replace("|  |", "| |")
+        .replace("|  |", "| |")
+}
+
+#[test]
+fn manual_has_the_row_of_each_declaration() {
+    let page = fs::read_to_string(PAGE).unwrap();
+    let (before, rest) = page.split_once(HEAD).unwrap();
+    let (found, after) = rest.split_at(rest.find("\n\n").unwrap() + 1);
+    let rows: String = SETTINGS.iter().map(row).collect();
+    if std::env::var_os("UPDATE_MANUAL").is_some() {
+        return fs::write(PAGE, format!("{before}{HEAD}{rows}{after}")).unwrap();
+    }
+    let differing = rows.lines().zip(found.lines()).find(|(row, found)| row != found);
+    assert!(rows == found, "run this test with UPDATE_MANUAL=1: {differing:#?}");
+}
+
+#[test]
+fn each_default_can_be_given_as_the_manual_writes_it() {
+    let defaults = FullConfig::default();
+    for setting in SETTINGS.iter().filter(|setting| setting.default.is_empty()) {
+        let written = default_of(setting, &(setting.listed)(&defaults));
+        let Some(text) = written.strip_prefix('`').and_then(|it| it.strip_suffix('`')) else {
+            continue;
+        };
+        let args = Args { set: vec![format!("{}={text}", setting.key)], ..Args::default() };
+        assert_eq!(FullConfig::from_sources(&args, []).unwrap(), defaults, "{}", setting.key);
+    }
+}

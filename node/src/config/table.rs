@@ -1,0 +1,352 @@
+//! Declares all settings, in the order of the manual. `config/setting.rs` explains a declaration.
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::full_config::Reread;
+use super::setting::{Setting, settings};
+use super::values::{ReadResult, SettingValue, assign};
+use super::{App, AuthConfig, CompressionConfig, Config, Placement, PushConfig, TrustProxy};
+use crate::raft::DEFAULT_PARCEL_BYTES;
+use crate::server::DEFAULT_TOTAL_BYTES;
+
+settings! {
+    /// [Built-in applications](#built-in-applications) to run
+    "apps" => base.apps, read = Some(read_apps), listed = list_apps;
+    /// Directory for the log, the snapshots and `addresses.json`. Each node needs its own
+    "data_dir" => base.data_dir;
+    /// Time for load balancers to notice that [the node stops](deploy.md#stopping-a-node)
+    "drain_delay" => base.drain_delay, bounds = "up to 1 day";
+    /// Time limit for stopping, counted from the end of `drain_delay`
+    "drain_timeout" => base.drain_timeout, bounds = "up to 1 day";
+    /// Clients that leave in a second. Without it, they leave evenly over half of `drain_timeout`
+    "drain_rate" => base.drain_rate, bounds = "1 to 1000000";
+
+    /// Name of the node in logs. Give each node another name
+    "node.name" => base.node.name, bounds = "1 to 64 printable ASCII characters, no spaces";
+    /// Threads that serve clients. The threads of `raft.threads` are extra
+    "node.threads" => base.node.threads,
+        bounds = "1 to 1024",
+        default = "cores − 1",
+        listed = |config| config.base.node.threads().into();
+    /// [Scheduling policy](#scheduling) of the threads: `inherit` or `batch`
+    "node.scheduling" => base.node.scheduling;
+
+    /// Address for clients
+    "listen.address" => base.listen.address, port = Some(3001);
+    /// How long an HTTP connection may be idle. [Longer than at the load
+    /// balancer](balancer.md#idle-connections)
+    "listen.keep_alive" => base.listen_options.keep_alive,
+        bounds = "up to 1 day",
+        read = Some(|config, value| assign(&mut config.base.listen_options.keep_alive, value));
+    /// Addresses or networks of proxies that must send the [PROXY protocol](#proxy-protocol), or
+    /// `true` for everybody
+    "listen.proxy_protocol" => proxy_protocol: TrustProxy = TrustProxy::Nobody;
+    /// Files in PEM for [TLS with clients](encryption.md#tls-for-clients). Without them, clients
+    /// use `http` and `ws`
+    "listen.tls" => base.listen_options.tls,
+        bounds = "both or none",
+        read = Some(|config, value| assign(&mut config.base.listen_options.tls, value));
+
+    /// Address for metrics and probes. Keep it private
+    "admin.address" => base.admin.address, bounds = "not `listen.address`", port = Some(4001);
+    /// Needed for requests that [change something](deploy.md#who-may-use-the-admin-port) at the
+    /// admin port
+    "admin.token" => base.admin_options.token,
+        bounds = "16 to 256 printable ASCII characters, no spaces",
+        read = Some(|config, value| assign(&mut config.base.admin_options.token, value));
+
+    /// New connections that the node accepts in a second: [rates](#rates)
+    "limits.connection_rate" => base.limits.connection_rate, bounds = "1 to 1000000";
+    /// New connections that the node accepts from one address in a second
+    "limits.address_rate" => base.limits.address_rate, bounds = "1 to 1000000";
+    /// Events that the node handles from one socket in a second
+    "limits.event_rate" => base.limits.event_rate, bounds = "1 to 1000000";
+
+    /// Address for other nodes. Keep it private
+    "cluster.address" => base.cluster.address,
+        port = Some(5001),
+        default = "free port of `127.0.0.1`";
+    /// Address that other nodes connect to. Necessary if `cluster.address` is `0.0.0.0` or `[::]`
+    "cluster.advertise" => base.cluster.advertise, default = "`cluster.address`";
+    /// [Addresses](#addresses) of nodes to ask for the cluster. The same list on every node; it may
+    /// include the node itself
+    "cluster.seeds" => base.cluster.seeds,
+        bounds = "at least one if `cluster.bootstrap_expect` is more than 1";
+    /// Number of nodes that [form a new cluster](deploy.md#form-a-cluster). The same on every node
+    "cluster.bootstrap_expect" => base.cluster.bootstrap_expect, bounds = "1 to 64";
+    /// A node that is silent for this long is declared dead
+    "cluster.lease" => base.cluster.lease,
+        bounds = "`1s` to `1h`; at least twice `raft.election_timeout_max`";
+    /// Highest [feature level](upgrading.md#feature-levels) that the node agrees to
+    "cluster.max_feature_level" => base.cluster.max_feature_level,
+        bounds = "from 1",
+        default = "newest";
+    /// Random secret for [encryption between nodes](encryption.md#between-nodes), the same on every
+    /// node. Use `flotilla secret`: a passphrase can be guessed. A list of two while it is replaced
+    "cluster.secret" => base.cluster.secret, bounds = "from 32 characters";
+    /// Files in PEM for encryption between nodes, in place of `cluster.secret`
+    "cluster.tls" => base.cluster.tls, bounds = "all or none";
+    /// Also allow links without encryption, [while you switch encryption
+    /// on](encryption.md#switch-it-on-in-a-running-cluster)
+    "cluster.allow_plain" => base.cluster.allow_plain,
+        bounds = "needs `cluster.secret` or `cluster.tls`";
+
+    /// Bytes that may wait for one client: [outboxes](#outboxes)
+    "outbox.max_bytes" => base.outbox.max_bytes, bounds = "at least `engine.max_payload_bytes`";
+    /// Packets that may wait for one client
+    "outbox.max_packets" => base.outbox.max_packets, bounds = "at least 16";
+    /// What happens at these limits: `disconnect` or `drop_volatile`
+    "outbox.policy" => base.outbox.policy;
+    /// Memory for the packets that wait for all clients together
+    "outbox.max_total_bytes" => base.outbox.max_total_bytes,
+        bounds = "at least `outbox.max_bytes`",
+        default = "16 × `outbox.max_bytes`",
+        listed = |config| config.base.outbox.total_bytes().into();
+
+    /// When a log entry counts as stored: [`fsync`, `os` or `memory`](#durability)
+    "raft.durability" => base.raft.durability;
+    /// [Threads for consensus](#threads-for-consensus)
+    "raft.threads" => base.raft.threads,
+        bounds = "up to 1024",
+        default = "`0` or `1`",
+        listed = list_raft_threads;
+    /// Time between two heartbeats of the leader
+    "raft.heartbeat_interval" => base.raft.heartbeat_interval,
+        bounds = "from `1ms`; at most half of `raft.election_timeout_min`";
+    /// A follower without heartbeats starts an election after a random time: at least this long
+    "raft.election_timeout_min" => base.raft.election_timeout_min;
+    /// Upper end of that random time
+    "raft.election_timeout_max" => base.raft.election_timeout_max,
+        bounds = "more than `raft.election_timeout_min`; at most half of `cluster.lease`";
+    /// Pause between two [replication rounds](#replication-rounds) under load
+    "raft.gather_interval" => base.raft.gather_interval,
+        bounds = "at most `raft.heartbeat_interval`";
+    /// On five nodes or more, the packets of a proposal travel as a [parcel](guarantees.md#parcels)
+    /// if the leader would otherwise send this many bytes of them. `0`: never
+    "raft.parcel_bytes" => parcel_bytes: usize = DEFAULT_PARCEL_BYTES;
+    /// A change that is not committed in this time fails: `NoQuorum` if it was never sent, else
+    /// `Timeout`
+    "raft.propose_timeout" => base.raft.propose_timeout, bounds = "`100ms` to `1h`";
+    /// Changes that may wait to be proposed. Further ones fail with `Overloaded`
+    "raft.max_queued_changes" => base.raft.max_queued_changes, bounds = "from 1";
+    /// The same limit in bytes
+    "raft.max_queued_bytes" => base.raft.max_queued_bytes, bounds = "from 1048576";
+    /// Log entries between two [snapshots](#snapshots)
+    "raft.snapshot_interval" => base.raft.snapshot_interval, bounds = "100 to 1000000000";
+    /// A voter that is silent for this long is [replaced](deploy.md#voters-and-learners), if a
+    /// learner is available
+    "raft.replace_voter_after" => base.raft.replace_voter_after,
+        bounds = "`cluster.lease` to 30 days";
+
+    /// Path of the protocol and of the client bundle, as it stands in a URL
+    "engine.path" => base.engine.path, bounds = "starts with a slash; not `/`";
+    /// Requests must have a slash after the path. Clients have an option with the same name
+    "engine.add_trailing_slash" => base.engine.add_trailing_slash;
+    /// Time between two pings
+    "engine.ping_interval" => base.engine.ping_interval, bounds = "up to 1 day";
+    /// Time for the answer to a ping. After it the connection is closed
+    "engine.ping_timeout" => base.engine.ping_timeout, bounds = "up to 1 day";
+    /// Time limit for an upgrade from polling to WebSocket
+    "engine.upgrade_timeout" => base.engine.upgrade_timeout, bounds = "up to 1 day";
+    /// Longest WebSocket message or POST body of a client
+    "engine.max_payload_bytes" => base.engine.max_payload_bytes, bounds = "1024 to 1073741824";
+    /// Transports that the node offers
+    "engine.transports" => base.engine.transports, bounds = "at least one";
+    /// The handshake offers polling clients the upgrade to WebSocket
+    "engine.allow_upgrades" => base.engine.allow_upgrades;
+    /// Serve [clients of Socket.IO 2](deploy.md#clients-of-socketio-2) too
+    "engine.allow_eio3" => base.engine.allow_eio3;
+    /// Origins of pages that may use polling, or `["*"]`: [CORS](#cors). Empty: no CORS headers
+    "engine.cors_origins" => base.engine.cors_origins;
+    /// All [CORS options](#cors). Overrides `engine.cors_origins`
+    "engine.cors" => base.engine.cors;
+    /// Refuse pages of [foreign origins](#foreign-pages) on every transport
+    "engine.check_origin" => base.engine.check_origin;
+    /// Set a [cookie](#cookie-of-the-connection) with the connection's id
+    "engine.cookie" => base.engine.cookie;
+    /// [Compress](#compression) polling responses
+    "engine.http_compression" => base.engine.http_compression;
+    /// [Compress](#compression) WebSocket messages
+    "engine.websocket_compression" => websocket_compression: Option<CompressionConfig> = None;
+    /// Proxies whose `X-Forwarded-…` headers the node trusts:
+    /// [balancer.md](balancer.md#client-addresses)
+    "engine.trust_proxy" => base.engine.trust_proxy;
+
+    /// A connection that joins no namespace in this time is closed
+    "socketio.connect_timeout" => base.socketio.connect_timeout, bounds = "up to 1 day";
+    /// Remove a dynamic namespace from a node when its last socket there is gone
+    "socketio.cleanup_empty_child_namespaces" => base.socketio.cleanup_empty_child_namespaces;
+    /// `default`, or `msgpack` for clients with `socket.io-msgpack-parser`. The same for all
+    /// clients and nodes
+    "socketio.parser" => base.socketio.parser;
+    /// Serve the browser client at `/socket.io/socket.io.js`
+    "socketio.serve_client" => base.socketio.serve_client;
+    /// Directory `dist` of the npm package `socket.io-client`. Needed if the program was built
+    /// without npm
+    "socketio.client_dir" => base.socketio.client_dir, default = "the client in the program";
+
+    /// Where clients present their [session](server-api/sessions.md): `cookie`, `query`, `auth`.
+    /// The first match counts. Empty: one session for each connection
+    "session.sources" => base.session.sources;
+    /// Keys for signatures. The first signs, all verify. The same on every node
+    "session.secrets" => base.session.secrets,
+        bounds = "at least one with `session.require_signed` and `session.sources`";
+    /// Refuse session ids without a signature. Clients of api.io need `false`
+    "session.require_signed" => base.session.require_signed;
+    /// Refuse clients that present no session
+    "session.required" => base.session.required;
+    /// How long an unused session is kept. A change applies to new sessions
+    "session.max_age" => base.session.max_age, bounds = "`1s` to 1 year";
+    /// Largest JSON text of a session. Longer writes fail. Applies without `session.sources` too
+    "session.max_bytes" => base.session.max_bytes, bounds = "64 to 8388608";
+    /// [Memory for all sessions](#memory-for-sessions) of the cluster, on each node
+    "session.max_total_bytes" => max_session_total_bytes: u64 = DEFAULT_TOTAL_BYTES,
+        bounds = "at least 1048576",
+        is_valid = |config| config.max_session_total_bytes >= 1 << 20;
+    /// For the source `auth`: field of the client's `auth` option
+    "session.auth_field" => base.session.auth_field;
+    /// For the source `query`: parameter with the token, or with a whole cookie header
+    "session.query_parameter" => base.session.query_parameter, bounds = "no parameter of Engine.IO";
+    /// Session keys that emits often filter by. With push, tokens or workers, `user` is always one.
+    /// May differ between nodes
+    "session.index" => base.session.index, bounds = "up to 64 keys";
+    /// For the source `cookie`: name of the cookie
+    "session.cookie.name" => base.session.cookie.name;
+    /// Attribute `Path`. `""` omits it
+    "session.cookie.path" => base.session.cookie.path;
+    /// Attribute `Domain`
+    "session.cookie.domain" => base.session.cookie.domain;
+    /// Attribute `HttpOnly`
+    "session.cookie.http_only" => base.session.cookie.http_only;
+    /// Attribute `SameSite`: `lax`, `strict`, `none`, or `unset` to omit it
+    "session.cookie.same_site" => base.session.cookie.same_site,
+        bounds = "`none` needs `session.cookie.secure`";
+    /// Attribute `Secure`
+    "session.cookie.secure" => base.session.cookie.secure;
+    /// Attribute `Max-Age`. Without it the browser deletes the cookie when it closes
+    "session.cookie.max_age" => base.session.cookie.max_age, bounds = "from `1s`";
+
+    /// A table for each namespace, such as `[namespaces."/chat"]`. Its `delivery` is the [order of
+    /// delivery](guarantees.md): `replicated` by default, or `direct`. Its `recovery` switches
+    /// [connection state recovery](recovery.md) on
+    "namespaces" => base.namespaces, bounds = "`recovery` needs `replicated`";
+
+    /// What to [log](runbook.md#logs), as a filter of the Rust crate `tracing`
+    "log.filter" => base.log.filter;
+    /// `text`, or `json` with one object a line
+    "log.format" => base.log.format;
+
+    /// For the application `admin`: name with which admins [log in](admin-ui.md)
+    "admin_ui.username" => base.admin_ui.username;
+    /// Password of the admins. The same on every node
+    "admin_ui.password" => base.admin_ui.password, bounds = "at least 12 characters";
+    /// `development`: admins see sockets and events. `production`: only numbers
+    "admin_ui.mode" => base.admin_ui.mode;
+    /// Admins can change nothing
+    "admin_ui.readonly" => base.admin_ui.readonly;
+    /// Directory of the page: `ui/dist` of the npm package `@socket.io/admin-ui`
+    "admin_ui.dir" => base.admin_ui.dir, default = "the page in the program";
+
+    /// For the application [`gateway`](#gateway): address for workers
+    "gateway.address" => base.gateway.address,
+        bounds = "loopback, unless `gateway.keys` is set",
+        port = Some(6001);
+    /// Keys of workers, each as it is or as `sha256:<hex>`
+    "gateway.keys" => base.gateway.keys, bounds = "at least 16 characters of ASCII, no spaces";
+    /// The next worker also gets the events that a lost worker has handled but not answered
+    "gateway.redeliver" => base.gateway.redeliver;
+    /// A worker that sends nothing for this long is lost. It gets four pings in this time
+    "gateway.worker_timeout" => base.gateway.worker_timeout, bounds = "at most a day";
+    /// How long a new client [waits for a worker](#gateway)
+    "gateway.no_worker_timeout" => base.gateway.no_worker_timeout, bounds = "at most a day";
+    /// Workers with a link to this node
+    "gateway.max_workers" => base.gateway.max_workers, bounds = "at least 1";
+    /// Frames that a worker has not handled yet: [limits](#gateway)
+    "gateway.max_pending_frames" => base.gateway.max_pending_frames, bounds = "at least 1";
+    /// The same limit in bytes
+    "gateway.max_pending_bytes" => base.gateway.max_pending_bytes, bounds = "at least 1";
+    /// Events that may wait for a client without a worker
+    "gateway.max_waiting_events" => base.gateway.max_waiting_events, bounds = "at least 1";
+    /// The same limit in bytes
+    "gateway.max_waiting_bytes" => base.gateway.max_waiting_bytes, bounds = "at least 1";
+    /// Largest message of a worker, with attachments. A larger one ends the link
+    "gateway.max_message_bytes" => base.gateway.max_message_bytes, bounds = "at most 16 MiB";
+    /// Largest `socket.data` that is kept for the next worker. Beyond it, the worker gets a warning
+    "gateway.max_data_bytes" => base.gateway.max_data_bytes, bounds = "at least 1";
+    /// Which clients [must have the same worker](#placement). The same on every node
+    "gateway.placement" => placement: Option<Placement> = None,
+        bounds = "`single`, `namespace`, `query:NAME` or `cookie:NAME`";
+
+    /// Address of the [HTTP API for backends](push.md)
+    "push.address" => push.address,
+        bounds = "loopback, unless `push.keys` is set",
+        port = Some(7001),
+        default = "off";
+    /// [Keys of callers](push.md#keys), each as it is, as `sha256:<hex>`, or as a table
+    "push.keys" => push.keys, bounds = "at least 16 characters of ASCII, no spaces";
+    /// Largest body of a call
+    "push.max_body_bytes" => push.max_body_bytes, bounds = "1 KiB to 8 MiB";
+    /// Connections of callers that have shown a key
+    "push.max_connections" => push.max_connections, bounds = "1 to 1000000";
+
+    /// Namespaces whose clients need a [token](push.md#tokens). `"*"` is all but that of the admin
+    /// UI
+    "auth.namespaces" => auth.namespaces, bounds = "not with `session.sources`";
+    /// Secrets for tokens with HS256. The first signs, all verify
+    "auth.secrets" => auth.secrets, bounds = "from 32 characters";
+    /// URL or file with the public keys of an [identity provider](push.md#identity-providers)
+    "auth.jwks" => auth.jwks,
+        bounds = "needs `auth.issuer` and `auth.audience`",
+        listed = |config| config.auth.jwks.as_deref().map(without_credentials).into();
+    /// The `iss` that each token must have
+    "auth.issuer" => auth.issuer;
+    /// The `aud` that each token must have
+    "auth.audience" => auth.audience;
+    /// Claims that become keys of the session
+    "auth.session_claims" => auth.session_claims;
+}
+
+/// Reads `apps`. An application that [`App`] does not have gets a field of its own.
+fn read_apps(config: &mut FullConfig, given: &figment::value::Value) -> ReadResult<()> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "kebab-case")]
+    enum Name {
+        Relay,
+        Admin,
+        Conformance,
+        EngineEcho,
+        Gateway,
+        Push,
+    }
+    let apps = &mut config.base.apps;
+    for name in given.deserialize::<Vec<Name>>()? {
+        match name {
+            Name::Relay => apps.push(App::Relay),
+            Name::Admin => apps.push(App::Admin),
+            Name::Conformance => apps.push(App::Conformance),
+            Name::EngineEcho => apps.push(App::EngineEcho),
+            Name::Gateway => apps.push(App::Gateway),
+            Name::Push => config.has_push_app = true,
+        }
+    }
+    Ok(())
+}
+
+fn list_apps(config: &FullConfig) -> Value {
+    let push = config.has_push_app.then(|| "push".into());
+    config.base.apps.iter().map(App::listed).chain(push).collect()
+}
+
+fn list_raft_threads(config: &FullConfig) -> Value {
+    let Config { cluster, raft, .. } = &config.base;
+    raft.own_threads(cluster, cluster.advertise.as_ref().unwrap_or(&cluster.address)).into()
+}
+
+/// Hides the parts of a URL that may hold a password or a token.
+fn without_credentials(url: &str) -> String {
+    let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
+    let (rest, query) = rest.split_once('?').map_or((rest, ""), |(rest, _)| (rest, "?…"));
+    let (user, rest) = rest.rsplit_once('@').map_or(("", rest), |(_, rest)| ("…@", rest));
+    format!("{scheme}://{user}{rest}{query}")
+}

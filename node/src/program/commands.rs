@@ -1,0 +1,129 @@
+//! Defines the command line of a program, and carries out its commands.
+
+use std::io::{self, Write};
+use std::path::Path;
+
+use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Subcommand};
+use tokio::runtime::Builder;
+
+use super::admin_commands::{self, Configure};
+use super::terminal::{Failure, print_warnings, program_name, random_digits};
+use super::{manual, push_command};
+use crate::config::{Args, AskedNode, Command, SettingsReport};
+use crate::raft;
+
+// The commands that the closed enum `Command` lacks. A doc comment would become the program's help
+// text.
+#[derive(Subcommand)]
+enum ProgramCommand {
+    /// Stop a running node, and take it out of its cluster for good
+    Leave {
+        #[command(flatten)]
+        node: AskedNode,
+    },
+    /// Call the HTTP API of a node: emit to clients, list them, or sign a token
+    Push(push_command::PushCall),
+    /// Print a new key for a backend or a worker, and its hash for push.keys or gateway.keys
+    Key,
+    /// Print the settings that a node would have, each with its source, without secrets
+    Settings,
+    /// Print the completions for a shell
+    Completions { shell: clap_complete::Shell },
+    /// Print the manual page
+    Man,
+}
+
+/// `add_flags` adds the program's own flags.
+pub(super) fn command_line(add_flags: fn(clap::Command) -> clap::Command) -> clap::Command {
+    // clap names a group after its struct, and the struct of the program may be an `Args` too.
+    let node = add_flags(Args::command().mut_group("Args", |group| group.id("flotilla::Args")));
+    let flags: Vec<_> = node.get_arguments().map(|flag| flag.clone().required(false)).collect();
+    let about = node.get_about().cloned().unwrap_or_default();
+    ProgramCommand::augment_subcommands(node)
+        .about(about)
+        .display_name(program_name())
+        .mut_subcommand("settings", |settings| {
+            settings.args(flags).mut_arg("check_config", |flag| flag.hide(true))
+        })
+}
+
+/// Whether the command line asks for something else than a node.
+pub(super) fn is_asked(matches: &ArgMatches) -> bool {
+    matches.subcommand().is_some() || matches.get_flag("check_config")
+}
+
+pub(super) fn run(
+    command_line: clap::Command,
+    matches: &ArgMatches,
+    configure: Configure<'_>,
+) -> Result<(), Failure> {
+    let read = |flags| -> Result<_, Failure> {
+        Ok(SettingsReport::read(&Args::from_arg_matches(flags)?)?.changed_by(configure))
+    };
+    match matches.subcommand() {
+        None => check_config(&read(matches)?),
+        Some((name, flags)) if ProgramCommand::has_subcommand(name) => {
+            match ProgramCommand::from_arg_matches(matches)? {
+                ProgramCommand::Leave { node } => admin_commands::leave(&node, configure),
+                ProgramCommand::Push(call) => push_command::push(call),
+                ProgramCommand::Key => push_command::key(),
+                ProgramCommand::Settings => settings(&read(flags)?),
+                ProgramCommand::Completions { shell } => manual::completions(command_line, shell),
+                ProgramCommand::Man => manual::man(command_line),
+            }
+        }
+        Some(_) => match Command::from_arg_matches(matches)? {
+            Command::Inspect { data_dir } => inspect(&data_dir),
+            Command::Recover { data_dir } => recover(&data_dir),
+            Command::Secret => secret(),
+            Command::Status { node, json } => admin_commands::status(&node, configure, json),
+            Command::Drain { node } => admin_commands::drain(&node, configure),
+            Command::Remove { member, node } => admin_commands::remove(&node, configure, &member),
+        },
+    }
+}
+
+fn inspect(data_dir: &Path) -> Result<(), Failure> {
+    let runtime = Builder::new_current_thread().build()?;
+    let state = runtime.block_on(raft::inspect(data_dir))?;
+    let mut dump = state.dump();
+    if let Some((term, index)) = runtime.block_on(raft::last_entry(data_dir))? {
+        dump["last_entry"] = serde_json::json!({ "term": term, "index": index });
+    }
+    Ok(writeln!(io::stdout(), "{dump:#}")?)
+}
+
+fn recover(data_dir: &Path) -> Result<(), Failure> {
+    let runtime = Builder::new_current_thread().build()?;
+    let recovered = runtime.block_on(raft::recover(data_dir))?;
+    let raft::RecoveredCluster { sessions, sockets, before } = recovered;
+    Ok(writeln!(
+        io::stdout(),
+        "{} holds a new cluster of one node, with {sessions} sessions and {sockets} sockets of the old one.\n\
+         Start this node, then the others with empty data directories. The old data is in {}.",
+        data_dir.display(),
+        before.display()
+    )?)
+}
+
+fn secret() -> Result<(), Failure> {
+    Ok(writeln!(io::stdout(), "{}", random_digits())?)
+}
+
+fn check_config(settings: &SettingsReport) -> Result<(), Failure> {
+    print_warnings(&settings.warnings());
+    settings.check()?;
+    let verdict = if settings.warnings().is_empty() {
+        "the settings are right"
+    } else {
+        "a node would start, but see the warnings"
+    };
+    Ok(writeln!(io::stdout(), "{verdict}")?)
+}
+
+/// Also prints settings that cannot work, because their sources help to find the mistake.
+fn settings(settings: &SettingsReport) -> Result<(), Failure> {
+    write!(io::stdout(), "{settings}")?;
+    print_warnings(&settings.warnings());
+    Ok(settings.check()?)
+}

@@ -1,0 +1,58 @@
+//! What a program prints for the person who has started it, and how it ends.
+
+use std::error::Error;
+use std::io::{self, Write as _};
+use std::path::PathBuf;
+
+use crate::config::ConfigError;
+use crate::random;
+
+pub(super) type Failure = Box<dyn Error>;
+
+/// The name by which the program was started.
+pub(super) fn program_name() -> String {
+    let path = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    let name = path.file_name().and_then(|name| name.to_str());
+    // A copy of our own program may have a version in its name.
+    name.filter(|name| !name.starts_with("flotilla")).unwrap_or("flotilla").to_owned()
+}
+
+/// Reports a failure, and returns the exit code.
+pub(super) fn exit_code(result: Result<(), Failure>) -> u8 {
+    let Err(failure) = result else { return 0 };
+    if let Some(usage) = failure.downcast_ref::<clap::Error>() {
+        usage.exit();
+    }
+    // The reader may have seen enough, as in `flotilla settings | head`.
+    if failure.downcast_ref::<io::Error>().is_none_or(|it| it.kind() != io::ErrorKind::BrokenPipe) {
+        report(&*failure);
+    }
+    if failure.is::<ConfigError>() { 2 } else { 1 }
+}
+
+/// Writes the error and its causes to standard error, because there may be no log yet.
+fn report(failure: &dyn Error) {
+    let mut text = failure.to_string();
+    for cause in std::iter::successors(failure.source(), |&cause| cause.source()) {
+        text.push_str(&format!(": {cause}"));
+    }
+    // If this fails, there is no other place to report the error.
+    let _ = writeln!(io::stderr(), "flotilla: {text}");
+}
+
+pub(super) fn print_warnings(warnings: &[String]) {
+    for warning in warnings {
+        // If this fails, there is no other place for the warning.
+        let _ = writeln!(io::stderr(), "flotilla: warning: {warning}");
+    }
+}
+
+pub(super) fn random_digits() -> String {
+    let mut bytes = [0; 32];
+    random::fill(&mut bytes);
+    hex(&bytes)
+}
+
+pub(super) fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}

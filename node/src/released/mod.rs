@@ -1,0 +1,3 @@
+//! What exists only for released programs.
+
+mod config;
