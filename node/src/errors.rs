@@ -1,7 +1,11 @@
-//! Writes errors for the people who start a program.
+//! The kinds of failed calls, and errors for the people who start a program.
+
+mod kind;
 
 use std::error::Error;
 use std::fmt::{self, Formatter};
+
+pub use kind::ErrorKind;
 
 /// Writes an error and its causes in one line.
 ///

@@ -62,7 +62,6 @@ mod auth;
 mod errors;
 mod fairness;
 mod interim_log;
-mod old_names;
 mod program;
 mod released;
 

@@ -24,10 +24,12 @@ use super::packets::emit_flags::DeliveryMode;
 use super::packets::encoder::Encoder;
 use super::postponed_ends::PostponedEnds;
 use super::recovery::RecoveryConfig;
+use crate::errors::ErrorKind;
 use crate::peers::{Broadcast, Inbound, Message, Peers};
-use crate::raft::{ProposeError, Raft, Receipt, Status, UnhandledBatches};
+use crate::raft::{Raft, Receipt, Status, UnhandledBatches};
 use crate::socketio::Payload;
-use crate::state::{Change, Namespace, NodeId, State};
+use crate::state::open::Change;
+use crate::state::{Namespace, NodeId, State};
 
 /// All adapters of this node, and what they share.
 pub struct Cluster {
@@ -102,12 +104,12 @@ impl Cluster {
             return adapter.clone();
         }
         let (inbound, from_peers) = mpsc::channel(INBOUND_CAPACITY);
-        let (applied, unhandled) = self.raft.subscribe(name.clone());
+        let (applied, unhandled) = self.raft.deliveries(name.clone());
         let adapter = Adapter::new(self.clone(), name.clone(), mode, recovery, inbound, unhandled);
         if recovery.is_none() {
             let adapter = Arc::downgrade(&adapter);
-            let filter = move |packet: &_| {
-                adapter.upgrade().is_some_and(|it| it.redeemer().is_concerned_by(packet))
+            let filter = move |effect: &_| {
+                adapter.upgrade().is_some_and(|it| it.redeemer().is_concerned_by(effect))
             };
             self.raft.filter_packets(name, Arc::new(filter));
         }
@@ -195,7 +197,9 @@ impl Cluster {
 
     pub(super) fn handle_broadcast(&self, from: NodeId, broadcast: Broadcast) {
         let Some(adapter) = self.find_adapter(&broadcast.namespace) else {
-            self.handle_notice(from, &broadcast.target, &broadcast.payload);
+            if let Some(to) = broadcast.target.notice_receiver(&broadcast.payload) {
+                self.handle_notice(from, to, &broadcast.payload);
+            }
             if let Some(request) = broadcast.ack {
                 // If this fails, the sender stops waiting at its timeout.
                 let _ = self.peers.send(from, Message::AckCount { request, sockets: 0 });
@@ -219,19 +223,19 @@ impl Cluster {
     pub(super) fn propose_socket_end(self: &Arc<Self>, end: Change, urgency: EndUrgency) {
         let (waiter, _receipt) = Receipt::pending();
         let (cluster, again) = (self.clone(), end.clone());
-        let waiter = waiter.before_answer(move |answer| {
+        let waiter = waiter.before_result(move |answer| {
             if let Err(error) = answer {
                 cluster.handle_failed_end(again, *error);
             }
         });
         let proposals = self.raft.proposals();
         match urgency {
-            EndUrgency::Urgent => proposals.propose_with(end, waiter),
-            EndUrgency::Deferrable => proposals.propose_deferrable(end, waiter),
+            EndUrgency::Urgent => proposals.enqueue_with(end, waiter),
+            EndUrgency::Deferrable => proposals.enqueue_deferrable(end, waiter),
         }
     }
 
-    pub(super) fn handle_failed_end(self: &Arc<Self>, end: Change, error: ProposeError) {
+    pub(super) fn handle_failed_end(self: &Arc<Self>, end: Change, error: ErrorKind) {
         let needs_retry = self.postponed_ends().handle_failure(end, error);
         if needs_retry {
             self.spawn_anywhere(self.clone().retry_postponed_ends());

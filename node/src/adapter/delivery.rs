@@ -26,8 +26,10 @@ use super::namespace::{Adapter, InboundBroadcast};
 use super::packets::emit_flags::EmitFlags;
 use super::tickets::{Redeemed, RedeemedTickets, has_ticket};
 use crate::peers::Broadcast;
-use crate::raft::{Delivery, DeliveryBatch, DeliveryEvent, Status};
-use crate::state::{Effect, LogPosition, NodeId, RoomAction, Ticket};
+use crate::raft::Status;
+use crate::raft::open::{Delivery, DeliveryBatch, DeliveryEvent};
+use crate::state::open::Effect;
+use crate::state::{LogPosition, NodeId, RoomAction};
 
 /// How long a direct packet waits for the log at most. This is longer than an election and than
 /// the default lease, so it ends only the wait of a node that is far behind or is draining.
@@ -184,22 +186,17 @@ fn handle_batch(
 ) {
     for Delivery { news: event, waiter } in batch {
         match event {
-            DeliveryEvent::Applied(last, Effect::Packet(packet, sender))
-                if Ticket::is_in(&packet) =>
-            {
-                match tickets.next() {
-                    Redeemed::Packets(packets) => {
-                        for (following, packet) in packets {
-                            let position =
-                                LogPosition { position: last.position - following, ..last };
-                            handle_in_order(adapter, position, Effect::Packet(packet, sender));
-                        }
-                    }
-                    Redeemed::Lost(ticket) => {
-                        adapter.redeemer().close_recipients(&ticket, sender.node, tickets)
+            DeliveryEvent::Applied(last, Effect::Ticket(ticket, sender)) => match tickets.next() {
+                Redeemed::Packets(packets) => {
+                    for (following, packet) in packets {
+                        let position = LogPosition { position: last.position - following, ..last };
+                        handle_in_order(adapter, position, packet);
                     }
                 }
-            }
+                Redeemed::Lost => {
+                    adapter.redeemer().close_recipients(&ticket, sender.node, tickets)
+                }
+            },
             DeliveryEvent::Applied(position, effect) => handle_in_order(adapter, position, effect),
             DeliveryEvent::Registered => adapter.handle_new_incarnation(),
             DeliveryEvent::Opening => {
@@ -208,7 +205,7 @@ fn handle_batch(
             }
         }
         if let Some((waiter, outcome)) = waiter {
-            waiter.answer(Ok(outcome));
+            waiter.resolve(Ok(outcome));
         }
     }
 }
@@ -240,9 +237,6 @@ fn handle_effect(adapter: &Arc<Adapter>, position: LogPosition, effect: Effect) 
             }
         }
         Effect::Packet(packet, origin) => {
-            if adapter.cluster.handle_notice(origin.node, &packet.target, &packet.payload) {
-                return OutgoingEvents::default();
-            }
             let requester = packet.ack.map(|key| Requester { node: origin.node, key });
             if let Some(key) = packet.ack
                 && origin.node == adapter.cluster.raft.node_id()
@@ -259,18 +253,22 @@ fn handle_effect(adapter: &Arc<Adapter>, position: LogPosition, effect: Effect) 
                 requester,
             });
         }
+        Effect::Notice { sender, to, payload, .. } => {
+            adapter.cluster.handle_notice(sender.node, to, &payload)
+        }
         Effect::SocketTaken { socket, claim, .. } => adapter.handle_taken(&socket, claim),
         Effect::SocketRecovered { recovered, .. } => return adapter.complete_recovery(*recovered),
         // The connection has removed the socket already.
         Effect::SocketGone { .. } => {}
-        Effect::NodeUp { .. } | Effect::NodeDown { .. } => {}
+        // These do not get here.
+        Effect::NodeUp { .. } | Effect::NodeDown { .. } | Effect::Ticket(..) => {}
     }
     OutgoingEvents::default()
 }
 
 fn handle_broadcast(adapter: &Adapter, from: NodeId, broadcast: &Broadcast) {
-    if adapter.cluster.handle_notice(from, &broadcast.target, &broadcast.payload) {
-        return;
+    if let Some(to) = broadcast.target.notice_receiver(&broadcast.payload) {
+        return adapter.cluster.handle_notice(from, to, &broadcast.payload);
     }
     let requester = broadcast.ack.map(|key| Requester { node: from, key });
     let Broadcast { volatile, uncompressed, .. } = *broadcast;

@@ -1,7 +1,7 @@
 //! Keeps the refused ends of sockets, and decides when they need a retry.
 
-use crate::raft::ProposeError;
-use crate::state::Change;
+use crate::errors::ErrorKind;
+use crate::state::open::Change;
 
 /// Changes that end or detach a socket, and that were refused. While there are any, a retry is
 /// scheduled.
@@ -14,18 +14,18 @@ pub(super) struct PostponedEnds(Vec<Change>);
 impl PostponedEnds {
     /// The proposal of `end` has failed. Returns true if the caller must schedule a retry.
     #[must_use]
-    pub(super) fn handle_failure(&mut self, end: Change, error: ProposeError) -> bool {
+    pub(super) fn handle_failure(&mut self, end: Change, error: ErrorKind) -> bool {
         match error {
-            // Both can happen while the node holds its lease. So the retry cannot wait for a
+            // The proposal queue still proposes the change.
+            ErrorKind::Timeout => false,
+            // The queue stays closed. The node loses all its sockets when its incarnation ends.
+            ErrorKind::Draining => false,
+            // The others can happen while the node holds its lease. So the retry cannot wait for a
             // change of status, which might never come.
-            ProposeError::NoQuorum | ProposeError::Overloaded => {
+            _ => {
                 self.0.push(end);
                 self.0.len() == 1
             }
-            // The proposal queue still proposes the change.
-            ProposeError::Timeout => false,
-            // The queue stays closed. The node loses all its sockets when its incarnation ends.
-            ProposeError::Draining => false,
         }
     }
 
@@ -37,7 +37,7 @@ impl PostponedEnds {
 
 #[cfg(test)]
 mod tests {
-    use super::ProposeError::*;
+    use super::ErrorKind::*;
     use super::*;
     use crate::state::SocketId;
 
@@ -48,7 +48,7 @@ mod tests {
     #[test]
     fn refused_ends_share_one_retry() {
         let mut ends = PostponedEnds::default();
-        for [first, second] in [[NoQuorum, Overloaded], [Overloaded, NoQuorum]] {
+        for [first, second] in [[NoQuorum, QueueFull], [QueueFull, NoQuorum]] {
             assert!(ends.handle_failure(end(), first));
             assert!(!ends.handle_failure(end(), second));
             assert_eq!(ends.take().len(), 2);

@@ -17,10 +17,11 @@ use super::local::Local;
 use crate::engineio::ServerCause;
 use crate::limits::WarningLimit;
 use crate::metrics;
-use crate::raft::{DeliveryBatch, DeliveryEvent, ParcelBug, Raft, WantedPackets};
+use crate::raft::open::{DeliveryBatch, DeliveryEvent};
+use crate::raft::{ParcelBug, Raft, WantedPackets};
+use crate::state::open::Effect;
 use crate::state::{
-    Effect, Namespace, NodeId, Owner, Packet, SessionValue, SocketId, TargetHash, Ticket,
-    node_hash, room_hash,
+    Namespace, NodeId, Owner, SessionValue, SocketId, TargetHash, Ticket, node_hash, room_hash,
 };
 
 static WARNINGS: WarningLimit = WarningLimit::new();
@@ -28,13 +29,13 @@ static WARNINGS: WarningLimit = WarningLimit::new();
 type Hashes = HashSet<TargetHash, FixedState>;
 
 /// Each ticket, with its sender and the places of its wanted packets.
-type WantedByTicket = Vec<(Owner, Ticket, Vec<u32>)>;
+type WantedByTicket<'a> = Vec<(Owner, &'a Ticket, Vec<u32>)>;
 
 /// What this node has for one ticket.
 pub(super) enum Redeemed {
     /// The wanted packets, each with the number of packets that follow it in the ticket.
-    Packets(Vec<(u32, Box<Packet>)>),
-    Lost(Ticket),
+    Packets(Vec<(u32, Effect)>),
+    Lost,
 }
 
 /// The results for the tickets of some batches, in their order.
@@ -78,6 +79,8 @@ impl<'a> LookAhead<'a> {
             | Effect::Left { .. }
             | Effect::Disconnect { .. }
             | Effect::Packet(..)
+            | Effect::Notice { .. }
+            | Effect::Ticket(..)
             | Effect::SocketTaken { .. }
             | Effect::NodeUp { .. }
             | Effect::NodeDown { .. } => {}
@@ -112,8 +115,7 @@ fn effects(batch: &DeliveryBatch) -> impl Iterator<Item = &Effect> {
 }
 
 pub(super) fn has_ticket(batch: &DeliveryBatch) -> bool {
-    effects(batch)
-        .any(|effect| matches!(effect, Effect::Packet(packet, _) if Ticket::is_in(packet)))
+    effects(batch).any(|effect| matches!(effect, Effect::Ticket(..)))
 }
 
 /// The parts of a namespace that its tickets concern.
@@ -125,20 +127,21 @@ pub(super) struct Redeemer<'a> {
 }
 
 impl Redeemer<'_> {
-    /// Whether the delivery task may have something to do for a packet, a notice or a ticket, if it
-    /// has handled everything before.
-    pub(super) fn is_concerned_by(&self, packet: &Packet) -> bool {
-        if let Some(ticket) = Ticket::of_packet(packet) {
-            return !self.look_ahead().wanted(&ticket).is_empty();
+    /// Whether the delivery task may have something to do for an effect, if it has handled
+    /// everything before.
+    pub(super) fn is_concerned_by(&self, effect: &Effect) -> bool {
+        match effect {
+            Effect::Packet(packet, _) => {
+                packet.ack.is_some() || self.has_projector || self.local.may_match(&packet.target)
+            }
+            Effect::Ticket(ticket, _) => !self.look_ahead().wanted(ticket).is_empty(),
+            Effect::Notice { to, .. } => *to == self.raft.node_id(),
+            _ => true,
         }
-        if let Some(to) = packet.target.notice_receiver(&packet.payload) {
-            return to == self.raft.node_id();
-        }
-        packet.ack.is_some() || self.has_projector || self.local.may_match(&packet.target)
     }
 
     /// Fetches the packets that [`find_wanted`](Self::find_wanted) has found.
-    pub(super) async fn redeem_tickets(&self, tickets: WantedByTicket) -> RedeemedTickets {
+    pub(super) async fn redeem_tickets(&self, tickets: WantedByTicket<'_>) -> RedeemedTickets {
         let wanted = tickets.iter().filter(|(_, _, places)| !places.is_empty());
         let wanted = wanted.map(|(sender, ticket, places)| WantedPackets {
             sender: *sender,
@@ -160,23 +163,20 @@ impl Redeemer<'_> {
                 None => {
                     metrics::PARCEL_PACKETS_LOST.add(places.len() as u64);
                     redeemed.lost_hashes.extend(&ticket.hashes);
-                    Redeemed::Lost(ticket)
+                    Redeemed::Lost
                 }
             });
         }
         redeemed
     }
 
-    pub(super) fn find_wanted(&self, batches: &[DeliveryBatch]) -> WantedByTicket {
+    pub(super) fn find_wanted<'a>(&self, batches: &'a [DeliveryBatch]) -> WantedByTicket<'a> {
         let mut look_ahead = self.look_ahead();
         let mut tickets = Vec::new();
         for effect in batches.iter().flat_map(effects) {
             look_ahead.note(effect);
-            if let Effect::Packet(packet, sender) = effect
-                && let Some(ticket) = Ticket::of_packet(packet)
-            {
-                let places = look_ahead.wanted(&ticket);
-                tickets.push((*sender, ticket, places));
+            if let Effect::Ticket(ticket, sender) = effect {
+                tickets.push((*sender, &**ticket, look_ahead.wanted(ticket)));
             }
         }
         tickets

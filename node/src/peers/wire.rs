@@ -11,7 +11,7 @@ use crate::raft::network::wire::{
     WireError, notice_from_wire, notice_to_wire, target_from_wire, target_to_wire,
 };
 use crate::socketio::Payload;
-use crate::state::{AddressedNotice, Packet, SocketId};
+use crate::state::{AddressedNotice, SocketId, Target};
 
 pub(super) fn message_to_wire(message: Message) -> proto::Message {
     if let Message::Broadcast(Broadcast { namespace, applied, target, payload, .. }) = &message
@@ -66,16 +66,14 @@ pub(super) fn message_from_wire(message: proto::Message) -> Result<Option<Messag
         }),
         Kind::Notice(proto::Notice { notice, applied }) => {
             let notice = notice_from_wire(notice.ok_or(WireError::Missing("notice"))?)?;
-            let Packet { namespace, target, payload, ack, uncompressed } = notice.into_packet();
-            let volatile = false;
             Message::Broadcast(Broadcast {
-                namespace,
+                namespace: notice.namespace,
                 applied,
-                target,
-                payload,
-                volatile,
-                ack,
-                uncompressed,
+                target: Target::of_notice(notice.to),
+                payload: AddressedNotice::payload(notice.message),
+                volatile: false,
+                ack: None,
+                uncompressed: false,
             })
         }
         Kind::AckCount(proto::AckCount { request, sockets }) => {

@@ -26,6 +26,7 @@ pub mod config;
 mod lifecycle;
 mod membership;
 pub(crate) mod network;
+pub(crate) mod open;
 mod parcels;
 mod proposals;
 mod storage;
@@ -42,7 +43,8 @@ use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
 use tracing::{error, warn};
 
-use crate::state::{Change, FeatureLevel, Incarnation, Namespace, NodeId, State};
+use crate::state::open::Change;
+use crate::state::{FeatureLevel, Incarnation, Namespace, NodeId, State};
 use apply::apply_outputs::PacketFilter;
 use base::failure_cause::FailureCause;
 use lifecycle::service::RaftService;
@@ -54,10 +56,9 @@ use parcels::Parcels;
 pub use crate::state;
 pub use apply::apply_outputs::Peer;
 pub use apply::delivery_batch::{BatchGuard, UnhandledBatches};
-pub use apply::delivery_batch::{Delivery, DeliveryBatch, DeliveryEvent};
 pub use base::cluster_clock::Clock;
 pub use base::planted::{ParcelBug, PlantedBug};
-pub use base::receipt::{ChangeResult, ProposeError, Receipt, Waiter};
+pub use base::receipt::{ProposeError, Receipt, Waiter};
 pub use lifecycle::inspect::{inspect, last_entry};
 pub use lifecycle::recover::{RecoveredCluster, recover};
 pub use lifecycle::start::start_options::{Options, RaftStartError, Threads};
@@ -72,13 +73,17 @@ pub(crate) use proposals::Persistence;
 pub use proposals::ProposalQueue;
 pub use storage::MemoryDisk;
 
+// The closed types of the releases. The node uses those in `open`.
+pub use crate::released::deliveries::{Delivery, DeliveryBatch, DeliveryEvent};
+pub use crate::released::receipts::ChangeResult;
+
 // The names of version 0.1.0.
 #[doc(hidden)]
+pub use crate::released::deliveries::{DeliveryBatch as Handed, DeliveryEvent as News};
+#[doc(hidden)]
+pub use crate::released::receipts::ChangeResult as Answer;
+#[doc(hidden)]
 pub use apply::delivery_batch::{BatchGuard as BeingHandled, UnhandledBatches as Unhandled};
-#[doc(hidden)]
-pub use apply::delivery_batch::{DeliveryBatch as Handed, DeliveryEvent as News};
-#[doc(hidden)]
-pub use base::receipt::ChangeResult as Answer;
 #[doc(hidden)]
 pub use lifecycle::start::start_options::RaftStartError as StartError;
 #[doc(hidden)]
@@ -146,10 +151,10 @@ impl Raft {
     ///
     /// The queue is bounded: while it is full, no entry is applied. A second subscription replaces
     /// the first. The counter says how many batches the task has not finished.
-    pub fn subscribe(
+    pub(crate) fn deliveries(
         &self,
         namespace: Namespace,
-    ) -> (mpsc::Receiver<DeliveryBatch>, UnhandledBatches) {
+    ) -> (mpsc::Receiver<open::DeliveryBatch>, UnhandledBatches) {
         self.shared.outputs.subscribe(namespace)
     }
 
@@ -345,7 +350,7 @@ impl Raft {
     /// - No change is queued or in flight, and the effects of earlier changes are in the queues of
     ///   the namespaces. The caller must check that the delivery task has handled them.
     /// - The state does not keep the packet for clients that recover their connection.
-    pub fn may_skip_log(&self, change: &Change) -> bool {
+    pub(crate) fn can_skip_log(&self, change: &Change) -> bool {
         let is_kept = match change {
             Change::Packet(packet) => {
                 self.shared.view.read_state(|state| state.keeps_packets_of(&packet.namespace))

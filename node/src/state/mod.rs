@@ -17,6 +17,7 @@ mod change;
 mod lookup;
 mod nodes;
 mod once_keys;
+pub(crate) mod open;
 mod recovery;
 mod sessions;
 mod snapshot;
@@ -25,24 +26,21 @@ mod sockets;
 mod tests;
 mod workers;
 
-pub use apply::effect::{Effect, Effects, Recovered};
+pub use apply::Verdict;
+pub use apply::effect::Recovered;
 pub(crate) use apply::socket_changes::RoomAction;
-pub use apply::{Applied, Verdict};
 pub use change::feature_level::FeatureLevel;
 pub use change::id::{InvalidId, Pid, SessionId, SocketId};
-pub(crate) use change::log_change::{
-    LogChange, LogProposal, OVER_LIMIT, Once, OnceVerdict, SessionEdit, SessionMerge, WorkerStep,
-};
+pub(crate) use change::level_three::{Once, SessionEdit, SessionMerge, WorkerStep};
 pub use change::log_position::LogPosition;
 pub(crate) use change::notice::AddressedNotice;
-pub use change::outcome::Outcome;
 pub use change::session_value::SessionValue;
 pub(crate) use change::target::FIELD_HEADER_BYTES;
 pub use change::target::{FilterError, SessionFilter, Target};
 pub(crate) use change::ticket::{Keepers, TargetHash, Ticket, node_hash, room_hash};
 pub use change::{
-    Change, ClaimKey, Incarnation, NO_CLAIM, Namespace, NodeId, NodeUp, Owner, Packet, Proposal,
-    RecoveryTerms, Rooms, SocketClaim, SocketUp,
+    ClaimKey, Incarnation, NO_CLAIM, Namespace, NodeId, NodeUp, Owner, Packet, RecoveryTerms,
+    Rooms, SocketClaim, SocketUp,
 };
 pub use lookup::SocketView;
 pub use lookup::select::NodeIds;
@@ -56,6 +54,10 @@ pub use sessions::{SESSION_TTL_MS, SOCKETLESS_SESSION_TTL_MS, Session, next_revi
 pub use snapshot::DecodeError;
 pub use sockets::MAX_ROOMS;
 pub(crate) use workers::bucket_of;
+
+// The closed types of the releases. The node uses those in `open`.
+pub use crate::released::changes::{Change, Proposal};
+pub use crate::released::effects::{Applied, Effect, Effects, Outcome};
 
 // The names of version 0.1.0.
 #[doc(hidden)]
@@ -83,7 +85,7 @@ use workers::WorkerTable;
 /// clone. The writer pays for it: a row that changes while a clone exists is copied first, with
 /// the tree nodes above it. `Raft::view` also takes a lock, and waits while an entry is applied.
 ///
-/// Only [`apply`](Self::apply) and [`advance_to`](Self::advance_to) change the state. The result
+/// Only `apply_logged` and [`advance_to`](Self::advance_to) change the state. The result
 /// must be the same on every node, so the code iterates in the order of keys, never in the order
 /// of hashes.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -100,7 +102,7 @@ pub struct State {
     departures: Departures,
     once_keys: OnceKeys,
     workers: WorkerTable,
-    applied: [u64; LogChange::KIND_COUNT],
+    applied: [u64; open::Change::KINDS.len()],
 }
 
 /// The recovery windows of the namespaces that have recoverable sockets.

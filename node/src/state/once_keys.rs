@@ -2,7 +2,8 @@
 
 use imbl::{OrdMap, OrdSet};
 
-use super::change::log_change::{Once, OnceVerdict};
+use super::change::level_three::Once;
+use super::change::outcome::Outcome;
 
 pub(super) const KEPT_MS: u64 = 5 * 60 * 1000;
 
@@ -22,7 +23,7 @@ pub(super) struct OnceKeys {
 }
 
 impl OnceKeys {
-    pub(super) fn admit(&mut self, once: &Once, stamp_ms: u64) -> OnceVerdict {
+    pub(super) fn admit(&mut self, once: &Once, stamp_ms: u64) -> Outcome {
         for _ in 0..REMOVED_AT_ONCE {
             match self.by_expiry.get_min() {
                 Some(&(expires_ms, key)) if expires_ms <= stamp_ms => self.remove(&key),
@@ -31,14 +32,14 @@ impl OnceKeys {
         }
         match self.rows.get(&once.key) {
             Some(&(digest, expires_ms)) if expires_ms > stamp_ms => {
-                return OnceVerdict::Known(digest);
+                return Outcome::KnownKey { digest };
             }
             Some(_) => self.remove(&once.key),
-            None if self.rows.len() >= MAX_KEYS => return OnceVerdict::TooManyKeys,
+            None if self.rows.len() >= MAX_KEYS => return Outcome::TooManyKeys,
             None => {}
         }
         self.insert(once.key, once.digest, stamp_ms.saturating_add(KEPT_MS));
-        OnceVerdict::First
+        Outcome::Applied
     }
 
     pub(super) fn insert(&mut self, key: Key, digest: u64, expires_ms: u64) {
@@ -70,11 +71,11 @@ mod tests {
     fn full_table_refuses_new_keys_until_old_ones_expire() {
         let mut keys = OnceKeys::default();
         (0..MAX_KEYS).for_each(|number| keys.insert(once(number, 1).key, 1, KEPT_MS));
-        assert_eq!(keys.admit(&once(MAX_KEYS, 2), KEPT_MS - 1), OnceVerdict::TooManyKeys);
-        assert_eq!(keys.admit(&once(0, 2), KEPT_MS - 1), OnceVerdict::Known(1));
-        assert_eq!(keys.admit(&once(MAX_KEYS, 2), KEPT_MS), OnceVerdict::First);
-        assert_eq!(keys.admit(&once(1000, 2), KEPT_MS), OnceVerdict::First, "not yet removed");
-        assert_eq!(keys.admit(&once(1000, 3), KEPT_MS), OnceVerdict::Known(2));
+        assert_eq!(keys.admit(&once(MAX_KEYS, 2), KEPT_MS - 1), Outcome::TooManyKeys);
+        assert_eq!(keys.admit(&once(0, 2), KEPT_MS - 1), Outcome::KnownKey { digest: 1 });
+        assert_eq!(keys.admit(&once(MAX_KEYS, 2), KEPT_MS), Outcome::Applied);
+        assert_eq!(keys.admit(&once(1000, 2), KEPT_MS), Outcome::Applied, "not yet removed");
+        assert_eq!(keys.admit(&once(1000, 3), KEPT_MS), Outcome::KnownKey { digest: 2 });
         assert_eq!(keys.rows.len(), keys.by_expiry.len());
     }
 }

@@ -7,7 +7,7 @@
 use imbl::{OrdMap, Vector};
 
 use super::change::Owner;
-use super::change::log_change::WorkerStep;
+use super::change::level_three::WorkerStep;
 use super::change::outcome::Outcome;
 use super::nodes::NodeTable;
 
@@ -57,7 +57,7 @@ impl WorkerTable {
         match (step, at) {
             (WorkerStep::Up { name, application }, None) => {
                 if let Some(other) = self.rows.iter().find(|row| *row.application != *application) {
-                    return Outcome::Conflict { revision: 0, value: (*other.application).into() };
+                    return Outcome::OtherApplication((*other.application).into());
                 }
                 let application = (*application).into();
                 self.rows.push_back(WorkerRow {

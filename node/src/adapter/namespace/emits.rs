@@ -50,7 +50,8 @@ use crate::adapter::packets::encoded::Encoded;
 use crate::peers::{Broadcast, Message};
 use crate::raft::Receipt;
 use crate::socketio::Payload;
-use crate::state::{Change, NodeId, Packet, Target};
+use crate::state::open::Change;
+use crate::state::{NodeId, Packet, Target};
 
 impl Adapter {
     /// Sends an event to all sockets that match `target`.
@@ -215,7 +216,7 @@ impl Adapter {
         let Ok(delivery_lock) = self.delivery_lock.try_lock() else { return false };
         // If this adapter is retired, `unhandled` no longer counts the batches of the namespace.
         let is_in_use = !self.is_retired.load(Ordering::Acquire);
-        if !is_in_use || !raft.may_skip_log(change) || !self.unhandled.is_none() {
+        if !is_in_use || !raft.can_skip_log(change) || !self.unhandled.is_none() {
             return false;
         }
         let me = self.node_id();
@@ -281,8 +282,8 @@ impl Adapter {
     /// Proposes a change, and drops `pending` once the change is done or has failed.
     fn propose_until_done(&self, change: Change, pending: impl Send + 'static) -> Receipt {
         let (waiter, receipt) = Receipt::pending();
-        let waiter = waiter.before_answer(move |_answer| drop(pending));
-        self.cluster.raft.proposals().propose_with(change, waiter);
+        let waiter = waiter.before_result(move |_answer| drop(pending));
+        self.cluster.raft.proposals().enqueue_with(change, waiter);
         receipt
     }
 

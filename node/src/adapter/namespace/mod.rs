@@ -34,7 +34,8 @@ use crate::peers::Broadcast;
 use crate::raft::{Receipt, UnhandledBatches};
 use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
-use crate::state::{Change, Namespace, NodeId, SocketId, State, Target};
+use crate::state::open::Change;
+use crate::state::{Namespace, NodeId, SocketId, State, Target};
 
 /// A broadcast that waits for the delivery task, with its sender and its share of the budget.
 pub(super) type InboundBroadcast = (NodeId, Broadcast, Reservation);
@@ -218,7 +219,7 @@ impl Adapter {
     }
 
     pub(super) fn propose(&self, change: Change) -> Receipt {
-        self.cluster.raft.proposals().propose(change)
+        self.cluster.raft.proposals().enqueue(change)
     }
 
     /// Whether any socket has listeners for outgoing events.

@@ -57,20 +57,16 @@ use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::recovery::Recovery;
 use crate::adapter::recovery::claim::pid_text;
 use crate::engineio::Revision;
+use crate::errors::ErrorKind;
 use crate::limits::WarningLimit;
 use crate::metrics;
-use crate::raft::{ProposeError, Receipt, Waiter};
+use crate::raft::{Receipt, Waiter};
 use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
+use crate::state::open::{Change, Outcome};
 use crate::state::{
-    Change, NO_CLAIM, Outcome, RoomAction, Rooms, SessionId, SessionValue, SocketId, SocketUp,
-    State, Target,
+    NO_CLAIM, RoomAction, Rooms, SessionId, SessionValue, SocketId, SocketUp, State, Target,
 };
-
-/// The error for an attempt to connect a socket that has ended. The proposal queue answers a
-/// withdrawn `SocketUp` in the same way. The caller sees the real cause in the phase, so no client
-/// gets this error.
-const SOCKET_ENDED: ProposeError = ProposeError::NoQuorum;
 
 /// The session of a new socket.
 #[derive(Clone, Copy, Debug)]
@@ -160,7 +156,7 @@ impl Adapter {
         let key = (socket.recipient.id, socket.recipient.claim);
         let is_proposed = connecting.contains_key(&key);
         let early_connect = match connect_step(socket.recipient.phase(), is_proposed, accept) {
-            ConnectStep::Ended => return Receipt::refused(SOCKET_ENDED),
+            ConnectStep::Ended => return Receipt::resolved(Err(ErrorKind::Gone)),
             ConnectStep::Committed => return Receipt::done(),
             ConnectStep::Propose => None,
             ConnectStep::ProposeAndAccept => Some(self.connect_packet(&socket)),
@@ -168,7 +164,7 @@ impl Adapter {
         let recipient = socket.recipient.clone();
         connecting.insert(key, socket);
         let Some(connect) = early_connect else { return self.propose(change) };
-        match self.cluster.raft.proposals().try_propose_deferrable(change) {
+        match self.cluster.raft.proposals().try_enqueue_deferrable(change) {
             Ok(receipt) => {
                 self.local.insert(recipient, &[], None, |recipient| {
                     // The phase first, as in `complete_connect`.
@@ -177,7 +173,7 @@ impl Adapter {
                 });
                 receipt
             }
-            Err(error) => Receipt::refused(error),
+            Err(error) => Receipt::resolved(Err(error)),
         }
     }
 
@@ -219,7 +215,7 @@ impl Adapter {
             // nothing.
             let (waiter, _receipt) = Receipt::pending();
             let up = self.socket_up(connecting, session, None, Rooms::new(), None);
-            self.cluster.raft.proposals().propose_while_fenced(up, waiter);
+            self.cluster.raft.proposals().enqueue_while_fenced(up, waiter);
         }
     }
 
@@ -304,13 +300,6 @@ pub(crate) const MAX_ROOM_NAME_BYTES: usize = 4096;
 
 static WARNINGS: WarningLimit = WarningLimit::new();
 
-/// The outcome of a join that `Adapter::admits_room_names` has refused.
-fn refused_join() -> Receipt {
-    let (waiter, receipt) = Receipt::pending();
-    waiter.answer(Ok(Outcome::TooManyRooms));
-    receipt
-}
-
 impl Adapter {
     /// Whether sockets may join rooms with these names. Reports a refusal.
     pub(crate) fn admits_room_names(&self, rooms: &[ByteString]) -> bool {
@@ -334,7 +323,7 @@ impl Adapter {
     /// Proposes a join. The receipt resolves once this node has applied it.
     pub fn join(self: &Arc<Self>, socket: SocketId, rooms: Rooms) -> Receipt {
         if !self.admits_room_names(&rooms) {
-            return refused_join();
+            return Receipt::resolved(Ok(Outcome::RoomNameTooLong));
         }
         self.propose_rooms(socket, rooms, RoomAction::Join)
     }
@@ -353,7 +342,7 @@ impl Adapter {
         let claim = self.local.begin_room_call(&socket, &rooms, action);
         let (waiter, receipt) = Receipt::pending();
         let (adapter, called_rooms) = (self.clone(), rooms.clone());
-        let waiter = waiter.before_answer(move |_answer| {
+        let waiter = waiter.before_result(move |_answer| {
             if let Some(claim) = claim {
                 adapter.local.end_room_call(&socket, claim, &called_rooms);
             }
@@ -362,13 +351,13 @@ impl Adapter {
             RoomAction::Join => Change::Join { socket, rooms },
             RoomAction::Leave => Change::Leave { socket, rooms },
         };
-        self.cluster.raft.proposals().propose_with(change, waiter);
+        self.cluster.raft.proposals().enqueue_with(change, waiter);
         receipt
     }
 
     pub fn join_matching(self: &Arc<Self>, target: Target, rooms: Rooms) -> Receipt {
         if !self.admits_room_names(&rooms) {
-            return refused_join();
+            return Receipt::resolved(Ok(Outcome::RoomNameTooLong));
         }
         self.propose_join_matching(Change::JoinMatching {
             namespace: self.name.clone(),
@@ -454,7 +443,7 @@ impl Adapter {
             target: target.into(),
             close,
         };
-        self.cluster.raft.proposals().propose_with(change, waiter);
+        self.cluster.raft.proposals().enqueue_with(change, waiter);
         receipt
     }
 
@@ -471,7 +460,7 @@ impl Adapter {
         // The answer may take seconds. Sockets that connect or join meanwhile stay connected.
         let matching = self.local.matching(target, Plane::Direct);
         let uncommitted = self.uncommitted_sockets(target);
-        let waiter = waiter.before_answer(move |answer| {
+        let waiter = waiter.before_result(move |answer| {
             // After a timeout the change may still be committed, but only once there is a quorum.
             if answer.is_err() {
                 for id in matching {

@@ -21,6 +21,7 @@ use crate::adapter::acks::MAX_PENDING_ACKS;
 use crate::adapter::local::connecting::Connecting;
 use crate::adapter::packets::outbox::Outbox;
 use crate::adapter::{EmitFlags, OutboxLimits};
+use crate::errors::ErrorKind;
 use crate::net::Dialer;
 use crate::peers::{Peers, PeersConfig};
 use crate::raft::config::{ClusterConfig, Durability, RaftConfig};
@@ -266,7 +267,7 @@ async fn disconnect_that_times_out_still_disconnects_the_sockets_of_this_node() 
 #[tokio::test]
 async fn end_that_is_refused_while_the_node_is_ready_is_proposed_again() {
     let node = Node::start(1).await;
-    for error in [ProposeError::NoQuorum, ProposeError::Overloaded] {
+    for error in [ErrorKind::NoQuorum, ErrorKind::QueueFull] {
         let socket = node.connect().await.id;
         node.adapter.cluster.handle_failed_end(Change::SocketGone { socket, claim: 0 }, error);
         until("the socket to be gone", || node.adapter.view().socket(socket).is_none()).await;

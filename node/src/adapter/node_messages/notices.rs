@@ -9,7 +9,8 @@ use crate::adapter::cluster::Cluster;
 use crate::peers::{Broadcast, Message};
 use crate::raft::Receipt;
 use crate::socketio::Payload;
-use crate::state::{AddressedNotice, Change, LogChange, Namespace, NodeId, Packet, Target};
+use crate::state::open::Change;
+use crate::state::{AddressedNotice, Namespace, NodeId, Packet, Target};
 
 /// No namespace has a comma in its name. So a notice with this name waits for no delivery task.
 const NO_NAMESPACE: &str = ",";
@@ -45,31 +46,21 @@ impl Cluster {
         payload: Payload,
     ) -> Receipt {
         let change = match AddressedNotice::message_of(&payload).cloned() {
-            Some(message) => {
-                LogChange::Notice(Box::new(AddressedNotice { to, namespace, message }))
-            }
+            Some(message) => Change::Notice(Box::new(AddressedNotice { to, namespace, message })),
             None => {
                 let target = Target::of_notice(to);
                 let packet = Packet { namespace, target, payload, ack: None, uncompressed: false };
-                Change::Packet(Box::new(packet)).into()
+                Change::Packet(Box::new(packet))
             }
         };
-        self.raft.proposals().propose_logged(change)
+        self.raft.proposals().enqueue(change)
     }
 
-    /// Returns false if the packet is not a notice.
-    pub(in crate::adapter) fn handle_notice(
-        &self,
-        from: NodeId,
-        target: &Target,
-        payload: &Payload,
-    ) -> bool {
-        let Some(to) = target.notice_receiver(payload) else { return false };
+    pub(in crate::adapter) fn handle_notice(&self, from: NodeId, to: NodeId, payload: &Payload) {
         if to == self.raft.node_id()
             && let Some(handler) = self.notice_handler.get()
         {
             handler(from, payload);
         }
-        true
     }
 }

@@ -37,13 +37,16 @@ use crate::adapter::namespace::fan_out::OutgoingEvents;
 use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::packets::projection::Projection;
 use crate::engineio::ServerCause;
+use crate::errors::ErrorKind;
 use crate::metrics;
-use crate::raft::{ChangeResult, ProposeError, Receipt};
+use crate::raft::Receipt;
+use crate::raft::open::ChangeResult;
 use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
+use crate::state::open::{Change, Outcome};
 use crate::state::{
-    Backlog, Change, ClaimKey, KeptPacket, LogPosition, NodeId, Outcome, Recovered, SocketClaim,
-    SocketId, State, Target,
+    Backlog, ClaimKey, KeptPacket, LogPosition, NodeId, Recovered, SocketClaim, SocketId, State,
+    Target,
 };
 
 impl Adapter {
@@ -319,13 +322,13 @@ impl Adapter {
         let (waiter, _receipt) = Receipt::pending();
         let (adapter, orphaned) = (self.clone(), recipient.clone());
         let waiter =
-            waiter.before_answer(move |answer| adapter.handle_reclaim_answer(&orphaned, answer));
+            waiter.before_result(move |answer| adapter.handle_reclaim_answer(&orphaned, answer));
         // The lock is held. So either the phase shows that the connection has ended, or its end is
         // proposed after the claim.
         let _connecting = self.connecting();
         if recipient.phase() == Phase::Connected {
             let change = Change::SocketClaim(Box::new(claim));
-            self.cluster.raft.proposals().propose_while_fenced(change, waiter);
+            self.cluster.raft.proposals().enqueue_while_fenced(change, waiter);
         }
     }
 
@@ -334,10 +337,10 @@ impl Adapter {
     fn handle_reclaim_answer(self: &Arc<Self>, recipient: &Recipient, answer: &ChangeResult) {
         match answer {
             Ok(Outcome::UnknownSocket | Outcome::Lost) => self.close_lost(recipient),
-            Err(ProposeError::NoQuorum | ProposeError::Overloaded) => self.schedule_reclaim_retry(),
             // After a timeout, the claim may still be committed, or this incarnation has ended
             // too.
-            Ok(_) | Err(ProposeError::Timeout | ProposeError::Draining) => {}
+            Ok(_) | Err(ErrorKind::Timeout | ErrorKind::Draining) => {}
+            Err(_) => self.schedule_reclaim_retry(),
         }
     }
 

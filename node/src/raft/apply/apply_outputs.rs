@@ -17,19 +17,17 @@ use super::own_registration::RegistrationCell;
 use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::planted::Planted;
 use crate::raft::base::receipt::Receipt;
-use crate::state::{
-    Change, Effect, Incarnation, LogChange, LogPosition, Namespace, NodeId, NodeStatus, Owner,
-    Packet, State,
-};
+use crate::state::open::{Change, Effect};
+use crate::state::{Incarnation, LogPosition, Namespace, NodeId, NodeStatus, Owner, State};
 
 /// How many batches may wait for the delivery task of a namespace. If there are more, the apply
 /// task waits. A delivery task never waits for a client, so only a slow listener or projector of
 /// the application can make this take long.
 const QUEUED_BATCHES: usize = 256;
 
-/// Whether the delivery task of a namespace may have something to do for a packet or a ticket, if
-/// it has handled everything before.
-pub(crate) type PacketFilter = Arc<dyn Fn(&Packet) -> bool + Send + Sync>;
+/// Whether the delivery task of a namespace may have something to do for an effect, if it has
+/// handled everything before.
+pub(crate) type PacketFilter = Arc<dyn Fn(&Effect) -> bool + Send + Sync>;
 
 /// The queue to the delivery task of a namespace.
 #[derive(Clone)]
@@ -54,8 +52,11 @@ impl NamespaceQueue {
             return false;
         };
         batch.iter().all(|delivery| match &delivery.news {
-            DeliveryEvent::Applied(_, Effect::Packet(packet, _)) => !filter(packet),
             DeliveryEvent::Applied(_, Effect::SocketGone { .. }) => true,
+            DeliveryEvent::Applied(
+                _,
+                effect @ (Effect::Packet(..) | Effect::Notice { .. } | Effect::Ticket(..)),
+            ) => !filter(effect),
             _ => false,
         })
     }
@@ -227,9 +228,9 @@ impl ApplyOutputs {
     }
 
     /// Only for `PlantedBug::DeliveryBeforeCommit`.
-    pub(crate) fn deliver_before_commit(&self, origin: Owner, changes: &[LogChange]) {
+    pub(crate) fn deliver_before_commit(&self, origin: Owner, changes: &[Change]) {
         for change in changes {
-            let LogChange::Released(Change::Packet(packet)) = change else { continue };
+            let Change::Packet(packet) = change else { continue };
             let Some(queue) = self.queue(&packet.namespace) else { continue };
             let effect = Effect::Packet(packet.clone(), origin);
             // A full queue drops the packet, which is acceptable for a planted bug.
@@ -259,7 +260,7 @@ impl ApplyOutputs {
         }
         for receipt in asked {
             // Without an answer, the task has ended meanwhile.
-            let _ = receipt.await;
+            let _ = receipt.result().await;
         }
     }
 

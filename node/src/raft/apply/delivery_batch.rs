@@ -4,24 +4,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::raft::base::receipt::Waiter;
-use crate::state::{Effect, LogPosition, Outcome};
+use crate::state::LogPosition;
+use crate::state::open::{Effect, Outcome};
 
 /// One batch for the delivery task of a namespace.
 #[derive(Debug)]
-pub struct DeliveryBatch {
-    pub batch: Vec<Delivery>,
+pub(crate) struct DeliveryBatch {
+    pub(crate) batch: Vec<Delivery>,
     /// Keep this until the task has acted on the whole batch.
-    pub handled: BatchGuard,
+    pub(crate) handled: BatchGuard,
 }
 
 /// One message to the delivery task of a namespace. Messages arrive in the order of the log.
 #[derive(Debug)]
-pub struct Delivery {
+pub(crate) struct Delivery {
     /// The event that the task must act on.
-    pub news: DeliveryEvent,
+    pub(crate) news: DeliveryEvent,
     /// The task answers this after it has acted on `news`. Changes of other nodes have no waiter
     /// here.
-    pub waiter: Option<(Waiter, Outcome)>,
+    pub(crate) waiter: Option<(Waiter, Outcome)>,
 }
 
 impl Delivery {
@@ -37,7 +38,7 @@ impl Delivery {
 }
 
 #[derive(Debug)]
-pub enum DeliveryEvent {
+pub(crate) enum DeliveryEvent {
     /// A change was applied, at its position in the log.
     Applied(LogPosition, Effect),
     /// This process has a new incarnation from here on. For the cluster, none of its open sockets

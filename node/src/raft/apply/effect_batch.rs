@@ -8,7 +8,8 @@ use super::own_registration::OwnRegistration;
 use super::view::SharedState;
 use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::receipt::Waiter;
-use crate::state::{Applied, Effect, Incarnation, LogPosition, Namespace, Outcome, Owner, State};
+use crate::state::open::{Applied, Effect, Outcome};
+use crate::state::{Incarnation, LogPosition, Namespace, Owner, State};
 
 /// The effects of entries that are applied together.
 #[derive(Debug, Default)]
@@ -94,11 +95,12 @@ impl EffectBatch {
         view: &SharedState,
         effect: &Effect,
     ) -> Option<Namespace> {
+        let if_live = |namespace: &Namespace| self.registration.live.map(|_| namespace.clone());
         let (namespace, owner) = match effect {
             _ if outputs.planted.hides(effect, outputs.me) => return None,
-            Effect::Packet(packet, _) => {
-                return self.registration.live.map(|_| packet.namespace.clone());
-            }
+            Effect::Packet(packet, _) => return if_live(&packet.namespace),
+            Effect::Ticket(ticket, _) => return if_live(&ticket.namespace),
+            Effect::Notice { namespace, .. } => return if_live(namespace),
             Effect::NodeUp { owner } => {
                 self.node_up(outputs, view, *owner);
                 return None;
@@ -171,12 +173,12 @@ impl EffectBatch {
                 }
             }
             for (waiter, outcome) in batch.into_iter().filter_map(|delivery| delivery.waiter) {
-                waiter.answer(Ok(outcome));
+                waiter.resolve(Ok(outcome));
             }
         }
         outputs.publish_handed_over(view.index());
         for (waiter, outcome) in self.answers {
-            waiter.answer(Ok(outcome));
+            waiter.resolve(Ok(outcome));
         }
         if self.registration_changed {
             outputs.registration.finish_batch(self.began_live, self.registration);
@@ -197,12 +199,13 @@ mod tests {
             let mut batch = EffectBatch::default();
             let namespaces = ["/a", "/b"]
                 .map(|name| batch.push(&name.into(), Delivery::of(DeliveryEvent::Registered)));
-            let (waiter, mut receipt) = Receipt::pending();
+            let (waiter, receipt) = Receipt::pending();
+            let mut receipt = receipt.result();
             batch.answer_after(&namespaces, waiter, Outcome::Applied);
             for at in order {
                 assert_eq!((&mut receipt).now_or_never(), None);
                 let (waiter, outcome) = batch.namespaces[at].1[0].waiter.take().unwrap();
-                waiter.answer(Ok(outcome));
+                waiter.resolve(Ok(outcome));
             }
             assert_eq!(receipt.now_or_never(), Some(Ok(Outcome::Applied)));
         }

@@ -61,7 +61,7 @@ impl InFlightWaiters {
         drop(proposal);
         if !late.is_empty() {
             let error = FailureCause::NotAppliedInTime.report_proposal(late.len());
-            late.into_iter().for_each(|waiter| waiter.answer(Err(error)));
+            late.into_iter().for_each(|waiter| waiter.resolve(Err(error)));
         }
     }
 
@@ -74,7 +74,7 @@ impl InFlightWaiters {
         }
         let error = cause.report_proposal(unapplied);
         for waiter in waiters.into_iter().flatten() {
-            waiter.answer(Err(error));
+            waiter.resolve(Err(error));
         }
     }
 
@@ -86,8 +86,9 @@ impl InFlightWaiters {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::base::receipt::{ProposeError, Receipt};
-    use crate::state::Outcome;
+    use crate::errors::ErrorKind;
+    use crate::raft::base::receipt::Receipt;
+    use crate::state::open::Outcome;
 
     /// Stores two waiters of incarnation 7.
     fn send_two(in_flight: &InFlightWaiters, first_seq: u64) -> [Receipt; 2] {
@@ -113,7 +114,7 @@ mod tests {
         let in_flight = InFlightWaiters::default();
         let [left, _] = send_two(&in_flight, 1);
         let _next = send_two(&in_flight, 3);
-        assert_eq!(left.await, Err(ProposeError::Timeout));
+        assert_eq!(left.result().await, Err(ErrorKind::Timeout));
     }
 
     #[tokio::test]
@@ -122,9 +123,9 @@ mod tests {
         let [applied, failed] = send_two(&in_flight, 1);
         let taken = in_flight.take(7, 1).unwrap();
         in_flight.fail_all(FailureCause::NoLeader);
-        taken.answer(Ok(Outcome::Applied));
-        assert_eq!(applied.await, Ok(Outcome::Applied));
-        assert_eq!(failed.await, Err(ProposeError::NoQuorum));
+        taken.resolve(Ok(Outcome::Applied));
+        assert_eq!(applied.result().await, Ok(Outcome::Applied));
+        assert_eq!(failed.result().await, Err(ErrorKind::NoQuorum));
         let _again = send_two(&in_flight, 2);
         assert!(in_flight.take(7, 2).is_some());
     }

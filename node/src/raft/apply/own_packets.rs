@@ -6,14 +6,14 @@
 use std::mem;
 use std::sync::{Mutex, MutexGuard};
 
-use crate::state::{Applied, Effect, Effects, Outcome, Owner, Packet};
+use crate::state::Owner;
+use crate::state::open::{Applied, Change, Effect, Effects, Outcome};
 
 /// The packets of one ticket.
 #[derive(Debug)]
 pub(crate) struct PackedRun {
     pub(crate) first_seq: u64,
-    #[expect(clippy::vec_box, reason = "changes and effects have their packets in boxes")]
-    pub(crate) packets: Vec<Box<Packet>>,
+    pub(crate) packets: Vec<Change>,
 }
 
 #[derive(Debug, Default)]
@@ -40,11 +40,10 @@ impl OwnPackets {
             };
             changes.extend((run.first_seq..).zip(run.packets).map(|(seq, packet)| {
                 let mut effects = Effects::new();
-                // A ticket that the state has skipped has no effect.
-                if !change.effects.is_empty() {
-                    effects.push(Effect::Packet(packet, proposer));
+                if change.outcome != Outcome::Skipped {
+                    effects.extend(Effect::of_message(packet, proposer));
                 }
-                Applied { seq, outcome: Outcome::Applied, effects }
+                Applied { seq, outcome: change.outcome.clone(), effects }
             }));
         }
     }
@@ -57,16 +56,18 @@ impl OwnPackets {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::Ticket;
+    use crate::state::AddressedNotice;
 
     const ME: Owner = Owner { node: 1, incarnation: 1 };
 
     #[test]
     fn each_packet_gets_its_number_and_the_fate_of_its_ticket() {
-        let packet = || Box::new(Ticket::for_rooms(&[&["a"]]).into_packet());
+        let notice = AddressedNotice { to: 2, namespace: "/".into(), message: "n".into() };
+        let packet = || Change::Notice(Box::new(notice.clone()));
         let applied = |seq, has_effect: bool| {
-            let effects = has_effect.then(|| Effect::Packet(packet(), ME)).into_iter().collect();
-            Applied { seq, outcome: Outcome::Applied, effects }
+            let effects = Effect::of_message(packet(), ME).filter(|_| has_effect);
+            let outcome = if has_effect { Outcome::Applied } else { Outcome::Skipped };
+            Applied { seq, outcome, effects: effects.into_iter().collect() }
         };
         let own = OwnPackets::default();
         own.set(

@@ -19,8 +19,8 @@ use crate::raft::base::types::{
 use crate::raft::network::wire::decode_proposal;
 use crate::raft::storage::log::SyncWaiter;
 use crate::raft::storage::snapshot_files::{Snapshots, decode_state};
-use crate::state;
-use crate::state::{Change, LogChange, LogPosition, Owner, State, Verdict};
+use crate::state::open::{Applied, Change};
+use crate::state::{LogPosition, Owner, State, Verdict};
 
 /// How many entries are applied, at most, before their effects are handed over. Each batch
 /// reserves memory for this many entries.
@@ -40,7 +40,7 @@ pub(crate) struct StateMachine {
     /// need not be written again.
     stored_snapshot: Option<LogId>,
     /// The changes of the current entry. The field keeps the allocated memory for the next one.
-    changes: Vec<state::Applied>,
+    changes: Vec<Applied>,
     sync_waiter: Option<SyncWaiter>,
     snapshot_size: SnapshotSize,
 }
@@ -112,14 +112,10 @@ impl StateMachine {
         self.outputs.planted.renumber(&mut proposal, last_seq);
         let first_seq = proposal.first_seq;
         let proposer = Owner { node: proposal.node, incarnation: proposal.incarnation };
-        if proposal
-            .changes
-            .iter()
-            .any(|change| matches!(change, LogChange::Released(Change::NodeDraining)))
-        {
+        if proposal.changes.iter().any(|change| matches!(change, Change::NodeDraining)) {
             batch.note_changed_peers();
         }
-        let is_wide = proposal.changes.iter().any(LogChange::is_wide);
+        let is_wide = proposal.changes.iter().any(Change::is_wide);
         let apply = |state: &mut State| state.apply_logged(index, proposal, &mut self.changes);
         let verdict = if is_wide { self.view.change_copy(apply) } else { self.view.change(apply) };
         match verdict {

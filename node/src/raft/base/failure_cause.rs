@@ -4,11 +4,12 @@ use std::sync::Once;
 
 use tracing::{debug, error, warn};
 
-use super::receipt::ProposeError;
+use crate::errors::ErrorKind;
 use crate::metrics;
-use crate::state::{FeatureLevel, LogChange};
+use crate::state::FeatureLevel;
+use crate::state::open::Change;
 
-/// The exact cause behind a [`ProposeError`].
+/// The exact cause behind an [`ErrorKind`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FailureCause {
     /// This node has not had a lease yet.
@@ -21,7 +22,7 @@ pub(crate) enum FailureCause {
     ExpiredInQueue,
     /// No leader accepted the proposal within `raft.propose_timeout`.
     NoLeader,
-    /// The caller took the change back.
+    /// The caller took a `SocketUp` back, because its socket has ended.
     Withdrawn,
     /// A bug in the caller: nodes of older versions would stop at this change.
     LevelTooLow { needed: FeatureLevel, level: FeatureLevel },
@@ -46,7 +47,7 @@ static TOO_LARGE_LOGGED: Once = Once::new();
 
 impl FailureCause {
     /// Logs and counts a change that was never sent. Returns the error for its caller.
-    pub(crate) fn report_change(self, change: &LogChange) -> ProposeError {
+    pub(crate) fn report_change(self, change: &Change) -> ErrorKind {
         let kind = change.kind_name();
         debug!(kind, cause = ?self, "refused a change");
         match self {
@@ -62,33 +63,34 @@ impl FailureCause {
     }
 
     /// Logs and counts the changes of a failed proposal. Returns the error for their callers.
-    pub(crate) fn report_proposal(self, changes: usize) -> ProposeError {
+    pub(crate) fn report_proposal(self, changes: usize) -> ErrorKind {
         warn!(changes, error = self.error().as_str(), cause = ?self, "a proposal has failed");
         self.count(changes)
     }
 
-    fn count(self, changes: usize) -> ProposeError {
+    fn count(self, changes: usize) -> ErrorKind {
         if self.counts_as_refused() {
             metrics::PROPOSALS_REFUSED.add(changes as u64);
         }
         self.error()
     }
 
-    fn error(self) -> ProposeError {
+    fn error(self) -> ErrorKind {
         match self {
             Self::Starting
             | Self::Fenced
             | Self::DeclaredDead
             | Self::ExpiredInQueue
             | Self::NoLeader
-            | Self::Withdrawn
-            | Self::LevelTooLow { .. } => ProposeError::NoQuorum,
-            Self::Draining => ProposeError::Draining,
-            Self::QueueFull | Self::TooLarge { .. } => ProposeError::Overloaded,
+            | Self::LevelTooLow { .. } => ErrorKind::NoQuorum,
+            Self::Withdrawn => ErrorKind::Gone,
+            Self::Draining => ErrorKind::Draining,
+            Self::QueueFull => ErrorKind::QueueFull,
+            Self::TooLarge { .. } => ErrorKind::ChangeTooLarge,
             Self::NotAppliedInTime
             | Self::RegistersAgain
             | Self::SkippedBySnapshot
-            | Self::ConsensusStopped => ProposeError::Timeout,
+            | Self::ConsensusStopped => ErrorKind::Timeout,
         }
     }
 

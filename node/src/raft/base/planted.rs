@@ -1,7 +1,8 @@
 //! Bugs that a simulation can plant in its nodes, to show that its checks find them. Without the
 //! feature `planted-bugs`, no node can have one.
 
-use crate::state::{Effect, Effects, LogProposal, NodeId};
+use crate::state::NodeId;
+use crate::state::open::{Effect, Effects, Proposal};
 
 /// A rule that a node breaks on purpose. Only a simulated node can have such a bug
 /// (`MemoryDisk::with_planted_bug`): no setting enables one.
@@ -61,7 +62,7 @@ impl Planted {
     /// returns the last sequence number of a node that was applied.
     pub(in crate::raft) fn renumber(
         self,
-        proposal: &mut LogProposal,
+        proposal: &mut Proposal,
         last_seq: impl FnOnce(NodeId) -> Option<u64>,
     ) {
         if self.has(PlantedBug::NoDedup)

@@ -8,9 +8,8 @@
 //! earlier changes. If a change has effects in several namespaces, its receipt waits for all these
 //! namespaces.
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker, ready};
 use std::{fmt, mem};
@@ -18,7 +17,8 @@ use std::{fmt, mem};
 use tokio::task::coop;
 use tracing::error;
 
-use crate::state::Outcome;
+use crate::errors::ErrorKind;
+use crate::state::open::Outcome;
 
 /// Why a change was not applied, or may not have been. The log has the exact cause: for a
 /// proposal in flight as a warning, and otherwise at level `debug`.
@@ -63,6 +63,16 @@ impl ProposeError {
             Self::Overloaded => "Overloaded",
         }
     }
+
+    /// The variant that tells a caller the right thing to do. Each limit is `Overloaded`.
+    pub(crate) fn of_kind(kind: ErrorKind) -> Self {
+        match kind {
+            ErrorKind::NoQuorum | ErrorKind::Gone => Self::NoQuorum,
+            ErrorKind::Timeout | ErrorKind::Panicked => Self::Timeout,
+            ErrorKind::Draining => Self::Draining,
+            _ => Self::Overloaded,
+        }
+    }
 }
 
 /// The pending answer to a proposed change. Dropping it does not withdraw the change.
@@ -78,8 +88,8 @@ enum ReceiptState {
 }
 
 impl Receipt {
-    pub fn refused(error: ProposeError) -> Self {
-        Self(ReceiptState::Answered(Err(error)))
+    pub(crate) fn resolved(result: ChangeResult) -> Self {
+        Self(ReceiptState::Answered(result))
     }
 
     /// For an operation that needed no consensus.
@@ -123,7 +133,7 @@ impl Receipt {
 
     /// Calls `callback` with the answer, instead of awaiting it: at once if the answer is there,
     /// otherwise on the task that gives the answer. The callback must not block that task.
-    pub fn on_answer(self, callback: impl FnOnce(ChangeResult) + Send + 'static) {
+    pub(crate) fn on_result(self, callback: impl FnOnce(ChangeResult) + Send + 'static) {
         let answer = match self.0 {
             ReceiptState::Answered(answer) => answer,
             ReceiptState::DoneYielding => Ok(Outcome::Applied),
@@ -199,16 +209,19 @@ impl Drop for AnswerSender {
     /// While a caller holds the receipt, its waiter is dropped unanswered only if the node stops.
     fn drop(&mut self) {
         if let Some(slot) = self.0.take() {
-            slot.answer(Err(ProposeError::Timeout));
+            slot.answer(Err(ErrorKind::Timeout));
         }
     }
 }
 
-impl Future for Receipt {
-    type Output = ChangeResult;
+impl Receipt {
+    /// Waits for the answer. To await the receipt itself gives the closed types of the releases.
+    pub(crate) fn result(self) -> impl Future<Output = ChangeResult> + Unpin {
+        poll_fn(move |context| self.poll_result(context))
+    }
 
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        match &mut self.0 {
+    pub(crate) fn poll_result(&self, context: &mut Context<'_>) -> Poll<ChangeResult> {
+        match &self.0 {
             ReceiptState::Answered(answer) => Poll::Ready(answer.clone()),
             ReceiptState::DoneYielding => coop::poll_proceed(context).map(|budget| {
                 budget.made_progress();
@@ -234,7 +247,7 @@ impl Future for Receipt {
 }
 
 /// The outcome of a proposed change.
-pub type ChangeResult = Result<Outcome, ProposeError>;
+pub(crate) type ChangeResult = Result<Outcome, ErrorKind>;
 
 type OnOutcome = Box<dyn FnOnce(&ChangeResult) + Send>;
 
@@ -249,7 +262,10 @@ pub struct Waiter {
 impl Waiter {
     /// Calls `on_outcome` with the answer, before the receipt is answered. A waiter has only one
     /// such callback: a second call replaces the first, which then never runs.
-    pub fn before_answer(self, on_outcome: impl FnOnce(&ChangeResult) + Send + 'static) -> Self {
+    pub(crate) fn before_result(
+        self,
+        on_outcome: impl FnOnce(&ChangeResult) + Send + 'static,
+    ) -> Self {
         Self { on_outcome: Some(Box::new(on_outcome)), ..self }
     }
 
@@ -257,15 +273,15 @@ impl Waiter {
     /// answered.
     pub(crate) fn split(self, count: usize) -> impl Iterator<Item = Self> {
         std::iter::repeat_n(Arc::new(Mutex::new(self)), count).map(|whole| {
-            Receipt::pending().0.before_answer(move |answer| {
+            Receipt::pending().0.before_result(move |answer| {
                 if let Some(whole) = Arc::into_inner(whole) {
-                    whole.into_inner().expect("it is never locked").answer(answer.clone());
+                    whole.into_inner().expect("it is never locked").resolve(answer.clone());
                 }
             })
         })
     }
 
-    pub fn answer(self, answer: ChangeResult) {
+    pub(crate) fn resolve(self, answer: ChangeResult) {
         if let Some(on_outcome) = self.on_outcome {
             on_outcome(&answer);
         }
@@ -281,22 +297,21 @@ impl fmt::Debug for Waiter {
 
 #[cfg(test)]
 mod tests {
-    use std::future::poll_fn;
-
     use super::*;
 
     #[tokio::test]
     async fn receipt_gives_its_answer_when_awaited() {
-        let (waiter, mut receipt) = Receipt::pending();
+        let (waiter, receipt) = Receipt::pending();
         assert!(receipt.is_pending());
-        assert!(futures_util::poll!(&mut receipt).is_pending());
-        let sender = async { waiter.answer(Err(ProposeError::Draining)) };
-        let (answer, ()) = tokio::join!(&mut receipt, sender);
-        assert_eq!(answer, Err(ProposeError::Draining));
+        let mut result = poll_fn(|context| receipt.poll_result(context));
+        assert!(futures_util::poll!(&mut result).is_pending());
+        let sender = async { waiter.resolve(Err(ErrorKind::Draining)) };
+        let (answer, ()) = tokio::join!(result, sender);
+        assert_eq!(answer, Err(ErrorKind::Draining));
         assert!(!receipt.is_pending());
         let (dropped, receipt) = Receipt::pending();
         drop(dropped);
-        assert_eq!(receipt.await, Err(ProposeError::Timeout), "the node goes down");
+        assert_eq!(receipt.result().await, Err(ErrorKind::Timeout), "the node goes down");
     }
 
     #[test]
@@ -307,25 +322,25 @@ mod tests {
             move |answer: ChangeResult| done.lock().unwrap().push((name, answer))
         };
         let (waiter, receipt) = Receipt::pending();
-        receipt.on_answer(note("before"));
+        receipt.on_result(note("before"));
         assert!(done.lock().unwrap().is_empty());
         let settled = note("settled");
-        waiter.before_answer(move |answer| settled(answer.clone())).answer(Ok(Outcome::Applied));
+        waiter.before_result(move |answer| settled(answer.clone())).resolve(Ok(Outcome::Applied));
         let (waiter, receipt) = Receipt::pending();
-        waiter.answer(Ok(Outcome::UnknownSocket));
-        receipt.on_answer(note("after"));
-        Receipt::refused(ProposeError::Overloaded).on_answer(note("refused"));
-        Receipt::done_yielding().on_answer(note("at once"));
+        waiter.resolve(Ok(Outcome::UnknownSocket));
+        receipt.on_result(note("after"));
+        Receipt::resolved(Err(ErrorKind::QueueFull)).on_result(note("refused"));
+        Receipt::done_yielding().on_result(note("at once"));
         let (dropped, receipt) = Receipt::pending();
-        receipt.on_answer(note("dropped"));
+        receipt.on_result(note("dropped"));
         drop(dropped);
         let expected = [
             ("settled", Ok(Outcome::Applied)),
             ("before", Ok(Outcome::Applied)),
             ("after", Ok(Outcome::UnknownSocket)),
-            ("refused", Err(ProposeError::Overloaded)),
+            ("refused", Err(ErrorKind::QueueFull)),
             ("at once", Ok(Outcome::Applied)),
-            ("dropped", Err(ProposeError::Timeout)),
+            ("dropped", Err(ErrorKind::Timeout)),
         ];
         assert_eq!(*done.lock().unwrap(), expected);
     }
@@ -333,18 +348,18 @@ mod tests {
     #[test]
     fn panic_in_callback_does_not_reach_the_waiter() {
         let (waiter, receipt) = Receipt::pending();
-        receipt.on_answer(|_answer| panic!("the application's"));
-        waiter.answer(Ok(Outcome::Applied));
+        receipt.on_result(|_answer| panic!("the application's"));
+        waiter.resolve(Ok(Outcome::Applied));
     }
 
     #[tokio::test]
     async fn receipts_without_consensus_use_the_cooperative_budget() {
         let ready = poll_fn(|context| {
-            let mut poll = || Pin::new(&mut Receipt::done_yielding()).poll(context).is_ready();
+            let mut poll = || Receipt::done_yielding().poll_result(context).is_ready();
             Poll::Ready((0..1_000).take_while(|_| poll()).count())
         });
         let ready = ready.await;
         assert!((1..1_000).contains(&ready), "{ready} in one go");
-        assert_eq!(Receipt::done_yielding().await, Ok(Outcome::Applied));
+        assert_eq!(Receipt::done_yielding().result().await, Ok(Outcome::Applied));
     }
 }

@@ -18,7 +18,8 @@ use crate::raft::config::Durability;
 use crate::raft::membership::member::status::Status;
 use crate::raft::membership::{ask_for_successor, is_removed, report_exit, still_votes};
 use crate::raft::{GroupMember, Raft};
-use crate::state::{Change, NodeId, NodeStatus};
+use crate::state::open::Change;
+use crate::state::{NodeId, NodeStatus};
 
 /// How long a draining node waits for each step that needs other nodes.
 const DRAIN_STEP: Duration = Duration::from_secs(2);
@@ -42,7 +43,7 @@ impl Raft {
     /// changes.
     pub async fn announce_drain(&self) {
         self.shared.member_state.begin_drain();
-        let announced = self.shared.proposals.propose(Change::NodeDraining);
+        let announced = self.shared.proposals.enqueue(Change::NodeDraining).result();
         if !matches!(self.unless_quorum_lost(DRAIN_STEP, announced).await, Some(Ok(_))) {
             warn!("could not tell the cluster that this node drains");
         }
@@ -55,7 +56,7 @@ impl Raft {
         self.shared.member_state.is_removed.clone().cancelled_owned()
     }
 
-    /// Refuses new changes of this node with [`Draining`](crate::raft::ProposeError::Draining).
+    /// Refuses new changes of this node with `Draining`.
     pub fn refuse_changes(&self) {
         self.shared.proposals.close();
     }

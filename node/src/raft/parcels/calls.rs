@@ -20,7 +20,8 @@ use crate::raft::base::planted::ParcelBug;
 use crate::raft::base::runtime::every;
 use crate::raft::network::client_pool::ParcelClient;
 use crate::raft::network::wire::decode_change;
-use crate::state::{Keepers, NodeId, Owner, Packet};
+use crate::state::open::Effect;
+use crate::state::{Keepers, NodeId, Owner};
 
 /// How long a node may take to answer. After that, a sender puts its packets into the log, and a
 /// node that fetches also asks the next one that has the parcel.
@@ -29,7 +30,8 @@ const PATIENCE: Duration = Duration::from_millis(50);
 /// A keeper gets more time for a large parcel: as much as 10 MB a second need.
 const PATIENCE_FOR_A_BYTE: Duration = Duration::from_nanos(100);
 
-type Packets = Vec<Box<Packet>>;
+/// The effects of packets and notices.
+type Packets = Vec<Effect>;
 
 /// The packets of one ticket that this node wants.
 #[derive(Debug)]
@@ -63,6 +65,7 @@ impl Parcels {
     /// The packets for each element of `wanted`, or `None` if they are lost. Asks all senders at
     /// once, and gives up after `cluster.lease` without progress.
     pub(crate) async fn fetch(&self, wanted: Vec<WantedPackets>) -> Vec<Option<Packets>> {
+        let senders: Vec<Owner> = wanted.iter().map(|wanted| wanted.sender).collect();
         let mut found = Vec::with_capacity(wanted.len());
         let mut missing: BTreeMap<_, (Vec<usize>, Vec<proto::Wanted>)> = BTreeMap::new();
         for (at, WantedPackets { sender, parcel, keepers, numbers }) in (0..).zip(wanted) {
@@ -84,7 +87,7 @@ impl Parcels {
                 found[*at] = packets;
             }
         }
-        found.into_iter().map(decode_packets).collect()
+        found.into_iter().zip(senders).map(decode_packets).collect()
     }
 
     /// Asks one holder after the other, without giving up on the earlier ones. A part that no
@@ -180,7 +183,7 @@ impl Parcels {
 }
 
 /// `None` if there are none, or if one is damaged.
-fn decode_packets(packets: Vec<Bytes>) -> Option<Packets> {
-    let decode = |bytes| decode_change(bytes).ok()?.into_packet();
+fn decode_packets((packets, sender): (Vec<Bytes>, Owner)) -> Option<Packets> {
+    let decode = |bytes| Effect::of_message(decode_change(bytes).ok()?, sender);
     packets.into_iter().map(decode).collect::<Option<Vec<_>>>().filter(|all| !all.is_empty())
 }

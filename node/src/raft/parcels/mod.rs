@@ -37,9 +37,8 @@ use super::base::runtime::every;
 use super::network::client_pool::ClientPool;
 use super::network::wire::encode_change;
 use crate::metrics;
-use crate::state::{
-    Change, FeatureLevel, Keepers, LogChange, LogProposal, NodeId, NodeStatus, Owner, State,
-};
+use crate::state::open::{Change, Proposal};
+use crate::state::{FeatureLevel, Keepers, NodeId, NodeStatus, Owner, State};
 pub(crate) use calls::WantedPackets;
 use keepers::KeeperChoice;
 use packing::Packing;
@@ -136,7 +135,7 @@ impl Parcels {
 
     /// Replaces packets of the proposal by tickets, and returns these packets. Leaves the proposal
     /// as it is if a parcel saves too little, or if a keeper does not confirm it in time.
-    pub(super) async fn pack(&self, proposal: &mut LogProposal) -> Vec<PackedRun> {
+    pub(super) async fn pack(&self, proposal: &mut Proposal) -> Vec<PackedRun> {
         let Some(mut packing) = self.plan(proposal) else { return Vec::new() };
         if self.has_bug(ParcelBug::FirstRoomOnly) {
             packing.forget_further_rooms();
@@ -162,7 +161,7 @@ impl Parcels {
         packing.replace(proposal, number, &keepers)
     }
 
-    fn plan(&self, proposal: &LogProposal) -> Option<Packing> {
+    fn plan(&self, proposal: &Proposal) -> Option<Packing> {
         let nodes = self.outputs.count_live_nodes();
         if nodes < MIN_NODES || self.view.agreed_level().get() < FeatureLevel::THIRD {
             return None;
@@ -179,7 +178,7 @@ impl Parcels {
     /// The number and the keepers of a new parcel. `None` if too few nodes can keep it.
     fn address_parcel<'a>(
         &self,
-        sample: impl Iterator<Item = &'a LogChange>,
+        sample: impl Iterator<Item = &'a Change>,
     ) -> Option<(u64, Keepers)> {
         let (me, leader) = (self.client_pool.me, self.client_pool.roles().leader);
         // A parcel survives as many failures as the log does.
@@ -267,12 +266,10 @@ fn is_decided(state: &State, sender: Owner, first_seq: u64) -> bool {
 }
 
 /// The nodes that probably want a packet or a notice.
-fn recipients(state: &State, change: &LogChange) -> Vec<NodeId> {
+fn recipients(state: &State, change: &Change) -> Vec<NodeId> {
     match change {
-        LogChange::Released(Change::Packet(packet)) => {
-            state.nodes_of_target(&packet.namespace, &packet.target).to_vec()
-        }
-        LogChange::Notice(notice) => vec![notice.to],
+        Change::Packet(packet) => state.nodes_of_target(&packet.namespace, &packet.target).to_vec(),
+        Change::Notice(notice) => vec![notice.to],
         _ => Vec::new(),
     }
 }

@@ -9,9 +9,9 @@ use smallvec::SmallVec;
 
 use crate::raft::apply::own_packets::PackedRun;
 use crate::raft::network::wire::max_change_wire_bytes;
+use crate::state::open::{Change, Proposal};
 use crate::state::{
-    Change, Keepers, LogChange, LogProposal, Namespace, Packet, SessionKeys, TargetHash, Ticket,
-    node_hash, room_hash,
+    Keepers, Namespace, Packet, SessionKeys, TargetHash, Ticket, node_hash, room_hash,
 };
 
 /// A smaller run stays in the log: its ticket would cost each node as much as its packets.
@@ -40,7 +40,7 @@ impl Packing {
     /// `None` if the parcel would have less than `min_bytes`. `may_pack` says whether the packets
     /// of a namespace may leave the log.
     pub(super) fn plan(
-        changes: &[LogChange],
+        changes: &[Change],
         min_bytes: usize,
         keys: &SessionKeys,
         may_pack: impl Fn(&Namespace) -> bool,
@@ -53,7 +53,7 @@ impl Packing {
         // beyond them.
         let mut end_of_call = 0;
         for (at, change) in changes.iter().enumerate() {
-            if let LogChange::Once(once) = change {
+            if let Change::Once(once) = change {
                 end_of_call = at + 1 + once.count as usize;
             }
             let Some(audience) = audience_of(change, keys) else { continue };
@@ -73,17 +73,14 @@ impl Packing {
     }
 
     /// The changes that go into the parcel, in their order there.
-    pub(super) fn packed<'a>(
-        &'a self,
-        changes: &'a [LogChange],
-    ) -> impl Iterator<Item = &'a LogChange> {
+    pub(super) fn packed<'a>(&'a self, changes: &'a [Change]) -> impl Iterator<Item = &'a Change> {
         self.0.iter().flat_map(|run| &changes[run.changes.clone()])
     }
 
     /// Replaces each run by its ticket, and returns the packets.
     pub(super) fn replace(
         self,
-        proposal: &mut LogProposal,
+        proposal: &mut Proposal,
         parcel: u64,
         keepers: &Keepers,
     ) -> Vec<PackedRun> {
@@ -92,14 +89,14 @@ impl Packing {
         let mut packed = Vec::new();
         for Run { changes: run, mut ticket, .. } in self.0 {
             proposal.changes.extend(changes.by_ref().take(run.start - taken));
-            let packets = changes.by_ref().take(run.len()).filter_map(LogChange::into_packet);
+            let packets = changes.by_ref().take(run.len());
             let first_seq = proposal.first_seq + run.start as u64;
             packed.push(PackedRun { first_seq, packets: packets.collect() });
             if ticket.counts.iter().all(|count| *count == 1) {
                 ticket.counts.clear();
             }
             let ticket = Ticket { parcel, keepers: keepers.clone(), first, ..ticket };
-            proposal.changes.push(LogChange::Ticket(Box::new(ticket)));
+            proposal.changes.push(Change::Ticket(Box::new(ticket)));
             (taken, first) = (run.end, first + run.len() as u32);
         }
         proposal.changes.extend(changes);
@@ -123,7 +120,7 @@ impl Run {
         Self { changes: at..at, bytes: 0, ticket }
     }
 
-    fn add(&mut self, change: &LogChange, audience: &Audience<'_>) {
+    fn add(&mut self, change: &Change, audience: &Audience<'_>) {
         self.changes.end += 1;
         self.bytes += max_change_wire_bytes(change);
         let Ticket { hashes, counts, session_keys, .. } = &mut self.ticket;
@@ -139,10 +136,10 @@ impl Run {
 
 /// `None` for a change that every node must get. Among these is a packet that expects acks, because
 /// its sender waits for a count from nodes that may have no recipient.
-fn audience_of<'a>(change: &'a LogChange, keys: &'a SessionKeys) -> Option<Audience<'a>> {
+fn audience_of<'a>(change: &'a Change, keys: &'a SessionKeys) -> Option<Audience<'a>> {
     let Packet { namespace, target, payload, ack: None, .. } = (match change {
-        LogChange::Released(Change::Packet(packet)) => &**packet,
-        LogChange::Notice(notice) => {
+        Change::Packet(packet) => &**packet,
+        Change::Notice(notice) => {
             let hashes = [node_hash(notice.to)].into();
             return Some(Audience { namespace: &notice.namespace, hashes, session_key: None });
         }
@@ -171,28 +168,27 @@ mod tests {
     use crate::socketio::Payload;
     use crate::state::{AddressedNotice, Once, Target};
 
-    fn packet(namespace: &str, target: Target, ack: Option<u64>) -> LogChange {
+    fn packet(namespace: &str, target: Target, ack: Option<u64>) -> Change {
         let payload = Payload::event("x", "1", Vec::new());
         let namespace = namespace.into();
         Change::Packet(Box::new(Packet { namespace, target, payload, ack, uncompressed: false }))
-            .into()
     }
 
     fn rooms(rooms: &[&str]) -> Target {
         Target { rooms: rooms.iter().map(|room| (*room).into()).collect(), ..Target::default() }
     }
 
-    fn filtered(filter: serde_json::Value) -> LogChange {
+    fn filtered(filter: serde_json::Value) -> Change {
         packet("/", Target { filter: Some(filter.try_into().unwrap()), ..Target::default() }, None)
     }
 
-    fn to_room() -> LogChange {
+    fn to_room() -> Change {
         packet("/", rooms(&["a"]), None)
     }
 
-    fn pack(changes: Vec<LogChange>, min_bytes: usize) -> (Vec<LogChange>, Vec<PackedRun>) {
+    fn pack(changes: Vec<Change>, min_bytes: usize) -> (Vec<Change>, Vec<PackedRun>) {
         let mut proposal =
-            LogProposal { node: 1, incarnation: 1, first_seq: 10, stamp_ms: 0, changes };
+            Proposal { node: 1, incarnation: 1, first_seq: 10, stamp_ms: 0, changes };
         let keys = SessionKeys::new(["user"]);
         let packing = Packing::plan(&proposal.changes, min_bytes, &keys, |name| name != "/kept");
         let runs = packing.map(|packing| packing.replace(&mut proposal, 7, &smallvec![2]));
@@ -200,9 +196,9 @@ mod tests {
     }
 
     /// The number of packets of each ticket, and 0 for any other change.
-    fn shape(changes: &[LogChange]) -> Vec<usize> {
-        let count = |change: &LogChange| match change {
-            LogChange::Ticket(ticket) => ticket.packet_count(),
+    fn shape(changes: &[Change]) -> Vec<usize> {
+        let count = |change: &Change| match change {
+            Change::Ticket(ticket) => ticket.packet_count(),
             _ => 0,
         };
         changes.iter().map(count).collect()
@@ -214,9 +210,9 @@ mod tests {
         let changes = vec![
             to_room(),
             packet("/", rooms(&["b", "c"]), None),
-            Change::NodeDraining.into(),
+            Change::NodeDraining,
             filtered(json!({"team": 1, "user": "7"})),
-            LogChange::Notice(Box::new(notice)),
+            Change::Notice(Box::new(notice)),
             packet("/other", rooms(&["a"]), None),
         ];
         let (changes, runs) = pack(changes, 1);
@@ -224,8 +220,8 @@ mod tests {
         let runs: Vec<_> = runs.iter().map(|run| (run.first_seq, run.packets.len())).collect();
         assert_eq!(runs, [(10, 2), (13, 2), (15, 1)]);
         let expected = Ticket { parcel: 7, ..Ticket::for_rooms(&[&["a"], &["b", "c"]]) };
-        assert_eq!(changes[0], LogChange::Ticket(Box::new(expected)));
-        let LogChange::Ticket(ticket) = &changes[2] else { panic!("no ticket") };
+        assert_eq!(changes[0], Change::Ticket(Box::new(expected)));
+        let Change::Ticket(ticket) = &changes[2] else { panic!("no ticket") };
         assert_eq!((ticket.first, ticket.hashes[1]), (2, node_hash(5)));
         assert_eq!(ticket.session_keys, ["user"]);
     }
@@ -245,14 +241,14 @@ mod tests {
     fn small_parcels_and_short_runs_stay_in_the_log() {
         let bytes = max_change_wire_bytes(&to_room());
         let mut changes = vec![to_room(); 10];
-        changes[1] = Change::NodeDraining.into();
+        changes[1] = Change::NodeDraining;
         assert_eq!(shape(&pack(changes.clone(), 8 * bytes).0), [0, 0, 8]);
         assert_eq!(pack(changes.clone(), 8 * bytes + 1).0, changes);
     }
 
     #[test]
     fn ticket_ends_with_the_call_that_the_state_may_skip() {
-        let once = LogChange::Once(Once { key: [0; 16], digest: 0, count: 2 });
+        let once = Change::Once(Once { key: [0; 16], digest: 0, count: 2 });
         assert_eq!(shape(&pack(vec![once, to_room(), to_room(), to_room()], 1).0), [0, 2, 1]);
     }
 }

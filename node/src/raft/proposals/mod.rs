@@ -20,8 +20,10 @@ mod task;
 use std::sync::Arc;
 
 use super::base::agreed_level::AgreedLevel;
-use super::base::receipt::{ProposeError, Receipt, Waiter};
-use crate::state::{Change, LogChange, SocketId};
+use super::base::receipt::{Receipt, Waiter};
+use crate::errors::ErrorKind;
+use crate::state::SocketId;
+use crate::state::open::Change;
 use queue::{ChangeQueue, PersistenceScope};
 use queue_contents::{AcceptPolicy, Urgency};
 
@@ -32,8 +34,8 @@ pub(crate) use task::ProposeTask;
 /// The changes that this node wants to propose. Changes are proposed in the order in which they
 /// were added.
 ///
-/// Adding a change never waits. The queue refuses a change with `Overloaded` if it exceeds the
-/// limits (`QueueLimits`), and with `NoQuorum` if it could not be sent within the timeout.
+/// Adding a change never waits. The queue refuses a change that exceeds the limits (`QueueLimits`).
+/// A change fails with `NoQuorum` if it could not be sent within the timeout.
 ///
 /// A change that was sent, but is not known to be applied within the timeout, is reported as
 /// `Timeout`: its outcome is unknown. This node continues to propose it, with the same sequence
@@ -50,49 +52,34 @@ impl ProposalQueue {
     }
 
     /// Proposes a change. Dropping the receipt does not withdraw the change.
-    pub fn propose(&self, change: Change) -> Receipt {
+    pub(crate) fn enqueue(&self, change: Change) -> Receipt {
         let (waiter, receipt) = Receipt::pending();
-        self.propose_with(change, waiter);
-        receipt
-    }
-
-    /// Like [`propose`](Self::propose), for a change of any feature level.
-    pub(crate) fn propose_logged(&self, change: LogChange) -> Receipt {
-        let (waiter, receipt) = Receipt::pending();
-        self.push(change, waiter, AcceptPolicy::IfOpen, Urgency::Now);
+        self.enqueue_with(change, waiter);
         receipt
     }
 
     /// Proposes changes that enter the log in one entry, or not at all. Returns a receipt for each.
-    pub(crate) fn propose_all(
-        &self,
-        changes: Vec<LogChange>,
-    ) -> Result<Vec<Receipt>, ProposeError> {
+    pub(crate) fn enqueue_all(&self, changes: Vec<Change>) -> Result<Vec<Receipt>, ErrorKind> {
         self.queue.push_all(changes)
     }
 
     /// Proposes a change, and answers `waiter` with the outcome, even if the queue refuses the
     /// change.
-    pub fn propose_with(&self, change: Change, waiter: Waiter) {
-        self.push(change.into(), waiter, AcceptPolicy::IfOpen, Urgency::Now);
+    pub(crate) fn enqueue_with(&self, change: Change, waiter: Waiter) {
+        self.push(change, waiter, AcceptPolicy::IfOpen, Urgency::Now);
     }
 
     /// Proposes a deferrable change: it waits up to 5 ms for other changes and shares their
     /// proposal. It keeps its place in the order.
-    pub fn propose_deferrable(&self, change: Change, waiter: Waiter) {
-        self.push(change.into(), waiter, AcceptPolicy::IfOpen, Urgency::Deferrable);
+    pub(crate) fn enqueue_deferrable(&self, change: Change, waiter: Waiter) {
+        self.push(change, waiter, AcceptPolicy::IfOpen, Urgency::Deferrable);
     }
 
-    /// Like [`propose_deferrable`](Self::propose_deferrable), but returns the error if the queue
+    /// Like [`enqueue_deferrable`](Self::enqueue_deferrable), but returns the error if the queue
     /// refuses the change.
-    pub fn try_propose_deferrable(&self, change: Change) -> Result<Receipt, ProposeError> {
+    pub(crate) fn try_enqueue_deferrable(&self, change: Change) -> Result<Receipt, ErrorKind> {
         let (waiter, receipt) = Receipt::pending();
-        match self.queue.push(
-            change.into(),
-            Some(waiter),
-            AcceptPolicy::IfOpen,
-            Urgency::Deferrable,
-        ) {
+        match self.queue.push(change, Some(waiter), AcceptPolicy::IfOpen, Urgency::Deferrable) {
             Ok(()) => Ok(receipt),
             Err((error, _waiter)) => Err(error),
         }
@@ -101,13 +88,13 @@ impl ProposalQueue {
     /// Proposes a change even while the queue is fenced. So it precedes all changes that are added
     /// after the queue has opened again. A node that was declared dead uses this to reclaim its
     /// sockets.
-    pub fn propose_while_fenced(&self, change: Change, waiter: Waiter) {
-        self.push(change.into(), waiter, AcceptPolicy::EvenIfFenced, Urgency::Now);
+    pub(crate) fn enqueue_while_fenced(&self, change: Change, waiter: Waiter) {
+        self.push(change, waiter, AcceptPolicy::EvenIfFenced, Urgency::Now);
     }
 
     /// Proposes a change without a receipt. The result only says whether the queue accepted it.
-    pub fn propose_without_receipt(&self, change: Change) -> Result<(), ProposeError> {
-        let pushed = self.queue.push(change.into(), None, AcceptPolicy::IfOpen, Urgency::Now);
+    pub(crate) fn enqueue_without_receipt(&self, change: Change) -> Result<(), ErrorKind> {
+        let pushed = self.queue.push(change, None, AcceptPolicy::IfOpen, Urgency::Now);
         pushed.map_err(|(error, _waiter)| error)
     }
 
@@ -117,8 +104,7 @@ impl ProposalQueue {
     }
 
     /// Removes the `SocketUp` of `socket` from the queue, if it is still deferred and among the
-    /// newest changes. Returns whether it was removed. Its receipt is then answered with
-    /// `NoQuorum`, because the change will never be applied.
+    /// newest changes. Returns whether it was removed. Its receipt then fails with `Gone`.
     pub fn withdraw(&self, socket: SocketId) -> bool {
         self.queue.withdraw(socket)
     }
@@ -175,9 +161,9 @@ impl ProposalQueue {
         self.queue.size()
     }
 
-    fn push(&self, change: LogChange, waiter: Waiter, accept: AcceptPolicy, urgency: Urgency) {
+    fn push(&self, change: Change, waiter: Waiter, accept: AcceptPolicy, urgency: Urgency) {
         if let Err((error, Some(waiter))) = self.queue.push(change, Some(waiter), accept, urgency) {
-            waiter.answer(Err(error));
+            waiter.resolve(Err(error));
         }
     }
 }

@@ -9,11 +9,13 @@ use tokio::time::Instant;
 use super::queue_contents::{
     AcceptPolicy, Admission, Persistence, QueueContents, QueueLimits, QueuedChange, Urgency,
 };
+use crate::errors::ErrorKind;
 use crate::raft::base::agreed_level::AgreedLevel;
 use crate::raft::base::failure_cause::FailureCause;
-use crate::raft::base::receipt::{ProposeError, Receipt, Waiter};
-use crate::raft::network::wire::{max_change_wire_bytes, max_released_wire_bytes};
-use crate::state::{Change, LogChange, SocketId};
+use crate::raft::base::receipt::{Receipt, Waiter};
+use crate::raft::network::wire::max_change_wire_bytes;
+use crate::state::SocketId;
+use crate::state::open::Change;
 
 thread_local! {
     /// Applies to all changes that this thread proposes. Those of a worker pass through the server
@@ -67,11 +69,11 @@ impl ChangeQueue {
     /// Adds a change. If the queue refuses it, the waiter is returned with the error.
     pub(super) fn push(
         &self,
-        change: LogChange,
+        change: Change,
         mut waiter: Option<Waiter>,
         mut accept: AcceptPolicy,
         urgency: Urgency,
-    ) -> Result<(), (ProposeError, Option<Waiter>)> {
+    ) -> Result<(), (ErrorKind, Option<Waiter>)> {
         if let Err(error) = self.check_level(&change) {
             return Err((error, waiter));
         }
@@ -101,8 +103,8 @@ impl ChangeQueue {
         Ok(())
     }
 
-    /// See [`ProposalQueue::propose_all`](super::ProposalQueue::propose_all).
-    pub(super) fn push_all(&self, changes: Vec<LogChange>) -> Result<Vec<Receipt>, ProposeError> {
+    /// See [`ProposalQueue::enqueue_all`](super::ProposalQueue::enqueue_all).
+    pub(super) fn push_all(&self, changes: Vec<Change>) -> Result<Vec<Receipt>, ErrorKind> {
         changes.iter().try_for_each(|change| self.check_level(change))?;
         let (now, count) = (Instant::now(), changes.len());
         let deadline = now + self.limits.timeout;
@@ -133,7 +135,7 @@ impl ChangeQueue {
         Ok(receipts)
     }
 
-    fn check_level(&self, change: &LogChange) -> Result<(), ProposeError> {
+    fn check_level(&self, change: &Change) -> Result<(), ErrorKind> {
         let (needed, level) = (change.since(), self.agreed_level.get());
         if needed > level {
             return Err(FailureCause::LevelTooLow { needed, level }.report_change(change));
@@ -199,7 +201,7 @@ impl ChangeQueue {
         queue.admission() == Admission::Open
             && queue.is_empty()
             && *self.idle.borrow()
-            && max_released_wire_bytes(change) <= self.limits.max_change_bytes()
+            && max_change_wire_bytes(change) <= self.limits.max_change_bytes()
     }
 
     /// The number of queued changes, and their size in bytes.
@@ -272,6 +274,6 @@ impl ChangeQueue {
 pub(super) fn refuse(queued: QueuedChange, cause: FailureCause) {
     let error = cause.report_change(&queued.change);
     if let Some(waiter) = queued.waiter {
-        waiter.answer(Err(error));
+        waiter.resolve(Err(error));
     }
 }

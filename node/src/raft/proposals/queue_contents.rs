@@ -8,7 +8,8 @@ use tokio::time::Instant;
 
 use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::receipt::Waiter;
-use crate::state::{Change, Incarnation, LogChange, SocketId};
+use crate::state::open::Change;
+use crate::state::{Incarnation, SocketId};
 
 /// The queue refuses larger changes. A log entry must fit into a message to a follower
 /// (`MAX_MESSAGE_BYTES`), together with other entries. Otherwise replication stops at that entry.
@@ -41,7 +42,7 @@ impl QueueLimits {
 
 #[derive(Debug)]
 pub(super) struct QueuedChange {
-    pub(super) change: LogChange,
+    pub(super) change: Change,
     pub(super) bytes: usize,
     pub(super) waiter: Option<Waiter>,
     pub(super) deadline: Instant,
@@ -209,7 +210,7 @@ impl QueueContents {
         // Without a leader, thousands of changes may be queued.
         let first = self.changes.len().saturating_sub(MAX_WITHDRAW_SCAN);
         let found = self.changes.range(first..).rposition(
-            |queued| matches!(&queued.change, LogChange::Released(Change::SocketUp(up)) if up.socket == socket),
+            |queued| matches!(&queued.change, Change::SocketUp(up) if up.socket == socket),
         )?;
         let queued = self.changes.remove(first + found)?;
         self.bytes -= queued.bytes;
@@ -267,7 +268,7 @@ mod tests {
     fn add(queue: &mut QueueContents, urgency: Urgency) -> bool {
         let now = Instant::now();
         let change = QueuedChange {
-            change: Change::NodeDraining.into(),
+            change: Change::NodeDraining,
             bytes: 10,
             waiter: None,
             deadline: now,

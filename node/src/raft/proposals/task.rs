@@ -25,7 +25,8 @@ use crate::raft::base::planted::PlantedBug;
 use crate::raft::base::types::ProposalResult;
 use crate::raft::network::wire::encode_proposal;
 use crate::raft::parcels::Parcels;
-use crate::state::{Incarnation, LogProposal, NodeId, Owner};
+use crate::state::open::Proposal;
+use crate::state::{Incarnation, NodeId, Owner};
 
 /// After this time without an answer, the task proposes the same bytes again, perhaps to another
 /// leader.
@@ -176,13 +177,8 @@ impl<P: Propose> ProposeTask<P> {
         if self.outputs.planted.has(PlantedBug::DeliveryBeforeCommit) {
             self.outputs.deliver_before_commit(proposer, &changes);
         }
-        let mut proposal = LogProposal {
-            node: self.me,
-            incarnation,
-            first_seq,
-            stamp_ms: (self.clock)(),
-            changes,
-        };
+        let mut proposal =
+            Proposal { node: self.me, incarnation, first_seq, stamp_ms: (self.clock)(), changes };
         let changes = proposal.changes.len() as u32;
         let started = Instant::now();
         if let Some(parcels) = &self.parcels {

@@ -19,9 +19,8 @@ use crate::raft::base::agreed_level::AgreedLevel;
 use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::types::ProposalResult;
 use crate::raft::network::wire::decode_proposal;
-use crate::state::{
-    Incarnation, LogProposal, NodeId, Outcome, Pid, Proposal, Rooms, SessionId, SocketUp, State,
-};
+use crate::state::open::{Outcome, Proposal};
+use crate::state::{Incarnation, NodeId, Pid, Rooms, SessionId, SocketUp, State};
 
 const ME: NodeId = 1;
 const INCARNATION: Incarnation = 1;
@@ -49,12 +48,12 @@ struct World {
     attempts: usize,
     /// Attempts that follow one which may have reached a log.
     repeats: usize,
-    proposals: Vec<LogProposal>,
+    proposals: Vec<Proposal>,
     state: State,
     applied: Vec<Change>,
     /// While set, committed proposals are not applied on this node.
     lagging: bool,
-    unapplied: VecDeque<LogProposal>,
+    unapplied: VecDeque<Proposal>,
     destination: Destination,
 }
 
@@ -73,11 +72,9 @@ impl FakeLeader {
             let mut applied = Vec::new();
             world.state.apply_logged(index, proposal, &mut applied);
             for change in applied {
-                if let LogChange::Released(released) = &changes[(change.seq - first) as usize] {
-                    world.applied.push(released.clone());
-                }
+                world.applied.push(changes[(change.seq - first) as usize].clone());
                 if let Some(waiter) = self.outputs.waiters.take(incarnation, change.seq) {
-                    waiter.answer(Ok(change.outcome));
+                    waiter.resolve(Ok(change.outcome));
                 }
                 let live = self.outputs.registration.get().live;
                 let after = OwnRegistration { live, last_seq: change.seq };
@@ -168,7 +165,7 @@ fn bench_with(plan: &[Leader], otherwise: Leader, limits: QueueLimits) -> Fixtur
     };
     let changes = vec![Change::NodeUp(Box::new(up))];
     let registration = Proposal { node: ME, incarnation: 0, first_seq: 0, stamp_ms: 0, changes };
-    state.apply(INCARNATION, registration, &mut Vec::new());
+    state.apply_logged(INCARNATION, registration, &mut Vec::new());
     let world = World {
         plan: plan.iter().copied().collect(),
         otherwise,
@@ -212,11 +209,11 @@ async fn proposal_after_a_burst_waits_for_as_many_changes() {
     let bench = bench(&[], Leader::Commits);
     bench.world().destination = Destination::Leader;
     let propose = |numbers: std::ops::Range<u64>| -> Vec<_> {
-        changes(numbers).into_iter().map(|change| bench.proposals.propose(change)).collect()
+        changes(numbers).into_iter().map(|change| bench.proposals.enqueue(change)).collect()
     };
     let answered = async |receipts: Vec<Receipt>| {
         for receipt in receipts {
-            receipt.await.unwrap();
+            receipt.result().await.unwrap();
         }
     };
     answered(propose(0..6)).await;
@@ -245,13 +242,13 @@ async fn changes_apply_once_and_in_order_whatever_the_leader_does() {
     let bench = bench(&plan, Commits);
     let mut receipts = Vec::new();
     for number in 0..50 {
-        receipts.push(bench.proposals.propose(change(number)));
+        receipts.push(bench.proposals.enqueue(change(number)));
         if number % 7 == 0 {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
     for receipt in receipts {
-        assert_eq!(receipt.await, Ok(Outcome::Applied));
+        assert_eq!(receipt.result().await, Ok(Outcome::Applied));
     }
     assert_eq!(bench.world().applied, changes(0..50));
 }
@@ -260,8 +257,8 @@ async fn changes_apply_once_and_in_order_whatever_the_leader_does() {
 async fn only_attempts_after_an_unknown_outcome_count_as_repeated() {
     use Leader::{Absent, CommitsSilently, Loses};
     let bench = bench(&[Absent, Loses, Absent, CommitsSilently, Absent], Leader::Commits);
-    assert_eq!(bench.proposals.propose(change(0)).await, Ok(Outcome::Applied));
-    assert_eq!(bench.proposals.propose(change(1)).await, Ok(Outcome::Applied));
+    assert_eq!(bench.proposals.enqueue(change(0)).result().await, Ok(Outcome::Applied));
+    assert_eq!(bench.proposals.enqueue(change(1)).result().await, Ok(Outcome::Applied));
     // Change 0: its second attempt is lost, and two more follow. Change 1: no attempt may have
     // reached a log before the last one.
     assert_eq!(bench.world().repeats, 2);
@@ -270,14 +267,14 @@ async fn only_attempts_after_an_unknown_outcome_count_as_repeated() {
 #[tokio::test(start_paused = true)]
 async fn changes_queued_during_a_proposal_share_the_next_entry() {
     let bench = bench(&[Leader::Absent], Leader::Commits);
-    let first = bench.proposals.propose(change(0));
+    let first = bench.proposals.enqueue(change(0));
     tokio::time::sleep(Duration::from_millis(1)).await;
     let mut last = None;
     for number in 1..100 {
-        last = Some(bench.proposals.propose(change(number)));
+        last = Some(bench.proposals.enqueue(change(number)));
     }
-    assert_eq!(first.await, Ok(Outcome::Applied));
-    assert_eq!(last.unwrap().await, Ok(Outcome::Applied));
+    assert_eq!(first.result().await, Ok(Outcome::Applied));
+    assert_eq!(last.unwrap().result().await, Ok(Outcome::Applied));
     let sizes: Vec<_> = bench.world().proposals.iter().map(|p| p.changes.len()).collect();
     assert_eq!(sizes, [1, 99]);
 }
@@ -293,13 +290,13 @@ async fn entries_are_bounded_by_their_bytes() {
         salt: 0,
         value: value[..len].to_owned().into(),
     };
-    let mut receipts = vec![bench.proposals.propose(change(0))];
+    let mut receipts = vec![bench.proposals.enqueue(change(0))];
     tokio::time::sleep(Duration::from_millis(1)).await;
     for len in [400 << 10, 400 << 10, 400 << 10, 1] {
-        receipts.push(bench.proposals.propose(put(len)));
+        receipts.push(bench.proposals.enqueue(put(len)));
     }
     for receipt in receipts {
-        receipt.await.unwrap();
+        receipt.result().await.unwrap();
     }
     let sizes: Vec<_> = bench.world().proposals.iter().map(|p| p.changes.len()).collect();
     assert_eq!(sizes, [1, 2, 2]);
@@ -313,11 +310,11 @@ async fn session_filter_counts_towards_the_bytes_of_an_entry() {
         crate::state::Target { filter: Some(filter.try_into().unwrap()), ..Default::default() };
     let disconnect =
         Change::DisconnectMatching { namespace: "/".into(), target: target.into(), close: false };
-    let mut receipts = vec![bench.proposals.propose(change(0))];
+    let mut receipts = vec![bench.proposals.enqueue(change(0))];
     tokio::time::sleep(Duration::from_millis(1)).await;
-    receipts.extend((0..4).map(|_| bench.proposals.propose(disconnect.clone())));
+    receipts.extend((0..4).map(|_| bench.proposals.enqueue(disconnect.clone())));
     for receipt in receipts {
-        receipt.await.unwrap();
+        receipt.result().await.unwrap();
     }
     let sizes: Vec<_> = bench.world().proposals.iter().map(|p| p.changes.len()).collect();
     assert_eq!(sizes, [1, 2, 2]);
@@ -327,28 +324,28 @@ async fn session_filter_counts_towards_the_bytes_of_an_entry() {
 async fn without_a_leader_changes_are_refused_at_their_deadline() {
     let bench = bench(&[], Leader::Absent);
     let start = Instant::now();
-    let first = bench.proposals.propose(change(0));
+    let first = bench.proposals.enqueue(change(0));
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let second = bench.proposals.propose(change(1));
-    assert_eq!(first.await, Err(ProposeError::NoQuorum));
+    let second = bench.proposals.enqueue(change(1));
+    assert_eq!(first.result().await, Err(ErrorKind::NoQuorum));
     assert_eq!(start.elapsed().as_secs(), 5);
-    assert_eq!(second.await, Err(ProposeError::NoQuorum));
+    assert_eq!(second.result().await, Err(ErrorKind::NoQuorum));
     assert_eq!(start.elapsed().as_secs(), 6);
     bench.world().otherwise = Leader::Commits;
-    assert_eq!(bench.proposals.propose(change(2)).await, Ok(Outcome::Applied));
+    assert_eq!(bench.proposals.enqueue(change(2)).result().await, Ok(Outcome::Applied));
     assert_eq!(bench.world().applied, [change(2)]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn sent_change_is_unknown_at_its_deadline_and_still_applied_once() {
     let bench = bench(&[], Leader::Hangs);
-    let sent = bench.proposals.propose(change(0));
+    let sent = bench.proposals.enqueue(change(0));
     tokio::time::sleep(Duration::from_millis(1)).await;
-    let queued = bench.proposals.propose(change(1));
-    assert_eq!(sent.await, Err(ProposeError::Timeout));
-    assert_eq!(queued.await, Err(ProposeError::NoQuorum));
+    let queued = bench.proposals.enqueue(change(1));
+    assert_eq!(sent.result().await, Err(ErrorKind::Timeout));
+    assert_eq!(queued.result().await, Err(ErrorKind::NoQuorum));
     bench.world().otherwise = Leader::CommitsSilently;
-    assert_eq!(bench.proposals.propose(change(2)).await, Ok(Outcome::Applied));
+    assert_eq!(bench.proposals.enqueue(change(2)).result().await, Ok(Outcome::Applied));
     assert_eq!(bench.world().applied, [change(0), change(2)]);
 }
 
@@ -356,9 +353,9 @@ async fn sent_change_is_unknown_at_its_deadline_and_still_applied_once() {
 async fn change_behind_an_overdue_proposal_is_refused_at_its_deadline() {
     let timeout = Duration::from_millis(100);
     let bench = bench_with(&[], Leader::Hangs, QueueLimits { timeout, ..limits() });
-    assert_eq!(bench.proposals.propose(change(0)).await, Err(ProposeError::Timeout));
+    assert_eq!(bench.proposals.enqueue(change(0)).result().await, Err(ErrorKind::Timeout));
     let start = Instant::now();
-    assert_eq!(bench.proposals.propose(change(1)).await, Err(ProposeError::NoQuorum));
+    assert_eq!(bench.proposals.enqueue(change(1)).result().await, Err(ErrorKind::NoQuorum));
     assert_eq!(start.elapsed(), timeout, "the clock is simulated");
 }
 
@@ -368,14 +365,14 @@ async fn node_that_lags_behind_the_leader_answers_when_it_has_applied() {
     bench.world().lagging = true;
     let mut receipts = Vec::new();
     for number in 0..5 {
-        receipts.push(bench.proposals.propose(change(number)));
+        receipts.push(bench.proposals.enqueue(change(number)));
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     assert_eq!(bench.world().unapplied.len(), 1, "one proposal is in flight at a time");
     assert!(receipts.iter().all(Receipt::is_pending));
     bench.fake.catch_up();
     for receipt in receipts {
-        assert_eq!(receipt.await, Ok(Outcome::Applied));
+        assert_eq!(receipt.result().await, Ok(Outcome::Applied));
     }
 }
 
@@ -383,10 +380,10 @@ async fn node_that_lags_behind_the_leader_answers_when_it_has_applied() {
 async fn proposal_is_repeated_after_a_lost_answer_and_applied_once() {
     let bench = bench(&[Leader::CommitsSilently, Leader::CommitsSilently], Leader::Commits);
     bench.world().lagging = true;
-    let receipt = bench.proposals.propose(change(0));
+    let receipt = bench.proposals.enqueue(change(0));
     tokio::time::sleep(Duration::from_millis(1)).await;
     bench.fake.catch_up();
-    assert_eq!(receipt.await, Ok(Outcome::Applied));
+    assert_eq!(receipt.result().await, Ok(Outcome::Applied));
     let world = bench.world();
     assert_eq!(world.proposals.len(), 3);
     assert!(world.proposals.iter().all(|proposal| *proposal == world.proposals[0]));
@@ -397,27 +394,27 @@ async fn proposal_is_repeated_after_a_lost_answer_and_applied_once() {
 async fn committed_change_that_is_not_applied_here_in_time_is_unknown() {
     let bench = bench(&[], Leader::Commits);
     bench.world().lagging = true;
-    let receipt = bench.proposals.propose(change(0));
+    let receipt = bench.proposals.enqueue(change(0));
     let start = Instant::now();
-    assert_eq!(receipt.await, Err(ProposeError::Timeout));
+    assert_eq!(receipt.result().await, Err(ErrorKind::Timeout));
     assert_eq!(start.elapsed().as_secs(), 5);
 }
 
 #[tokio::test(start_paused = true)]
 async fn fence_refuses_unsent_changes_at_once() {
     let bench = bench(&[], Leader::Hangs);
-    let sent = bench.proposals.propose(change(0));
+    let sent = bench.proposals.enqueue(change(0));
     tokio::time::sleep(Duration::from_millis(1)).await;
     let start = Instant::now();
-    let queued = bench.proposals.propose(change(1));
+    let queued = bench.proposals.enqueue(change(1));
     bench.proposals.fence();
-    assert_eq!(queued.await, Err(ProposeError::NoQuorum));
-    assert_eq!(bench.proposals.propose(change(2)).await, Err(ProposeError::NoQuorum));
+    assert_eq!(queued.result().await, Err(ErrorKind::NoQuorum));
+    assert_eq!(bench.proposals.enqueue(change(2)).result().await, Err(ErrorKind::NoQuorum));
     assert_eq!(start.elapsed(), Duration::ZERO);
-    assert_eq!(sent.await, Err(ProposeError::Timeout));
+    assert_eq!(sent.result().await, Err(ErrorKind::Timeout));
     bench.world().otherwise = Leader::Commits;
     bench.proposals.open();
-    assert_eq!(bench.proposals.propose(change(3)).await, Ok(Outcome::Applied));
+    assert_eq!(bench.proposals.enqueue(change(3)).result().await, Ok(Outcome::Applied));
     assert_eq!(bench.world().applied, [change(0), change(3)]);
 }
 
@@ -427,12 +424,12 @@ async fn fenced_queue_accepts_changes_that_go_ahead_and_sends_them_first() {
     bench.proposals.fence();
     assert!(bench.proposals.is_fenced());
     let (waiter, ahead) = Receipt::pending();
-    bench.proposals.propose_while_fenced(change(0), waiter);
-    assert_eq!(bench.proposals.propose(change(1)).await, Err(ProposeError::NoQuorum));
+    bench.proposals.enqueue_while_fenced(change(0), waiter);
+    assert_eq!(bench.proposals.enqueue(change(1)).result().await, Err(ErrorKind::NoQuorum));
     bench.proposals.open();
-    let receipts = [ahead, bench.proposals.propose(change(2))];
+    let receipts = [ahead, bench.proposals.enqueue(change(2))];
     for receipt in receipts {
-        assert_eq!(receipt.await, Ok(Outcome::Applied));
+        assert_eq!(receipt.result().await, Ok(Outcome::Applied));
     }
     assert_eq!(bench.world().applied, [change(0), change(2)]);
 }
@@ -440,31 +437,31 @@ async fn fenced_queue_accepts_changes_that_go_ahead_and_sends_them_first() {
 #[tokio::test(start_paused = true)]
 async fn changes_fail_when_their_incarnation_ends() {
     let bench = bench(&[Leader::Refuses], Leader::Commits);
-    let receipt = bench.proposals.propose(change(0));
+    let receipt = bench.proposals.enqueue(change(0));
     tokio::time::sleep(Duration::from_millis(1)).await;
     // The apply task finds that the cluster has declared this node dead.
     let outputs = &bench.fake.outputs;
     outputs.waiters.fail_all(FailureCause::DeclaredDead);
     outputs.registration.clear();
-    assert_eq!(receipt.await, Err(ProposeError::NoQuorum));
+    assert_eq!(receipt.result().await, Err(ErrorKind::NoQuorum));
     outputs.registration.begin(50);
-    let _again = bench.proposals.propose(change(1));
+    let _again = bench.proposals.enqueue(change(1));
     tokio::time::sleep(Duration::from_millis(1)).await;
     let world = bench.world();
     let last = world.proposals.last().unwrap();
     assert_eq!((last.incarnation, last.first_seq), (50, 1));
-    assert_eq!(last.changes, [change(1).into()]);
+    assert_eq!(last.changes, [change(1)]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn queue_is_bounded_by_number_and_bytes() {
     let few = QueueLimits { changes: 3, ..limits() };
     let bench = bench_with(&[], Leader::Hangs, few);
-    let _in_flight = bench.proposals.propose(change(0));
+    let _in_flight = bench.proposals.enqueue(change(0));
     tokio::time::sleep(Duration::from_millis(1)).await;
-    let _queued: Vec<_> = (1..4).map(|number| bench.proposals.propose(change(number))).collect();
-    assert_eq!(bench.proposals.propose(change(4)).await, Err(ProposeError::Overloaded));
-    assert_eq!(bench.proposals.propose_without_receipt(change(4)), Err(ProposeError::Overloaded));
+    let _queued: Vec<_> = (1..4).map(|number| bench.proposals.enqueue(change(number))).collect();
+    assert_eq!(bench.proposals.enqueue(change(4)).result().await, Err(ErrorKind::QueueFull));
+    assert_eq!(bench.proposals.enqueue_without_receipt(change(4)), Err(ErrorKind::QueueFull));
 
     let put = |len: usize| Change::SessionPut {
         session: SessionId::random(),
@@ -474,39 +471,42 @@ async fn queue_is_bounded_by_number_and_bytes() {
     };
     let small = QueueLimits { bytes: 1000, ..limits() };
     let bench = bench_with(&[], Leader::Hangs, small);
-    assert_eq!(bench.proposals.propose(put(1000)).await, Err(ProposeError::Overloaded));
+    assert_eq!(bench.proposals.enqueue(put(1000)).result().await, Err(ErrorKind::ChangeTooLarge));
 
     let large = QueueLimits { bytes: 64 << 20, ..limits() };
     let bench = bench_with(&[], Leader::Commits, large);
-    assert_eq!(bench.proposals.propose(put(MAX_CHANGE_BYTES)).await, Err(ProposeError::Overloaded));
-    assert!(bench.proposals.propose(put(MAX_CHANGE_BYTES / 2)).await.is_ok());
+    assert_eq!(
+        bench.proposals.enqueue(put(MAX_CHANGE_BYTES)).result().await,
+        Err(ErrorKind::ChangeTooLarge)
+    );
+    assert!(bench.proposals.enqueue(put(MAX_CHANGE_BYTES / 2)).result().await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
 async fn drain_completes_accepted_changes_and_refuses_new_ones() {
     let bench = bench(&[Leader::Absent, Leader::Loses], Leader::Commits);
-    let receipts: Vec<_> = (0..10).map(|number| bench.proposals.propose(change(number))).collect();
+    let receipts: Vec<_> = (0..10).map(|number| bench.proposals.enqueue(change(number))).collect();
     let (_, refused) = tokio::join!(bench.proposals.drain(), async {
         tokio::time::sleep(Duration::from_millis(1)).await;
-        bench.proposals.propose(change(10)).await
+        bench.proposals.enqueue(change(10)).result().await
     });
-    assert_eq!(refused, Err(ProposeError::Draining));
+    assert_eq!(refused, Err(ErrorKind::Draining));
     assert_eq!(bench.world().applied, changes(0..10));
     for receipt in receipts {
-        assert_eq!(receipt.await, Ok(Outcome::Applied));
+        assert_eq!(receipt.result().await, Ok(Outcome::Applied));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn deferrable_changes_are_proposed_after_the_longest_deferral() {
     let bench = bench(&[], Leader::Commits);
-    let first = bench.proposals.try_propose_deferrable(change(0)).unwrap();
+    let first = bench.proposals.try_enqueue_deferrable(change(0)).unwrap();
     tokio::time::sleep(MAX_DEFERRAL / 2).await;
-    let second = bench.proposals.try_propose_deferrable(change(1)).unwrap();
+    let second = bench.proposals.try_enqueue_deferrable(change(1)).unwrap();
     assert_eq!(bench.world().attempts, 0);
     let start = Instant::now();
-    assert_eq!(first.await, Ok(Outcome::Applied));
-    assert_eq!(second.await, Ok(Outcome::Applied));
+    assert_eq!(first.result().await, Ok(Outcome::Applied));
+    assert_eq!(second.result().await, Ok(Outcome::Applied));
     assert!(Instant::now() - start <= MAX_DEFERRAL / 2 + Duration::from_millis(2));
     assert_eq!(bench.world().attempts, 1, "one entry for both");
     assert_eq!(bench.world().applied, changes(0..2));
@@ -515,13 +515,13 @@ async fn deferrable_changes_are_proposed_after_the_longest_deferral() {
 #[tokio::test(start_paused = true)]
 async fn deferrable_change_goes_with_the_next_urgent_one_and_keeps_its_place() {
     let bench = bench(&[], Leader::Commits);
-    let first = bench.proposals.try_propose_deferrable(change(0)).unwrap();
+    let first = bench.proposals.try_enqueue_deferrable(change(0)).unwrap();
     tokio::task::yield_now().await;
     let start = Instant::now();
-    let second = bench.proposals.propose(change(1));
-    let third = bench.proposals.try_propose_deferrable(change(2)).unwrap();
+    let second = bench.proposals.enqueue(change(1));
+    let third = bench.proposals.try_enqueue_deferrable(change(2)).unwrap();
     for receipt in [first, second, third] {
-        assert_eq!(receipt.await, Ok(Outcome::Applied));
+        assert_eq!(receipt.result().await, Ok(Outcome::Applied));
     }
     assert_eq!(Instant::now(), start);
     assert_eq!(bench.world().applied, changes(0..3));
@@ -531,15 +531,15 @@ async fn deferrable_change_goes_with_the_next_urgent_one_and_keeps_its_place() {
 async fn flush_and_drain_propose_deferrable_changes_at_once() {
     let bench = bench(&[], Leader::Commits);
     let start = Instant::now();
-    let flushed = bench.proposals.try_propose_deferrable(change(0)).unwrap();
+    let flushed = bench.proposals.try_enqueue_deferrable(change(0)).unwrap();
     bench.proposals.flush();
-    assert_eq!(flushed.await, Ok(Outcome::Applied));
-    let drained = bench.proposals.try_propose_deferrable(change(1)).unwrap();
+    assert_eq!(flushed.result().await, Ok(Outcome::Applied));
+    let drained = bench.proposals.try_enqueue_deferrable(change(1)).unwrap();
     bench.proposals.drain().await;
-    assert_eq!(drained.await, Ok(Outcome::Applied));
+    assert_eq!(drained.result().await, Ok(Outcome::Applied));
     assert_eq!(Instant::now(), start);
-    let refused = bench.proposals.try_propose_deferrable(change(2)).map(drop);
-    assert_eq!(refused, Err(ProposeError::Draining));
+    let refused = bench.proposals.try_enqueue_deferrable(change(2)).map(drop);
+    assert_eq!(refused, Err(ErrorKind::Draining));
 }
 
 #[tokio::test(start_paused = true)]
@@ -547,18 +547,18 @@ async fn withdraw_removes_the_deferred_change_of_one_socket() {
     let bench = bench(&[], Leader::Commits);
     let [first, second, third] = [SocketId::random(), SocketId::random(), SocketId::random()];
     let receipts =
-        [first, second].map(|id| bench.proposals.try_propose_deferrable(socket_up(id)).unwrap());
+        [first, second].map(|id| bench.proposals.try_enqueue_deferrable(socket_up(id)).unwrap());
     assert!(!bench.proposals.withdraw(third), "it was never proposed");
     assert!(bench.proposals.withdraw(first));
     assert!(!bench.proposals.withdraw(first), "it is not there any more");
     let [taken_back, stays] = receipts;
-    assert_eq!(taken_back.await, Err(ProposeError::NoQuorum));
-    assert_eq!(stays.await, Ok(Outcome::Applied));
+    assert_eq!(taken_back.result().await, Err(ErrorKind::Gone));
+    assert_eq!(stays.result().await, Ok(Outcome::Applied));
     assert!(!bench.proposals.withdraw(second), "it was sent");
     assert_eq!(bench.proposals.queued(), (0, 0));
     // If the only queued change is withdrawn, nothing is sent.
     let attempts = bench.world().attempts;
-    let _taken_back = bench.proposals.try_propose_deferrable(socket_up(third)).unwrap();
+    let _taken_back = bench.proposals.try_enqueue_deferrable(socket_up(third)).unwrap();
     assert!(bench.proposals.withdraw(third));
     tokio::time::sleep(MAX_DEFERRAL * 2).await;
     assert_eq!(bench.world().attempts, attempts);
@@ -569,20 +569,20 @@ async fn withdraw_removes_the_deferred_change_of_one_socket() {
 async fn flushed_change_cannot_be_withdrawn() {
     let bench = bench(&[], Leader::Commits);
     let id = SocketId::random();
-    let receipt = bench.proposals.try_propose_deferrable(socket_up(id)).unwrap();
+    let receipt = bench.proposals.try_enqueue_deferrable(socket_up(id)).unwrap();
     bench.proposals.flush();
     assert!(!bench.proposals.withdraw(id), "it may be on its way");
-    assert_eq!(receipt.await, Ok(Outcome::Applied));
+    assert_eq!(receipt.result().await, Ok(Outcome::Applied));
 }
 
 #[tokio::test(start_paused = true)]
 async fn fence_refuses_deferred_changes() {
     let bench = bench(&[], Leader::Commits);
-    let receipt = bench.proposals.try_propose_deferrable(change(0)).unwrap();
+    let receipt = bench.proposals.try_enqueue_deferrable(change(0)).unwrap();
     bench.proposals.fence();
-    assert_eq!(receipt.await, Err(ProposeError::NoQuorum));
+    assert_eq!(receipt.result().await, Err(ErrorKind::NoQuorum));
     bench.proposals.open();
-    assert_eq!(bench.proposals.propose(change(1)).await, Ok(Outcome::Applied));
+    assert_eq!(bench.proposals.enqueue(change(1)).result().await, Ok(Outcome::Applied));
     assert_eq!(bench.world().applied, changes(1..2));
 }
 
@@ -604,23 +604,23 @@ const PERSISTENT: Persistence = Persistence { incarnation: INCARNATION, passes_f
 async fn persistent_changes_outlast_a_fence_and_the_timeout_while_others_fail() {
     let bench = bench(&[], Leader::Absent);
     let proposals = &bench.proposals;
-    let persist = |number| proposals.in_one_entry(PERSISTENT, || proposals.propose(change(number)));
-    let (in_flight, beside) = (persist(0), proposals.propose(change(1)));
+    let persist = |number| proposals.in_one_entry(PERSISTENT, || proposals.enqueue(change(number)));
+    let (in_flight, beside) = (persist(0), proposals.enqueue(change(1)));
     tokio::time::sleep(Duration::from_millis(100)).await;
-    let (queued, fenced) = (persist(2), proposals.propose(change(3)));
+    let (queued, fenced) = (persist(2), proposals.enqueue(change(3)));
     proposals.fence();
     let later = persist(4);
     let held_back = Persistence { passes_fence: false, ..PERSISTENT };
-    let refused = proposals.in_one_entry(held_back, || proposals.propose(change(5)));
+    let refused = proposals.in_one_entry(held_back, || proposals.enqueue(change(5)));
     assert_eq!(
-        [fenced.await, refused.await],
-        [Err(ProposeError::NoQuorum), Err(ProposeError::NoQuorum)]
+        [fenced.result().await, refused.result().await],
+        [Err(ErrorKind::NoQuorum), Err(ErrorKind::NoQuorum)]
     );
-    assert_eq!(beside.await, Err(ProposeError::Timeout));
+    assert_eq!(beside.result().await, Err(ErrorKind::Timeout));
     tokio::time::sleep(limits().timeout * 4).await;
     bench.world().otherwise = Leader::Commits;
     for receipt in [in_flight, queued, later] {
-        assert_eq!(receipt.await, Ok(Outcome::Applied));
+        assert_eq!(receipt.result().await, Ok(Outcome::Applied));
     }
     assert_eq!(bench.world().applied, [0, 1, 2, 4].map(change));
 }
@@ -629,22 +629,20 @@ async fn persistent_changes_outlast_a_fence_and_the_timeout_while_others_fail() 
 async fn persistent_change_of_an_ended_incarnation_is_never_applied() {
     let bench = bench(&[], Leader::Commits);
     let ended = Persistence { incarnation: INCARNATION + 1, ..PERSISTENT };
-    let stale = bench.proposals.in_one_entry(ended, || bench.proposals.propose(change(0)));
-    assert_eq!(stale.await, Err(ProposeError::NoQuorum));
-    assert_eq!(bench.proposals.propose(change(1)).await, Ok(Outcome::Applied));
+    let stale = bench.proposals.in_one_entry(ended, || bench.proposals.enqueue(change(0)));
+    assert_eq!(stale.result().await, Err(ErrorKind::NoQuorum));
+    assert_eq!(bench.proposals.enqueue(change(1)).result().await, Ok(Outcome::Applied));
     assert_eq!(bench.world().applied, [change(1)]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn joined_changes_are_never_split_and_are_refused_together() {
     let bench = bench(&[], Leader::Commits);
-    let propose_all = |numbers| {
-        bench.proposals.propose_all(changes(numbers).into_iter().map(LogChange::from).collect())
-    };
+    let propose_all = |numbers| bench.proposals.enqueue_all(changes(numbers));
     let accepted = [0..3000, 3000..8000].map(|numbers| propose_all(numbers).unwrap());
-    assert_eq!(propose_all(8000..10_001).unwrap_err(), ProposeError::Overloaded);
+    assert_eq!(propose_all(8000..10_001).unwrap_err(), ErrorKind::QueueFull);
     for receipt in accepted.into_iter().flatten() {
-        assert_eq!(receipt.await, Ok(Outcome::Applied));
+        assert_eq!(receipt.result().await, Ok(Outcome::Applied));
     }
     let sizes: Vec<_> = bench.world().proposals.iter().map(|all| all.changes.len()).collect();
     assert_eq!(sizes, [3000, 5000]);

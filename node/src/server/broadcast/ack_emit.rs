@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use super::receipts::{Agreed, EmitError};
 use crate::adapter::AnswersFuture;
 use crate::raft::Receipt;
+use crate::server::base::error::Error;
 use crate::socketio::{Payload, from_ack};
 
 /// Why an emit with ack did not get all answers.
@@ -37,15 +38,12 @@ pub enum AckError {
 #[derive(Debug)]
 #[must_use = "the answers are dropped with it; to ask for none, use emit"]
 pub struct AckEmit {
-    sent: Result<(Receipt, AnswersFuture), EmitError>,
+    sent: Result<(Receipt, AnswersFuture), Error>,
     timeout: Duration,
 }
 
 impl AckEmit {
-    pub(crate) fn new(
-        sent: Result<(Receipt, AnswersFuture), EmitError>,
-        timeout: Duration,
-    ) -> Self {
+    pub(crate) fn new(sent: Result<(Receipt, AnswersFuture), Error>, timeout: Duration) -> Self {
         Self { sent, timeout }
     }
 
@@ -55,6 +53,14 @@ impl AckEmit {
         Self { timeout, ..self }
     }
 
+    /// Waits only for the outcome of the emit, like [`Agreed::detailed`]. Await the result to get
+    /// the answers.
+    pub async fn committed(self) -> Result<Self, Error> {
+        let (receipt, answers) = self.sent?;
+        receipt.result().await?;
+        Ok(Self::new(Ok((Receipt::done(), answers)), self.timeout))
+    }
+
     /// Waits for the answers of all recipients, and returns them in the order in which they
     /// arrived. Read one of them with [`from_ack`](crate::socketio::from_ack).
     ///
@@ -62,8 +68,8 @@ impl AckEmit {
     /// you await this call, but for a replicated emit not before its commit. When the timeout
     /// ends, the result is [`AckError::Partial`].
     pub async fn answers(self) -> Result<Vec<Payload>, AckError> {
-        let (receipt, collector) = self.sent?;
-        receipt.await.map_err(EmitError::from)?;
+        let (receipt, collector) = self.sent.map_err(EmitError::of)?;
+        receipt.result().await.map_err(|kind| EmitError::of(kind.into()))?;
         let answers = collector.answers(self.timeout).await;
         if answers.is_complete {
             Ok(answers.answers)

@@ -9,10 +9,12 @@ use serde::Serialize;
 
 use super::ack_emit::AckEmit;
 use super::into_rooms::{IntoRooms, without_duplicates};
-use super::receipts::{Agreed, EmitError};
+use super::receipts::Agreed;
 use super::remote_sockets::RemoteSocket;
 use crate::adapter::{Adapter, EmitFlags};
+use crate::errors::ErrorKind;
 use crate::raft::Receipt;
+use crate::server::base::error::Error;
 use crate::socketio::{Payload, to_payload};
 use crate::state::{FeatureLevel, Rooms, SessionFilter, SocketId, SocketView, Target};
 
@@ -21,11 +23,11 @@ use crate::state::{FeatureLevel, Rooms, SessionFilter, SocketId, SocketView, Tar
 const RESERVED: [&str; 6] =
     ["connect", "connect_error", "disconnect", "disconnecting", "newListener", "removeListener"];
 
-pub(in crate::server) fn check_name(event: &str) -> Result<(), EmitError> {
-    if RESERVED.contains(&event) { Err(EmitError::Reserved) } else { Ok(()) }
+pub(in crate::server) fn check_name(event: &str) -> Result<(), Error> {
+    if RESERVED.contains(&event) { Err(ErrorKind::Reserved.into()) } else { Ok(()) }
 }
 
-pub(crate) fn check_event(payload: &Payload) -> Result<(), EmitError> {
+pub(crate) fn check_event(payload: &Payload) -> Result<(), Error> {
     payload.event_name().map_or(Ok(()), |name| check_name(&name))
 }
 
@@ -93,8 +95,8 @@ impl Operator {
     /// Selects only sockets whose session has every key of `filter` with an equal value.
     ///
     /// `filter` is an object of strings, numbers, booleans and `null`. With any other filter, the
-    /// following call fails with [`EmitError::Filter`]. `null` does not match a missing key. A
-    /// second call replaces the filter.
+    /// following call fails with [`Filter`](super::receipts::EmitError::Filter). `null` does not
+    /// match a missing key. A second call replaces the filter.
     pub fn session(mut self, filter: impl Serialize) -> Self {
         let value = serde_json::to_value(filter).unwrap_or_default();
         match SessionFilter::try_from(value) {
@@ -166,7 +168,7 @@ impl Operator {
             return Agreed::refused(error);
         }
         if let Some(error) = self.invalid {
-            return Agreed::refused(EmitError::Filter(error));
+            return Agreed::refused(Error::filter(error));
         }
         self.adapter.current_or_retired().emit(self.target, payload, self.flags).into()
     }
@@ -188,7 +190,7 @@ impl Operator {
     /// Like [`emit_with_ack`](Self::emit_with_ack), for an event that is encoded already.
     pub fn emit_payload_with_ack(self, payload: Payload) -> AckEmit {
         let checked = match self.invalid {
-            Some(error) => Err(EmitError::Filter(error)),
+            Some(error) => Err(Error::filter(error)),
             None => check_event(&payload),
         };
         let sent = checked.map(|()| {
@@ -197,12 +199,12 @@ impl Operator {
         AckEmit::new(sent, self.timeout)
     }
 
-    fn payload(&self, event: &str, args: &impl Serialize) -> Result<Payload, EmitError> {
+    fn payload(&self, event: &str, args: &impl Serialize) -> Result<Payload, Error> {
         if let Some(error) = &self.invalid {
-            return Err(EmitError::Filter(error.clone()));
+            return Err(Error::filter(error.clone()));
         }
         check_name(event)?;
-        to_payload(Some(event), args).map_err(EmitError::Encode)
+        to_payload(Some(event), args).map_err(Error::encode)
     }
 
     /// Returns the selected sockets, on all nodes.
@@ -265,7 +267,7 @@ impl Operator {
     /// Calls `propose` with the target that stands for the selected sockets.
     fn propose(&self, propose: impl FnOnce(Target) -> Receipt) -> Agreed {
         if let Some(error) = &self.invalid {
-            return Agreed::refused(EmitError::Filter(error.clone()));
+            return Agreed::refused(Error::filter(error.clone()));
         }
         let mut target = if self.flags.local {
             // A target cannot name a node. So it names each socket of this node.

@@ -1,18 +1,21 @@
 //! The outcome of calls such as `emit`, `join` and `leave`: a future that the application can
 //! await or drop.
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
-use crate::raft::{ChangeResult, ProposeError, Receipt};
-use crate::state::Outcome;
+use crate::errors::ErrorKind;
+use crate::raft::open::ChangeResult;
+use crate::raft::{ProposeError, Receipt};
+use crate::server::base::error::{Cause, Error};
+use crate::state::open::Outcome;
 
 /// Why an emit, a join or a similar call failed.
 ///
 /// After [`Timeout`](Self::Timeout), the cluster may still apply the change. After any other
-/// error, it never does.
+/// error, it never does. Where a variant has several causes, [`Agreed::detailed`] tells them apart.
 #[derive(Debug, thiserror::Error)]
 pub enum EmitError {
     /// There is no majority of voting nodes, or this node cannot reach it.
@@ -65,6 +68,17 @@ impl EmitError {
             Self::Filter(_) => "Filter",
         }
     }
+
+    pub(in crate::server) fn of(error: Error) -> Self {
+        match error.0 {
+            Cause::Encode(error) => Self::Encode(error),
+            Cause::Filter(error) => Self::Filter(error),
+            Cause::Kind(ErrorKind::Gone) => Self::Gone,
+            Cause::Kind(ErrorKind::TooManyRooms | ErrorKind::RoomNameTooLong) => Self::TooManyRooms,
+            Cause::Kind(ErrorKind::Reserved) => Self::Reserved,
+            _ => ProposeError::of_kind(error.kind()).into(),
+        }
+    }
 }
 
 impl From<ProposeError> for EmitError {
@@ -89,15 +103,28 @@ pub struct Agreed(AgreedState);
 
 #[derive(Debug)]
 enum AgreedState {
-    Refused(Option<EmitError>),
+    Refused(Option<Error>),
     Proposed(Receipt),
     /// Several calls, and the first error of those that have ended.
-    Several(Vec<Agreed>, Option<EmitError>),
+    Several(Vec<Agreed>, Option<Error>),
 }
 
 impl Agreed {
-    pub(crate) fn refused(error: EmitError) -> Self {
-        Self(AgreedState::Refused(Some(error)))
+    pub(crate) fn refused(error: impl Into<Error>) -> Self {
+        Self(AgreedState::Refused(Some(error.into())))
+    }
+
+    /// Resolves like this value, but a failure has its exact cause.
+    ///
+    /// ```
+    /// # use flotilla::server::{ErrorKind, Io};
+    /// async fn must_retry(io: Io) -> bool {
+    ///     let sent = io.emit("news", "hello").detailed().await;
+    ///     sent.is_err_and(|error| error.kind() == ErrorKind::QueueFull)
+    /// }
+    /// ```
+    pub fn detailed(mut self) -> impl Future<Output = Result<(), Error>> + Send + Unpin {
+        poll_fn(move |context| self.poll_detailed(context))
     }
 
     /// Calls `act` with the outcome. This costs less than an `await` in a handler, for which the
@@ -117,9 +144,14 @@ impl Agreed {
     /// }
     /// ```
     pub fn then(self, act: impl FnOnce(Result<(), EmitError>) + Send + 'static) {
+        self.then_detailed(|result| act(result.map_err(EmitError::of)));
+    }
+
+    /// Like [`then`](Self::then), but a failure has its exact cause.
+    pub fn then_detailed(self, act: impl FnOnce(Result<(), Error>) + Send + 'static) {
         match self.0 {
             AgreedState::Refused(error) => act(Err(error.expect("not used after completion"))),
-            AgreedState::Proposed(receipt) => receipt.on_answer(|answer| act(result(answer))),
+            AgreedState::Proposed(receipt) => receipt.on_result(|answer| act(result(answer))),
             AgreedState::Several(pending, first_error) => {
                 act_after_all(pending, first_error, Box::new(act))
             }
@@ -127,19 +159,19 @@ impl Agreed {
     }
 }
 
-type Act = Box<dyn FnOnce(Result<(), EmitError>) + Send>;
+type Act = Box<dyn FnOnce(Result<(), Error>) + Send>;
 
 /// Waits for the outcomes of several calls, and then calls `act` once.
 struct CombinedOutcome {
     /// The number of outcomes that are not known yet.
     pending: usize,
-    first_error: Option<EmitError>,
+    first_error: Option<Error>,
     act: Option<Act>,
 }
 
 impl CombinedOutcome {
     /// Records one outcome. If it is the last one, calls `act`.
-    fn record(combined: &Mutex<Self>, result: Result<(), EmitError>) {
+    fn record(combined: &Mutex<Self>, result: Result<(), Error>) {
         let mut all = combined.lock().expect("nothing panics while it counts");
         all.pending -= 1;
         all.first_error = all.first_error.take().or_else(|| result.err());
@@ -154,33 +186,29 @@ impl CombinedOutcome {
     }
 }
 
-fn act_after_all(calls: Vec<Agreed>, first_error: Option<EmitError>, act: Act) {
+fn act_after_all(calls: Vec<Agreed>, first_error: Option<Error>, act: Act) {
     // One more than there are calls, so that `act` cannot run before this function has seen all
     // calls.
     let pending = calls.len() + 1;
     let combined = Arc::new(Mutex::new(CombinedOutcome { pending, first_error, act: Some(act) }));
     for agreed in calls {
         let combined = combined.clone();
-        agreed.then(move |result| CombinedOutcome::record(&combined, result));
+        agreed.then_detailed(move |result| CombinedOutcome::record(&combined, result));
     }
     CombinedOutcome::record(&combined, Ok(()));
 }
 
-fn result(answer: ChangeResult) -> Result<(), EmitError> {
-    match answer {
-        Ok(Outcome::UnknownSocket) => Err(EmitError::Gone),
-        Ok(Outcome::TooManyRooms) => Err(EmitError::TooManyRooms),
-        Ok(Outcome::Applied) => Ok(()),
-        // Only registrations, sessions and claims have these outcomes.
-        Ok(
-            Outcome::Registered { .. }
-            | Outcome::Written { .. }
-            | Outcome::Conflict { .. }
-            | Outcome::UnknownSession
-            | Outcome::Lost,
-        ) => Ok(()),
-        Err(error) => Err(error.into()),
-    }
+fn result(answer: ChangeResult) -> Result<(), Error> {
+    let kind = match answer? {
+        Outcome::UnknownSocket => ErrorKind::Gone,
+        Outcome::TooManyRooms => ErrorKind::TooManyRooms,
+        Outcome::RoomNameTooLong => ErrorKind::RoomNameTooLong,
+        Outcome::SessionTooLarge => ErrorKind::SessionTooLarge,
+        Outcome::SessionsFull => ErrorKind::SessionsFull,
+        // The changes with other refusals have callers of their own.
+        _ => return Ok(()),
+    };
+    Err(kind.into())
 }
 
 impl From<Receipt> for Agreed {
@@ -210,9 +238,9 @@ impl Agreed {
             return self;
         };
         let (waiter, inspected) = Receipt::pending();
-        receipt.on_answer(move |answer| {
+        receipt.on_result(move |answer| {
             act(answer.is_ok());
-            waiter.answer(answer);
+            waiter.resolve(answer);
         });
         inspected.into()
     }
@@ -231,12 +259,18 @@ impl Future for Agreed {
     type Output = Result<(), EmitError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.poll_detailed(context).map_err(EmitError::of)
+    }
+}
+
+impl Agreed {
+    pub(crate) fn poll_detailed(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
         match &mut self.0 {
             AgreedState::Refused(error) => {
                 Poll::Ready(Err(error.take().expect("not polled after completion")))
             }
             AgreedState::Several(pending, first_error) => {
-                pending.retain_mut(|agreed| match Pin::new(agreed).poll(context) {
+                pending.retain_mut(|agreed| match agreed.poll_detailed(context) {
                     Poll::Pending => true,
                     Poll::Ready(result) => {
                         *first_error = first_error.take().or_else(|| result.err());
@@ -248,7 +282,7 @@ impl Future for Agreed {
                 }
                 Poll::Ready(first_error.take().map_or(Ok(()), Err))
             }
-            AgreedState::Proposed(receipt) => Pin::new(receipt).poll(context).map(result),
+            AgreedState::Proposed(receipt) => receipt.poll_result(context).map(result),
         }
     }
 }
@@ -273,11 +307,10 @@ mod tests {
             [several.into_iter().collect(), Receipt::done_yielding().into()].into_iter().collect();
         assert!(nested.is_pending());
         nested.then(move |result| sender.send(result.map_err(|error| error.as_str())).unwrap());
-        let answers =
-            [Ok(Outcome::Applied), Ok(Outcome::UnknownSocket), Err(ProposeError::Timeout)];
+        let answers = [Ok(Outcome::Applied), Ok(Outcome::UnknownSocket), Err(ErrorKind::Timeout)];
         for (waiter, answer) in waiters.into_iter().zip(answers) {
             assert_eq!(acts.try_recv(), Err(mpsc::TryRecvError::Empty));
-            waiter.answer(answer);
+            waiter.resolve(answer);
         }
         assert_eq!(acts.try_recv(), Ok(Err("Gone")));
         assert_eq!(acts.try_recv(), Err(mpsc::TryRecvError::Disconnected), "once");
@@ -287,10 +320,10 @@ mod tests {
     fn act_runs_at_once_if_the_outcome_is_known() {
         let (sender, acts) = mpsc::channel();
         let known = [
-            Agreed::refused(EmitError::Reserved),
+            Agreed::refused(ErrorKind::Reserved),
             Receipt::done_yielding().into(),
             Agreed::from_iter([]),
-            Receipt::refused(ProposeError::Draining).into(),
+            Receipt::resolved(Err(ErrorKind::Draining)).into(),
         ];
         for agreed in known {
             assert!(!agreed.is_pending());

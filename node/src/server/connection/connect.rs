@@ -20,8 +20,9 @@ use tracing::{debug, error};
 use super::login::{Login, log_in};
 use crate::adapter::{Claim, ConnectSession, Encoded, Phase, PidBinding};
 use crate::engineio::{DISCONNECTS_TARGET, Revision, ServerCause};
+use crate::errors::ErrorKind;
 use crate::metrics;
-use crate::raft::{ProposeError, Receipt};
+use crate::raft::Receipt;
 use crate::server::base::connect_error::ConnectError;
 use crate::server::base::session_store::sessions::NoSession;
 use crate::server::base::socketio2_clients;
@@ -30,7 +31,8 @@ use crate::server::objects::server_object::Io;
 use crate::server::objects::socket_object::Socket;
 use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
-use crate::state::{Outcome, Rooms};
+use crate::state::Rooms;
+use crate::state::open::Outcome;
 
 /// How long a CONNECT waits for a quorum before the node closes the connection.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
@@ -55,8 +57,8 @@ pub(in crate::server) async fn connect(
         let Some(mut accepted) = Box::pin(log_in(&socket, tokens, needs_session)).await else {
             return;
         };
-        if accepted.has_failed() {
-            return close_unregistered(&socket, ProposeError::Overloaded);
+        if let Some(error) = accepted.failure() {
+            return close_unregistered(&socket, error);
         }
         if let Some(claim) = &mut claim {
             claim.binding = accepted.binding;
@@ -171,14 +173,14 @@ async fn register_socket(socket: Socket, claim: Option<Claim>, mut login: Option
         if let Some(login) = &mut login {
             login.repair(&socket);
         }
-        match propose_socket(&socket, claim.as_ref(), &rooms, binding).await {
+        match propose_socket(&socket, claim.as_ref(), &rooms, binding).result().await {
             Ok(Outcome::UnknownSocket | Outcome::Lost) if claim.is_some() => {
                 if adapter.refuse_claim(socket.recipient()) {
                     socket.recipient().outbox.nudge();
                 }
                 return;
             }
-            // `UnknownSocket` without a claim means that an earlier attempt was committed, too.
+            // `SocketExists` means that an earlier attempt was committed, too.
             Ok(_) => {
                 // The change has created the session. A later write must not create it again.
                 socket.session_ref().into_iter().for_each(|session_ref| session_ref.set_created());
@@ -190,7 +192,7 @@ async fn register_socket(socket: Socket, claim: Option<Claim>, mut login: Option
             // The client has left.
             Err(_) if socket.recipient().phase().is_ending() => return,
             Err(error) => {
-                let is_accepted = error != ProposeError::Draining
+                let is_accepted = error != ErrorKind::Draining
                     && adapter.accept_without_commit(socket.recipient());
                 match after_failure(error, is_accepted, Instant::now() >= deadline) {
                     AfterFailure::LeaveToDelivery => return,
@@ -229,7 +231,7 @@ fn propose_socket(
     receipt
 }
 
-fn close_unregistered(socket: &Socket, error: ProposeError) {
+fn close_unregistered(socket: &Socket, error: ErrorKind) {
     metrics::CONNECTS_REFUSED.unavailable.add(1);
     let sid = &socket.handshake().sid;
     debug!(target: DISCONNECTS_TARGET, %sid, socket = %socket.id(), %error, "socket could not be registered");
@@ -246,8 +248,8 @@ enum AfterFailure {
 }
 
 /// `is_accepted`: the socket continues without a commit. `is_late`: [`QUORUM_TIMEOUT`] has passed.
-fn after_failure(error: ProposeError, is_accepted: bool, is_late: bool) -> AfterFailure {
-    if error == ProposeError::Timeout && is_accepted {
+fn after_failure(error: ErrorKind, is_accepted: bool, is_late: bool) -> AfterFailure {
+    if error == ErrorKind::Timeout && is_accepted {
         AfterFailure::LeaveToDelivery
     } else if is_temporary(error) && (is_accepted || !is_late) {
         AfterFailure::Retry
@@ -257,8 +259,8 @@ fn after_failure(error: ProposeError, is_accepted: bool, is_late: bool) -> After
 }
 
 /// Whether another attempt may succeed after this error.
-fn is_temporary(error: ProposeError) -> bool {
-    matches!(error, ProposeError::NoQuorum | ProposeError::Overloaded)
+fn is_temporary(error: ErrorKind) -> bool {
+    !matches!(error, ErrorKind::Timeout | ErrorKind::Draining)
 }
 
 impl Socket {
@@ -300,7 +302,7 @@ mod tests {
         let find = || {
             attempts.set(attempts.get() + 1);
             let fails = attempts.get() <= failures;
-            async move { if fails { Err(ProposeError::NoQuorum.into()) } else { Ok(7) } }
+            async move { if fails { Err(ErrorKind::NoQuorum.into()) } else { Ok(7) } }
         };
         let found = find_with_retries(find, || attempts.get() <= patience).await;
         (found, attempts.get())
@@ -309,21 +311,21 @@ mod tests {
     #[test]
     fn only_an_accepted_socket_outlasts_a_missing_quorum() {
         use AfterFailure::{Close, LeaveToDelivery, Retry};
-        for error in [ProposeError::NoQuorum, ProposeError::Overloaded] {
+        for error in [ErrorKind::NoQuorum, ErrorKind::QueueFull] {
             assert_eq!(after_failure(error, false, false), Retry);
             assert_eq!(after_failure(error, false, true), Close);
             assert_eq!(after_failure(error, true, true), Retry);
         }
-        assert_eq!(after_failure(ProposeError::Timeout, true, true), LeaveToDelivery);
-        assert_eq!(after_failure(ProposeError::Timeout, false, false), Close);
-        assert_eq!(after_failure(ProposeError::Draining, false, false), Close);
+        assert_eq!(after_failure(ErrorKind::Timeout, true, true), LeaveToDelivery);
+        assert_eq!(after_failure(ErrorKind::Timeout, false, false), Close);
+        assert_eq!(after_failure(ErrorKind::Draining, false, false), Close);
     }
 
     #[tokio::test(start_paused = true)]
     async fn connect_with_a_session_waits_a_few_seconds_for_a_quorum() {
         assert!(matches!(find_after(5, 100).await, (Ok(7), 6)));
         let (found, attempts) = find_after(100, 100).await;
-        assert!(matches!(found, Err(NoSession::Unavailable(ProposeError::NoQuorum))));
+        assert!(matches!(found, Err(NoSession::Unavailable(ErrorKind::NoQuorum))));
         let expected = 1 + QUORUM_TIMEOUT.as_millis() / CONNECT_RETRY.as_millis();
         assert_eq!(u128::from(attempts), expected);
         let (found, attempts) = find_after(100, 3).await;

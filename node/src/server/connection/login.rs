@@ -3,6 +3,7 @@
 //! This is no middleware, because a recovery may skip middleware. A recovered socket keeps its
 //! rooms and its session. So its claim is bound to the claims of the token, and fails with others.
 
+use std::future::poll_fn;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
@@ -13,8 +14,8 @@ use tracing::debug;
 use crate::adapter::PidBinding;
 use crate::auth::{Grant, TokenRefusal, Tokens};
 use crate::engineio::{DISCONNECTS_TARGET, ServerCause};
+use crate::errors::ErrorKind;
 use crate::metrics::push_metrics::TokenOutcome;
-use crate::server::base::session_store::session_results::SessionError;
 use crate::server::base::token_refusals;
 use crate::server::broadcast::room_names;
 use crate::server::objects::socket_object::{ConnectionUser, Socket};
@@ -62,7 +63,7 @@ fn accept(socket: &Socket, grant: Grant, needs_session: bool) -> Result<Login, T
     let mut login = Login { binding, session, write: None };
     if needs_session {
         login.write_session(socket);
-        if let Some(Err(SessionError::TooLarge { .. })) = login.outcome() {
+        if login.failure() == Some(ErrorKind::SessionTooLarge) {
             return Err(TokenRefusal::bad("its session exceeds session.max_bytes"));
         }
     }
@@ -85,31 +86,27 @@ impl Login {
             Some(socket.session().update(move |object| object.extend(Map::clone(&claims))));
     }
 
-    /// The outcome of the write, if it has just become known. A failed write is repeated by
-    /// [`repair`](Self::repair).
-    fn outcome(&mut self) -> Option<Result<(), SessionError>> {
-        let outcome = self.write.as_mut()?.now_or_never()?;
-        self.write = outcome.is_err().then(|| SessionUpdate::done(outcome));
-        Some(outcome)
+    /// Why the write has failed, if that is known already. [`repair`](Self::repair) repeats it.
+    pub(super) fn failure(&mut self) -> Option<ErrorKind> {
+        let write = self.write.as_mut()?;
+        let outcome = poll_fn(|context| write.poll_detailed(context)).now_or_never()?;
+        let failure = outcome.err().map(|error| error.kind());
+        self.write = failure.map(|kind| SessionUpdate::done(Err(kind.into())));
+        failure
     }
 
     /// Writes the session again, if the last write has failed.
     pub(super) fn repair(&mut self, socket: &Socket) {
-        if let Some(Err(_)) = self.outcome() {
+        if self.failure().is_some() {
             self.write_session(socket);
         }
-    }
-
-    /// Whether the session could not even be proposed.
-    pub(super) fn has_failed(&mut self) -> bool {
-        matches!(self.outcome(), Some(Err(_)))
     }
 
     /// Called when the socket is committed. Without its session, no filter would reach it. So it
     /// ends for good in this case, and its client connects again.
     pub(super) async fn finish(self, socket: &Socket) {
         if let Some(write) = self.write.filter(|_| !socket.recovered())
-            && let Err(error) = write.await
+            && let Err(error) = write.detailed().await
         {
             let sid = &socket.handshake().sid;
             debug!(target: DISCONNECTS_TARGET, %sid, %error, "session of a token was not written");

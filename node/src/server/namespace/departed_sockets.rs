@@ -19,7 +19,8 @@ use crate::adapter::Cluster;
 use crate::raft::Status;
 use crate::server::base::gone_socket::{DepartedHook, GoneSocket};
 use crate::server::objects::server_object::Io;
-use crate::state::{Change, Departed, Owner};
+use crate::state::open::Change;
+use crate::state::{Departed, Owner};
 
 /// How many hooks run at the same time.
 const MAX_CONCURRENT_HOOKS: usize = 64;
@@ -103,7 +104,7 @@ async fn announce_hook(cluster: &Cluster) -> bool {
         view.has_departure_listener(Owner { node, incarnation })
     });
     drop(view);
-    is_done || raft.proposals().propose(Change::HearDeparted).await.is_ok()
+    is_done || raft.proposals().enqueue(Change::HearDeparted).result().await.is_ok()
 }
 
 /// Runs the hook for all waiting sockets, as long as this node is responsible. Returns false if a
@@ -124,7 +125,7 @@ async fn handle_departed(io: &Io) -> bool {
         // The view must not be kept while the hooks run, which can take minutes.
         drop(view);
         run_hooks(io, &departed).await;
-        if let Err(error) = raft.proposals().propose(Change::DepartedTold { end }).await {
+        if let Err(error) = raft.proposals().enqueue(Change::DepartedTold { end }).result().await {
             debug!(%error, "the hook will run again for these sockets");
             return false;
         }

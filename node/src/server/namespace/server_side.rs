@@ -13,8 +13,10 @@ use serde::Serialize;
 use tokio::sync::mpsc;
 
 use crate::adapter::{Adapter, InboundQuestion, Reply};
+use crate::errors::ErrorKind;
 use crate::peers::Question;
 use crate::raft::Receipt;
+use crate::server::base::error::Error;
 use crate::server::broadcast::ack_emit::AckEmit;
 use crate::server::broadcast::receipts::EmitError;
 use crate::server::broadcast::socket_details;
@@ -45,7 +47,7 @@ pub(crate) fn emit(
     event: &str,
     args: &(impl Serialize + ?Sized),
 ) -> Result<(), EmitError> {
-    let payload = payload(event, args)?;
+    let payload = payload(event, args).map_err(EmitError::of)?;
     let cluster = adapter.cluster();
     for node in cluster.other_nodes() {
         let question = Question::ServerEvent(payload.clone());
@@ -69,11 +71,11 @@ pub(crate) fn emit_with_ack(
     AckEmit::new(sent, ANSWER_TIMEOUT)
 }
 
-fn payload(event: &str, args: &(impl Serialize + ?Sized)) -> Result<Payload, EmitError> {
+fn payload(event: &str, args: &(impl Serialize + ?Sized)) -> Result<Payload, Error> {
     if RESERVED.contains(&event) {
-        return Err(EmitError::Reserved);
+        return Err(ErrorKind::Reserved.into());
     }
-    to_payload(Some(event), args).map_err(EmitError::Encode)
+    to_payload(Some(event), args).map_err(Error::encode)
 }
 
 /// Answers the questions of other nodes, one after the other, until this node stops.

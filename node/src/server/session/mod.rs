@@ -3,7 +3,7 @@
 mod http_layer;
 pub(super) mod session_lookup;
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -17,16 +17,16 @@ use serde_json::{Map, Value};
 use tokio::sync::oneshot;
 use tracing::debug;
 
+use super::base::error::Error;
 use super::base::session_store::pending_session::Edit;
 use super::base::session_store::session_results::{Reading, SessionError};
 use super::base::session_store::sessions::{SessionRef, Sessions};
-use super::base::session_store::total_limit::SessionsFull;
 use super::objects::server_object::Io;
 use super::objects::socket_object::Socket;
-use crate::raft::{ProposeError, Receipt};
-use crate::state::{
-    Change, LogChange, Namespace, Outcome, SessionEdit, SessionId, SessionMerge, Target,
-};
+use crate::errors::ErrorKind;
+use crate::raft::Receipt;
+use crate::state::open::{Change, Outcome};
+use crate::state::{Namespace, SessionEdit, SessionId, SessionMerge, Target};
 
 pub use http_layer::{SessionLayer, SessionService};
 
@@ -97,8 +97,8 @@ impl Session {
     /// If another write comes first, from this node or another one, `change` runs again on the new
     /// object, so that no write is lost. So `change` should do nothing but change the object. It
     /// may read sessions. If it panics when it runs again, the node logs an error, and the write
-    /// fails with [`ProposeError::Timeout`], because [`SessionError`] has no variant for a panic.
-    /// Unlike after a real timeout, that write never takes effect.
+    /// fails with [`ErrorKind::Panicked`], and never takes effect. [`SessionError`] has no variant
+    /// for a panic, and says `Timeout`.
     ///
     /// Resolves when the cluster has committed the write, and session filters on this node see it.
     pub fn update(
@@ -130,10 +130,10 @@ impl Session {
     /// Returns the object with all writes that any node has made before this call.
     pub async fn reload(&self) -> Result<Reading, SessionError> {
         // When this change has been applied here, so have all changes before it in the log.
-        match self.propose(Change::SessionTouch { session: self.id, keep_ms: 0 }).await {
+        match self.propose(Change::SessionTouch { session: self.id, keep_ms: 0 }).result().await {
             Ok(Outcome::UnknownSession) if self.was_created() => Err(SessionError::Over),
             Ok(_) => Ok(self.read()),
-            Err(error) => Err(error.into()),
+            Err(error) => Err(SessionError::of(error)),
         }
     }
 
@@ -156,8 +156,8 @@ impl Session {
         let max_age =
             self.session_ref.as_ref().and_then(|session_ref| session_ref.max_age_to_create());
         if let Some(session_ref) = self.session_ref.as_ref().filter(|_| max_age.is_some()) {
-            if self.io.check_new_session(self.id).is_err() {
-                return SessionUpdate::done(Err(ProposeError::Overloaded.into()));
+            if let Err(error) = self.io.check_new_session(self.id) {
+                return SessionUpdate::done(Err(error.into()));
             }
             session_ref.set_written();
         }
@@ -167,7 +167,7 @@ impl Session {
             match (outcome, session_ref) {
                 // Without `session.sources`, `UnknownSession` is no error: the session does not
                 // exist before its first write.
-                (Outcome::UnknownSession, _) if is_kept => return Err(SessionError::Over),
+                (Outcome::UnknownSession, _) if is_kept => return Err(ErrorKind::SessionOver),
                 (Outcome::Applied, Some(session_ref)) => session_ref.set_created(),
                 (_, _) => {}
             }
@@ -217,7 +217,7 @@ impl Session {
                 return Err(SessionError::OfConnection);
             };
             destroyed.await?;
-            created.await?;
+            created.result().await.map_err(SessionError::of)?;
             session.session_ref.iter().for_each(|session_ref| session_ref.set_created());
             Ok(session)
         }
@@ -244,25 +244,24 @@ impl Session {
     }
 
     fn propose(&self, change: Change) -> Receipt {
-        self.io.cluster().raft().proposals().propose(change)
+        self.io.cluster().raft().proposals().enqueue(change)
     }
 
     /// Proposes a change. `to_result` turns its outcome into the result of the update.
     fn start_update(
         &self,
         change: Change,
-        to_result: impl FnOnce(&Outcome) -> Result<(), SessionError> + Send + 'static,
+        to_result: impl FnOnce(&Outcome) -> Result<(), ErrorKind> + Send + 'static,
     ) -> SessionUpdate {
         let (done, updated) = oneshot::channel();
         let (waiter, _receipt) = Receipt::pending();
-        let waiter = waiter.before_answer(move |answer| {
+        let waiter = waiter.before_result(move |answer| {
             // The application may have dropped the update.
-            let _ = done.send(match answer {
-                Ok(outcome) => to_result(outcome),
-                Err(error) => Err(SessionError::Propose(*error)),
-            });
+            let _ = done.send(
+                answer.as_ref().map_err(|kind| *kind).and_then(to_result).map_err(Error::from),
+            );
         });
-        self.io.cluster().raft().proposals().propose_with(change, waiter);
+        self.io.cluster().raft().proposals().enqueue_with(change, waiter);
         SessionUpdate(updated)
     }
 
@@ -281,7 +280,7 @@ impl Session {
             Ok(value) => value,
             Err(error) => {
                 debug!(key, %error, "value for a session cannot be written as JSON");
-                return SessionUpdate::done(Err(SessionError::TooDeep));
+                return SessionUpdate::done(Err(Error::encode(error)));
             }
         };
         let key = key.to_owned();
@@ -315,14 +314,27 @@ impl std::fmt::Debug for Session {
 ///
 /// Resolves when the cluster has committed the change and this node has applied it.
 #[derive(Debug)]
-pub struct SessionUpdate(oneshot::Receiver<Result<(), SessionError>>);
+pub struct SessionUpdate(oneshot::Receiver<Result<(), Error>>);
 
 impl SessionUpdate {
-    pub(in crate::server) fn done(result: Result<(), SessionError>) -> Self {
+    pub(in crate::server) fn done(result: Result<(), Error>) -> Self {
         let (done, updated) = oneshot::channel();
         // The receiver exists, so this cannot fail.
         let _ = done.send(result);
         Self(updated)
+    }
+
+    /// Resolves like this value, but a failure has its exact cause.
+    pub fn detailed(mut self) -> impl Future<Output = Result<(), Error>> + Send + Unpin {
+        poll_fn(move |context| self.poll_detailed(context))
+    }
+
+    pub(in crate::server) fn poll_detailed(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<(), Error>> {
+        // The sender is dropped without a result only if the node stops.
+        Pin::new(&mut self.0).poll(context).map(|done| done.map_err(|_| ErrorKind::Timeout)?)
     }
 }
 
@@ -330,11 +342,7 @@ impl Future for SessionUpdate {
     type Output = Result<(), SessionError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        // The sender is dropped without a result only if the node stops.
-        Pin::new(&mut self.0).poll(context).map(|done| match done {
-            Ok(result) => result,
-            Err(_) => Err(SessionError::Propose(ProposeError::Timeout)),
-        })
+        self.poll_detailed(context).map_err(SessionError::of)
     }
 }
 
@@ -352,7 +360,7 @@ impl Socket {
         let (updated, socket) =
             (self.session().update(move |object| edit.apply_to(object)), self.id());
         self.cluster().spawn(async move {
-            if let Err(error) = updated.await {
+            if let Err(error) = updated.detailed().await {
                 debug!(%socket, %error, "the session of a connecting socket was not set");
             }
         });
@@ -370,7 +378,7 @@ impl Io {
     }
 
     /// Whether the cluster may create this session, unless it has it already.
-    pub(in crate::server) fn check_new_session(&self, id: SessionId) -> Result<(), SessionsFull> {
+    pub(in crate::server) fn check_new_session(&self, id: SessionId) -> Result<(), ErrorKind> {
         self.pending_writes().total_limit.check(self.cluster(), Some(id), 0)
     }
 
@@ -380,13 +388,13 @@ impl Io {
         namespace: Namespace,
         target: Target,
         edit: SessionEdit,
-    ) -> Result<LogChange, SessionsFull> {
+    ) -> Result<Change, ErrorKind> {
         let (limit, bytes) = (&self.pending_writes().total_limit, edit.set_text().len());
         if !edit.set.is_empty() {
             limit.check(self.cluster(), None, bytes)?;
         }
         let (salt, max_bytes) = (crate::random::number(), self.max_session_bytes() as u64);
-        Ok(LogChange::SessionMerge(Box::new(SessionMerge {
+        Ok(Change::SessionMerge(Box::new(SessionMerge {
             namespace,
             target,
             edit,

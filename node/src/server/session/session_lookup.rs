@@ -6,12 +6,13 @@ use http::HeaderMap;
 use http::request::Parts;
 
 use super::Session;
-use crate::raft::ProposeError;
+use crate::errors::ErrorKind;
 use crate::server::base::session_store::config::SessionSource;
 use crate::server::base::session_store::credentials;
 use crate::server::base::session_store::sessions::{FoundSession, NoSession, SessionRef, Sessions};
 use crate::server::objects::server_object::Io;
-use crate::state::{Change, Outcome, SessionId};
+use crate::state::SessionId;
+use crate::state::open::{Change, Outcome};
 use crate::transport::{Admitted, Denied, Forbidden, Refusal};
 
 impl Sessions {
@@ -28,7 +29,7 @@ impl Sessions {
         if raft.view().kept_session(id, raft.now_ms()).is_none() {
             // Another node may have created the session a moment ago. A touch goes through the
             // log, so its outcome says whether the session exists.
-            let touched = raft.proposals().propose(touch(0)).await?;
+            let touched = raft.proposals().enqueue(touch(0)).result().await?;
             if touched != Outcome::Applied {
                 return Ok(None);
             }
@@ -41,7 +42,7 @@ impl Sessions {
         if session_ref.was_refreshed || is_first_use {
             let keep_ms = if is_first_use { self.max_age_ms() } else { 0 };
             // If this fails, the next request of the client repeats it.
-            let _ = raft.proposals().propose_without_receipt(touch(keep_ms));
+            let _ = raft.proposals().enqueue_without_receipt(touch(keep_ms));
         }
         Ok(Some(Arc::new(session_ref)))
     }
@@ -50,7 +51,7 @@ impl Sessions {
     pub(crate) async fn admit(&self, io: &Io, request: &Parts) -> Result<Admitted, Denied> {
         let found_session = match self.found_session(io, request).await {
             Ok(found_session) => found_session,
-            Err(NoSession::Unavailable(ProposeError::Draining)) => {
+            Err(NoSession::Unavailable(ErrorKind::Draining)) => {
                 return Err(Denied::ForNow(Refusal::Draining));
             }
             Err(NoSession::Unavailable(_)) => return Err(Denied::ForNow(Refusal::NoQuorum)),
@@ -75,7 +76,7 @@ impl Sessions {
                 session: found_session.session_ref.id,
                 keep_ms: self.first_use_ms(),
             };
-            let _ = io.cluster().raft().proposals().propose_without_receipt(create);
+            let _ = io.cluster().raft().proposals().enqueue_without_receipt(create);
         }
         admitted.extensions.insert(found_session);
         Ok(admitted)

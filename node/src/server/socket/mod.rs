@@ -21,11 +21,12 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use tracing::debug;
 
+use super::base::error::Error;
 use super::base::socketio2_clients;
 use super::broadcast::ack_emit::AckEmit;
 use super::broadcast::into_rooms::{IntoRooms, without_duplicates};
 use super::broadcast::operator::{Operator, check_event};
-use super::broadcast::receipts::{Agreed, EmitError};
+use super::broadcast::receipts::Agreed;
 use super::broadcast::remote_sockets::RemoteSocket;
 use super::broadcast::socket_details;
 use super::handlers::handler;
@@ -35,6 +36,7 @@ use super::objects::socket_object::{
 };
 use crate::adapter::{Claim, Phase, SocketHandler};
 use crate::engineio::Revision;
+use crate::errors::ErrorKind;
 use crate::metrics;
 use crate::raft::Receipt;
 use crate::socketio::codec::Kind;
@@ -65,7 +67,7 @@ impl Socket {
     pub fn emit(&self, event: &str, args: impl Serialize) -> Agreed {
         match to_payload(Some(event), &args) {
             Ok(payload) => self.emit_payload(payload),
-            Err(error) => Agreed::refused(EmitError::Encode(error)),
+            Err(error) => Agreed::refused(Error::encode(error)),
         }
     }
 
@@ -160,11 +162,11 @@ impl Socket {
     /// the client connects.
     ///
     /// A socket can be in 4,096 rooms, with names of up to 4,096 bytes. Other joins fail with
-    /// [`EmitError::TooManyRooms`].
+    /// [`EmitError::TooManyRooms`](super::EmitError::TooManyRooms).
     pub fn join(&self, rooms: impl IntoRooms) -> Agreed {
         let rooms = without_duplicates(self.without_own_room(rooms));
         if !self.adapter().admits_room_names(&rooms) {
-            return Agreed::refused(EmitError::TooManyRooms);
+            return Agreed::refused(ErrorKind::RoomNameTooLong);
         }
         match self.change_middleware_rooms(|collected| add_rooms(&mut collected.joined, &rooms)) {
             Some(Ok(())) => Receipt::done().into(),
@@ -405,14 +407,14 @@ impl SocketHandler for SocketInner {
 }
 
 /// Adds all `rooms`, or none if there would be more than [`MAX_ROOMS`] different ones.
-fn add_rooms(collected: &mut Rooms, rooms: &Rooms) -> Result<(), EmitError> {
+fn add_rooms(collected: &mut Rooms, rooms: &Rooms) -> Result<(), ErrorKind> {
     if collected.len() + rooms.len() <= MAX_ROOMS {
         collected.extend(rooms.iter().cloned());
         return Ok(());
     }
     let all = without_duplicates(collected.iter().chain(rooms).cloned().collect());
     if all.len() > MAX_ROOMS {
-        return Err(EmitError::TooManyRooms);
+        return Err(ErrorKind::TooManyRooms);
     }
     *collected = all;
     Ok(())

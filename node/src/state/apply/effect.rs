@@ -4,9 +4,12 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
+use crate::socketio::Payload;
 use crate::state::change::id::{SessionId, SocketId};
+use crate::state::change::notice::AddressedNotice;
 use crate::state::change::session_value::SessionValue;
-use crate::state::change::{ClaimKey, Namespace, Owner, Packet, Rooms};
+use crate::state::change::ticket::Ticket;
+use crate::state::change::{Change, ClaimKey, Namespace, NodeId, Owner, Packet, Rooms};
 use crate::state::recovery::claim_backlog::Backlog;
 
 /// An effect of an applied change. The nodes act on effects in log order.
@@ -14,7 +17,7 @@ use crate::state::recovery::claim_backlog::Backlog;
 /// An effect that concerns a socket names its owner, and all other nodes ignore it. A packet
 /// concerns every node that has sockets in the namespace.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Effect {
+pub(crate) enum Effect {
     /// The socket is in its rooms from here on. Its owner answers the CONNECT now, unless the
     /// socket was provisional.
     SocketUp {
@@ -57,6 +60,15 @@ pub enum Effect {
     },
     /// A packet, and the node that proposed it.
     Packet(Box<Packet>, Owner),
+    /// A message for the gateway of the node `to`.
+    Notice {
+        namespace: Namespace,
+        sender: Owner,
+        to: NodeId,
+        payload: Payload,
+    },
+    /// Packets that travel beside the log, and the node that proposed them.
+    Ticket(Box<Ticket>, Owner),
     /// Another connection has claimed the socket. `owner` must close the connection that had the
     /// socket until now. `claim` is the key of that earlier connection.
     SocketTaken {
@@ -79,6 +91,23 @@ pub enum Effect {
     },
 }
 
+impl Effect {
+    /// The effect of a packet or a notice, in the log or in a parcel. `None` for other changes.
+    pub(crate) fn of_message(change: Change, sender: Owner) -> Option<Self> {
+        let (namespace, to, payload) = match change {
+            Change::Packet(packet) => match packet.target.notice_receiver(&packet.payload) {
+                Some(to) => (packet.namespace, to, packet.payload),
+                None => return Some(Self::Packet(packet, sender)),
+            },
+            Change::Notice(notice) => {
+                (notice.namespace, notice.to, AddressedNotice::payload(notice.message))
+            }
+            _ => return None,
+        };
+        Some(Self::Notice { namespace, sender, to, payload })
+    }
+}
+
 /// A recovered socket, with its state at the claim's position in the log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Recovered {
@@ -94,4 +123,4 @@ pub struct Recovered {
 }
 
 /// The effects of one change; in most cases there is exactly one.
-pub type Effects = SmallVec<[Effect; 1]>;
+pub(crate) type Effects = SmallVec<[Effect; 1]>;

@@ -106,17 +106,7 @@ impl State {
             | Change::SessionExpired { session, .. }
             | Change::SessionTouch { session, .. }
             | Change::SessionDestroy { session } => self.drop_ended_of_session(&session.to_bits()),
-            Change::NodeUp(_)
-            | Change::NodeDraining
-            | Change::NodeDown { .. }
-            | Change::Join { .. }
-            | Change::Leave { .. }
-            | Change::Packet(_)
-            | Change::WindowExpired { .. }
-            | Change::HearDeparted
-            | Change::DepartedTold { .. }
-            | Change::RaiseFeatureLevel { .. }
-            | Change::DropEndedSockets { .. } => {}
+            _ => {}
         }
     }
 

@@ -12,7 +12,6 @@ pub(super) mod socket_claims;
 mod unrecoverable;
 
 use super::State;
-use super::change::log_change::{LogChange, LogProposal, OnceVerdict};
 use super::change::log_position::LogPosition;
 use super::change::outcome::Outcome;
 use super::change::{Change, ChangeContext, Incarnation, NodeId, NodeUp, Owner, Proposal};
@@ -22,12 +21,12 @@ use socket_changes::RoomAction;
 
 /// One change that was applied.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Applied {
+pub(crate) struct Applied {
     /// The change's sequence number, or the last of a ticket. The proposer recognizes its change by
     /// this number.
-    pub seq: u64,
-    pub outcome: Outcome,
-    pub effects: Effects,
+    pub(crate) seq: u64,
+    pub(crate) outcome: Outcome,
+    pub(crate) effects: Effects,
 }
 
 /// The result of a whole proposal.
@@ -48,22 +47,17 @@ pub enum Verdict {
 impl State {
     /// Applies the changes of a proposal that the state has not applied yet. Appends the result of
     /// each change to `applied`, in order.
-    pub fn apply(&mut self, index: u64, proposal: Proposal, applied: &mut Vec<Applied>) -> Verdict {
-        self.apply_logged(index, proposal.into(), applied)
-    }
-
-    /// Like [`apply`](Self::apply), for changes of any feature level.
     pub(crate) fn apply_logged(
         &mut self,
         index: u64,
-        proposal: LogProposal,
+        proposal: Proposal,
         applied: &mut Vec<Applied>,
     ) -> Verdict {
         self.index = index;
-        let LogProposal { node, incarnation, first_seq, stamp_ms, mut changes } = proposal;
+        let Proposal { node, incarnation, first_seq, stamp_ms, mut changes } = proposal;
         if incarnation == 0 {
             return match (changes.pop(), changes.is_empty()) {
-                (Some(LogChange::Released(Change::NodeUp(up))), true) => {
+                (Some(Change::NodeUp(up)), true) => {
                     applied.push(self.register(node, first_seq, *up, stamp_ms));
                     Verdict::Applied { skipped: 0 }
                 }
@@ -95,10 +89,10 @@ impl State {
             let mut effects = Effects::new();
             let outcome = if refused > 0 {
                 refused -= count.min(refused);
-                Outcome::Applied
+                Outcome::Skipped
             } else {
                 self.applied[change.kind()] += 1;
-                self.apply_log_change(context, change, &mut refused, &mut effects)
+                self.apply_change(context, change, &mut refused, &mut effects)
             };
             applied.push(Applied { seq, outcome, effects });
         }
@@ -112,51 +106,14 @@ impl State {
     }
 
     /// Sets `refused` if the next changes must be skipped.
-    fn apply_log_change(
-        &mut self,
-        context: ChangeContext,
-        change: LogChange,
-        refused: &mut u64,
-        effects: &mut Effects,
-    ) -> Outcome {
-        match change {
-            LogChange::Released(change) => {
-                self.drop_ended_sockets_for(&change);
-                self.apply_change(context, change, effects)
-            }
-            LogChange::Notice(notice) => {
-                effects.push(Effect::Packet(Box::new(notice.into_packet()), context.owner));
-                Outcome::Applied
-            }
-            LogChange::Ticket(ticket) => {
-                self.note_unkept_packets(&ticket.namespace, context.position);
-                effects.push(Effect::Packet(Box::new(ticket.into_packet()), context.owner));
-                Outcome::Applied
-            }
-            LogChange::Once(once) => {
-                let verdict = self.once_keys.admit(&once, context.stamp_ms);
-                if verdict != OnceVerdict::First {
-                    *refused = once.count.into();
-                }
-                verdict.into_outcome()
-            }
-            LogChange::SessionMerge(merge) => self.session_merge(context, &merge, effects),
-            LogChange::Worker { agent, step } => {
-                self.workers.apply_step(&self.nodes, (context.owner, agent), step, context.stamp_ms)
-            }
-            LogChange::PlaceBucket(bucket) => {
-                self.workers.place(&self.nodes, bucket, context.stamp_ms);
-                Outcome::Applied
-            }
-        }
-    }
-
     fn apply_change(
         &mut self,
         context: ChangeContext,
         change: Change,
+        refused: &mut u64,
         effects: &mut Effects,
     ) -> Outcome {
+        self.drop_ended_sockets_for(&change);
         match change {
             Change::NodeUp(_) => self.registered_already(context.owner),
             Change::NodeDraining => {
@@ -209,9 +166,13 @@ impl State {
                 context.stamp_ms,
             ),
             Change::SessionDestroy { session } => self.session_destroy(context, session, effects),
-            Change::Packet(packet) => {
-                self.keep_packet(context, &packet);
-                effects.push(Effect::Packet(packet, context.owner));
+            Change::Packet(_) | Change::Notice(_) => {
+                if let Change::Packet(packet) = &change {
+                    self.keep_packet(context, packet);
+                }
+                if let Some(effect) = Effect::of_message(change, context.owner) {
+                    effects.push(effect);
+                }
                 Outcome::Applied
             }
             Change::SocketDetached { socket, claim, data } => {
@@ -226,6 +187,26 @@ impl State {
                 Outcome::Applied
             }
             Change::DropEndedSockets { max_dropped } => self.drop_ended_sockets(max_dropped),
+            Change::Once(once) => {
+                let outcome = self.once_keys.admit(&once, context.stamp_ms);
+                if outcome != Outcome::Applied {
+                    *refused = once.count.into();
+                }
+                outcome
+            }
+            Change::SessionMerge(merge) => self.session_merge(context, &merge, effects),
+            Change::Worker { agent, step } => {
+                self.workers.apply_step(&self.nodes, (context.owner, agent), step, context.stamp_ms)
+            }
+            Change::PlaceBucket(bucket) => {
+                self.workers.place(&self.nodes, bucket, context.stamp_ms);
+                Outcome::Applied
+            }
+            Change::Ticket(ticket) => {
+                self.note_unkept_packets(&ticket.namespace, context.position);
+                effects.push(Effect::Ticket(ticket, context.owner));
+                Outcome::Applied
+            }
         }
     }
 

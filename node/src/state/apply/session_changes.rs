@@ -6,7 +6,7 @@ use super::effect::{Effect, Effects};
 use crate::state::State;
 use crate::state::change::ChangeContext;
 use crate::state::change::id::{SessionBits, SessionId, SocketBits, SocketId};
-use crate::state::change::log_change::{OVER_LIMIT, SessionMerge};
+use crate::state::change::level_three::SessionMerge;
 use crate::state::change::outcome::Outcome;
 use crate::state::change::session_value::SessionValue;
 
@@ -56,8 +56,9 @@ impl State {
             }
             let text = serde_json::to_string(&object).expect("a JSON object is JSON");
             let is_full = self.sessions.bytes() >= merge.max_total_bytes;
-            if (is_full || text.len() as u64 > merge.max_bytes) && text.len() > before.text.len() {
-                outcome = OVER_LIMIT;
+            let is_large = text.len() as u64 > merge.max_bytes;
+            if (is_full || is_large) && text.len() > before.text.len() {
+                outcome = if is_large { Outcome::SessionTooLarge } else { Outcome::SessionsFull };
                 continue;
             }
             let write = (SessionId::from_bits(id), revision, merge.salt);

@@ -26,7 +26,7 @@ impl State {
         let (id, session_bits) = (up.socket.to_bits(), up.session.to_bits());
         if !self.sockets.insert(id, up.pid.to_bits(), session_bits, &up.namespace, context.owner) {
             // The change was proposed twice. Two sockets do not get the same 120 random bits.
-            return Outcome::UnknownSocket;
+            return Outcome::SocketExists;
         }
         self.sockets.join(&id, &up.rooms);
         self.keep_socket(context, &up);

@@ -13,10 +13,10 @@ macro_rules! change_kinds {
 
         impl Change {
             /// The names of the kinds of changes, for the dump and its counters.
-            pub const KINDS: [&'static str; [$($name),*].len()] = [$($name),*];
+            pub(crate) const KINDS: [&'static str; [$($name),*].len()] = [$($name),*];
 
             /// The index of this change's kind in [`KINDS`](Self::KINDS).
-            pub fn kind(&self) -> usize {
+            pub(crate) fn kind(&self) -> usize {
                 match self {
                     $(Self::$variant { .. } => ChangeKind::$variant as usize,)*
                 }
@@ -24,7 +24,7 @@ macro_rules! change_kinds {
 
             /// The lowest feature level at which a node may propose this change. A node with an
             /// older version stops when it finds an unknown change in the log.
-            pub fn since(&self) -> FeatureLevel {
+            pub(crate) fn since(&self) -> FeatureLevel {
                 match self {
                     $(Self::$variant { .. } => FeatureLevel::$level,)*
                 }
@@ -33,7 +33,7 @@ macro_rules! change_kinds {
     };
 }
 
-// A snapshot stores one counter for each kind, in this order. Newer kinds are in `log_change.rs`.
+// A snapshot stores one counter for each kind, in this order. Add new kinds at the end.
 change_kinds! {
     NodeUp: "node_up", FIRST;
     NodeDraining: "node_draining", FIRST;
@@ -59,6 +59,12 @@ change_kinds! {
     // members know the new level.
     RaiseFeatureLevel: "raise_feature_level", FIRST;
     DropEndedSockets: "drop_ended_sockets", SECOND;
+    Notice: "notice", THIRD;
+    Once: "once", THIRD;
+    SessionMerge: "session_merge", THIRD;
+    Worker: "worker", THIRD;
+    PlaceBucket: "place_bucket", THIRD;
+    Ticket: "ticket", THIRD;
 }
 
 impl Change {
@@ -69,10 +75,22 @@ impl Change {
     /// The index of [`NodeUp`](Self::NodeUp) in [`KINDS`](Self::KINDS).
     pub(in crate::state) const NODE_UP_KIND: usize = ChangeKind::NodeUp as usize;
 
+    pub(crate) fn kind_name(&self) -> &'static str {
+        Self::KINDS[self.kind()]
+    }
+
+    /// How many sequence numbers the change takes.
+    pub(crate) fn seq_count(&self) -> u64 {
+        match self {
+            Self::Ticket(ticket) => ticket.packet_count() as u64,
+            _ => 1,
+        }
+    }
+
     /// Whether this change may visit all sockets of a node or namespace, or thousands of kept
     /// packets. Its whole log entry is then applied to a copy of the state, so that readers do not
     /// wait for it.
-    pub fn is_wide(&self) -> bool {
+    pub(crate) fn is_wide(&self) -> bool {
         match self {
             Self::NodeUp(_)
             | Self::NodeDown { .. }
@@ -80,22 +98,8 @@ impl Change {
             | Self::LeaveMatching { .. }
             | Self::DisconnectMatching { .. }
             | Self::WindowExpired { .. } => true,
-            Self::NodeDraining
-            | Self::SocketUp(_)
-            | Self::SocketGone { .. }
-            | Self::Join { .. }
-            | Self::Leave { .. }
-            | Self::SessionPut { .. }
-            | Self::SessionExpired { .. }
-            | Self::SessionTouch { .. }
-            | Self::SessionDestroy { .. }
-            | Self::Packet(_)
-            | Self::SocketDetached { .. }
-            | Self::SocketClaim(_)
-            | Self::HearDeparted
-            | Self::DepartedTold { .. }
-            | Self::RaiseFeatureLevel { .. }
-            | Self::DropEndedSockets { .. } => false,
+            Self::SessionMerge(merge) => !merge.target.is_by_id(),
+            _ => false,
         }
     }
 }

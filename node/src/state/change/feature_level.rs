@@ -28,8 +28,8 @@ impl FeatureLevel {
     /// Joins, leaves and disconnects can select sockets by id (`Target::by_id`).
     pub const SECOND: Self = Self(2);
 
-    /// Adds the changes in `log_change.rs`, and snapshots of format 6. The gateway's notices are
-    /// protobuf messages. Nodes answer the calls of `parcels.proto`.
+    /// Adds the changes from `Notice` to `Ticket`, and snapshots of format 6. The gateway's notices
+    /// are protobuf messages. Nodes answer the calls of `parcels.proto`.
     pub const THIRD: Self = Self(3);
 
     /// The highest level that this version supports.

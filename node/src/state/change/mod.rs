@@ -3,7 +3,7 @@
 pub(super) mod change_kinds;
 pub(super) mod feature_level;
 pub(super) mod id;
-pub(super) mod log_change;
+pub(super) mod level_three;
 pub(super) mod log_position;
 pub(super) mod notice;
 pub(super) mod outcome;
@@ -17,8 +17,11 @@ use smallvec::SmallVec;
 use crate::socketio::Payload;
 use feature_level::FeatureLevel;
 use id::{Pid, SessionId, SocketId};
+use level_three::{Once, SessionMerge, WorkerStep};
 use log_position::LogPosition;
+use notice::AddressedNotice;
 use target::Target;
+use ticket::Ticket;
 
 /// A raft node id: 48 random bits, drawn when a node first starts on an empty disk. A node needs
 /// its id before it has a log, and no id is ever used again.
@@ -41,20 +44,20 @@ pub type Rooms = SmallVec<[ByteString; 1]>;
 /// number of the first change, and the others follow without a gap. The state refuses the whole
 /// proposal if the incarnation is not alive, or if changes before `first_seq` are missing.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Proposal {
-    pub node: NodeId,
+pub(crate) struct Proposal {
+    pub(crate) node: NodeId,
     /// 0 while the node registers. Such a proposal contains only one [`Change::NodeUp`].
-    pub incarnation: Incarnation,
-    pub first_seq: u64,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) first_seq: u64,
     /// Milliseconds since the Unix epoch, in the cluster's time as the proposer knew it. The state
     /// reads no other clock.
-    pub stamp_ms: u64,
-    pub changes: Vec<Change>,
+    pub(crate) stamp_ms: u64,
+    pub(crate) changes: Vec<Change>,
 }
 
-/// One change of the replicated state. Changes of feature level 3 and later are in `LogChange`.
+/// One change of the replicated state. Each variant has a row in `change_kinds.rs`.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Change {
+pub(crate) enum Change {
     /// The proposer registers. This ends the previous incarnation of its node, as
     /// [`NodeDown`](Self::NodeDown) would.
     NodeUp(Box<NodeUp>),
@@ -165,6 +168,18 @@ pub enum Change {
     DropEndedSockets {
         max_dropped: u32,
     },
+    /// Changes nothing, and is not kept for recovery.
+    Notice(Box<AddressedNotice>),
+    Once(Once),
+    SessionMerge(Box<SessionMerge>),
+    /// A step of the worker that the proposer's `agent` serves.
+    Worker {
+        agent: u64,
+        step: WorkerStep,
+    },
+    /// Gives a bucket of placement keys to a worker, unless it has one.
+    PlaceBucket(u16),
+    Ticket(Box<Ticket>),
 }
 
 /// What a node tells the cluster about itself when it registers.

@@ -1,19 +1,18 @@
 //! *Notices*: messages for the gateway of one node, which keep their order among packets.
 //!
-//! Inside a process a notice has the form of a packet, because the released types of effects and
-//! messages cannot grow. Its target names one room and also excludes it, so it reaches no socket.
+//! From feature level 3 on, a notice in the log is an [`AddressedNotice`]. Below that level, it is a
+//! packet whose target names one room and also excludes it, so it reaches no socket. A direct notice
+//! has such a target, too, because it waits in one queue with the direct packets.
 //!
-//! - From feature level 3 on, its payload has no text, and the message as its only attachment.
-//!   Between nodes it is an [`AddressedNotice`].
-//! - Below that level it is such a packet between nodes, too. Its first element is an object,
-//!   while an event begins with its name.
+//! The gateway gets the payload. From level 3 on, that has no text, and the message as its only
+//! attachment. Below, its first element is an object, while an event begins with its name.
 
 use bytes::Bytes;
 use bytestring::ByteString;
 use smallvec::smallvec;
 
 use super::target::Target;
-use super::{Namespace, NodeId, Packet};
+use super::{Namespace, NodeId};
 use crate::socketio::Payload;
 
 const ROOM: &str = "flotilla:notice";
@@ -34,11 +33,6 @@ impl AddressedNotice {
     /// The message in a result of [`payload`](Self::payload). `None` for any other payload.
     pub(crate) fn message_of(payload: &Payload) -> Option<&Bytes> {
         payload.attachments.first().filter(|_| payload.json.is_empty())
-    }
-
-    pub(crate) fn into_packet(self) -> Packet {
-        let (target, payload) = (Target::of_notice(self.to), Self::payload(self.message));
-        Packet { namespace: self.namespace, target, payload, ack: None, uncompressed: false }
     }
 }
 

@@ -6,8 +6,10 @@ use super::Incarnation;
 
 /// The result of one change. It is the same on every node.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     Applied,
+    /// The change belongs to a call whose [`Once`](super::Once) was refused.
+    Skipped,
     /// The node is registered. `last_seq` is the last applied change of its previous incarnation,
     /// or 0. Later changes of that incarnation will never be applied.
     Registered {
@@ -20,22 +22,33 @@ pub enum Outcome {
     },
     /// [`Change::SessionPut`](super::Change::SessionPut) found another revision than it expected.
     /// These are the current revision and value.
-    ///
-    /// A value that is not a JSON object gets this answer too. The server never proposes one.
     Conflict {
         revision: u64,
         value: ByteString,
     },
+    /// The value of a `SessionPut` is no JSON object, or is nested too deeply. The session keeps
+    /// this revision and value.
+    UnreadableSession {
+        revision: u64,
+        value: ByteString,
+    },
+    /// `SessionMerge` has left out a session that would exceed `max_bytes`.
+    SessionTooLarge,
+    /// `SessionMerge` has left out a session, because all together have `max_total_bytes`.
+    SessionsFull,
+    /// `SocketUp`: a socket with this id exists already.
+    SocketExists,
     /// The change has not affected the socket. The causes:
     ///
     /// - The socket does not exist, or belongs to another node or connection.
-    /// - `SocketUp`: a socket with this id exists already.
     /// - `SocketDetached`, `SocketClaim`: the socket is not recoverable.
     /// - `SocketClaim`: the `pid`, the namespace or the offset is wrong.
     UnknownSocket,
     /// [`Change::Join`](super::Change::Join): the socket would be in more than
     /// [`MAX_ROOMS`](crate::state::MAX_ROOMS) rooms. It has joined none of them.
     TooManyRooms,
+    /// The adapter has not proposed a join, because the name of a room is too long.
+    RoomNameTooLong,
     /// [`Change::SessionTouch`](super::Change::SessionTouch) or
     /// [`Change::SessionDestroy`](super::Change::SessionDestroy): the session does not exist. For
     /// `SessionTouch`, an expired session counts as missing.
@@ -43,4 +56,12 @@ pub enum Outcome {
     /// [`Change::SocketClaim`](super::Change::SocketClaim) came too late: packets that the socket
     /// missed are no longer kept, or can no longer be matched. The socket has ended.
     Lost,
+    /// `Once`: an earlier call, with this digest, had the same key.
+    KnownKey {
+        digest: u64,
+    },
+    /// `Once`: the table of keys is full.
+    TooManyKeys,
+    /// `WorkerStep::Up`: workers of this other application are connected.
+    OtherApplication(ByteString),
 }

@@ -2,21 +2,13 @@
 //!
 //! A ticket names the recipients of each packet only by hashes. It takes one sequence number and
 //! one position for each packet, as the packets themselves would.
-//!
-//! Inside a process a ticket has the form of a packet, because the released types of effects cannot
-//! grow. That packet has no text, and its target excludes the only room that it names.
 
 use bytes::Bytes;
 use bytestring::ByteString;
 use flotilla_proto::raft as proto;
-use prost::Message as _;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
-use super::target::Target;
-use super::{Namespace, NodeId, Packet};
-use crate::socketio::Payload;
-
-const ROOM: &str = "flotilla:ticket";
+use super::{Namespace, NodeId};
 
 /// The hash of a room, of a session's value for a key, or of a node. It is part of the log's
 /// format. Two names with one hash only make a node fetch a packet that it does not need.
@@ -95,32 +87,6 @@ impl Ticket {
             session_keys: session_keys.into_iter().map(text).collect::<Option<_>>()?,
         })
     }
-
-    pub(crate) fn into_packet(self) -> Packet {
-        let room = ByteString::from_static(ROOM);
-        let attachments = vec![self.to_wire().encode_to_vec().into()];
-        Packet {
-            namespace: self.namespace,
-            target: Target {
-                rooms: smallvec![room.clone()],
-                except: smallvec![room],
-                filter: None,
-            },
-            payload: Payload { json: ByteString::new(), attachments },
-            ack: None,
-            uncompressed: false,
-        }
-    }
-
-    /// The ticket in a result of [`into_packet`](Self::into_packet). `None` for any other packet.
-    pub(crate) fn of_packet(packet: &Packet) -> Option<Self> {
-        let encoded = packet.payload.attachments.first().filter(|_| Self::is_in(packet))?;
-        Self::from_wire(proto::Ticket::decode(encoded.clone()).ok()?)
-    }
-
-    pub(crate) fn is_in(packet: &Packet) -> bool {
-        packet.payload.json.is_empty() && packet.target.except[..] == [ROOM]
-    }
 }
 
 #[cfg(test)]
@@ -130,7 +96,7 @@ impl Ticket {
         Self {
             namespace: "/".into(),
             parcel: 1,
-            keepers: smallvec![2],
+            keepers: smallvec::smallvec![2],
             first: 0,
             hashes: packets.concat().into_iter().map(room_hash).collect(),
             counts: packets.iter().map(|rooms| rooms.len() as u32).collect(),
@@ -146,16 +112,6 @@ mod tests {
     #[test]
     fn hashes_are_part_of_the_format() {
         assert_eq!((room_hash("123456789"), node_hash(0)), (0xcbf4_3926, 0x6522_df69));
-    }
-
-    #[test]
-    fn ticket_passes_as_a_packet_that_no_event_can_imitate() {
-        let ticket = Ticket::for_rooms(&[&["a"], &["b", "c"]]);
-        let mut packet = ticket.clone().into_packet();
-        assert_eq!(Ticket::of_packet(&packet), Some(ticket));
-        assert_eq!(packet.target.notice_receiver(&packet.payload), None);
-        packet.payload.json = "[]".into();
-        assert_eq!(Ticket::of_packet(&packet), None);
     }
 
     #[test]

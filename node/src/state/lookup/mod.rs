@@ -6,7 +6,6 @@ pub(super) mod select;
 use super::State;
 use super::change::feature_level::FeatureLevel;
 use super::change::id::{Pid, SessionId, SocketBits, SocketId};
-use super::change::log_change::LogChange;
 use super::change::{Change, Incarnation, Namespace, NodeId, Owner};
 use super::nodes::Node;
 use super::sessions::Session;
@@ -130,7 +129,7 @@ impl State {
     }
 
     /// Changes for the leader to propose. They end the expired sessions that no socket uses.
-    pub fn expired_sessions(&self, now_ms: u64) -> impl Iterator<Item = Change> {
+    pub(crate) fn sessions_to_expire(&self, now_ms: u64) -> impl Iterator<Item = Change> {
         self.sessions.expired(now_ms).map(|(id, row)| Change::SessionExpired {
             session: SessionId::from_bits(*id),
             revision: row.revision,
@@ -209,6 +208,6 @@ impl State {
 
     /// How many changes of each kind the cluster has applied since it was created.
     pub fn applied_changes(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        LogChange::kind_names().zip(self.applied)
+        Change::KINDS.into_iter().zip(self.applied)
     }
 }

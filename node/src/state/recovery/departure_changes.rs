@@ -37,7 +37,7 @@ impl State {
 
     /// A change for the leader to propose. It removes the sockets that have been in the list for
     /// too long.
-    pub fn expired_departures(&self, now_ms: u64) -> Option<Change> {
+    pub(crate) fn departures_to_expire(&self, now_ms: u64) -> Option<Change> {
         let is_old = |departed: &&Departed| departed.stamp_ms.saturating_add(KEPT_MS) <= now_ms;
         let old = self.departures.waiting().take_while(is_old).count() as u64;
         (old > 0).then(|| Change::DepartedTold { end: self.departures.first + old })

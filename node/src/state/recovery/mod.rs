@@ -64,7 +64,7 @@ impl State {
 
     /// Changes for the leader to propose. They remove packets and detached sockets that are older
     /// than their namespace's window.
-    pub fn expired_windows(&self, now_ms: u64) -> impl Iterator<Item = Change> {
+    pub(crate) fn windows_to_expire(&self, now_ms: u64) -> impl Iterator<Item = Change> {
         self.windows
             .iter()
             .filter(move |(_, window)| window.has_overdue(now_ms))

@@ -112,11 +112,11 @@ impl SessionTable {
         stamp_ms: u64,
     ) -> Outcome {
         let revision = self.rows.get(&id).map_or(0, |row| row.revision);
-        // The proposer only proposes JSON objects. If the log contains another value, every node
-        // refuses it in the same way.
-        let value = (revision == expected).then(|| SessionValue::parse(text)).flatten();
-        let Some(value) = value else {
+        if revision != expected {
             return Outcome::Conflict { revision, value: self.text(&id) };
+        }
+        let Some(value) = SessionValue::parse(text) else {
+            return Outcome::UnreadableSession { revision, value: self.text(&id) };
         };
         let revision = next_revision(revision, mark);
         let (expires_ms, keep_ms) =

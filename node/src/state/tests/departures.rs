@@ -122,8 +122,8 @@ fn listed_socket_is_forgotten_after_an_hour() {
     log.propose(3, socket_up(2, "/", &[]));
     log.declare_down(1, 2, 1_000);
     log.declare_down(1, 3, 2_000);
-    assert_eq!(log.state.expired_departures(3_600_999), None);
-    let change = log.state.expired_departures(3_601_000).unwrap();
+    assert_eq!(log.state.departures_to_expire(3_600_999), None);
+    let change = log.state.departures_to_expire(3_601_000).unwrap();
     log.propose(1, change);
     assert_eq!(listed(&log), [(socket(2), 3, Departure::NodeDown)]);
 }

@@ -6,13 +6,8 @@ use crate::state::workers::RETURN_MS;
 
 impl Log {
     /// Applies changes as one proposal. A copy from a snapshot must do exactly the same.
-    fn propose_all(
-        &mut self,
-        node: NodeId,
-        stamp_ms: u64,
-        changes: Vec<LogChange>,
-    ) -> Vec<Applied> {
-        let proposal = LogProposal { changes, ..self.next(node, stamp_ms, Vec::new()).into() };
+    fn propose_all(&mut self, node: NodeId, stamp_ms: u64, changes: Vec<Change>) -> Vec<Applied> {
+        let proposal = Proposal { changes, ..self.next(node, stamp_ms, Vec::new()) };
         let mut copy = State::decode(self.state.encode()).unwrap();
         let (mut applied, mut by_copy) = (Vec::new(), Vec::new());
         self.index += 1;
@@ -24,12 +19,12 @@ impl Log {
     }
 
     fn step(&mut self, node: NodeId, stamp_ms: u64, agent: u64, step: WorkerStep) -> Outcome {
-        self.propose_all(node, stamp_ms, vec![LogChange::Worker { agent, step }]).remove(0).outcome
+        self.propose_all(node, stamp_ms, vec![Change::Worker { agent, step }]).remove(0).outcome
     }
 
     /// The agent that serves a key, after its bucket was asked for.
     fn place(&mut self, stamp_ms: u64, key: u64) -> Option<u64> {
-        self.propose_all(3, stamp_ms, vec![LogChange::PlaceBucket(bucket_of(key))]);
+        self.propose_all(3, stamp_ms, vec![Change::PlaceBucket(bucket_of(key))]);
         self.state.agent_of(key)
     }
 
@@ -42,7 +37,7 @@ fn up(name: u64) -> WorkerStep {
     WorkerStep::Up { name, application: "chat".into() }
 }
 
-fn merge(target: Target, set: serde_json::Value, remove: &[&str]) -> LogChange {
+fn merge(target: Target, set: serde_json::Value, remove: &[&str]) -> Change {
     let remove = remove.iter().map(|key| (*key).to_owned()).collect();
     let edit = SessionEdit { set: serde_json::from_value(set).unwrap(), remove };
     let merge = SessionMerge {
@@ -53,7 +48,7 @@ fn merge(target: Target, set: serde_json::Value, remove: &[&str]) -> LogChange {
         max_bytes: 30,
         max_total_bytes: 10_000,
     };
-    LogChange::SessionMerge(Box::new(merge))
+    Change::SessionMerge(Box::new(merge))
 }
 
 #[test]
@@ -63,16 +58,19 @@ fn known_key_skips_exactly_its_changes_on_any_node_until_it_expires() {
     let mut call = |node, stamp_ms, digest, [first, second, later]: [&str; 3]| {
         let add = |room| {
             let (namespace, target) = ("/".into(), Target::default().into());
-            Change::JoinMatching { namespace, target, rooms: rooms(&[room]) }.into()
+            Change::JoinMatching { namespace, target, rooms: rooms(&[room]) }
         };
-        let once = LogChange::Once(Once { key: [1; 16], digest, count: 2 });
+        let once = Change::Once(Once { key: [1; 16], digest, count: 2 });
         let applied =
             log.propose_all(node, stamp_ms, vec![once, add(first), add(second), add(later)]);
-        (OnceVerdict::of(&applied[0].outcome), log.rooms_of_socket(1).concat())
+        (applied[0].outcome.clone(), log.rooms_of_socket(1).concat())
     };
-    assert_eq!(call(1, 0, 5, ["a", "b", "c"]), (OnceVerdict::First, "abc".into()));
-    assert_eq!(call(2, KEPT_MS - 1, 6, ["d", "e", "f"]), (OnceVerdict::Known(5), "abcf".into()));
-    assert_eq!(call(2, KEPT_MS, 6, ["g", "h", "i"]), (OnceVerdict::First, "abcfghi".into()));
+    assert_eq!(call(1, 0, 5, ["a", "b", "c"]), (Outcome::Applied, "abc".into()));
+    assert_eq!(
+        call(2, KEPT_MS - 1, 6, ["d", "e", "f"]),
+        (Outcome::KnownKey { digest: 5 }, "abcf".into())
+    );
+    assert_eq!(call(2, KEPT_MS, 6, ["g", "h", "i"]), (Outcome::Applied, "abcfghi".into()));
 }
 
 #[test]
@@ -86,7 +84,7 @@ fn merge_changes_the_matching_sessions_that_stay_within_the_limit() {
         log.propose(1, change);
     }
     let applied = log.propose_all(2, 0, vec![merge(to(&["a"]), json!({"team": 7}), &["old"])]);
-    assert_eq!(applied[0].outcome, OVER_LIMIT);
+    assert_eq!(applied[0].outcome, Outcome::SessionTooLarge);
     let texts = [1, 2, 3, 4].map(|n| log.text_of_session(n));
     assert_eq!(texts, [r#"{"team":7}"#, r#"{"kept":2,"team":7}"#, long, "{}"]);
 
@@ -102,7 +100,7 @@ fn merge_into_many_sessions_stops_at_the_limit_of_all() {
     let mut log = Log::at(FeatureLevel::THIRD);
     (1..=100).for_each(|n| drop(log.propose(1, socket_up(n, "/", &[]))));
     let applied = log.propose_all(2, 0, vec![merge(Target::default(), json!({"team": 7}), &[])]);
-    assert_eq!(applied[0].outcome, OVER_LIMIT);
+    assert_eq!(applied[0].outcome, Outcome::SessionsFull);
     assert!((10_000..11_000).contains(&log.state.sessions_bytes()));
 }
 
@@ -141,29 +139,27 @@ fn workers_of_two_applications_are_never_listed_together() {
     let mut log = Log::at(FeatureLevel::THIRD);
     let other = || WorkerStep::Up { name: 200, application: "game".into() };
     log.step(1, 0, 10, up(100));
-    assert_eq!(
-        log.step(2, 0, 20, other()),
-        Outcome::Conflict { revision: 0, value: "chat".into() }
-    );
+    assert_eq!(log.step(2, 0, 20, other()), Outcome::OtherApplication("chat".into()));
     assert_eq!(log.state.agent_of(200), None);
     log.declare_down(2, 1, 0);
     assert_eq!(log.step(2, 0, 21, other()), Outcome::Applied);
 }
 
-fn ticket() -> LogChange {
-    LogChange::Ticket(Box::new(Ticket::for_rooms(&[&["a"], &["b"], &["c"]])))
+fn ticket() -> Change {
+    Change::Ticket(Box::new(Ticket::for_rooms(&[&["a"], &["b"], &["c"]])))
 }
 
 #[test]
 fn ticket_takes_a_number_for_each_packet_and_is_applied_once() {
     let mut log = Log::at(FeatureLevel::THIRD);
     let before = log.state.node(1).unwrap().last_seq;
-    let once = || LogChange::Once(Once { key: [1; 16], digest: 1, count: 3 });
+    let once = || Change::Once(Once { key: [1; 16], digest: 1, count: 3 });
     let changes = vec![once(), ticket(), once(), ticket(), ticket()];
-    let first = LogProposal { changes: changes.clone(), ..log.next(1, 0, Vec::new()).into() };
+    let first = Proposal { changes: changes.clone(), ..log.next(1, 0, Vec::new()) };
     let applied = log.propose_all(1, 0, changes);
     let results = applied.iter().map(|change| (change.seq - before, change.effects.len()));
     assert_eq!(results.collect::<Vec<_>>(), [(1, 0), (4, 1), (5, 0), (8, 0), (11, 1)]);
+    assert_eq!(applied[3].outcome, Outcome::Skipped);
     let mut again = Vec::new();
     let verdict = log.state.apply_logged(log.index + 1, first, &mut again);
     assert_eq!((verdict, again), (Verdict::Applied { skipped: 5 }, Vec::new()));
@@ -173,12 +169,24 @@ fn ticket_takes_a_number_for_each_packet_and_is_applied_once() {
 #[test]
 fn no_client_recovers_across_a_ticket() {
     let mut log = Log::at(FeatureLevel::THIRD);
-    let up = |n| recovery::up(n, recovery::LARGE_WINDOW, &[]).into();
-    log.propose_all(1, 0, vec![up(1), up(2), recovery::packet(Target::default()).into()]);
+    let up = |n| recovery::up(n, recovery::LARGE_WINDOW, &[]);
+    log.propose_all(1, 0, vec![up(1), up(2), recovery::packet(Target::default())]);
     let before = LogPosition { index: log.index, position: 2 };
     log.propose_all(1, 0, vec![ticket()]);
     let after = LogPosition { index: log.index, position: 2 };
-    let claims = vec![recovery::claim(1, before, 7).into(), recovery::claim(2, after, 8).into()];
+    let claims = vec![recovery::claim(1, before, 7), recovery::claim(2, after, 8)];
     let outcomes = log.propose_all(1, 0, claims).into_iter().map(|claim| claim.outcome);
     assert_eq!(outcomes.collect::<Vec<_>>(), [Outcome::Lost, Outcome::Applied]);
+}
+
+#[test]
+fn notice_is_an_effect_of_its_own_in_both_of_its_forms() {
+    let mut log = Log::at(FeatureLevel::THIRD);
+    let notice = AddressedNotice { to: 2, namespace: "/".into(), message: "n".into() };
+    let (target, payload) = (Target::of_notice(2), crate::socketio::Payload::ack("{}", Vec::new()));
+    let packet = Packet { namespace: "/".into(), target, payload, ack: None, uncompressed: false };
+    let changes = vec![Change::Notice(Box::new(notice)), Change::Packet(Box::new(packet))];
+    for applied in log.propose_all(1, 0, changes) {
+        assert!(matches!(applied.effects[..], [Effect::Notice { to: 2, .. }]), "{applied:?}");
+    }
 }

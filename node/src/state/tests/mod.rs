@@ -11,6 +11,7 @@ use bytestring::ByteString;
 use serde_json::json;
 use smallvec::smallvec;
 
+use super::open::{Applied, Change, Effect, Effects, Outcome, Proposal};
 use super::*;
 
 /// A state, and the index of the last entry in its log.
@@ -96,7 +97,7 @@ impl Log {
     fn apply(&mut self, proposal: Proposal) -> (Verdict, Vec<Applied>) {
         self.index += 1;
         let mut applied = Vec::new();
-        let verdict = self.state.apply(self.index, proposal, &mut applied);
+        let verdict = self.state.apply_logged(self.index, proposal, &mut applied);
         (verdict, applied)
     }
 
@@ -301,7 +302,7 @@ fn only_its_owner_changes_a_socket() {
         assert_eq!(applied.outcome, Outcome::UnknownSocket);
         assert!(applied.effects.is_empty());
     }
-    assert_eq!(log.propose(2, socket_up(1, "/", &["b"])).outcome, Outcome::UnknownSocket);
+    assert_eq!(log.propose(2, socket_up(1, "/", &["b"])).outcome, Outcome::SocketExists);
     assert_eq!(log.state.sockets, before);
 }
 
@@ -459,7 +460,7 @@ fn session_that_is_no_object_is_not_written() {
     let mut log = Log::new();
     for text in ["[]", "1", "{", ""] {
         let outcome = log.propose(1, put(1, 0, text)).outcome;
-        assert_eq!(outcome, Outcome::Conflict { revision: 0, value: "{}".into() });
+        assert_eq!(outcome, Outcome::UnreadableSession { revision: 0, value: "{}".into() });
     }
     assert_eq!(log.state.sessions_len(), 0);
 }
@@ -503,8 +504,8 @@ fn session_of_a_connection_without_a_socket_ends_within_a_minute() {
     let touch = Change::SessionTouch { session: session(1), keep_ms: 0 };
     log.propose_at(1, 2000, touch);
     let end = 2000 + SOCKETLESS_SESSION_TTL_MS;
-    assert_eq!(log.state.expired_sessions(end - 1).count(), 0);
-    let expired: Vec<Change> = log.state.expired_sessions(end).collect();
+    assert_eq!(log.state.sessions_to_expire(end - 1).count(), 0);
+    let expired: Vec<Change> = log.state.sessions_to_expire(end).collect();
     log.propose_at(2, end, expired[0].clone());
     assert_eq!(log.state.sessions_len(), 0);
 
@@ -512,7 +513,7 @@ fn session_of_a_connection_without_a_socket_ends_within_a_minute() {
     // of the socket's node as usual.
     log.propose_at(1, 1000, put(2, 0, r#"{"early":1}"#));
     log.propose_at(1, 2000, socket_up(2, "/", &[]));
-    assert_eq!(log.state.expired_sessions(u64::MAX).count(), 0, "a socket uses it");
+    assert_eq!(log.state.sessions_to_expire(u64::MAX).count(), 0, "a socket uses it");
     log.declare_down(2, 1, 3000);
     assert_eq!(log.state.session(session(2)).unwrap().expires_ms, 3000 + SESSION_TTL_MS);
 }
@@ -538,7 +539,7 @@ fn kept_session_is_created_with_its_first_socket_and_outlives_the_last() {
     log.propose(1, put(1, next_revision(0, 1), r#"{"a":1}"#));
 
     log.propose_at(1, 2000, gone(1));
-    assert_eq!(log.state.expired_sessions(u64::MAX).count(), 0, "the other socket uses it");
+    assert_eq!(log.state.sessions_to_expire(u64::MAX).count(), 0, "the other socket uses it");
     log.propose_at(2, 3000, gone(2));
     assert_eq!(log.state.session(session(1)).unwrap().expires_ms, 3500);
     assert!(log.state.kept_session(session(1), 3499).is_some());
@@ -546,7 +547,7 @@ fn kept_session_is_created_with_its_first_socket_and_outlives_the_last() {
     log.propose_at(3, 4000, with_kept_session(3, 1, 0));
     assert!(log.state.kept_session(session(1), u64::MAX).is_some(), "a socket uses it again");
     log.declare_down(2, 3, 5000);
-    let expired: Vec<Change> = log.state.expired_sessions(5500).collect();
+    let expired: Vec<Change> = log.state.sessions_to_expire(5500).collect();
     log.propose_at(2, 5500, expired[0].clone());
     assert_eq!(log.state.sessions_len(), 0);
 }
@@ -632,13 +633,13 @@ fn session_outlives_its_node_until_it_expires() {
     let mut log = Log::new();
     log.propose(1, socket_up(1, "/", &[]));
     log.propose(1, put(1, 0, "{}"));
-    assert_eq!(log.state.expired_sessions(u64::MAX).count(), 0);
+    assert_eq!(log.state.sessions_to_expire(u64::MAX).count(), 0);
     log.declare_down(2, 1, 1000);
     assert_eq!(log.revision(1), next_revision(0, 1));
 
     let end = 1000 + SESSION_TTL_MS;
-    assert_eq!(log.state.expired_sessions(end - 1).count(), 0);
-    let expired: Vec<Change> = log.state.expired_sessions(end).collect();
+    assert_eq!(log.state.sessions_to_expire(end - 1).count(), 0);
+    let expired: Vec<Change> = log.state.sessions_to_expire(end).collect();
     assert_eq!(
         expired,
         [Change::SessionExpired { session: session(1), revision: next_revision(0, 1) }]

@@ -254,15 +254,10 @@ impl Model {
                 }
                 self.tell(id, "{}", effects);
             }
-            Change::SocketDetached { .. }
-            | Change::SocketClaim(_)
-            | Change::WindowExpired { .. }
-            | Change::HearDeparted
-            | Change::DepartedTold { .. }
-            | Change::RaiseFeatureLevel { .. } => unreachable!("others test these"),
             // The model removes all sockets together with their incarnation.
             Change::DropEndedSockets { .. } => {}
             Change::Packet(packet) => effects.push(Effect::Packet(packet.clone(), by)),
+            _ => unreachable!("others test these"),
         }
         Outcome::Applied
     }
@@ -276,7 +271,7 @@ impl Model {
     ) -> Outcome {
         let id = up.socket.to_bits();
         if self.sockets.contains_key(&id) {
-            return Outcome::UnknownSocket;
+            return Outcome::SocketExists;
         }
         let session = up.session.to_bits();
         let row =
@@ -335,8 +330,12 @@ impl Model {
         effects: &mut Vec<Effect>,
     ) -> Outcome {
         let revision = self.sessions.get(&id).map_or(0, |row| row.revision);
-        if revision != expected || SessionValue::parse(text).is_none() {
-            return Outcome::Conflict { revision, value: self.session_text(&id).to_owned().into() };
+        let value = self.session_text(&id).to_owned().into();
+        if revision != expected {
+            return Outcome::Conflict { revision, value };
+        }
+        if SessionValue::parse(text).is_none() {
+            return Outcome::UnreadableSession { revision, value };
         }
         let used = self.is_used(&id);
         let row = self.sessions.entry(id).or_insert_with(|| ModelSession::new(0, 0));
@@ -475,7 +474,7 @@ impl Model {
                 .map(|(id, row)| (row.expires_ms, *id, row.revision))
                 .collect();
             wanted.sort_unstable();
-            let expired = state.expired_sessions(now_ms).map(|change| match change {
+            let expired = state.sessions_to_expire(now_ms).map(|change| match change {
                 Change::SessionExpired { session, revision } => (session, revision),
                 other => panic!("{other:?}"),
             });

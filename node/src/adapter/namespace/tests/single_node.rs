@@ -18,7 +18,7 @@ fn logged_packets(node: &Node) -> u64 {
 async fn settled(node: &Node) {
     let packet = node.adapter.packet(Target::default(), event("x"), EmitFlags::default(), None);
     let (raft, unhandled) = (&node.adapter.cluster.raft, &node.adapter.unhandled);
-    until("all to be settled", || raft.may_skip_log(&packet) && unhandled.is_none()).await;
+    until("all to be settled", || raft.can_skip_log(&packet) && unhandled.is_none()).await;
 }
 
 #[tokio::test]
@@ -189,7 +189,7 @@ async fn committed_changes_wait_while_a_packet_is_delivered() {
 fn wait_until_applied(node: &Node) {
     let packet = node.adapter.packet(Target::default(), event("x"), EmitFlags::default(), None);
     let deadline = tokio::time::Instant::now() + PATIENCE;
-    while !node.adapter.cluster.raft.may_skip_log(&packet) {
+    while !node.adapter.cluster.raft.can_skip_log(&packet) {
         assert!(tokio::time::Instant::now() < deadline);
         std::thread::yield_now();
     }

@@ -5,9 +5,8 @@ use std::fmt;
 use http::StatusCode;
 use serde_json::json;
 
+use crate::errors::ErrorKind;
 use crate::metrics::push_metrics::ErrorCode;
-use crate::raft::ProposeError;
-use crate::server::EmitError;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct CallError {
@@ -67,37 +66,23 @@ impl fmt::Display for CallError {
     }
 }
 
-impl From<ProposeError> for CallError {
-    fn from(error: ProposeError) -> Self {
+impl From<ErrorKind> for CallError {
+    fn from(error: ErrorKind) -> Self {
         let (code, problem) = match error {
-            ProposeError::NoQuorum => (
+            ErrorKind::NoQuorum => (
                 ErrorCode::NoQuorum,
                 "this node reaches no majority of the cluster; try another node, or try again",
             ),
-            ProposeError::Draining => {
-                (ErrorCode::Draining, "this node is stopping; try another node")
-            }
-            ProposeError::Overloaded => {
+            ErrorKind::Draining => (ErrorCode::Draining, "this node is stopping; try another node"),
+            ErrorKind::QueueFull => {
                 (ErrorCode::Overloaded, "too many changes wait on this node; try again")
             }
-            ProposeError::Timeout => (
+            ErrorKind::Timeout => (
                 ErrorCode::Timeout,
                 "the cluster has not answered in time; a repeat is safe only with the same Idempotency-Key",
             ),
+            limit => return Self::new(ErrorCode::Overloaded, limit.to_string()),
         };
         Self::new(code, problem)
-    }
-}
-
-impl From<EmitError> for CallError {
-    fn from(error: EmitError) -> Self {
-        match error {
-            EmitError::NoQuorum => ProposeError::NoQuorum.into(),
-            EmitError::Timeout => ProposeError::Timeout.into(),
-            EmitError::Draining => ProposeError::Draining.into(),
-            EmitError::Overloaded => ProposeError::Overloaded.into(),
-            // The parser has refused the causes of all other errors.
-            error => Self::bad(error.to_string()),
-        }
     }
 }

@@ -25,9 +25,10 @@ use serde_json::{Map, Value};
 use tracing::warn;
 
 use crate::adapter::{Adapter, DeliveryMode, EmitFlags};
+use crate::errors::ErrorKind;
 use crate::limits::WarningLimit;
 use crate::metrics::push_metrics::{CallName, ErrorCode, FILTER_HINTS};
-use crate::raft::{ProposeError, Status};
+use crate::raft::Status;
 use crate::server::{Io, room_names};
 use crate::state::Target;
 use call_error::CallError;
@@ -158,7 +159,7 @@ impl Push {
         match self.io.cluster().raft().current_status() {
             Status::Ready | Status::Draining => Ok(()),
             Status::Fenced | Status::Down if !needs_lease => Ok(()),
-            Status::Starting | Status::Fenced | Status::Down => Err(ProposeError::NoQuorum.into()),
+            Status::Starting | Status::Fenced | Status::Down => Err(ErrorKind::NoQuorum.into()),
         }
     }
 }

@@ -15,7 +15,7 @@ use super::config::{Permissions, Scope};
 use super::{Answer, Push};
 use crate::adapter::{AnswersFuture, EmitFlags};
 use crate::auth::USER_KEY;
-use crate::raft::ProposeError;
+use crate::errors::ErrorKind;
 use crate::server::room_names::name_for_worker;
 use crate::socketio::Payload;
 use crate::state::{SocketId, SocketView, State};
@@ -38,7 +38,7 @@ impl Push {
                 adapter.unwrap_or_else(|| self.io.cluster().adapter_without_sockets(to.namespace));
             self.require_member(!adapter.is_direct(EmitFlags::default()))?;
             let (receipt, future) = adapter.emit_with_ack(target, event, EmitFlags::default());
-            receipt.await?;
+            receipt.result().await?;
             is_complete =
                 tokio::time::timeout(timeout, collect(future, &mut answers)).await.unwrap_or(false);
         }
@@ -59,7 +59,7 @@ impl Push {
             let ids = to.target.map(|target| state.matching(&to.namespace, &target));
             page(&state, &ids.unwrap_or_default(), limit, after)
         });
-        page.await.map_err(|_cancelled| ProposeError::Draining.into())
+        page.await.map_err(|_cancelled| ErrorKind::Draining.into())
     }
 
     pub(super) fn token(

@@ -10,10 +10,8 @@ use crate::adapter::EmitFlags;
 use crate::metrics::CLIENT_LIMITS;
 use crate::metrics::push_metrics::{ErrorCode, REPEATS};
 use crate::server::{room_names, without_duplicates};
-use crate::state::{
-    Change, FeatureLevel, LogChange, Namespace, OVER_LIMIT, Once, OnceVerdict, Packet, Rooms,
-    SessionEdit, Target,
-};
+use crate::state::open::{Change, Outcome};
+use crate::state::{FeatureLevel, Namespace, Once, Packet, Rooms, SessionEdit, Target};
 
 impl Push {
     pub(super) async fn write(
@@ -41,7 +39,10 @@ impl Push {
         }
         // The adapter has a shortcut for a single node.
         if let Some(target) = to.target {
-            adapter.emit(target, event, EmitFlags { volatile, ..EmitFlags::default() }).await?;
+            adapter
+                .emit(target, event, EmitFlags { volatile, ..EmitFlags::default() })
+                .result()
+                .await?;
         }
         Ok(Answer { is_direct, ..Answer::default() })
     }
@@ -60,7 +61,7 @@ impl Push {
             })?);
         }
         if let Some((key, digest)) = once {
-            changes.insert(0, LogChange::Once(Once { key, digest, count: changes.len() as u32 }));
+            changes.insert(0, Change::Once(Once { key, digest, count: changes.len() as u32 }));
         }
         let raft = self.io.cluster().raft();
         if changes.iter().any(|change| change.since() > raft.feature_level()) {
@@ -72,30 +73,30 @@ impl Push {
             );
             return Err(CallError::new(ErrorCode::Upgrading, problem));
         }
-        let mut receipts = raft.proposals().propose_all(changes)?.into_iter();
+        let mut receipts = raft.proposals().enqueue_all(changes)?.into_iter();
         if let Some((_, digest)) = once
             && let Some(first) = receipts.next()
         {
-            match OnceVerdict::of(&first.await?) {
-                OnceVerdict::First => {}
-                OnceVerdict::Known(known) if known == digest => {
+            match first.result().await? {
+                Outcome::KnownKey { digest: known } if known == digest => {
                     REPEATS.add(1);
                     return Ok(Answer::default().with("repeated", true));
                 }
-                OnceVerdict::Known(_) => {
+                Outcome::KnownKey { .. } => {
                     let problem =
                         "this Idempotency-Key was used for another call or body; use a new one";
                     return Err(CallError::new(ErrorCode::KeyReused, problem));
                 }
-                OnceVerdict::TooManyKeys => {
+                Outcome::TooManyKeys => {
                     let problem = "the cluster has 300000 idempotency keys of the last 5 minutes; put calls into batches";
                     return Err(CallError::new(ErrorCode::TooManyKeys, problem));
                 }
+                _ => {}
             }
         }
         let mut answer = Answer::default();
         for receipt in receipts {
-            if receipt.await? == OVER_LIMIT {
+            if let Outcome::SessionTooLarge | Outcome::SessionsFull = receipt.result().await? {
                 CLIENT_LIMITS.large_sessions.add(1);
                 answer = answer.with(
                     "hint",
@@ -111,7 +112,7 @@ impl Push {
         &self,
         Recipients { namespace, target, .. }: Recipients,
         write: Write,
-    ) -> Result<Option<LogChange>, CallError> {
+    ) -> Result<Option<Change>, CallError> {
         if let Write::Emit { is_volatile, .. } = write
             && (is_volatile || self.is_direct(&namespace))
         {
@@ -148,7 +149,7 @@ impl Push {
             }
             Write::SetSession(edit) => return self.merge(namespace, target, edit).map(Some),
         };
-        Ok(Some(change.into()))
+        Ok(Some(change))
     }
 
     fn merge(
@@ -156,13 +157,12 @@ impl Push {
         namespace: Namespace,
         target: Target,
         edit: SessionEdit,
-    ) -> Result<LogChange, CallError> {
+    ) -> Result<Change, CallError> {
         let max_bytes = self.io.max_session_bytes();
         if edit.set_text().len() > max_bytes {
             let problem = format!("a session may have {max_bytes} bytes; see session.max_bytes");
             return Err(CallError::new(ErrorCode::TooLarge, problem).within("set"));
         }
-        let change = self.io.session_merge(namespace, target, edit);
-        change.map_err(|full| CallError::new(ErrorCode::Overloaded, full.to_string()))
+        Ok(self.io.session_merge(namespace, target, edit)?)
     }
 }

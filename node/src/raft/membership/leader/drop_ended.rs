@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use crate::raft::base::runtime::every;
 use crate::raft::membership::raft_shared::RaftShared;
-use crate::state::{Change, State};
+use crate::state::State;
+use crate::state::open::Change;
 
 /// How often the leader checks whether there are such sockets.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -25,7 +26,7 @@ pub(in crate::raft::membership) async fn drop_ended_sockets(shared: &RaftShared)
     loop {
         ticks.tick().await;
         while shared.leads() && shared.view.read_state(State::has_ended_sockets) {
-            if shared.proposals.propose(DROP_BATCH).await.is_err() {
+            if shared.proposals.enqueue(DROP_BATCH).result().await.is_err() {
                 // The next tick tries again.
                 break;
             }

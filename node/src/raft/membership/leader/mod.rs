@@ -22,7 +22,8 @@ use tracing::warn;
 use super::member::status::Status;
 use super::raft_shared::RaftShared;
 use crate::raft::base::runtime::every;
-use crate::state::{Change, FeatureLevel, NodeStatus, Owner};
+use crate::state::open::Change;
+use crate::state::{FeatureLevel, NodeStatus, Owner};
 use drop_ended::drop_ended_sockets;
 use leases::{LeaderKnowledge, LeaseDecision};
 use raise_level::raise_feature_level;
@@ -103,7 +104,7 @@ async fn expire_leases(shared: &RaftShared) {
             warn!(node, name, incarnation, "declaring a node dead, because its lease has run out");
             if shared
                 .proposals
-                .propose_without_receipt(Change::NodeDown { node, incarnation })
+                .enqueue_without_receipt(Change::NodeDown { node, incarnation })
                 .is_err()
             {
                 // The node will not be declared dead, so it may have a lease again.
@@ -144,9 +145,9 @@ async fn expire_sessions(shared: &RaftShared) {
             continue;
         }
         let view = shared.view.load();
-        let expired = view.expired_sessions(shared.clock.now_ms()).take(MAX_EXPIRED_SESSIONS);
+        let expired = view.sessions_to_expire(shared.clock.now_ms()).take(MAX_EXPIRED_SESSIONS);
         for change in expired {
-            if shared.proposals.propose_without_receipt(change).is_err() {
+            if shared.proposals.enqueue_without_receipt(change).is_err() {
                 break;
             }
         }
@@ -164,9 +165,9 @@ async fn expire_recovery_windows(shared: &RaftShared) {
         }
         let view = shared.view.load();
         let now_ms = shared.clock.now_ms();
-        for change in view.expired_windows(now_ms).chain(view.expired_departures(now_ms)) {
+        for change in view.windows_to_expire(now_ms).chain(view.departures_to_expire(now_ms)) {
             // If this is refused, the next tick proposes it again.
-            let _ = shared.proposals.propose_without_receipt(change);
+            let _ = shared.proposals.enqueue_without_receipt(change);
         }
     }
 }

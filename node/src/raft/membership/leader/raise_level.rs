@@ -10,10 +10,11 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tracing::info;
 
 use super::known_levels::ProposedRaise;
-use crate::raft::base::receipt::ProposeError;
+use crate::errors::ErrorKind;
 use crate::raft::base::runtime::every;
 use crate::raft::membership::raft_shared::RaftShared;
-use crate::state::{Change, FeatureLevel, NodeId, Owner, State};
+use crate::state::open::Change;
+use crate::state::{FeatureLevel, NodeId, Owner, State};
 
 /// How often the leader checks whether all members know a higher level.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -66,8 +67,8 @@ async fn try_raise(shared: &RaftShared) -> Result<(), Vec<NodeId>> {
     };
     info!(%level, "all members know a higher feature level");
     // If this fails, the next tick proposes it again.
-    let outcome = shared.proposals.propose(Change::RaiseFeatureLevel { level }).await;
-    if outcome.is_err_and(ProposeError::is_final) {
+    let outcome = shared.proposals.enqueue(Change::RaiseFeatureLevel { level }).result().await;
+    if outcome.is_err_and(ErrorKind::is_final) {
         shared.leader_state.known_levels().proposed = earlier_raise;
     }
     Ok(())

@@ -17,7 +17,8 @@ use crate::raft::base::runtime::every;
 use crate::raft::base::types::{MemberInfo, TypeConfig};
 use crate::raft::membership::discovery::peer_discovery::query_member;
 use crate::raft::membership::raft_shared::RaftShared;
-use crate::state::{Change, NodeId, NodeStatus, Owner, State};
+use crate::state::open::Change;
+use crate::state::{NodeId, NodeStatus, Owner, State};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -53,7 +54,7 @@ pub(in crate::raft::membership) fn handle_report(
             info!(node, name = shared.name_of(node), "a node has left");
             // If this is refused, the node is declared dead when its lease has run out.
             let _ =
-                shared.proposals.propose_without_receipt(Change::NodeDown { node, incarnation });
+                shared.proposals.enqueue_without_receipt(Change::NodeDown { node, incarnation });
             false
         }
     };

@@ -30,7 +30,8 @@ use crate::raft::network::wire::encode_proposal;
 use crate::raft::proposals::leader_client::{LeaderClient, Propose};
 use crate::raft::storage::identity::Identity;
 use crate::random;
-use crate::state::{Change, Incarnation, NodeUp, Proposal};
+use crate::state::open::{Change, Proposal};
+use crate::state::{Incarnation, NodeUp};
 
 /// How long an attempt to register may take before it is repeated. The state recognizes a repeated
 /// registration by its boot number.
@@ -122,7 +123,7 @@ async fn register(shared: &RaftShared, proposer: &mut LeaderClient) -> Incarnati
         stamp_ms: shared.clock.now_ms(),
         changes: vec![Change::NodeUp(Box::new(up))],
     };
-    let bytes = encode_proposal(&proposal.into());
+    let bytes = encode_proposal(&proposal);
     let mut registration = shared.outputs.registration.subscribe();
     loop {
         let until = Instant::now() + REGISTER_TIMEOUT;

@@ -8,51 +8,15 @@ use proto::worker_change::Step;
 
 use super::WireError;
 use crate::socketio::Payload;
+use crate::state::open::Change;
 use crate::state::{
-    AddressedNotice, Change, FeatureLevel, LogChange, LogPosition, NodeUp, Once, Packet, Pid,
-    RecoveryTerms, SessionEdit, SessionFilter, SessionId, SessionMerge, SocketClaim, SocketId,
-    SocketUp, Target, Ticket, WorkerStep,
+    AddressedNotice, FeatureLevel, LogPosition, NodeUp, Once, Packet, Pid, RecoveryTerms,
+    SessionEdit, SessionFilter, SessionId, SessionMerge, SocketClaim, SocketId, SocketUp, Target,
+    Ticket, WorkerStep,
 };
 
-pub(super) fn change_to_wire(change: &LogChange) -> proto::Change {
+pub(super) fn change_to_wire(change: &Change) -> proto::Change {
     let kind = match change {
-        LogChange::Released(change) => released_to_wire(change),
-        LogChange::Notice(notice) => Kind::Notice(notice_to_wire(notice)),
-        LogChange::Once(Once { key, digest, count }) => Kind::Once(proto::Once {
-            key: Bytes::copy_from_slice(key),
-            digest: *digest,
-            count: *count,
-        }),
-        LogChange::SessionMerge(merge) => Kind::SessionMerge(proto::SessionMerge {
-            namespace: text_to_wire(&merge.namespace),
-            target: Some(target_to_wire(&merge.target)),
-            set: merge.edit.set_text().into(),
-            remove: merge.edit.remove.iter().map(|key| key.clone().into()).collect(),
-            salt: merge.salt,
-            max_bytes: merge.max_bytes,
-            max_total_bytes: merge.max_total_bytes,
-        }),
-        LogChange::Worker { agent, step } => {
-            let step = match step {
-                WorkerStep::Up { name, application } => Step::Up(proto::WorkerUp {
-                    name: *name,
-                    application: text_to_wire(application),
-                }),
-                WorkerStep::Draining => Step::Draining(proto::WorkerDraining {}),
-                &WorkerStep::Gone { may_return } => Step::Gone(proto::WorkerGone { may_return }),
-            };
-            Kind::Worker(proto::WorkerChange { agent: *agent, step: Some(step) })
-        }
-        LogChange::Ticket(ticket) => Kind::Ticket(ticket.to_wire()),
-        LogChange::PlaceBucket(bucket) => {
-            Kind::PlaceBucket(proto::PlaceBucket { bucket: (*bucket).into() })
-        }
-    };
-    proto::Change { kind: Some(kind) }
-}
-
-fn released_to_wire(change: &Change) -> Kind {
-    match change {
         Change::NodeUp(node) => Kind::NodeUp(proto::NodeUp {
             boot: node.boot,
             name: text_to_wire(&node.name),
@@ -150,26 +114,42 @@ fn released_to_wire(change: &Change) -> Kind {
         Change::DropEndedSockets { max_dropped } => {
             Kind::DropEndedSockets(proto::DropEndedSockets { max_dropped: *max_dropped })
         }
-    }
+        Change::Notice(notice) => Kind::Notice(notice_to_wire(notice)),
+        Change::Once(Once { key, digest, count }) => Kind::Once(proto::Once {
+            key: Bytes::copy_from_slice(key),
+            digest: *digest,
+            count: *count,
+        }),
+        Change::SessionMerge(merge) => Kind::SessionMerge(proto::SessionMerge {
+            namespace: text_to_wire(&merge.namespace),
+            target: Some(target_to_wire(&merge.target)),
+            set: merge.edit.set_text().into(),
+            remove: merge.edit.remove.iter().map(|key| key.clone().into()).collect(),
+            salt: merge.salt,
+            max_bytes: merge.max_bytes,
+            max_total_bytes: merge.max_total_bytes,
+        }),
+        Change::Worker { agent, step } => {
+            let step = match step {
+                WorkerStep::Up { name, application } => Step::Up(proto::WorkerUp {
+                    name: *name,
+                    application: text_to_wire(application),
+                }),
+                WorkerStep::Draining => Step::Draining(proto::WorkerDraining {}),
+                &WorkerStep::Gone { may_return } => Step::Gone(proto::WorkerGone { may_return }),
+            };
+            Kind::Worker(proto::WorkerChange { agent: *agent, step: Some(step) })
+        }
+        Change::Ticket(ticket) => Kind::Ticket(ticket.to_wire()),
+        Change::PlaceBucket(bucket) => {
+            Kind::PlaceBucket(proto::PlaceBucket { bucket: (*bucket).into() })
+        }
+    };
+    proto::Change { kind: Some(kind) }
 }
 
-pub(super) fn change_from_wire(change: proto::Change) -> Result<LogChange, WireError> {
-    Ok(LogChange::Released(match change.kind.ok_or(WireError::Missing("change"))? {
-        Kind::Notice(notice) => return Ok(LogChange::Notice(Box::new(notice_from_wire(notice)?))),
-        Kind::Once(proto::Once { key, digest, count }) => {
-            let key = key[..].try_into().map_err(|_| WireError::Invalid("idempotency key"))?;
-            return Ok(LogChange::Once(Once { key, digest, count }));
-        }
-        Kind::Ticket(ticket) => {
-            let ticket = Ticket::from_wire(ticket).ok_or(WireError::Invalid("ticket"))?;
-            return Ok(LogChange::Ticket(Box::new(ticket)));
-        }
-        Kind::SessionMerge(merge) => return merge_from_wire(merge),
-        Kind::Worker(worker) => return worker_from_wire(worker),
-        Kind::PlaceBucket(proto::PlaceBucket { bucket }) => {
-            let bucket = bucket.try_into().map_err(|_| WireError::Invalid("bucket"))?;
-            return Ok(LogChange::PlaceBucket(bucket));
-        }
+pub(super) fn change_from_wire(change: proto::Change) -> Result<Change, WireError> {
+    Ok(match change.kind.ok_or(WireError::Missing("change"))? {
         Kind::NodeUp(node) => Change::NodeUp(Box::new(NodeUp {
             boot: node.boot,
             name: text(node.name)?,
@@ -265,7 +245,20 @@ pub(super) fn change_from_wire(change: proto::Change) -> Result<LogChange, WireE
         Kind::DropEndedSockets(proto::DropEndedSockets { max_dropped }) => {
             Change::DropEndedSockets { max_dropped }
         }
-    }))
+        Kind::Notice(notice) => Change::Notice(Box::new(notice_from_wire(notice)?)),
+        Kind::Once(proto::Once { key, digest, count }) => {
+            let key = key[..].try_into().map_err(|_| WireError::Invalid("idempotency key"))?;
+            Change::Once(Once { key, digest, count })
+        }
+        Kind::SessionMerge(merge) => merge_from_wire(merge)?,
+        Kind::Worker(worker) => worker_from_wire(worker)?,
+        Kind::PlaceBucket(proto::PlaceBucket { bucket }) => {
+            Change::PlaceBucket(bucket.try_into().map_err(|_| WireError::Invalid("bucket"))?)
+        }
+        Kind::Ticket(ticket) => {
+            Change::Ticket(Box::new(Ticket::from_wire(ticket).ok_or(WireError::Invalid("ticket"))?))
+        }
+    })
 }
 
 pub(crate) fn notice_to_wire(notice: &AddressedNotice) -> proto::Notice {
@@ -278,10 +271,10 @@ pub(crate) fn notice_from_wire(notice: proto::Notice) -> Result<AddressedNotice,
     Ok(AddressedNotice { to, namespace: text(namespace)?, message })
 }
 
-fn merge_from_wire(merge: proto::SessionMerge) -> Result<LogChange, WireError> {
+fn merge_from_wire(merge: proto::SessionMerge) -> Result<Change, WireError> {
     let set = serde_json::from_slice(&merge.set).map_err(|_| WireError::Invalid("session"))?;
     let remove = texts::<Vec<_>>(merge.remove)?.into_iter().map(String::from).collect();
-    Ok(LogChange::SessionMerge(Box::new(SessionMerge {
+    Ok(Change::SessionMerge(Box::new(SessionMerge {
         namespace: text(merge.namespace)?,
         target: target(merge.target)?,
         edit: SessionEdit { set, remove },
@@ -291,13 +284,13 @@ fn merge_from_wire(merge: proto::SessionMerge) -> Result<LogChange, WireError> {
     })))
 }
 
-fn worker_from_wire(worker: proto::WorkerChange) -> Result<LogChange, WireError> {
+fn worker_from_wire(worker: proto::WorkerChange) -> Result<Change, WireError> {
     let step = match worker.step.ok_or(WireError::Missing("step"))? {
         Step::Up(up) => WorkerStep::Up { name: up.name, application: text(up.application)? },
         Step::Draining(proto::WorkerDraining {}) => WorkerStep::Draining,
         Step::Gone(proto::WorkerGone { may_return }) => WorkerStep::Gone { may_return },
     };
-    Ok(LogChange::Worker { agent: worker.agent, step })
+    Ok(Change::Worker { agent: worker.agent, step })
 }
 
 fn socket_rooms_to_wire(socket: SocketId, rooms: &[ByteString]) -> proto::SocketRooms {
@@ -382,15 +375,14 @@ fn session_id(bytes: &[u8]) -> Result<SessionId, WireError> {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use std::collections::{BTreeSet, HashSet};
-    use std::mem::discriminant;
+    use std::collections::BTreeSet;
 
     use serde_json::json;
     use smallvec::smallvec;
 
     use super::*;
 
-    pub(in crate::raft::network::wire) fn every_change() -> Vec<LogChange> {
+    pub(in crate::raft::network::wire) fn every_change() -> Vec<Change> {
         let socket = SocketId::random();
         let session = SessionId::random();
         let rooms = smallvec![ByteString::from("a"), ByteString::from("ü")];
@@ -401,15 +393,15 @@ pub(super) mod tests {
         };
         let namespace = ByteString::from("/");
         let set = json!({"z": [1.5], "a": "ü"}).as_object().unwrap().clone();
-        let worker = |step| LogChange::Worker { agent: u64::MAX, step };
-        let newer = [
-            LogChange::Notice(Box::new(AddressedNotice {
+        let worker = |step| Change::Worker { agent: u64::MAX, step };
+        vec![
+            Change::Notice(Box::new(AddressedNotice {
                 to: 1 << 47,
                 namespace: namespace.clone(),
                 message: Bytes::from_static(&[0, 255]),
             })),
-            LogChange::Once(Once { key: [7; 16], digest: u64::MAX, count: 3 }),
-            LogChange::SessionMerge(Box::new(SessionMerge {
+            Change::Once(Once { key: [7; 16], digest: u64::MAX, count: 3 }),
+            Change::SessionMerge(Box::new(SessionMerge {
                 namespace: namespace.clone(),
                 target: target.clone(),
                 edit: SessionEdit { set, remove: vec!["b".to_owned()] },
@@ -420,10 +412,8 @@ pub(super) mod tests {
             worker(WorkerStep::Up { name: u64::MAX, application: "chat".into() }),
             worker(WorkerStep::Draining),
             worker(WorkerStep::Gone { may_return: true }),
-            LogChange::PlaceBucket(u16::MAX),
-            LogChange::Ticket(Box::new(Ticket::for_rooms(&[&["a"], &["b", "ü"]]))),
-        ];
-        let released = vec![
+            Change::PlaceBucket(u16::MAX),
+            Change::Ticket(Box::new(Ticket::for_rooms(&[&["a"], &["b", "ü"]]))),
             Change::NodeUp(Box::new(NodeUp {
                 boot: 7,
                 name: "n1".into(),
@@ -488,20 +478,13 @@ pub(super) mod tests {
             Change::DepartedTold { end: u64::MAX },
             Change::RaiseFeatureLevel { level: FeatureLevel::LATEST },
             Change::DropEndedSockets { max_dropped: 1 },
-        ];
-        released.into_iter().map(LogChange::from).chain(newer).collect()
+        ]
     }
 
     #[test]
     fn every_change_has_an_example_of_each_kind() {
-        let kinds: BTreeSet<usize> = every_change().iter().map(LogChange::kind).collect();
-        assert_eq!(kinds, (0..LogChange::KIND_COUNT).collect());
-        let variant = |change: &LogChange| match change {
-            LogChange::Released(released) => (discriminant(change), Some(discriminant(released))),
-            newer => (discriminant(newer), None),
-        };
-        let variants: HashSet<_> = every_change().iter().map(variant).collect();
-        assert_eq!(variants.len(), kinds.len(), "two variants share a number");
+        let kinds: BTreeSet<usize> = every_change().iter().map(Change::kind).collect();
+        assert_eq!(kinds, (0..Change::KINDS.len()).collect());
     }
 
     #[test]

@@ -3,7 +3,8 @@
 use bytestring::ByteString;
 use prost::Message as _;
 
-use crate::state::{Change, FIELD_HEADER_BYTES, LogChange, WorkerStep};
+use crate::state::open::Change;
+use crate::state::{FIELD_HEADER_BYTES, WorkerStep};
 
 /// The maximum size of a change without its [`variable_bytes`].
 const CHANGE_BYTES: usize = 96;
@@ -13,34 +14,14 @@ const TERMS_BYTES: usize = 24;
 
 /// An upper bound of the bytes that a change adds to a proposal. It must never be too low: an
 /// entry that does not fit into a message stops replication.
-pub(crate) fn max_change_wire_bytes(change: &LogChange) -> usize {
-    let field = |bytes: usize| bytes + FIELD_HEADER_BYTES;
-    let variable_bytes = match change {
-        LogChange::Released(change) => variable_bytes(change),
-        LogChange::Notice(notice) => field(notice.namespace.len()) + field(notice.message.len()),
-        LogChange::SessionMerge(merge) => {
-            field(merge.namespace.len())
-                + merge.target.max_wire_bytes()
-                + field(merge.edit.set_text().len())
-                + merge.edit.remove.iter().map(|key| field(key.len())).sum::<usize>()
-        }
-        LogChange::Worker { step: WorkerStep::Up { application, .. }, .. } => {
-            field(application.len())
-        }
-        LogChange::Ticket(ticket) => ticket.to_wire().encoded_len(),
-        LogChange::Once(_) | LogChange::Worker { .. } | LogChange::PlaceBucket(_) => 0,
-    };
-    CHANGE_BYTES + variable_bytes
-}
-
-/// The same bound for a change that is no [`LogChange`] yet.
-pub(crate) fn max_released_wire_bytes(change: &Change) -> usize {
+pub(crate) fn max_change_wire_bytes(change: &Change) -> usize {
     CHANGE_BYTES + variable_bytes(change)
 }
 
 /// The size of the texts, attachments and recovery terms that a change carries.
 fn variable_bytes(change: &Change) -> usize {
-    let text = |text: &ByteString| text.len() + FIELD_HEADER_BYTES;
+    let field = |bytes: usize| bytes + FIELD_HEADER_BYTES;
+    let text = |text: &ByteString| field(text.len());
     let texts = |texts: &[ByteString]| texts.iter().map(text).sum::<usize>();
     match change {
         Change::NodeDraining
@@ -52,7 +33,10 @@ fn variable_bytes(change: &Change) -> usize {
         | Change::HearDeparted
         | Change::DepartedTold { .. }
         | Change::RaiseFeatureLevel { .. }
-        | Change::DropEndedSockets { .. } => 0,
+        | Change::DropEndedSockets { .. }
+        | Change::Once(_)
+        | Change::Worker { step: WorkerStep::Draining | WorkerStep::Gone { .. }, .. }
+        | Change::PlaceBucket(_) => 0,
         Change::NodeUp(up) => text(&up.name) + text(&up.address) + text(&up.version),
         Change::SocketDetached { data, .. } => data.as_ref().map_or(0, text),
         Change::SocketUp(up) => {
@@ -73,9 +57,18 @@ fn variable_bytes(change: &Change) -> usize {
             let attachments = packet.payload.attachments.iter();
             text(&packet.namespace)
                 + text(&packet.payload.json)
-                + attachments.map(|bytes| bytes.len() + FIELD_HEADER_BYTES).sum::<usize>()
+                + attachments.map(|bytes| field(bytes.len())).sum::<usize>()
                 + packet.target.max_wire_bytes()
         }
+        Change::Notice(notice) => text(&notice.namespace) + field(notice.message.len()),
+        Change::SessionMerge(merge) => {
+            text(&merge.namespace)
+                + merge.target.max_wire_bytes()
+                + field(merge.edit.set_text().len())
+                + merge.edit.remove.iter().map(|key| field(key.len())).sum::<usize>()
+        }
+        Change::Worker { step: WorkerStep::Up { application, .. }, .. } => text(application),
+        Change::Ticket(ticket) => ticket.to_wire().encoded_len(),
     }
 }
 
@@ -87,7 +80,8 @@ mod tests {
     use super::*;
     use crate::raft::network::wire::change::tests::every_change;
     use crate::raft::network::wire::encode_proposal;
-    use crate::state::{LogPosition, LogProposal, RecoveryTerms, SessionFilter, Target};
+    use crate::state::open::Proposal;
+    use crate::state::{LogPosition, RecoveryTerms, SessionFilter, Target};
 
     fn a_text() -> impl Strategy<Value = ByteString> {
         (r#"[\x00-\x1f"\\aü]{0,4}"#, 0..100_usize).prop_map(|(text, n)| text.repeat(n).into())
@@ -105,23 +99,7 @@ mod tests {
     }
 
     /// Puts `text`, `to` and the largest numbers into a change.
-    fn fill(change: &mut LogChange, text: ByteString, to: Target) {
-        let change = match change {
-            LogChange::Released(change) => change,
-            LogChange::Notice(notice) => {
-                return (notice.message, notice.namespace) = (text.as_bytes().clone(), text);
-            }
-            LogChange::SessionMerge(merge) => {
-                merge.edit.set.insert(text.to_string(), json!(*text));
-                merge.edit.remove = vec![text.to_string(); 100];
-                return (merge.namespace, merge.target, merge.max_bytes) = (text, to, u64::MAX);
-            }
-            LogChange::Worker { step: WorkerStep::Up { application, .. }, .. } => {
-                return *application = text;
-            }
-            LogChange::Ticket(ticket) => return ticket.namespace = text,
-            LogChange::Once(_) | LogChange::Worker { .. } | LogChange::PlaceBucket(_) => return,
-        };
+    fn fill(change: &mut Change, text: ByteString, to: Target) {
         match change {
             Change::NodeUp(up) => {
                 (up.name, up.address, up.version) = (text.clone(), text.clone(), text)
@@ -146,6 +124,16 @@ mod tests {
                 (claim.namespace, claim.offset, claim.key) = (text, LogPosition::END, u64::MAX)
             }
             Change::WindowExpired { namespace } => *namespace = text,
+            Change::Notice(notice) => {
+                (notice.message, notice.namespace) = (text.as_bytes().clone(), text)
+            }
+            Change::SessionMerge(merge) => {
+                merge.edit.set.insert(text.to_string(), json!(*text));
+                merge.edit.remove = vec![text.to_string(); 100];
+                (merge.namespace, merge.target, merge.max_bytes) = (text, to, u64::MAX);
+            }
+            Change::Worker { step: WorkerStep::Up { application, .. }, .. } => *application = text,
+            Change::Ticket(ticket) => ticket.namespace = text,
             Change::NodeDraining
             | Change::NodeDown { .. }
             | Change::SocketGone { .. }
@@ -155,20 +143,17 @@ mod tests {
             | Change::HearDeparted
             | Change::DepartedTold { .. }
             | Change::RaiseFeatureLevel { .. }
-            | Change::DropEndedSockets { .. } => {}
+            | Change::DropEndedSockets { .. }
+            | Change::Once(_)
+            | Change::Worker { .. }
+            | Change::PlaceBucket(_) => {}
         }
     }
 
-    fn encoded_bytes(change: LogChange) -> usize {
+    fn encoded_bytes(change: Change) -> usize {
         let changes = vec![change];
-        encode_proposal(&LogProposal {
-            node: 0,
-            incarnation: 0,
-            first_seq: 0,
-            stamp_ms: 0,
-            changes,
-        })
-        .len()
+        encode_proposal(&Proposal { node: 0, incarnation: 0, first_seq: 0, stamp_ms: 0, changes })
+            .len()
     }
 
     proptest! {

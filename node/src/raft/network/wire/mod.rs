@@ -8,7 +8,7 @@ mod proposal;
 pub(crate) use change::{
     notice_from_wire, notice_to_wire, target as target_from_wire, target_to_wire,
 };
-pub(crate) use change_size::{max_change_wire_bytes, max_released_wire_bytes};
+pub(crate) use change_size::max_change_wire_bytes;
 pub(crate) use entry::{
     append_from_wire, append_reply_from_wire, append_reply_to_wire, append_to_wire,
     member_from_wire, member_to_wire, membership_from_wire, membership_to_wire, meta_from_wire,

@@ -11,7 +11,8 @@ use prost::encoding::{self, WireType};
 
 use super::WireError;
 use super::change::{change_from_wire, change_to_wire, socket_id, text};
-use crate::state::{Change, LogChange, LogProposal, Rooms, SocketId};
+use crate::state::open::{Change, Proposal};
+use crate::state::{Rooms, SocketId};
 
 /// The numbers of the fields that this file writes and reads without their messages
 /// (`raft.proto`).
@@ -31,7 +32,7 @@ mod field {
 const USUAL_CHANGE_BYTES: usize = 64;
 
 /// Encodes a proposal. The result has exactly the bytes of the message `Proposal` in `raft.proto`.
-pub(crate) fn encode_proposal(proposal: &LogProposal) -> Bytes {
+pub(crate) fn encode_proposal(proposal: &Proposal) -> Bytes {
     let mut out = Vec::with_capacity((proposal.changes.len() + 1) * USUAL_CHANGE_BYTES);
     for (number, value) in [
         (field::NODE, proposal.node),
@@ -46,12 +47,8 @@ pub(crate) fn encode_proposal(proposal: &LogProposal) -> Bytes {
     }
     for change in &proposal.changes {
         match change {
-            LogChange::Released(Change::Join { socket, rooms }) => {
-                encode_rooms(field::JOIN, socket, rooms, &mut out)
-            }
-            LogChange::Released(Change::Leave { socket, rooms }) => {
-                encode_rooms(field::LEAVE, socket, rooms, &mut out)
-            }
+            Change::Join { socket, rooms } => encode_rooms(field::JOIN, socket, rooms, &mut out),
+            Change::Leave { socket, rooms } => encode_rooms(field::LEAVE, socket, rooms, &mut out),
             change => {
                 encoding::message::encode(field::CHANGES, &change_to_wire(change), &mut out);
             }
@@ -85,7 +82,7 @@ fn encode_rooms(kind: u32, socket: &SocketId, rooms: &[ByteString], out: &mut Ve
 ///
 /// Unknown fields are skipped. An unknown change is an error: if a node skipped it, its state
 /// would differ from that of the other nodes.
-pub(crate) fn decode_proposal(bytes: &Bytes) -> Result<LogProposal, WireError> {
+pub(crate) fn decode_proposal(bytes: &Bytes) -> Result<Proposal, WireError> {
     let [mut node, mut incarnation, mut first_seq, mut stamp_ms] = [0; 4];
     let mut changes = Vec::with_capacity(bytes.len() / USUAL_CHANGE_BYTES + 1);
     let mut rest: &[u8] = bytes;
@@ -98,7 +95,7 @@ pub(crate) fn decode_proposal(bytes: &Bytes) -> Result<LogProposal, WireError> {
             (field::CHANGES, WireType::LengthDelimited) => {
                 let change = decode_slice(&mut rest)?;
                 changes.push(match decode_rooms(bytes, change) {
-                    Some(change) => change.into(),
+                    Some(change) => change,
                     None => decode_change(bytes.slice_ref(change))?,
                 });
                 continue;
@@ -113,7 +110,7 @@ pub(crate) fn decode_proposal(bytes: &Bytes) -> Result<LogProposal, WireError> {
         };
         *number = decode_varint(&mut rest)?;
     }
-    Ok(LogProposal { node, incarnation, first_seq, stamp_ms, changes })
+    Ok(Proposal { node, incarnation, first_seq, stamp_ms, changes })
 }
 
 #[inline]
@@ -170,11 +167,11 @@ fn decode_rooms(bytes: &Bytes, mut change: &[u8]) -> Option<Change> {
 }
 
 /// Encodes one change by itself, as a parcel has it.
-pub(crate) fn encode_change(change: &LogChange) -> Bytes {
+pub(crate) fn encode_change(change: &Change) -> Bytes {
     change_to_wire(change).encode_to_vec().into()
 }
 
-pub(crate) fn decode_change(bytes: Bytes) -> Result<LogChange, WireError> {
+pub(crate) fn decode_change(bytes: Bytes) -> Result<Change, WireError> {
     let change = proto::Change::decode(bytes.clone()).map_err(|_| WireError::Malformed)?;
     match (&change.kind, decode_key(&mut &bytes[..])) {
         // protobuf skips a kind that it does not know. The number of the field tells which kind it
@@ -198,7 +195,7 @@ mod tests {
 
     #[test]
     fn every_change_survives_its_encoded_form() {
-        let proposal = LogProposal {
+        let proposal = Proposal {
             node: 1 << 47,
             incarnation: 9,
             first_seq: 10,
@@ -215,8 +212,8 @@ mod tests {
             let (node, incarnation, stamp_ms) = (1 << 47, 0, 1_700_000_000_000);
             let mut changes = every_change();
             let rooms = smallvec![long.clone(), "".into(), long.clone()];
-            changes.push(Change::Leave { socket: SocketId::random(), rooms }.into());
-            changes.push(Change::Join { socket: SocketId::random(), rooms: smallvec![] }.into());
+            changes.push(Change::Leave { socket: SocketId::random(), rooms });
+            changes.push(Change::Join { socket: SocketId::random(), rooms: smallvec![] });
             let message = proto::Proposal {
                 node,
                 incarnation,
@@ -224,15 +221,15 @@ mod tests {
                 stamp_ms,
                 changes: changes.iter().map(change_to_wire).collect(),
             };
-            let proposal = LogProposal { node, incarnation, first_seq, stamp_ms, changes };
+            let proposal = Proposal { node, incarnation, first_seq, stamp_ms, changes };
             assert_eq!(encode_proposal(&proposal), message.encode_to_vec());
         }
     }
 
-    fn decode_as_message(bytes: &Bytes) -> Result<LogProposal, WireError> {
+    fn decode_as_message(bytes: &Bytes) -> Result<Proposal, WireError> {
         let message = proto::Proposal::decode(bytes.clone()).map_err(|_| WireError::Malformed)?;
         let changes = message.changes.into_iter().map(change_from_wire);
-        Ok(LogProposal {
+        Ok(Proposal {
             node: message.node,
             incarnation: message.incarnation,
             first_seq: message.first_seq,
@@ -254,7 +251,7 @@ mod tests {
             changes.extend(joins.collect::<Vec<_>>());
             changes.rotate_left(first);
             let (node, incarnation, first_seq, stamp_ms) = (1 << 47, 300, 1, 2);
-            let proposal = LogProposal { node, incarnation, first_seq, stamp_ms, changes };
+            let proposal = Proposal { node, incarnation, first_seq, stamp_ms, changes };
             let mut bytes = encode_proposal(&proposal).to_vec();
             for (at, byte) in damage {
                 let at = at.index(bytes.len());
@@ -298,7 +295,7 @@ mod tests {
         assert_eq!(io::Error::from(error).kind(), io::ErrorKind::Unsupported);
 
         let level = FeatureLevel::from_number(FeatureLevel::LATEST.number() + 1);
-        let raise = change_to_wire(&Change::RaiseFeatureLevel { level }.into()).encode_to_vec();
+        let raise = change_to_wire(&Change::RaiseFeatureLevel { level }).encode_to_vec();
         let error = decode_proposal(&with_change(&raise)).unwrap_err();
         assert_eq!(error, WireError::FeatureLevel(level));
         assert_eq!(io::Error::from(error).kind(), io::ErrorKind::Unsupported);

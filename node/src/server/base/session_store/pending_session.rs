@@ -16,12 +16,16 @@ use serde_json::{Map, Value};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
-use super::session_results::{Reading, SessionError};
+use super::session_results::Reading;
 use super::sessions::SessionRef;
-use crate::raft::{ChangeResult, ProposeError, Receipt};
-use crate::state::{Change, NodeId, Outcome, SessionId, next_revision};
+use crate::errors::ErrorKind;
+use crate::raft::Receipt;
+use crate::raft::open::ChangeResult;
+use crate::server::base::error::{Cause, Error};
+use crate::state::open::{Change, Outcome};
+use crate::state::{NodeId, SessionId, next_revision};
 
-/// How often a write is tried before it fails with [`SessionError::Contended`].
+/// How often a write is tried before it fails with [`ErrorKind::SessionContended`].
 pub(super) const MAX_TRIES: usize = 1000;
 
 /// How many writes can wait while refused writes are repeated. The proposal queue does not count
@@ -32,7 +36,7 @@ pub(in crate::server) type Object = Arc<Map<String, Value>>;
 
 type BoxChange = Box<dyn FnMut(&mut Map<String, Value>) + Send>;
 
-pub(in crate::server) type Done = oneshot::Sender<Result<(), SessionError>>;
+pub(in crate::server) type Done = oneshot::Sender<Result<(), Error>>;
 
 /// How a write changes the object of a session.
 pub(in crate::server) enum Edit {
@@ -70,15 +74,13 @@ pub(super) struct Write {
     session_ref: Option<Arc<SessionRef>>,
     /// `None` while the receipt is awaited.
     pub(super) receipt: Option<Receipt>,
-    /// The revision on which the write is based.
-    expected: u64,
     pub(super) tries: usize,
     done: Done,
 }
 
 impl Write {
     pub(super) fn new(edit: Edit, session_ref: Option<Arc<SessionRef>>, done: Done) -> Self {
-        Self { edit, session_ref, receipt: None, expected: 0, tries: 0, done }
+        Self { edit, session_ref, receipt: None, tries: 0, done }
     }
 
     /// Applies the write to an object with this revision. The revision is 0 if the session does
@@ -88,10 +90,10 @@ impl Write {
         object: &Object,
         revision: u64,
         max_bytes: usize,
-    ) -> Result<NewValue, SessionError> {
+    ) -> Result<NewValue, Error> {
         let was_created = |session_ref: &Arc<SessionRef>| session_ref.max_age_to_create().is_none();
         if revision == 0 && self.session_ref.as_ref().is_some_and(was_created) {
-            return Err(SessionError::Over);
+            return Err(ErrorKind::SessionOver.into());
         }
         let object = match &mut self.edit {
             Edit::Change(change) => {
@@ -101,19 +103,22 @@ impl Write {
             }
             Edit::Replace(reading) if reading.revision == revision => reading.object.clone(),
             Edit::Replace(reading) => {
-                return Err(SessionError::Conflict { read: reading.revision, found: revision });
+                return Err(Error(Cause::SessionConflict {
+                    read: reading.revision,
+                    found: revision,
+                }));
             }
         };
         let text = serde_json::to_string(&object).expect("a JSON object is JSON");
         if text.len() > max_bytes {
-            return Err(SessionError::TooLarge { bytes: text.len(), max_bytes });
+            return Err(Error(Cause::SessionTooLarge { bytes: text.len(), max_bytes }));
         }
         Ok(NewValue { object, text })
     }
 
     /// Reports the result. Returns the edit, for a caller that must drop it
     /// [later](FinishedEdits).
-    pub(super) fn finish(self, result: Result<(), SessionError>) -> Edit {
+    pub(super) fn finish(self, result: Result<(), Error>) -> Edit {
         if let (Ok(()), Some(session_ref)) = (&result, &self.session_ref) {
             session_ref.set_created();
         }
@@ -156,7 +161,7 @@ impl PendingSession {
         node: NodeId,
         salt: u64,
         value: NewValue,
-        write: &mut Write,
+        write: &Write,
     ) -> WriteChanges {
         let mut create = None;
         if self.revision == 0
@@ -169,7 +174,6 @@ impl PendingSession {
             self.revision = next_revision(0, node);
         }
         let expected = self.revision;
-        write.expected = expected;
         self.revision = next_revision(expected, node ^ salt);
         self.object = Arc::new(value.object);
         let put = Change::SessionPut { session, expected, salt, value: value.text.into() };
@@ -186,17 +190,15 @@ impl PendingSession {
     ) -> bool {
         let Some(mut first) = self.writes.pop_front() else { return false };
         match answer {
-            // The revision matched, so the state could not parse the text: it is nested too
-            // deeply.
-            Ok(Outcome::Conflict { revision, .. }) if revision == first.expected => {
-                finished.push(first.finish(Err(SessionError::TooDeep)));
+            Ok(Outcome::UnreadableSession { .. }) => {
+                finished.push(first.finish(Err(ErrorKind::SessionTooDeep.into())));
             }
             Ok(Outcome::Conflict { .. }) => {
                 first.tries += 1;
                 if first.tries < MAX_TRIES {
                     self.writes.push_front(first);
                 } else {
-                    finished.push(first.finish(Err(SessionError::Contended)));
+                    finished.push(first.finish(Err(ErrorKind::SessionContended.into())));
                 }
             }
             Ok(_) => {
@@ -225,7 +227,7 @@ impl PendingSession {
     }
 }
 
-/// Lets a new write wait behind the `retries`. It fails with `Overloaded` if too many wait.
+/// Lets a new write wait behind the `retries`. It fails if too many wait.
 pub(super) fn queue_behind(
     retries: &mut VecDeque<Write>,
     write: Write,
@@ -234,7 +236,7 @@ pub(super) fn queue_behind(
     if retries.len() < MAX_WAITING_WRITES {
         retries.push_back(write);
     } else {
-        finished.push(write.finish(Err(ProposeError::Overloaded.into())));
+        finished.push(write.finish(Err(ErrorKind::TooManySessionWrites.into())));
     }
 }
 
@@ -243,18 +245,18 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::server::SessionError;
 
-    type Updated = oneshot::Receiver<Result<(), SessionError>>;
+    type Updated = oneshot::Receiver<Result<(), Error>>;
 
     /// A session with pending writes, none of which may be repeated.
     fn pending(writes: usize) -> (PendingSession, Vec<Updated>) {
         let mut pending = PendingSession::new(1, Object::default());
         let mut updates = Vec::new();
-        for n in 1..=writes {
+        for _ in 0..writes {
             let (done, updated) = oneshot::channel();
             let edit = Edit::Change(Box::new(|_| panic!("the write was repeated")));
-            let expected = n as u64;
-            let write = Write { edit, session_ref: None, receipt: None, expected, tries: 0, done };
+            let write = Write { edit, session_ref: None, receipt: None, tries: 0, done };
             pending.writes.push_back(write);
             updates.push(updated);
         }
@@ -266,13 +268,12 @@ mod tests {
         let (mut pending, updates) = pending(3);
         let committed = || (7, Object::default());
         assert!(pending.handle_answer(
-            Err(ProposeError::NoQuorum),
+            Err(ErrorKind::NoQuorum),
             committed,
             &mut FinishedEdits::new()
         ));
         for mut updated in updates {
-            let refused = Err(SessionError::Propose(ProposeError::NoQuorum));
-            assert_eq!(updated.try_recv(), Ok(refused));
+            assert_eq!(updated.try_recv().unwrap().unwrap_err().kind(), ErrorKind::NoQuorum);
         }
         assert_eq!((pending.revision, pending.writes.len()), (7, 0));
         assert_eq!(pending.retries.as_ref().map(VecDeque::len), Some(0));
@@ -283,7 +284,7 @@ mod tests {
         let (mut pending, mut updates) = pending(2);
         let committed = || unreachable!("no write is repeated");
         assert!(!pending.handle_answer(
-            Err(ProposeError::Timeout),
+            Err(ErrorKind::Timeout),
             committed,
             &mut FinishedEdits::new()
         ));
@@ -310,10 +311,9 @@ mod tests {
         let edit = Edit::Change(Box::new(|object| {
             object.insert("a".to_owned(), "x".repeat(100).into());
         }));
-        let mut write =
-            Write { edit, session_ref: None, receipt: None, expected: 0, tries: 0, done };
+        let mut write = Write { edit, session_ref: None, receipt: None, tries: 0, done };
         assert!(write.apply(&Object::default(), 0, 108).is_ok());
-        let refused = write.apply(&Object::default(), 0, 107).err();
+        let refused = write.apply(&Object::default(), 0, 107).err().map(SessionError::of);
         assert_eq!(refused, Some(SessionError::TooLarge { bytes: 108, max_bytes: 107 }));
     }
 
@@ -327,9 +327,8 @@ mod tests {
         let edit = Edit::Change(Box::new(|_| {}));
         let mut write = Write::new(edit, Some(session_ref), oneshot::channel().0);
         let value = write.apply(&pending.object, pending.revision, 100).unwrap();
-        let changes = pending.advance(id, NODE, salt, value, &mut write);
+        let changes = pending.advance(id, NODE, salt, value, &write);
         let Change::SessionPut { expected, .. } = changes.put else { panic!("not a write") };
-        assert_eq!(write.expected, expected);
         (changes.create.is_some(), expected)
     }
 

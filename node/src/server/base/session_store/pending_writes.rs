@@ -13,13 +13,14 @@ use tracing::error;
 use super::pending_session::{
     Done, Edit, FinishedEdits, MAX_TRIES, NewValue, Object, PendingSession, Write, queue_behind,
 };
-use super::session_results::SessionError;
 use super::sessions::SessionRef;
 use super::total_limit::TotalLimit;
 use crate::adapter::Cluster;
+use crate::errors::ErrorKind;
 use crate::metrics::CLIENT_LIMITS;
-use crate::raft::{ProposeError, Receipt};
+use crate::raft::Receipt;
 use crate::random;
+use crate::server::base::error::Error;
 use crate::state::{SessionId, State};
 
 /// The sessions for which this node has pending writes.
@@ -115,7 +116,7 @@ impl PendingWrites {
             }
             drop(sessions);
             if write.tries >= MAX_TRIES {
-                write.finish(Err(SessionError::Contended));
+                write.finish(Err(ErrorKind::SessionContended.into()));
                 return false;
             }
         }
@@ -126,15 +127,13 @@ impl PendingWrites {
         &self,
         cluster: &Cluster,
         id: SessionId,
-        value: Result<NewValue, SessionError>,
-    ) -> Result<NewValue, SessionError> {
-        if matches!(value, Err(SessionError::TooLarge { .. })) {
+        value: Result<NewValue, Error>,
+    ) -> Result<NewValue, Error> {
+        if value.as_ref().is_err_and(|error| error.kind() == ErrorKind::SessionTooLarge) {
             CLIENT_LIMITS.large_sessions.add(1);
         }
         let value = value?;
-        self.total_limit
-            .check(cluster, Some(id), value.bytes())
-            .map_err(|_full| ProposeError::Overloaded)?;
+        self.total_limit.check(cluster, Some(id), value.bytes())?;
         Ok(value)
     }
 
@@ -142,7 +141,7 @@ impl PendingWrites {
     /// pending.
     pub(in crate::server) async fn settle(&self, cluster: &Cluster, id: SessionId) {
         while let Some(receipt) = self.first_receipt(id) {
-            let answer = receipt.await;
+            let answer = receipt.result().await;
             let mut finished = FinishedEdits::new();
             let must_retry = match self.lock().get_mut(&id) {
                 Some(pending) => {
@@ -176,8 +175,7 @@ impl PendingWrites {
             let value = catch_unwind(AssertUnwindSafe(apply)).unwrap_or_else(|_panic| {
                 // The line does not name the session, because its id can be a token.
                 error!("the change of a session panicked");
-                // `SessionError` has no variant for a panic, and cannot get one.
-                Err(ProposeError::Timeout.into())
+                Err(ErrorKind::Panicked.into())
             });
             match value {
                 Ok(value) => {
@@ -224,11 +222,11 @@ fn propose(
     mut write: Write,
 ) {
     let raft = cluster.raft();
-    let changes = pending.advance(id, raft.node_id(), random::number(), value, &mut write);
+    let changes = pending.advance(id, raft.node_id(), random::number(), value, &write);
     if let Some(create) = changes.create {
         // If this change fails, so does the write.
-        let _ = raft.proposals().propose_without_receipt(create);
+        let _ = raft.proposals().enqueue_without_receipt(create);
     }
-    write.receipt = Some(raft.proposals().propose(changes.put));
+    write.receipt = Some(raft.proposals().enqueue(changes.put));
     pending.writes.push_back(write);
 }

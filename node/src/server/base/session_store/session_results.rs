@@ -2,7 +2,9 @@
 
 use serde_json::{Map, Value};
 
+use crate::errors::ErrorKind;
 use crate::raft::ProposeError;
+use crate::server::base::error::{Cause, Error};
 
 /// The object of a session, as `Session::read` has returned it. Change it, and pass it to
 /// `Session::save`.
@@ -14,8 +16,8 @@ pub struct Reading {
 }
 
 /// Why a call on a session failed. After [`ProposeError::Timeout`], the change may still take
-/// effect.
-// A new variant would break applications that match all of them.
+/// effect. Where a variant has several causes,
+/// [`SessionUpdate::detailed`](crate::server::SessionUpdate::detailed) tells them apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SessionError {
     /// The cluster did not commit the change: see [`EmitError`](crate::server::EmitError).
@@ -58,6 +60,18 @@ impl SessionError {
             Self::Conflict { .. } => "Conflict",
             Self::Over => "Over",
             Self::OfConnection => "OfConnection",
+        }
+    }
+
+    pub(in crate::server) fn of(error: impl Into<Error>) -> Self {
+        let error = error.into();
+        match error.0 {
+            Cause::SessionTooLarge { bytes, max_bytes } => Self::TooLarge { bytes, max_bytes },
+            Cause::SessionConflict { read, found } => Self::Conflict { read, found },
+            Cause::Encode(_) | Cause::Kind(ErrorKind::SessionTooDeep) => Self::TooDeep,
+            Cause::Kind(ErrorKind::SessionContended) => Self::Contended,
+            Cause::Kind(ErrorKind::SessionOver) => Self::Over,
+            _ => Self::Propose(ProposeError::of_kind(error.kind())),
         }
     }
 }

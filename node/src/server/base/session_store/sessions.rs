@@ -20,7 +20,7 @@ use super::config::{SessionConfig, SessionSource};
 use super::credentials;
 use super::token::{BadToken, Signer};
 use crate::engineio::CookieConfig;
-use crate::raft::ProposeError;
+use crate::errors::ErrorKind;
 use crate::state;
 use crate::state::SessionId;
 use crate::transport::write_cookie;
@@ -76,7 +76,7 @@ pub(crate) enum NoSession {
     #[error("no session is shown")]
     Missing,
     #[error("the session cannot be looked up")]
-    Unavailable(#[from] ProposeError),
+    Unavailable(#[from] ErrorKind),
 }
 
 impl SessionRef {

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tracing::warn;
 
 use crate::adapter::Cluster;
+use crate::errors::ErrorKind;
 use crate::limits::WarningLimit;
 use crate::metrics::CLIENT_LIMITS;
 use crate::state::{SessionId, State};
@@ -19,10 +20,6 @@ pub(crate) const DEFAULT_TOTAL_BYTES: u64 = 1 << 30;
 const SMALL_BYTES: usize = 4 << 10;
 
 static WARNINGS: WarningLimit = WarningLimit::new();
-
-#[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error("the sessions of the cluster have reached session.max_total_bytes")]
-pub(crate) struct SessionsFull;
 
 pub(crate) struct TotalLimit(AtomicU64);
 
@@ -50,7 +47,7 @@ impl TotalLimit {
         cluster: &Cluster,
         session: Option<SessionId>,
         bytes: usize,
-    ) -> Result<(), SessionsFull> {
+    ) -> Result<(), ErrorKind> {
         let (max_bytes, limit) = (self.0.load(Ordering::Relaxed), self.for_text_of(bytes));
         let grows = |state: &State| {
             session.and_then(|id| state.session(id)).is_none_or(|row| bytes > row.value.text.len())
@@ -66,6 +63,6 @@ impl TotalLimit {
                 "session refused, because all sessions have reached session.max_total_bytes"
             );
         }
-        Err(SessionsFull)
+        Err(ErrorKind::SessionsFull)
     }
 }

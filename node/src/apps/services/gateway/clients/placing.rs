@@ -11,7 +11,8 @@ use tracing::warn;
 
 use crate::apps::services::gateway::{Gateway, ticks};
 use crate::limits::WarningLimit;
-use crate::state::{FeatureLevel, LogChange, bucket_of};
+use crate::state::open::Change;
+use crate::state::{FeatureLevel, bucket_of};
 
 /// How often waiting connections are checked. Nothing announces that a worker is no longer full,
 /// or that another node has changed the state. A bucket is asked for at most this often.
@@ -28,9 +29,9 @@ impl Gateway {
             let lacks_names = self.learn_names();
             let (free_buckets, is_waiting) = self.place_known_keys();
             for bucket in free_buckets.into_iter().filter(|bucket| asked.insert(*bucket)) {
-                let receipt = raft.proposals().propose_logged(LogChange::PlaceBucket(bucket));
+                let receipt = raft.proposals().enqueue(Change::PlaceBucket(bucket));
                 // After a failure, the bucket is still free, and is asked for again.
-                commits.push(receipt.map(move |_outcome| bucket));
+                commits.push(receipt.result().map(move |_outcome| bucket));
             }
             tokio::select! {
                 () = due.notified() => {}

@@ -7,7 +7,8 @@ use super::worker_stream::StreamEnd;
 use super::{Listing, WorkerAgent};
 use crate::apps::services::gateway::placement::hash_of;
 use crate::raft::Receipt;
-use crate::state::{FeatureLevel, LogChange, Outcome, WorkerStep};
+use crate::state::open::{Change, Outcome};
+use crate::state::{FeatureLevel, WorkerStep};
 
 /// How long a new worker waits for the cluster. Then it tries another node.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
@@ -22,8 +23,8 @@ impl WorkerAgent {
         let application = self.hello.application.as_str().into();
         let receipt = self.propose_step(WorkerStep::Up { name, application });
         self.listing = Listing::Listed;
-        match tokio::time::timeout(LISTING_TIMEOUT, receipt).await {
-            Ok(Ok(Outcome::Conflict { value, .. })) => Err(StreamEnd::OtherApplication(value)),
+        match tokio::time::timeout(LISTING_TIMEOUT, receipt.result()).await {
+            Ok(Ok(Outcome::OtherApplication(other))) => Err(StreamEnd::OtherApplication(other)),
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) | Err(_) => Err(StreamEnd::Unlisted),
         }
@@ -32,12 +33,7 @@ impl WorkerAgent {
     /// If this change fails, keys that the worker gets meanwhile wait until it has left.
     pub(super) fn list_as_draining(&self) {
         if self.listing == Listing::Listed {
-            self.gateway
-                .io
-                .cluster()
-                .raft()
-                .proposals()
-                .propose_logged(self.change(WorkerStep::Draining));
+            self.gateway.io.cluster().raft().proposals().enqueue(self.change(WorkerStep::Draining));
         }
     }
 
@@ -58,14 +54,12 @@ impl WorkerAgent {
         }
     }
 
-    fn change(&self, step: WorkerStep) -> LogChange {
-        LogChange::Worker { agent: self.id, step }
+    fn change(&self, step: WorkerStep) -> Change {
+        Change::Worker { agent: self.id, step }
     }
 
     fn propose_step(&mut self, step: WorkerStep) -> Receipt {
         let change = self.change(step);
-        self.persistently(|agent| {
-            agent.gateway.io.cluster().raft().proposals().propose_logged(change)
-        })
+        self.persistently(|agent| agent.gateway.io.cluster().raft().proposals().enqueue(change))
     }
 }

@@ -1,7 +1,6 @@
 //! Tracks the changes that an agent has proposed, and holds the steps that must come after them.
 
 use std::collections::VecDeque;
-use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -14,7 +13,7 @@ use crate::apps::services::gateway::protocol::{
     RouterSlot, Selection, SocketNumber, WorkerCommand,
 };
 use crate::apps::services::gateway::{Gateway, lock};
-use crate::server::{Agreed, EmitError};
+use crate::server::{Agreed, ErrorKind};
 use crate::socketio::Payload;
 use crate::state::Namespace;
 
@@ -25,7 +24,7 @@ pub(super) type Ticket = u64;
 /// have failed.
 pub(super) enum PendingStep {
     /// An emit, a change of rooms or a disconnect. If it fails, the worker gets a warning, except
-    /// for [`EmitError::Gone`].
+    /// for [`ErrorKind::Gone`].
     Action,
     /// An action that joins or leaves rooms, for one socket.
     Rooms(SocketNumber),
@@ -74,7 +73,7 @@ pub(super) type Confirmation = oneshot::Receiver<()>;
 pub(super) enum StepOutcome {
     Done,
     /// The change was invalid, the queue has refused it, or the agent waits no longer.
-    Failed(EmitError),
+    Failed(ErrorKind),
     /// The incarnation of the node has ended. If `is_certain`, the change was not committed.
     Lost {
         is_certain: bool,
@@ -190,7 +189,7 @@ impl PendingChanges {
             if matches!(step.step, PendingStep::Ack { .. }) {
                 (step.change, step.step) = (None, PendingStep::Action);
             } else if step.change.is_some() {
-                step.change = Some(Agreed::refused(EmitError::NoQuorum));
+                step.change = Some(Agreed::refused(ErrorKind::NoQuorum));
             }
         }
     }
@@ -214,16 +213,16 @@ impl PendingChanges {
         context: &mut Context<'_>,
     ) -> Poll<(PendingStep, StepOutcome)> {
         let result = match self.steps.front_mut() {
-            Some(Step { change: Some(change), .. }) => ready!(Pin::new(change).poll(context)),
+            Some(Step { change: Some(change), .. }) => ready!(change.poll_detailed(context)),
             Some(_) => Ok(()),
             None => return Poll::Pending,
         };
         self.finished += 1;
         let Step { is_accepted, step, .. } = self.steps.pop_front().expect("the first step exists");
-        let outcome = match result {
+        let outcome = match result.map_err(|error| error.kind()) {
             Ok(()) => StepOutcome::Done,
-            Err(EmitError::Timeout) if is_accepted => StepOutcome::Lost { is_certain: false },
-            Err(EmitError::NoQuorum | EmitError::Draining) if is_accepted => {
+            Err(ErrorKind::Timeout) if is_accepted => StepOutcome::Lost { is_certain: false },
+            Err(ErrorKind::NoQuorum | ErrorKind::Draining) if is_accepted => {
                 StepOutcome::Lost { is_certain: true }
             }
             Err(error) => StepOutcome::Failed(error),
@@ -237,7 +236,7 @@ mod tests {
     use std::task::Waker;
 
     use super::*;
-    use crate::raft::{ProposeError, Receipt};
+    use crate::raft::Receipt;
 
     #[test]
     fn step_waits_for_all_earlier_changes_even_if_they_fail() {
@@ -245,9 +244,9 @@ mod tests {
         let (mut pending, (waiter, receipt)) = (PendingChanges::default(), Receipt::pending());
         let first = pending.push(Some(receipt.into()), PendingStep::Action);
         let second = pending.push(None, PendingStep::Action);
-        pending.push(Some(Receipt::refused(ProposeError::NoQuorum).into()), PendingStep::Action);
+        pending.push(Some(Receipt::resolved(Err(ErrorKind::NoQuorum)).into()), PendingStep::Action);
         assert!(pending.poll_next(context).is_pending() && pending.has(first));
-        waiter.answer(Err(ProposeError::NoQuorum));
+        waiter.resolve(Err(ErrorKind::NoQuorum));
         assert!(matches!(
             pending.poll_next(context),
             Poll::Ready((_, StepOutcome::Lost { is_certain: true }))

@@ -111,7 +111,7 @@ impl WorkerAgent {
             Ok(change) => change,
             Err(limit) => return self.warn(&format!("a session was not set: {limit}")),
         };
-        let receipt = io.cluster().raft().proposals().propose_logged(change);
+        let receipt = io.cluster().raft().proposals().enqueue(change);
         self.pending.last_before_direct =
             self.track_action(receipt.into(), PendingStep::Session, None);
     }

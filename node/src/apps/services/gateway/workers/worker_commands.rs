@@ -11,7 +11,7 @@ use crate::apps::services::gateway::protocol::{
     WorkerFrame, WorkerReply, slot_of,
 };
 use crate::metrics::CLIENT_LIMITS;
-use crate::server::EmitError;
+use crate::server::ErrorKind;
 use crate::socketio::Payload;
 
 /// How much of an invalid frame a warning quotes.
@@ -249,11 +249,11 @@ impl WorkerAgent {
             (PendingStep::Failure, _) => self.gateway.router().handle_failure(self.worker),
             (
                 PendingStep::Action | PendingStep::Rooms(_) | PendingStep::Session,
-                Ok(()) | Err(EmitError::Gone),
+                Ok(()) | Err(ErrorKind::Gone),
             )
             | (PendingStep::Ack { .. }, Ok(()))
             | (PendingStep::OwnReply(_), _) => {}
-            (PendingStep::Session, Err(EmitError::TooManyRooms)) => {
+            (PendingStep::Session, Err(ErrorKind::SessionTooLarge | ErrorKind::SessionsFull)) => {
                 CLIENT_LIMITS.large_sessions.add(1);
                 self.warn("a session was not set, because it would exceed session.max_bytes or max_total_bytes")
             }

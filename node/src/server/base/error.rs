@@ -1,0 +1,55 @@
+//! The error that names the exact cause of a failed call.
+
+use crate::errors::ErrorKind;
+use crate::state::FilterError;
+
+/// Why a call failed, with the exact cause as its [`kind`](Self::kind).
+///
+/// [`Agreed::detailed`](crate::server::Agreed::detailed) and
+/// [`SessionUpdate::detailed`](crate::server::SessionUpdate::detailed) return this error.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+#[non_exhaustive]
+pub struct Error(pub(in crate::server) Cause);
+
+/// A kind, and the details that some kinds have.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::server) enum Cause {
+    #[error(transparent)]
+    Kind(ErrorKind),
+    #[error("{}", ErrorKind::Encode)]
+    Encode(#[source] serde_json::Error),
+    #[error("{}", ErrorKind::Filter)]
+    Filter(#[source] FilterError),
+    #[error("the session would be {bytes} bytes long, and may be {max_bytes}")]
+    SessionTooLarge { bytes: usize, max_bytes: usize },
+    #[error("the session has changed: revision {read} was read, {found} stands there")]
+    SessionConflict { read: u64, found: u64 },
+}
+
+impl Error {
+    /// The cause of the failure.
+    pub fn kind(&self) -> ErrorKind {
+        match self.0 {
+            Cause::Kind(kind) => kind,
+            Cause::Encode(_) => ErrorKind::Encode,
+            Cause::Filter(_) => ErrorKind::Filter,
+            Cause::SessionTooLarge { .. } => ErrorKind::SessionTooLarge,
+            Cause::SessionConflict { .. } => ErrorKind::SessionConflict,
+        }
+    }
+
+    pub(in crate::server) fn encode(error: serde_json::Error) -> Self {
+        Self(Cause::Encode(error))
+    }
+
+    pub(in crate::server) fn filter(error: FilterError) -> Self {
+        Self(Cause::Filter(error))
+    }
+}
+
+impl From<ErrorKind> for Error {
+    fn from(kind: ErrorKind) -> Self {
+        Self(Cause::Kind(kind))
+    }
+}
