@@ -13,8 +13,11 @@ const MAX_CIRCLE: usize = 4;
 /// The reading orders that the `mod.rs` of these parts give.
 const READING_ORDERS: [(&str, &str); 3] = [
     ("server", "base objects broadcast session handlers socket namespace io connection"),
-    ("raft", "config base network storage apply parcels proposals membership lifecycle"),
-    ("state", "change nodes sockets sessions once_keys workers recovery lookup apply snapshot"),
+    ("raft", "config base network storage apply parcels proposals membership lifecycle open"),
+    (
+        "state",
+        "change nodes sockets sessions once_keys workers recovery lookup apply snapshot open",
+    ),
 ];
 
 /// The path of a module or an item, without `crate`.
@@ -27,7 +30,7 @@ struct Import {
 }
 
 /// The imports of each module, by the names that they have in it.
-struct Modules(BTreeMap<ItemPath, BTreeMap<String, Import>>);
+pub(super) struct Modules(BTreeMap<ItemPath, BTreeMap<String, Import>>);
 
 impl Modules {
     fn of_node() -> Self {
@@ -39,10 +42,9 @@ impl Modules {
         Self::parse(files)
     }
 
-    fn parse<'a>(files: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
+    pub(super) fn parse<'a>(files: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
         let module = |(file, text): (&str, &str)| {
-            let file = file.trim_end_matches(".rs").trim_end_matches("/mod");
-            let module: ItemPath = file.split('/').map(str::to_owned).collect();
+            let module = module_of(file);
             let imports = imports(&module, text);
             (module, imports)
         };
@@ -55,10 +57,17 @@ impl Modules {
             (1..=path.len()).rev().find_map(|length| self.0.get_key_value(&path[..length]))?;
         match path.get(module.len()).and_then(|name| imports.get(name)) {
             Some(import) if !import.path.starts_with(&path[..=module.len()]) => {
-                self.defining(&import.path)
+                self.defining(&[&import.path, &path[module.len() + 1..]].concat())
             }
             _ => Some(module),
         }
+    }
+
+    /// The module that defines what `written`, such as `state::Change::Join`, names in a file.
+    pub(super) fn defining_written(&self, file: &str, written: &str) -> Option<&ItemPath> {
+        let mut path = module_of(file);
+        written.split("::").for_each(|name| follow(&mut path, name.to_owned()));
+        self.defining(&path)
     }
 
     fn reachable<'a>(&'a self, from: &'a ItemPath) -> BTreeSet<&'a ItemPath> {
@@ -84,6 +93,19 @@ impl Modules {
     }
 }
 
+fn module_of(file: &str) -> ItemPath {
+    file.trim_end_matches(".rs").trim_end_matches("/mod").split('/').map(str::to_owned).collect()
+}
+
+fn follow(path: &mut ItemPath, name: String) {
+    match &*name {
+        "crate" => path.clear(),
+        "super" => drop(path.pop()),
+        "self" => {}
+        _ => path.push(name),
+    }
+}
+
 fn imports(module: &ItemPath, text: &str) -> BTreeMap<String, Import> {
     let code = code(text);
     let words = || code.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
@@ -93,6 +115,9 @@ fn imports(module: &ItemPath, text: &str) -> BTreeMap<String, Import> {
         for (name, path) in flatten(&item.tree, module.clone()) {
             let is_private = matches!(item.vis, Visibility::Inherited);
             let is_used = is_private || words().filter(|word| *word == name).count() > 1;
+            // `architecture.rs` checks that closed types are only passed on.
+            let is_closed = !is_private && path[0] == "released";
+            let is_used = is_used && !is_closed;
             imports.insert(name, Import { path, is_used });
         }
     }
@@ -102,23 +127,17 @@ fn imports(module: &ItemPath, text: &str) -> BTreeMap<String, Import> {
 /// The names that a `use` brings in, with their paths. The path of another crate looks like one
 /// inside the importing module, and so leads to no other module.
 fn flatten(tree: &UseTree, mut path: ItemPath) -> Vec<(String, ItemPath)> {
-    let mut follow = |name: String| match &*name {
-        "crate" => path.clear(),
-        "super" => drop(path.pop()),
-        "self" => {}
-        _ => path.push(name),
-    };
     match tree {
         UseTree::Path(step) => {
-            follow(step.ident.to_string());
+            follow(&mut path, step.ident.to_string());
             flatten(&step.tree, path)
         }
         UseTree::Name(last) => {
-            follow(last.ident.to_string());
+            follow(&mut path, last.ident.to_string());
             vec![(path.last().unwrap().clone(), path)]
         }
         UseTree::Rename(last) => {
-            follow(last.ident.to_string());
+            follow(&mut path, last.ident.to_string());
             let name = if last.rename == "_" { &last.ident } else { &last.rename };
             vec![(name.to_string(), path)]
         }
