@@ -12,6 +12,7 @@ mod handlers;
 mod listeners;
 mod main_namespace;
 mod recovery;
+mod refusals;
 mod remote;
 mod rooms;
 mod server_side;

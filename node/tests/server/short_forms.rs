@@ -6,7 +6,9 @@ use std::io;
 use std::sync::{Arc, Mutex};
 
 use flotilla::apps::routes::{Request, Routes};
-use flotilla::server::{Ack, Data, EmitError, Io, Session, SessionError, Socket};
+use flotilla::server::{
+    Ack, Data, EmitError, ErrorKind, Io, Session, SessionError, SessionUpdate, Socket,
+};
 use flotilla::state::SessionId;
 use futures_util::FutureExt as _;
 use serde_json::{Value, json};
@@ -199,27 +201,25 @@ async fn keys_of_a_session_are_read_set_and_removed() {
 }
 
 /// Writes to a session so that the first try is refused. The second try calls `on_retry`.
-async fn write_with_retry(
-    io: &Io,
-    mut on_retry: impl FnMut(&Session) + Send + 'static,
-) -> Result<(), SessionError> {
+fn write_with_retry(io: &Io, mut on_retry: impl FnMut(&Session) + Send + 'static) -> SessionUpdate {
     let session = io.session(SessionId::random());
     session.set("old", true);
     session.destroy();
     let same = session.clone();
-    let update = session.update(move |object| {
+    session.update(move |object| {
         if object.is_empty() {
             on_retry(&same);
         }
-    });
-    update.await
+    })
 }
 
 #[tokio::test]
 async fn panic_of_a_repeated_session_write_is_logged() {
     let (written, _guard) = capture_warnings();
     let node = start(|_: &Io| {}).await;
-    write_with_retry(node.io(), |_| panic!("on purpose")).await.unwrap_err();
+    let write = || write_with_retry(node.io(), |_| panic!("on purpose"));
+    assert_eq!(write().await.unwrap_err().as_str(), "Timeout");
+    assert_eq!(write().detailed().await.unwrap_err().kind(), ErrorKind::Panicked);
     assert!(written.text().contains("the change of a session panicked"));
 }
 
@@ -230,9 +230,10 @@ async fn queue_behind_a_repeated_session_write_is_bounded() {
     let fill = move |session: &Session| {
         let reading = session.read();
         let first = (0..=200_000).find_map(|_| session.save(reading.clone()).now_or_never());
-        refused.send(first).unwrap();
+        refused.send((first, session.save(reading).detailed().now_or_never())).unwrap();
     };
     write_with_retry(node.io(), fill).await.unwrap();
-    let first = results.try_recv().unwrap().expect("a write is refused at once");
-    assert_eq!(first.unwrap_err().as_str(), "Overloaded");
+    let (first, next) = results.try_recv().unwrap();
+    assert_eq!(first.expect("a write is refused at once").unwrap_err().as_str(), "Overloaded");
+    assert_eq!(next.unwrap().unwrap_err().kind(), ErrorKind::TooManySessionWrites);
 }

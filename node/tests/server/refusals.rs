@@ -1,0 +1,110 @@
+//! Tests that a caller can tell the causes of a refusal apart, and still gets the released error.
+
+use std::collections::BTreeMap;
+use std::error::Error as _;
+use std::time::Duration;
+
+use flotilla::config::FullConfig;
+use flotilla::server::{
+    Agreed, EmitError, Error, ErrorKind, Io, SessionError, SessionId, SessionUpdate,
+};
+use flotilla::state::MAX_ROOMS;
+use serde_json::json;
+
+use crate::common::{TestNode, start_full};
+
+async fn start(settings: impl FnOnce(&mut FullConfig)) -> TestNode {
+    start_full("n1", Vec::new(), settings, |io: &Io| drop(io.of("/"))).await
+}
+
+/// The kind of the failure, and the name of the error that a plain `await` gives.
+async fn failure(call: impl Fn() -> Agreed) -> (ErrorKind, &'static str) {
+    (call().detailed().await.unwrap_err().kind(), call().await.unwrap_err().as_str())
+}
+
+async fn session_failure(call: impl Fn() -> SessionUpdate) -> (ErrorKind, &'static str) {
+    (call().detailed().await.unwrap_err().kind(), call().await.unwrap_err().as_str())
+}
+
+#[tokio::test]
+async fn limits_of_rooms_have_a_kind_each() {
+    let node = start(|_| {}).await;
+    let _client = node.connect().await;
+    let (namespace, long) = (node.io().of("/"), "x".repeat(4097));
+    let socket = namespace.sockets().remove(0);
+    let many: Vec<String> = (0..=MAX_ROOMS).map(|number| number.to_string()).collect();
+    let too_long = (ErrorKind::RoomNameTooLong, "TooManyRooms");
+    assert_eq!(failure(|| socket.join(&long)).await, too_long);
+    assert_eq!(failure(|| namespace.sockets_join(&long)).await, too_long);
+    let too_many = (ErrorKind::TooManyRooms, "TooManyRooms");
+    assert_eq!(failure(|| socket.join(many.clone())).await, too_many);
+    socket.join("fits").detailed().await.unwrap();
+}
+
+#[tokio::test]
+async fn full_queue_and_large_change_have_a_kind_each() {
+    let node = start(|config| config.base.raft.max_queued_bytes = 1 << 20).await;
+    let (io, large) = (node.io(), "x".repeat(1 << 20));
+    assert_eq!(failure(|| io.emit("e", &large)).await, (ErrorKind::ChangeTooLarge, "Overloaded"));
+    let asked = io.of("/").to("a").emit_with_ack("e", &large).committed().await;
+    assert_eq!(asked.unwrap_err().kind(), ErrorKind::ChangeTooLarge);
+
+    let (sender, kinds) = std::sync::mpsc::channel();
+    let rooms: Vec<String> = (100..200).map(|number| number.to_string().repeat(1300)).collect();
+    let is_full = (0..10_000).any(|_| {
+        let sender = sender.clone();
+        let joined = io.of("/").sockets_join(rooms.clone());
+        joined.then_detailed(move |result| _ = sender.send(result.map_err(|error| error.kind())));
+        kinds.try_iter().any(|result| result == Err(ErrorKind::QueueFull))
+    });
+    assert!(is_full);
+}
+
+#[tokio::test]
+async fn answers_follow_a_committed_emit() {
+    let node = start(|_| {}).await;
+    let mut client = node.connect().await;
+    let socket = node.io().of("/").sockets().remove(0);
+    let asked = socket.timeout(Duration::MAX).emit_with_ack("there?", ());
+    let asked = asked.committed().await.unwrap();
+    client.answer(r#"["there?"]"#, "[true]").await;
+    assert!(asked.answer::<bool>().await.unwrap());
+}
+
+#[tokio::test]
+async fn invalid_call_has_its_kind_and_its_source() {
+    let node = start(|_| {}).await;
+    let (io, no_json) = (node.io(), BTreeMap::from([([1, 2], 3)]));
+    assert_eq!(failure(|| io.emit("connect", ())).await, (ErrorKind::Reserved, "Reserved"));
+    assert_eq!(failure(|| io.emit("e", &no_json)).await, (ErrorKind::Encode, "Encode"));
+    let filtered = || io.of("/").session(json!([1])).emit("e", ());
+    assert_eq!(failure(filtered).await, (ErrorKind::Filter, "Filter"));
+    let error: Error = filtered().detailed().await.unwrap_err();
+    assert_eq!(error.source().unwrap().to_string(), "a session filter is an object");
+    assert!(matches!(filtered().await, Err(EmitError::Filter(_))));
+}
+
+#[tokio::test]
+async fn refused_session_writes_have_a_kind_each() {
+    let node = start(|config| config.max_session_total_bytes = 1 << 20).await;
+    let new = || node.io().session(SessionId::random());
+    let deep = (0..200).fold(json!(0), |inner, _| json!([inner]));
+    let (no_json, large) = (BTreeMap::from([([1, 2], 3)]), "x".repeat(60_000));
+    let too_deep = (ErrorKind::SessionTooDeep, "TooDeep");
+    assert_eq!(session_failure(|| new().set("a", &deep)).await, too_deep);
+    assert_eq!(session_failure(|| new().set("a", &no_json)).await, (ErrorKind::Encode, "TooDeep"));
+    let too_large = (ErrorKind::SessionTooLarge, "TooLarge");
+    assert_eq!(session_failure(|| new().set("a", large.repeat(2))).await, too_large);
+
+    let session = new();
+    let stale = session.read();
+    session.set("a", 1).await.unwrap();
+    let conflict = (ErrorKind::SessionConflict, "Conflict");
+    assert_eq!(session_failure(|| session.save(stale.clone())).await, conflict);
+    let found = session.revision();
+    assert_eq!(session.save(stale).await, Err(SessionError::Conflict { read: 0, found }));
+
+    while new().set("a", &large).await.is_ok() {}
+    let full = (ErrorKind::SessionsFull, "Overloaded");
+    assert_eq!(session_failure(|| new().set("a", &large)).await, full);
+}
