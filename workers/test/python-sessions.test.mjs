@@ -71,6 +71,12 @@ for (const app of ["counter.py", "aiohttp", "threads"]) {
       assert.deepEqual(sockets[0].session, { team: 7, level: 6, plan: "gold" });
     });
 
+    await t.test("a refused write is undone, and the log has its code", async () => {
+      await ask(ann, "log in", { level: "x".repeat(100_000) });
+      await worker.until("the warning", () => worker.output.includes("(SessionTooLarge)"));
+      await until("the old session", async () => (await ask(ann, "session")).level === 6);
+    });
+
     await t.test("the next worker has the session, and its connect handler does not undo it", async () => {
       await ask(bob, "log in", { level: 3 });
       await start(cluster, app);
@@ -105,6 +111,24 @@ for (const app of ["counter.py", "aiohttp", "threads"]) {
     });
   });
 }
+
+test("a refused call raises an error with the code", async (t) => {
+  const cluster = new Cluster();
+  t.after(() => cluster.stop());
+  await cluster.start(1, { "raft.max_queued_bytes": 2 ** 20 });
+  await start(cluster, "counter.py");
+  const client = await connect(t, cluster.nodes[0].url);
+  assert.equal(await next(client.emit("ask too much", 2 ** 20), "refused"), "ChangeTooLarge");
+});
+
+test("a warning without a code, from a released node, undoes the writes of all sockets", () => {
+  const script = `
+from flotilla_worker.refusals import NodeWarning
+for rest in (["a session was not set: x"], ["other"], ["a session was not set", "QueueFull", 0, 2, "later"]):
+    print(NodeWarning.read(["warning", *rest]).unset_sessions({1: "a", 2: "b"}))`;
+  const output = execFileSync(path(".venv/bin/python"), ["-c", script], { cwd: path("python"), encoding: "utf8" });
+  assert.equal(output, "['a', 'b']\n[]\n['b']\n");
+});
 
 test("at a node of the release 0.1.1, applications run and a filter raises", async (t) => {
   const released = execFileSync(path("../cluster-tests/released/binary.sh"), ["da1669d1"], { encoding: "utf8" });

@@ -172,6 +172,17 @@ test("the next worker gets the session", async (t) => {
   client.close();
 });
 
+test("the warning for a refused write has its code, and undoes the write at once", async (t) => {
+  const io = await inCluster(t, nodes[0]);
+  for (const node of [nodes[0], nodes[1]]) {
+    const [client, socket] = await connected(t, io, node.url);
+    socket.setSession({ text: "x".repeat(100_000) });
+    const { name, code } = await next(process, "warning");
+    assert.deepEqual([name, code, socket.session], ["FlotillaWarning", "SessionTooLarge", undefined]);
+    client.close();
+  }
+});
+
 test("a late report does not undo a newer write, and the last report wins over a refused one", (t) => {
   t.mock.timers.enable({ apis: ["setTimeout"] });
   const copy = new SessionCopy({ old: true });

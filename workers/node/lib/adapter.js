@@ -24,6 +24,12 @@ function remoteDetails(details) {
   return details;
 }
 
+/**
+ * @param {string} message
+ * @param {string} [code] why the node has refused the call
+ */
+const failure = (message, code) => Object.assign(new Error(message), code && { code });
+
 class ClusterAdapter extends Adapter {
   /** @type {Map<string, SocketHandle>} by socket id, including the sockets in the middleware */
   handles = new Map();
@@ -191,7 +197,7 @@ class ClusterAdapter extends Adapter {
         {
           answer: (sockets) =>
             resolve(sockets.map((details) => this.nsp.sockets.get(details.id) ?? remoteDetails(details))),
-          end: (isComplete) => isComplete || reject(new Error("fetchSockets: not all nodes have answered")),
+          end: (isComplete, code) => isComplete || reject(failure("fetchSockets: not all nodes have answered", code)),
         },
         options.flags?.timeout ?? QUESTION_TIMEOUT_MS,
       );
@@ -240,8 +246,8 @@ class ClusterAdapter extends Adapter {
     /** @type {import("./questions").Question} */
     const question = {
       answer: ([value]) => answers.push(value),
-      end: (isComplete) =>
-        callback(isComplete ? null : new Error("serverSideEmit: not all workers have answered"), answers),
+      end: (isComplete, code) =>
+        callback(isComplete ? null : failure("serverSideEmit: not all workers have answered", code), answers),
     };
     const ask = callback ? this.#worker.questions.ask(question, QUESTION_TIMEOUT_MS) : 0;
     this.#worker.write(JSON.stringify(["server_emit", this.nsp.name, args, ask]));

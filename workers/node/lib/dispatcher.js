@@ -114,7 +114,11 @@ class Dispatcher {
       this.questions.end(ask, isComplete);
     },
     server_event: (frame) => this.#serverEvent(frame),
-    warning: ([, message]) => warn(`The node at ${this.url.host} reports: ${explained(message)}`),
+    warning: ([, message, code, ask, s]) => {
+      warn(`The node at ${this.url.host} reports: ${explained(message)}`, code);
+      this.questions.end(ask, false, code);
+      this.handles.get(s)?.session.forgetWrites();
+    },
     stopping: () => this.handOver(),
     drained: () => (this.state = "drained"),
     released: () => (this.state = "released"),

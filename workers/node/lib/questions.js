@@ -1,7 +1,7 @@
 // The questions of this worker that wait for answers from the cluster.
 "use strict";
 
-/** @typedef {{ answer(values: any[]): void, end?(isComplete: boolean): void }} Question */
+/** @typedef {{ answer(values: any[]): void, end?(isComplete: boolean, code?: string): void }} Question */
 
 class Questions {
   /** @type {Map<number, Question & { timer?: NodeJS.Timeout }>} */
@@ -31,12 +31,13 @@ class Questions {
   /**
    * @param {number} ask
    * @param {boolean} isComplete
+   * @param {string} [code] why the node has refused the question
    */
-  end(ask, isComplete) {
+  end(ask, isComplete, code) {
     const question = this.#open.get(ask);
     this.#open.delete(ask);
     clearTimeout(question?.timer);
-    question?.end?.(isComplete);
+    question?.end?.(isComplete, code);
   }
 
   abandonAll() {

@@ -6,7 +6,7 @@ const { applyChanges } = require("./session-values");
 
 /** @import { Changes, Values } from "./session-values" */
 
-/** No report follows a write that the cluster refuses. After this long, the node's last report counts. */
+/** Not every refused write gets a warning that names its socket. After this long, the node's last report counts. */
 const REPORT_WAIT_MS = 2000;
 
 class SessionCopy {
@@ -45,10 +45,14 @@ class SessionCopy {
   #awaitReports() {
     if (!this.#expectsReports || !this.#unreported) return;
     clearTimeout(this.#timer);
-    this.#timer = setTimeout(() => {
-      this.#unreported = undefined;
-      this.values = this.#reported;
-    }, REPORT_WAIT_MS).unref();
+    this.#timer = setTimeout(() => this.forgetWrites(), REPORT_WAIT_MS).unref();
+  }
+
+  /** After a refusal. The node still reports the writes that it has carried out. */
+  forgetWrites() {
+    clearTimeout(this.#timer);
+    this.#unreported = undefined;
+    this.values = this.#reported;
   }
 
   /** @param {Values} session */

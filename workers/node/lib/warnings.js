@@ -4,8 +4,11 @@
 /** @type {Set<string>} */
 const reported = new Set();
 
-/** @param {string} message */
-const warn = (message) => process.emitWarning(message, "FlotillaWarning");
+/**
+ * @param {string} message
+ * @param {string} [code] of a node's `warning`
+ */
+const warn = (message, code) => process.emitWarning(message, { type: "FlotillaWarning", code });
 
 /**
  * For problems that clients can cause at any rate.

@@ -9,7 +9,7 @@ from socketio.exceptions import ConnectionRefusedError as RefusedError  # type: 
 from flotilla_worker.codec import arguments
 from flotilla_worker.outbox import Outbox
 from flotilla_worker.payload import JSON_ERRORS, Frame, frame_with_args
-from flotilla_worker.session import is_session_refusal
+from flotilla_worker.refusals import NodeWarning
 from flotilla_worker.socket import NEW
 
 from .environ import is_origin_allowed
@@ -66,10 +66,10 @@ class Dispatcher:
                 self._bridge.runner.submit(object(), partial(self._call_back, callback, args), False)
             case ["answered", ask, *_]:
                 self._bridge.callbacks.pop(ask, None)
-            case ["warning", message, *_]:
-                log.warning("the node reports: %s", message)
-                if is_session_refusal(message):
-                    self._forget_session_writes()
+            case ["warning", _, *_]:
+                refusal = NodeWarning.read(frame)
+                log.warning("the node reports: %s", str(refusal))
+                self._forget_session_writes(refusal)
 
     def _receive_for(self, socket: Socket, frame: Frame) -> None:
         match frame:
@@ -95,9 +95,9 @@ class Dispatcher:
                     socket.shared.report(session)
                     socket.follow_session(before)
 
-    def _forget_session_writes(self) -> None:
+    def _forget_session_writes(self, refusal: NodeWarning) -> None:
         with self._registry.lock:
-            for socket in self._sockets.values():
+            for socket in refusal.unset_sessions(self._sockets):
                 before = socket.shared.values
                 socket.shared.forget_writes()
                 socket.follow_session(before)

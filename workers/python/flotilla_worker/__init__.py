@@ -3,12 +3,14 @@
 from .dispatcher import RefusedError
 from .emitter import AsyncEmitter, Emitter
 from .push import PushError
+from .refusals import ClusterError
 from .settings import ConfigurationError, worker_name
 from .socket import Socket
 from .worker import Worker
 
 __all__ = [
     "AsyncEmitter",
+    "ClusterError",
     "ConfigurationError",
     "Emitter",
     "PushError",

@@ -7,7 +7,7 @@ from typing import Any
 from .outbox import Outbox
 from .payload import JSON_ERRORS, Frame, encode_args, frame_with_args
 from .questions import Questions
-from .session import is_session_refusal
+from .refusals import NodeWarning
 from .settings import log
 from .socket import NEW, Socket
 
@@ -61,11 +61,12 @@ class Dispatcher:
                 self.questions.answer(ask, sockets)
             case ["sockets", ask, *_]:
                 self.questions.fail(ask, "a node has not answered, so the list of sockets would be incomplete")
-            case ["warning", message, *_]:
-                log.warning("the node reports: %s", message)
-                if is_session_refusal(message):
-                    for socket in self._sockets.values():
-                        socket.session_copy.forget_writes()
+            case ["warning", _, *_]:
+                refusal = NodeWarning.read(frame)
+                log.warning("the node reports: %s", str(refusal))
+                self.questions.fail(refusal.ask, refusal.message, refusal.code)
+                for socket in refusal.unset_sessions(self._sockets):
+                    socket.session_copy.forget_writes()
 
     def _receive_for(self, socket: Socket, frame: Frame) -> None:
         match frame:

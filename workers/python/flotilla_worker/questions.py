@@ -6,6 +6,8 @@ import itertools
 from collections.abc import Iterator
 from typing import Any
 
+from .refusals import ClusterError
+
 
 class Questions:
     def __init__(self) -> None:
@@ -26,9 +28,9 @@ class Questions:
         if (answer := self._open.get(ask)) and not answer.done():
             answer.set_result(values)
 
-    def fail(self, ask: int, reason: str) -> None:
+    def fail(self, ask: int, reason: str, code: str | None = None) -> None:
         if (answer := self._open.get(ask)) and not answer.done():
-            answer.set_exception(ConnectionError(reason))
+            answer.set_exception(ClusterError(reason, code) if code else ConnectionError(reason))
 
     def abandon(self) -> None:
         for ask in self._open:

@@ -78,7 +78,7 @@ class SessionCopy:
             self._combine()
 
     def forget_writes(self) -> None:
-        """For a refusal, which names no socket. The node still reports the writes that it has carried out."""
+        """After a refusal. The node still reports the writes that it has carried out."""
         with self._lock:
             self._unconfirmed.clear()
             self._combine()
@@ -86,7 +86,3 @@ class SessionCopy:
     def _combine(self) -> None:
         values = self._reported | {key: writes[-1][0] for key, writes in self._unconfirmed.items()}
         self.values = {key: value for key, value in values.items() if value is not ABSENT}
-
-
-def is_session_refusal(warning: str) -> bool:
-    return warning.startswith(("a session was not set", "a session cannot be set"))

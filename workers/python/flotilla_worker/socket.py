@@ -37,7 +37,10 @@ class Socket:
         self._outbox.write(frame_with_args(("send", self.number), encode_args((event, *args)), (0, 0)))
 
     async def call(self, event: str, *args: object) -> list[Any]:
-        """Emits, and returns the ack's arguments. Raises `ConnectionError` if the socket or the link ends first."""
+        """Emits, and returns the ack's arguments.
+
+        Raises `ConnectionError` if the socket or the link ends first, and `ClusterError` if the node refuses the emit.
+        """
         if not self.connected:
             raise ConnectionError("the socket is not connected")
         with self._questions.open() as (ask, answer):

@@ -5,7 +5,7 @@ import datetime
 import os
 import threading
 
-from flotilla_worker import ConfigurationError, RefusedError, Worker
+from flotilla_worker import ClusterError, ConfigurationError, RefusedError, Socket, Worker
 
 worker = Worker()
 
@@ -47,6 +47,14 @@ def echo(_socket, value):
 @worker.on("ask me")
 async def ask(socket, value):
     return await socket.call("question", value)
+
+
+@worker.on("ask too much")
+async def ask_too_much(socket: Socket, size: int) -> None:
+    try:
+        await socket.call("question", "x" * size)
+    except ClusterError as error:
+        socket.emit("refused", error.code)
 
 
 @worker.on("kick me")

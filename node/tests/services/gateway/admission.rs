@@ -50,7 +50,7 @@ async fn invalid_message_ends_the_link_and_an_invalid_frame_does_not() {
     for (message, reason) in [("[0,[".to_owned(), "JSON"), ("0".repeat(101), "max_message_bytes")] {
         let mut worker = RawWorker::open(&node).await;
         worker.send([json!(["dance"])]).await;
-        worker.take("warning").await;
+        assert_eq!(worker.take("warning").await[2], "InvalidFrame");
         worker.write(message).await;
         expect_close(worker, reason).await;
     }

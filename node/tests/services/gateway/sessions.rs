@@ -64,3 +64,26 @@ async fn session_that_is_set_before_accept_reaches_the_next_worker() {
         super::gauge(node, "worker_sockets", 0).await;
     }
 }
+
+#[tokio::test]
+async fn warning_has_the_code_and_names_the_socket_of_a_refused_write() {
+    let nodes = start_two(None).await;
+    let mut worker = RawWorker::open(&nodes[0]).await;
+    let mut clients = Vec::new();
+    for node in &nodes {
+        let (client, socket) = worker.serve(node).await;
+        clients.push(client);
+        let half = "x".repeat(40_000);
+        worker.send([json!(["set_session", socket, {"a": half}, []])]).await;
+        worker.take("session").await;
+        // The state refuses the first of these writes, and the agent the second.
+        for text in [half.clone(), half.repeat(2)] {
+            worker.send([json!(["set_session", socket, {"b": text}, []])]).await;
+            let message = "a session was not set: the session would exceed session.max_bytes";
+            worker.expect(json!(["warning", message, "SessionTooLarge", 0, socket])).await;
+        }
+        worker.send([json!(["join", socket, [half]])]).await;
+        let warning = worker.take("warning").await;
+        assert_eq!((&warning[2], &warning[4]), (&json!("RoomNameTooLong"), &json!(0)));
+    }
+}

@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 
 use super::WorkerAgent;
 use super::pending_changes::{ActionTarget, Confirmation, OpenAsk};
+use super::warnings::{Refused, code};
 use crate::apps::services::gateway::clients::WorkerQuestion;
 use crate::apps::services::gateway::protocol::{Frames, Json, Selection, names_for_worker};
 use crate::server::{RemoteSocket, SocketDetails};
@@ -47,7 +48,7 @@ impl WorkerAgent {
             }));
         }
         let agent = self.answers.clone();
-        self.spawn_ask(timeout, answered(ask, false), async move {
+        self.spawn_ask(ask, timeout, answered(ask, false), async move {
             let (mut answers, _in_use) = (answers?, namespace);
             loop {
                 let (more, end) = match poll_fn(|context| answers.poll_more(context)).await {
@@ -70,7 +71,7 @@ impl WorkerAgent {
         let failed = Frames::one("sockets", format_args!("{ask},[],false"));
         let cluster = self.gateway.io.cluster().clone();
         // The operator has a timeout of its own.
-        self.spawn_ask(Duration::MAX, failed, async move {
+        self.spawn_ask(ask, Duration::MAX, failed, async move {
             // A node that does not confirm will not answer either. The result then says so.
             let _ = tokio::time::timeout(CONFIRM_TIMEOUT, join_all(confirmed)).await;
             let fetched = operator.fetch_details().await;
@@ -95,13 +96,14 @@ impl WorkerAgent {
         }
         drop(router);
         if !is_complete {
-            self.warn("a worker has missed a server-side event, because too much waits for it");
+            let problem = "a worker has missed a server-side event, because too much waits for it";
+            self.warn(Refused::Frame, code::WORKER_BUSY, problem);
         }
         if ask == 0 {
             return;
         }
         let agent = self.answers.clone();
-        self.spawn_ask(SERVER_ANSWER_TIMEOUT, answered(ask, false), async move {
+        self.spawn_ask(ask, SERVER_ANSWER_TIMEOUT, answered(ask, false), async move {
             while let Some(answer) = answers.next().await {
                 let Ok(args) = answer else {
                     is_complete = false;
@@ -118,6 +120,7 @@ impl WorkerAgent {
     /// `failed` if `work` times out or returns `None`.
     fn spawn_ask(
         &mut self,
+        ask: u64,
         timeout: Duration,
         failed: Frames,
         work: impl Future<Output = Option<Frames>> + Send + 'static,
@@ -125,9 +128,9 @@ impl WorkerAgent {
         // The senders of the queue count the open tasks: a task has one here, and may have one in
         // `work`.
         if self.answers.strong_count() > 2 * MAX_OPEN_ASKS {
-            self.warn(&format!(
-                "more than {MAX_OPEN_ASKS} questions of this worker wait for answers"
-            ));
+            let problem =
+                format!("more than {MAX_OPEN_ASKS} questions of this worker wait for answers");
+            self.warn(Refused::Ask(ask), code::TOO_MANY_ASKS, &problem);
             return self.queue(None, failed);
         }
         let agent = self.answers.clone();

@@ -8,6 +8,7 @@ mod channels;
 mod listing;
 mod outages;
 mod pending_changes;
+mod warnings;
 mod worker_actions;
 mod worker_commands;
 mod worker_port;
@@ -22,14 +23,12 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use tracing::debug;
 
 use super::clients::WorkerId;
 use super::protocol::{
-    ChannelId, FrameBatch, Frames, Hello, Json, OWN_SLOT, RouterSlot, SocketNumber, WorkerFrame,
+    ChannelId, FrameBatch, Frames, Hello, OWN_SLOT, RouterSlot, SocketNumber, WorkerFrame,
 };
 use super::{FastMap, Gateway};
-use crate::metrics::worker_metrics::FRAMES_REFUSED;
 use crate::state::{Incarnation, NodeId};
 use agent_sockets::AgentSocket;
 use channels::RouterChannel;
@@ -133,15 +132,6 @@ impl WorkerAgent {
     /// Queues a frame of the agent itself for the worker.
     fn queue_frame(&mut self, kind: &str, elements: fmt::Arguments<'_>) {
         self.queue(None, Frames::one(kind, elements));
-    }
-
-    /// Tells the worker that one of its frames had no effect.
-    fn warn(&mut self, problem: &str) {
-        FRAMES_REFUSED.add(1);
-        debug!(worker = self.hello.name, problem, "frame of a worker refused");
-        if self.has_capacity() {
-            self.queue_frame("warning", format_args!("{}", Json(problem)));
-        }
     }
 
     fn take_from_own_router(&mut self) {

@@ -29,7 +29,7 @@ pub(super) enum PendingStep {
     /// An action that joins or leaves rooms, for one socket.
     Rooms(SocketNumber),
     /// An action that changes a session.
-    Session,
+    Session(SocketNumber),
     /// An emit with an ack. If it has succeeded, the agent starts to pass its answers to the
     /// worker.
     Ask(Box<OpenAsk>),

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use super::WorkerAgent;
 use super::agent_sockets::UsedNamespace;
 use super::pending_changes::{ActionTarget, OpenAsk, PendingStep, Ticket};
+use super::warnings::{Refused, code};
 use crate::adapter::EmitFlags;
 use crate::apps::services::gateway::protocol::{
     OWN_SLOT, Selection, SocketAction, SocketNumber, name_for_worker,
@@ -29,9 +30,11 @@ impl WorkerAgent {
                 return socket.deferred.push(action);
             }
             Some(_) => {
-                self.warn(&format!(
+                let problem = format!(
                     "more than {MAX_DEFERRED} emits with an ack wait for their socket to connect"
-                ));
+                );
+                let ask = if let SocketAction::Emit { ask, .. } = action { ask } else { 0 };
+                self.warn(Refused::Ask(ask), code::TOO_MANY_ASKS, &problem);
                 return self.skip(&action);
             }
             None => return self.skip(&action),
@@ -56,7 +59,7 @@ impl WorkerAgent {
                 };
                 self.track_action(receipt.into(), PendingStep::Rooms(number), None);
             }
-            SocketAction::SetSession(edit) => self.set_session(adapter.name(), id, *edit),
+            SocketAction::SetSession(edit) => self.set_session(adapter.name(), number, id, *edit),
             action => self.act(
                 Operator::for_socket(adapter.clone(), id),
                 namespace,
@@ -96,24 +99,30 @@ impl WorkerAgent {
             && let Some(hint) = raft.read_state(|state| state.filter_hint(filter))
         {
             self.last_hint = Some(Instant::now());
-            self.warn(&hint);
+            self.warn(Refused::Frame, code::FILTER_TYPE, &hint);
         }
     }
 
-    fn set_session(&mut self, namespace: &Namespace, id: SocketId, edit: SessionEdit) {
+    fn set_session(
+        &mut self,
+        namespace: &Namespace,
+        number: SocketNumber,
+        id: SocketId,
+        edit: SessionEdit,
+    ) {
         let io = &self.gateway.io;
         if self.gateway.level() < FeatureLevel::THIRD {
-            return self
-                .warn("a session cannot be set before all nodes of the cluster are upgraded");
+            let problem = "a session cannot be set before all nodes of the cluster are upgraded";
+            return self.warn(Refused::Session(number), code::UPGRADING, problem);
         }
         let change = match io.session_merge(namespace.clone(), Target::by_id(id.into_rooms()), edit)
         {
             Ok(change) => change,
-            Err(limit) => return self.warn(&format!("a session was not set: {limit}")),
+            Err(limit) => return self.warn_of_session(number, limit),
         };
         let receipt = io.cluster().raft().proposals().enqueue(change);
         self.pending.last_before_direct =
-            self.track_action(receipt.into(), PendingStep::Session, None);
+            self.track_action(receipt.into(), PendingStep::Session(number), None);
     }
 
     fn act(

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use tokio::time::Instant;
 
 use super::pending_changes::{PendingStep, StepOutcome};
+use super::warnings::{Refused, code};
 use super::{AgentPhase, WorkerAgent};
 use crate::apps::services::gateway::protocol::{
     Notice, NoticeContent, OWN_SLOT, RouterSlot, SocketAction, SocketNumber, WorkerCommand,
@@ -71,7 +72,8 @@ impl WorkerAgent {
             && let Some(socket) = self.sockets.get(number)
         {
             if *joins && !socket.namespace.adapter.admits_room_names(rooms) {
-                return self.warn("a join has failed, because the name of a room is too long");
+                let problem = "a join has failed, because the name of a room is too long";
+                return self.warn(Refused::Frame, ErrorKind::RoomNameTooLong.as_str(), problem);
             }
             rooms.retain(|room| socket.namespace.adapter.may_have_members(room));
         }
@@ -85,17 +87,18 @@ impl WorkerAgent {
             Some(WorkerCommand::Reply(_, WorkerReply::Data(text)))
                 if text.len() > max_data_bytes =>
             {
-                self.warn("socket.data exceeds gateway.max_data_bytes, and is not kept")
+                let problem = "socket.data exceeds gateway.max_data_bytes, and is not kept";
+                self.warn(Refused::Frame, code::DATA_TOO_LARGE, problem)
             }
             Some(data @ WorkerCommand::Reply(socket, WorkerReply::Data(_)))
                 if slot_of(socket) == OWN_SLOT =>
             {
                 self.reply_behind_actions(data)
             }
-            Some(WorkerCommand::Socket(_, SocketAction::SetSession(ref edit)))
+            Some(WorkerCommand::Socket(number, SocketAction::SetSession(ref edit)))
                 if edit.set_text().len() > self.gateway.io.max_session_bytes() =>
             {
-                self.warn("a session was not set, because it would exceed session.max_bytes or max_total_bytes")
+                self.warn_of_session(number, ErrorKind::SessionTooLarge)
             }
             Some(WorkerCommand::Reply(number, _)) => self.pass_on(number, frame),
             Some(WorkerCommand::Socket(number, ref action))
@@ -125,7 +128,8 @@ impl WorkerAgent {
             }
             None => {
                 let start: String = frame.text.chars().take(QUOTED_CHARS).collect();
-                self.warn(&format!("unknown or invalid frame: {start}"));
+                let problem = format!("unknown or invalid frame: {start}");
+                self.warn(Refused::Frame, code::INVALID_FRAME, &problem);
             }
         }
     }
@@ -248,20 +252,20 @@ impl WorkerAgent {
             _ if self.outage.lost_action.is_some() => {}
             (PendingStep::Failure, _) => self.gateway.router().handle_failure(self.worker),
             (
-                PendingStep::Action | PendingStep::Rooms(_) | PendingStep::Session,
+                PendingStep::Action | PendingStep::Rooms(_) | PendingStep::Session(_),
                 Ok(()) | Err(ErrorKind::Gone),
             )
             | (PendingStep::Ack { .. }, Ok(()))
             | (PendingStep::OwnReply(_), _) => {}
-            (PendingStep::Session, Err(ErrorKind::SessionTooLarge | ErrorKind::SessionsFull)) => {
-                CLIENT_LIMITS.large_sessions.add(1);
-                self.warn("a session was not set, because it would exceed session.max_bytes or max_total_bytes")
-            }
-            (PendingStep::Session, Err(error)) => {
-                self.warn(&format!("a session was not set: {error}"))
+            (PendingStep::Session(socket), Err(error)) => {
+                if matches!(error, ErrorKind::SessionTooLarge | ErrorKind::SessionsFull) {
+                    CLIENT_LIMITS.large_sessions.add(1);
+                }
+                self.warn_of_session(socket, error)
             }
             (step @ (PendingStep::Action | PendingStep::Rooms(_)), Err(error)) => {
-                self.warn(&format!("an emit, join, leave or disconnect has failed: {error}"));
+                let problem = format!("an emit, join, leave or disconnect has failed: {error}");
+                self.warn(Refused::Frame, error.as_str(), &problem);
                 if let PendingStep::Rooms(socket) = step {
                     self.restore_rooms(socket);
                 }
@@ -280,7 +284,8 @@ impl WorkerAgent {
             }
             (PendingStep::Ask(open), Ok(())) => self.stream_answers(*open),
             (PendingStep::Ask(open), Err(error)) => {
-                self.warn(&format!("an emit has failed: {error}"));
+                let problem = format!("an emit has failed: {error}");
+                self.warn(Refused::Ask(open.ask), error.as_str(), &problem);
                 self.queue_frame("answered", format_args!("{},false", open.ask));
             }
             (PendingStep::Fetch(selection, ask, confirmed), _) => {

@@ -1,0 +1,48 @@
+//! Tells a worker that one of its frames had no effect, and why.
+
+use tracing::debug;
+
+use super::WorkerAgent;
+use crate::apps::services::gateway::protocol::{Json, SocketNumber};
+use crate::metrics::worker_metrics::FRAMES_REFUSED;
+use crate::server::ErrorKind;
+
+/// The codes of the causes that only the gateway has. The others are the names of [`ErrorKind`].
+pub(super) mod code {
+    pub(in super::super) const INVALID_FRAME: &str = "InvalidFrame";
+    pub(in super::super) const DATA_TOO_LARGE: &str = "DataTooLarge";
+    pub(in super::super) const TOO_MANY_ASKS: &str = "TooManyAsks";
+    pub(in super::super) const WORKER_BUSY: &str = "WorkerBusy";
+    pub(in super::super) const FILTER_TYPE: &str = "FilterType";
+    pub(in super::super) const UPGRADING: &str = "Upgrading";
+}
+
+/// What the worker must end or undo after a warning.
+#[derive(Clone, Copy)]
+pub(super) enum Refused {
+    Frame,
+    Ask(u64),
+    Session(SocketNumber),
+}
+
+impl WorkerAgent {
+    pub(super) fn warn(&mut self, refused: Refused, code: &str, problem: &str) {
+        FRAMES_REFUSED.add(1);
+        debug!(worker = self.hello.name, code, problem, "frame of a worker refused");
+        let (ask, socket) = match refused {
+            Refused::Frame => (0, 0),
+            Refused::Ask(ask) => (ask, 0),
+            Refused::Session(socket) => (0, socket.0),
+        };
+        if self.has_capacity() {
+            let (problem, code) = (Json(problem), Json(code));
+            self.queue_frame("warning", format_args!("{problem},{code},{ask},{socket}"));
+        }
+    }
+
+    /// Python workers of 0.1.2 recognize this warning by its first words.
+    pub(super) fn warn_of_session(&mut self, socket: SocketNumber, error: ErrorKind) {
+        let problem = format!("a session was not set: {error}");
+        self.warn(Refused::Session(socket), error.as_str(), &problem);
+    }
+}
