@@ -141,7 +141,7 @@ spec:
               app.kubernetes.io/instance: flotilla
       containers:
         - name: flotilla
-          image: flotilla:0.1.2
+          image: flotilla:0.1.3
           imagePullPolicy: IfNotPresent
           ports:
             - name: clients
