@@ -10,9 +10,10 @@ pub(crate) mod worker_metrics;
 
 use declare::Metric;
 
+pub use crate::released::gauges::Gauges;
 pub use declare::Sample;
-pub(crate) use gauges::MoreGauges;
-pub use gauges::{Gauges, RAFT_ROLES};
+pub(crate) use gauges::NodeGauges;
+pub use gauges::RAFT_ROLES;
 pub use instruments::{Counter, Delays};
 pub use node_metrics::*;
 pub(crate) use process::set_certificate_expiry;
@@ -31,8 +32,8 @@ pub fn counters() -> Vec<Sample<u64>> {
 
 /// Writes `gauges` and the metrics of the process in the text format of Prometheus. The exporter's
 /// library cannot do it: its counters are whole numbers, and it never forgets a value.
-pub(crate) fn write_more(gauges: &MoreGauges, text: &mut String) {
-    for metric in gauges.read().into_iter().chain(process::read()) {
+pub(crate) fn write_gauges(gauges: &NodeGauges, text: &mut String) {
+    for metric in gauges.read().into_iter().map(|(_, metric)| metric).chain(process::read()) {
         let Metric { name, help, .. } = metric;
         let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
         *text += &format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
@@ -72,8 +73,8 @@ mod tests {
             let in_bytes = sample.name.contains("_bytes");
             assert_eq!(in_bytes, sample.unit == Unit::Bytes, "{}", sample.name);
         }
-        for sample in Gauges::default().samples() {
-            assert!(!sample.name.ends_with("_total"), "{}", sample.name);
+        for (_, Metric { name, .. }) in NodeGauges::default().read() {
+            assert!(!name.ends_with("_total"), "{name}");
         }
         for (name, _, _) in histograms() {
             assert!(name.ends_with("_seconds"), "{name}");
@@ -83,19 +84,21 @@ mod tests {
     #[test]
     fn no_series_is_declared_twice() {
         let mut seen = BTreeSet::new();
-        for Sample { name, label, .. } in counters().into_iter().chain(Gauges::default().samples())
-        {
+        for Sample { name, label, .. } in counters() {
             assert!(seen.insert((name, label.clone())), "{name} {label:?}");
+        }
+        for (_, Metric { name, .. }) in NodeGauges::default().read() {
+            assert!(seen.insert((name, None)), "{name}");
         }
     }
 
     #[test]
-    fn newer_metrics_have_labels_and_fractions() {
+    fn gauges_have_labels_and_fractions() {
         let members = vec![("voter", 3.0)];
-        let gauges = MoreGauges { members, window_coverage: 0.25, ..MoreGauges::default() };
+        let gauges = NodeGauges { members, window_coverage: 0.25, ..NodeGauges::default() };
         set_certificate_expiry("test", 1_900_000_000);
         let mut text = String::new();
-        write_more(&gauges, &mut text);
+        write_gauges(&gauges, &mut text);
         for line in [
             "flotilla_members{role=\"voter\"} 3",
             "flotilla_recovery_window_coverage_ratio 0.25",

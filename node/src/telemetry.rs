@@ -3,7 +3,7 @@
 use std::fmt::{self, Write as _};
 use std::sync::OnceLock;
 
-use metrics::{Key, KeyName, Label, Metadata, Recorder, Unit};
+use metrics::{Key, Label, Metadata, Recorder};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 use tokio::runtime::Handle;
 use tracing::Subscriber;
@@ -14,7 +14,7 @@ use tracing_subscriber::fmt::MakeWriter;
 use crate::config::{LogConfig, LogFormat};
 use crate::errors::write_with_causes;
 use crate::interim_log;
-use crate::metrics::{self as ours, Delays, Gauges, MoreGauges, Sample};
+use crate::metrics::{self as ours, Delays, NodeGauges, Sample};
 
 /// Why the log cannot start.
 #[derive(thiserror::Error)]
@@ -91,8 +91,7 @@ where
 #[doc(hidden)]
 pub struct Exporter {
     recorder: PrometheusRecorder,
-    gauges: Box<dyn Fn() -> Gauges + Send + Sync>,
-    pub(crate) more_gauges: Box<dyn Fn() -> MoreGauges + Send + Sync>,
+    gauges: Box<dyn Fn() -> NodeGauges + Send + Sync>,
 }
 
 const METADATA: Metadata<'static> =
@@ -100,14 +99,12 @@ const METADATA: Metadata<'static> =
 
 impl Exporter {
     /// `gauges` is called for each scrape, and must be quick.
-    pub fn new(gauges: impl Fn() -> Gauges + Send + Sync + 'static) -> Self {
-        let exporter = Self {
-            recorder: PrometheusBuilder::new().build_recorder(),
-            gauges: Box::new(gauges),
-            more_gauges: Box::new(MoreGauges::default),
-        };
-        exporter.describe();
-        exporter
+    pub(crate) fn of_node(gauges: impl Fn() -> NodeGauges + Send + Sync + 'static) -> Self {
+        let recorder = PrometheusBuilder::new().build_recorder();
+        for Sample { name, unit, help, .. } in ours::counters() {
+            recorder.describe_counter(name.into(), Some(unit), help.into());
+        }
+        Self { recorder, gauges: Box::new(gauges) }
     }
 
     pub fn render(&self) -> String {
@@ -115,34 +112,15 @@ impl Exporter {
             let counter = self.recorder.register_counter(&key(&sample), &METADATA);
             counter.absolute(sample.value);
         }
-        for sample in (self.gauges)().samples() {
-            let gauge = self.recorder.register_gauge(&key(&sample), &METADATA);
-            gauge.set(sample.value as f64);
-        }
         let mut text = self.recorder.handle().render();
         for (name, help, delays) in
             ours::histograms().into_iter().chain(ours::worker_metrics::histograms())
         {
             write_histogram(name, help, delays, &mut text);
         }
-        ours::write_more(&(self.more_gauges)(), &mut text);
+        ours::write_gauges(&(self.gauges)(), &mut text);
         text
     }
-
-    fn describe(&self) {
-        for sample in ours::counters() {
-            let (name, unit, help) = description(&sample);
-            self.recorder.describe_counter(name, unit, help);
-        }
-        for sample in Gauges::default().samples() {
-            let (name, unit, help) = description(&sample);
-            self.recorder.describe_gauge(name, unit, help);
-        }
-    }
-}
-
-fn description(sample: &Sample<u64>) -> (KeyName, Option<Unit>, metrics::SharedString) {
-    (sample.name.into(), Some(sample.unit), sample.help.into())
 }
 
 fn key(sample: &Sample<u64>) -> Key {
@@ -227,11 +205,11 @@ mod tests {
 
     #[test]
     fn scrape_shows_counters_and_gauges() {
-        let exporter = Exporter::new(|| Gauges {
+        let exporter = Exporter::of_node(|| NodeGauges {
             connections: 3,
             raft_is_leader: true,
             raft_role: Some("candidate"),
-            ..Gauges::default()
+            ..NodeGauges::default()
         });
         ours::EVENTS_REFUSED.add(5);
         let text = exporter.render();
@@ -252,7 +230,7 @@ mod tests {
 
     #[test]
     fn every_promised_metric_is_exported() {
-        let text = Exporter::new(Gauges::default).render();
+        let text = Exporter::of_node(NodeGauges::default).render();
         for name in [
             "connections",
             "sockets",
@@ -298,7 +276,7 @@ mod tests {
 
     #[test]
     fn documentation_and_alerts_name_existing_metrics() {
-        let text = Exporter::new(Gauges::default).render();
+        let text = Exporter::of_node(NodeGauges::default).render();
         let heads = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
         let there: BTreeSet<&str> = heads.filter_map(|head| head.split(' ').next()).collect();
         let documented = named(include_str!("../../docs/metrics.md"));

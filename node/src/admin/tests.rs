@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
-use crate::metrics::Gauges;
+use crate::metrics::NodeGauges;
 
 fn admin(ready: impl Fn() -> Result<(), String> + Send + Sync + 'static) -> Admin {
-    Admin::new(Exporter::new(Gauges::default), ready, CancellationToken::new())
+    Admin::new(Exporter::of_node(NodeGauges::default), ready, CancellationToken::new())
 }
 
 /// Asks as another machine does.

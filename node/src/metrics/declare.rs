@@ -18,7 +18,7 @@ pub struct Sample<T> {
 pub(super) type Rows<T> = Vec<(&'static str, T)>;
 
 /// A metric with its present values.
-pub(super) struct Metric<T> {
+pub(crate) struct Metric<T> {
     pub(super) name: &'static str,
     pub(super) help: &'static str,
     /// The name of the label, or empty.
@@ -27,7 +27,7 @@ pub(super) struct Metric<T> {
 }
 
 impl<T> Metric<T> {
-    pub(super) fn samples(self) -> impl Iterator<Item = Sample<T>> {
+    pub(crate) fn samples(self) -> impl Iterator<Item = Sample<T>> {
         let Self { name, help, label, rows } = self;
         let unit = match name.trim_end_matches("_total").rsplit('_').next() {
             Some("bytes") => Unit::Bytes,
@@ -149,10 +149,10 @@ macro_rules! declare_histograms {
     };
 }
 
-/// Declares a struct with a field for each gauge, and its method `read`. The type of each field
-/// implements [`GaugeValue`] for the given type of values.
+/// Declares a struct with a field for each gauge, and its method `read`, which returns the name
+/// and the metric of each field. The type of each field implements [`GaugeValue`].
 macro_rules! declare_gauges {
-    ($(#[$attribute:meta])* $vis:vis struct $type:ident of $value:ty {
+    ($(#[$attribute:meta])* $vis:vis struct $type:ident {
         $($(#[doc = $help:literal])+ $name:literal $(by $label:ident)? { $field:ident: $kind:ty })+
     }) => {
         $(#[$attribute])*
@@ -161,11 +161,11 @@ macro_rules! declare_gauges {
         }
 
         impl $type {
-            pub(super) fn read(&self) -> Vec<$crate::metrics::declare::Metric<$value>> {
-                vec![$($crate::metrics::declare::metric!(
+            $vis fn read(&self) -> Vec<(&'static str, $crate::metrics::declare::Metric<f64>)> {
+                vec![$((stringify!($field), $crate::metrics::declare::metric!(
                     $(#[doc = $help])+ $name $(by $label)?
                         => $crate::metrics::declare::GaugeValue::rows(&self.$field)
-                )),+]
+                ))),+]
             }
         }
     };
@@ -174,29 +174,29 @@ macro_rules! declare_gauges {
 pub(super) use {declare_counters, declare_gauges, declare_histograms, metric};
 
 /// A type that a field of [`declare_gauges`] can have.
-pub(super) trait GaugeValue<T> {
-    fn rows(&self) -> Rows<T>;
+pub(super) trait GaugeValue {
+    fn rows(&self) -> Rows<f64>;
 }
 
-impl GaugeValue<Self> for u64 {
-    fn rows(&self) -> Rows<Self> {
+impl GaugeValue for u64 {
+    fn rows(&self) -> Rows<f64> {
+        vec![("", *self as f64)]
+    }
+}
+
+impl GaugeValue for f64 {
+    fn rows(&self) -> Rows<f64> {
         vec![("", *self)]
     }
 }
 
-impl GaugeValue<Self> for f64 {
-    fn rows(&self) -> Rows<Self> {
-        vec![("", *self)]
+impl GaugeValue for bool {
+    fn rows(&self) -> Rows<f64> {
+        vec![("", f64::from(*self))]
     }
 }
 
-impl<T: From<Self>> GaugeValue<T> for bool {
-    fn rows(&self) -> Rows<T> {
-        vec![("", T::from(*self))]
-    }
-}
-
-impl<T: Clone> GaugeValue<T> for Rows<T> {
+impl GaugeValue for Rows<f64> {
     fn rows(&self) -> Self {
         self.clone()
     }

@@ -1,14 +1,13 @@
 //! The gauges of a node. Only a running node knows their values, so each scrape asks it.
 
-use super::declare::{GaugeValue, Rows, Sample, declare_gauges};
+use super::declare::{GaugeValue, Rows, declare_gauges};
 
 /// The roles that a node can have in raft.
 pub const RAFT_ROLES: [&str; 4] = ["leader", "follower", "candidate", "learner"];
 
 declare_gauges! {
-    /// The gauges of version 0.1.1. This struct is closed: new ones go into `MoreGauges`.
-    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-    pub struct Gauges of u64 {
+    #[derive(Debug, Default)]
+    pub(crate) struct NodeGauges {
         /// Connections of this node.
         "flotilla_connections" { connections: u64 }
         /// Bytes queued for clients. A broadcast counts once for each recipient.
@@ -69,13 +68,6 @@ declare_gauges! {
         "flotilla_worker_waiting_connections" { worker_waiting_connections: u64 }
         /// Connections that are not read, because too much waits for a worker.
         "flotilla_worker_paused_connections" { worker_paused_connections: u64 }
-    }
-}
-
-declare_gauges! {
-    /// The gauges that are newer than [`Gauges`].
-    #[derive(Debug, Default)]
-    pub(crate) struct MoreGauges of f64 {
         /// Members of the cluster, whether they run or not.
         "flotilla_members" by role { members: Rows<f64> }
         /// Members that the cluster has declared dead, or that this node cannot reach.
@@ -89,16 +81,10 @@ declare_gauges! {
     }
 }
 
-impl Gauges {
-    pub fn samples(&self) -> impl Iterator<Item = Sample<u64>> {
-        self.read().into_iter().flat_map(|metric| metric.samples())
-    }
-}
-
 /// One of [`RAFT_ROLES`], or `None` if consensus has ended. Each role gets a row, so that a query
 /// can count the nodes of a cluster in each role.
-impl GaugeValue<u64> for Option<&'static str> {
-    fn rows(&self) -> Rows<u64> {
-        RAFT_ROLES.map(|role| (role, u64::from(*self == Some(role)))).into()
+impl GaugeValue for Option<&'static str> {
+    fn rows(&self) -> Rows<f64> {
+        RAFT_ROLES.map(|role| (role, f64::from(*self == Some(role)))).into()
     }
 }

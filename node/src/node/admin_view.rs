@@ -8,7 +8,7 @@ use super::health::Health;
 use crate::apps::gateway::Gateway;
 use crate::backbone::Backbone;
 use crate::limits;
-use crate::metrics::{Gauges, MoreGauges};
+use crate::metrics::NodeGauges;
 use crate::raft::{GroupMember, Role, Status};
 use crate::state::NodeStatus;
 use crate::telemetry::Exporter;
@@ -30,15 +30,12 @@ pub(super) struct AdminView {
 
 impl AdminView {
     pub(super) fn exporter(self) -> Exporter {
-        let view = self.clone();
-        let mut exporter = Exporter::new(move || view.gauges());
-        exporter.more_gauges = Box::new(move || self.more_gauges());
-        exporter
+        Exporter::of_node(move || self.gauges())
     }
 
-    fn more_gauges(&self) -> MoreGauges {
-        let Backbone { raft, peers, .. } = &self.backbone;
-        let (view, members) = (raft.view(), raft.members());
+    fn gauges(&self) -> NodeGauges {
+        let Backbone { raft, peers, tunnels, .. } = &self.backbone;
+        let (view, members, stats) = (raft.view(), raft.members(), raft.stats());
         let is_down = |member: &GroupMember| {
             view.node(member.node).is_none_or(|row| row.status == NodeStatus::Down)
                 || (member.node != raft.node_id() && !peers.is_up(member.node))
@@ -47,21 +44,9 @@ impl AdminView {
             let count = |votes| members.iter().filter(|m| m.votes == votes && counts(m)).count();
             vec![("voter", count(true) as f64), ("learner", count(false) as f64)]
         };
-        MoreGauges {
-            members: by_role(&|_| true),
-            members_down: by_role(&is_down),
-            parcel_store_bytes: raft.parcel_stats().stored_bytes as f64,
-            has_gateway: self.gateway.is_some(),
-            window_coverage: view.window_coverage(raft.cluster_time_ms()),
-        }
-    }
-
-    fn gauges(&self) -> Gauges {
-        let Backbone { raft, peers, tunnels, .. } = &self.backbone;
-        let (view, stats) = (raft.view(), raft.stats());
         let (outboxes, largest_bytes) = self.transport.outbox_sizes();
         let windows = view.window_stats();
-        Gauges {
+        NodeGauges {
             connections: self.transport.connection_count() as u64,
             outbox_bytes: outboxes.bytes as u64,
             outbox_packets: outboxes.packets as u64,
@@ -86,6 +71,11 @@ impl AdminView {
             window_packets: windows.packets as u64,
             window_bytes: windows.bytes,
             detached_data_bytes: windows.data_bytes,
+            members: by_role(&|_| true),
+            members_down: by_role(&is_down),
+            parcel_store_bytes: raft.parcel_stats().stored_bytes as f64,
+            has_gateway: self.gateway.is_some(),
+            window_coverage: view.window_coverage(raft.cluster_time_ms()),
             ..self.gateway.as_deref().map(Gateway::gauges).unwrap_or_default()
         }
     }

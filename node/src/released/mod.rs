@@ -7,6 +7,7 @@
 //! - `effects`: effects and outcomes, and the function that applies a proposal.
 //! - `receipts`: the answers to proposed changes.
 //! - `deliveries`: the subscription to the effects of a namespace.
+//! - `gauges`: the gauges of a node, and the exporter that takes them.
 //! - `config`: loads the settings of programs that know only `Config`.
 //! - `old_names`: the names that methods and values had in version 0.1.0.
 
@@ -25,6 +26,7 @@ pub(crate) mod changes;
 mod config;
 pub(crate) mod deliveries;
 pub(crate) mod effects;
+pub(crate) mod gauges;
 mod old_names;
 pub(crate) mod receipts;
 #[cfg(test)]

@@ -40,7 +40,7 @@ use tokio::time::{Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use crate::metrics::Gauges;
+use crate::metrics::NodeGauges;
 use crate::net::ClientTls;
 use crate::server::{Io, ParentNamespace};
 use crate::socketio::Payload;
@@ -140,7 +140,7 @@ impl Gateway {
     }
 
     /// The gauges of the gateway. All others are zero.
-    pub(crate) fn gauges(&self) -> Gauges {
+    pub(crate) fn gauges(&self) -> NodeGauges {
         self.router().gauges()
     }
 

@@ -25,7 +25,7 @@ use super::FastMap;
 use super::config::GatewayConfig;
 use super::placement::Placement;
 use super::protocol::{ConnectionNumber, SLOTS, SocketNumber};
-use crate::metrics::Gauges;
+use crate::metrics::NodeGauges;
 use crate::server::{Ack, Conn, ConnectError, Reason, Socket};
 use crate::socketio::Payload;
 use crate::state::SocketId;
@@ -143,18 +143,18 @@ impl Router {
         }
     }
 
-    pub(super) fn gauges(&self) -> Gauges {
+    pub(super) fn gauges(&self) -> NodeGauges {
         let own = self.workers.values().filter(|worker| !worker.queue.is_remote()).count();
         let paused = self.connections.values().filter(|connection| connection.queue.is_paused());
         let pending = self.workers.values().map(|worker| worker.queue.pending());
-        Gauges {
+        NodeGauges {
             workers: own as u64,
             remote_workers: (self.workers.len() - own) as u64,
             worker_sockets: self.sockets.len() as u64,
             worker_pending_frames: pending.sum::<usize>() as u64,
             worker_waiting_connections: (self.waiting.len() + self.unplaced.len()) as u64,
             worker_paused_connections: paused.count() as u64,
-            ..Gauges::default()
+            ..NodeGauges::default()
         }
     }
 
