@@ -189,8 +189,8 @@ class Chart(unittest.TestCase):
             with self.subTest(name), self.assertRaisesRegex(HelmError, name):
                 rendered(values)
 
-    def test_released_values_give_the_same_settings_and_immutable_fields(self):
-        chart = released_chart(self.enterContext(tempfile.TemporaryDirectory()))
+    def test_values_of_0_1_1_give_the_same_settings_and_immutable_fields(self):
+        chart = released_chart("0.1.1", self.enterContext(tempfile.TemporaryDirectory()))
         (defaults,) = documents(Path(chart) / "values.yaml")
         gateway = {"apps": "gateway,admin", "gateway.address": "0.0.0.0:6100", "gateway.keys": ["k" * 16], "admin_ui.password": "p" * 12}
         for values in [
@@ -208,3 +208,26 @@ class Chart(unittest.TestCase):
             self.assertEqual(node(new, OWN_SECRET), (addresses | pod_environment(container, written | OWN_SECRET), values["args"]))
             for field in ("selector", "serviceName", "podManagementPolicy", "volumeClaimTemplates"):
                 self.assertEqual(new["StatefulSet flotilla"]["spec"][field], old["StatefulSet flotilla"]["spec"][field])
+
+    def test_values_of_0_1_2_give_the_same_settings_and_immutable_fields(self):
+        chart = released_chart("0.1.2", self.enterContext(tempfile.TemporaryDirectory()))
+        (defaults,) = documents(Path(chart) / "values.yaml")
+        immutable = {
+            "StatefulSet": ("selector", "serviceName", "podManagementPolicy", "volumeClaimTemplates"),
+            "Deployment": ("selector",),
+            "Service": ("clusterIP", "selector", "ports"),
+        }
+        for values in [
+            {},
+            EVERYTHING,
+            {"existingSecret": "mine", "replicas": 5, "voters": 5, "workers": WORKERS, "settings": {"raft.parcel_bytes": 0}},
+            {"tls": {"nodes": {"secretName": "nodes"}}, "adminToken": "a" * 16, "serviceMonitor": {"enabled": True}},
+        ]:
+            # With --reuse-values, the released defaults take the place of the current ones.
+            values = defaults | values | {"image": {"tag": "0.1.2"}}
+            old, new = rendered(values, chart=chart), rendered(values)
+            self.assertEqual(node(new, OWN_SECRET), node(old, OWN_SECRET))
+            self.assertLessEqual(set(old), set(new))
+            for name, before in old.items():
+                for field in immutable.get(before["kind"], ()):
+                    self.assertEqual(new[name]["spec"].get(field), before["spec"].get(field), f"{name}: {field}")

@@ -24,8 +24,8 @@ FLOTILLA = NODES[0]["cmd"][0]
 # All settings with their defaults, from the table of the documentation.
 SETTINGS = dict(re.findall(r"^\| `([a-z0-9_.]+)` \| (?:`([^`]*)`)?", (ROOT / "docs/settings.md").read_text(), re.MULTILINE))
 
-# The commit of 0.1.1, the first release with a chart.
-RELEASE = "da1669d1"
+# The releases that have a chart, and their commits.
+RELEASES = {"0.1.1": "da1669d1", "0.1.2": "b0d1682f"}
 
 
 def documents(path):
@@ -121,9 +121,9 @@ def rendered(values=None, *flags, chart=CHART):
     return by_name(each for each in yaml.safe_load_all(helm("template", "flotilla", chart, *flags, values=values)) if each)
 
 
-def released_chart(directory):
-    """Unpacks the chart of the release into a directory."""
-    command = ["git", "-C", ROOT, "archive", f"{RELEASE}:deploy/helm/flotilla"]
+def released_chart(version, directory):
+    """Unpacks the chart of a release into a directory."""
+    command = ["git", "-C", ROOT, "archive", f"{RELEASES[version]}:deploy/helm/flotilla"]
     subprocess.run(["tar", "-xC", directory], input=subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout, check=True)
     return directory
 

@@ -111,8 +111,8 @@ class Rollouts(unittest.TestCase):
         self.assertNotIn("ONE STEP IS LEFT", self.roll_out(values))
         self.assertEqual(self.variable("CLUSTER__SECRET"), new)
 
-    def test_released_cluster_is_upgraded_and_gets_its_first_secret(self):
-        self.roll_out({}, chart=released_chart(self.enterContext(tempfile.TemporaryDirectory())))
+    def test_cluster_of_0_1_1_is_upgraded_and_gets_its_first_secret(self):
+        self.roll_out({}, chart=released_chart("0.1.1", self.enterContext(tempfile.TemporaryDirectory())))
         # This flag keeps the defaults of the released chart, and hides those of the current one.
         notes = self.upgrade({}, "--reuse-values")
         self.assertRegex(notes, "(?s)not encrypted.*run the relay")
@@ -121,6 +121,14 @@ class Rollouts(unittest.TestCase):
         self.assertIn("ONE STEP IS LEFT", self.roll_out(values))
         self.upgrade(values)
         self.assertEqual([self.variable("CLUSTER__ALLOW_PLAIN"), self.variable("APPS")], [None, None])
+
+    def test_cluster_of_0_1_2_is_upgraded_and_keeps_its_secrets(self):
+        chart = released_chart("0.1.2", self.enterContext(tempfile.TemporaryDirectory()))
+        self.roll_out({"push": {"enabled": True}}, chart=chart)
+        secrets = self.kubelet.secrets()
+        self.roll_out({}, "--reuse-values")
+        self.assertEqual(self.kubelet.secrets(), secrets)
+        self.assertEqual(len(self.roles()), 3)
 
     def test_one_node_grows_to_five_and_shrinks_to_three(self):
         self.roll_out({"replicas": 1})

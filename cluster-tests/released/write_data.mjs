@@ -15,10 +15,12 @@ const data = path(`${commit}/data`);
 rmSync(data, { recursive: true, force: true });
 
 const settings = ["apps=relay", "raft.snapshot_interval=100", "namespaces./recoverable.recovery.max_age=2m"];
+const HAS_PUSH = execFileSync(program, ["--help"], { encoding: "utf8" }).includes("\n  push ");
+if (HAS_PUSH) settings.push("push.address=127.0.0.1:0");
 const addresses = ["--listen", "--admin", "--cluster-address"].flatMap((flag) => [flag, "127.0.0.1:0"]);
 const node = spawn(program, ["--data-dir", data, ...addresses, ...settings.flatMap((setting) => ["--set", setting])]);
 await until("the addresses", () => existsSync(`${data}/addresses.json`));
-const { listen, admin } = JSON.parse(readFileSync(`${data}/addresses.json`, "utf8"));
+const { listen, admin, push } = JSON.parse(readFileSync(`${data}/addresses.json`, "utf8"));
 const metrics = async () => (await fetch(`http://${admin}/metrics`)).text();
 const metric = (/** @type {string} */ text, /** @type {string} */ name) => text.match(`\n${name} (\\d+)`)?.[1];
 await until("the highest feature level", async () => {
@@ -49,8 +51,13 @@ for (let number = 0; number < 30; number++) {
   await ann.emitWithAck("room", "harbour", { number, bytes: Buffer.from([number]) });
   await ann.emitWithAck("tell", { username: "cat" }, number);
   await bob.emitWithAck("increment", "count");
+  if (!HAS_PUSH) continue;
+  const to = { namespace: "/recoverable", rooms: [ann.id] };
+  const call = { method: "POST", headers: { "idempotency-key": `key ${number}` }, body: JSON.stringify({ to, set: { number } }) };
+  const answer = await fetch(`http://${push}/v1/set_session`, call);
+  if (!answer.ok) throw new Error(await answer.text());
 }
 node.kill("SIGKILL");
 await once(node, "close");
-for (const file of ["addresses.json", "log/lock"]) rmSync(`${data}/${file}`, { force: true });
 writeFileSync(path(`${commit}/state.json`), execFileSync(program, ["inspect", "--data-dir", data]));
+for (const file of ["addresses.json", "log/lock"]) rmSync(`${data}/${file}`, { force: true });

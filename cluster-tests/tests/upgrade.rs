@@ -1,14 +1,17 @@
 //! Tests a rolling upgrade from each release, and a partial rollback, under load. No
 //! acknowledged change may be lost, and clients that reconnect must miss no message.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use cluster_tests::client::Client;
 use cluster_tests::cluster::Cluster;
-use cluster_tests::released::{Release, V0_1_0, V0_1_1};
+use cluster_tests::released::{Release, V0_1_0, V0_1_1, V0_1_2};
 use cluster_tests::{traffic, wait};
 use flotilla::raft::state::FeatureLevel;
-use serde_json::Value;
+use futures_util::future::join_all;
+use serde_json::{Value, json};
 use tokio::task::LocalSet;
 
 use crate::load::{LoadedCluster, with_recovery};
@@ -16,6 +19,20 @@ use crate::load::{LoadedCluster, with_recovery};
 struct Upgrade(LoadedCluster);
 
 impl Upgrade {
+    async fn start(nodes: usize, released: &Path) -> Self {
+        let mut cluster = with_recovery(Cluster::builder(nodes))
+            // Snapshots of each version are read by the other.
+            .setting(&["raft", "snapshot_interval"], 100)
+            .prepare()
+            .unwrap();
+        for id in cluster.ids() {
+            cluster.set_binary(&id, Some(released.to_owned()));
+            cluster.start_node(&id);
+        }
+        cluster.wait_all_ready().await;
+        Self(LoadedCluster::new(cluster).await)
+    }
+
     /// Stops a node gracefully and restarts it with `binary`, under load. `None` selects the
     /// current version.
     async fn replace(&mut self, id: &str, binary: Option<PathBuf>) {
@@ -64,20 +81,14 @@ async fn cluster_of_0_1_1_is_upgraded_and_rolled_back_under_load_and_loses_nothi
     LocalSet::new().run_until(story(V0_1_1)).await;
 }
 
+#[tokio::test]
+async fn cluster_of_0_1_2_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
+    LocalSet::new().run_until(story(V0_1_2)).await;
+}
+
 async fn story(release: Release) {
     let released = release.binary();
-    let mut cluster = with_recovery(Cluster::builder(3))
-        // Snapshots of each version are read by the other.
-        .setting(&["raft", "snapshot_interval"], 100)
-        .prepare()
-        .unwrap();
-    for id in cluster.ids() {
-        cluster.set_binary(&id, Some(released.clone()));
-        cluster.start_node(&id);
-    }
-    cluster.wait_all_ready().await;
-
-    let mut upgrade = Upgrade(LoadedCluster::new(cluster).await);
+    let mut upgrade = Upgrade::start(3, &released).await;
     // 0.1.0 has no metric for its level.
     if release.level > 1 {
         upgrade.expect_level(release.level).await;
@@ -95,6 +106,99 @@ async fn story(release: Release) {
     upgrade.replace("n1", None).await;
     upgrade.expect_level(FeatureLevel::LATEST.number()).await;
     upgrade.0.assert_nothing_lost().await;
+}
+
+#[tokio::test]
+async fn cluster_of_0_1_2_is_upgraded_with_parcels_in_use_and_loses_nothing() {
+    LocalSet::new().run_until(story_with_parcels(V0_1_2)).await;
+}
+
+async fn story_with_parcels(release: Release) {
+    let mut upgrade = Upgrade::start(5, &release.binary()).await;
+    upgrade.expect_level(release.level).await;
+    for id in upgrade.0.cluster.ids() {
+        let mut room = ParcelRoom::join(&upgrade.0.cluster, &id).await;
+        room.exchange_parcels(&upgrade.0.cluster).await;
+        // The node stops right after its last parcel.
+        let leaving = room.members.remove(&id).unwrap();
+        room.send(&leaving).await;
+        room.sent += 1;
+        upgrade.replace(&id, None).await;
+        room.assert_all_heard().await;
+    }
+    upgrade.expect_level(FeatureLevel::LATEST.number()).await;
+    let cluster = &upgrade.0.cluster;
+    ParcelRoom::join(cluster, "upgraded").await.exchange_parcels(cluster).await;
+    upgrade.0.assert_nothing_lost().await;
+}
+
+/// A room with a member on each node. On five nodes, each of its messages is enough for a parcel.
+struct ParcelRoom {
+    name: Value,
+    members: BTreeMap<String, Client>,
+    sent: usize,
+}
+
+impl ParcelRoom {
+    async fn join(cluster: &Cluster, name: &str) -> Self {
+        let mut members = BTreeMap::new();
+        for id in cluster.ids() {
+            let client = cluster.client(&id, "/").await;
+            client.confirm("join", &[json!(name)]).await.unwrap();
+            members.insert(id, client);
+        }
+        Self { name: json!(name), members, sent: 0 }
+    }
+
+    async fn send(&self, client: &Client) {
+        let name = format!("{} after {}", client.id(), self.sent);
+        let message = json!({ "name": name, "padding": "x".repeat(20_000) });
+        client.confirm("room", &[self.name.clone(), message]).await.unwrap();
+    }
+
+    /// Sends until each node has made a parcel, and parcels were fetched. On a slow machine
+    /// keepers confirm too late, and some packets go through the log.
+    async fn exchange_parcels(&mut self, cluster: &Cluster) {
+        let sent_before = parcel_packets(cluster, "sent").await;
+        let fetched_before = parcel_packets(cluster, "fetched").await;
+        wait::until("parcels of each node", async || {
+            for client in self.members.values() {
+                self.send(client).await;
+                self.sent += 1;
+            }
+            self.assert_all_heard().await;
+            let sent = parcel_packets(cluster, "sent").await;
+            let fetched = parcel_packets(cluster, "fetched").await;
+            let have_all_sent = sent.iter().zip(&sent_before).all(|(now, before)| now > before);
+            wait::holds(have_all_sent && fetched != fetched_before, (sent, fetched))
+        })
+        .await;
+    }
+
+    /// Each member has got each message once, and all of them in the same order.
+    async fn assert_all_heard(&self) {
+        let mut orders = Vec::new();
+        for client in self.members.values() {
+            // `assert_all_hear` broadcasts to these clients, too.
+            let names = wait::until("all messages of the room", async || {
+                let messages = client.received("msg");
+                let names = messages.iter().filter_map(|message| message["name"].as_str());
+                let names: Vec<_> = names.map(str::to_owned).collect();
+                if names.len() >= self.sent { Ok(names) } else { Err(names) }
+            })
+            .await;
+            assert_eq!(names.iter().collect::<BTreeSet<_>>().len(), names.len(), "{names:?}");
+            orders.push(names);
+        }
+        assert!(orders.iter().all(|order| *order == orders[0]), "{orders:?}");
+    }
+}
+
+/// For each node, the packets that it has counted with this event.
+async fn parcel_packets(cluster: &Cluster, event: &str) -> Vec<f64> {
+    let series = format!("flotilla_parcel_packets_total{{event=\"{event}\"}}");
+    let count = async |id: String| cluster.metrics(&id).await.unwrap().value(&series);
+    join_all(cluster.ids().into_iter().map(count)).await
 }
 
 /// Checks that `now` contains everything in `then`. Objects in `now` may have additional keys.
@@ -135,6 +239,11 @@ async fn data_of_0_1_0_opens_whole() {
 #[tokio::test]
 async fn data_of_0_1_1_opens_whole() {
     data_opens_whole(V0_1_1).await;
+}
+
+#[tokio::test]
+async fn data_of_0_1_2_opens_whole() {
+    data_opens_whole(V0_1_2).await;
 }
 
 async fn data_opens_whole(release: Release) {

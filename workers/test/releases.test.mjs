@@ -1,4 +1,4 @@
-// Workers and nodes of the release 0.1.1 beside those of today, in one cluster and under load.
+// Workers and nodes of each release beside those of today, in one cluster and under load.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
@@ -8,12 +8,14 @@ import { test } from "node:test";
 import { Cluster, FLOTILLA, path } from "./lib/cluster.mjs";
 import { startLoad } from "./lib/load.mjs";
 
-const COMMIT = "da1669d1";
-const RELEASED = execFileSync(path("../cluster-tests/released/binary.sh"), [COMMIT], { encoding: "utf8" }).trim();
+/** The releases that have workers, and their commits. */
+const RELEASES = { "0.1.1": "da1669d1", "0.1.2": "b0d1682f" };
+
+const output = (program, ...args) => execFileSync(program, args, { encoding: "utf8" }).trim();
 
 /** Unpacks the release's packages and test applications. Returns its folder `workers`. */
-function unpackRelease(directory) {
-  const archive = execFileSync("git", ["archive", COMMIT, "workers"], { cwd: path(".."), maxBuffer: 2 ** 26 });
+function unpackRelease(commit, directory) {
+  const archive = execFileSync("git", ["archive", commit, "workers"], { cwd: path(".."), maxBuffer: 2 ** 26 });
   execFileSync("tar", ["-x", "-C", directory], { input: archive });
   const workers = join(directory, "workers");
   // The released package is found first, and its dependencies one folder above.
@@ -23,16 +25,21 @@ function unpackRelease(directory) {
   return workers;
 }
 
-for (const app of ["counter.js", "counter.py"]) {
-  test(`${app}: released and current workers take turns at released and current nodes`, async (t) => {
-    const cluster = new Cluster([RELEASED, FLOTILLA, FLOTILLA]);
+const cases = Object.entries(RELEASES).flatMap((release) =>
+  ["counter.js", "counter.py"].map((app) => [...release, app]),
+);
+
+for (const [release, commit, app] of cases) {
+  test(`${app}: workers of ${release} and current ones take turns at nodes of both versions`, async (t) => {
+    const cluster = new Cluster([output(path("../cluster-tests/released/binary.sh"), commit), FLOTILLA, FLOTILLA]);
     t.after(() => cluster.stop());
     await cluster.start(3);
     const [releasedNode, currentNode] = cluster.nodes;
     const { members } = await currentNode.status();
-    assert.equal(new Set(members.map(({ version }) => version)).size, 2);
+    const [, current] = output(FLOTILLA, "--version").split(" ");
+    assert.deepEqual(members.map(({ version }) => version).sort(), [release, current, current].sort());
 
-    const released = unpackRelease(cluster.directory);
+    const released = unpackRelease(commit, cluster.directory);
     async function startReleased(node) {
       const worker = cluster.spawn(join(released, "test/apps", app), [node], { PYTHONPATH: join(released, "python") });
       await worker.until("a linked worker", () => /^ready$/m.test(worker.output));
