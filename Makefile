@@ -3,7 +3,7 @@
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DELETE_ON_ERROR:
-# Clusters, builds and tests each need the whole machine.
+# `make test` and `make quick` decide themselves what can run side by side.
 .NOTPARALLEL:
 
 # Options of `make cluster`: the number of nodes, the first port, and the delivery mode of `/` (replicated or direct).
@@ -14,11 +14,19 @@ DELIVERY ?= replicated
 RESTART ?= 8
 # The build that `make cluster`, `make run` and the examples run: `quick` compiles fast, `release` runs fast.
 PROFILE ?= quick
+# Options of `make test`: the parts to run, if not all; 1 skips those that have passed on this tree; how many suites run at once.
+PARTS ?=
+SKIP_PASSED ?=
+SUITES ?=
+# `make quick` names the suites for the changes since this commit.
+SINCE ?= HEAD
+# `make unit-test`, `cluster-test` and `released-test` run only the tests whose names contain this.
+ONLY ?=
 # Options of `make bench`, `make bench-growth`, `make compare` and `make fuzz-test`.
 BENCH_ARGS ?=
 GROWTH_ARGS ?=
 COMPARE_ARGS ?=
-FUZZ_SECONDS ?= 20
+FUZZ_SECONDS ?=
 
 JS := cluster-tests/js
 # npm writes this file last, so its timestamp marks the end of the installation.
@@ -40,9 +48,8 @@ FLOTILLA := target/release/flotilla
 CLUSTER = target/$(PROFILE)/cluster --nodes $(NODES) --port $(PORT) --config deploy/local.toml --dir target/$@ \
 	--restart-after $(RESTART) $(if $(filter quick,$(PROFILE)),--slow-build)
 
-# The suites run the test build, which has debug assertions.
-BUILT := target/debug
-# The suites run copies, because other builds replace the programs in $(BUILT) at the same time.
+# The suites run the test build, which has debug assertions. They run copies, because other builds replace the programs
+# in target/debug at the same time.
 PROGRAMS := target/programs
 NODES_OF = $(PROGRAMS)/cluster --nodes $(NODES) --client-dir $(CLIENT_DIR) --config deploy/local.toml --flotilla $(PROGRAMS)/$(1) --dir target/$@
 TEST_CLUSTER = $(call NODES_OF,flotilla) --delivery $(DELIVERY)
@@ -50,15 +57,15 @@ TEST_CLUSTER = $(call NODES_OF,flotilla) --delivery $(DELIVERY)
 # Long timeouts for suites that test no node failures, so that no node is declared dead when the machine stalls briefly.
 CALM := FLOTILLA_CLUSTER__LEASE=20s FLOTILLA_RAFT__PROPOSE_TIMEOUT=20s
 
-.PHONY: help setup build cluster run dist check format test test-build programs unit-test part-test doc-test released-test started-test \
+.PHONY: help setup web build cluster run dist check format quick test test-build programs unit-test part-test doc-test started-test \
 	cluster-test client-test differential-test matrix-test balancer-test browser-test dialects-test \
-	sim-test sim-build sim-run fuzz-test fuzz-build fuzz-run bench reference
+	sim-test fuzz-test fuzz-build bench reference
 
 # Prints a heading, and the commands whose names match a pattern but not a second one.
 help_group = awk -F ':.*\#\# ' 'BEGIN { print "$(1)" } /^[a-z-]+%?:.*\#\# / { sub("%", "NAME", $$1); sub(":.*", "", $$1); \
 	if ($$1 ~ /^($(2))$$/ && $$1 !~ /^($(3))$$/) printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 HELP_USE := cluster|run|example-.*|build|dist
-HELP_DEVELOP := setup|check|test|part-test
+HELP_DEVELOP := setup|check|quick|test|part-test
 HELP_MEASURE := bench.*|compare
 
 help: ## Lists these commands.
@@ -68,7 +75,9 @@ help: ## Lists these commands.
 	@$(call help_group,\nMeasure,$(HELP_MEASURE),none)
 	@$(call help_group,\nOther,.*,$(HELP_USE)|$(HELP_DEVELOP)|$(HELP_MEASURE)|.*-test|reference)
 
-setup: $(WEB_INSTALLED) $(JS_INSTALLED) $(PY_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) $(CHROMIUM) $(HAPROXY) ## Installs what the tests need: npm and Python packages, Chromium, HAProxy.
+setup: web $(JS_INSTALLED) $(PY_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) $(CHROMIUM) $(HAPROXY) ## Installs what the tests need: npm and Python packages, Chromium, HAProxy.
+
+web: $(WEB_INSTALLED)
 
 $(WEB_INSTALLED) $(JS_INSTALLED): %/node_modules/.package-lock.json: %/package.json %/package-lock.json
 	npm --prefix $* ci --no-audit --no-fund
@@ -128,8 +137,7 @@ cluster: local-build ## Starts a local cluster with the demo until Ctrl-C; NODES
 run: local-build ## Starts one node in the foreground, with deploy/single.toml.
 	@exec target/$(PROFILE)/flotilla --config deploy/single.toml --data-dir target/single
 
-check: format js-check workers-check packages-check ## Format and lints; a warning is an error.
-	cargo clippy --workspace --all-targets --locked -- -D warnings
+check: format js-check workers-check packages-check programs test-build ## Format and lints; a warning is an error.
 
 format:
 	cargo fmt --all --check
@@ -139,21 +147,27 @@ js-check: $(WORKERS_INSTALLED)
 	workers/node_modules/.bin/eslint --config workers/eslint.config.mjs --max-warnings 0 $(JS) cluster-tests/compare cluster-tests/released node/src
 	cd workers && node_modules/.bin/tsc --project tsconfig.page.json
 
-# The parts of `make test`. WAITING_PARTS mostly wait for timers and clients, so BUSY_PARTS run in parallel with them.
-PARTS := setup deploy-tools format js-check test-build programs unit-test doc-test cluster-test
-WAITING_PARTS := client-test differential-test balancer-test browser-test dialects-test deploy-test matrix-test workers-test push-test packages-test parcels-test
-BUSY_PARTS := rust-client sim-build sim-run fuzz-build fuzz-run released-build
-LAST_PARTS := released-test started-test
+# The summary repeats the variables that change what the parts test.
+VARIANT := $(strip $(foreach name,NODES DELIVERY ONLY FUZZ_SECONDS,$(if $(filter-out file,$(origin $(name))),$(name)="$($(name))")))
+RUN_PARTS = cluster-tests/runner/run_parts.py --variant '$(VARIANT)' $(if $(SUITES),--suites $(SUITES)) $(if $(filter 1,$(SKIP_PASSED)),--skip-passed)
 
-# Clippy also compiles. It replaces rustc here, so that our crates are not compiled twice.
-test: export RUSTC_WORKSPACE_WRAPPER := clippy-driver
-test: export CLIPPY_ARGS := -Dwarnings__CLIPPY_HACKERY__
-test: ## Everything that CI runs, and how long each part of it took.
-	@cluster-tests/run_parts.sh $(PARTS) -- $(WAITING_PARTS) -- $(BUSY_PARTS) -- $(LAST_PARTS)
+quick: ## The check before a commit. It ends by naming the further suites that the changes need; SINCE=HEAD.
+	@$(RUN_PARTS) --advise '$(SINCE)' format unit-test doc-test differential-test
 
-# All parts select the whole workspace and build what the tests need. Another selection of packages has other features,
-# so cargo would compile the dependencies again.
-TEST := cargo test --locked --workspace
+test: ## Everything that CI runs; SKIP_PASSED=1 skips what has passed on this tree; PARTS="push-test sim-test" runs only these.
+	@$(RUN_PARTS) $(PARTS)
+
+.PHONY: runner-test tools
+runner-test: ## The runner of make test.
+	python3 cluster-tests/runner/run_parts_test.py
+
+# Only one apt-get can run at a time, so `make test` installs these before the suites start.
+tools: deploy-tools rust-client-tools workers-tools push-tools packages-tools shellcheck-tools
+
+# All targets compile with this wrapper, and select the whole workspace with the dependencies of its tests. With another
+# wrapper, cargo would compile our crates again. With another selection, it would also compile dependencies again.
+CARGO := RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/cluster-tests/runner/compile.sh cargo
+TEST := $(CARGO) test --locked --workspace --no-fail-fast
 
 # Only libraries and tests/ hold tests.
 test-build: ## Builds the Rust tests.
@@ -162,51 +176,48 @@ test-build: ## Builds the Rust tests.
 # The examples that have a web page and a test suite.
 EXAMPLES := api controllers routes mixed
 
-programs: $(WEB_INSTALLED) ## Builds the programs that the suites run.
-	cargo build --locked --workspace --bins --examples
-	@rm -rf $(PROGRAMS) && mkdir -p $(PROGRAMS)
-	@cd $(BUILT) && find . examples -maxdepth 1 -type f -executable ! -name '*-*' -exec cp --link --parents -t $(CURDIR)/$(PROGRAMS) {} +
+# Links the programs that cargo's messages in the file $(1) name into the folder $(2), without the hash in their names.
+link_programs = rm -rf $(2) && mkdir -p $(2)/examples && grep -oP '"executable":"\K[^"]+' $(1) | while read -r built; do \
+	name=$${built\#\#*/debug/}; name=$${name\#deps/}; ln "$$built" "$(2)/$${name%-????????????????}"; done
+
+programs: web ## Builds the programs that the suites run.
+	@mkdir -p target
+	$(CARGO) build --locked --workspace --bins --examples --test stories --message-format=json-render-diagnostics > $(PROGRAMS).json
+	@$(call link_programs,$(PROGRAMS).json,$(PROGRAMS))
 
 # Most tests spend most of their time waiting, so three threads per core halve the run time.
 SIDE_BY_SIDE := --test-threads=$$((3 * $$(nproc)))
 
 unit-test: ## The node's own tests: cores, properties, one node at its public API.
-	$(TEST) --lib --test node --test whole_process -- $(SIDE_BY_SIDE)
+	$(TEST) --lib --test node --test whole_process -- $(SIDE_BY_SIDE) $(ONLY)
 
-# Selects only the node's package, so that no other package has to be compiled again.
 part-test: ## The unit tests of one part of the node, after a change to it: make part-test PART=raft
-	cargo test --locked --package flotilla --lib -- $(SIDE_BY_SIDE) $(PART)::
+	$(TEST) --lib -- $(SIDE_BY_SIDE) $(PART)::
 
 doc-test: ## The code blocks of the documentation.
 	$(TEST) --doc
 
-.PHONY: released-build
-released-build:
-	env -u RUSTC_WORKSPACE_WRAPPER cluster-tests/released/programs.sh --no-run
+.PHONY: released-binaries released-build released-test
+released-binaries:
+	@for release in cluster-tests/released/*/api.rs; do cluster-tests/released/binary.sh "$$(basename "$${release%/*}")"; done
 
-released-test: programs ## The releases' examples, tests, public paths and the programs in their docs, built against this version.
-	env -u RUSTC_WORKSPACE_WRAPPER cluster-tests/released/programs.sh
+released-build: programs
+	cluster-tests/released/programs.py build
 
-started-test: $(JS_INSTALLED) $(CHROMIUM) ## docs/getting-started.md, as a newcomer follows it.
-	env -u RUSTC_WORKSPACE_WRAPPER node --test --test-reporter=spec --test-timeout=900000 $(JS)/examples/getting-started.test.mjs
+released-test: released-build ## The releases' examples, tests, public paths and the programs in their docs, built against this version.
+	cluster-tests/released/programs.py run $(ONLY)
+
+started-test: programs $(JS_INSTALLED) $(CHROMIUM) ## docs/getting-started.md, as a newcomer follows it.
+	node --test --test-reporter=spec --test-timeout=900000 $(JS)/examples/getting-started.test.mjs
 
 # Each test starts several nodes, and a busy machine can look like a lost lease. So at most two tests run at once.
-cluster-test: programs ## Tests of several real nodes with faults.
-	$(TEST) --test stories -- --test-threads=2
+# They start without cargo, which would wait for other builds.
+cluster-test: programs released-binaries ## Tests of several real nodes with faults.
+	cd cluster-tests && ../$(PROGRAMS)/stories --test-threads=2 $(ONLY)
 
-# An optimised build runs a seed in a sixth of the time. It needs its own path, because the tests also build `simulate`
-# and compare the output of both builds for one seed.
-SIMULATE := target/optimised/simulate
-
-sim-test: sim-build sim-run ## The deterministic simulation.
-
-sim-build:
-	env -u RUSTC_WORKSPACE_WRAPPER $(TEST) --no-run --test 'sim*' \
-		--config profile.test.package.flotilla.opt-level=1 --config profile.test.package.simulation.opt-level=1
-	@mkdir -p $(dir $(SIMULATE)) && cp $(BUILT)/simulate $(SIMULATE)
-
-sim-run:
-	FLOTILLA_SIMULATE=$(CURDIR)/$(SIMULATE) $(TEST) --test 'sim*'
+# The optimised `simulate` runs the seeds. Without the wrapper, cargo builds a plain one, which must write the same history.
+sim-test: programs ## The deterministic simulation.
+	FLOTILLA_SIMULATE=$(CURDIR)/$(PROGRAMS)/simulate cargo test --locked --workspace --no-fail-fast --test 'sim*'
 
 client-test: programs $(JS_INSTALLED) $(PY_INSTALLED) $(CHROMIUM) $(HAPROXY) ## Official and raw clients against real clusters.
 	$(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent client
@@ -234,10 +245,12 @@ deploy-test: programs deploy-tools $(JS_INSTALLED) $(PY_INSTALLED) $(WORKERS_INS
 	$(CALM) $(TEST_CLUSTER) --exec $(PY)/.venv/bin/python cluster-tests/deploy/run.py
 
 # A separate package with its own target directory, because the crate under test depends on a TLS library.
-.PHONY: rust-client
-rust-client:
+.PHONY: rust-client rust-client-tools
+rust-client-tools:
 	@pkg-config --exists openssl || $(call debian,pkg-config libssl-dev)
-	cargo build --locked --manifest-path cluster-tests/rust-client/Cargo.toml --target-dir target/rust-client
+
+rust-client: rust-client-tools
+	$(CARGO) build --locked --manifest-path cluster-tests/rust-client/Cargo.toml --target-dir target/rust-client
 
 # The nodes run a test application that also exists for the official server: see cluster-tests/matrix/README.md.
 matrix-test: programs rust-client $(JS_INSTALLED) $(PY_INSTALLED) $(CHROMIUM) ## Runs the same scenarios with every client library.
@@ -267,39 +280,46 @@ dialects-test: programs $(JS_INSTALLED) $(CHROMIUM) ## Applications in each dial
 		$(CALM) $(call DIALECT,examples/$$example) --exec npm --prefix $(JS) run --silent $$example-example || exit 1; \
 	done
 
-.PHONY: workers-check workers-test example-node
+.PHONY: workers-check workers-tools workers-test example-node
 workers-check: $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## Format, lints and types of the workers for Node.js and Python.
 	cd workers && npm run --silent check
-	cd workers && .venv/bin/ruff check --config ruff.toml . ../cluster-tests/compare ../cluster-tests/released
-	cd workers && .venv/bin/ruff format --check --config ruff.toml . ../cluster-tests/compare ../cluster-tests/released
-	cd workers && .venv/bin/mypy --strict python ../cluster-tests/released/write_api.py
+	cd workers && .venv/bin/ruff check --config ruff.toml . $(addprefix ../cluster-tests/,compare released runner)
+	cd workers && .venv/bin/ruff format --check --config ruff.toml . $(addprefix ../cluster-tests/,compare released runner)
+	cd workers && .venv/bin/mypy --strict python ../cluster-tests/{released,runner}/*.py
 	cd workers && .venv/bin/mypy --strict $(addprefix ../cluster-tests/compare/,nodes.py growth.py charts.py)
 
-workers-test: programs workers-check $(CHROMIUM) ## Workers for Node.js and Python on real clusters, under load and with restarts.
+workers-tools:
 	@command -v openssl > /dev/null || $(call debian,openssl)
+
+workers-test: programs workers-tools released-binaries $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) $(CHROMIUM) ## Workers for Node.js and Python on real clusters, under load and with restarts.
 	cd workers && FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla npm test --silent
 
-.PHONY: push-test
-push-test: programs $(JS_INSTALLED) $(CHROMIUM) ## The HTTP API and tokens on real clusters, and the programs in docs/push.md.
-	@command -v php > /dev/null && command -v go > /dev/null && command -v curl > /dev/null && command -v openssl > /dev/null || \
-		$(call debian,php-cli golang-go curl openssl)
+.PHONY: push-tools push-test
+push-tools:
+	@hash php go curl openssl 2> /dev/null || $(call debian,php-cli golang-go curl openssl)
+
+push-test: programs push-tools $(JS_INSTALLED) $(CHROMIUM) ## The HTTP API and tokens on real clusters, and the programs in docs/push.md.
 	FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla npm --prefix $(JS) run --silent push
 
-.PHONY: packages-check packages-test
-packages-check: $(WORKERS_PY_INSTALLED) ## The licences of the dependencies, and lints and types of the scripts that pack.
+.PHONY: packages-tools shellcheck-tools packages-check packages-test
+packages-tools:
+	@hash lintian ip curl openssl 2> /dev/null || $(call debian,lintian iproute2 curl openssl)
+
+shellcheck-tools:
+	@command -v shellcheck > /dev/null || $(call debian,shellcheck)
+
+packages-check: shellcheck-tools $(WORKERS_PY_INSTALLED) ## The licences of the dependencies, and lints and types of the scripts that pack.
 	deploy/notices.py > /dev/null
 	cd workers && .venv/bin/ruff check --config ruff.toml ../deploy && .venv/bin/ruff format --check --config ruff.toml ../deploy
 	cd workers && .venv/bin/mypy --strict ../deploy/*.py
-	@command -v shellcheck > /dev/null || $(call debian,shellcheck)
-	shellcheck deploy/dist.sh $(JS)/packages/*.sh $(JS)/packages/stand-ins/*/*
+	shellcheck deploy/dist.sh cluster-tests/{released,runner}/*.sh node/fuzz/*.sh .ci/run $(JS)/packages/*.sh $(JS)/packages/stand-ins/*/*
 
-packages-test: programs packages-check deploy-tools $(JS_INSTALLED) $(HAPROXY) ## The packages, and docs/production.md on three network namespaces.
-	@for tool in lintian ip curl openssl; do command -v $$tool > /dev/null || $(call debian,lintian iproute2 curl openssl); done
+packages-test: programs packages-tools deploy-tools $(JS_INSTALLED) $(WORKERS_PY_INSTALLED) $(HAPROXY) ## The packages, and docs/production.md on three network namespaces.
 	rm -rf target/$@ && deploy/dist.sh $(PROGRAMS)/flotilla target/$@
 	FLOTILLA_DIST=$(CURDIR)/target/$@ node --test --test-reporter=spec --test-concurrency=1 --test-timeout=900000 $(JS)/packages/*.test.mjs
 
 .PHONY: parcels-test
-parcels-test: programs $(JS_INSTALLED) $(WORKERS_INSTALLED) ## Packets that travel beside the log, on five and six nodes, also with kills.
+parcels-test: programs released-binaries $(JS_INSTALLED) $(WORKERS_INSTALLED) ## Packets that travel beside the log, on five and six nodes, also with kills.
 	FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla npm --prefix $(JS) run --silent parcels
 
 example-node: local-build $(WORKERS_INSTALLED) ## Runs a Node.js chat as two processes on three nodes until Ctrl-C.
@@ -313,18 +333,24 @@ example-%: web-if-possible ## Runs an example of node/examples on three nodes un
 # new inputs to the first corpus folder, outside the sources. The second folder holds selected inputs.
 FUZZ_TARGETS := $(basename $(notdir $(wildcard node/fuzz/fuzz_targets/*.rs)))
 
-fuzz-test: fuzz-build fuzz-run ## Each fuzz target, of the codecs and of queries, for FUZZ_SECONDS; as many at once as there are cores.
+# The number of inputs does not depend on the load of the machine. Each takes about 15 s of a core.
+FUZZ_RUNS := @@RUNS@@
+FUZZERS := target/fuzzers
 
-# Default features are off, because jemalloc would otherwise be compiled again.
+# As tests, the targets get the same dependencies as all other tests. Only libFuzzer and our own crates are compiled.
 fuzz-build:
-	RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/node/fuzz/instrument.sh \
-		cargo build --locked --workspace --no-default-features --features flotilla-fuzz/fuzz $(FUZZ_TARGETS:%=--bin fuzz-%)
+	@mkdir -p target
+	RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/node/fuzz/instrument.sh cargo test --locked --workspace --features flotilla-fuzz/fuzz \
+		--no-run $(FUZZ_TARGETS:%=--bin fuzz-%) --message-format=json-render-diagnostics > $(FUZZERS).json
+	@$(call link_programs,$(FUZZERS).json,$(FUZZERS))
 
-fuzz-run:
-	@printf '%s\n' $(FUZZ_TARGETS) | xargs -P "$$(nproc)" -I{} bash -c 'found=target/fuzz-corpus/{}; mkdir -p $$found; \
-		$(BUILT)/fuzz-{} $$found node/fuzz/corpus/{} -artifact_prefix=$$found- -max_total_time=$(FUZZ_SECONDS) \
-			-verbosity=0 -print_final_stats=1 > $$found.log 2>&1; status=$$?; \
-		echo "fuzzing {} for $(FUZZ_SECONDS) s"; [ $$status = 0 ] && grep ^stat:: $$found.log || cat $$found.log; exit $$status'
+fuzz_limit = $(if $(FUZZ_SECONDS),-max_total_time=$(FUZZ_SECONDS),-runs=$(or $(patsubst $(1)=%,%,$(filter $(1)=%,$(FUZZ_RUNS))),100000))
+
+fuzz-test: fuzz-build ## Each fuzz target, of the codecs and of queries, as many at once as there are cores; FUZZ_SECONDS=600 runs longer.
+	@printf '%s\n' $(foreach name,$(FUZZ_TARGETS),$(name) $(call fuzz_limit,$(name))) | xargs -P "$$(nproc)" -n 2 bash -c \
+		'found=target/fuzz-corpus/$$0; mkdir -p $$found; \
+		$(FUZZERS)/fuzz_$$0 $$found node/fuzz/corpus/$$0 -artifact_prefix=$$found- $$1 -verbosity=0 -print_final_stats=1 > $$found.log 2>&1; \
+		status=$$?; echo "fuzzing $$0 with $$1"; [ $$status = 0 ] && grep ^stat:: $$found.log || cat $$found.log; exit $$status'
 
 GROWTH = { command -v ss > /dev/null || $(call debian,iproute2); } && \
 	python3 cluster-tests/compare/growth.py --flotilla $(FLOTILLA) $(GROWTH_ARGS)

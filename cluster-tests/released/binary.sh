@@ -19,8 +19,11 @@ if [ ! -x "$binary" ]; then
     { sed '/^\[profile/,$d; s/^version = "[0-9.]*/&+released/' "$source/Cargo.toml"; sed -n '/^\[profile/,$p' Cargo.toml; } > "$source/Cargo.toml.new"
     mv "$source/Cargo.toml.new" "$source/Cargo.toml"
     printf '\n[[bin]]\nname = "flotilla-released"\npath = "src/main.rs"\n' >> "$source/node/Cargo.toml"
-    env -u RUSTC_WORKSPACE_WRAPPER cargo build --workspace --bin flotilla-released --example axum \
-        --manifest-path "$source/Cargo.toml" --target-dir target >&2
+    printf '[build-dependencies]\n%s\n' "$(grep '^cc = ' Cargo.toml)" >> "$source/node/Cargo.toml"
+    cargo build --workspace --bin flotilla-released --example axum --manifest-path "$source/Cargo.toml" --target-dir target \
+        --message-format=json-render-diagnostics > "$source/built.json"
+    # The test of the compiler's messages takes the newest library of this name.
+    grep -oP '[^"]*/libflotilla-\w+\.rlib' "$source/built.json" | xargs -d '\n' rm
     cp target/debug/flotilla-released "$binary"
 fi
 echo "$binary"

@@ -1,33 +1,46 @@
 //! Picks ports that stay available to a node while it is down.
 
-use std::net::{SocketAddr, TcpListener};
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::ops::Range;
+use std::sync::Mutex;
 
 // Below Linux's ephemeral range (32768 and up): a port from inside it could be taken by some
 // outgoing connection while its node is down, and then the node could not come back.
-const FIRST: u16 = 12_000;
-const LAST: u16 = 32_000;
+const PORTS: Range<u16> = 20_000..32_000;
 
-static NEXT: AtomicU16 = AtomicU16::new(0);
+/// A process reserves this many ports at a time.
+const BLOCK: u16 = 50;
 
-/// A free address on the loopback interface; not handed out again by this process.
+/// Test programs run side by side, and must not take the port of each other's stopped nodes. So a
+/// process holds the first UDP port of each of its blocks, as a lock, until it ends.
+struct Reserved {
+    locks: Vec<UdpSocket>,
+    unused: Range<u16>,
+}
+
+static RESERVED: Mutex<Reserved> = Mutex::new(Reserved { locks: Vec::new(), unused: 0..0 });
+
+fn loopback(port: u16) -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], port))
+}
+
+/// A free address on the loopback interface. No running process gets it from here again.
 ///
 /// # Panics
 ///
 /// When all ports of the range are taken.
 pub fn free_address() -> SocketAddr {
-    let span = LAST - FIRST;
-    // Test programs run in parallel, so each starts its search at a different port.
-    let start = u16::try_from(std::process::id() * 97 % u32::from(span)).expect("below the span");
-    for _ in 0..span {
-        let step = NEXT.fetch_add(1, Ordering::Relaxed);
-        let port = FIRST + (start + step % span) % span;
-        let address = SocketAddr::from(([127, 0, 0, 1], port));
-        if TcpListener::bind(address).is_ok() {
+    let mut reserved = RESERVED.lock().expect("ports were left");
+    loop {
+        let mut unused = reserved.unused.by_ref().map(loopback);
+        if let Some(address) = unused.find(|address| TcpListener::bind(address).is_ok()) {
             return address;
         }
+        let try_lock = |first| Some((first, UdpSocket::bind(loopback(first)).ok()?));
+        let (first, lock) = PORTS.step_by(BLOCK.into()).find_map(try_lock).expect("ports are left");
+        reserved.locks.push(lock);
+        reserved.unused = first..first + BLOCK;
     }
-    panic!("no free port between {FIRST} and {LAST}");
 }
 
 #[cfg(test)]
@@ -40,5 +53,11 @@ mod tests {
         let second = free_address();
         assert_ne!(first, second);
         TcpListener::bind(first).unwrap();
+    }
+
+    #[test]
+    fn block_of_an_address_is_locked() {
+        let port = free_address().port();
+        assert!(UdpSocket::bind(loopback(port - port % BLOCK)).is_err());
     }
 }

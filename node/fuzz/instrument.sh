@@ -1,10 +1,24 @@
-#!/bin/sh
+#!/usr/bin/env bash
 # Compiles a crate of this workspace so that libFuzzer sees which branches an input takes. Cargo calls it in place of
-# `rustc` (RUSTC_WORKSPACE_WRAPPER), for our own crates only: all others are those of the tests, as they are.
+# `rustc` (RUSTC_WORKSPACE_WRAPPER), for our own crates only. `make fuzz-build` selects the features of the tests, so that
+# the only further dependency is libFuzzer.
 case " $* " in
 *" proc-macro "* | *" build_script_build "*) exec "$@" ;;
 esac
-exec "$@" --cfg fuzzing -C opt-level=1 \
+
+# All other builds of the workspace have the feature `planted-bugs`. This one shows that the node compiles without it.
+command=()
+for argument in "$@"; do
+  if [ "$argument" = 'feature="planted-bugs"' ]; then unset 'command[-1]'; else command+=("$argument"); fi
+done
+
+# The targets reach only a small part of the node. With this hint, no code is generated for the rest.
+export RUSTC_BOOTSTRAP=1
+if [[ $* == *"--crate-name flotilla "* && $("$1" -Z help) == *hint-mostly-unused* ]]; then
+  command+=(-Z hint-mostly-unused)
+fi
+
+exec "${command[@]}" --cfg fuzzing -C opt-level=1 \
   -C passes=sancov-module \
   -C llvm-args=-sanitizer-coverage-level=4 \
   -C llvm-args=-sanitizer-coverage-inline-8bit-counters \

@@ -26,10 +26,10 @@ function isFree(port) {
   });
 }
 
-/** A first port for the runner: it takes three ports there, 1000, 2000 and 4000 above. */
+/** A first port for the runner: it takes three ports there, 1000, 2000 and 4000 above. Other suites use 20,000 and up. */
 async function firstPort() {
   for (;;) {
-    const port = 12_000 + Math.floor(Math.random() * 17_000);
+    const port = 12_000 + Math.floor(Math.random() * 3900);
     const ports = [0, 1, 2, 1000, 1001, 1002, 2000, 2001, 2002, 4000, 4001, 4002].map((above) => port + above);
     if ((await Promise.all(ports.map(isFree))).every(Boolean)) return port;
   }

@@ -3,7 +3,7 @@
 
 /* global socket -- a variable of the page */
 
-import { execFile, spawn } from "node:child_process";
+import { execFile, execFileSync, spawn } from "node:child_process";
 import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
@@ -17,14 +17,13 @@ import { until } from "../lib/until.mjs";
 const ROOT = fileURLToPath(new URL("../../../", import.meta.url));
 const ADDRESS = /127\.0\.0\.1:\d{4}/g;
 
-/** Without the linter of `make test`, and with its target directory, so that the dependencies are there already. */
-const { RUSTC_WORKSPACE_WRAPPER: _linter, CLIPPY_ARGS: _lints, ...rest } = process.env;
-const env = { ...rest, CARGO_TARGET_DIR: join(ROOT, "target") };
+// With a target directory of its own, the program does not wait for other builds.
+const { CARGO_TARGET_DIR: _shared, ...env } = process.env;
 
 const read = (path) => readFileSync(join(ROOT, path), "utf8");
 
-// Below the ports that the system gives to outgoing connections.
-let nextPort = 12_000 + (process.pid % 1000) * 20;
+// Below the ports that the system gives to outgoing connections, and below those of other suites.
+let nextPort = 10_000 + (process.pid % 90) * 20;
 
 async function freePort() {
   for (;;) {
@@ -62,18 +61,19 @@ function blocks(page) {
 }
 
 /**
- * The manifest with the dependencies of the page, and with what makes cargo take those that other tests have built: the
- * same features, profiles and flags.
+ * Lets cargo resolve the dependencies of the page. Then puts the crates that `make programs` has built in their place,
+ * so that only the program is compiled.
  */
-function manifest(generated, dependencies) {
+function addDependencies(folder, dependencies) {
+  const manifest = join(folder, "Cargo.toml");
+  const generated = readFileSync(manifest, "utf8");
   const local = dependencies.replace(/git = "[^"]+"/, () => `path = "${ROOT}node"`);
-  const [, shared] = read("cluster-tests/released/programs.toml").split("[dependencies]\n");
-  const workspace = read("Cargo.toml");
-  return [
-    generated.replace(/\[dependencies\]\s*$/, () => local),
-    `[target.'cfg(unix)'.dependencies]\n${shared.replace("ROOT/", () => ROOT)}`,
-    workspace.slice(workspace.indexOf("[profile.")),
-  ].join("\n");
+  writeFileSync(manifest, generated.replace(/\[dependencies\]\s*$/, () => local));
+  cpSync(join(ROOT, "Cargo.lock"), join(folder, "Cargo.lock"));
+  execFileSync("cargo", ["tree", "--quiet"], { cwd: folder, env });
+  const flags = execFileSync(join(ROOT, "cluster-tests/released/crates.py"), [manifest], { encoding: "utf8" });
+  writeFileSync(manifest, generated);
+  env.CARGO_ENCODED_RUSTFLAGS = JSON.parse(flags).join("\x1f");
 }
 
 describe("docs/getting-started.md", () => {
@@ -88,8 +88,6 @@ describe("docs/getting-started.md", () => {
       await Promise.all(terminals.map(({ ended }) => ended));
       rmSync(folder, { recursive: true, force: true });
     });
-    // Cargo finds it above the program.
-    cpSync(join(ROOT, ".cargo"), join(folder, ".cargo"), { recursive: true });
 
     /** Runs a command as in a terminal of its own, until the test ends. */
     function runInTerminal(command) {
@@ -105,8 +103,7 @@ describe("docs/getting-started.md", () => {
     const client = steps.pop().text.trim();
     for (const [index, { file, text }] of steps.entries()) {
       if (file === "Cargo.toml") {
-        writeFileSync(join(chat, file), manifest(readFileSync(join(chat, file), "utf8"), text));
-        cpSync(join(ROOT, "Cargo.lock"), join(chat, "Cargo.lock"));
+        addDependencies(chat, text);
       } else if (file) {
         writeFileSync(join(chat, file), text);
       } else if (text.startsWith("cargo run")) {

@@ -1,8 +1,8 @@
 //! The deterministic simulation: many seeds and no broken promise; and planted bugs, each of which
 //! breaks one.
 //!
-//! `FLOTILLA_SIM_SEED=7 cargo test -p simulation --test sim` replays one seed. `FLOTILLA_SIMULATE`
-//! names an optimised build of `simulate`, which takes a twenty-fifth of the time.
+//! `FLOTILLA_SIM_SEED=7 make sim-test` replays one seed. `FLOTILLA_SIMULATE` names an optimised
+//! build of `simulate`, which takes a twenty-fifth of the time.
 
 #![allow(clippy::print_stderr, reason = "a seed that fails must be known")]
 

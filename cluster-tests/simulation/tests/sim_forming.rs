@@ -1,6 +1,6 @@
 //! Short simulations: a cluster forms, survives rolling restarts, and serves workers.
 //!
-//! `FLOTILLA_SIM_SEED=7 cargo test -p simulation --test sim_forming` replays one seed.
+//! `FLOTILLA_SIM_SEED=7 make sim-test` replays one seed.
 
 #![allow(clippy::print_stderr, reason = "a seed that fails must be known")]
 

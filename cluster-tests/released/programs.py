@@ -1,0 +1,122 @@
+#!/usr/bin/env python3
+"""Builds the programs of each release against the current crate: its examples, its tests, its docs, and api.rs.
+
+programs.py build             needs `make programs`
+programs.py run [FILTER...]   runs the code in the docs, and the tests of the examples or those that match
+"""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from crates import ROOT, rustc_flags
+
+HERE = Path(__file__).resolve().parent
+FLAGS = ["--edition=2024", "--cfg=tokio_unstable", "-Awarnings", *rustc_flags(HERE / "programs.toml")]
+
+
+def git(*arguments: str) -> bytes:
+    return subprocess.run(["git", *arguments], cwd=ROOT, stdout=subprocess.PIPE, check=True).stdout
+
+
+def package_of(commit: str) -> Path:
+    return ROOT / "target/released" / commit / "programs/node"
+
+
+def unpack(commit: str) -> None:
+    folder = package_of(commit).parent
+    shutil.rmtree(folder, ignore_errors=True)
+    folder.mkdir(parents=True)
+    archive = git("archive", commit, "docs", "node/examples", "node/tests", "node/fuzz/src", "node/src/apps")
+    subprocess.run(["tar", "-xC", folder], input=archive, check=True)
+
+
+def write_library(commit: str, package: Path) -> None:
+    """As modules of one library, the examples are checked without the cost of a program for each."""
+    lines = [f'#[path = "{HERE / commit}/api.rs"] mod api;']
+    lines += [f'#[path = "{path}"] mod example_{path.stem};' for path in sorted(package.glob("examples/*.rs"))]
+    (package / "examples.rs").write_text("\n".join(lines))
+
+
+def write_docs(commit: str, package: Path) -> None:
+    pages = git("grep", "-hoP", r'doc = include_str!\("[./]*\K(docs/[^"]*)', commit, "--", "node/src").decode().split()
+    lines = [f'#[doc = include_str!("../{page}")] pub mod {re.sub("[/.-]", "_", page)} {{}}' for page in pages]
+    (package / "docs.rs").write_text("\n".join(lines))
+
+
+def join_tests(tests: Path) -> None:
+    """0.1.0 has a program for each file of tests. One program takes a fraction of the time to build."""
+    (tests / "controllers/main.rs").rename(tests / "controllers/mod.rs")
+    for path in tests.glob("controllers/[!m]*.rs"):
+        path.write_text(path.read_text().replace("crate::", "super::"))
+    for path in [*tests.glob("*.rs"), tests / "controllers/mod.rs"]:
+        text = re.sub(r'(?m)^#\[path = "\.\./common.*\n', "", path.read_text())
+        path.write_text(re.sub(r"(?m)^mod (common|support);", r"use crate::\1;", text))
+    (tests / "main.rs").write_text("".join(f"mod {path.stem};\n" for path in sorted(tests.iterdir())))
+
+
+def passes(commit: str, program: str, *arguments: str) -> bool:
+    package = package_of(commit)
+    environment = os.environ | {
+        "CARGO": shutil.which("cargo") or "cargo",
+        "CARGO_BIN_EXE_flotilla": str(ROOT / "target/programs/flotilla"),
+        "CARGO_MANIFEST_DIR": str(package),
+        "CARGO_PKG_NAME": "released",
+        "CARGO_PKG_VERSION": "0.0.0",
+    }
+    command = [program, *(FLAGS if program in ("rustc", "rustdoc") else []), *arguments]
+    done = subprocess.run(command, cwd=package, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+    print(f"     Running {commit}: {program} {' '.join(arguments)}\n{done.stdout.decode()}", flush=True)
+    return done.returncode == 0
+
+
+def programs_of_tests(package: Path) -> dict[str, str]:
+    """The first file of each program, and its name."""
+    mains = sorted(package.glob("tests/**/main.rs"))
+    return {str(main.relative_to(package)): f"./run-{main.parent.name}" for main in mains}
+
+
+def build(commit: str) -> bool:
+    package = package_of(commit)
+    stamp = package / "built"
+    inputs = [HERE / commit / "api.rs", *HERE.glob("programs.*")]
+    inputs += [Path(flag.split("=", 2)[2]) for flag in FLAGS if flag.startswith("--extern=")]
+    state = "\n".join(f"{path} {path.stat().st_mtime_ns}" for path in inputs)
+    if stamp.exists() and stamp.read_text() == state:
+        return True
+    unpack(commit)
+    write_library(commit, package)
+    write_docs(commit, package)
+    if not (package / "tests/main.rs").exists():
+        join_tests(package / "tests")
+    results = [passes(commit, "rustc", "--crate-type=lib", "examples.rs")]
+    for source, program in programs_of_tests(package).items():
+        results.append(passes(commit, "rustc", "--test", "-Cstrip=debuginfo", source, "-o", program))
+    if all(results):
+        stamp.write_text(state)
+    return all(results)
+
+
+def run(commit: str) -> bool:
+    filters = sys.argv[2:] or ["examples::"]
+    results = [passes(commit, program, *filters) for program in programs_of_tests(package_of(commit)).values()]
+    return passes(commit, "rustdoc", "--test", "docs.rs") and all(results)
+
+
+def main() -> int:
+    commits = sorted(path.parent.name for path in HERE.glob("*/api.rs"))
+    # Tests that wait for nodes run one release at a time.
+    step, threads = {"build": (build, os.cpu_count()), "run": (run, 1)}[sys.argv[1]]
+    with ThreadPoolExecutor(threads) as pool:
+        failed = [commit for commit, passed in zip(commits, pool.map(step, commits), strict=True) if not passed]
+    for commit in failed:
+        print(f"the programs of {commit} fail")
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,209 @@
+#!/usr/bin/env python3
+"""Runs targets of the Makefile side by side, as parts.toml allows, and prints a summary.
+
+A part that fails stops only the parts that need it. The output of a part is printed when the part ends.
+"""
+
+import argparse
+import contextlib
+import hashlib
+import os
+import shlex
+import signal
+import subprocess
+import sys
+import time
+import tomllib
+from collections import Counter
+from dataclasses import dataclass, field
+from fnmatch import fnmatch
+from pathlib import Path
+
+LOGS = Path("target/parts")
+
+
+@dataclass
+class Part:
+    """parts.toml explains the fields."""
+
+    name: str
+    needs: list[str] = field(default_factory=list)
+    takes: dict[str, int] = field(default_factory=dict)
+    background: bool = False
+    paths: list[str] = field(default_factory=list)
+
+    @property
+    def log(self) -> Path:
+        return LOGS / f"{self.name}.log"
+
+    @property
+    def stamp(self) -> Path:
+        """Has the digest of the tree on which the part has passed."""
+        return LOGS / f"{self.name}.passed"
+
+
+@dataclass
+class Running:
+    part: Part
+    process: subprocess.Popen[bytes]
+    started: float
+
+
+def git(*arguments: str) -> list[str]:
+    done = subprocess.run(["git", *arguments], capture_output=True, text=True, check=True)
+    return [name for name in done.stdout.replace("\0", "\n").split("\n") if name]
+
+
+def tree_digest(variant: str) -> str | None:
+    """A digest of all files that Git does not ignore. None outside a repository."""
+    try:
+        names = git("ls-files", "-z", "--cached", "--others", "--exclude-standard")
+    except subprocess.CalledProcessError:
+        return None
+    digest = hashlib.sha256(variant.encode())
+    for path in map(Path, sorted(set(names))):
+        with contextlib.suppress(FileNotFoundError, IsADirectoryError):
+            content = path.read_bytes()
+            digest.update(f"\0{path}\0{os.access(path, os.X_OK)}\0{len(content)}\0".encode() + content)
+    return digest.hexdigest()
+
+
+def changed_paths(since: str) -> list[str]:
+    changed = git("diff", "-z", "--name-only", "--no-renames", since, "--")
+    return changed + git("ls-files", "-z", "--others", "--exclude-standard")
+
+
+def with_needs(parts: dict[str, Part], names: list[str]) -> set[str]:
+    return set(names).union(*(with_needs(parts, parts[name].needs) for name in names))
+
+
+class Run:
+    def __init__(self, parts: dict[str, Part], slots: dict[str, int], variant: str) -> None:
+        self.parts = parts
+        self.slots = slots
+        self.variant = variant
+        self.tree = tree_digest(variant)
+        self.started = time.monotonic()
+        self.running: dict[int, Running] = {}
+        self.passed: list[str] = []
+        self.failed: list[str] = []
+        self.skipped: list[str] = []
+        self.times: list[str] = []
+        self.cpu_seconds = 0.0
+
+    def has_passed_before(self, name: str) -> bool:
+        stamp = self.parts[name].stamp
+        return stamp.exists() and stamp.read_text() == self.tree
+
+    def choose(self, wanted: list[str], skips_passed: bool) -> list[Part]:
+        """The parts to run, in the order of the table. A build runs again whenever a part needs it."""
+        due = with_needs(self.parts, [name for name in wanted if not (skips_passed and self.has_passed_before(name))])
+        self.skipped = [name for name in wanted if name not in due]
+        return [part for part in self.parts.values() if part.name in due]
+
+    def can_start(self, part: Part) -> bool:
+        taken = sum((Counter(each.part.takes) for each in self.running.values()), Counter[str]())
+        # A part that takes more slots than there are gets all of them.
+        fits = all(taken[kind] == 0 or taken[kind] + count <= self.slots[kind] for kind, count in part.takes.items())
+        return fits and all(name in self.passed for name in part.needs)
+
+    def start(self, part: Part) -> None:
+        print(f"== {part.name} starts; its output is in {part.log}", flush=True)
+        part.stamp.unlink(missing_ok=True)
+        # These have just been made. To make them again would wait for cargo, and replace programs that are in use.
+        made = [f"--old-file={name}" for name in sorted(with_needs(self.parts, part.needs))]
+        command = [*(["nice", "-n", "19"] if part.background else []), "make", "--no-print-directory", *made, part.name]
+        with part.log.open("w") as log:
+            # A process group, but no session: Linux would share the processor evenly among sessions.
+            process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, process_group=0)
+        self.running[process.pid] = Running(part, process, time.monotonic())
+
+    def wait_for_one(self) -> None:
+        pid, status, usage = os.wait4(-1, 0)
+        ended = self.running.pop(pid)
+        ended.process.returncode = os.waitstatus_to_exitcode(status)
+        part, seconds, cpu = ended.part, time.monotonic() - ended.started, usage.ru_utime + usage.ru_stime
+        self.cpu_seconds += cpu
+        self.times.append(f"{seconds:6.0f} s  {cpu:6.0f} s  {ended.started - self.started:6.0f} s  {part.name}")
+        (self.passed if status == 0 else self.failed).append(part.name)
+        print(f"\n== {part.name} has {'passed' if status == 0 else 'FAILED'} after {seconds:.0f} s")
+        print(part.log.read_text(errors="replace"), flush=True)
+        # If a file has changed meanwhile, it is unknown which tree was tested.
+        if status == 0 and self.tree and self.tree == tree_digest(self.variant):
+            part.stamp.write_text(self.tree)
+
+    def run(self, waiting: list[Part]) -> None:
+        """Leaves in `waiting` what could not start."""
+        while True:
+            for part in list(waiting):
+                if self.can_start(part):
+                    waiting.remove(part)
+                    self.start(part)
+            if not self.running:
+                return
+            self.wait_for_one()
+
+    def interrupt(self) -> None:
+        for pid in self.running:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(pid, signal.SIGTERM)
+        while self.running:
+            self.wait_for_one()
+
+    def print_summary(self, not_run: list[Part]) -> None:
+        print(f"== parts ==\n{'time':>8}  {'CPU':>8}  {'start':>8}", *self.times, sep="\n")
+        print(f"{time.monotonic() - self.started:6.0f} s  {self.cpu_seconds:6.0f} s  {'':8}  in all")
+        if self.skipped:
+            print(f"SKIPPED, passed on this tree before: {' '.join(self.skipped)}")
+        for name in self.failed:
+            command = " ".join(["make", name, *map(shlex.quote, shlex.split(self.variant))])
+            print(f"FAILED: {name}. Its output is in {self.parts[name].log}. Repeat it with: {command}")
+        for part in not_run:
+            causes = sorted(with_needs(self.parts, part.needs).intersection(self.failed))
+            print(f"NOT RUN: {part.name}" + (f", which needs {' and '.join(causes)}" if causes else ""))
+
+
+def print_advice(parts: list[Part], since: str) -> None:
+    try:
+        changed = changed_paths(since)
+    except subprocess.CalledProcessError as error:
+        print(f"Git cannot tell what has changed since {since}: {error.stderr.strip()}")
+        return
+    needed = [part.name for part in parts if any(fnmatch(path, each) for each in part.paths for path in changed)]
+    advice = f'also need: make test PARTS="{" ".join(needed)}"' if needed else "need no further suite."
+    print(f"The changes since {since} {advice}")
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("parts", nargs="*", help="by default all")
+    parser.add_argument("--table", type=Path, default=Path(__file__).with_name("parts.toml"))
+    parser.add_argument("--suites", type=int, help="how many suites may run at once")
+    parser.add_argument("--skip-passed", action="store_true", help="skips what has passed on this tree, but not in CI")
+    parser.add_argument("--variant", default="", help="the variables of make that change what the parts test")
+    parser.add_argument("--advise", metavar="COMMIT", help="names the further parts that the changes since then need")
+    options = parser.parse_args()
+
+    table = tomllib.loads(options.table.read_text())
+    parts = {name: Part(name, **fields) for name, fields in table["parts"].items()}
+    if unknown := [name for name in options.parts if name not in parts]:
+        parser.error(f"there is no part {' '.join(unknown)}. The parts are: {' '.join(parts)}")
+    slots = table["slots"] | ({"suite": options.suites} if options.suites else {})
+
+    LOGS.mkdir(parents=True, exist_ok=True)
+    run = Run(parts, slots, options.variant)
+    waiting = run.choose(options.parts or list(parts), options.skip_passed and not os.environ.get("CI"))
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, signal.default_int_handler)
+    try:
+        run.run(waiting)
+    except KeyboardInterrupt:
+        run.interrupt()
+    run.print_summary(waiting)
+    if options.advise:
+        print_advice([part for name, part in parts.items() if name not in run.passed + run.failed], options.advise)
+    return 1 if run.failed or waiting else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
