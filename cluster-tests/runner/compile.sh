@@ -7,7 +7,12 @@
 case " $* " in
 *" --test "*) ;;
 *" --crate-name flotilla "* | *" --crate-name flotilla_proto "* | *" --crate-name simulation "*)
-  set -- "$@" -C opt-level=1 -C debug-assertions=on -C lto=off
+  set -- "$@" -C opt-level=1 -C debug-assertions=on
+  # One unit of code takes a third less CPU time than many. On two cores, other parts of `make test` use the second one.
+  case "$(nproc) $* " in
+  *" incremental="*) ;;
+  [12]" "*) set -- "$@" -C codegen-units=1 ;;
+  esac
   ;;
 esac
 exec clippy-driver "$@" -D warnings

@@ -6,4 +6,5 @@ mod import_circles;
 mod links;
 mod manual_code;
 mod manual_pieces;
+mod public_items;
 mod rows;
