@@ -160,7 +160,7 @@ impl Node {
             config.engine.clone(),
             backbone.raft.node_id(),
             OutboxLimits { max_bytes, max_packets, policy },
-            built_in_apps::acceptor(&io, &config),
+            built_in_apps::acceptor(&io, config),
             pages,
             tasks.clone(),
             stop_accepting.clone(),

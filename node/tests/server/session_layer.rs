@@ -73,7 +73,7 @@ async fn pages_and_sockets_share_a_login() {
     let data = tempfile::tempdir().unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let app = spawn(application::serve(listener, config(&data)));
+    let app = spawn(application::serve(listener, config(&data).into()));
     serving(address).await;
 
     let first = request(address, "GET /", "").await;
