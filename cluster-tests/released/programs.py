@@ -76,8 +76,12 @@ def passes(commit: str, program: str, *arguments: str) -> bool:
 
 def programs_of_tests(package: Path) -> dict[str, str]:
     """The first file of each program, and its name."""
-    mains = sorted(package.glob("tests/**/main.rs"))
-    return {str(main.relative_to(package)): f"./run-{main.parent.name}" for main in mains}
+    programs = {
+        "tests/main.rs": "./run-node",
+        "tests/whole_process.rs": "./run-whole-process",
+        "tests/whole_process/main.rs": "./run-whole-process",
+    }
+    return {source: program for source, program in programs.items() if (package / source).exists()}
 
 
 def build(commit: str) -> bool:

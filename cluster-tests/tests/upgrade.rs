@@ -10,7 +10,6 @@ use cluster_tests::cluster::Cluster;
 use cluster_tests::released::{Release, V0_1_0, V0_1_1, V0_1_2};
 use cluster_tests::{traffic, wait};
 use flotilla::raft::state::FeatureLevel;
-use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::task::LocalSet;
 
@@ -197,8 +196,11 @@ impl ParcelRoom {
 /// For each node, the packets that it has counted with this event.
 async fn parcel_packets(cluster: &Cluster, event: &str) -> Vec<f64> {
     let series = format!("flotilla_parcel_packets_total{{event=\"{event}\"}}");
-    let count = async |id: String| cluster.metrics(&id).await.unwrap().value(&series);
-    join_all(cluster.ids().into_iter().map(count)).await
+    let mut counts = Vec::new();
+    for id in cluster.ids() {
+        counts.push(cluster.metrics(&id).await.unwrap().value(&series));
+    }
+    counts
 }
 
 /// Checks that `now` contains everything in `then`. Objects in `now` may have additional keys.
