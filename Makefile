@@ -333,8 +333,8 @@ example-%: web-if-possible ## Runs an example of node/examples on three nodes un
 # new inputs to the first corpus folder, outside the sources. The second folder holds selected inputs.
 FUZZ_TARGETS := $(basename $(notdir $(wildcard node/fuzz/fuzz_targets/*.rs)))
 
-# The number of inputs does not depend on the load of the machine. Each takes about 15 s of a core.
-FUZZ_RUNS := @@RUNS@@
+# The number of inputs does not depend on the load of the machine. Each target takes about 20 s of a core.
+FUZZ_RUNS := client=750000 engineio=850000 msgpack=750000 push=3300000 query=55000 socketio=3100000
 FUZZERS := target/fuzzers
 
 # As tests, the targets get the same dependencies as all other tests. Only libFuzzer and our own crates are compiled.

@@ -6,7 +6,7 @@
 # are not. A profile cannot say this, because they belong to the same packages.
 case " $* " in
 *" --test "*) ;;
-*" --crate-name flotilla "* | *" --crate-name flotilla_proto "* | *" --crate-name simulation "*)
+*" --crate-name flotilla "* | *" --crate-name flotilla_proto "* | *" --crate-name simulat"*)
   set -- "$@" -C opt-level=1 -C debug-assertions=on
   # One unit of code takes a third less CPU time than many. On two cores, other parts of `make test` use the second one.
   case "$(nproc) $* " in

@@ -13,8 +13,8 @@ for argument in "$@"; do
 done
 
 # The targets reach only a small part of the node. With this hint, no code is generated for the rest.
-export RUSTC_BOOTSTRAP=1
-if [[ $* == *"--crate-name flotilla "* && $("$1" -Z help) == *hint-mostly-unused* ]]; then
+if [[ $* == *"--crate-name flotilla "* && $(RUSTC_BOOTSTRAP=1 "$1" -Z help) == *hint-mostly-unused* ]]; then
+  export RUSTC_BOOTSTRAP=1
   command+=(-Z hint-mostly-unused)
 fi
 
