@@ -111,6 +111,6 @@ async fn dialects<C: Controller + Default>(io: &Io, app: Routes, req: Request, n
     app.namespace().on_disconnect(async || {});
     req.io().route(name).await;
     let _: serde_json::Value = req.data()?;
-    (Table::backbone(), Table::angular());
+    let _ = (Table::backbone(), Table::angular());
     Ok(())
 }
