@@ -13,6 +13,7 @@ import sys
 import time
 import traceback
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from importlib.metadata import version
 from pathlib import Path
 
@@ -78,8 +79,21 @@ class Threads:
 
     def __init__(self, halls, reconnection=True):
         self.client = socketio.Client(reconnection=reconnection, **SETTINGS)
+        self.keep_order(self.client.eio)
         for namespace, hall in halls.items():
             self.listen(namespace, hall)
+
+    @staticmethod
+    def keep_order(engine):
+        """The client starts a thread for each message, and on a busy machine these overtake each other."""
+        start, in_turn = engine.start_background_task, ThreadPoolExecutor(1)
+
+        def start_or_queue(target, *args, **kwargs):
+            if target == engine.handlers["message"]:
+                return in_turn.submit(lambda: start(target, *args, **kwargs).join())
+            return start(target, *args, **kwargs)
+
+        engine.start_background_task = start_or_queue
 
     def listen(self, namespace, hall):
         def connected():
