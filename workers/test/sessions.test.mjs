@@ -225,3 +225,13 @@ test("a released node never gets a filter", async (t) => {
   const [first] = await Promise.all([next(client, "news"), io.start()]);
   assert.equal(String(first), "for all");
 });
+
+test("a refusal in the middleware keeps the other writes until the node reports", () => {
+  const copy = new SessionCopy({});
+  copy.write({ set: { user: "7" }, remove: [] });
+  copy.refused();
+  assert.deepEqual({ ...copy.values }, { user: "7" });
+  copy.expectReports();
+  copy.refused();
+  assert.deepEqual({ ...copy.values }, {});
+});

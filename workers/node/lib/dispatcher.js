@@ -117,7 +117,7 @@ class Dispatcher {
     warning: ([, message, code, ask, s]) => {
       warn(`The node at ${this.url.host} reports: ${explained(message)}`, code);
       this.questions.end(ask, false, code);
-      this.handles.get(s)?.session.forgetWrites();
+      this.handles.get(s)?.session.refused();
     },
     stopping: () => this.handOver(),
     drained: () => (this.state = "drained"),

@@ -45,11 +45,16 @@ class SessionCopy {
   #awaitReports() {
     if (!this.#expectsReports || !this.#unreported) return;
     clearTimeout(this.#timer);
-    this.#timer = setTimeout(() => this.forgetWrites(), REPORT_WAIT_MS).unref();
+    this.#timer = setTimeout(() => this.#forgetWrites(), REPORT_WAIT_MS).unref();
   }
 
-  /** After a refusal. The node still reports the writes that it has carried out. */
-  forgetWrites() {
+  /** The node has refused a write. In the middleware, the other writes would vanish until the first report. */
+  refused() {
+    if (this.#expectsReports) this.#forgetWrites();
+  }
+
+  /** The node still reports the writes that it has carried out. */
+  #forgetWrites() {
     clearTimeout(this.#timer);
     this.#unreported = undefined;
     this.values = this.#reported;
