@@ -79,6 +79,11 @@ impl Program {
         Running { log: BufReader::new(child.stderr.take().unwrap()), child }
     }
 
+    fn gives_token_for(&self, key: &str) -> bool {
+        let call = ["push", "token", r#"{"sub": "7"}"#, "--url", &self.address("push")];
+        self.command(&call).env("FLOTILLA_PUSH_KEY", key).output().unwrap().status.success()
+    }
+
     fn address(&self, name: &str) -> String {
         let addresses = fs::read(self.path("data/addresses.json")).unwrap();
         serde_json::from_slice::<Value>(&addresses).unwrap()[name].as_str().unwrap().to_owned()
@@ -121,10 +126,7 @@ fn each_form_of_program_has_push_and_tokens_takes_new_keys_and_drains() {
         // The node answers once it runs, and then it has its signals.
         let (code, status) = program.run(&["status", "--admin", &program.address("admin")]);
         assert!(code == 0 && status.contains("named-in-code has 0 clients"), "{status}");
-        let has_token = |key: &str| {
-            let call = ["push", "token", r#"{"sub": "7"}"#, "--url", &program.address("push")];
-            program.command(&call).env("FLOTILLA_PUSH_KEY", key).output().unwrap().status.success()
-        };
+        let has_token = |key: &str| program.gives_token_for(key);
         let new_key = KEY.to_uppercase();
         assert!(has_token(KEY) && !has_token(&new_key), "{form}");
         program.write_settings(&with_push(&new_key));
@@ -138,11 +140,16 @@ fn each_form_of_program_has_push_and_tokens_takes_new_keys_and_drains() {
 }
 
 #[test]
-fn own_flags_reach_the_program_and_its_help() {
-    let program = Program::new("flags", "");
-    program.start(&["--motto", "ahoy"]).read_until("motto=\"ahoy\"");
-    assert!(program.run(&["--help"]).1.contains("--motto"));
-    assert_eq!(program.run(&["settings", "--motto", "ahoy"]).0, 0);
+fn key_from_an_own_flag_counts_and_outlasts_a_reload() {
+    let (program, own_key) = (Program::new("flags", &with_push(KEY)), KEY.to_uppercase());
+    assert!(program.run(&["--help"]).1.contains("--push-key"));
+    assert_eq!(program.run(&["settings", "--push-key", &own_key]).0, 0);
+    let mut node = program.start(&["--push-key", &own_key]);
+    node.read_until("node is up");
+    assert!(program.gives_token_for(&own_key) && !program.gives_token_for(KEY));
+    node.signal(Signal::HUP);
+    node.read_until("reload has ended");
+    assert!(program.gives_token_for(&own_key) && !program.gives_token_for(KEY));
 }
 
 #[test]

@@ -65,6 +65,10 @@ mod interim_log;
 mod program;
 mod released;
 
+// In `server` or `prelude`, these common names would clash with the glob imports of programs.
+pub use errors::ErrorKind;
+pub use server::error::Error;
+
 pub use program::{Program, ProgramResult, main};
 
 /// Compiles the examples on these pages as documentation tests.

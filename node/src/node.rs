@@ -170,7 +170,7 @@ impl Node {
         }
         transport.expect_proxy_protocol(full.proxy_protocol.clone());
         io.set_transport(&transport);
-        let gateway = ports.workers.map(|port| {
+        let gateway = ports.workers.filter(|_| registered.is_ok()).map(|port| {
             built_in_apps::start_gateway(&io, &full, port, &addresses, client_tls.clone())
         });
 

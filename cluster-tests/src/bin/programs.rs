@@ -14,7 +14,7 @@ type Failure = Box<dyn Error>;
 #[derive(clap::Args)]
 struct Args {
     #[arg(long)]
-    motto: Option<String>,
+    push_key: Option<String>,
 }
 
 fn main() -> ExitCode {
@@ -34,8 +34,10 @@ async fn serve(config: FullConfig) -> Result<(), Failure> {
 
 #[tokio::main]
 async fn with_flags(program: Program) -> Result<(), Failure> {
-    let (config, Args { motto }) = program.parse_with();
-    tracing::info!(motto, "flags are read");
+    let (mut config, Args { push_key }) = program.parse_with();
+    if let Some(key) = push_key {
+        config.push.keys = vec![serde_json::from_value(key.into())?];
+    }
     serve(config).await
 }
 

@@ -7,9 +7,11 @@ use super::setting_checks::{SettingProblem, require};
 use super::table::{FullConfig, SETTINGS};
 use super::{App, Config, ConfigError};
 
-/// Reads the settings of a program again, at SIGHUP.
+/// Reads the settings of a program again, at SIGHUP. It gets those with which the node has started.
 #[derive(Clone)]
-pub(crate) struct Reread(pub(crate) Arc<dyn Fn() -> Result<FullConfig, ConfigError> + Send + Sync>);
+pub(crate) struct Reread(pub(crate) Arc<Read>);
+
+type Read = dyn Fn(&FullConfig) -> Result<FullConfig, ConfigError> + Send + Sync;
 
 /// Equal values are equal settings, wherever they come from.
 impl PartialEq for Reread {

@@ -68,7 +68,7 @@ impl Node {
                         return drain_requested.cancel();
                     }
                 }
-                match reread.as_ref().map(|Reread(read)| read()) {
+                match reread.as_ref().map(|Reread(read)| read(&reloadable.started)) {
                     Some(Ok(config)) => reloadable.replace_keys(&config),
                     Some(Err(error)) => warn!(%error, "settings are wrong, the old keys stay"),
                     None => {}

@@ -76,7 +76,7 @@ impl Signals {
     /// settings from `args` again, and [takes their keys](Node::replace_keys).
     pub fn with_reload(self, args: &Args) -> io::Result<Self> {
         let args = args.clone();
-        self.rereading(Reread(Arc::new(move || FullConfig::load(&args))))
+        self.rereading(Reread(Arc::new(move |_| FullConfig::load(&args))))
     }
 
     pub(crate) fn rereading(self, reread: Reread) -> io::Result<Self> {

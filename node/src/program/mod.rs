@@ -20,7 +20,7 @@ use crate::node::{Node, Signals};
 use crate::scheduling::schedule;
 use crate::server::Io;
 use crate::telemetry::{LogError, start_log};
-use terminal::{Failure, exit_code, print_warnings};
+use terminal::{Failure, exit_code, is_closed_pipe, print_warnings};
 
 /// Makes a program a whole node, with the commands, flags, settings, signals and runtime of the
 /// program `flotilla`. `register` adds the application's namespaces and handlers before the first
@@ -154,7 +154,11 @@ impl Program {
         let matches = command_line.clone().get_matches();
         let ended = if commands::is_asked(&matches) {
             // A command may build a runtime, which a thread of another runtime must not do.
-            let run = || exit_code(commands::run(command_line, &matches, &*self.configure));
+            let run = || match commands::run(command_line, &matches, &*self.configure) {
+                // The reader has seen enough, as in `flotilla settings | head`.
+                Err(failure) if is_closed_pipe(&failure) => 1,
+                result => exit_code(result),
+            };
             let ended = std::thread::scope(|scope| scope.spawn(run).join());
             ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         } else {
@@ -179,7 +183,19 @@ impl Program {
         // A warning may name the cause of the error, and no log will start.
         settings.check().inspect_err(|_| print_warnings(&settings.warnings()))?;
         let mut config = settings.into_config();
-        config.reread = Some(Reread(Arc::new(move || read()?.into_checked())));
+        let (push_keys, gateway_keys) =
+            (config.push.keys.clone(), config.base.gateway.keys.clone());
+        config.reread = Some(Reread(Arc::new(move |started| {
+            let mut new = read()?.into_checked()?;
+            // Keys that the program has changed after this function are not those of the sources.
+            if started.push.keys != push_keys {
+                new.push.keys.clone_from(&started.push.keys);
+            }
+            if started.base.gateway.keys != gateway_keys {
+                new.base.gateway.keys.clone_from(&started.base.gateway.keys);
+            }
+            Ok(new)
+        })));
         match start_log(&config.base.log) {
             Ok(()) | Err(LogError::Installed(_)) => {}
             Err(error) => return Err(error.into()),

@@ -17,16 +17,17 @@ pub(super) fn program_name() -> String {
     name.filter(|name| !name.starts_with("flotilla")).unwrap_or("flotilla").to_owned()
 }
 
+pub(super) fn is_closed_pipe(failure: &Failure) -> bool {
+    failure.downcast_ref::<io::Error>().is_some_and(|it| it.kind() == io::ErrorKind::BrokenPipe)
+}
+
 /// Reports a failure, and returns the exit code.
 pub(super) fn exit_code(result: Result<(), Failure>) -> u8 {
     let Err(failure) = result else { return 0 };
     if let Some(usage) = failure.downcast_ref::<clap::Error>() {
         usage.exit();
     }
-    // The reader may have seen enough, as in `flotilla settings | head`.
-    if failure.downcast_ref::<io::Error>().is_none_or(|it| it.kind() != io::ErrorKind::BrokenPipe) {
-        report(&*failure);
-    }
+    report(&*failure);
     if failure.is::<ConfigError>() { 2 } else { 1 }
 }
 

@@ -78,7 +78,7 @@ mod session;
 mod socket;
 
 pub use base::connect_error::ConnectError;
-pub use base::error::Error;
+pub(crate) use base::error::{self, Error};
 pub use base::event_values::{Args, EventError, ExtractError, Reason};
 pub use base::gone_socket::GoneSocket;
 pub use base::handshake_details::HandshakeDetails;
@@ -113,7 +113,7 @@ pub use socket::conn::Conn;
 
 pub use crate::adapter::{OutboxSize, Part, Projector, RoomEvent};
 pub use crate::engineio::RequestError;
-pub use crate::errors::ErrorKind;
+pub(crate) use crate::errors::ErrorKind;
 pub use crate::raft::ProposeError;
 pub use crate::state::{FilterError, NodeId, Rooms, SessionId, SocketId};
 pub use crate::transport::{

@@ -5,10 +5,9 @@ use std::error::Error as _;
 use std::time::Duration;
 
 use flotilla::config::FullConfig;
-use flotilla::server::{
-    Agreed, EmitError, Error, ErrorKind, Io, SessionError, SessionId, SessionUpdate,
-};
+use flotilla::server::{Agreed, EmitError, Io, SessionError, SessionId, SessionUpdate};
 use flotilla::state::MAX_ROOMS;
+use flotilla::{Error, ErrorKind};
 use serde_json::json;
 
 use crate::common::{TestNode, start_full};

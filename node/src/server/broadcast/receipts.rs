@@ -117,7 +117,7 @@ impl Agreed {
     /// Resolves like this value, but a failure has its exact cause.
     ///
     /// ```
-    /// # use flotilla::server::{ErrorKind, Io};
+    /// # use flotilla::{ErrorKind, server::Io};
     /// async fn must_retry(io: Io) -> bool {
     ///     let sent = io.emit("news", "hello").detailed().await;
     ///     sent.is_err_and(|error| error.kind() == ErrorKind::QueueFull)
@@ -205,8 +205,18 @@ fn result(answer: ChangeResult) -> Result<(), Error> {
         Outcome::RoomNameTooLong => ErrorKind::RoomNameTooLong,
         Outcome::SessionTooLarge => ErrorKind::SessionTooLarge,
         Outcome::SessionsFull => ErrorKind::SessionsFull,
-        // The changes with other refusals have callers of their own.
-        _ => return Ok(()),
+        Outcome::Applied | Outcome::Skipped => return Ok(()),
+        // The changes with these outcomes have callers of their own.
+        Outcome::Registered { .. }
+        | Outcome::Written { .. }
+        | Outcome::Conflict { .. }
+        | Outcome::UnreadableSession { .. }
+        | Outcome::SocketExists
+        | Outcome::UnknownSession
+        | Outcome::Lost
+        | Outcome::KnownKey { .. }
+        | Outcome::TooManyKeys
+        | Outcome::OtherApplication(_) => return Ok(()),
     };
     Err(kind.into())
 }

@@ -106,7 +106,24 @@ impl State {
             | Change::SessionExpired { session, .. }
             | Change::SessionTouch { session, .. }
             | Change::SessionDestroy { session } => self.drop_ended_of_session(&session.to_bits()),
-            _ => {}
+            // A merge removes those of its sessions itself.
+            Change::SessionMerge(_)
+            | Change::NodeUp(_)
+            | Change::NodeDraining
+            | Change::NodeDown { .. }
+            | Change::Join { .. }
+            | Change::Leave { .. }
+            | Change::Packet(_)
+            | Change::WindowExpired { .. }
+            | Change::HearDeparted
+            | Change::DepartedTold { .. }
+            | Change::RaiseFeatureLevel { .. }
+            | Change::DropEndedSockets { .. }
+            | Change::Notice(_)
+            | Change::Once(_)
+            | Change::Worker { .. }
+            | Change::PlaceBucket(_)
+            | Change::Ticket(_) => {}
         }
     }
 
