@@ -96,7 +96,7 @@ fn application(node: &Node) -> Router {
         .layer(node.layer())
 }
 
-fn with_sessions(FullConfig { base: config, .. }: &mut FullConfig) {
+pub(crate) fn with_sessions(FullConfig { base: config, .. }: &mut FullConfig) {
     config.session.sources = vec![SessionSource::Cookie];
     config.session.cookie.name = "sid".to_owned();
     config.session.index = vec!["name".to_owned()];

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use humantime_serde::re::humantime::parse_duration;
 use serde_json::Value;
 
 use super::setting::{self, Setting};
@@ -19,11 +20,20 @@ fn default_of(setting: &Setting, value: &Value) -> String {
         Value::Object(keys) if keys.values().any(|value| !value.is_null()) => "true".to_owned(),
         Value::Object(_) => return String::new(),
         Value::Array(_) => value.to_string().replace(',', ", "),
-        Value::String(text) => text.clone(),
+        Value::String(text) => in_one_unit(text).unwrap_or_else(|| text.clone()),
         Value::Number(bytes) if setting::is_size(setting.key) => size(bytes.as_u64().unwrap()),
         _ => value.to_string(),
     };
     format!("`{text}`")
+}
+
+/// Writes the duration `1m 15s` as `75s`.
+fn in_one_unit(text: &str) -> Option<String> {
+    let duration = parse_duration(text).ok().filter(|_| text.contains(' '))?;
+    Some(match duration.subsec_nanos() {
+        0 => format!("{}s", duration.as_secs()),
+        _ => format!("{}us", duration.as_micros()),
+    })
 }
 
 fn size(bytes: u64) -> String {

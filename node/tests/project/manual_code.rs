@@ -77,7 +77,7 @@ fn each_block_is_a_documentation_test_or_stands_in_compiled_code() {
 fn each_call_and_path_in_a_sentence_stands_in_compiled_code() {
     let compiled = compiled();
     let span = Regex::new(r"`([^`\n]+)`").unwrap();
-    let is_rust = Regex::new(r"^[a-z_]+\.[a-z_]+[(:]|^\w+::[A-Za-z]").unwrap();
+    let is_rust = Regex::new(r"^[a-z_]+\.[a-z_]+(\(|::)|^\w+::[A-Za-z]").unwrap();
     let (mut seen, mut missing) = (0, Vec::new());
     for (page, text) in pages() {
         if OTHER_PAGES.iter().any(|other| page.ends_with(other)) {

@@ -73,7 +73,9 @@ async fn pages_and_sockets_share_a_login() {
     let data = tempfile::tempdir().unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let app = spawn(application::serve(listener, config(&data).into()));
+    let mut config = config(&data).into();
+    application::with_sessions(&mut config);
+    let app = spawn(application::serve(listener, config));
     serving(address).await;
 
     let first = request(address, "GET /", "").await;
