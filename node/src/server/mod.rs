@@ -78,7 +78,7 @@ mod session;
 mod socket;
 
 pub use base::connect_error::ConnectError;
-pub(crate) use base::error::{self, Error};
+pub(crate) use base::error;
 pub use base::event_values::{Args, EventError, ExtractError, Reason};
 pub use base::gone_socket::GoneSocket;
 pub use base::handshake_details::HandshakeDetails;
