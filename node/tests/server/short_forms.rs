@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
 
+use flotilla::ErrorKind;
 use flotilla::apps::routes::{Request, Routes};
-use flotilla::server::{
-    Ack, Data, EmitError, ErrorKind, Io, Session, SessionError, SessionUpdate, Socket,
-};
+use flotilla::server::{Ack, Data, EmitError, Io, Session, SessionError, SessionUpdate, Socket};
 use flotilla::state::SessionId;
 use futures_util::FutureExt as _;
 use serde_json::{Value, json};
