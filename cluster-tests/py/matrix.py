@@ -13,7 +13,6 @@ import sys
 import time
 import traceback
 import uuid
-from concurrent.futures import ThreadPoolExecutor
 from importlib.metadata import version
 from pathlib import Path
 
@@ -85,15 +84,17 @@ class Threads:
 
     @staticmethod
     def keep_order(engine):
-        """The client starts a thread for each message, and on a busy machine these overtake each other."""
-        start, in_turn = engine.start_background_task, ThreadPoolExecutor(1)
+        """The client starts a thread for each message. On a busy machine, later messages and the close overtake it."""
+        start = engine.start_background_task
 
-        def start_or_queue(target, *args, **kwargs):
-            if target == engine.handlers["message"]:
-                return in_turn.submit(lambda: start(target, *args, **kwargs).join())
-            return start(target, *args, **kwargs)
+        def start_and_wait(target, *args, **kwargs):
+            thread = start(target, *args, **kwargs)
+            # A handler that disconnects waits for the thread that reads, which is this one.
+            while target == engine.handlers["message"] and thread.is_alive() and engine.state == "connected":
+                thread.join(0.01)
+            return thread
 
-        engine.start_background_task = start_or_queue
+        engine.start_background_task = start_and_wait
 
     def listen(self, namespace, hall):
         def connected():
