@@ -27,6 +27,11 @@ BENCH_ARGS ?=
 GROWTH_ARGS ?=
 COMPARE_ARGS ?=
 FUZZ_SECONDS ?=
+# Options of `make comeback-test`: see cluster-tests/README.md.
+SETUP ?=
+SEED ?=
+FAULTS ?=
+MINUTES ?=
 
 JS := cluster-tests/js
 # npm writes this file last, so its timestamp marks the end of the installation.
@@ -148,7 +153,7 @@ js-check: $(WORKERS_INSTALLED)
 	cd workers && node_modules/.bin/tsc --project tsconfig.page.json
 
 # The summary repeats the variables that change what the parts test.
-VARIANT := $(strip $(foreach name,NODES DELIVERY ONLY FUZZ_SECONDS,$(if $(filter-out file,$(origin $(name))),$(name)="$($(name))")))
+VARIANT := $(strip $(foreach name,NODES DELIVERY ONLY FUZZ_SECONDS SETUP SEED FAULTS MINUTES,$(if $(filter-out file,$(origin $(name))),$(name)="$($(name))")))
 RUN_PARTS = cluster-tests/runner/run_parts.py --variant '$(VARIANT)' $(if $(SUITES),--suites $(SUITES)) $(if $(filter 1,$(SKIP_PASSED)),--skip-passed)
 
 quick: ## The check before a commit. It ends by naming the further suites that the changes need; SINCE=HEAD.
@@ -283,8 +288,8 @@ dialects-test: programs $(JS_INSTALLED) $(CHROMIUM) ## Applications in each dial
 .PHONY: workers-check workers-tools workers-test example-node
 workers-check: $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## Format, lints and types of the workers for Node.js and Python.
 	cd workers && npm run --silent check
-	cd workers && .venv/bin/ruff check --config ruff.toml . $(addprefix ../cluster-tests/,compare released runner)
-	cd workers && .venv/bin/ruff format --check --config ruff.toml . $(addprefix ../cluster-tests/,compare released runner)
+	cd workers && .venv/bin/ruff check --config ruff.toml . $(addprefix ../cluster-tests/,compare js/comeback released runner)
+	cd workers && .venv/bin/ruff format --check --config ruff.toml . $(addprefix ../cluster-tests/,compare js/comeback released runner)
 	cd workers && .venv/bin/mypy --strict python ../cluster-tests/{released,runner}/*.py
 	cd workers && .venv/bin/mypy --strict $(addprefix ../cluster-tests/compare/,nodes.py growth.py charts.py)
 
@@ -321,6 +326,10 @@ packages-test: programs packages-tools deploy-tools $(JS_INSTALLED) $(WORKERS_PY
 .PHONY: parcels-test
 parcels-test: programs released-binaries $(JS_INSTALLED) $(WORKERS_INSTALLED) ## Packets that travel beside the log, on five and six nodes, also with kills.
 	FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla npm --prefix $(JS) run --silent parcels
+
+.PHONY: comeback-test
+comeback-test: programs $(JS_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) $(HAPROXY) ## Unchanged applications and quiet clients through passing faults; MINUTES=30 runs longer.
+	FLOTILLA_BIN=$${FLOTILLA_BIN:-$(CURDIR)/$(PROGRAMS)/flotilla} node --test --test-reporter=spec $(JS)/comeback/comeback.test.mjs
 
 example-node: local-build $(WORKERS_INSTALLED) ## Runs a Node.js chat as two processes on three nodes until Ctrl-C.
 	@PORT=$(PORT) FLOTILLA_BIN="$(CURDIR)/target/$(PROFILE)/flotilla" exec node workers/example/run.mjs

@@ -1,0 +1,55 @@
+// An identity provider with a JWKS, and the backend's route that hands out its tokens.
+
+import { generateKeyPairSync, randomUUID } from "node:crypto";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import { SignJWT } from "jose";
+
+const [ISSUER, AUDIENCE] = ["https://login.example.com/", "comeback"];
+
+export function newKey() {
+  const { publicKey, privateKey } = generateKeyPairSync("ec", { namedCurve: "P-256" });
+  return { privateKey, jwk: { ...publicKey.export({ format: "jwk" }), alg: "ES256", kid: randomUUID() } };
+}
+
+export function sign({ privateKey, jwk: { alg, kid } }, { user, team, seconds }) {
+  const token = new SignJWT({ sub: user, rooms: [team], iss: ISSUER, aud: AUDIENCE });
+  return token.setProtectedHeader({ alg, kid }).setExpirationTime(`${seconds}s`).sign(privateKey);
+}
+
+export class Provider {
+  /** The first one signs. */
+  keys = [newKey()];
+  /** If set, the JWKS has these keys instead. */
+  cached;
+  /** For each path that is out of order: the status of its answers, or "drop". */
+  outages = new Map();
+
+  async start(t) {
+    const server = createServer((request, response) => this.#answer(request, response)).listen(0, "127.0.0.1");
+    t.after(() => server.close().closeAllConnections());
+    await once(server, "listening");
+    this.url = `http://127.0.0.1:${server.address().port}`;
+    this.settings = { "auth.namespaces": "/", "auth.jwks": `${this.url}/jwks`, "auth.issuer": ISSUER, "auth.audience": AUDIENCE };
+    return this;
+  }
+
+  /** The query stands for the cookie of a login. */
+  tokenUrl(login) {
+    return `${this.url}/token?${new URLSearchParams(login)}`;
+  }
+
+  /** Signs with a new key from now on. The previous one stays published. */
+  rotate() {
+    this.keys = [newKey(), this.keys[0]];
+  }
+
+  async #answer(request, response) {
+    const { pathname, searchParams } = new URL(request.url, this.url);
+    const outage = this.outages.get(pathname);
+    if (outage === "drop") request.socket.destroy();
+    else if (outage) response.writeHead(outage).end("<html>Try again later</html>");
+    else if (pathname === "/jwks") response.end(JSON.stringify({ keys: (this.cached ?? this.keys).map(({ jwk }) => jwk) }));
+    else response.end(await sign(this.keys[0], Object.fromEntries(searchParams)));
+  }
+}
