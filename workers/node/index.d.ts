@@ -62,7 +62,7 @@ declare module "socket.io" {
     session(filter: Partial<Session>): ReturnType<this["to"]>;
 
     /**
-     * Begins to take clients, and resolves when the first link stands. Rejects if a node refuses the worker.
+     * Begins to take clients, and resolves when the first link stands. Rejects if the nodes refuse the worker.
      * A server with an HTTP server starts by itself when that listens.
      */
     start(): Promise<void>;

@@ -14,21 +14,12 @@ const { warnOnce } = require("./warnings");
 /** @import { SocketHandle } from "./handle" */
 /** @typedef {import("socket.io-adapter").BroadcastOptions & { flags?: { session?: object } }} BroadcastOptions */
 
-/** Ends a question that no node answers. A node that works ends it earlier. */
-const QUESTION_TIMEOUT_MS = 30_000;
-
 /** @param {any} details a row of the frame `sockets` */
 function remoteDetails(details) {
   Object.assign(details.handshake, takeNotes(details.data)?.handshake);
   sessionsByHandshake.set(details.handshake, details.session ?? {});
   return details;
 }
-
-/**
- * @param {string} message
- * @param {string} [code] why the node has refused the call
- */
-const failure = (message, code) => Object.assign(new Error(message), code && { code });
 
 class ClusterAdapter extends Adapter {
   /** @type {Map<string, SocketHandle>} by socket id, including the sockets in the middleware */
@@ -44,6 +35,7 @@ class ClusterAdapter extends Adapter {
     super(namespace);
     this.#worker = worker;
     hookNamespace(namespace);
+    worker.serverEvents.tolerateOutages(namespace);
     filterOwnSockets(this, (socket) => handleOf(socket).session.values);
   }
 
@@ -188,21 +180,12 @@ class ClusterAdapter extends Adapter {
   }
 
   /** @type {Adapter["fetchSockets"]} */
-  fetchSockets(options) {
+  async fetchSockets(options) {
     // An application may ask in its own shutdown code, when no node will answer any more.
     if (options.flags?.local || (this.#worker.isStopped && !this.#worker.link)) return super.fetchSockets(options);
-    return new Promise((resolve, reject) => {
-      const target = this.#target("fetch", options);
-      const ask = this.#worker.questions.ask(
-        {
-          answer: (sockets) =>
-            resolve(sockets.map((details) => this.nsp.sockets.get(details.id) ?? remoteDetails(details))),
-          end: (isComplete, code) => isComplete || reject(failure("fetchSockets: not all nodes have answered", code)),
-        },
-        options.flags?.timeout ?? QUESTION_TIMEOUT_MS,
-      );
-      this.#worker.write(`${target},${ask}]`);
-    });
+    const target = /** @type {string} */ (this.#target("fetch", options));
+    const rows = await this.#worker.fetches.fetch(target, options.flags?.timeout);
+    return rows?.map((row) => this.nsp.sockets.get(row.id) ?? remoteDetails(row)) ?? super.fetchSockets(options);
   }
 
   /** @param {Set<string>} rooms */
@@ -241,16 +224,7 @@ class ClusterAdapter extends Adapter {
   /** @type {Adapter["serverSideEmit"]} */
   serverSideEmit(args) {
     const callback = typeof args.at(-1) === "function" ? args.pop() : undefined;
-    /** @type {unknown[]} */
-    const answers = [];
-    /** @type {import("./questions").Question} */
-    const question = {
-      answer: ([value]) => answers.push(value),
-      end: (isComplete, code) =>
-        callback(isComplete ? null : failure("serverSideEmit: not all workers have answered", code), answers),
-    };
-    const ask = callback ? this.#worker.questions.ask(question, QUESTION_TIMEOUT_MS) : 0;
-    this.#worker.write(JSON.stringify(["server_emit", this.nsp.name, args, ask]));
+    this.#worker.serverEvents.emit(this.nsp.name, args, callback);
   }
 }
 

@@ -2,10 +2,11 @@
 "use strict";
 
 const { setTimeout: delay } = require("node:timers/promises");
-const { Connection, createRequest } = require("./engine");
+const { Connection } = require("./engine");
 const { SocketHandle, Stage } = require("./handle");
 const { Link } = require("./link");
 const { SESSIONS_FIX } = require("./options");
+const { PROBE_EVENT } = require("./server-events");
 const { warn } = require("./warnings");
 
 /** The sweep takes at most `SWEEP_MS` of each interval: under one percent of the time. */
@@ -74,7 +75,7 @@ class Dispatcher {
     this.url = url;
     this.questions = worker.questions;
     const { name, application } = worker.options;
-    const hello = { version: 1, name, application, allow_request: Boolean(worker.engine.opts.allowRequest) };
+    const hello = { version: 1, name, application, allow_request: worker.engine.checksHandshakes };
     /** @type {Link} */
     this.link = new Link(url, worker.options, hello, this);
   }
@@ -99,7 +100,7 @@ class Dispatcher {
     },
     workers: ([, count]) => (this.#worker.workerCount = Math.max(count, 1)),
     request: ([, q, details]) => {
-      this.#worker.engine.opts.allowRequest?.(createRequest(details), (message, isAllowed) => {
+      this.#worker.engine.checkHandshake(details, (message, isAllowed) => {
         this.link.send("verdict", q, isAllowed ? null : String(message ?? "Forbidden"));
       });
     },
@@ -160,6 +161,7 @@ class Dispatcher {
       if (!isAnswered) this.link.send("server_answer", q, [value]);
       isAnswered = true;
     };
+    if (args[0] === PROBE_EVENT) return answer(true);
     this.#worker.server._nsps.get(name)?._onServerSideEmit(q === 0 ? args : [...args, answer]);
   }
 

@@ -1,6 +1,7 @@
 // Stands in for Engine.IO: `io.engine`, `socket.conn` and `socket.request` for connections that nodes hold.
 "use strict";
 
+const { createHash } = require("node:crypto");
 const { EventEmitter } = require("node:events");
 const { IncomingMessage, ServerResponse } = require("node:http");
 
@@ -13,6 +14,11 @@ const { IncomingMessage, ServerResponse } = require("node:http");
  */
 
 const PacketType = { CONNECT: 0, DISCONNECT: 1, EVENT: 2, ACK: 3 };
+
+/** Beyond this number, the engine forgets the client that has failed first. */
+const MAX_FAILED_CLIENTS = 10_000;
+/** These differ between the handshakes of one client. */
+const ENGINE_PARAMETERS = ["t", "sid", "transport"];
 
 /** Leaves packets as they are, because the node has parsed them. */
 const identityParser = {
@@ -48,6 +54,20 @@ function createRequest({ url, method = "GET", headers, address, secure, query })
   });
 }
 
+/**
+ * Recognises a client that tries again with the same credentials.
+ * @param {RequestDetails} details
+ */
+function clientKey({ url, headers, address }) {
+  const query = new URLSearchParams(url.replace(/^[^?]*/, ""));
+  for (const name of ENGINE_PARAMETERS) query.delete(name);
+  const parts = [address, headers.cookie, headers.authorization, String(query)];
+  return createHash("sha256").update(JSON.stringify(parts)).digest("base64");
+}
+
+/** @param {number} status of HTTP */
+const canPass = (status) => status >= 500 || status === 408 || status === 429;
+
 class Engine extends EventEmitter {
   /** @type {Record<string, Connection>} */
   clients = {};
@@ -56,26 +76,59 @@ class Engine extends EventEmitter {
   middlewares = [];
   /** @type {import("engine.io").ServerOptions & { path?: string }} */
   opts = {};
+  /** @type {Set<string>} the clients for which a middleware has failed, by `clientKey` */
+  #failedClients = new Set();
 
   /** @param {Middleware} middleware */
   use(middleware) {
     this.middlewares.push(middleware);
   }
 
+  get checksHandshakes() {
+    return Boolean(this.opts.allowRequest) || this.middlewares.length > 0;
+  }
+
   /**
-   * Runs the middlewares. One that passes an error or ends the response refuses the connection.
-   * @param {IncomingMessage} request
-   * @returns {Promise<boolean>}
+   * Only a refused handshake gives a client both a `connect_error` and a retry, as on npm's server. So the middlewares
+   * also run here, but only for a client for which they have failed: they may use up a ticket.
+   * @param {RequestDetails} details
+   * @param {(message: string | null | undefined, isAllowed: boolean) => void} decide
    */
-  async admits(request) {
-    if (this.middlewares.length === 0) return true;
+  async checkHandshake(details, decide) {
+    const request = createRequest(details);
+    const hasFailed = this.#failedClients.size > 0 && this.#failedClients.delete(clientKey(details));
+    if (hasFailed && (await this.admit(request, details)) !== "admitted") decide("Bad request", false);
+    else if (this.opts.allowRequest) this.opts.allowRequest(request, decide);
+    else decide(null, true);
+  }
+
+  /**
+   * @param {IncomingMessage} request
+   * @param {RequestDetails} details
+   */
+  async admit(request, details) {
+    const outcome = this.middlewares.length === 0 ? "admitted" : await this.#runMiddlewares(request);
+    if (outcome !== "failed") return outcome;
+    const [first] = this.#failedClients.add(clientKey(details));
+    if (this.#failedClients.size > MAX_FAILED_CLIENTS) this.#failedClients.delete(first);
+    return outcome;
+  }
+
+  /**
+   * A middleware that ends the response refuses the client. An error may have a cause that passes, such as a session
+   * store that is down.
+   * @param {IncomingMessage} request
+   * @returns {Promise<"admitted" | "refused" | "failed">}
+   */
+  #runMiddlewares(request) {
     return new Promise((resolve) => {
-      const response = Object.assign(new ServerResponse(request), { end: () => resolve(false) });
+      const response = new ServerResponse(request);
+      Object.assign(response, { end: () => resolve(canPass(response.statusCode) ? "failed" : "refused") });
       const remaining = [...this.middlewares];
       /** @param {unknown} [error] */
       const next = (error) => {
         const middleware = remaining.shift();
-        if (error || !middleware) resolve(!error);
+        if (error || !middleware) resolve(error ? "failed" : "admitted");
         else middleware(request, response, next);
       };
       Object.assign(request, { res: response });
@@ -100,7 +153,7 @@ class Connection extends EventEmitter {
   writtenAt = -1;
   /** @type {string | undefined} replaces the reason that the node gives for the end */
   closeReason;
-  #admitted;
+  #admission;
   #isAnnounced = false;
 
   /**
@@ -122,7 +175,7 @@ class Connection extends EventEmitter {
     this.request = createRequest(details);
     engine.clients[this.id] = this;
     engine.clientsCount += 1;
-    this.#admitted = engine.admits(this.request);
+    this.#admission = engine.admit(this.request, details);
   }
 
   /**
@@ -131,7 +184,9 @@ class Connection extends EventEmitter {
    * @param {object} auth
    */
   async connect(handle, auth) {
-    if (!(await this.#admitted)) return handle.refuse({ message: "Bad request" });
+    const outcome = await this.#admission;
+    if (outcome === "failed") return handle.reconnect();
+    if (outcome === "refused") return handle.refuse({ message: "Bad request" });
     if (handle.hasEnded) return;
     handlesByAuth.set(auth, handle);
     // For protocol 3, Socket.IO would connect to "/" by itself and look for `auth` in the name. The node has done both.
@@ -192,4 +247,4 @@ class Connection extends EventEmitter {
   }
 }
 
-module.exports = { Connection, Engine, PacketType, createRequest, handlesByAuth, identityParser };
+module.exports = { Connection, Engine, PacketType, handlesByAuth, identityParser };

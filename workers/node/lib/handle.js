@@ -115,10 +115,10 @@ class SocketHandle {
     this.#remove();
   }
 
-  /** Closes the connection of a socket that is connected already, so that its client connects again. */
+  /** Closes the connection, so that the client connects again. A refusal would make it give up. */
   reconnect() {
     this.connection.close();
-    this.accept();
+    if (this.stage !== Stage.NEW) this.accept();
     this.#remove();
   }
 
@@ -139,6 +139,8 @@ class SocketHandle {
    * @param {number} ack
    */
   receive(args, ack) {
+    // The node does not hold events back for ever while a middleware of the engine hangs.
+    if (!this.socket) return this.reconnect();
     if (ack === 0) this.lastUnackedAt = this.dispatcher.lastUnackedAt = this.link.readAt;
     if (ack !== 0 && (this.socket.listenerCount(args[0]) > 0 || this.socket.listenersAny().length > 0)) {
       this.#pendingAcks.add(ack, this.link.readAt);

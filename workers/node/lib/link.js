@@ -157,19 +157,24 @@ class Link {
     this.write(JSON.stringify(frame));
   }
 
-  /** @param {string} frame as JSON text */
+  /**
+   * @param {string} frame as JSON text
+   * @returns {boolean} false if the frame is too large
+   */
   write(frame, attachments = NO_ATTACHMENTS) {
     const bytes = frameBytes(frame, attachments);
     if (bytes > this.#maxBytes) {
       const fix = bytes + ENVELOPE_BYTES > MAX_MESSAGE_BYTES ? "Send it in parts, or by HTTP" : "Raise it on the nodes";
       const limit = this.#maxBytes + ENVELOPE_BYTES;
-      return warn(`A packet of ${bytes} bytes was dropped, because gateway.max_message_bytes is ${limit}. ${fix}`);
+      warn(`A packet of ${bytes} bytes was dropped, because gateway.max_message_bytes is ${limit}. ${fix}`);
+      return false;
     }
     if (this.#bytes + bytes > this.#maxBytes) this.#sendMessage();
     this.#bytes += bytes;
     this.#frames += `,${frame}`;
     if (attachments.length > 0) for (const attachment of attachments) this.#attachments.push(attachment);
     this.scheduleFlush();
+    return true;
   }
 
   scheduleFlush() {

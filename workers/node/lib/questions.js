@@ -3,6 +3,15 @@
 
 /** @typedef {{ answer(values: any[]): void, end?(isComplete: boolean, code?: string): void }} Question */
 
+/** Ends a question that no node answers. A node that works ends it earlier. */
+const ATTEMPT_MS = 30_000;
+
+/**
+ * @param {string} message
+ * @param {string} [code] why the call was refused
+ */
+const failure = (message, code) => Object.assign(new Error(message), code && { code });
+
 class Questions {
   /** @type {Map<number, Question & { timer?: NodeJS.Timeout }>} */
   #open = new Map();
@@ -45,4 +54,4 @@ class Questions {
   }
 }
 
-module.exports = { Questions };
+module.exports = { ATTEMPT_MS, Questions, failure };

@@ -6,11 +6,13 @@ const { EventEmitter, once } = require("node:events");
 const { setTimeout: delay } = require("node:timers/promises");
 const { Dispatcher } = require("./dispatcher");
 const { Engine } = require("./engine");
+const { Fetches } = require("./fetches");
 const { frameBytes } = require("./link");
 const { differingSettings } = require("./node-settings");
 const { KEY_FIX, SESSIONS_FIX, URL_FIX, WORKERS_PATH } = require("./options");
 const { NO_ATTACHMENTS } = require("./payload");
 const { Questions } = require("./questions");
+const { ServerEvents } = require("./server-events");
 const { unwatchProcess, watchProcess, workers } = require("./shutdown");
 const { warn } = require("./warnings");
 
@@ -18,6 +20,8 @@ const MAX_BACKLOG_BYTES = 16 * 1024 * 1024;
 const MAX_REDIAL_MS = 1000;
 /** How long a request at the application's port waits for a link. */
 const LINK_WAIT_MS = 5000;
+/** The close code for a cluster that runs another application. All its nodes would say the same. */
+const OTHER_APPLICATION = 4409;
 const TWO_SERVERS =
   "This process has two Socket.IO servers for one cluster, and each would get clients of the other. " +
   "Set FLOTILLA_SERVER to 1 or 2, to choose one for the cluster by the order of creation, or pass { flotilla: false } to the other. " +
@@ -32,7 +36,7 @@ const TWO_SERVERS =
 function misconfiguration({ host }, { status = 0, reason }, application) {
   if (status === 401) return `The node at ${host} refused the key. ${KEY_FIX}`;
   if (status === 4400) return `The node at ${host} refused this worker: ${reason}`;
-  if (status === 4409) {
+  if (status === OTHER_APPLICATION) {
     return `The node at ${host} refused the application "${application}": ${reason}. Give each application a cluster of its own. If it is the same application, set FLOTILLA_APPLICATION (or the option flotilla.application) to the name that the other workers have`;
   }
   if ([200, 400, 404].includes(status)) return `${host} takes no workers (${reason}). ${URL_FIX}`;
@@ -53,6 +57,10 @@ function wouldMixClients(one, other) {
 class Worker {
   engine = new Engine();
   questions = new Questions();
+  /** @type {Fetches} */
+  fetches = new Fetches(this);
+  /** @type {ServerEvents} */
+  serverEvents = new ServerEvents(this);
   workerCount = 1;
   hasOutgoingListeners = false;
   /** @type {any} the Socket.IO server, whose private methods have no types */
@@ -91,7 +99,7 @@ class Worker {
     return dispatcher?.link.isOpen && dispatcher.state !== "dialling" ? dispatcher.link : undefined;
   }
 
-  /** Resolves at the first link, or at `stop`. Rejects if a node refuses the worker before that. */
+  /** Resolves at the first link, or at `stop`. Rejects if the nodes refuse the worker before that. */
   start() {
     if (!this.#run) {
       if ([...workers].some((other) => !other.isStopped && wouldMixClients(this.options, other.options))) {
@@ -103,6 +111,7 @@ class Worker {
       const ended = this.#keepLinked(stop.signal).finally(() => {
         this.#run = undefined;
         unwatchProcess(this);
+        this.#endCalls();
       });
       this.#run = { stop, ended, linked: Promise.race([ended, once(this.#events, "linked").then(() => undefined)]) };
     }
@@ -113,6 +122,13 @@ class Worker {
     this.isStopped = true;
     this.#run?.stop.abort();
     await Promise.allSettled([this.#run?.ended, this.#dispatcher?.handOver()]);
+    this.#endCalls();
+  }
+
+  #endCalls() {
+    if (this.isStarted) return;
+    this.fetches.end();
+    this.questions.abandonAll();
   }
 
   /**
@@ -128,21 +144,34 @@ class Worker {
   async #keepLinked(signal) {
     const { urls } = this.options;
     let failures = 0;
-    for (let turn = randomInt(urls.length); !signal.aborted; turn++) {
-      const url = urls[turn % urls.length];
+    /** @type {Set<URL>} One node alone may refuse because it lags behind a change of the settings. */
+    const refusing = new Set();
+    /** @type {URL | undefined} replaces an address with a path only if it gives a link, because a proxy's 404 can pass */
+    let fallback;
+    for (let turn = randomInt(urls.length); !signal.aborted;) {
+      const given = urls[turn % urls.length];
+      const url = fallback ?? given;
       const dispatcher = (this.#dispatcher = new Dispatcher(this, url));
       const failure = await dispatcher.link.closed;
       failures = dispatcher.state === "dialling" ? failures + 1 : 0;
       if (failures === 0) dispatcher.end();
       if (signal.aborted) return;
+      if (fallback && failures === 0) given.pathname = WORKERS_PATH;
+      fallback = undefined;
       if (failure.status === 404 && url.pathname !== WORKERS_PATH && !this.#clientAddress) {
-        warn(`${url.host} has no ${url.pathname}. Trying ${WORKERS_PATH}. Only a proxy needs a path in FLOTILLA_URL`);
-        url.pathname = WORKERS_PATH;
+        if (!refusing.has(given))
+          warn(`${url.host} has no ${url.pathname}. Trying ${WORKERS_PATH}. Only a proxy needs a path in FLOTILLA_URL`);
+        fallback = new URL(WORKERS_PATH, url);
         continue;
       }
+      turn += 1;
       const fault = misconfiguration(url, failure, this.options.application);
-      if (fault && !this.#clientAddress) throw new Error(fault);
-      if (dispatcher.state !== "released" && failures <= urls.length) {
+      const isNewFault = fault !== undefined && !refusing.has(given);
+      if (fault) refusing.add(given);
+      else refusing.delete(given);
+      const isLasting = refusing.size === urls.length || failure.status === OTHER_APPLICATION;
+      if (isLasting && !this.#clientAddress) throw new Error(fault);
+      if (isNewFault || (dispatcher.state !== "released" && failures <= urls.length)) {
         warn(
           fault ??
             `No link to the node at ${url.host}: ${failure.reason}. Trying the nodes of FLOTILLA_URL until one answers`,
@@ -170,6 +199,7 @@ class Worker {
         `Calls with a session filter were dropped, because the node at ${url.host} has no sessions for workers. ${SESSIONS_FIX}`,
       );
     for (const [frame, attachments] of known) this.write(frame, attachments);
+    this.fetches.retry();
     this.#events.emit("linked");
   }
 
@@ -204,15 +234,17 @@ class Worker {
   /**
    * Sends a frame that any node can carry out.
    * @param {string} frame
+   * @returns {boolean} false if the frame was dropped
    */
   write(frame, attachments = NO_ATTACHMENTS) {
     const { link } = this;
     if (link) return link.write(frame, attachments);
-    if (this.#backlogBytes > MAX_BACKLOG_BYTES) return;
+    if (this.#backlogBytes > MAX_BACKLOG_BYTES) return false;
     this.#backlog.push([frame, attachments]);
     this.#backlogBytes += frameBytes(frame, attachments);
     if (this.#backlogBytes > MAX_BACKLOG_BYTES)
       warn("16 MiB of broadcasts wait for a node of FLOTILLA_URL. Further ones are dropped");
+    return true;
   }
 }
 

@@ -4,6 +4,7 @@ import itertools
 from collections.abc import Callable, Hashable
 from typing import Any, Protocol
 
+from flotilla_worker.backlog import Backlog
 from flotilla_worker.codec import arguments, encode
 from flotilla_worker.outbox import Outbox
 from flotilla_worker.payload import Payload, encode_frame, frame_with_args, room_name, room_names
@@ -17,8 +18,6 @@ from .registry import Registry
 from .sessions import Session
 from .settings import log, node_settings, reconnects_at_handover, session_keys
 from .socket import Socket, current
-
-MAX_BACKLOG_BYTES = 16 * 2**20
 
 
 class Runner(Protocol):
@@ -48,8 +47,7 @@ class Bridge:
         self._options = options
         self._dispatcher: Dispatcher | None = None
         self._asks = itertools.count(1)
-        self._backlog: list[Payload] = []
-        self._backlog_bytes = 0
+        self._backlog = Backlog(log)
         self._warnings: set[str] = set()
 
     def warn_once(self, subject: str, message: str) -> None:
@@ -65,13 +63,7 @@ class Bridge:
         with self.registry.lock:
             dispatcher = self._dispatcher = Dispatcher(self, outbox, has_sessions(welcome))
             self.client_port = ClientPort.of(url, welcome)
-            backlog, self._backlog, self._backlog_bytes = self._backlog, [], 0
-            self._warnings.discard("backlog")
-            for frame in backlog:
-                try:
-                    outbox.write(frame)
-                except ValueError as error:
-                    log.warning("an emit was dropped: %s", error)
+            self._backlog.move_to(outbox)
         log.info("linked to the node %s", welcome["node"])
         return dispatcher
 
@@ -98,12 +90,7 @@ class Bridge:
         """Sends a frame that any node can carry out. The caller holds the lock."""
         if self._dispatcher:
             return self._dispatcher.outbox.write(frame)
-        if self._backlog_bytes > MAX_BACKLOG_BYTES:
-            return self.warn_once(
-                "backlog", "16 MiB of emits wait for a node of FLOTILLA_URL. Further ones are dropped"
-            )
-        self._backlog_bytes += frame.size
-        self._backlog.append(frame)
+        self._backlog.add(frame)
 
     def _filtered(self, frame: Payload, session: Filter | None) -> Payload:
         if session is None:
@@ -254,12 +241,19 @@ class Bridge:
 
     def socket(self, sid: object, namespace: str | None) -> Socket:
         """For a caller that may change the session."""
-        socket = self.registry.get(sid, namespace or "/")
+        socket = self.registry.get(sid, namespace or "/") or self._unlinked_caller(sid, namespace or "/")
         if not socket:
             raise KeyError("Session not found")
         if dispatcher := self._dispatcher:
             dispatcher.touch(socket)
         return socket
+
+    def _unlinked_caller(self, sid: object, namespace: str) -> Socket | None:
+        """A handler that outlasts its link keeps the session of its socket."""
+        caller = current.get()
+        if caller and caller.outbox.is_closed and (caller.running_handlers or caller.is_connecting):
+            return caller if (caller.sid, caller.namespace) == (sid, namespace) else None
+        return None
 
     def save_session(self, sid: object, session: Session, namespace: str | None) -> None:
         with self.registry.lock:

@@ -1,5 +1,6 @@
 """The sockets of one link: turns the node's frames into calls of the application's handlers."""
 
+import errno
 from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -9,7 +10,7 @@ from socketio.exceptions import ConnectionRefusedError as RefusedError  # type: 
 from flotilla_worker.codec import arguments
 from flotilla_worker.outbox import Outbox
 from flotilla_worker.payload import JSON_ERRORS, Frame, frame_with_args
-from flotilla_worker.refusals import NodeWarning
+from flotilla_worker.refusals import NodeWarning, can_pass
 from flotilla_worker.socket import NEW
 
 from .environ import is_origin_allowed
@@ -33,6 +34,10 @@ REASONS = {
     "ping timeout": "ping timeout",
     "transport close": "transport close",
 }
+
+
+class UnavailableError(Exception):
+    """HTTP middleware has answered a handshake with a status whose cause can pass."""
 
 
 class Dispatcher:
@@ -147,20 +152,22 @@ class Dispatcher:
         if socket.has_ended:
             return
         current.set(socket)
+        should_return = False
         try:
             self._registry.add(socket)
             if self._bridge.open_flask_session:
                 self._bridge.open_flask_session(socket)
             refusal = await self._connect(socket)
-        except Exception:
-            log.exception("the handler of 'connect' failed for socket %s", socket.sid)
-            refusal = {"message": "Internal error"}
+        except Exception as error:
+            if not isinstance(error, UnavailableError):
+                log.exception("the handler of 'connect' failed for socket %s", socket.sid)
+            refusal, should_return = {"message": "Internal error"}, can_pass(error)
         with self._registry.lock:
             socket.is_connecting = False
             if socket.has_ended:
                 return
             if refusal:
-                return self.refuse(socket, refusal)
+                return self.refuse(socket, refusal, should_return)
             socket.restore_sessions()
             socket.is_open = True
             socket.share_session()
@@ -175,6 +182,8 @@ class Dispatcher:
         if self._bridge.replay and not socket.environ.get("flotilla.replayed"):
             if status := await self._bridge.replay(socket.environ):
                 self._bridge.warn_once(f"status {status}", f"HTTP middleware has answered a handshake with {status}")
+                if status >= 500 or status in (408, 429):
+                    raise UnavailableError
                 return {"message": "Connection rejected by server", "data": {"status": status}}
             socket.environ["flotilla.replayed"] = True
         trigger = partial(self._bridge.runner.call, self._server._trigger_event, "connect", socket.namespace)
@@ -188,19 +197,25 @@ class Dispatcher:
                 result = await trigger(socket.sid, socket.environ)
         except RefusedError as error:
             return dict(error.error_args)
-        except ConnectionRefusedError:
+        except ConnectionRefusedError as error:
+            # With this number, it comes from a server that the handler needs, and is no refusal of the client.
+            if error.errno == errno.ECONNREFUSED:
+                raise
             return {"message": "Connection refused by server"}
         return dict(RefusedError().error_args) if result is False else None
 
-    def refuse(self, socket: Socket, refusal: Refusal) -> None:
+    def refuse(self, socket: Socket, refusal: Refusal, should_return: bool = False) -> None:
+        """With `should_return`, the client sees only the end of its connection, and so connects again."""
         self._forget(socket)
         self._registry.remove(socket)
         socket.release_held()
-        if socket.is_taken_over:
+        if socket.is_taken_over or (should_return and (socket.has_verdict or socket.stage != NEW)):
             self._reconnect(socket)
         elif socket.has_verdict:
             socket.send("disconnect", False)
         else:
+            if should_return:
+                self.outbox.send("close", socket.connection_number)
             try:
                 socket.send("refuse", refusal)
             except JSON_ERRORS:
@@ -213,6 +228,7 @@ class Dispatcher:
         current.set(socket)
         self._server.logger.info('received event "%s" from %s [%s]', event, socket.sid, socket.namespace)
         self._touched.add(socket)
+        socket.running_handlers.append(event)
         try:
             trigger = self._server._trigger_event
             result = await self._bridge.runner.call(trigger, event, socket.namespace, socket.sid, *args)
@@ -221,6 +237,8 @@ class Dispatcher:
                 self.outbox.write(frame_with_args(("ack", socket.number), answer, (ack,)))
         except Exception:
             log.exception("the handler of %r failed for socket %s", event, socket.sid)
+        finally:
+            socket.running_handlers.pop()
         self.touch(socket)
 
     async def _call_back(self, callback: Callable[..., object], args: list[Any]) -> None:

@@ -107,6 +107,10 @@ def parse_response(raw: bytes) -> Response:
         return NO_NODE
     status, *lines = head.decode("latin-1").split("\r\n")
     headers = [(name, value.strip()) for name, _, value in (line.partition(":") for line in lines)]
+    length = next((value for name, value in headers if name.lower() == "content-length"), "")
+    # The node has ended in the middle of the body.
+    if body and length.isdecimal() and len(body) < int(length):
+        return NO_NODE
     return Response(status.partition(" ")[2], [pair for pair in headers if pair[0].lower() in RESPONSE_HEADERS], body)
 
 

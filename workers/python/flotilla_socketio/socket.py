@@ -56,6 +56,8 @@ class Socket:
         # From the end of the `connect` handler to the start of the `disconnect` handler.
         self.is_open = False
         self.has_ended = False
+        # One item for each running handler of an event. Threads can share a list, but not a counter.
+        self.running_handlers: list[str] = []
 
     def send(self, kind: str, *elements: object) -> None:
         self.outbox.send(kind, self.number, *elements)

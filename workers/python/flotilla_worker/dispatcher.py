@@ -7,13 +7,15 @@ from typing import Any
 from .outbox import Outbox
 from .payload import JSON_ERRORS, Frame, encode_args, frame_with_args
 from .questions import Questions
-from .refusals import NodeWarning
+from .refusals import NodeWarning, can_pass
 from .settings import log
 from .socket import NEW, Socket
 
 Handler = Callable[..., object]
 # A client must not be able to call these handlers by sending an event.
 RESERVED_EVENTS = ("connect", "connection", "disconnect")
+# Beyond this number, the socket that was sent back first is forgotten.
+MAX_SENT_BACK = 10_000
 
 
 class RefusedError(Exception):
@@ -41,6 +43,8 @@ class Dispatcher:
         self._on_end = on_end
         self._sockets: dict[int, Socket] = {}
         self._touched: set[Socket] = set()
+        # The ids of connected sockets that a handler has refused once, the oldest first.
+        self._sent_back: dict[str, None] = {}
 
     def receive(self, frame: Frame) -> None:
         match frame:
@@ -48,9 +52,9 @@ class Dispatcher:
                 number in self._sockets
             ):
                 self._receive_for(self._sockets[number], frame)
-            case ["connect", number, _, _, _, stage, *_]:
+            case ["connect", number, connection, _, _, stage, *_]:
                 socket = self._sockets[number] = Socket(self.outbox, self.questions, frame, self.has_sessions)
-                self._spawn(self._admit(socket, stage))
+                self._spawn(self._admit(socket, connection, stage))
             case ["namespace", question, name, *_]:
                 self.outbox.send("verdict", question, None if name in self._handlers else "Invalid namespace")
             case ["answer", ask, args, *_]:
@@ -106,20 +110,36 @@ class Dispatcher:
         except Exception:
             log.exception("the handler of %r failed for socket %s", event, socket.id)
 
-    async def _admit(self, socket: Socket, stage: int) -> None:
-        if socket.namespace not in self._handlers:
-            return self._refuse(socket, RefusedError("Invalid namespace"))
+    async def _admit(self, socket: Socket, connection: int, stage: int) -> None:
         try:
+            if socket.namespace not in self._handlers:
+                raise RefusedError("Invalid namespace")
             await self._call(socket, "connect", [])
-        except RefusedError as refusal:
-            return self._refuse(socket, refusal)
-        except Exception:
-            log.exception("the handler of 'connect' failed for socket %s", socket.id)
-            return self._refuse(socket, RefusedError("Internal error"))
+        except Exception as error:
+            return self._turn_away(socket, connection, stage, error)
+        self._sent_back.pop(socket.id, None)
         self.outbox.send("accept", socket.number)
         if stage != NEW and socket.number in self._sockets:
             socket.connected = True
             await self._handle(socket, "connection", [])
+
+    def _turn_away(self, socket: Socket, connection: int, stage: int, error: Exception) -> None:
+        """A client connects again after its connection has closed, but not after a refusal."""
+        if not isinstance(error, RefusedError):
+            log.error("the handler of 'connect' failed for socket %s", socket.id, exc_info=error)
+        should_return = not isinstance(error, RefusedError) and can_pass(error)
+        # The credentials are as old as the connection. A client that recovers the socket brings fresh ones.
+        if stage != NEW and socket.id not in self._sent_back:
+            should_return, self._sent_back[socket.id] = True, None
+            if len(self._sent_back) > MAX_SENT_BACK:
+                del self._sent_back[next(iter(self._sent_back))]
+        if should_return:
+            self.outbox.send("close", connection)
+        if should_return and stage != NEW:
+            self._sockets.pop(socket.number, None)
+            self.outbox.send("accept", socket.number)
+        else:
+            self._refuse(socket, error if isinstance(error, RefusedError) else RefusedError("Internal error"))
 
     def _refuse(self, socket: Socket, refusal: RefusedError) -> None:
         self._sockets.pop(socket.number, None)

@@ -19,6 +19,28 @@ RELEASE_WAIT = 0.5
 NODE_WAIT = 10
 
 
+class WatchedConnection(ClientConnection):
+    """Notices a silent node. The library's own ping cannot, while it waits behind data that the node does not read."""
+
+    _has_read = False
+
+    def data_received(self, data: bytes) -> None:
+        self._has_read = True
+        super().data_received(data)
+
+    async def watch(self, heartbeat_ms: int, timeout_ms: int) -> None:
+        # Counts intervals and reads no clock, so that a blocked event loop does not look like a silent node.
+        silent_ms = 0
+        while silent_ms < timeout_ms:
+            self._has_read, unsent = False, self.transport.get_write_buffer_size()
+            await asyncio.sleep(heartbeat_ms / 1000)
+            # Reading pauses while a message is written.
+            is_alive = self._has_read or self.transport.get_write_buffer_size() < unsent
+            silent_ms = 0 if is_alive else silent_ms + heartbeat_ms
+        self.transport.abort()
+        raise TimeoutError(f"the node was silent for {timeout_ms} ms")
+
+
 class Receiver(Protocol):
     """The sockets of one link."""
 
@@ -69,7 +91,7 @@ class Uplink:
             self._link.leaving.set()
 
     async def serve(self, nodes: Nodes) -> None:
-        """Serves until `stop`. Raises `ConfigurationError` if a node refuses the worker before its first link."""
+        """Serves until `stop`. Raises `ConfigurationError` if the nodes refuse the worker before its first link."""
         while not self._is_stopping:
             url, failure = nodes.next_url(), None
             try:
@@ -83,8 +105,15 @@ class Uplink:
 
     async def _serve_node(self, nodes: Nodes, url: str) -> None:
         async with connect(
-            url, additional_headers=nodes.headers, compression=None, max_size=None, proxy=None, open_timeout=NODE_WAIT
+            url,
+            additional_headers=nodes.headers,
+            compression=None,
+            max_size=None,
+            proxy=None,
+            open_timeout=NODE_WAIT,
+            create_connection=WatchedConnection,
         ) as websocket:
+            assert isinstance(websocket, WatchedConnection)
             await websocket.send(nodes.hello())
             frames = await asyncio.wait_for(read_frames(websocket), NODE_WAIT)
             if self._is_stopping:
@@ -106,7 +135,7 @@ class Link:
 
     def __init__(
         self,
-        websocket: ClientConnection,
+        websocket: WatchedConnection,
         welcome: dict[str, Any],
         open_receiver: Callable[[dict[str, Any], Outbox], Receiver],
         tasks: set[asyncio.Task[None]],
@@ -114,6 +143,7 @@ class Link:
         self.leaving, self._drained, self._released = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._steps = {"stopping": self.leaving, "drained": self._drained, "released": self._released}
         self._websocket = websocket
+        self._welcome = welcome
         self._tasks = tasks
         self._loop, self._thread = asyncio.get_running_loop(), threading.get_ident()
         self._handled = 0
@@ -132,11 +162,13 @@ class Link:
     async def serve(self, first_frames: list[Frame]) -> None:
         try:
             async with asyncio.TaskGroup() as group:
-                reader, writer = group.create_task(self._read(first_frames)), group.create_task(self._write())
+                tasks = [group.create_task(self._read(first_frames)), group.create_task(self._write())]
+                if heartbeat_ms := self._welcome.get("heartbeat_ms"):
+                    tasks.append(group.create_task(self._websocket.watch(heartbeat_ms, self._welcome["timeout_ms"])))
                 await self.leaving.wait()
                 await self._hand_over()
-                reader.cancel()
-                writer.cancel()
+                for task in tasks:
+                    task.cancel()
         finally:
             self._outbox.close()
             self._receiver.end(self._released.is_set())

@@ -1,4 +1,4 @@
-"""The frame `warning`, with which a node says that it has refused something, and why."""
+"""Refusals and their causes: those of a node, in the frame `warning`, and those of a `connect` handler that fails."""
 
 from collections.abc import Mapping
 from typing import NamedTuple, TypeVar
@@ -6,6 +6,14 @@ from typing import NamedTuple, TypeVar
 from .payload import Frame
 
 Socket = TypeVar("Socket")
+
+# Errors of the code, or of what a client has sent. Another attempt of that client would raise them again.
+LASTING_ERRORS = (ArithmeticError, AssertionError, AttributeError, LookupError, NameError, TypeError, ValueError)
+
+
+def can_pass(error: Exception) -> bool:
+    """Each driver has classes of its own for a database that is down, so an unknown error counts as one that passes."""
+    return not isinstance(error, LASTING_ERRORS)
 
 
 class ClusterError(ConnectionError):

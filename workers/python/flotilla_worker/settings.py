@@ -14,7 +14,7 @@ from .payload import to_json
 URL_FIX = "Set FLOTILLA_URL to the gateway.address of one or more nodes, such as ws://10.0.0.1:6001"
 KEY_FIX = "Set FLOTILLA_KEY to one of the gateway.keys of the nodes"
 # Close codes: the node does not understand this worker, or the cluster runs another application.
-REFUSAL_CODES = (4400, 4409)
+VIOLATION, OTHER_APPLICATION = 4400, 4409
 
 log = logging.getLogger("flotilla_worker")
 
@@ -60,7 +60,9 @@ class Nodes:
             raise ConfigurationError(f"The key must be printable ASCII. {KEY_FIX}")
         self.headers = {"Authorization": f"Bearer {key}".strip()}
         drain_seconds()
-        self._count = len(urls)
+        self._count = len(set(urls))
+        # One node alone may refuse because it lags behind a change of the settings.
+        self._refusing: set[str] = set()
         self._urls = itertools.cycle(random.sample(urls, len(urls)))
         self._failures = 0
         self._was_linked = False
@@ -77,10 +79,12 @@ class Nodes:
         self._logged_faults.clear()
 
     def failed(self, url: str, error: BaseException) -> float:
-        """Returns the seconds until the next attempt. Raises for a wrong setting, but only before the first link."""
+        """Returns the seconds until the next attempt. Raises if all nodes refuse the worker before its first link."""
         node = urlsplit(url).netloc
         fault = misconfiguration(node, error)
-        if fault and not self._was_linked:
+        (self._refusing.add if fault else self._refusing.discard)(url)
+        is_lasting = len(self._refusing) == self._count or close_code(error) == OTHER_APPLICATION
+        if is_lasting and not self._was_linked:
             raise ConfigurationError(fault) from None
         self._failures += 1
         if fault and fault not in self._logged_faults:
@@ -91,11 +95,15 @@ class Nodes:
         return min(0.05 * self._failures, 1) * random.uniform(0.5, 1)
 
 
+def close_code(error: BaseException) -> int | None:
+    return error.rcvd.code if isinstance(error, ConnectionClosed) and error.rcvd else None
+
+
 def misconfiguration(node: str, error: BaseException) -> str | None:
     if isinstance(error, InvalidStatus) and error.response.status_code == 401:
         return f"The node at {node} refused the key. {KEY_FIX}"
     if isinstance(error, InvalidStatus) and error.response.status_code in (200, 400, 404):
         return f"{node} takes no workers. {URL_FIX}"
-    if isinstance(error, ConnectionClosed) and error.rcvd and error.rcvd.code in REFUSAL_CODES:
+    if isinstance(error, ConnectionClosed) and error.rcvd and error.rcvd.code in (VIOLATION, OTHER_APPLICATION):
         return f"The node at {node} refused this worker: {error.rcvd.reason}"
     return None

@@ -2,10 +2,13 @@
 
 import asyncio
 import signal
+import threading
 from collections.abc import Callable, Iterable
 from typing import Any, TypeVar
 
+from .backlog import Backlog
 from .dispatcher import Dispatcher, Handler
+from .fetches import Fetches, Rows
 from .link import Uplink
 from .outbox import Outbox
 from .payload import Payload, encode_args, encode_frame, frame_with_args, room_names
@@ -25,6 +28,11 @@ class Worker:
         self._handlers: dict[str, dict[str, Handler]] = {"/": {}}
         self._uplink = Uplink(self._open)
         self._dispatcher: Dispatcher | None = None
+        self._fetches = Fetches(self.linked)
+        self._is_serving = False
+        self._backlog = Backlog(log)
+        # Keeps the frames of other threads behind the backlog.
+        self._lock = threading.Lock()
 
     def on(self, event: str, namespace: str = "/") -> Callable[[H], H]:
         """Registers a function or a coroutine function. It gets the socket and the arguments, and returns the ack."""
@@ -44,7 +52,7 @@ class Worker:
         namespace: str = "/",
         session: Filter | None = None,
     ) -> None:
-        """Emits to rooms on all nodes, or to the whole namespace. Raises `ConnectionError` unless `linked` is set.
+        """Emits to rooms on all nodes, or to the whole namespace. Raises `ConnectionError` unless the worker serves.
 
         With `session`, a client's session must also have each of these keys with an equal value.
         """
@@ -90,14 +98,23 @@ class Worker:
     ) -> list[dict[str, Any]]:
         """Returns `id`, `handshake`, `rooms`, `data` and `session` of each selected socket.
 
-        Raises `ConnectionError` if a node does not answer.
+        Waits until each node has answered or is declared dead. If the worker stops first, the call is cancelled.
         """
-        dispatcher = self._linked()
-        dispatcher.save_data()
-        with dispatcher.questions.open() as (ask, answer):
-            if not self._select("fetch", namespace, to, skip, session, ask):
-                return []
-            return [{"session": {}} | socket for socket in await answer]
+        self._require_serving()
+        # An iterator can be read only once.
+        rooms, skipped = None if to is None else room_names(to), room_names(skip)
+
+        async def attempt() -> Rows:
+            dispatcher = self._dispatcher
+            if not dispatcher or dispatcher.outbox.is_closed:
+                raise ConnectionError("the worker has no link to a node")
+            dispatcher.save_data()
+            with dispatcher.questions.open() as (ask, answer):
+                if not self._select("fetch", namespace, rooms, skipped, session, ask):
+                    return []
+                return [{"session": {}} | socket for socket in await answer]
+
+        return await self._fetches.fetch(attempt)
 
     def _select(
         self, kind: str, namespace: str, to: Rooms | None, skip: Rooms, session: Filter | None, last: object
@@ -113,8 +130,14 @@ class Worker:
     def _write(self, frame: Payload, session: Filter | None) -> None:
         if session is not None:
             frame = filtered(frame, session)
-            require_sessions(self._linked().has_sessions)
-        self._linked().outbox.write(frame)
+        self._require_serving()
+        with self._lock:
+            dispatcher = self._dispatcher
+            if not dispatcher or dispatcher.outbox.is_closed:
+                return self._backlog.add(frame)
+            if session is not None:
+                require_sessions(dispatcher.has_sessions)
+            dispatcher.outbox.write(frame)
 
     def stop(self) -> None:
         """Makes `serve` hand the clients over and return."""
@@ -128,16 +151,21 @@ class Worker:
 
     async def serve(self) -> None:
         """Serves until `stop`, and dials the next node when a link ends. Raises `ConfigurationError`."""
-        await self._uplink.serve(Nodes(self._url, self._key))
+        self._is_serving, self._fetches = True, Fetches(self.linked)
+        try:
+            await self._uplink.serve(Nodes(self._url, self._key))
+        finally:
+            self._is_serving = False
+            self._fetches.end()
 
     def _open(self, _url: str, welcome: dict[str, Any], outbox: Outbox) -> Dispatcher:
-        self._dispatcher = Dispatcher(
-            outbox, has_sessions(welcome), self._handlers, self._uplink.spawn, self.linked.clear
-        )
+        dispatcher = Dispatcher(outbox, has_sessions(welcome), self._handlers, self._uplink.spawn, self.linked.clear)
+        with self._lock:
+            self._backlog.move_to(outbox)
+            self._dispatcher = dispatcher
         self.linked.set()
-        return self._dispatcher
+        return dispatcher
 
-    def _linked(self) -> Dispatcher:
-        if not (self._dispatcher and self.linked.is_set()):
-            raise ConnectionError("the worker has no link to a node")
-        return self._dispatcher
+    def _require_serving(self) -> None:
+        if not self._is_serving:
+            raise ConnectionError("the worker has no link to a node, because it has not started or has stopped")

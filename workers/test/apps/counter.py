@@ -15,6 +15,12 @@ async def check(socket):
     await asyncio.sleep(0.001)
     if socket.auth.get("banned"):
         raise RefusedError("banned", {"days": 3})
+    if socket.auth.get("token") == os.environ.get("EXPIRED_TOKEN", ""):
+        raise RefusedError("expired")
+    if socket.auth.get("database") == "down":
+        raise TimeoutError("the database is down")
+    if socket.auth.get("database") == "misused":
+        raise KeyError("user")
     if "team" in socket.auth:
         socket.set_session(team=socket.auth["team"])
 
@@ -55,6 +61,12 @@ async def ask_too_much(socket: Socket, size: int) -> None:
         await socket.call("question", "x" * size)
     except ClusterError as error:
         socket.emit("refused", error.code)
+
+
+@worker.on("list users")
+async def list_users(socket):
+    socket.emit("listing")
+    worker.emit("users", sorted(row["id"] for row in await worker.fetch_sockets()))
 
 
 @worker.on("kick me")

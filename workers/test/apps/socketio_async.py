@@ -1,6 +1,7 @@
 """An application of python-socketio for asyncio. WEB_SERVER is "fastapi" or "aiohttp"."""
 
 import asyncio
+import errno
 import json
 import logging
 import os
@@ -22,6 +23,10 @@ async def connect(sid, environ, auth):
     auth = auth or {}
     if auth.get("banned") or auth.get("token") == os.environ.get("EXPIRED_TOKEN", ""):
         raise socketio.exceptions.ConnectionRefusedError("banned", {"days": 3})
+    if auth.get("database") == "down":
+        raise ConnectionRefusedError(errno.ECONNREFUSED, "the database is down")
+    if auth.get("database") == "misused":
+        raise KeyError("user")
     session = {"count": 0, "guest": True, "lock": asyncio.Lock(), "query": environ["QUERY_STRING"]}
     await sio.save_session(sid, session | ({"team": auth["team"]} if "team" in auth else {}))
     await sio.enter_room(sid, "lobby")
@@ -116,6 +121,15 @@ async def wait_until_handover(sid):
     return os.getpid()
 
 
+@sio.on("outlast the link")
+async def outlast_link(sid):
+    await sio.emit("waiting", to=sid)
+    while sio.manager.is_connected(sid, "/"):  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
+    async with sio.session(sid) as session:
+        await sio.emit("outlasted", session["count"])
+
+
 @sio.on("proceed")
 def let_proceed(_sid):
     proceed.set()
@@ -134,6 +148,8 @@ if WEB_SERVER == "fastapi":
     async def authenticate(request, call_next):
         if request.query_params.get("user") == "mallory":
             return fastapi.Response(status_code=401)
+        if request.query_params.get("database") == "down":
+            return fastapi.Response(status_code=503)
         request.scope["user"] = request.query_params.get("user")
         return await call_next(request)
 

@@ -1,0 +1,143 @@
+// The open calls of `fetchSockets()`: asks again until all nodes have answered. The call cannot fail on npm's server,
+// so applications do not catch a rejection.
+"use strict";
+
+const { ATTEMPT_MS, failure } = require("./questions");
+const { warn } = require("./warnings");
+
+/**
+ * @typedef {object} Call
+ * @property {number} calledAt by `performance.now()`
+ * @property {(rows: any[] | undefined) => void} resolve
+ * @property {(error: unknown) => void} reject
+ * @property {NodeJS.Timeout} [timer]
+ */
+
+const MAX_CALLS = 100_000;
+const RETRY_INTERVAL_MS = 250;
+const LONG_WAIT_MS = 5000;
+
+class Fetches {
+  /** @type {Set<Call>} the oldest first */
+  #open = new Set();
+  /** @type {Map<string, Set<Call>>} the calls that wait for their next attempt. Those with one target share it */
+  #deferred = new Map();
+  /** @type {NodeJS.Timeout | undefined} */
+  #ticks;
+  #hasWarned = false;
+  #worker;
+
+  /** @param {import("./worker").Worker} worker */
+  constructor(worker) {
+    this.#worker = worker;
+  }
+
+  /**
+   * @param {string} target a frame `fetch` up to the end of its target
+   * @param {number} [timeoutMs] of the application, for all attempts together
+   * @returns {Promise<any[] | undefined>} the rows of the frame `sockets`, or nothing if the worker has stopped
+   */
+  fetch(target, timeoutMs) {
+    return new Promise((resolve, reject) => {
+      if (this.#open.size >= MAX_CALLS)
+        return reject(failure(`fetchSockets: ${MAX_CALLS} calls wait for the cluster already`, "TooManyAsks"));
+      /** @type {Call} */
+      const call = { calledAt: performance.now(), resolve, reject };
+      if (timeoutMs !== undefined) {
+        call.timer = setTimeout(() => {
+          const deferred = this.#deferred.get(target);
+          if (deferred?.delete(call) && deferred.size === 0) this.#deferred.delete(target);
+          this.#reject([call], failure("fetchSockets: not all nodes have answered"));
+        }, timeoutMs).unref();
+      }
+      this.#open.add(call);
+      this.#ticks ??= setInterval(() => this.#tick(), RETRY_INTERVAL_MS).unref();
+      this.#ask(target, [call]);
+    });
+  }
+
+  /**
+   * @param {string} target
+   * @param {Call[]} calls
+   */
+  #ask(target, calls) {
+    const { link, questions } = this.#worker;
+    if (!link) return this.#defer(target, calls);
+    try {
+      if (target.startsWith('["where"')) this.#worker.requireSessions();
+    } catch (error) {
+      return this.#reject(calls, error);
+    }
+    const ask = questions.ask(
+      { answer: (rows) => this.#resolve(calls, rows), end: () => this.#defer(target, calls) },
+      ATTEMPT_MS,
+    );
+    if (link.write(`${target},${ask}]`)) return;
+    this.#reject(calls, failure("fetchSockets: the names of the rooms exceed gateway.max_message_bytes"));
+    questions.end(ask, false);
+  }
+
+  /**
+   * @param {string} target
+   * @param {Call[]} calls
+   */
+  #defer(target, calls) {
+    for (const call of calls) {
+      if (this.#open.has(call)) this.#deferred.set(target, (this.#deferred.get(target) ?? new Set()).add(call));
+    }
+  }
+
+  retry() {
+    if (!this.#worker.link) return;
+    const deferred = this.#deferred;
+    this.#deferred = new Map();
+    for (const [target, calls] of deferred) this.#ask(target, [...calls]);
+  }
+
+  #tick() {
+    const [oldest] = this.#open;
+    const waited = oldest ? performance.now() - oldest.calledAt : 0;
+    if (!oldest) this.#ticks = void clearInterval(this.#ticks);
+    if (waited >= ATTEMPT_MS && !this.#worker.isStarted) {
+      this.#deferred.clear();
+      return this.#reject(this.#open, failure("fetchSockets: the server has not started. Call listen() or io.start()"));
+    }
+    if (waited >= LONG_WAIT_MS && !this.#hasWarned) {
+      const cause = this.#worker.link ? "a node that does not answer" : "a link to a node";
+      warn(`fetchSockets() has waited ${LONG_WAIT_MS} ms for ${cause}. It goes on waiting`);
+    }
+    this.#hasWarned = waited >= LONG_WAIT_MS;
+    this.retry();
+  }
+
+  /** Ends all calls, because no link will follow. */
+  end() {
+    this.#deferred.clear();
+    this.#resolve(this.#open, undefined);
+  }
+
+  /**
+   * @param {Iterable<Call>} calls
+   * @param {any[] | undefined} rows
+   */
+  #resolve(calls, rows) {
+    for (const call of calls) this.#close(call).resolve(rows);
+  }
+
+  /**
+   * @param {Iterable<Call>} calls
+   * @param {unknown} error
+   */
+  #reject(calls, error) {
+    for (const call of calls) this.#close(call).reject(error);
+  }
+
+  /** @param {Call} call */
+  #close(call) {
+    clearTimeout(call.timer);
+    this.#open.delete(call);
+    return call;
+  }
+}
+
+module.exports = { Fetches };

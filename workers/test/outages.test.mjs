@@ -1,0 +1,274 @@
+// A fault that passes fails no call of an application, and gives no client or worker a final answer.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createConnection, createServer } from "node:net";
+import { pipeline } from "node:stream";
+import { test } from "node:test";
+import { Server } from "@flotilla/socket.io";
+import { WebSocketServer } from "ws";
+import { Fetches } from "../node/lib/fetches.js";
+import { ask, connect, next, open } from "./lib/clients.mjs";
+import { Cluster, path, startCluster, until, within } from "./lib/cluster.mjs";
+import { serve } from "./lib/servers.mjs";
+import { startServer } from "./python/servers.mjs";
+
+const RECONNECTING = { reconnection: true, reconnectionDelay: 10, reconnectionDelayMax: 50 };
+const WELCOME = {
+  node: "scripted",
+  port: 1,
+  tls: false,
+  path: "/socket.io/",
+  settings: { "engine.path": "/socket.io" },
+  heartbeat_ms: 60_000,
+  timeout_ms: 240_000,
+  max_message_bytes: 100_000,
+};
+const row = (id) => ({ id, handshake: {}, rooms: [id], data: {} });
+const ids = (sockets) => sockets.map(({ id }) => id);
+
+/** A port that takes workers as a node does. The test reads and writes the frames of each link. */
+async function scriptedNode(t, options) {
+  const port = new WebSocketServer({ host: "127.0.0.1", port: 0, ...options });
+  t.after(() => port.close());
+  await once(port, "listening");
+  const links = [];
+  port.on("connection", (ws) => {
+    const frames = [];
+    const send = (...list) => ws.send(JSON.stringify([0, ...list]));
+    ws.once("message", () =>
+      ws.on("message", (text) => {
+        for (const frame of JSON.parse(text).slice(1)) {
+          if (frame[0] === "drain") send(["drained"]);
+          else if (frame[0] === "release") send(["released"]);
+          else frames.push(frame);
+        }
+      }),
+    );
+    const take = async (kind) => {
+      await until(`the frame ${kind}`, () => frames.some(([first]) => first === kind));
+      return frames.splice(0, frames.findIndex(([first]) => first === kind) + 1).at(-1);
+    };
+    links.push({ ws, frames, send, take });
+  });
+  return {
+    workersUrl: `ws://127.0.0.1:${port.address().port}`,
+    async link(welcome, ...frames) {
+      const link = await until("a link", () => links.shift());
+      link.send(["welcome", { ...WELCOME, ...welcome }], ...frames);
+      return link;
+    },
+  };
+}
+
+async function scripted(t, ...frames) {
+  const node = await scriptedNode(t);
+  const io = new Server({ flotilla: { url: node.workersUrl, key: "key" } });
+  t.after(() => io.close());
+  const [link] = await Promise.all([node.link({}, ...frames), io.start()]);
+  return { node, io, link };
+}
+
+function spawn(t, app, nodes, env) {
+  const cluster = new Cluster();
+  t.after(() => cluster.stop());
+  return cluster.spawn(path(`test/apps/${app}`), nodes, env);
+}
+
+test("fetchSockets asks again after an incomplete answer and after a broken link, once for equal calls", async (t) => {
+  const { node, io, link } = await scripted(t);
+  const calls = Promise.all([io.in("deck").fetchSockets().then(ids), io.in("deck").allSockets()]);
+  const asks = [(await link.take("fetch")).at(-1), (await link.take("fetch")).at(-1)];
+  link.send(...asks.map((number) => ["sockets", number, [row("partial")], false]));
+  await link.take("fetch");
+  link.ws.terminate();
+  const second = await node.link();
+  const [, , rooms, , number] = await second.take("fetch");
+  second.send(["sockets", number, [row("ann")], true]);
+  assert.deepEqual([rooms, await within("the calls", calls)], [["deck"], [["ann"], new Set(["ann"])]]);
+});
+
+test("fetchSockets ends at the application's timeout, at a lasting cause, and when the server closes", async (t) => {
+  const { io } = await scripted(t);
+  await assert.rejects(io.timeout(20).fetchSockets(), /not all nodes have answered/);
+  await assert.rejects(io.in("x".repeat(WELCOME.max_message_bytes)).fetchSockets(), /max_message_bytes/);
+  const calls = Promise.all([io.fetchSockets(), io.serverSideEmitWithAck("count")]);
+  await within("the close", io.close());
+  assert.deepEqual(await within("the calls", calls), [[], []]);
+});
+
+test("the number of waiting calls of fetchSockets is limited", async () => {
+  const fetches = new Fetches({ isStarted: true });
+  for (let i = 0; i < 100_000; i++) fetches.fetch("target");
+  await assert.rejects(fetches.fetch("target"), { code: "TooManyAsks" });
+  fetches.end();
+});
+
+test("serverSideEmitWithAck rejects only if a worker within reach gives no answer, and is not repeated", async (t) => {
+  const { node, io, link } = await scripted(t, ["workers", 3]);
+  link.send(["server_event", "/", ["$flotilla:probe"], 9]);
+  assert.deepEqual(await link.take("server_answer"), ["server_answer", 9, [true]]);
+
+  const answer = (number, value) => ["answer", number, [value], 0];
+  const [unanswered, unreachable] = [io.serverSideEmitWithAck("a"), io.serverSideEmitWithAck("b")];
+  const asks = [];
+  while (asks.length < 4) asks.push((await link.take("server_emit")).at(-1));
+  const [a, b, probeOfA] = asks;
+  link.send(answer(probeOfA, true), answer(probeOfA, true), ["answered", probeOfA, true]);
+  link.send(answer(a, 1), ["answered", a, false], answer(b, 2), ["answered", b, false]);
+  await assert.rejects(unanswered, { responses: [1] });
+  assert.deepEqual(await unreachable, [2]);
+
+  const broken = [io.serverSideEmitWithAck("c"), new Promise((resolve) => io.serverSideEmit("d", resolve))];
+  await link.take("server_emit");
+  link.ws.terminate();
+  assert.deepEqual(await broken[0], []);
+  assert.match((await broken[1]).message, /not all workers have answered/);
+  const later = io.serverSideEmitWithAck("e");
+  const second = await node.link();
+  const [, , args, number] = await second.take("server_emit");
+  second.send(answer(number, 5), ["answered", number, true]);
+  assert.deepEqual([args, await later], [["e"], [5]]);
+});
+
+const CONNECTION = { id: "c", url: "/", headers: {}, address: "127.0.0.1", secure: false, remote: false, protocol: 4 };
+const connectFrame = (stage) => ["connect", 1, 1, "ann", "/", stage, {}, CONNECTION, [], {}, {}];
+
+test("an event for a socket whose engine middleware hangs closes the connection, not the process", async (t) => {
+  const { io, link } = await scripted(t);
+  io.engine.use(() => {});
+  link.send(connectFrame(2), ["event", 1, ["say"], 0, 1]);
+  await link.take("close");
+});
+
+test("fetch_sockets outlasts an incomplete answer and a silent node, and emits wait for the next link", async (t) => {
+  const node = await scriptedNode(t);
+  const worker = spawn(t, "counter.py", [node], { FLOTILLA_WORKER_DRAIN_TIMEOUT: "0" });
+  const link = await node.link({ heartbeat_ms: 100, timeout_ms: 1000 }, connectFrame(0));
+  const pings = setInterval(() => link.ws.ping(), 20);
+  t.after(() => clearInterval(pings));
+  await link.take("accept");
+  link.send(["connected", 1], ["event", 1, ["list users"], 0, 0]);
+  link.send(["sockets", (await link.take("fetch")).at(-1), [], false]);
+  await link.take("fetch");
+  clearInterval(pings);
+  await worker.until("the end of the link", () => worker.output.includes("silent for 1000 ms"));
+
+  const second = await node.link();
+  assert.deepEqual((await second.take("emit"))[4], ["left", "transport close"]);
+  second.send(["sockets", (await second.take("fetch")).at(-1), [row("bea")], true]);
+  assert.deepEqual((await second.take("emit"))[4], ["users", ["bea"]]);
+
+  second.send(connectFrame(0), ["event", 1, ["list users"], 0, 0]);
+  await second.take("fetch");
+  assert.equal(await worker.stop("SIGTERM"), 0);
+  assert.doesNotMatch(worker.output, /Traceback/);
+});
+
+test("a handler of python-socketio keeps its session when the link breaks", async (t) => {
+  const node = await scriptedNode(t);
+  const cluster = new Cluster();
+  t.after(() => cluster.stop());
+  const [link] = await Promise.all([node.link({}, connectFrame(0)), startServer(cluster, "aiohttp", [node])]);
+  await link.take("accept");
+  link.send(["connected", 1], ["event", 1, ["outlast the link"], 0, 0]);
+  await link.take("send");
+  link.ws.terminate();
+  const { frames } = await node.link();
+  await until("the handler's emit", () => frames.some((frame) => String(frame[4]) === "outlasted,0"));
+});
+
+for (const app of ["counter.js", "counter.py"]) {
+  test(`${app}: a worker starts although one of its nodes refuses the key`, async (t) => {
+    let refusals = 0;
+    const lagging = await scriptedNode(t, { verifyClient: () => ++refusals < 0 });
+    const starting = await scriptedNode(t, { verifyClient: (_request, decide) => decide(refusals > 1, 503) });
+    const worker = spawn(t, app, [lagging, starting]);
+    await starting.link();
+    await worker.until("a linked worker", () => /^ready$/m.test(worker.output));
+    assert.match(worker.output, /refused the key/);
+  });
+}
+
+test("fetchSockets gives the remaining sockets when the worker's node is killed", async (t) => {
+  const cluster = await startCluster(t, 3, { "cluster.lease": "4s" });
+  const [first, second, killed] = cluster.nodes;
+  await cluster.worker("counter.js", [first]);
+  const [staying] = await Promise.all([connect(t, second.url), connect(t, killed.url)]);
+
+  let isAlive = true;
+  const io = await serve(t, cluster, { flotilla: { url: await relay(t, () => (isAlive ? killed : second)) } });
+  killed.child.kill("SIGSTOP");
+  const sockets = io.fetchSockets();
+  isAlive = false;
+  await killed.stop("SIGKILL");
+  assert.deepEqual(ids(await within("the sockets", sockets)), [staying.id]);
+});
+
+/** Resolves to the URL of a balancer for workers. */
+async function relay(t, chooseNode) {
+  const balancer = createServer((worker) => {
+    const [host, port] = chooseNode().addresses.gateway.split(":");
+    pipeline(worker, createConnection(Number(port), host), worker, () => {});
+  }).listen(0, "127.0.0.1");
+  t.after(() => balancer.close());
+  await once(balancer, "listening");
+  return `ws://127.0.0.1:${balancer.address().port}`;
+}
+
+test("a client gets connect_error while a middleware of the engine fails, and connects afterwards", async (t) => {
+  const cluster = await startCluster(t, 1);
+  const [node] = cluster.nodes;
+  const io = new Server({ flotilla: { url: node.workersUrl, key: cluster.key } });
+  t.after(() => io.close());
+  let fault;
+  let runs = 0;
+  io.engine.use((_request, response, proceed) => (runs++, fault ? fault(response, proceed) : proceed()));
+  await io.start();
+  await connect(t, node.url);
+  assert.equal(runs, 1);
+  for (const [transport, fail] of [
+    ["websocket", (_response, proceed) => proceed(new Error("the store is down"))],
+    ["polling", (response) => response.writeHead(503).end()],
+  ]) {
+    fault = fail;
+    const client = open(t, node.url, { ...RECONNECTING, transports: [transport] });
+    await next(client, "connect_error");
+    fault = undefined;
+    await next(client, "connect");
+  }
+});
+
+test("Python workers let a client return after a failure that can pass, and refuse it after a lasting one", async (t) => {
+  const cluster = await startCluster(t, 1);
+  const [{ url }] = cluster.nodes;
+  /** The client's first attempt meets a database that is down. */
+  const returns = async (options) => {
+    const client = open(t, url, { ...RECONNECTING, ...options });
+    const events = [];
+    for (const event of ["connect", "connect_error"]) client.on(event, () => events.push(event));
+    await next(client.io, "close");
+    client.auth = {};
+    delete client.io.opts.query?.database;
+    await next(client, "connect");
+    assert.deepEqual(events, ["connect"]);
+    client.close();
+  };
+  const check = async () => {
+    for (const transport of ["websocket", "polling"])
+      await returns({ auth: { database: "down" }, transports: [transport] });
+    await assert.rejects(connect(t, url, { auth: { database: "misused" } }), { message: "Internal error" });
+  };
+  const server = await startServer(cluster, "fastapi");
+  await check();
+  await returns({ query: { database: "down" }, transports: ["polling"] });
+  await server.stop("SIGTERM");
+
+  const first = await cluster.worker("counter.py");
+  await check();
+  const tokens = ["old"];
+  const client = await connect(t, url, { ...RECONNECTING, auth: (give) => give({ token: tokens.pop() ?? "new" }) });
+  const second = await cluster.worker("counter.py", undefined, { EXPIRED_TOKEN: "old" });
+  await Promise.all([next(client, "connect"), first.stop("SIGTERM")]);
+  assert.equal(await ask(client, "enter"), second.pid);
+});
