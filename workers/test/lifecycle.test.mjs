@@ -18,7 +18,7 @@ test("a server takes no clients before its HTTP server listens", async (t) => {
   const [node] = cluster.nodes;
   const io = new Server(createServer(), { flotilla: { url: node.workersUrl, key: cluster.key } });
   t.after(() => io.close());
-  await assert.rejects(connect(t, node.url), ({ data }) => data.code === "NoBackend");
+  await assert.rejects(connect(t, node.url), ({ description }) => /503/.test(description.message));
 });
 
 test("close hands over id, rooms and data, and waits for a running handler", async (t) => {

@@ -17,17 +17,17 @@ async function flood(node, clients) {
   return acks;
 }
 
-test("without a worker, clients stay, their events wait, and new clients get NoBackend", async (t) => {
+test("without a worker, clients stay, their events wait, and new clients get an error and try again", async (t) => {
   const cluster = await startCluster(t, 3, { "gateway.no_worker_timeout": "3s" });
   const worker = await cluster.worker("counter.js");
   const load = await startLoad(t, cluster.nodes);
   await load.progress(5);
   await worker.stop("SIGKILL");
-  for (const { data } of await Promise.all(cluster.nodes.map(({ url }) => next(open(t, url), "connect_error")))) {
-    assert.equal(data.code, "NoBackend");
-    assert.ok(data.retry_after_ms > 0);
-  }
+  const newcomers = cluster.nodes.map(({ url }, at) => open(t, url, { reconnection: true, transports: [at ? "websocket" : "polling"] }));
+  await Promise.all(newcomers.map((client) => next(client, "connect_error")));
+  const connected = newcomers.map((client) => next(client, "connect"));
   await cluster.worker("counter.js");
+  await Promise.all(connected);
   await load.progress(5);
   await load.finish();
 });

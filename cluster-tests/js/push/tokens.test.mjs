@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { test } from "node:test";
 import { SignJWT, UnsecuredJWT, exportJWK, exportSPKI, generateKeyPair } from "jose";
@@ -47,12 +48,41 @@ test("only a right token lets a client in, and a refusal says why", async (t) =>
   ];
   for (const [token, expected] of cases) assert.match(await verdict(t, node.url, token), expected);
   assert.equal(await node.metric("flotilla_tokens_total"), cases.length);
+});
 
-  for (const claims of [{ sub: "8" }, { session: { role: "admin" } }]) {
-    const first = await connect(t, node, { sub: "7" });
-    const second = first.io.socket("/kept", { auth: { token: await sign(claims) } });
-    assert.equal((await within("the refusal", once(second, "connect_error")))[0].data.code, "OtherUser");
-  }
+test("a second namespace takes any token of the same user, and each socket has the claims of its own", async (t) => {
+  const [node] = await start(t, 1);
+  const first = await connect(t, node, { sub: "7", session: { role: "guest" } });
+  const second = first.io.socket("/kept", { auth: { token: await sign({ sub: "8" }) } });
+  t.after(() => second.close());
+  assert.equal((await within("the refusal", once(second, "connect_error")))[0].data.code, "OtherUser");
+  second.auth = { token: await sign({ session: { role: "admin" } }) };
+  await within("the connection", once(second.connect(), "connect"));
+  const role = async (namespace) => (await ok(node, "sockets", { to: { namespace, everyone: true } })).sockets[0].session.role;
+  await until("the session", async () => (await role("/kept")) === "admin");
+  assert.equal(await role("/"), "guest");
+});
+
+test("a token that becomes valid a little later lets its client in then", async (t) => {
+  const [node] = await start(t, 1);
+  const client = open(t, node.url, { token: await sign({ nbf: Math.floor(inSeconds(33)) }) });
+  await until("the connection", () => client.connected, () => client.refusals);
+  assert.deepEqual(client.refusals, []);
+});
+
+test("the client of the manual outlasts the troubles of its token route, and stops after a logout", async (t) => {
+  const [node] = await start(t, 1);
+  const sample = /### Expiry.*?```js\n(.*?)```/s.exec(readFileSync(new URL("../../../docs/push.md", import.meta.url), "utf8"))[1];
+  const answers = [
+    async () => new Response("<h1>Bad Gateway</h1>", { status: 502 }),
+    () => Promise.reject(new TypeError("fetch failed")),
+    async () => new Response(await sign({ exp: inSeconds(-1) })),
+    async () => new Response(await sign({ exp: inSeconds(3) })),
+    async () => new Response("", { status: 401 }),
+  ];
+  const client = new Function("io", "fetch", `${sample}return socket;`)(({ auth }) => open(t, node.url, auth), () => answers.shift()());
+  await until("the connection", () => client.connected, () => client.refusals);
+  await until("the logout", () => answers.length === 0 && !client.active);
 });
 
 test("a socket without a token does not get the session of a token on its connection", async (t) => {
@@ -66,7 +96,7 @@ test("a socket without a token does not get the session of a token on its connec
 
 test('with "*", a namespace needs a token before it is created, or a worker is asked', async (t) => {
   const settings = { "auth.namespaces": "*" };
-  const [[gateway], [push]] = await Promise.all([start(t, 1, { ...settings, apps: "gateway" }), start(t, 1, settings)]);
+  const [[gateway], [push]] = await Promise.all([start(t, 1, { ...settings, apps: "gateway,relay" }), start(t, 1, settings)]);
   for (const name of ["/new", "/admin"]) {
     for (const node of [gateway, push]) assert.match(await verdict(t, node.url + name, undefined), /^NoToken/);
     assert.equal(await verdict(t, push.url + name, sign({})), "connected");
@@ -166,8 +196,27 @@ test("keys of an identity provider verify its tokens, once it answers properly",
     [by(0, { aud: undefined }), /^BadToken.*aud/],
     [by(4, {}, { kid: "k0" }), /^BadToken.*signature/],
     [by(2, {}, { kid: "k0" }), /^BadToken/],
-    [by(0, {}, { kid: "secret" }), /^BadToken/],
+    [by(0, { iat: inSeconds(-3600) }, { kid: "secret" }), /^BadToken.*kid/],
+    [by(0, { iss: "https://other.example.com/" }, { kid: "theirs" }), /^BadToken.*iss/],
+    [by(0, { exp: inSeconds(-1) }, { kid: "retired" }), /^TokenExpired/],
     [withPublicKey, /^BadToken/],
   ];
   for (const [token, expected] of cases) assert.match(await verdict(t, node.url, token), expected);
+});
+
+test("a client with a new key gets in, although a cache still serves the old keys", async (t) => {
+  const pairs = await Promise.all([0, 1, 2].map(() => generateKeyPair("ES256", { extractable: true })));
+  const keys = await Promise.all(pairs.map(async ({ publicKey }, at) => ({ ...(await exportJWK(publicKey)), kid: `k${at}` })));
+  let loads = 0;
+  const provider = createServer((_request, response) => response.end(JSON.stringify({ keys: keys.slice(0, (loads += 1) > 2 ? 2 : 1) })));
+  await once(provider.listen(0, "127.0.0.1"), "listening");
+  t.after(() => provider.close().closeAllConnections());
+  const [node] = await start(t, 1, { "auth.jwks": `http://127.0.0.1:${provider.address().port}/keys`, "auth.issuer": "login", "auth.audience": "shop" });
+  const by = (at, kid) => sign({ iss: "login", aud: "shop", iat: inSeconds(0) }, pairs[at].privateKey, { alg: "ES256", kid });
+  await until("the first keys", async () => (await node.metric("flotilla_jwks_loads_total")) > 0);
+  const valid = open(t, node.url, { token: await by(1, "k1") }, { reconnectionDelay: 500 });
+  await until("the stale keys", () => loads === 2);
+  const forged = open(t, node.url, { token: await by(2, undefined) }, { reconnectionDelay: 500 });
+  await until("both verdicts", () => valid.connected && !forged.active, () => valid.refusals);
+  assert.deepEqual([valid.refusals, forged.refusals.map(({ data }) => data.code), loads], [[], ["BadToken"], 3]);
 });

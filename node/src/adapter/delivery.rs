@@ -244,7 +244,7 @@ fn handle_effect(adapter: &Arc<Adapter>, position: LogPosition, effect: Effect) 
                 adapter.expect_acks(&packet.target, key);
             }
             let flags = EmitFlags { uncompressed: packet.uncompressed, ..EmitFlags::default() };
-            return adapter.deliver(Outgoing {
+            let events = adapter.deliver(Outgoing {
                 position: Some(position),
                 target: &packet.target,
                 payload: &packet.payload,
@@ -252,12 +252,17 @@ fn handle_effect(adapter: &Arc<Adapter>, position: LogPosition, effect: Effect) 
                 flags,
                 requester,
             });
+            if let Some(recovery) = &adapter.recovery {
+                recovery.note_target(&packet.target, position);
+            }
+            return events;
         }
         Effect::Notice { sender, to, payload, .. } => {
             adapter.cluster.handle_notice(sender.node, to, &payload)
         }
         Effect::SocketTaken { socket, claim, .. } => adapter.handle_taken(&socket, claim),
         Effect::SocketRecovered { recovered, .. } => return adapter.complete_recovery(*recovered),
+        Effect::DisconnectMissed { missed, .. } => return adapter.send_missed_disconnect(*missed),
         // The connection has removed the socket already.
         Effect::SocketGone { .. } => {}
         // These do not get here.

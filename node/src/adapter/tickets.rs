@@ -83,6 +83,7 @@ impl<'a> LookAhead<'a> {
             | Effect::Ticket(..)
             | Effect::SocketTaken { .. }
             | Effect::NodeUp { .. }
+            | Effect::DisconnectMissed { .. }
             | Effect::NodeDown { .. } => {}
         }
     }

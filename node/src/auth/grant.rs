@@ -1,6 +1,6 @@
 //! Reads what the verified claims of a token allow.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytestring::ByteString;
 use serde_json::{Map, Value, json};
@@ -122,4 +122,9 @@ impl MayJoin {
             None => **allowed == *room,
         })
     }
+}
+
+/// The time since the Unix epoch.
+pub(super) fn now() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use http::{Request, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use jsonwebtoken::Header;
+use serde_json::{Map, Value};
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -16,7 +17,9 @@ use tracing::{info, warn};
 
 use super::TokenRefusal;
 use super::config::AuthConfig;
-use super::key_set::KeySet;
+use super::grant::{Grant, now};
+use super::key_set::{KeySet, unverified_claims};
+use super::unknown_keys::{Loaded, UnknownKeys, max_age};
 use crate::limits::WarningLimit;
 use crate::metrics::push_metrics::JWKS_LOADS;
 use crate::net::send_request;
@@ -25,13 +28,14 @@ const INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// The time between two attempts while the last one has failed.
 const RETRY: Duration = Duration::from_secs(2);
 /// Any client can name an unknown key. So that causes a load at most this often.
-const UNKNOWN_KEY_INTERVAL: Duration = Duration::from_secs(30);
+const UNKNOWN_KEY_INTERVAL: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_BYTES: usize = 256 << 10;
 
 static WARNINGS: WarningLimit = WarningLimit::new();
 
 type Failure = Box<dyn Error + Send + Sync>;
+type Claims = Result<Map<String, Value>, TokenRefusal>;
 
 pub(super) struct Jwks {
     config: AuthConfig,
@@ -46,6 +50,8 @@ struct Loads {
     /// When the last load has ended.
     last: Option<Instant>,
     last_for_unknown_key: Option<Instant>,
+    last_good: Option<Loaded>,
+    unknown_keys: UnknownKeys,
 }
 
 impl Jwks {
@@ -70,32 +76,76 @@ impl Jwks {
         self.load(&mut *self.loads.lock().await).await;
     }
 
-    /// The keys for a token. Loads them first if none fits it.
-    pub(super) async fn keys_for(&self, header: &Header) -> Result<Arc<KeySet>, TokenRefusal> {
-        let fitting = || self.keys.load_full().filter(|keys| keys.has_key_for(header));
-        if let Some(keys) = fitting() {
-            return Ok(keys);
+    /// Verifies a token. Loads the keys first if another key than the known ones may have signed
+    /// it.
+    pub(super) async fn verify(&self, token: &str, header: &Header) -> Claims {
+        let decide = |keys: &Option<Arc<KeySet>>| {
+            let keys = keys.as_ref()?;
+            if keys.names_key_of(header) {
+                return Some(keys.verify(token, header));
+            }
+            keys.verify_if_signed(token, header)
+        };
+        let tried = self.keys.load_full();
+        if let Some(claims) = decide(&tried) {
+            return claims;
         }
+        let (token_age, arrived) = (self.check_unverified(token)?, Instant::now());
         let mut loads = self.loads.lock().await;
         let is_due =
             loads.last_for_unknown_key.is_none_or(|last| last.elapsed() >= UNKNOWN_KEY_INTERVAL);
         // After a failure, `keep_loading` tries again soon.
-        if fitting().is_none() && is_due && !loads.has_failed {
+        if is_due && !loads.has_failed {
             loads.last_for_unknown_key = loads.last.map(|_| Instant::now());
             self.load(&mut loads).await;
         }
-        let keys = if loads.has_failed { fitting() } else { self.keys.load_full() };
-        keys.ok_or(TokenRefusal::NoKeys)
+        let keys = self.keys.load_full();
+        let is_new = keys.as_ref().map(Arc::as_ptr) != tried.as_ref().map(Arc::as_ptr);
+        if is_new && let Some(claims) = decide(&keys) {
+            return claims;
+        }
+        let known = keys.zip(loads.last_good).filter(|_| !loads.has_failed);
+        let (keys, loaded) = known.ok_or(TokenRefusal::NoKeys)?;
+        let (name, token_age, loaded) = match &header.kid {
+            Some(kid) => (kid.as_str(), token_age, loaded),
+            // Such a token is more likely forged, so one load after its arrival decides.
+            None => (token, arrived.elapsed(), Loaded { max_age: Duration::ZERO, ..loaded }),
+        };
+        if !loads.unknown_keys.may_come(name, token_age, loaded, Instant::now()) {
+            drop(loads);
+            return keys.verify(token, header);
+        }
+        if WARNINGS.admit("unknown key") {
+            let kid = header.kid.as_deref().map(|kid| kid.chars().take(64).collect::<String>());
+            warn!(?kid, "a token has a key that auth.jwks lacks; its client will try again");
+        }
+        Err(TokenRefusal::UnknownKey)
+    }
+
+    /// Refuses a token that no new key would make valid. Returns the age of any other.
+    fn check_unverified(&self, token: &str) -> Result<Duration, TokenRefusal> {
+        let claims = unverified_claims(token)?;
+        if let (Some(wanted), Some(Value::String(issuer))) =
+            (&self.config.issuer, claims.get("iss"))
+            && issuer != wanted
+        {
+            return Err(TokenRefusal::bad("its iss is not auth.issuer"));
+        }
+        let issued = claims.get("iat").and_then(Value::as_f64);
+        let age = issued.and_then(|at| Duration::try_from_secs_f64(now().as_secs_f64() - at).ok());
+        Grant::of(claims, &[], now()).map(|_| age.unwrap_or_default())
     }
 
     async fn load(&self, loads: &mut Loads) {
-        let json = tokio::time::timeout(TIMEOUT, self.read()).await;
-        let json = json.unwrap_or_else(|_elapsed| Err("no complete answer within 5 s".into()));
-        let keys = json.and_then(|json| Ok(KeySet::of_jwks(&json, &self.config)?));
+        let began = Instant::now();
+        let read = tokio::time::timeout(TIMEOUT, self.read()).await;
+        let read = read.unwrap_or_else(|_elapsed| Err("no complete answer within 5 s".into()));
+        let keys = read.and_then(|(json, age)| Ok((KeySet::of_jwks(&json, &self.config)?, age)));
         let is_news = loads.has_failed || loads.last.is_none();
         (loads.has_failed, loads.last) = (keys.is_err(), Some(Instant::now()));
         match keys {
-            Ok(keys) => {
+            Ok((keys, max_age)) => {
+                loads.last_good = Some(Loaded { began, max_age });
                 JWKS_LOADS.loaded.add(1);
                 self.keys.store(Some(Arc::new(keys)));
                 if is_news {
@@ -115,14 +165,16 @@ impl Jwks {
         }
     }
 
-    async fn read(&self) -> Result<Bytes, Failure> {
+    /// Returns the keys, and how long caches may have kept them.
+    async fn read(&self) -> Result<(Bytes, Duration), Failure> {
         let too_large = "the keys exceed 256 KiB";
         let Some(url) = self.config.jwks_url() else {
             let file =
                 tokio::fs::File::open(self.config.jwks.as_deref().unwrap_or_default()).await?;
             let mut json = Vec::new();
             file.take(MAX_BYTES as u64 + 1).read_to_end(&mut json).await?;
-            return if json.len() > MAX_BYTES { Err(too_large.into()) } else { Ok(json.into()) };
+            let fits = json.len() <= MAX_BYTES;
+            return if fits { Ok((json.into(), max_age(""))) } else { Err(too_large.into()) };
         };
         let request = Request::get(url?)
             .header(header::ACCEPT, "application/json")
@@ -132,9 +184,12 @@ impl Jwks {
             let status = response.status();
             return Err(format!("the answer is {status}; redirects are not followed").into());
         }
+        let cache_control = response.headers().get(header::CACHE_CONTROL);
+        let max_age =
+            max_age(cache_control.and_then(|text| text.to_str().ok()).unwrap_or_default());
         let body = Limited::new(response.into_body(), MAX_BYTES).collect().await;
-        Ok(body
-            .map_err(|error| format!("{too_large}, or their transfer has failed: {error}"))?
-            .to_bytes())
+        let body =
+            body.map_err(|error| format!("{too_large}, or their transfer has failed: {error}"))?;
+        Ok((body.to_bytes(), max_age))
     }
 }

@@ -8,9 +8,13 @@ use serde_json::{Map, Value};
 
 use super::TokenRefusal;
 use super::config::AuthConfig;
+use super::grant::now;
 
 /// How far the clock of a token's signer may be ahead, for `nbf`.
 const CLOCK_SKEW_SECONDS: u64 = 30;
+
+/// A token that becomes valid within this time makes its client try again. A later one is refused.
+const MAX_EARLY_SECONDS: f64 = 300.0;
 
 /// A token without a `kid` is tried with at most this many keys of a JWKS.
 const MAX_TRIED_KEYS: usize = 8;
@@ -105,8 +109,9 @@ impl KeySet {
         Ok(Self(keys))
     }
 
-    pub(super) fn has_key_for(&self, header: &Header) -> bool {
-        self.0.iter().any(|key| key.fits(header))
+    /// Whether one of the keys has the `kid` of a token. No other key can then have signed it.
+    pub(super) fn names_key_of(&self, header: &Header) -> bool {
+        header.kid.is_some() && self.0.iter().any(|key| key.id == header.kid)
     }
 
     /// Returns the claims, if a key has signed the token, and its `iss`, `aud` and `nbf` are right.
@@ -115,27 +120,46 @@ impl KeySet {
         token: &str,
         header: &Header,
     ) -> Result<Map<String, Value>, TokenRefusal> {
-        let max_keys = if header.alg == Algorithm::HS256 { usize::MAX } else { MAX_TRIED_KEYS };
-        let mut refusal =
-            TokenRefusal::bad("no key of auth.secrets or auth.jwks has its alg and kid");
-        for key in self.0.iter().filter(|key| key.fits(header)).take(max_keys) {
-            match jsonwebtoken::decode(token, &key.key, &key.validation) {
-                Ok(verified) => return Ok(verified.claims),
-                Err(error) if *error.kind() == ErrorKind::InvalidSignature => {
-                    refusal = explain(&error)
-                }
-                Err(error) => return Err(explain(&error)),
-            }
-        }
-        Err(refusal)
+        self.verify_if_signed(token, header).unwrap_or_else(|| {
+            Err(TokenRefusal::bad(if self.0.iter().any(|key| key.fits(header)) {
+                "its signature fits no key of auth.secrets or auth.jwks"
+            } else {
+                "no key of auth.secrets or auth.jwks has its alg and kid"
+            }))
+        })
     }
+
+    /// Like [`verify`](Self::verify). `None` if none of the keys has signed the token.
+    pub(super) fn verify_if_signed(
+        &self,
+        token: &str,
+        header: &Header,
+    ) -> Option<Result<Map<String, Value>, TokenRefusal>> {
+        let max_keys = if header.alg == Algorithm::HS256 { usize::MAX } else { MAX_TRIED_KEYS };
+        let mut keys = self.0.iter().filter(|key| key.fits(header)).take(max_keys);
+        keys.find_map(|key| match jsonwebtoken::decode(token, &key.key, &key.validation) {
+            Ok(verified) => Some(Ok(verified.claims)),
+            Err(error) if *error.kind() == ErrorKind::InvalidSignature => None,
+            Err(error) if *error.kind() == ErrorKind::ImmatureSignature && begins_soon(token) => {
+                Some(Err(TokenRefusal::TooEarly))
+            }
+            Err(error) => Some(Err(explain(&error))),
+        })
+    }
+}
+
+/// The claims of a token, which nobody has verified. They may only choose among refusals.
+pub(super) fn unverified_claims(token: &str) -> Result<Map<String, Value>, TokenRefusal> {
+    jsonwebtoken::dangerous::insecure_decode_claims(token).map_err(|error| explain(&error))
+}
+
+fn begins_soon(token: &str) -> bool {
+    let begin = unverified_claims(token).ok().and_then(|claims| claims.get("nbf")?.as_f64());
+    begin.is_some_and(|begin| begin - now().as_secs_f64() <= MAX_EARLY_SECONDS)
 }
 
 fn explain(error: &Error) -> TokenRefusal {
     match error.kind() {
-        ErrorKind::InvalidSignature => {
-            TokenRefusal::bad("its signature fits no key of auth.secrets or auth.jwks")
-        }
         ErrorKind::InvalidIssuer => TokenRefusal::bad("its iss is not auth.issuer"),
         ErrorKind::InvalidAudience => TokenRefusal::bad("its aud is not auth.audience"),
         ErrorKind::ImmatureSignature => {

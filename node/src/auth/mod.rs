@@ -4,6 +4,7 @@
 //! - `grant`: what the claims of a token allow
 //! - `key_set`: the keys that verify, from the settings and from a JWKS
 //! - `jwks`: loads the JWKS again and again
+//! - `unknown_keys`: decides whether a key that the JWKS lacks may still come
 //! - `ring_provider`: the cryptography for the crate `jsonwebtoken`
 
 mod config;
@@ -14,15 +15,17 @@ mod ring_provider;
 mod secret;
 #[cfg(test)]
 mod tests;
+mod unknown_keys;
 
 use std::borrow::Cow;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use crate::metrics::push_metrics::TokenOutcome;
+use grant::now;
 use jwks::Jwks;
 use key_set::KeySet;
 
@@ -44,13 +47,16 @@ pub(crate) enum TokenRefusal {
     Bad(Cow<'static, str>),
     #[error("the token has expired; make the option auth a function that gets a new one")]
     Expired,
-    #[error(
-        "this connection has a token with another sub or session; open a new one for this token"
-    )]
+    #[error("this connection has a token with another sub; open a new one for this token")]
     OtherUser,
-    /// The token may be right. The client must try again, so it gets no answer.
+    /// With this and the following causes, the token may be right. The client must try again, so
+    /// it gets no answer.
     #[error("the keys of auth.jwks could not be loaded")]
     NoKeys,
+    #[error("auth.jwks does not have the token's key yet")]
+    UnknownKey,
+    #[error("the token's nbf is a little in the future")]
+    TooEarly,
 }
 
 impl TokenRefusal {
@@ -65,6 +71,8 @@ impl TokenRefusal {
             Self::Expired => TokenOutcome::TokenExpired,
             Self::OtherUser => TokenOutcome::OtherUser,
             Self::NoKeys => TokenOutcome::NoKeys,
+            Self::UnknownKey => TokenOutcome::UnknownKey,
+            Self::TooEarly => TokenOutcome::TooEarly,
         }
     }
 }
@@ -121,9 +129,7 @@ impl Tokens {
         let header = jsonwebtoken::decode_header(token)
             .map_err(|_| TokenRefusal::bad("it is no JWT, or its alg is none or unknown"))?;
         let claims = match &self.jwks {
-            Some(jwks) if header.alg != Algorithm::HS256 => {
-                jwks.keys_for(&header).await?.verify(token, &header)?
-            }
+            Some(jwks) if header.alg != Algorithm::HS256 => jwks.verify(token, &header).await?,
             _ => self.secrets.verify(token, &header)?,
         };
         Grant::of(claims, &self.config.session_claims, now())
@@ -167,9 +173,4 @@ fn token_in(auth: Option<&str>) -> Result<Cow<'_, str>, TokenRefusal> {
         return Err(TokenRefusal::bad("it exceeds 8 KiB"));
     }
     Ok(token)
-}
-
-/// The time since the Unix epoch.
-fn now() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }

@@ -31,8 +31,9 @@ pub enum CloseReason {
     /// - The client sent a valid Socket.IO packet at the wrong time, or too many early events.
     /// - Another connection recovered the socket.
     /// - The session of a new socket could not be looked up.
-    /// - The cluster did not commit a new socket.
-    /// - The client's token has expired, or could not be checked.
+    /// - The cluster did not commit a new socket, or has no memory for its session.
+    /// - The client's token has expired, or could not be checked yet.
+    /// - No worker has taken a new socket.
     /// - The handler of the connection panicked.
     ForcedServerClose,
     /// This node or the node that relays the WebSocket stops, the application closed the server
@@ -185,18 +186,26 @@ pub(crate) enum ServerCause {
     PacketsLost,
     #[error("the application called conn().close()")]
     ConnClosed,
+    #[error("a worker closed it, or its key has moved to another worker")]
+    WorkerClosed,
+    #[error("no worker has taken a new socket")]
+    NoWorker,
     #[error("the application or an admin called disconnect(true)")]
     Disconnected,
     #[error("another connection has recovered a socket")]
     SocketRecovered,
     #[error("the session of a new socket was unavailable")]
     SessionUnavailable,
+    #[error("all sessions together have session.max_total_bytes")]
+    SessionsFull,
     #[error("the cluster did not commit a new socket")]
     SocketNotCommitted,
     #[error("the client's token has expired")]
     TokenExpired,
-    #[error("the keys of auth.jwks were unavailable")]
+    #[error("the keys of auth.jwks were unavailable, or may be out of date")]
     TokenKeysUnavailable,
+    #[error("the client's token is not valid yet")]
+    TokenTooEarly,
     /// The reason depends on the error, which the server logs in a line of its own.
     #[error("the client broke a rule or a limit of Socket.IO")]
     ProtocolError(CloseReason),
@@ -217,6 +226,18 @@ impl ServerCause {
         )
     }
 
+    /// Whether the cause passes, so that the client must come back. The others are decisions of the
+    /// application, or mistakes of the client.
+    pub(crate) fn expects_return(self) -> bool {
+        match self {
+            Self::ConnClosed | Self::Disconnected | Self::ProtocolError(_) => false,
+            Self::Unspecified(reason) => {
+                matches!(reason, CloseReason::ServerShutdown | CloseReason::SlowConsumer)
+            }
+            _ => true,
+        }
+    }
+
     pub(crate) fn reason(self) -> CloseReason {
         match self {
             Self::OutboxBytes | Self::OutboxPackets | Self::TotalOutboxBytes => {
@@ -231,12 +252,15 @@ impl ServerCause {
             | Self::ApiStopped
             | Self::PacketsLost
             | Self::SocketLost => CloseReason::ServerShutdown,
-            Self::ConnClosed => CloseReason::ForcedClose,
+            Self::ConnClosed | Self::WorkerClosed => CloseReason::ForcedClose,
             Self::Disconnected
             | Self::SocketRecovered
             | Self::SessionUnavailable
             | Self::TokenExpired
             | Self::TokenKeysUnavailable
+            | Self::TokenTooEarly
+            | Self::NoWorker
+            | Self::SessionsFull
             | Self::SocketNotCommitted => CloseReason::ForcedServerClose,
             Self::ProtocolError(reason) | Self::Unspecified(reason) => reason,
         }

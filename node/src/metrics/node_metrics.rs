@@ -196,6 +196,18 @@ declare_counters! {
             ("refused", RECOVERIES.refused.total()),
         ]
     }
+    /// Recoveries that were refused.
+    "flotilla_recoveries_refused_total" by reason {
+        /// Why a client has not got its socket back.
+        enum RecoveryRefusal {
+            UnknownSocket = "unknown_socket",
+            OtherClaims = "other_claims",
+            Disconnected = "disconnected",
+            Evicted = "evicted",
+            UnindexedFilter = "unindexed_filter",
+            History = "history",
+        }
+    }
     /// Packets sent to clients that came back, because they had missed them.
     "flotilla_replayed_packets_total" { from vec![("", RECOVERIES.replayed.total())] }
     /// Sockets whose clients went away, and whose data was too large to be kept for them.

@@ -57,6 +57,8 @@ declare_counters! {
             TokenExpired = "TokenExpired",
             OtherUser = "OtherUser",
             NoKeys = "NoKeys",
+            UnknownKey = "UnknownKey",
+            TooEarly = "TooEarly",
         }
     }
     /// Connections that were closed because their token expired.

@@ -11,6 +11,8 @@ declare_counters! {
     }
     /// Workers that were refused.
     "flotilla_worker_links_refused_total" { pub(crate) static LINKS_REFUSED; }
+    /// Clients that were told to try again, because no worker took them in time.
+    "flotilla_worker_clients_turned_away_total" { pub(crate) static CLIENTS_TURNED_AWAY; }
     /// Frames of workers that were invalid, or could not be carried out.
     "flotilla_worker_frames_refused_total" { pub(crate) static FRAMES_REFUSED; }
     /// Acks of workers that were not sent, because emits or joins before them had failed.

@@ -8,8 +8,8 @@ use smallvec::SmallVec;
 use super::changes::Proposal;
 use crate::state::open::{Effect as OpenEffect, Outcome as OpenOutcome};
 use crate::state::{
-    ClaimKey, Incarnation, Namespace, Owner, Packet, Recovered, Rooms, SessionId, SessionValue,
-    SocketId, State, Target, Verdict,
+    ClaimKey, ClaimRefusal, Incarnation, Namespace, Owner, Packet, Recovered, Rooms, SessionId,
+    SessionValue, SocketId, State, Target, Verdict,
 };
 
 /// An effect of an applied change. `state/apply/effect.rs` explains the variants.
@@ -134,8 +134,11 @@ impl Outcome {
             UnknownSocket {},
             TooManyRooms {},
             UnknownSession {},
-            Lost {},
         ]
+            OpenOutcome::Refused(ClaimRefusal::OtherPid | ClaimRefusal::Disconnected) => {
+                Self::UnknownSocket
+            }
+            OpenOutcome::Refused(_) => Self::Lost,
             OpenOutcome::UnreadableSession { revision, value } => Self::Conflict { revision, value },
             OpenOutcome::SocketExists => Self::UnknownSocket,
             OpenOutcome::RoomNameTooLong => Self::TooManyRooms,
@@ -153,8 +156,7 @@ impl Outcome {
             UnknownSocket {},
             TooManyRooms {},
             UnknownSession {},
-            Lost {},
-        ])
+        ] Self::Lost => OpenOutcome::Refused(ClaimRefusal::Evicted))
     }
 }
 

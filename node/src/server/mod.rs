@@ -83,6 +83,7 @@ pub use base::event_values::{Args, EventError, ExtractError, Reason};
 pub use base::gone_socket::GoneSocket;
 pub use base::handshake_details::HandshakeDetails;
 pub use base::listeners::ListenerId;
+pub(crate) use base::parent_rule::NoWorker;
 #[doc(hidden)]
 pub use base::server_settings::Settings;
 pub use base::session_store::config::{Secret, SessionConfig, SessionCookieConfig, SessionSource};

@@ -27,13 +27,16 @@ mod tests;
 mod workers;
 
 pub use apply::Verdict;
+pub(crate) use apply::effect::MissedDisconnect;
 pub use apply::effect::Recovered;
 pub(crate) use apply::socket_changes::RoomAction;
 pub use change::feature_level::FeatureLevel;
 pub use change::id::{InvalidId, Pid, SessionId, SocketId};
 pub(crate) use change::level_three::{Once, SessionEdit, SessionMerge, WorkerStep};
+pub(crate) use change::log_position::EmptySpan;
 pub use change::log_position::LogPosition;
 pub(crate) use change::notice::AddressedNotice;
+pub(crate) use change::outcome::ClaimRefusal;
 pub use change::session_value::SessionValue;
 pub(crate) use change::target::FIELD_HEADER_BYTES;
 pub use change::target::{FilterError, SessionFilter, Target};
@@ -75,6 +78,7 @@ use nodes::{EndedIncarnation, NodeTable};
 use once_keys::OnceKeys;
 use recovery::departures::Departures;
 use recovery::packets::RecoveryWindow;
+use recovery::value_rooms::WindowKeys;
 use sessions::SessionTable;
 use sockets::SocketTable;
 use workers::WorkerTable;
@@ -99,6 +103,7 @@ pub struct State {
     ended: Vec<EndedIncarnation>,
     sessions: SessionTable,
     windows: Windows,
+    window_keys: WindowKeys,
     departures: Departures,
     once_keys: OnceKeys,
     workers: WorkerTable,

@@ -41,6 +41,7 @@ use shutdown::{ACK_WAIT, STEP, ShutdownPhases};
 
 pub use connection_handler::{Accept, Admitted, ConnectionHandler, Denied, Handshake, Refusal};
 pub use embedding::either_response::{EitherBody, EitherFuture};
+pub(crate) use embedding::engine_hooks::HandshakeRefusal;
 pub use embedding::engine_hooks::{
     ConnectionError, Engine, ErrorContext, Exchange, Forbidden, Halt,
 };

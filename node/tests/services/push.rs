@@ -5,6 +5,7 @@ use flotilla::config::FullConfig;
 use flotilla::server::{Ack, Data, Io, Session, SessionError, SessionSource};
 use serde_json::{Value, json};
 
+use crate::common::client::Packet;
 use crate::common::roaming::{receive, send};
 use crate::common::{TestNode, start_full};
 
@@ -57,10 +58,9 @@ async fn sessions_end_at_their_total_limit_and_large_ones_at_half_of_it() {
         while count < 1000 {
             let mut client = node.open().await;
             client.ask("/", "").await;
-            let answer = client.text().await;
-            assert!(answer.starts_with('0') || answer.contains("TooManySessions"), "{answer}");
+            let is_connected = client.next().await != Packet::Closed;
             let set = json!(["set", "x".repeat(bytes)]);
-            if !answer.starts_with('0') || client.call(&set).await == json!({"Err": "Overloaded"}) {
+            if !is_connected || client.call(&set).await == json!({"Err": "Overloaded"}) {
                 break;
             }
             count += 1;

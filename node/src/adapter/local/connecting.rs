@@ -26,6 +26,8 @@ pub(in crate::adapter) struct Connecting {
     pub(in crate::adapter) recipient: Arc<Recipient>,
     /// The secret with which its client can recover the socket later.
     pub(in crate::adapter) pid: Pid,
+    /// For a recovery: the offset that the client has sent.
+    pub(in crate::adapter) offset: LogPosition,
     /// For a recovery: the packet of which the client has received only some parts, and the key of
     /// the last part that it has.
     pub(in crate::adapter) partial_packet: Option<(LogPosition, u32)>,
@@ -40,6 +42,7 @@ impl Connecting {
         Self {
             recipient,
             pid: Pid::random(),
+            offset: LogPosition::default(),
             partial_packet: None,
             kept_data: None,
             session: Some(session),

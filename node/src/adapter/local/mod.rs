@@ -11,6 +11,7 @@ pub(super) mod phase;
 pub(super) mod recipient;
 pub(super) mod room_events;
 pub(super) mod room_membership;
+pub(super) mod sent_packets;
 mod shard;
 pub(super) mod socket_rules;
 
@@ -23,12 +24,14 @@ use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 
 use crate::state::{
-    ClaimKey, RoomAction, SessionKeys, SessionValue, SocketId, Target, TargetHash, room_hash,
+    ClaimKey, LogPosition, RoomAction, SessionKeys, SessionValue, SocketId, Target, TargetHash,
+    room_hash,
 };
 use hashes::LocalHashes;
 use recipient::Recipient;
 use room_events::RoomWatcher;
 use room_membership::{Plane, RoomMembership};
+use sent_packets::{Progress, SentPackets};
 use shard::{Shard, own_room};
 
 /// The local sockets of a namespace, in shards. Each shard has a lock, its sockets, and their
@@ -233,15 +236,46 @@ impl Local {
     }
 
     /// Visits every socket that matches `target`, once.
-    pub fn visit(&self, target: &Target, plane: Plane, mut visitor: impl FnMut(&Arc<Recipient>)) {
+    pub fn visit(&self, target: &Target, plane: Plane, visitor: impl FnMut(&Arc<Recipient>)) {
+        self.visit_recipients(target, plane, None, visitor);
+    }
+
+    /// The same. If the visitor sends a packet that a recovery would replay, `kept` says where it
+    /// is in the log.
+    pub(super) fn visit_recipients(
+        &self,
+        target: &Target,
+        plane: Plane,
+        kept: Option<Progress>,
+        mut visitor: impl FnMut(&Arc<Recipient>),
+    ) {
         if !self.may_match(target) {
             return;
         }
         let own_ids: SmallVec<[_; 1]> = target.rooms.iter().map(own_id).collect();
         let entry = target.filter.as_ref().and_then(|filter| self.keys.entry_of(filter));
         for shard in &self.shards {
-            lock(shard).visit(target, &own_ids, entry.as_ref(), plane, &mut visitor);
+            lock(shard).visit(target, &own_ids, entry.as_ref(), plane, &mut |socket| {
+                if let Some(packet) = &kept {
+                    socket.sent.note_packet(packet);
+                }
+                visitor(&socket.recipient);
+            });
         }
+    }
+
+    /// Gives `access` the record of what a socket was sent, unless another connection has the
+    /// socket now. For an orphaned socket, it also gets the position at which packets ended.
+    pub(super) fn with_sent<R>(
+        &self,
+        recipient: &Recipient,
+        access: impl FnOnce(&mut SentPackets, Option<LogPosition>) -> R,
+    ) -> Option<R> {
+        let mut shard = self.shard(&recipient.id);
+        let slot = *shard.slots.get(&recipient.id)?;
+        let orphaned_at = shard.orphaned.get(&slot).copied();
+        let socket = shard.sockets[slot as usize].as_mut()?;
+        std::ptr::eq(&*socket.recipient, recipient).then(|| access(&mut socket.sent, orphaned_at))
     }
 
     /// Visits the members of each part's rooms, part by part. A socket is visited once for each of
@@ -252,6 +286,7 @@ impl Local {
         parts: &[&[ByteString]],
         target: &Target,
         plane: Plane,
+        kept: Option<Progress>,
         mut visitor: impl FnMut(&Arc<Recipient>, usize, bool),
     ) {
         for shard in &self.shards {
@@ -265,6 +300,9 @@ impl Local {
             for (index, rooms) in parts.iter().enumerate() {
                 shard.visit_part(rooms, target, plane, &mut |socket| {
                     socket.parts = socket.parts.saturating_sub(1);
+                    if let Some(packet) = &kept {
+                        socket.sent.note_packet(packet);
+                    }
                     visitor(&socket.recipient, index, socket.parts == 0);
                 });
             }

@@ -5,7 +5,7 @@
 //! | `Connecting` | the client's CONNECT | runs the middleware, and proposes the socket |
 //! | `Provisional` | an early accept (`namespace/sockets.rs`) | holds the client's events |
 //! | `Connected` | the commit, or `accept_without_commit` | runs connect handlers, held events |
-//! | `Rejected` | middleware, or a bad session | forgets the socket |
+//! | `Rejected` | middleware, a bad session, or a missed disconnect | forgets the socket |
 //! | `NotRecovered` | the cluster refuses a claim | starts again with a new socket |
 //! | `Disconnected`, `Closed` | the application, on any node | runs the disconnect handlers |
 //! | `Gone` | the end of the socket, for any reason | has nothing left to do |

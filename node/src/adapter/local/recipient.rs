@@ -37,11 +37,13 @@ pub struct Recipient {
     pub outbox: Arc<Outbox>,
     /// Identifies the connection that has the socket.
     pub claim: ClaimKey,
-    /// The session of a recovered socket.
+    /// The session of a recovered socket, or of one that does not share that of its connection.
     session: OnceLock<SessionId>,
     pub(in crate::adapter) overdue_event: OverdueEvent,
     phase: SharedPhase,
     has_outgoing_listeners: AtomicBool,
+    /// In [`Phase::Rejected`]: the client has got a CONNECT and a DISCONNECT, and no CONNECT_ERROR.
+    pub(crate) got_missed_disconnect: AtomicBool,
     pending_acks: Mutex<PendingAcks>,
     handler: OnceLock<Weak<dyn SocketHandler>>,
 }
@@ -61,6 +63,7 @@ impl Recipient {
             overdue_event: OverdueEvent::default(),
             phase: SharedPhase::default(),
             has_outgoing_listeners: AtomicBool::new(false),
+            got_missed_disconnect: AtomicBool::new(false),
             pending_acks: Mutex::default(),
             handler: OnceLock::new(),
         }
@@ -71,8 +74,8 @@ impl Recipient {
         self.session.get().copied()
     }
 
-    pub(in crate::adapter) fn set_session(&self, session: SessionId) {
-        // A connection recovers a socket at most once, so the value cannot be set already.
+    pub(crate) fn set_session(&self, session: SessionId) {
+        // A socket is either new or recovered, and only once. So the value cannot be set already.
         let _ = self.session.set(session);
     }
 

@@ -14,6 +14,7 @@ use super::hashes::LocalHashes;
 use super::recipient::Recipient;
 use super::room_events::RoomWatcher;
 use super::room_membership::{Plane, RoomMembership};
+use super::sent_packets::SentPackets;
 use crate::state::{
     IndexEntry, LogPosition, SessionKeys, SessionValue, SocketId, Target, room_hash,
 };
@@ -58,8 +59,8 @@ impl Shard {
         let id = recipient.id;
         let slot = self.free.pop().unwrap_or(self.sockets.len() as u32);
         self.reindex(slot, None, session.as_deref());
-        let socket =
-            LocalSocket { recipient, session, rooms: SmallVec::new(), visited: 0, parts: 0 };
+        let (joined, sent) = (SmallVec::new(), SentPackets::default());
+        let socket = LocalSocket { recipient, session, rooms: joined, sent, visited: 0, parts: 0 };
         match self.sockets.get_mut(slot as usize) {
             Some(entry) => *entry = Some(socket),
             None => self.sockets.push(Some(socket)),
@@ -222,7 +223,7 @@ impl Shard {
         own_ids: &[Option<SocketId>],
         entry: Option<&IndexEntry>,
         plane: Plane,
-        visitor: &mut impl FnMut(&Arc<Recipient>),
+        visitor: &mut impl FnMut(&mut LocalSocket),
     ) {
         self.visit += 1;
         let Self { slots, sockets, rooms, visit, indexed, orphaned, .. } = self;
@@ -232,7 +233,7 @@ impl Shard {
             }
             socket.visited = *visit;
             if passes_filters(socket, slot, target, plane, rooms) {
-                visitor(&socket.recipient);
+                visitor(socket);
             }
         };
         if let (true, Some(entry)) = (target.rooms.is_empty(), entry) {
@@ -301,6 +302,8 @@ pub(super) struct LocalSocket {
     pub(super) recipient: Arc<Recipient>,
     pub(super) session: Option<Arc<SessionValue>>,
     pub(super) rooms: SmallVec<[ByteString; 1]>,
+    /// Stays empty in a namespace without recovery.
+    pub(super) sent: SentPackets,
     visited: u64,
     /// Used by `Local::visit_parts`: how many more parts of the packet the socket will get.
     pub(super) parts: u32,

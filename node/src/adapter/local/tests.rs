@@ -131,7 +131,9 @@ fn replicated_packets_skip_orphaned_sockets() {
     assert_eq!(met(&local, &to(&[a.id.as_str()]), Plane::Replicated), []);
     let mut parts = Vec::new();
     let rooms: [&[ByteString]; 1] = [&["x".into()]];
-    local.visit_parts(&rooms, &all, Plane::Replicated, |recipient, _, _| parts.push(recipient.id));
+    local.visit_parts(&rooms, &all, Plane::Replicated, None, |recipient, _, _| {
+        parts.push(recipient.id)
+    });
     assert_eq!(parts, [b.id]);
     assert_eq!(met(&local, &to(&["x"]), Plane::Direct).len(), 2);
 
@@ -418,7 +420,7 @@ fn visited(
     target: &Target,
 ) -> Vec<(SocketId, usize, bool)> {
     let mut visited = Vec::new();
-    local.visit_parts(parts, target, Plane::Replicated, |recipient, part, is_last| {
+    local.visit_parts(parts, target, Plane::Replicated, None, |recipient, part, is_last| {
         visited.push((recipient.id, part, is_last));
     });
     visited

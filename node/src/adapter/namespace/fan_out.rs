@@ -10,6 +10,7 @@ use crate::adapter::acks::Requester;
 use crate::adapter::cluster::AckReport;
 use crate::adapter::local::recipient::Recipient;
 use crate::adapter::local::room_membership::Plane;
+use crate::adapter::local::sent_packets::Progress;
 use crate::adapter::packets::emit_flags::EmitFlags;
 use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::packets::projection::{Part, Projection, Projector};
@@ -66,14 +67,14 @@ impl Adapter {
     /// Delivers a packet to this node's sockets that match its target, or the parts that replace
     /// it.
     pub(in crate::adapter) fn deliver(&self, outgoing: Outgoing<'_>) -> OutgoingEvents {
-        let Outgoing { position, target, payload, plane, flags, requester } = outgoing;
+        let Outgoing { position, target, payload, requester, .. } = outgoing;
         let projected = if requester.is_none() { self.parts(target, payload) } else { None };
         let Some((parts, rest)) = projected else {
             // A packet that expects an ack gets no offset: the client appends the callback to the
             // arguments, and looks for an offset only in the last one.
             let stamped = requester.is_none().then(|| self.stamper().stamp(position, payload));
             let payload = stamped.as_deref().unwrap_or(payload);
-            let listening = self.push_to_sockets(target, payload, plane, flags, requester);
+            let listening = self.push_to_sockets(Outgoing { payload, ..outgoing });
             return OutgoingEvents(
                 listening.into_iter().map(|recipient| (recipient, payload.clone())).collect(),
             );
@@ -134,7 +135,8 @@ impl Adapter {
         let mut events = OutgoingEvents::default();
         let rooms: Vec<&[ByteString]> = parts.iter().map(|part| part.rooms.as_slice()).collect();
         let excluding = Target { rooms: Rooms::new(), ..target.clone() };
-        self.local.visit_parts(&rooms, &excluding, plane, |recipient, part, is_last| {
+        let kept = self.kept_at(outgoing);
+        self.local.visit_parts(&rooms, &excluding, plane, kept, |recipient, part, is_last| {
             let is_last = marks.completes_packet(&recipient.id, is_last);
             let packet = encoded[part][usize::from(is_last)].get_or_insert_with(|| {
                 let payload = stamp.of_part(&parts[part], is_last);
@@ -154,14 +156,8 @@ impl Adapter {
 
     /// Pushes a packet to this node's sockets that match `target`. It is encoded once for all of
     /// them. Returns the recipients that have outgoing listeners.
-    fn push_to_sockets(
-        &self,
-        target: &Target,
-        payload: &Payload,
-        plane: Plane,
-        flags: EmitFlags,
-        requester: Option<Requester>,
-    ) -> Vec<Arc<Recipient>> {
+    fn push_to_sockets(&self, outgoing: Outgoing<'_>) -> Vec<Arc<Recipient>> {
+        let Outgoing { target, payload, plane, flags, requester, .. } = outgoing;
         let volatile = flags.volatile;
         let ack_id = requester.map(|_| self.next_ack_id.fetch_add(1, Ordering::Relaxed));
         let mut encoded = None;
@@ -169,7 +165,7 @@ impl Adapter {
         let mut forgotten = Vec::new();
         let any_outgoing_listeners = self.any_outgoing_listeners();
         let mut listening = Vec::new();
-        self.local.visit(target, plane, |recipient| {
+        self.local.visit_recipients(target, plane, self.kept_at(outgoing), |recipient| {
             let packet = encoded.get_or_insert_with(|| self.encode_event(ack_id, payload, flags));
             if let (Some(requester), Some(id)) = (requester, ack_id) {
                 forgotten.extend(recipient.add_pending_ack(id, requester));
@@ -191,6 +187,12 @@ impl Adapter {
             self.cluster.report_ack(requester, AckReport::Count(sent));
         }
         listening
+    }
+
+    /// `None` for a packet that no recovery replays.
+    fn kept_at(&self, outgoing: Outgoing<'_>) -> Option<Progress> {
+        let position = outgoing.position.filter(|_| outgoing.requester.is_none())?;
+        Some(self.recovery.as_ref()?.progress(position))
     }
 
     fn encode_event(

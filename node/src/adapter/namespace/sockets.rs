@@ -116,9 +116,20 @@ impl Adapter {
                 || self.cluster.raft.read_state(|state| state.session(session.id).is_some())
         };
         let accept = accept_time(self.accepts_early(), !rooms.is_empty(), has_session);
+        self.propose_window_keys();
         let connecting = Connecting::new(recipient, session.id);
         let up = self.socket_up(&connecting, session.id, session.keep, rooms, binding);
         self.propose_connecting(connecting, up, accept)
+    }
+
+    /// Gives the recovery windows this node's session keys, before they get a socket of this node.
+    fn propose_window_keys(&self) {
+        if self.recovery.is_some()
+            && let Some(keys) = self.cluster.raft.read_state(State::missing_window_keys)
+        {
+            // If this is refused, so is the socket.
+            let _ = self.cluster.raft.proposals().enqueue_without_receipt(keys);
+        }
     }
 
     fn socket_up(

@@ -6,7 +6,7 @@ use serde::Deserialize;
 
 use crate::adapter::local::connecting::{PidBinding, stored_pid};
 use crate::random;
-use crate::state::{ClaimKey, LogPosition, Pid, SocketId};
+use crate::state::{ClaimKey, EmptySpan, LogPosition, Pid, SocketId};
 
 /// A client's request to recover its socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,6 +16,8 @@ pub struct Claim {
     /// The position of the last packet that the client has completely. The start of the log if the
     /// client has none, because no packet before the socket's connect was for it.
     pub(super) offset: LogPosition,
+    /// Like `offset`, but after the time in which the socket's node had no packet for it.
+    pub(super) resume_after: LogPosition,
     /// The next packet, if the client has received only some parts of it, and the key of the last
     /// part that it has.
     pub(super) partial_packet: Option<(LogPosition, u32)>,
@@ -41,10 +43,16 @@ impl Claim {
             socket,
             pid,
             offset,
+            resume_after: offset,
             partial_packet,
             key: random::number().max(1),
             binding: None,
         })
+    }
+
+    /// `spans` are those of the node that still has the socket.
+    pub(crate) fn skip(&mut self, spans: &[EmptySpan]) {
+        self.resume_after = EmptySpan::skip(spans, self.offset);
     }
 
     pub(super) fn stored_pid(&self) -> Pid {

@@ -28,6 +28,9 @@
 //! | detach | `recover_socket.rs` | `mod.rs` |
 //! | claim | `claim.rs`, `recover_socket.rs` | |
 //! | backlog, replay | `recover_socket.rs`, `replay_cache.rs` | `claim_backlog.rs`, `missed_packets.rs` |
+//! | value room: stands for a session key and its value | | `value_rooms.rs` |
+//! | empty span: a part of the log without packets for a socket | `../local/sent_packets.rs` | `socket_history.rs` |
+//! | kept disconnect: waits for a client that was away | `recover_socket.rs` | `disconnects.rs` |
 //! | orphaned, reclaim | `recover_socket.rs` | |
 //! | departed: ended while it had no owner | | `departures.rs` |
 //!
@@ -48,8 +51,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use serde::Deserialize;
+use tokio::time::Instant;
 
-use crate::state::{LogPosition, RecoveryTerms};
+use super::local::sent_packets::Progress;
+use crate::state::{LogPosition, RecoveryTerms, Target};
 use replay_cache::ReplayCache;
 
 /// Settings for the connection state recovery of a namespace. Where the official server has the
@@ -80,6 +85,8 @@ pub(super) struct Recovery {
     /// lock while it handles a change. A thread that adds an offset to a direct packet holds the
     /// lock until the packet is queued, so that the offset is still correct then.
     delivered: Mutex<LogPosition>,
+    /// See [`Progress::last_inexact`]. No other lock is taken under this one.
+    last_inexact: Mutex<LogPosition>,
     /// Whether a retry of `Adapter::reclaim_sockets` is scheduled.
     pub(super) is_retry_scheduled: AtomicBool,
     /// The frames of packets that were replayed recently.
@@ -90,7 +97,20 @@ impl Recovery {
     pub(super) fn new(config: RecoveryConfig) -> Self {
         let replays = Arc::new(ReplayCache::new(config.max_bytes));
         let is_retry_scheduled = AtomicBool::new(false);
-        Self { config, delivered: Mutex::default(), is_retry_scheduled, replays }
+        let (delivered, last_inexact) = Default::default();
+        Self { config, delivered, last_inexact, is_retry_scheduled, replays }
+    }
+
+    pub(super) fn progress(&self, position: LogPosition) -> Progress {
+        let last_inexact = *self.last_inexact.lock().expect("nothing panics under this lock");
+        Progress { position, last_inexact, now: Instant::now(), max_age: self.config.max_age }
+    }
+
+    /// The delivery task has finished the packet at `position`.
+    pub(super) fn note_target(&self, target: &Target, position: LogPosition) {
+        if !target.is_exact_in_window() {
+            *self.last_inexact.lock().expect("nothing panics under this lock") = position;
+        }
     }
 
     pub(super) fn terms(&self) -> RecoveryTerms {

@@ -27,10 +27,11 @@ use tracing::{info, warn};
 
 use super::Recovery;
 use super::claim::Claim;
-use crate::adapter::cluster::PROPOSE_RETRY;
+use crate::adapter::cluster::{EndUrgency, PROPOSE_RETRY};
 use crate::adapter::local::connecting::Connecting;
 use crate::adapter::local::phase::Phase;
 use crate::adapter::local::recipient::Recipient;
+use crate::adapter::local::sent_packets::SentPackets;
 use crate::adapter::local::socket_rules::{AcceptTime, may_recover};
 use crate::adapter::namespace::Adapter;
 use crate::adapter::namespace::fan_out::OutgoingEvents;
@@ -45,8 +46,8 @@ use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
 use crate::state::open::{Change, Outcome};
 use crate::state::{
-    Backlog, ClaimKey, KeptPacket, LogPosition, NodeId, Recovered, SocketClaim, SocketId, State,
-    Target,
+    Backlog, ClaimKey, EmptySpan, FeatureLevel, KeptPacket, LogPosition, MissedDisconnect, NodeId,
+    Pid, Recovered, SocketClaim, SocketId, State, Target,
 };
 
 impl Adapter {
@@ -79,13 +80,14 @@ impl Adapter {
             socket: claim.socket,
             pid: claim.stored_pid(),
             namespace: self.name.clone(),
-            offset: claim.offset,
+            offset: claim.resume_after,
             key: claim.key,
             renews: false,
         };
-        let Claim { pid, partial_packet, .. } = *claim;
+        let Claim { pid, offset, partial_packet, .. } = *claim;
         let kept_data = self.cluster.raft.read_state(|state| state.data_kept_for(&change));
-        let connecting = Connecting { recipient, pid, partial_packet, kept_data, session: None };
+        let connecting =
+            Connecting { recipient, pid, offset, partial_packet, kept_data, session: None };
         self.propose_connecting(
             connecting,
             Change::SocketClaim(Box::new(change)),
@@ -93,11 +95,24 @@ impl Adapter {
         )
     }
 
-    /// The cluster has refused the recovery. Returns false if the client has left.
+    /// The cluster has refused the recovery. Returns false if the client has left, or has got the
+    /// disconnect of its socket.
     pub fn refuse_claim(&self, recipient: &Recipient) -> bool {
         metrics::RECOVERIES.refused.add(1);
         self.connecting().remove(&(recipient.id, recipient.claim));
-        recipient.advance(Phase::NotRecovered)
+        !recipient.got_missed_disconnect.load(Ordering::Acquire)
+            && recipient.advance(Phase::NotRecovered)
+    }
+
+    /// The parts of the log in which this node had no packet for one of its sockets.
+    pub(crate) fn empty_spans(&self, recipient: &Recipient) -> Box<[EmptySpan]> {
+        let Some(recovery) = &self.recovery else { return Box::default() };
+        // The lock is held, so that no packet is half delivered.
+        let delivered = recovery.delivered();
+        let spans = self.local.with_sent(recipient, |sent, orphaned_at| {
+            sent.empty_spans(&recovery.progress(orphaned_at.unwrap_or(*delivered)))
+        });
+        spans.unwrap_or_default()
     }
 
     /// Handles the loss of a socket's connection. With recovery, the socket is detached together
@@ -111,6 +126,12 @@ impl Adapter {
         }
         if recipient.phase() == Phase::Connecting {
             self.restore_data_early(recipient);
+        }
+        let spans = self.empty_spans(recipient);
+        if !spans.is_empty() && self.cluster.raft.feature_level() >= FeatureLevel::FOURTH {
+            // Like the end itself, this is proposed again if the queue refuses it.
+            self.cluster
+                .propose_socket_end(Change::EmptySpans { socket, spans }, EndUrgency::Urgent);
         }
         let data = recipient.handler().and_then(|handler| handler.data()).map(Into::into);
         self.end(recipient, Change::SocketDetached { socket, claim, data });
@@ -157,18 +178,66 @@ impl Adapter {
             before.outbox.close_because(ServerCause::SocketRecovered);
         }
         metrics::RECOVERIES.recovered.add(1);
-        let events = self.replay(recipient, &backlog, socket.partial_packet);
+        let Replayed { events, range } = self.replay(recipient, &backlog, socket.partial_packet);
         recipient.set_session(session);
         if let Some(handler) = recipient.handler() {
             handler.restore(data.as_deref());
         }
         let connect = self.connect_packet(&socket);
-        self.local.insert(socket.recipient, &rooms, value, |recipient| {
+        self.local.insert(recipient.clone(), &rooms, value, |recipient| {
             recipient.advance(Phase::Connected);
             recipient.outbox.push_and_nudge(connect);
         });
+        self.local.with_sent(recipient, |sent, _| *sent = SentPackets::after(socket.offset));
+        self.note_replay(recipient, range, &backlog);
         events
     }
+
+    fn note_replay(&self, recipient: &Recipient, range: Option<PacketRange>, backlog: &Backlog) {
+        if let Some(recovery) = &self.recovery {
+            let claim = recovery.progress(backlog.until);
+            self.local.with_sent(recipient, |sent, _| sent.note_replay(range, &claim));
+        }
+    }
+
+    /// A client has claimed a socket that the application has disconnected. If it cannot know
+    /// that, it gets its packets, the CONNECT that releases them in the client, and the DISCONNECT.
+    /// No handler runs: the socket has ended long ago. Otherwise the client has connected again on
+    /// purpose, and gets a new socket.
+    pub(in crate::adapter) fn send_missed_disconnect(
+        &self,
+        missed: MissedDisconnect,
+    ) -> OutgoingEvents {
+        let MissedDisconnect { socket, claim, backlog, has_gap, is_unsent } = missed;
+        let Some(mut socket) = self.connecting().remove(&(socket, claim)) else {
+            return OutgoingEvents::default();
+        };
+        let recipient = socket.recipient.clone();
+        let Replayed { events, range } = self.replay(&recipient, &backlog, socket.partial_packet);
+        if range.is_none() && !is_unsent {
+            return events;
+        }
+        if has_gap {
+            // With another `pid`, the client does not count as recovered.
+            socket.pid = Pid::random();
+        }
+        // The phase first: the client may connect again as soon as it gets the DISCONNECT.
+        recipient.got_missed_disconnect.store(true, Ordering::Release);
+        recipient.advance(Phase::Rejected);
+        recipient.outbox.push_own(self.connect_packet(&socket));
+        recipient.outbox.push_and_nudge(self.encode(Kind::Disconnect, None, &Payload::default()));
+        events
+    }
+}
+
+/// The positions of a first and a last packet.
+type PacketRange = (LogPosition, LogPosition);
+
+/// What a replay has queued.
+struct Replayed {
+    /// Empty unless the socket has outgoing listeners.
+    events: OutgoingEvents,
+    range: Option<PacketRange>,
 }
 
 /// What a socket gets for one packet that it missed.
@@ -180,25 +249,28 @@ struct MissedParts {
 }
 
 impl Adapter {
-    /// Queues the packets that a socket missed, and returns them if it has outgoing listeners.
+    /// Queues the packets that a socket missed.
     /// `partial_packet` is the packet of which the client has only some parts, and the key of the
     /// last part that it has.
-    pub(super) fn replay(
+    fn replay(
         &self,
         recipient: &Arc<Recipient>,
         backlog: &Backlog,
         partial_packet: Option<(LogPosition, u32)>,
-    ) -> OutgoingEvents {
+    ) -> Replayed {
         let missed = backlog.packets();
         metrics::RECOVERIES.replayed.add(missed.len() as u64);
         let has_listeners = recipient.has_outgoing_listeners();
-        let mut events = OutgoingEvents::default();
+        let (mut events, mut range) = (OutgoingEvents::default(), None::<PacketRange>);
         for packet in missed {
             let position = packet.place;
             let partial = partial_packet.filter(|(partial, _)| *partial == position);
             let last_key = partial.map(|(_, key)| key);
             let MissedParts { parts, gets_packet } =
                 self.missed_parts(recipient.id, &packet, backlog, last_key);
+            if gets_packet || !parts.is_empty() {
+                range = Some((range.map_or(position, |(first, _)| first), position));
+            }
             for part in parts {
                 recipient.outbox.push(self.encode(Kind::Event, None, &part));
                 if has_listeners {
@@ -212,7 +284,7 @@ impl Adapter {
                 }
             }
         }
-        events
+        Replayed { events, range }
     }
 
     /// The frames of a missed packet with its offset, encoded once for all clients that missed it.
@@ -336,7 +408,7 @@ impl Adapter {
     /// packets.
     fn handle_reclaim_answer(self: &Arc<Self>, recipient: &Recipient, answer: &ChangeResult) {
         match answer {
-            Ok(Outcome::UnknownSocket | Outcome::Lost) => self.close_lost(recipient),
+            Ok(Outcome::UnknownSocket | Outcome::Refused(_)) => self.close_lost(recipient),
             // After a timeout, the claim may still be committed, or this incarnation has ended
             // too.
             Ok(_) | Err(ErrorKind::Timeout | ErrorKind::Draining) => {}
@@ -377,8 +449,9 @@ impl Adapter {
             return OutgoingEvents::default();
         };
         metrics::RECOVERIES.renewed.add(1);
-        let events = self.replay(&recipient, &backlog, None);
+        let Replayed { events, range } = self.replay(&recipient, &backlog, None);
         self.local.reclaim(&socket, &rooms, value);
+        self.note_replay(&recipient, range, &backlog);
         events
     }
 }

@@ -116,6 +116,7 @@ impl EffectBatch {
             | Effect::Disconnect { namespace, owner, .. }
             | Effect::SocketTaken { namespace, owner, .. }
             | Effect::SocketRecovered { namespace, owner, .. }
+            | Effect::DisconnectMissed { namespace, owner, .. }
             | Effect::SessionChanged { namespace, owner, .. } => (namespace, owner),
         };
         let own = owner.node == outputs.me && self.registration.live == Some(owner.incarnation);

@@ -10,9 +10,11 @@ use regex::Regex;
 use serde_json::Value;
 use tracing::error;
 
-use super::connect_error::ConnectError;
+type Allowed = Pin<Box<dyn Future<Output = Result<bool, NoWorker>> + Send>>;
 
-type Allowed = Pin<Box<dyn Future<Output = Result<bool, ConnectError>> + Send>>;
+/// No worker is there to decide. That will pass, so the client must not be refused.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NoWorker;
 
 /// Decides which names a parent allows.
 pub(crate) enum Rule {
@@ -33,7 +35,7 @@ impl Rule {
         &self,
         name: &str,
         auth: Option<&ByteString>,
-    ) -> Result<bool, ConnectError> {
+    ) -> Result<bool, NoWorker> {
         match self {
             Self::Pattern(pattern) => Ok(pattern.is_match(name)),
             Self::When(allows) => {

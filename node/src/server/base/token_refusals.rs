@@ -12,9 +12,17 @@ use crate::engineio::ServerCause;
 pub(in crate::server) fn refuse(refusal: &TokenRefusal, outbox: &Outbox) -> Option<ConnectError> {
     let outcome = refusal.outcome();
     outcome.counter().add(1);
-    if *refusal == TokenRefusal::NoKeys {
-        outbox.close_because(ServerCause::TokenKeysUnavailable);
-        return None;
-    }
-    Some(ConnectError::with_data(refusal.to_string(), json!({"code": outcome.as_str()})))
+    let cause = match refusal {
+        TokenRefusal::NoKeys | TokenRefusal::UnknownKey => ServerCause::TokenKeysUnavailable,
+        TokenRefusal::TooEarly => ServerCause::TokenTooEarly,
+        TokenRefusal::Missing
+        | TokenRefusal::Bad(_)
+        | TokenRefusal::Expired
+        | TokenRefusal::OtherUser => {
+            let data = json!({"code": outcome.as_str()});
+            return Some(ConnectError::with_data(refusal.to_string(), data));
+        }
+    };
+    outbox.close_because(cause);
+    None
 }

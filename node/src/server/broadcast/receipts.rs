@@ -213,7 +213,7 @@ fn result(answer: ChangeResult) -> Result<(), Error> {
         | Outcome::UnreadableSession { .. }
         | Outcome::SocketExists
         | Outcome::UnknownSession
-        | Outcome::Lost
+        | Outcome::Refused(_)
         | Outcome::KnownKey { .. }
         | Outcome::TooManyKeys
         | Outcome::OtherApplication(_) => return Ok(()),

@@ -14,8 +14,8 @@ use crate::adapter::{Adapter, Answers};
 use crate::peers::Question;
 use crate::server::base::handshake_details::HandshakeDetails;
 use crate::server::objects::socket_object::Socket;
-use crate::socketio::from_ack;
-use crate::state::{NodeId, SocketId};
+use crate::socketio::{Payload, from_ack, to_payload};
+use crate::state::{EmptySpan, LogPosition, NodeId, SocketId};
 
 /// The details of a socket that only its own node knows.
 #[derive(Clone, Debug, PartialEq)]
@@ -92,10 +92,61 @@ pub(in crate::server) async fn fetch_details(
 
 /// The details of one socket in a message between nodes: its id, its handshake and its data.
 #[derive(Serialize, Deserialize)]
-pub(in crate::server) struct DetailsRow(String, HandshakeDetails, Map<String, Value>);
+struct DetailsRow(String, HandshakeDetails, Map<String, Value>);
+
+/// An [`EmptySpan`] in a message between nodes.
+#[derive(Serialize, Deserialize)]
+struct SpanRow(u64, u32, u64, u32);
+
+/// Answers another node's question for details. If it asks for one socket, a client may want to
+/// recover it there. So its empty spans follow as a second argument, which older versions ignore.
+pub(in crate::server) fn answer(
+    adapter: Option<&Adapter>,
+    sockets: &[SocketId],
+) -> Option<Payload> {
+    // A dynamic namespace may have been removed with the last of these sockets.
+    let details = adapter.map_or_else(Vec::new, |adapter| local_details(adapter, sockets));
+    let spans = adapter.zip(sockets.first().filter(|_| sockets.len() == 1));
+    let spans =
+        spans.and_then(|(adapter, id)| Some(adapter.empty_spans(&*adapter.local_recipient(id)?)));
+    let row = |EmptySpan { after, through }: &EmptySpan| {
+        SpanRow(after.index, after.position, through.index, through.position)
+    };
+    let spans: Vec<_> = spans.iter().flatten().map(row).collect();
+    to_payload(None, &(details, spans)).ok()
+}
+
+/// What a node knows about a socket that another node is about to claim.
+pub(in crate::server) enum OwnerAnswer {
+    Connected {
+        data: Map<String, Value>,
+        spans: Vec<EmptySpan>,
+    },
+    /// The node has just proposed the end of the socket, or that it is detached.
+    Left,
+    Silent,
+}
+
+pub(in crate::server) async fn ask_owner(
+    adapter: &Adapter,
+    owner: NodeId,
+    socket: SocketId,
+    timeout: Duration,
+) -> OwnerAnswer {
+    let question = vec![(owner, Question::Details(vec![socket]))];
+    let answers = adapter.cluster().ask_nodes(adapter.name(), question).answers(timeout).await;
+    let answer = answers.answers.first().map(from_ack::<(Vec<DetailsRow>, Option<Vec<SpanRow>>)>);
+    let Some(Ok((mut details, spans))) = answer else { return OwnerAnswer::Silent };
+    let Some(DetailsRow(_, _, data)) = details.pop() else { return OwnerAnswer::Left };
+    let span = |SpanRow(index, position, through_index, through_position)| EmptySpan {
+        after: LogPosition { index, position },
+        through: LogPosition { index: through_index, position: through_position },
+    };
+    OwnerAnswer::Connected { data, spans: spans.into_iter().flatten().map(span).collect() }
+}
 
 /// Returns the details of those `sockets` that are connected to this node.
-pub(in crate::server) fn local_details(adapter: &Adapter, sockets: &[SocketId]) -> Vec<DetailsRow> {
+fn local_details(adapter: &Adapter, sockets: &[SocketId]) -> Vec<DetailsRow> {
     let recipients = sockets.iter().filter_map(|id| adapter.local_recipient(id));
     recipients
         .filter_map(|recipient| Socket::of(&recipient))

@@ -21,7 +21,7 @@ use super::login::{Login, log_in};
 use crate::adapter::{Claim, ConnectSession, Encoded, Phase, PidBinding};
 use crate::engineio::{DISCONNECTS_TARGET, Revision, ServerCause};
 use crate::errors::ErrorKind;
-use crate::metrics;
+use crate::metrics::{self, RecoveryRefusal};
 use crate::raft::Receipt;
 use crate::server::base::connect_error::ConnectError;
 use crate::server::base::session_store::sessions::NoSession;
@@ -31,8 +31,8 @@ use crate::server::objects::server_object::Io;
 use crate::server::objects::socket_object::Socket;
 use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
-use crate::state::Rooms;
 use crate::state::open::Outcome;
+use crate::state::{ClaimRefusal, Rooms};
 
 /// How long a CONNECT waits for a quorum before the node closes the connection.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
@@ -103,13 +103,10 @@ async fn choose_session(socket: &Socket, token: Result<Option<String>, NoSession
         }
     }
     let is_new = socket.session_ref().is_some_and(|session| session.max_age_to_create().is_some());
-    if is_new
-        && !socket.recovered()
-        && let Err(full) = io.check_new_session(socket.session_id())
-    {
+    if is_new && !socket.recovered() && io.check_new_session(socket.session_id()).is_err() {
+        // Other sessions will end, so the client must try again.
         metrics::CONNECTS_REFUSED.session.add(1);
-        let data = serde_json::json!({"code": "TooManySessions"});
-        reject(socket, &ConnectError::with_data(full.to_string(), data));
+        socket.recipient().outbox.close_because(ServerCause::SessionsFull);
         return false;
     }
     true
@@ -159,10 +156,10 @@ async fn run_middleware(socket: &Socket, middleware: Vec<BoxMiddleware>) -> bool
 
 /// Proposes the socket, or the claim for its recovery, until the cluster decides. Closes the
 /// connection if the cluster cannot decide in time.
-async fn register_socket(socket: Socket, claim: Option<Claim>, mut login: Option<Login>) {
+async fn register_socket(socket: Socket, mut claim: Option<Claim>, mut login: Option<Login>) {
     let adapter = socket.adapter();
     let binding = login.as_ref().and_then(|login| login.binding);
-    let rooms = if let Some(claim) = &claim {
+    let rooms = if let Some(claim) = &mut claim {
         socket.find_previous_socket(claim).await;
         Rooms::new()
     } else {
@@ -174,7 +171,10 @@ async fn register_socket(socket: Socket, claim: Option<Claim>, mut login: Option
             login.repair(&socket);
         }
         match propose_socket(&socket, claim.as_ref(), &rooms, binding).result().await {
-            Ok(Outcome::UnknownSocket | Outcome::Lost) if claim.is_some() => {
+            Ok(outcome @ (Outcome::UnknownSocket | Outcome::Refused(_))) if claim.is_some() => {
+                let reason = refusal_reason(&outcome);
+                reason.counter().add(1);
+                debug!(socket = %socket.id(), reason = reason.as_str(), "recovery refused");
                 if adapter.refuse_claim(socket.recipient()) {
                     socket.recipient().outbox.nudge();
                 }
@@ -201,6 +201,17 @@ async fn register_socket(socket: Socket, claim: Option<Claim>, mut login: Option
                 }
             }
         }
+    }
+}
+
+fn refusal_reason(outcome: &Outcome) -> RecoveryRefusal {
+    let Outcome::Refused(refusal) = outcome else { return RecoveryRefusal::UnknownSocket };
+    match refusal {
+        ClaimRefusal::OtherPid => RecoveryRefusal::OtherClaims,
+        ClaimRefusal::Disconnected => RecoveryRefusal::Disconnected,
+        ClaimRefusal::Evicted => RecoveryRefusal::Evicted,
+        ClaimRefusal::UnindexedFilter => RecoveryRefusal::UnindexedFilter,
+        ClaimRefusal::History => RecoveryRefusal::History,
     }
 }
 

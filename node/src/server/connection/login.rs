@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use crate::adapter::PidBinding;
-use crate::auth::{Grant, TokenRefusal, Tokens};
+use crate::auth::{Grant, TokenRefusal, Tokens, USER_KEY};
 use crate::engineio::{DISCONNECTS_TARGET, ServerCause};
 use crate::errors::ErrorKind;
 use crate::metrics::push_metrics::TokenOutcome;
@@ -20,6 +20,7 @@ use crate::server::base::token_refusals;
 use crate::server::broadcast::room_names;
 use crate::server::objects::socket_object::{ConnectionUser, Socket};
 use crate::server::session::SessionUpdate;
+use crate::state::SessionId;
 
 /// A client whose token was accepted, until its socket is committed.
 pub(super) struct Login {
@@ -29,6 +30,10 @@ pub(super) struct Login {
     /// The write of `session`, until its outcome is known.
     write: Option<SessionUpdate>,
 }
+
+/// Marks a socket whose token has other session claims than the first one of its connection. In a
+/// shared session, the claims of each token would outlive it with the socket of the other.
+pub(super) struct OwnSession;
 
 /// Returns `None` if the client was refused. `needs_session` is false for a recovery without
 /// middleware: nothing then reads the session before the socket has its old one.
@@ -55,13 +60,22 @@ fn accept(socket: &Socket, grant: Grant, needs_session: bool) -> Result<Login, T
     let (session, expires_at) = (Arc::new(session), Instant::now() + expires_in);
     let mut user =
         socket.shared().user_or(|| ConnectionUser { claims: session.clone(), expires_at });
-    if user.claims != session {
+    if user.claims.get(USER_KEY) != session.get(USER_KEY) {
         return Err(TokenRefusal::OtherUser);
     }
     user.expires_at = user.expires_at.min(expires_at);
+    // A session of `session.sources` outlives its connections, and gets the claims of all tokens.
+    let has_own_session = user.claims != session && socket.io().sessions().is_none();
     drop(user);
+    if has_own_session {
+        socket.set_extension(OwnSession);
+        if !socket.recovered() {
+            socket.recipient().set_session(SessionId::random());
+        }
+    }
     let mut login = Login { binding, session, write: None };
-    if needs_session {
+    // Until a socket has recovered its own session, a write would go to that of the connection.
+    if needs_session && !(has_own_session && socket.recovered()) {
         login.write_session(socket);
         if login.failure() == Some(ErrorKind::SessionTooLarge) {
             return Err(TokenRefusal::bad("its session exceeds session.max_bytes"));

@@ -9,13 +9,13 @@ use super::connect::connect_error;
 use super::phase_steps::Handled;
 use super::{ConnectionSockets, SocketEntry, connect};
 use crate::adapter::{Claim, Recipient};
-use crate::engineio::Revision;
+use crate::engineio::{Revision, ServerCause};
 use crate::limits::RateUsage;
 use crate::server::base::connect_error::ConnectError;
 use crate::server::base::session_store::sessions::NoSession;
 use crate::server::base::socketio2_clients;
 use crate::server::handlers::handler;
-use crate::server::namespace::dynamic::{FoundParent, ParentSearch};
+use crate::server::namespace::dynamic::{FoundParent, ParentSearch, SearchFailure};
 use crate::server::namespace::namespace_table::NamespaceGuard;
 use crate::server::objects::namespace_object::NamespaceInner;
 use crate::server::objects::socket_object::Socket;
@@ -67,9 +67,17 @@ impl ConnectionSockets {
                 self.connect_to(namespace, guard, search.auth);
             }
             Ok(None) => self.handle_without_parent(&search.name, search.auth),
-            Err(error) => {
+            Err(SearchFailure::Refused(error)) => {
                 metrics::CONNECTS_REFUSED.unavailable.add(1);
                 self.refuse(&search.name, &error);
+            }
+            // A close would also end the client's other sockets.
+            Err(SearchFailure::NoWorker) if self.shared.has_connected_socket() => {
+                self.handle_connect(search.name, search.auth);
+            }
+            Err(SearchFailure::NoWorker) => {
+                metrics::CONNECTS_REFUSED.unavailable.add(1);
+                self.outbox.close_because(ServerCause::NoWorker);
             }
         }
     }

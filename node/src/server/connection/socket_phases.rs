@@ -7,8 +7,11 @@
 //! meanwhile, up to 10 MB by default. If the client leaves before the commit, the application
 //! still gets the connect, these events and the disconnect, in this order.
 
+use std::sync::atomic::Ordering;
+
 use tracing::debug;
 
+use super::login::OwnSession;
 use super::phase_steps::{Handled, PhaseStep};
 use super::{ConnectionSockets, SocketEntry};
 use crate::adapter::{Adapter, Recipient};
@@ -64,7 +67,13 @@ impl ConnectionSockets {
             PhaseStep::Forget => {
                 drop(self.remove_socket(namespace));
                 socket.drop_handlers();
-                self.core.handle_rejected(namespace);
+                if socket.recipient().got_missed_disconnect.load(Ordering::Acquire) {
+                    // The client sends its buffered events when it gets the CONNECT.
+                    self.core.handle_accepted(namespace);
+                    self.core.handle_server_disconnect(namespace);
+                } else {
+                    self.core.handle_rejected(namespace);
+                }
             }
             PhaseStep::Restart => {
                 let guard = self.remove_socket(namespace).and_then(|entry| entry.guard);
@@ -127,9 +136,13 @@ impl ConnectionSockets {
         }
         self.core.handle_accepted(socket.namespace_name());
         // A client has one session: its next sockets share the session of the recovered one.
-        if socket.recovered() && !self.io.is_open_beside_tokens(socket.namespace_name()) {
+        if socket.recovered()
+            && !self.io.is_open_beside_tokens(socket.namespace_name())
+            && socket.extension::<OwnSession>().is_none()
+        {
             self.session = socket.session_id();
         }
+        self.shared.connected_sockets.fetch_add(1, Ordering::Relaxed);
         let context = Context { socket, occasion: Occasion::Connect };
         let namespace = socket.namespace_inner();
         for listener in namespace.handlers().connect.all() {
@@ -160,6 +173,7 @@ impl ConnectionSockets {
         debug!(sid = %self.shared.handshake.sid, socket = %socket.id(), reason, "socket ended");
         let context = Context { socket: &socket, occasion: Occasion::Disconnect { reason } };
         if has_run_connect_handlers {
+            self.shared.connected_sockets.fetch_sub(1, Ordering::Relaxed);
             for handler in &socket.disconnecting_handlers() {
                 handler::run(handler, &context, self.io.cluster());
             }

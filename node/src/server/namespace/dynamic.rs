@@ -17,7 +17,7 @@ use serde::Serialize;
 use crate::adapter::{DeliveryMode, Outbox};
 use crate::errors::write_with_causes;
 use crate::server::base::connect_error::ConnectError;
-use crate::server::base::parent_rule::Rule;
+use crate::server::base::parent_rule::{NoWorker, Rule};
 use crate::server::base::token_refusals;
 use crate::server::broadcast::into_rooms::IntoRooms;
 use crate::server::broadcast::operator::Operator;
@@ -62,8 +62,14 @@ pub(crate) struct ParentSearch {
     found: Arc<OnceLock<FoundParent>>,
 }
 
-/// The parent that allows a name, if there is one. An error if a parent could not decide.
-pub(crate) type FoundParent = Result<Option<Arc<ParentInner>>, ConnectError>;
+/// The parent that allows a name, if there is one.
+pub(crate) type FoundParent = Result<Option<Arc<ParentInner>>, SearchFailure>;
+
+#[derive(Clone, Debug)]
+pub(crate) enum SearchFailure {
+    Refused(ConnectError),
+    NoWorker,
+}
 
 impl ParentSearch {
     /// Starts the search. It asks the parents in the order of their registration, and ends at the
@@ -84,7 +90,7 @@ impl ParentSearch {
                 && let Err(refusal) = tokens.verify(client_auth.as_deref()).await
             {
                 let Some(error) = token_refusals::refuse(&refusal, &outbox) else { return };
-                Err(error)
+                Err(SearchFailure::Refused(error))
             } else {
                 first_allowing(&parents, &wanted_name, client_auth.as_ref()).await
             };
@@ -108,7 +114,7 @@ async fn first_allowing(
     auth: Option<&ByteString>,
 ) -> FoundParent {
     for parent in parents {
-        if parent.rule.allows(name, auth).await? {
+        if parent.rule.allows(name, auth).await.map_err(|NoWorker| SearchFailure::NoWorker)? {
             return Ok(Some(parent.clone()));
         }
     }

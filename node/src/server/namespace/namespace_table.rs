@@ -11,8 +11,7 @@ use tracing::error;
 
 use super::dynamic::{InvalidPattern, ParentNamespace};
 use crate::adapter::{DeliveryMode, RecoveryConfig};
-use crate::server::base::connect_error::ConnectError;
-use crate::server::base::parent_rule::Rule;
+use crate::server::base::parent_rule::{NoWorker, Rule};
 use crate::server::objects::namespace_object::{NamespaceHandle, NamespaceInner, ParentInner};
 use crate::server::objects::server_object::{Io, NewNamespace};
 
@@ -96,11 +95,11 @@ impl Io {
         self.add_parent(Rule::when(allows))
     }
 
-    /// Like [`of_when`](Self::of_when). If `allows` returns an error, the client gets that error.
+    /// Like [`of_when`](Self::of_when). If `allows` cannot decide, the client tries again.
     pub(crate) fn try_of_when<F, Fut>(&self, allows: F) -> ParentNamespace
     where
         F: Fn(String, Value) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Result<bool, ConnectError>> + Send + 'static,
+        Fut: Future<Output = Result<bool, NoWorker>> + Send + 'static,
     {
         self.add_parent(Rule::When(Box::new(move |name, auth| Box::pin(allows(name, auth)))))
     }
@@ -251,6 +250,15 @@ impl Io {
         drop(namespaces);
         handles.sort_unstable_by(|a, b| a.name().cmp(b.name()));
         handles
+    }
+
+    /// Whether every namespace is `/`, or is or would be a child of `parent`.
+    pub(crate) fn has_only_children_of(&self, parent: &ParentNamespace) -> bool {
+        let namespaces =
+            self.0.namespaces.read().expect("nothing panics while it holds the namespaces");
+        let is_it = |other: &Arc<ParentInner>| Arc::ptr_eq(other, &parent.0);
+        self.parents().iter().all(is_it)
+            && namespaces.values().all(|inner| inner.parent.is_some() || **inner.name() == *"/")
     }
 
     /// Whether the namespace exists on this node.

@@ -86,11 +86,8 @@ pub(crate) async fn answer_questions(io: Io, mut questions: mpsc::Receiver<Inbou
             // answer.
             (Question::ServerEvent(_), None) => {}
             (Question::Details(sockets), namespace) => {
-                // A dynamic namespace may have been removed with the last of these sockets.
-                let details = namespace.map_or_else(Vec::new, |namespace| {
-                    socket_details::local_details(&namespace.adapter, &sockets)
-                });
-                if let Ok(payload) = to_payload(None, &(details,)) {
+                let adapter = namespace.as_ref().map(|namespace| &*namespace.adapter);
+                if let Some(payload) = socket_details::answer(adapter, &sockets) {
                     reply.send(payload);
                 }
             }

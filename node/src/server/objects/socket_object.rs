@@ -2,7 +2,7 @@
 
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytestring::ByteString;
@@ -203,8 +203,8 @@ impl Socket {
         self.own().map(|mut own| own.current_data().clone()).unwrap_or_default()
     }
 
-    /// Returns the session of a recovered socket, else the session that the client named in its
-    /// `auth`, else the session of the connection.
+    /// Returns the session that the socket has recovered or has for itself, else the session that
+    /// the client named in its `auth`, else the session of the connection.
     pub(crate) fn session_id(&self) -> SessionId {
         let requested = self.0.requested_session.get().map(|session_ref| session_ref.id);
         self.0.recipient.session().or(requested).unwrap_or(self.0.session)
@@ -280,20 +280,27 @@ pub(crate) struct SharedConnection {
     listeners: Mutex<ConnListeners>,
     /// Set by the first token of the connection.
     user: OnceLock<Box<Mutex<ConnectionUser>>>,
+    /// The sockets whose connect handlers have run, and that have not ended.
+    pub(in crate::server) connected_sockets: AtomicU32,
 }
 
 /// Whose connection this is, by its tokens.
 pub(in crate::server) struct ConnectionUser {
     /// When the first of the tokens expires.
     pub(in crate::server) expires_at: Instant,
-    /// The session claims, with `sub`. All tokens must have the same, because their sockets share
-    /// one session, and a recovered socket keeps it.
+    /// The session claims of the first token, with `sub`. The sockets of all tokens with the same
+    /// claims share one session.
     pub(in crate::server) claims: Arc<Map<String, Value>>,
 }
 
 impl SharedConnection {
     pub(in crate::server) fn new(handshake: Arc<Handshake>) -> Self {
-        Self { handshake, listeners: Mutex::new(ConnListeners::Empty), user: OnceLock::new() }
+        let (listeners, connected_sockets) = (Mutex::new(ConnListeners::Empty), AtomicU32::new(0));
+        Self { handshake, listeners, user: OnceLock::new(), connected_sockets }
+    }
+
+    pub(in crate::server) fn has_connected_socket(&self) -> bool {
+        self.connected_sockets.load(Ordering::Relaxed) > 0
     }
 
     pub(in crate::server) fn user(&self) -> Option<MutexGuard<'_, ConnectionUser>> {

@@ -74,6 +74,15 @@ impl Conn {
         self.0.recipient().outbox.close_because(ServerCause::ConnClosed);
     }
 
+    pub(crate) fn close_because(&self, cause: ServerCause) {
+        self.0.recipient().outbox.close_because(cause);
+    }
+
+    /// Whether the client is connected to any namespace.
+    pub(crate) fn has_connected_socket(&self) -> bool {
+        self.0.shared().has_connected_socket()
+    }
+
     /// Stops reading from the client, or continues. Packets that the node has read already are
     /// still handled, and packets to the client are still sent.
     ///

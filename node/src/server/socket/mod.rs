@@ -19,6 +19,7 @@ use bytestring::ByteString;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
+use tokio::time::Instant;
 use tracing::debug;
 
 use super::base::error::Error;
@@ -27,8 +28,7 @@ use super::broadcast::ack_emit::AckEmit;
 use super::broadcast::into_rooms::{IntoRooms, without_duplicates};
 use super::broadcast::operator::{Operator, check_event};
 use super::broadcast::receipts::Agreed;
-use super::broadcast::remote_sockets::RemoteSocket;
-use super::broadcast::socket_details;
+use super::broadcast::socket_details::{self, OwnerAnswer};
 use super::handlers::handler;
 use super::objects::handler_call::HandlerFuture;
 use super::objects::socket_object::{
@@ -50,7 +50,10 @@ const MAX_DATA_BYTES: usize = 16 << 10;
 
 /// How long a recovery waits for the data from the old owner. A live node answers much earlier.
 /// After this time, the client gets its socket without the data.
-const DATA_TIMEOUT: Duration = Duration::from_millis(500);
+const DATA_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How often a recovery checks whether the old owner has detached the socket.
+const DETACH_POLL: Duration = Duration::from_millis(10);
 
 impl Socket {
     /// Lets the adapter call this socket, and lets [`Socket::of`] find it.
@@ -305,25 +308,31 @@ impl Socket {
         Some(text)
     }
 
-    /// Gets the data of the claimed socket from its old owner, if a connection still has the
-    /// socket.
-    pub(in crate::server) async fn find_previous_socket(&self, claim: &Claim) {
+    /// Gets the data and the empty spans of the claimed socket from its old owner, if a connection
+    /// still has the socket.
+    pub(in crate::server) async fn find_previous_socket(&self, claim: &mut Claim) {
         let adapter = self.adapter();
         let Some(owner) = adapter.owner_of(claim) else { return };
         let previous = if owner == adapter.node_id() {
-            let recipient = adapter.local_recipient(&claim.socket);
-            recipient.and_then(|recipient| Self::of(&recipient)).map(PreviousSocket::Here)
+            let Some(recipient) = adapter.local_recipient(&claim.socket) else { return };
+            claim.skip(&adapter.empty_spans(&recipient));
+            Self::of(&recipient).map(PreviousSocket::Here)
         } else if adapter.cluster().is_connected_to(owner) {
-            let socket = RemoteSocket {
-                id: claim.socket,
-                node: owner,
-                session: self.session_id(),
-                rooms: Vec::new(),
-                adapter: adapter.clone(),
-            };
-            let fetched = socket_details::fetch_details(adapter, vec![socket], DATA_TIMEOUT).await;
-            let details = fetched.sockets.into_iter().find_map(|(_, details)| details);
-            details.map(|details| PreviousSocket::Elsewhere(details.data))
+            match socket_details::ask_owner(adapter, owner, claim.socket, DATA_TIMEOUT).await {
+                OwnerAnswer::Connected { data, spans } => {
+                    claim.skip(&spans);
+                    Some(PreviousSocket::Elsewhere(data))
+                }
+                OwnerAnswer::Left => {
+                    // Both are on their way into the log, and the claim must not overtake them.
+                    let deadline = Instant::now() + DATA_TIMEOUT;
+                    while adapter.owner_of(claim) == Some(owner) && Instant::now() < deadline {
+                        tokio::time::sleep(DETACH_POLL).await;
+                    }
+                    None
+                }
+                OwnerAnswer::Silent => None,
+            }
         } else {
             None
         };

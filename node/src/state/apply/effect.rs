@@ -83,6 +83,12 @@ pub(crate) enum Effect {
         owner: Owner,
         recovered: Box<Recovered>,
     },
+    /// A client of `owner` has claimed a socket that the application has disconnected.
+    DisconnectMissed {
+        namespace: Namespace,
+        owner: Owner,
+        missed: Box<MissedDisconnect>,
+    },
     NodeUp {
         owner: Owner,
     },
@@ -120,6 +126,20 @@ pub struct Recovered {
     /// `socket.data` as a JSON object, if the socket was detached and its data was kept.
     pub data: Option<Arc<str>>,
     pub backlog: Backlog,
+}
+
+/// A disconnect of which the client of a claim may not know.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct MissedDisconnect {
+    pub(crate) socket: SocketId,
+    pub(crate) claim: ClaimKey,
+    /// The packets before the disconnect.
+    pub(crate) backlog: Backlog,
+    /// Whether the backlog may lack packets.
+    pub(crate) has_gap: bool,
+    /// No node has sent the DISCONNECT. Otherwise only a missed packet proves that the client has
+    /// not got it.
+    pub(crate) is_unsent: bool,
 }
 
 /// The effects of one change; in most cases there is exactly one.

@@ -70,8 +70,10 @@ impl State {
 
     fn end_ownerless_socket(&mut self, id: &SocketBits, ended: &EndedIncarnation) {
         if self.is_recoverable(id) {
-            self.detach(id, ended.stamp_ms, None);
-        } else if let Some(row) = self.remove_socket(id) {
+            return self.detach(id, ended.stamp_ms, None);
+        }
+        self.note_unsent_disconnect(id);
+        if let Some(row) = self.remove_socket(id) {
             if ended.had_listener {
                 let (node, stamp_ms) = (ended.owner.node, ended.stamp_ms);
                 self.record_departed(id, &row, node, Departure::NodeDown, stamp_ms);
@@ -123,7 +125,9 @@ impl State {
             | Change::Once(_)
             | Change::Worker { .. }
             | Change::PlaceBucket(_)
-            | Change::Ticket(_) => {}
+            | Change::Ticket(_)
+            | Change::WindowKeys(_)
+            | Change::EmptySpans { .. } => {}
         }
     }
 

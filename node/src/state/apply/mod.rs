@@ -207,6 +207,14 @@ impl State {
                 effects.push(Effect::Ticket(ticket, context.owner));
                 Outcome::Applied
             }
+            Change::WindowKeys(keys) => {
+                self.add_window_keys(&keys, context.position);
+                Outcome::Applied
+            }
+            Change::EmptySpans { socket, spans } => {
+                self.note_empty_spans(&socket.to_bits(), spans);
+                Outcome::Applied
+            }
         }
     }
 

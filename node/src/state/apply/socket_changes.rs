@@ -2,6 +2,7 @@
 
 use super::effect::{Effect, Effects};
 use crate::state::State;
+use crate::state::change::feature_level::FeatureLevel;
 use crate::state::change::id::{SocketBits, SocketId};
 use crate::state::change::outcome::Outcome;
 use crate::state::change::target::Target;
@@ -160,7 +161,8 @@ impl State {
     }
 
     /// Disconnects all matching sockets. Their clients cannot recover them. A detached socket ends
-    /// at once. The others end when their owner reports it, or when the owner dies.
+    /// at once. The others end when their owner reports it, or when the owner dies. The window
+    /// keeps the disconnect for a client that comes back without knowing of it.
     pub(in crate::state) fn disconnect_matching(
         &mut self,
         context: ChangeContext,
@@ -172,9 +174,14 @@ impl State {
         for id in self.select(namespace, target) {
             let Some(row) = self.sockets.get(&id) else { continue };
             if row.scope.owner == Owner::NOBODY {
-                self.end_unrecoverable(&id, context.stamp_ms, Departure::Disconnected);
+                let others = if close { self.detached_beside(&id) } else { Vec::new() };
+                for id in [id].into_iter().chain(others) {
+                    self.keep_disconnect(context, &id);
+                    self.end_unrecoverable(&id, context.stamp_ms, Departure::Disconnected);
+                }
                 continue;
             }
+            self.keep_disconnect(context, &id);
             self.mark_disconnected(&id);
             let Some(row) = self.sockets.get(&id) else { continue };
             effects.push(Effect::Disconnect {
@@ -185,6 +192,22 @@ impl State {
             });
         }
         Outcome::Applied
+    }
+
+    /// The other detached sockets of the connection that a socket had. They share its session,
+    /// unless that session can also belong to other connections.
+    fn detached_beside(&mut self, id: &SocketBits) -> Vec<SocketBits> {
+        let Some(session) = self.sockets.get(id).map(|row| row.session) else { return Vec::new() };
+        let is_shared = self.sessions.get(&session).is_some_and(|row| row.keep_ms > 0);
+        if is_shared || self.feature_level < FeatureLevel::FOURTH {
+            return Vec::new();
+        }
+        self.drop_ended_of_session(&session);
+        let is_detached = |other: &&SocketBits| {
+            self.sockets.get(other).is_some_and(|row| row.scope.owner == Owner::NOBODY)
+        };
+        let others = self.sessions.sockets_of(&session).filter(|other| *other != id);
+        others.filter(is_detached).copied().collect()
     }
 }
 

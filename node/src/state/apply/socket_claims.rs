@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use super::effect::{Effect, Effects, Recovered};
+use super::effect::{Effect, Effects, MissedDisconnect, Recovered};
 use crate::state::State;
 use crate::state::change::id::SessionId;
 use crate::state::change::log_position::LogPosition;
-use crate::state::change::outcome::Outcome;
+use crate::state::change::outcome::{ClaimRefusal, Outcome};
 use crate::state::change::{ChangeContext, Owner, SocketClaim};
 use crate::state::recovery::claim_backlog::Backlog;
 use crate::state::recovery::departures::Departure;
@@ -25,14 +25,23 @@ impl State {
         effects: &mut Effects,
     ) -> Outcome {
         let id = claim.socket.to_bits();
-        let Some(row) = self.sockets.get(&id) else { return Outcome::UnknownSocket };
         let Some(window) = self.windows.get(&claim.namespace) else {
             return Outcome::UnknownSocket;
         };
-        let Some(history) = window.history(&id) else { return Outcome::UnknownSocket };
-        let is_forged = row.pid != claim.pid.to_bits() || claim.offset > context.position;
-        if is_forged || history.is_disconnected || row.scope.namespace != claim.namespace {
+        if claim.offset > context.position {
             return Outcome::UnknownSocket;
+        }
+        if window.disconnects.get(&id).is_some() {
+            return self.claim_disconnected(context, claim, effects);
+        }
+        let Some((row, history)) = self.sockets.get(&id).zip(window.history(&id)) else {
+            return Outcome::UnknownSocket;
+        };
+        if row.pid != claim.pid.to_bits() {
+            return Outcome::Refused(ClaimRefusal::OtherPid);
+        }
+        if history.is_disconnected {
+            return Outcome::Refused(ClaimRefusal::Disconnected);
         }
         let is_reclaim = claim.renews;
         if is_reclaim && history.claim == claim.key && row.scope.owner == context.owner {
@@ -43,7 +52,7 @@ impl State {
         if is_reclaim && !is_detached {
             return Outcome::UnknownSocket;
         }
-        let from = claim.offset.max(history.start);
+        let from = history.resume_after(claim.offset);
         if self.nodes.is_alive(row.scope.owner) {
             effects.push(Effect::SocketTaken {
                 namespace: row.scope.namespace.clone(),
@@ -52,15 +61,53 @@ impl State {
                 claim: history.claim,
             });
         }
-        if window.has_gap(&id, history, from) {
+        if let Some(refusal) = window.find_gap(&id, history, from) {
             self.end_unrecoverable(&id, context.stamp_ms, Departure::WindowEnded);
-            return Outcome::Lost;
+            return Outcome::Refused(refusal);
         }
         self.sockets.change_owner(&id, context.owner);
         let window = self.windows.get_mut(&claim.namespace).expect("the window was found above");
         let data = Arc::make_mut(window).attach(&id, claim.key);
         effects.push(self.recovered(context, claim, from, data));
         Outcome::Applied
+    }
+
+    /// A client claims a socket whose disconnect the window has kept. The window hands it out
+    /// once, so that the next CONNECT of this client gets a new socket.
+    fn claim_disconnected(
+        &mut self,
+        context: ChangeContext,
+        claim: &SocketClaim,
+        effects: &mut Effects,
+    ) -> Outcome {
+        let (id, window) = (claim.socket.to_bits(), &self.windows[&claim.namespace]);
+        let kept = window.disconnects.get(&id).expect("`socket_claim` found it").clone();
+        if kept.pid != claim.pid.to_bits() {
+            return Outcome::Refused(ClaimRefusal::OtherPid);
+        }
+        // The node closes the connection then, and the client comes with a claim of its own.
+        if claim.renews {
+            return Outcome::Refused(ClaimRefusal::Disconnected);
+        }
+        let from = kept.history.resume_after(claim.offset);
+        let missed = MissedDisconnect {
+            socket: claim.socket,
+            claim: claim.key,
+            has_gap: window.find_gap(&id, &kept.history, from).is_some(),
+            is_unsent: kept.is_unsent,
+            backlog: Backlog {
+                window: window.clone(),
+                history: kept.history.clone(),
+                socket: id,
+                from,
+                until: kept.position,
+                session: kept.session.clone(),
+            },
+        };
+        let (namespace, owner) = (claim.namespace.clone(), context.owner);
+        effects.push(Effect::DisconnectMissed { namespace, owner, missed: Box::new(missed) });
+        self.forget_disconnect(&claim.namespace, &id);
+        Outcome::Refused(ClaimRefusal::Disconnected)
     }
 
     /// The `socket.data` that the state keeps for the socket of `claim`. None if the claim's `pid`
@@ -100,6 +147,7 @@ impl State {
                     history: window.history(&id).expect("the window has the socket").clone(),
                     socket: id,
                     from,
+                    until: context.position,
                     session,
                 },
             }),

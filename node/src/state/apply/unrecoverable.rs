@@ -30,8 +30,8 @@ impl State {
         }
     }
 
-    /// Removes packets and detached sockets that are older than the window. The timestamp of the
-    /// leader's proposal decides.
+    /// Removes packets, detached sockets and disconnects that are older than the window. The
+    /// timestamp of the leader's proposal decides.
     pub(super) fn window_expired(
         &mut self,
         context: ChangeContext,
@@ -42,10 +42,12 @@ impl State {
         let has_members = |room: &str| sockets.room(namespace, room).is_some();
         let window = Arc::make_mut(window);
         window.evict_overdue(context.stamp_ms, MAX_EXPIRED, has_members);
+        window.disconnects.expire(window.terms.max_age_ms, context.stamp_ms, MAX_EXPIRED);
         let overdue: Vec<_> = window.overdue(context.stamp_ms).take(MAX_EXPIRED).collect();
         for id in overdue {
             self.end_unrecoverable(&id, context.stamp_ms, Departure::WindowEnded);
         }
+        self.forget_unused_window(namespace);
         Outcome::Applied
     }
 }

@@ -65,6 +65,8 @@ change_kinds! {
     Worker: "worker", THIRD;
     PlaceBucket: "place_bucket", THIRD;
     Ticket: "ticket", THIRD;
+    WindowKeys: "window_keys", FOURTH;
+    EmptySpans: "empty_spans", FOURTH;
 }
 
 impl Change {
@@ -97,7 +99,8 @@ impl Change {
             | Self::JoinMatching { .. }
             | Self::LeaveMatching { .. }
             | Self::DisconnectMatching { .. }
-            | Self::WindowExpired { .. } => true,
+            | Self::WindowExpired { .. }
+            | Self::WindowKeys(_) => true,
             Self::SessionMerge(merge) => !merge.target.is_by_id(),
             _ => false,
         }

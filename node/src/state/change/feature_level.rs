@@ -32,8 +32,12 @@ impl FeatureLevel {
     /// are protobuf messages. Nodes answer the calls of `parcels.proto`.
     pub const THIRD: Self = Self(3);
 
+    /// Adds the changes from `WindowKeys` on, and snapshots of format 7. A recovery window keeps
+    /// the disconnects that clients may have missed.
+    pub(crate) const FOURTH: Self = Self(4);
+
     /// The highest level that this version supports.
-    pub const LATEST: Self = Self::THIRD;
+    pub const LATEST: Self = Self::FOURTH;
 
     /// The level with this number. A version without feature levels sends 0, which means level 1.
     pub const fn from_number(number: u32) -> Self {

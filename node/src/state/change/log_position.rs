@@ -27,3 +27,22 @@ impl LogPosition {
         Self { index, position }
     }
 }
+
+/// A part of the log without a packet for a certain socket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct EmptySpan {
+    /// The span begins after this position.
+    pub(crate) after: LogPosition,
+    /// The last position of the span.
+    pub(crate) through: LogPosition,
+}
+
+impl EmptySpan {
+    /// A client has all its packets up to `offset`. Returns the last position for which that is
+    /// known to be true as well. `spans` must be in the order of the log.
+    pub(crate) fn skip(spans: &[Self], offset: LogPosition) -> LogPosition {
+        spans.iter().fold(offset, |offset, span| {
+            if span.after <= offset { offset.max(span.through) } else { offset }
+        })
+    }
+}

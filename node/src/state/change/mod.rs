@@ -18,7 +18,7 @@ use crate::socketio::Payload;
 use feature_level::FeatureLevel;
 use id::{Pid, SessionId, SocketId};
 use level_three::{Once, SessionMerge, WorkerStep};
-use log_position::LogPosition;
+use log_position::{EmptySpan, LogPosition};
 use notice::AddressedNotice;
 use target::Target;
 use ticket::Ticket;
@@ -180,6 +180,14 @@ pub(crate) enum Change {
     /// Gives a bucket of placement keys to a worker, unless it has one.
     PlaceBucket(u16),
     Ticket(Box<Ticket>),
+    /// Adds session keys by which all recovery windows file the packets that have only a filter.
+    WindowKeys(Vec<ByteString>),
+    /// Says in which parts of the log a recoverable socket had no packets. Its node knows that from
+    /// what it has sent.
+    EmptySpans {
+        socket: SocketId,
+        spans: Box<[EmptySpan]>,
+    },
 }
 
 /// What a node tells the cluster about itself when it registers.

@@ -42,7 +42,7 @@ pub(crate) enum Outcome {
     ///
     /// - The socket does not exist, or belongs to another node or connection.
     /// - `SocketDetached`, `SocketClaim`: the socket is not recoverable.
-    /// - `SocketClaim`: the `pid`, the namespace or the offset is wrong.
+    /// - `SocketClaim`: the namespace or the offset is wrong.
     UnknownSocket,
     /// [`Change::Join`](super::Change::Join): the socket would be in more than
     /// [`MAX_ROOMS`](crate::state::MAX_ROOMS) rooms. It has joined none of them.
@@ -53,9 +53,8 @@ pub(crate) enum Outcome {
     /// [`Change::SessionDestroy`](super::Change::SessionDestroy): the session does not exist. For
     /// `SessionTouch`, an expired session counts as missing.
     UnknownSession,
-    /// [`Change::SocketClaim`](super::Change::SocketClaim) came too late: packets that the socket
-    /// missed are no longer kept, or can no longer be matched. The socket has ended.
-    Lost,
+    /// [`Change::SocketClaim`](super::Change::SocketClaim): the client cannot have this socket.
+    Refused(ClaimRefusal),
     /// `Once`: an earlier call, with this digest, had the same key.
     KnownKey {
         digest: u64,
@@ -64,4 +63,20 @@ pub(crate) enum Outcome {
     TooManyKeys,
     /// `WorkerStep::Up`: workers of this other application are connected.
     OtherApplication(ByteString),
+}
+
+/// Why the state has refused a claim for a socket that it knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ClaimRefusal {
+    /// The `pid` is wrong, or the client's token grants something else. The socket is unchanged.
+    OtherPid,
+    /// The application has disconnected the socket.
+    Disconnected,
+    /// A packet that the socket may have missed is no longer kept. The socket has ended.
+    Evicted,
+    /// The same, for a packet whose filter has no key of the window.
+    UnindexedFilter,
+    /// The state no longer knows the rooms or the session that the socket had at a missed packet.
+    /// The socket has ended.
+    History,
 }

@@ -7,6 +7,8 @@ use bytestring::ByteString;
 use serde_json::{Map, Value};
 use smallvec::{SmallVec, smallvec};
 
+use super::id::SocketId;
+
 /// Selects sockets of one namespace. A socket matches if it is in at least one of `rooms` (an
 /// empty list means all sockets), in none of `except`, and its session matches `filter`.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -48,6 +50,18 @@ impl Target {
     /// The rooms whose members the target leaves out.
     pub(crate) fn excluded_rooms(&self) -> &[ByteString] {
         &self.except[usize::from(self.is_by_id())..]
+    }
+
+    /// Whether a recovery window can tell for certain who missed a packet with this target, after
+    /// it has evicted the packet. It knows the rooms, and one excluded socket. Of a filter it knows
+    /// at most one key.
+    pub(crate) fn is_exact_in_window(&self) -> bool {
+        self.filter.is_none()
+            && match &self.except[..] {
+                [] => true,
+                [room] => room.parse::<SocketId>().is_ok(),
+                _ => false,
+            }
     }
 
     /// An upper bound of the size on the wire.

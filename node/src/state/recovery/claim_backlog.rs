@@ -17,13 +17,18 @@ pub struct Backlog {
     pub(in crate::state) history: Arc<SocketHistory>,
     pub(in crate::state) socket: SocketBits,
     pub(in crate::state) from: LogPosition,
+    /// The position of the claim, or of the socket's disconnect.
+    pub(crate) until: LogPosition,
     pub(in crate::state) session: Option<Arc<SessionValue>>,
 }
 
 impl Backlog {
     /// The missed packets, in order.
     pub fn packets(&self) -> Vec<Arc<KeptPacket>> {
-        self.window.missed(&self.socket, &self.history, self.from, self.session.as_ref())
+        let mut missed =
+            self.window.missed(&self.socket, &self.history, self.from, self.session.as_ref());
+        missed.retain(|packet| packet.place < self.until);
+        missed
     }
 
     /// For a planted bug of the simulation: leaves out the first packet.

@@ -3,11 +3,14 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use super::channel::PacketChannel;
 use super::packets::RecoveryWindow;
 use super::socket_history::{RoomInterval, SocketHistory};
+use super::value_rooms::ValueRoom;
 use super::window_packet::KeptPacket;
 use crate::state::change::id::{SocketBits, SocketId};
 use crate::state::change::log_position::LogPosition;
+use crate::state::change::outcome::ClaimRefusal;
 use crate::state::change::session_value::SessionValue;
 use crate::state::sockets::is_own_room;
 
@@ -20,7 +23,16 @@ impl RecoveryWindow {
     /// kept or evicted. After [`MAX_EXCLUDING`] packets that exclude the socket, the function
     /// gives up and returns the room's last packet.
     pub(in crate::state) fn last_packet_in(&self, room: &str, socket: &SocketBits) -> LogPosition {
-        let Some(channel) = self.rooms.get(room) else { return LogPosition::default() };
+        self.last_packet_of(self.rooms.get(room), socket)
+    }
+
+    /// The same for a value room.
+    pub(super) fn last_packet_for(&self, room: ValueRoom, socket: &SocketBits) -> LogPosition {
+        self.last_packet_of(self.values.channel(room), socket)
+    }
+
+    fn last_packet_of(&self, channel: Option<&PacketChannel>, socket: &SocketBits) -> LogPosition {
+        let Some(channel) = channel else { return LogPosition::default() };
         let mut latest = channel.kept.iter().rev().map(|number| self.packet(*number));
         let meant = latest
             .by_ref()
@@ -33,34 +45,29 @@ impl RecoveryWindow {
         }
     }
 
-    /// Whether an evicted packet after `from` may have been meant for the socket. The function
-    /// ignores session filters. Of a packet's `except` list it knows only the first socket id. So
-    /// it may report a gap although the socket missed nothing.
-    pub(in crate::state) fn has_gap(
+    /// Says why an evicted packet after `from` may have been meant for the socket, if one may. The
+    /// function knows only the channels of a packet, and the first socket id in its `except`. So
+    /// it may report a gap although the socket missed nothing: see `Target::is_exact_in_window`.
+    pub(in crate::state) fn find_gap(
         &self,
         socket: &SocketBits,
         history: &SocketHistory,
         from: LogPosition,
-    ) -> bool {
-        let own = SocketId::from_bits(*socket);
-        let channels = [Some(&self.all), Some(&self.filtered), self.rooms.get(own.as_str())];
-        history.incomplete_until > from
-            || channels
-                .into_iter()
-                .flatten()
-                .any(|channel| channel.evicted.missed_by(socket) > from)
-            || history.intervals_after(from).any(|interval| self.has_gap_in(interval, socket, from))
-    }
-
-    fn has_gap_in(&self, interval: &RoomInterval, socket: &SocketBits, from: LogPosition) -> bool {
-        let after = from.max(interval.joined);
-        match self.rooms.get(&*interval.room) {
-            Some(channel) if channel.since < interval.left => {
-                channel.evicted.missed_by(socket) > after
-                    && (interval.is_open() || interval.last > after)
-            }
-            // The channel from the time of this interval is gone, and so are all its packets.
-            Some(_) | None => interval.last > after,
+    ) -> Option<ClaimRefusal> {
+        let is_missed = |channel: &PacketChannel| channel.evicted.missed_by(socket) > from;
+        let own = self.rooms.get(SocketId::from_bits(*socket).as_str());
+        let mut rooms = intervals_after(&history.intervals, from);
+        let mut values = intervals_after(&history.value_intervals, from);
+        if is_missed(&self.all)
+            || own.is_some_and(is_missed)
+            || rooms.any(|stay| has_gap_in(self.rooms.get(&*stay.room), stay, socket, from))
+            || values.any(|stay| has_gap_in(self.values.channel(stay.room), stay, socket, from))
+        {
+            Some(ClaimRefusal::Evicted)
+        } else if history.incomplete_until > from {
+            Some(ClaimRefusal::History)
+        } else {
+            is_missed(&self.filtered).then_some(ClaimRefusal::UnindexedFilter)
         }
     }
 
@@ -74,11 +81,13 @@ impl RecoveryWindow {
         session: Option<&Arc<SessionValue>>,
     ) -> Vec<Arc<KeptPacket>> {
         let own = SocketId::from_bits(*socket);
-        let intervals =
-            history.intervals_after(from).filter_map(|interval| self.rooms.get(&*interval.room));
+        let rooms = intervals_after(&history.intervals, from);
+        let rooms = rooms.map(|interval| self.rooms.get(&*interval.room));
+        let values = intervals_after(&history.value_intervals, from);
+        let values = values.map(|interval| self.values.channel(interval.room));
         let channels = [Some(&self.all), Some(&self.filtered), self.rooms.get(own.as_str())];
         let mut numbers: Vec<u64> = Vec::new();
-        for channel in channels.into_iter().flatten().chain(intervals) {
+        for channel in channels.into_iter().chain(rooms).chain(values).flatten() {
             // From the end, because most clients come back soon.
             let kept = channel.kept.iter().rev().copied();
             numbers.extend(kept.take_while(|number| self.packet(*number).place > from));
@@ -87,6 +96,32 @@ impl RecoveryWindow {
         numbers.dedup();
         let packets = numbers.into_iter().rev().map(|number| self.packet(number).clone());
         packets.filter(|packet| is_match(packet, socket, history, session)).collect()
+    }
+}
+
+/// The intervals that end after `from`.
+fn intervals_after<Room>(
+    intervals: &[RoomInterval<Room>],
+    from: LogPosition,
+) -> impl Iterator<Item = &RoomInterval<Room>> {
+    intervals.iter().filter(move |interval| interval.left > from)
+}
+
+/// `channel` is the one that the interval's room has now.
+fn has_gap_in<Room>(
+    channel: Option<&PacketChannel>,
+    interval: &RoomInterval<Room>,
+    socket: &SocketBits,
+    from: LogPosition,
+) -> bool {
+    let after = from.max(interval.joined);
+    match channel {
+        Some(channel) if channel.since < interval.left => {
+            channel.evicted.missed_by(socket) > after
+                && (interval.is_open() || interval.last > after)
+        }
+        // The channel from the time of this interval is gone, and so are all its packets.
+        Some(_) | None => interval.last > after,
     }
 }
 

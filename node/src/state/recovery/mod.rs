@@ -10,29 +10,41 @@
 //! 4. A node that was declared dead and registers again *reclaims* the sockets whose clients are
 //!    still connected to it.
 //! 5. The leader ends sockets that stay detached for too long.
+//!
+//! A claim fails if the window has evicted a packet that the socket may have missed. Two things
+//! keep packets for others from causing that: [`value_rooms`], and the [`EmptySpan`]s of the node
+//! that had the socket.
 
+pub(super) mod channel;
 pub(super) mod claim_backlog;
 pub(super) mod departure_changes;
 pub(super) mod departures;
+pub(super) mod disconnects;
 pub(super) mod exclusions;
 pub(super) mod missed_packets;
 pub(super) mod packets;
 pub(super) mod socket_history;
+pub(super) mod value_rooms;
 pub(super) mod window_packet;
 
 use std::sync::Arc;
 
+use bytestring::ByteString;
+use smallvec::SmallVec;
+
 use super::State;
 use super::change::feature_level::FeatureLevel;
 use super::change::id::{SessionBits, SocketBits, SocketId};
-use super::change::log_position::LogPosition;
+use super::change::log_position::{EmptySpan, LogPosition};
 use super::change::session_value::SessionValue;
 use super::change::{
     Change, ChangeContext, ClaimKey, NO_CLAIM, Namespace, Owner, Packet, Rooms, SocketUp,
 };
 use super::sockets::SocketRow;
+use disconnects::KeptDisconnect;
 use packets::RecoveryWindow;
 use socket_history::SocketHistory;
+use value_rooms::ValueRoom;
 
 /// The size of the recovery windows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -79,15 +91,61 @@ impl State {
         for room in self.sockets.get(&id).into_iter().flat_map(|row| row.rooms.iter()) {
             history.join(room.clone(), context.position);
         }
+        let session = self.sessions.get(&up.session.to_bits()).map(|row| &*row.value);
+        for room in self.window_keys.rooms_of(session) {
+            history.join_value_room(room, context.position);
+        }
         let namespace = self.sockets.get(&id).map(|row| row.scope.namespace.clone());
         let namespace = namespace.unwrap_or_else(|| up.namespace.clone());
         if !self.windows.contains_key(&namespace) {
-            self.windows.insert(namespace.clone(), Arc::default());
+            let window = RecoveryWindow::new(self.window_keys.clone());
+            self.windows.insert(namespace.clone(), Arc::new(window));
         }
         let window = self.windows.get_mut(&namespace).expect("a missing key was inserted above");
         let window = Arc::make_mut(window);
         window.terms = terms;
         window.enter(id, history);
+    }
+
+    /// The change that gives the windows the keys of this node's `session.index`, if they lack one.
+    pub(crate) fn missing_window_keys(&self) -> Option<Change> {
+        let keys = self.sessions.keys().names().filter(|key| self.window_keys.takes(key));
+        let keys: Vec<ByteString> = keys.map(ByteString::from).collect();
+        (self.feature_level >= FeatureLevel::FOURTH && !keys.is_empty())
+            .then_some(Change::WindowKeys(keys))
+    }
+
+    /// Whether any namespace has a window.
+    pub(crate) fn has_windows(&self) -> bool {
+        !self.windows.is_empty()
+    }
+
+    pub(super) fn add_window_keys(&mut self, keys: &[ByteString], position: LogPosition) {
+        let keys = self.window_keys.with(keys, position);
+        if keys == self.window_keys {
+            return;
+        }
+        for namespace in self.windows.keys().cloned().collect::<Vec<_>>() {
+            let window = self.windows.get_mut(&namespace).expect("it is a key of the map");
+            let window = Arc::make_mut(window);
+            window.values.keys = keys.clone();
+            for id in window.sockets().map(|(id, _)| *id).collect::<Vec<_>>() {
+                let session = self.sockets.get(&id).and_then(|row| self.sessions.get(&row.session));
+                let rooms = keys.rooms_of(session.map(|row| &*row.value));
+                window.set_value_rooms(&id, &rooms, position);
+            }
+        }
+        self.window_keys = keys;
+    }
+
+    /// The spans are facts about the past, so it does not matter who has the socket now.
+    pub(super) fn note_empty_spans(&mut self, id: &SocketBits, spans: Box<[EmptySpan]>) {
+        let Some(row) = self.sockets.get(id) else { return };
+        let history =
+            window_of(&mut self.windows, row, id).and_then(|window| window.history_mut(id));
+        if let Some(history) = history {
+            history.empty_spans = spans;
+        }
     }
 
     /// Whether the state keeps the packets of a namespace for recovery.
@@ -137,7 +195,8 @@ impl State {
         }
     }
 
-    /// Records the previous value of a session for each socket that uses it.
+    /// Records the previous value of a session for each socket that uses it, and moves these
+    /// sockets to the rooms of the new value.
     pub(super) fn note_session(
         &mut self,
         session: &SessionBits,
@@ -147,9 +206,13 @@ impl State {
         if self.windows.is_empty() {
             return;
         }
+        let value = self.sessions.get(session).map(|row| &*row.value);
+        let mut rooms = None;
         for id in self.sessions.sockets_of(session) {
             let Some(row) = self.sockets.get(id) else { continue };
             let Some(window) = window_of(&mut self.windows, row, id) else { continue };
+            let rooms = rooms.get_or_insert_with(|| self.window_keys.rooms_of(value));
+            window.set_value_rooms(id, rooms, position);
             let oldest = window.oldest();
             if let Some(history) = window.history_mut(id) {
                 history.change_session(position, before.cloned(), oldest);
@@ -175,6 +238,46 @@ impl State {
             window_of(&mut self.windows, row, id).and_then(|window| window.history_mut(id));
         if let Some(history) = history {
             history.is_disconnected = true;
+        }
+    }
+
+    /// Keeps the disconnect of a recoverable socket, for a client that does not hear of it now.
+    pub(super) fn keep_disconnect(&mut self, context: ChangeContext, id: &SocketBits) {
+        if self.feature_level < FeatureLevel::FOURTH || !self.is_recoverable(id) {
+            return;
+        }
+        let Some(row) = self.sockets.get(id) else { return };
+        let Some(window) = window_of(&mut self.windows, row, id) else { return };
+        let Some(history) = window.history_until(id, context.position) else { return };
+        let disconnect = KeptDisconnect {
+            pid: row.pid,
+            position: context.position,
+            stamp_ms: window.now(context.stamp_ms),
+            history: Arc::new(history),
+            session: self.sessions.get(&row.session).map(|session| session.value.clone()),
+            is_unsent: row.scope.owner == Owner::NOBODY,
+        };
+        window.disconnects.insert(*id, disconnect);
+    }
+
+    /// The node of a disconnected socket has died before it reported the socket's end.
+    pub(super) fn note_unsent_disconnect(&mut self, id: &SocketBits) {
+        let Some(row) = self.sockets.get(id) else { return };
+        if let Some(window) = window_of(&mut self.windows, row, id) {
+            window.disconnects.mark_unsent(id);
+        }
+    }
+
+    pub(super) fn forget_disconnect(&mut self, namespace: &Namespace, id: &SocketBits) {
+        if let Some(window) = self.windows.get_mut(namespace) {
+            Arc::make_mut(window).disconnects.remove(id);
+        }
+        self.forget_unused_window(namespace);
+    }
+
+    pub(super) fn forget_unused_window(&mut self, namespace: &Namespace) {
+        if self.windows.get(namespace).is_some_and(|window| window.is_unused()) {
+            self.windows.remove(namespace);
         }
     }
 
@@ -216,6 +319,41 @@ impl State {
         if let Some(window) = window_of(&mut self.windows, row, id) {
             window.detach(id, stamp_ms, node, data);
         }
+    }
+}
+
+impl RecoveryWindow {
+    /// Puts a socket into exactly these value rooms.
+    fn set_value_rooms(&mut self, socket: &SocketBits, rooms: &[ValueRoom], position: LogPosition) {
+        let Some(history) = self.history(socket) else { return };
+        let before: SmallVec<[ValueRoom; 2]> = history.value_rooms().collect();
+        for &room in before.iter().filter(|room| !rooms.contains(room)) {
+            let (last, oldest) = (self.last_packet_for(room, socket), self.oldest());
+            let history = self.history_mut(socket).expect("the socket was found above");
+            history.leave_value_room(room, position, last);
+            history.forget_past_values(oldest);
+            self.values.remove_member(room);
+        }
+        for &room in rooms.iter().filter(|room| !before.contains(room)) {
+            let history = self.history_mut(socket).expect("the socket was found above");
+            history.join_value_room(room, position);
+            self.values.add_member(room);
+        }
+    }
+
+    /// The history of a socket, as if it left all rooms at `position`. Its gaps can then be found
+    /// even after the window has forgotten these rooms.
+    fn history_until(&self, socket: &SocketBits, position: LogPosition) -> Option<SocketHistory> {
+        let mut history =
+            SocketHistory { data: None, ..SocketHistory::clone(self.history(socket)?) };
+        history.join(SocketId::from_bits(*socket).as_str().into(), history.start);
+        for open in history.intervals.iter_mut().filter(|interval| interval.is_open()) {
+            (open.left, open.last) = (position, self.last_packet_in(&open.room, socket));
+        }
+        for open in history.value_intervals.iter_mut().filter(|interval| interval.is_open()) {
+            (open.left, open.last) = (position, self.last_packet_for(open.room, socket));
+        }
+        Some(history)
     }
 }
 

@@ -13,8 +13,11 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet, Vector};
 
+use super::channel::{Evicted, PacketChannel};
+use super::disconnects::KeptDisconnects;
 use super::exclusions::ExclusionIndex;
 use super::socket_history::SocketHistory;
+use super::value_rooms::{ValueRooms, WindowKeys};
 use super::window_packet::KeptPacket;
 use crate::state::change::feature_level::FeatureLevel;
 use crate::state::change::id::{SocketBits, SocketId};
@@ -22,7 +25,8 @@ use crate::state::change::log_position::LogPosition;
 use crate::state::change::target::Target;
 use crate::state::change::{ClaimKey, NodeId, Packet, RecoveryTerms};
 
-/// The recovery window of one namespace. It exists while the namespace has recoverable sockets.
+/// The recovery window of one namespace. It exists while the namespace has recoverable sockets or
+/// kept disconnects.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::state) struct RecoveryWindow {
     pub(in crate::state) terms: RecoveryTerms,
@@ -32,11 +36,13 @@ pub(in crate::state) struct RecoveryWindow {
     bytes: u64,
     /// Packets to all sockets.
     pub(super) all: PacketChannel,
-    /// Packets to all sockets with a matching session.
+    /// Packets to all sockets with a matching session, if their filter has no key of `values`.
     pub(super) filtered: PacketChannel,
     /// Packets to rooms. A room gets its channel with its first packet, and keeps it while the
     /// room has members or kept packets.
     pub(super) rooms: OrdMap<Arc<str>, PacketChannel>,
+    pub(in crate::state) values: ValueRooms,
+    pub(in crate::state) disconnects: KeptDisconnects,
     exclusions: ExclusionIndex,
     sockets: OrdMap<SocketBits, Arc<SocketHistory>>,
     /// The detached sockets, each with the time at which it lost its connection.
@@ -48,49 +54,20 @@ pub(in crate::state) struct RecoveryWindow {
     latest_ms: u64,
 }
 
-/// The packets to one room, or to all sockets.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(in crate::state) struct PacketChannel {
-    /// The position of the first packet in a room's channel. The other channels do not set it.
-    pub(in crate::state) since: LogPosition,
-    /// The numbers of the packets that are still kept, ascending.
-    pub(super) kept: Vector<u64>,
-    pub(in crate::state) evicted: Evicted,
-}
-
-/// The positions of the last evicted packets of a channel.
-///
-/// A socket that emits to everybody except itself has not missed its own packets. Two positions
-/// are enough to tell this for every socket: `last_for_excluded` for the socket that the packet at
-/// `last` excludes, and `last` for all others.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(in crate::state) struct Evicted {
-    pub(in crate::state) last: LogPosition,
-    /// The socket that the packet at `last` excludes.
-    pub(in crate::state) excluded: Option<SocketBits>,
-    /// The last evicted packet that does not exclude this socket.
-    pub(in crate::state) last_for_excluded: LogPosition,
-}
-
-impl Evicted {
-    fn note(&mut self, position: LogPosition, excluded: Option<SocketBits>) {
-        if excluded.is_none() || excluded != self.excluded {
-            self.last_for_excluded = self.last;
-        }
-        self.last = position;
-        self.excluded = excluded;
-    }
-
-    pub(super) fn missed_by(&self, socket: &SocketBits) -> LogPosition {
-        if self.excluded.as_ref() == Some(socket) { self.last_for_excluded } else { self.last }
-    }
-}
-
 impl RecoveryWindow {
+    pub(super) fn new(keys: WindowKeys) -> Self {
+        Self { values: ValueRooms::new(keys), ..Self::default() }
+    }
+
     /// An empty window from a snapshot. The caller then adds its packets, sockets and channels, in
     /// this order.
-    pub(in crate::state) fn restored(terms: RecoveryTerms, latest_ms: u64, first: u64) -> Self {
-        Self { terms, latest_ms, first, ..Self::default() }
+    pub(in crate::state) fn restored(
+        terms: RecoveryTerms,
+        keys: WindowKeys,
+        latest_ms: u64,
+        first: u64,
+    ) -> Self {
+        Self { terms, latest_ms, first, ..Self::new(keys) }
     }
 
     pub(in crate::state) fn latest_ms(&self) -> u64 {
@@ -135,7 +112,7 @@ impl RecoveryWindow {
     }
 
     pub(in crate::state) fn is_unused(&self) -> bool {
-        self.sockets.is_empty()
+        self.sockets.is_empty() && self.disconnects.is_empty()
     }
 
     pub(in crate::state) fn history(&self, socket: &SocketBits) -> Option<&Arc<SocketHistory>> {
@@ -168,13 +145,14 @@ impl RecoveryWindow {
     pub(in crate::state) fn enter(&mut self, socket: SocketBits, history: SocketHistory) {
         self.detached.extend(history.detached_ms.map(|since| (since, socket)));
         self.data_bytes += data_len(&history);
+        history.value_rooms().for_each(|room| self.values.add_member(room));
         self.sockets.insert(socket, Arc::new(history));
     }
 
     pub(in crate::state) fn remove(&mut self, socket: &SocketBits) {
-        if let Some(history) = self.sockets.remove(socket)
-            && let Some(since) = history.detached_ms
-        {
+        let Some(history) = self.sockets.remove(socket) else { return };
+        history.value_rooms().for_each(|room| self.values.remove_member(room));
+        if let Some(since) = history.detached_ms {
             self.detached.remove(&(since, *socket));
             self.data_bytes -= data_len(&history);
         }
@@ -241,7 +219,9 @@ impl RecoveryWindow {
     }
 
     pub(in crate::state) fn has_overdue(&self, now_ms: u64) -> bool {
-        self.overdue(now_ms).next().is_some() || self.front_is_overdue(now_ms)
+        self.overdue(now_ms).next().is_some()
+            || self.front_is_overdue(now_ms)
+            || self.disconnects.has_overdue(self.terms.max_age_ms, now_ms)
     }
 
     fn front_is_overdue(&self, now_ms: u64) -> bool {
@@ -249,7 +229,7 @@ impl RecoveryWindow {
         front.is_some_and(|packet| packet.stamp_ms.saturating_add(self.terms.max_age_ms) <= now_ms)
     }
 
-    fn now(&mut self, stamp_ms: u64) -> u64 {
+    pub(super) fn now(&mut self, stamp_ms: u64) -> u64 {
         self.latest_ms = self.latest_ms.max(stamp_ms);
         self.latest_ms
     }
@@ -302,6 +282,9 @@ impl RecoveryWindow {
         position: LogPosition,
         mut visit: impl FnMut(&mut PacketChannel),
     ) {
+        if let Some(room) = self.values.keys.room_of(target, position) {
+            return visit(self.values.channel_mut(room, position));
+        }
         if target.rooms.is_empty() {
             return visit(if target.filter.is_some() { &mut self.filtered } else { &mut self.all });
         }
@@ -358,6 +341,9 @@ impl RecoveryWindow {
         }
         for room in &packet.target.rooms {
             self.forget_room(room, &has_members);
+        }
+        if let Some(room) = self.values.keys.room_of(&packet.target, packet.place) {
+            self.values.forget(room);
         }
     }
 

@@ -5,9 +5,10 @@
 use std::sync::Arc;
 
 use super::exclusions::ExclusionIndex;
+use super::value_rooms::ValueRoom;
 use crate::state::change::ClaimKey;
 use crate::state::change::NodeId;
-use crate::state::change::log_position::LogPosition;
+use crate::state::change::log_position::{EmptySpan, LogPosition};
 use crate::state::change::session_value::SessionValue;
 
 /// What a recovery window knows about one socket.
@@ -29,14 +30,18 @@ pub(in crate::state) struct SocketHistory {
     /// or session values is gone.
     pub(in crate::state) incomplete_until: LogPosition,
     pub(in crate::state) intervals: Vec<RoomInterval>,
+    /// The same for the rooms of its session's values.
+    pub(in crate::state) value_intervals: Vec<RoomInterval<ValueRoom>>,
+    /// What the last node that lost the socket's connection knew.
+    pub(in crate::state) empty_spans: Box<[EmptySpan]>,
     /// The session's earlier values, each with the position at which the next value replaced it.
     pub(in crate::state) versions: Vec<(LogPosition, Option<Arc<SessionValue>>)>,
 }
 
 /// The time that a socket spent in one room, as log positions.
 #[derive(Clone, Debug, PartialEq)]
-pub(in crate::state) struct RoomInterval {
-    pub(in crate::state) room: Arc<str>,
+pub(in crate::state) struct RoomInterval<Room = Arc<str>> {
+    pub(in crate::state) room: Room,
     pub(in crate::state) joined: LogPosition,
     /// [`LogPosition::END`] while the socket is in the room.
     pub(in crate::state) left: LogPosition,
@@ -46,7 +51,11 @@ pub(in crate::state) struct RoomInterval {
     pub(in crate::state) last: LogPosition,
 }
 
-impl RoomInterval {
+impl<Room> RoomInterval<Room> {
+    pub(super) fn open(room: Room, joined: LogPosition) -> Self {
+        Self { room, joined, left: LogPosition::END, last: LogPosition::default() }
+    }
+
     pub(in crate::state) fn is_open(&self) -> bool {
         self.left == LogPosition::END
     }
@@ -60,12 +69,33 @@ const MAX_PAST: usize = 64;
 const MAX_PAST_BYTES: usize = 256 * 1024;
 
 impl SocketHistory {
-    /// The intervals that end after `from`.
-    pub(in crate::state) fn intervals_after(
-        &self,
-        from: LogPosition,
-    ) -> impl Iterator<Item = &RoomInterval> {
-        self.intervals.iter().filter(move |interval| interval.left > from)
+    /// The position after which a client with this offset needs its packets.
+    pub(in crate::state) fn resume_after(&self, offset: LogPosition) -> LogPosition {
+        EmptySpan::skip(&self.empty_spans, offset.max(self.start))
+    }
+
+    /// The value rooms that the socket is in.
+    pub(super) fn value_rooms(&self) -> impl Iterator<Item = ValueRoom> {
+        self.value_intervals.iter().filter(|interval| interval.is_open()).map(|open| open.room)
+    }
+
+    pub(super) fn join_value_room(&mut self, room: ValueRoom, position: LogPosition) {
+        // Most sockets have one for their whole life.
+        self.value_intervals.reserve_exact(1);
+        self.value_intervals.push(RoomInterval::open(room, position));
+    }
+
+    /// `last` becomes [`RoomInterval::last`].
+    pub(super) fn leave_value_room(
+        &mut self,
+        room: ValueRoom,
+        position: LogPosition,
+        last: LogPosition,
+    ) {
+        let mut intervals = self.value_intervals.iter_mut();
+        if let Some(open) = intervals.find(|interval| interval.is_open() && interval.room == room) {
+            (open.left, open.last) = (position, last);
+        }
     }
 
     pub(in crate::state) fn was_in(&self, room: &str, position: LogPosition) -> bool {
@@ -96,12 +126,7 @@ impl SocketHistory {
     /// Records that the socket joined a room. Does nothing if it is already there.
     pub(in crate::state) fn join(&mut self, room: Arc<str>, position: LogPosition) {
         if !self.intervals.iter().any(|interval| interval.is_open() && interval.room == room) {
-            self.intervals.push(RoomInterval {
-                room,
-                joined: position,
-                left: LogPosition::END,
-                last: LogPosition::default(),
-            });
+            self.intervals.push(RoomInterval::open(room, position));
         }
     }
 
@@ -142,26 +167,41 @@ impl SocketHistory {
     /// Moves `incomplete_until` to the last packet that cannot be matched without them: one to the
     /// room, or one that excludes the room.
     pub(super) fn forget_past(&mut self, oldest: LogPosition, exclusions: Option<&ExclusionIndex>) {
-        let past = self.intervals.iter().filter(|interval| !interval.is_open()).count();
-        let mut excess = past.saturating_sub(MAX_PAST);
-        let incomplete_until = &mut self.incomplete_until;
-        self.intervals.retain(|interval| {
-            if interval.is_open() || (interval.left > oldest && excess == 0) {
-                return true;
-            }
-            if interval.last > interval.joined {
-                *incomplete_until = interval.last.max(*incomplete_until);
-            }
-            if let Some(exclusions) = exclusions
-                && let Some(last) =
-                    exclusions.last_in(&interval.room, interval.joined..interval.left)
-            {
-                *incomplete_until = last.max(*incomplete_until);
-            }
-            excess = excess.saturating_sub(1);
-            false
-        });
+        let last_excluding = |interval: &RoomInterval| {
+            exclusions?.last_in(&interval.room, interval.joined..interval.left)
+        };
+        let needed = drop_past(&mut self.intervals, oldest, last_excluding);
+        self.incomplete_until = self.incomplete_until.max(needed);
     }
+
+    /// The same for value rooms, which no packet excludes.
+    pub(super) fn forget_past_values(&mut self, oldest: LogPosition) {
+        let needed = drop_past(&mut self.value_intervals, oldest, |_interval| None);
+        self.incomplete_until = self.incomplete_until.max(needed);
+    }
+}
+
+/// Returns the position of the last packet that needs one of the dropped intervals.
+fn drop_past<Room>(
+    intervals: &mut Vec<RoomInterval<Room>>,
+    oldest: LogPosition,
+    last_excluding: impl Fn(&RoomInterval<Room>) -> Option<LogPosition>,
+) -> LogPosition {
+    let past = intervals.iter().filter(|interval| !interval.is_open()).count();
+    let mut excess = past.saturating_sub(MAX_PAST);
+    let mut needed = LogPosition::default();
+    intervals.retain(|interval| {
+        if interval.is_open() || (interval.left > oldest && excess == 0) {
+            return true;
+        }
+        if interval.last > interval.joined {
+            needed = needed.max(interval.last);
+        }
+        needed = needed.max(last_excluding(interval).unwrap_or_default());
+        excess = excess.saturating_sub(1);
+        false
+    });
+    needed
 }
 
 #[cfg(test)]

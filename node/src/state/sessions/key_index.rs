@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 use serde_json::{Map, Value};
+use sha2::{Digest as _, Sha256};
 
 use crate::state::change::id::SessionBits;
 use crate::state::change::target::SessionFilter;
@@ -46,6 +47,29 @@ impl Scalar {
             Value::Array(_) | Value::Object(_) => return None,
         })
     }
+
+    /// Passes bytes to `update` that are the same for equal values of the same key. Hashes of
+    /// these bytes are stored and sent, so they must not change.
+    fn hash_with(&self, key: &str, mut update: impl FnMut(&[u8])) {
+        // No text has the bytes that tell the kinds apart.
+        let (kind, value): (u8, &[u8]) = match self {
+            Self::Null => (0xfc, &[]),
+            Self::Bool(value) => (0xfd, &[u8::from(*value)]),
+            Self::Number(bits) => (0xfe, &bits.to_le_bytes()),
+            Self::Text(text) => (0xff, text.as_bytes()),
+        };
+        update(key.as_bytes());
+        update(&[kind]);
+        update(value);
+    }
+}
+
+/// A hash of a key and its value, for which no client can find a second value. None for objects
+/// and arrays.
+pub(in crate::state) fn digest_of(key: &str, value: &Value) -> Option<u64> {
+    let mut hasher = Sha256::new();
+    Scalar::of(value)?.hash_with(key, |bytes| hasher.update(bytes));
+    Some(u64::from_le_bytes(*hasher.finalize().first_chunk().expect("the hash has 32 bytes")))
 }
 
 impl SessionKeys {
@@ -56,6 +80,10 @@ impl SessionKeys {
 
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    pub(in crate::state) fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|name| &**name)
     }
 
     pub(crate) fn contains(&self, key: &str) -> bool {
@@ -69,16 +97,7 @@ impl SessionKeys {
     /// The same on all nodes that index this key, whatever their other keys are.
     pub(crate) fn hash_of(&self, entry: &IndexEntry) -> TargetHash {
         let mut hasher = crc32fast::Hasher::new();
-        hasher.update(self.name_of(entry).as_bytes());
-        // No text has the bytes that tell the kinds apart.
-        let (kind, value): (u8, &[u8]) = match &entry.value {
-            Scalar::Null => (0xfc, &[]),
-            Scalar::Bool(value) => (0xfd, &[u8::from(*value)]),
-            Scalar::Number(bits) => (0xfe, &bits.to_le_bytes()),
-            Scalar::Text(text) => (0xff, text.as_bytes()),
-        };
-        hasher.update(&[kind]);
-        hasher.update(value);
+        entry.value.hash_with(self.name_of(entry), |bytes| hasher.update(bytes));
         hasher.finalize()
     }
 

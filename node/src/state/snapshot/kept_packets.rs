@@ -12,11 +12,14 @@ use crate::socketio::Payload;
 use crate::state::State;
 use crate::state::change::RecoveryTerms;
 use crate::state::change::id::SocketBits;
-use crate::state::change::log_position::LogPosition;
+use crate::state::change::log_position::{EmptySpan, LogPosition};
 use crate::state::change::session_value::SessionValue;
 use crate::state::change::target::{SessionFilter, Target};
-use crate::state::recovery::packets::{Evicted, PacketChannel, RecoveryWindow};
+use crate::state::recovery::channel::{Evicted, PacketChannel};
+use crate::state::recovery::disconnects::KeptDisconnect;
+use crate::state::recovery::packets::RecoveryWindow;
 use crate::state::recovery::socket_history::{RoomInterval, SocketHistory};
+use crate::state::recovery::value_rooms::{ValueRoom, WindowKeys};
 use crate::state::recovery::window_packet::KeptPacket;
 
 impl State {
@@ -40,9 +43,25 @@ impl State {
                     all: Some(encode_evicted(&all)),
                     filtered: Some(encode_evicted(&filtered)),
                     channels: window.channels().map(channel).collect(),
+                    value_channels: window.values.channels().map(encode_value_channel).collect(),
+                    disconnects: window.disconnects.iter().map(encode_disconnect).collect(),
                 }
             })
             .collect()
+    }
+
+    pub(in crate::state) fn encode_window_keys(&self) -> Vec<proto::WindowKey> {
+        let key = |(name, since): &(Box<str>, LogPosition)| proto::WindowKey {
+            name: name.to_string(),
+            since: Some(encode_position(*since)),
+        };
+        self.window_keys.0.iter().map(key).collect()
+    }
+
+    /// Must come before the windows, which file their packets by these keys.
+    pub(in crate::state) fn restore_window_keys(&mut self, keys: Vec<proto::WindowKey>) {
+        let keys = keys.into_iter().map(|key| (key.name.into(), decode_position(key.since)));
+        self.window_keys = WindowKeys(keys.collect());
     }
 
     pub(in crate::state) fn restore_window(
@@ -50,7 +69,8 @@ impl State {
         window: proto::Window,
     ) -> Result<(), DecodeError> {
         let terms = RecoveryTerms { max_age_ms: window.max_age_ms, max_bytes: window.max_bytes };
-        let mut restored = RecoveryWindow::restored(terms, window.latest_ms, window.first);
+        let keys = self.window_keys.clone();
+        let mut restored = RecoveryWindow::restored(terms, keys, window.latest_ms, window.first);
         for packet in window.packets {
             restored.restore_packet(decode_packet(packet)?);
         }
@@ -65,6 +85,15 @@ impl State {
             let (since, evicted) =
                 (decode_position(channel.since), decode_evicted(channel.evicted)?);
             restored.restore_channel(&channel.room, since, evicted);
+        }
+        for channel in window.value_channels {
+            let (since, evicted) =
+                (decode_position(channel.since), decode_evicted(channel.evicted)?);
+            restored.values.restore_channel(channel.room, since, evicted);
+        }
+        for disconnect in window.disconnects {
+            let (id, disconnect) = decode_disconnect(disconnect)?;
+            restored.disconnects.insert(id, disconnect);
         }
         let evictions = [decode_evicted(window.all)?, decode_evicted(window.filtered)?];
         restored.restore_general_evictions(evictions);
@@ -126,6 +155,8 @@ fn encode_socket(id: &SocketBits, history: &SocketHistory) -> proto::KeptSocket 
         lost: Some(encode_position(history.incomplete_until)),
         is_over: history.is_disconnected,
         stays: history.intervals.iter().map(encode_interval).collect(),
+        value_stays: history.value_intervals.iter().map(encode_value_interval).collect(),
+        empty_spans: history.empty_spans.iter().map(encode_span).collect(),
         versions: history
             .versions
             .iter()
@@ -139,11 +170,7 @@ fn encode_socket(id: &SocketBits, history: &SocketHistory) -> proto::KeptSocket 
 
 fn decode_socket(socket: proto::KeptSocket) -> Result<SocketHistory, DecodeError> {
     let version = |version: proto::Version| {
-        let parse = |text: String| {
-            let value = SessionValue::parse(&text);
-            value.map(Arc::new).ok_or(DecodeError::Invalid("a session is not a JSON object"))
-        };
-        Ok((decode_position(version.until), version.value.map(parse).transpose()?))
+        Ok((decode_position(version.until), decode_session(version.value)?))
     };
     Ok(SocketHistory {
         claim: socket.claim,
@@ -154,8 +181,80 @@ fn decode_socket(socket: proto::KeptSocket) -> Result<SocketHistory, DecodeError
         incomplete_until: decode_position(socket.lost),
         is_disconnected: socket.is_over,
         intervals: socket.stays.into_iter().map(decode_interval).collect(),
+        value_intervals: socket.value_stays.into_iter().map(decode_value_interval).collect(),
+        empty_spans: socket.empty_spans.into_iter().map(decode_span).collect(),
         versions: socket.versions.into_iter().map(version).collect::<Result<_, DecodeError>>()?,
     })
+}
+
+fn decode_session(text: Option<String>) -> Result<Option<Arc<SessionValue>>, DecodeError> {
+    let parse = |text: String| {
+        let value = SessionValue::parse(&text);
+        value.map(Arc::new).ok_or(DecodeError::Invalid("a session is not a JSON object"))
+    };
+    text.map(parse).transpose()
+}
+
+fn encode_disconnect((id, kept): (&SocketBits, &Arc<KeptDisconnect>)) -> proto::KeptDisconnect {
+    proto::KeptDisconnect {
+        socket: Some(encode_socket(id, &kept.history)),
+        pid: Bytes::copy_from_slice(&kept.pid),
+        place: Some(encode_position(kept.position)),
+        stamp_ms: kept.stamp_ms,
+        session: kept.session.as_ref().map(|value| value.text.to_string()),
+        is_unsent: kept.is_unsent,
+    }
+}
+
+fn decode_disconnect(
+    kept: proto::KeptDisconnect,
+) -> Result<(SocketBits, KeptDisconnect), DecodeError> {
+    let socket = kept.socket.ok_or(DecodeError::Invalid("a disconnect has no socket"))?;
+    let id = bits(&socket.id)?;
+    let disconnect = KeptDisconnect {
+        pid: bits(&kept.pid)?,
+        position: decode_position(kept.place),
+        stamp_ms: kept.stamp_ms,
+        history: Arc::new(decode_socket(socket)?),
+        session: decode_session(kept.session)?,
+        is_unsent: kept.is_unsent,
+    };
+    Ok((id, disconnect))
+}
+
+fn encode_span(span: &EmptySpan) -> proto::EmptySpan {
+    let [after, through] = [span.after, span.through].map(encode_position).map(Some);
+    proto::EmptySpan { after, through }
+}
+
+fn decode_span(span: proto::EmptySpan) -> EmptySpan {
+    EmptySpan { after: decode_position(span.after), through: decode_position(span.through) }
+}
+
+fn encode_value_interval(interval: &RoomInterval<ValueRoom>) -> proto::ValueStay {
+    proto::ValueStay {
+        room: interval.room,
+        joined: Some(encode_position(interval.joined)),
+        left: (!interval.is_open()).then(|| encode_position(interval.left)),
+        last: Some(encode_position(interval.last)),
+    }
+}
+
+fn decode_value_interval(interval: proto::ValueStay) -> RoomInterval<ValueRoom> {
+    RoomInterval {
+        room: interval.room,
+        joined: decode_position(interval.joined),
+        left: interval.left.map_or(LogPosition::END, |left| decode_position(Some(left))),
+        last: decode_position(interval.last),
+    }
+}
+
+fn encode_value_channel((room, channel): (&ValueRoom, &PacketChannel)) -> proto::ValueChannel {
+    proto::ValueChannel {
+        room: *room,
+        since: Some(encode_position(channel.since)),
+        evicted: Some(encode_evicted(&channel.evicted)),
+    }
 }
 
 fn encode_interval(interval: &RoomInterval) -> proto::Stay {

@@ -27,14 +27,14 @@ use super::sockets::SocketScope;
 /// The format that a node writes at each feature level, so that every member can read it. A new
 /// level does not compile without its entry. The number grows when older versions would misread a
 /// snapshot.
-const FORMAT_OF_LEVEL: [u32; FeatureLevel::LATEST.number() as usize] = [4, 5, 6];
+const FORMAT_OF_LEVEL: [u32; FeatureLevel::LATEST.number() as usize] = [4, 5, 6, 7];
 
 /// The newest format that this version reads.
 const FORMAT: u32 = FORMAT_OF_LEVEL[FORMAT_OF_LEVEL.len() - 1];
 
 /// The oldest format that this version reads. Format 2 added recovery, 3 sessions that outlive
-/// their sockets, 4 departed sockets, 5 the feature level and ended incarnations, and 6
-/// idempotency keys and workers.
+/// their sockets, 4 departed sockets, 5 the feature level and ended incarnations, 6 idempotency
+/// keys and workers, and 7 value rooms, empty spans and kept disconnects.
 const OLDEST_FORMAT: u32 = 1;
 
 /// The bytes are not a snapshot, or this version cannot read it.
@@ -68,6 +68,7 @@ impl State {
             sessions: self.encode_sessions(),
             applied: self.applied[..self.counted_kinds()].to_vec(),
             windows: self.encode_windows(),
+            window_keys: self.encode_window_keys(),
             departures: Some(self.encode_departures()),
             feature_level: self.encode_feature_level(),
             ended: self.ended.iter().map(encode_ended).collect(),
@@ -129,6 +130,7 @@ impl State {
         for (session, socket) in uses {
             state.sessions.restore_use(session, socket);
         }
+        state.restore_window_keys(snapshot.window_keys);
         for window in snapshot.windows {
             state.restore_window(window)?;
         }

@@ -65,10 +65,10 @@ fn detached_socket_is_listed_whatever_ended_it() {
     log.propose(2, packet(Target::default()));
     log.propose(2, packet(Target::default()));
     let refused = log.propose(1, claim(2, NO_PACKET, 5));
-    assert_eq!(refused.outcome, Outcome::Lost);
+    assert_eq!(refused.outcome, EVICTED);
     expire(&mut log, 1_000);
     // Socket 4 was connected, so its own node tells its handlers.
-    assert_eq!(log.propose(1, claim(4, NO_PACKET, 6)).outcome, Outcome::Lost);
+    assert_eq!(log.propose(1, claim(4, NO_PACKET, 6)).outcome, EVICTED);
     assert_eq!(
         listed(&log),
         [

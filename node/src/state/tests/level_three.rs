@@ -176,7 +176,7 @@ fn no_client_recovers_across_a_ticket() {
     let after = LogPosition { index: log.index, position: 2 };
     let claims = vec![recovery::claim(1, before, 7), recovery::claim(2, after, 8)];
     let outcomes = log.propose_all(1, 0, claims).into_iter().map(|claim| claim.outcome);
-    assert_eq!(outcomes.collect::<Vec<_>>(), [Outcome::Lost, Outcome::Applied]);
+    assert_eq!(outcomes.collect::<Vec<_>>(), [EVICTED, Outcome::Applied]);
 }
 
 #[test]

@@ -14,6 +14,8 @@ use smallvec::smallvec;
 use super::open::{Applied, Change, Effect, Effects, Outcome, Proposal};
 use super::*;
 
+const EVICTED: Outcome = Outcome::Refused(ClaimRefusal::Evicted);
+
 /// A state, and the index of the last entry in its log.
 struct Log {
     state: State,

@@ -1,7 +1,9 @@
 //! Connection state recovery: first each rule by example, then all rules against a model. The
 //! model delivers every packet to every socket at once.
 
+mod disconnects;
 mod excluded_rooms;
+mod filters;
 mod reclaim;
 mod socket_rooms;
 
@@ -262,15 +264,19 @@ fn only_the_holder_of_the_pid_gets_the_socket() {
         change(&mut forged);
         Change::SocketClaim(forged)
     };
-    for change in [
-        forged(|claim| claim.pid = Pid::from_bits([9; 15])),
-        forged(|claim| claim.namespace = "/other".into()),
-        forged(|claim| claim.offset = LogPosition { index: 1_000, position: 0 }),
-        claim(2, LogPosition::default(), 7),
+    let future = |claim: &mut SocketClaim| claim.offset = LogPosition { index: 1_000, position: 0 };
+    for (change, outcome) in [
+        (
+            forged(|claim| claim.pid = Pid::from_bits([9; 15])),
+            Outcome::Refused(ClaimRefusal::OtherPid),
+        ),
+        (forged(|claim| claim.namespace = "/other".into()), Outcome::UnknownSocket),
+        (forged(future), Outcome::UnknownSocket),
+        (claim(2, LogPosition::default(), 7), Outcome::UnknownSocket),
     ] {
         let before = log.state.clone();
         let applied = log.propose(2, change);
-        assert_eq!((applied.outcome, applied.effects.len()), (Outcome::UnknownSocket, 0));
+        assert_eq!((applied.outcome, applied.effects.len()), (outcome, 0));
         assert_eq!(log.state.socket(socket(1)).unwrap().owner(), log.owner(1));
         assert_eq!(log.state.window_stats(), before.window_stats());
     }
@@ -315,8 +321,11 @@ fn disconnected_socket_cannot_be_recovered_before_its_owner_acts() {
         log.state = State::decode(log.state.encode()).unwrap();
         end(&mut log);
         let applied = log.propose(3, claim(1, LogPosition::default(), 7));
-        assert_eq!((applied.outcome, applied.effects.len()), (Outcome::UnknownSocket, 0));
-        if log.state.socket(socket(1)).is_some() {
+        let is_known = log.state.socket(socket(1)).is_some();
+        let disconnected = Outcome::Refused(ClaimRefusal::Disconnected);
+        let outcome = if is_known { disconnected } else { Outcome::UnknownSocket };
+        assert_eq!((applied.outcome, applied.effects.len()), (outcome, 0));
+        if is_known {
             log.propose(1, gone(1));
         }
         assert!(log.state.socket(socket(1)).is_none());
@@ -337,7 +346,7 @@ fn socket_that_missed_an_evicted_packet_ends_and_its_owner_is_told() {
     }
     assert!(log.state.window_stats().bytes <= 1_000);
     let applied = log.propose(2, claim(1, seen, 7));
-    assert_eq!(applied.outcome, Outcome::Lost);
+    assert_eq!(applied.outcome, EVICTED);
     assert!(matches!(applied.effects[..], [Effect::SocketTaken { claim: 0, .. }]));
     assert!(log.state.socket(socket(1)).is_none());
 }
@@ -391,7 +400,7 @@ fn evicted_packets_to_a_left_room_still_count_as_missed() {
     log.propose(1, packet(to(&["a"])));
     log.propose(1, join(1, &["b"]));
     log.propose(1, leave(1, &["b"]));
-    assert_eq!(log.propose(2, claim(1, seen, 7)).outcome, Outcome::Lost);
+    assert_eq!(log.propose(2, claim(1, seen, 7)).outcome, EVICTED);
     let mut log = Log { index: early.index(), state: early };
     assert_eq!(missed(&log.propose(2, claim(1, seen, 7))), Some(vec![one]));
 }
@@ -432,7 +441,8 @@ fn record_of_left_rooms_is_bounded_and_older_positions_are_lost() {
     assert!(history.intervals.len() < 100);
     let mut other = Log { index: log.index, state: log.state.clone() };
     assert_eq!(missed(&log.propose(2, claim(1, left[180], 7))).unwrap(), left[181..]);
-    assert_eq!(other.propose(2, claim(1, left[10], 7)).outcome, Outcome::Lost);
+    let refused = other.propose(2, claim(1, left[10], 7));
+    assert_eq!(refused.outcome, Outcome::Refused(ClaimRefusal::History));
 }
 
 // ---- the model --------------------------------------------------------------------------------
@@ -455,6 +465,12 @@ enum Step {
     /// Some rows of ended incarnations are removed.
     Drop(u32),
     Snapshot,
+    /// From feature level 4 on: the windows get a session key.
+    Key(&'static str),
+    /// From feature level 4 on: the socket's node says when it had no packets for it.
+    Spans(u8),
+    /// From feature level 4 on: the application disconnects the socket.
+    Disconnect(u8),
 }
 
 /// The packets that each socket should receive, in order.
@@ -465,6 +481,8 @@ struct Model {
     sessions: BTreeMap<u8, serde_json::Map<String, serde_json::Value>>,
     /// The data of each detached socket.
     data: BTreeMap<u8, String>,
+    /// The packets of the sockets that were disconnected, and whose clients have not come back.
+    disconnected: BTreeMap<u8, Vec<LogPosition>>,
 }
 
 impl Model {
@@ -494,15 +512,24 @@ impl Model {
 
 const SOCKETS: u8 = 5;
 
+const SESSIONS: [&str; 4] =
+    [r#"{"u":"x"}"#, r#"{"u":"y"}"#, r#"{"u":"x","t":1}"#, r#"{"u":["x"]}"#];
+
 fn a_room() -> impl Strategy<Value = &'static str> {
     prop::sample::select(vec!["a", "b", "c"])
 }
 
 fn a_target() -> impl Strategy<Value = Target> {
     let filter = prop::option::weighted(
-        0.1,
-        prop::sample::select(vec![json!({"u": "x"}), json!({})])
-            .prop_map(|filter| SessionFilter::try_from(filter).unwrap()),
+        0.3,
+        prop::sample::select(vec![
+            json!({"u": "x"}),
+            json!({"u": "y"}),
+            json!({"t": 1.0}),
+            json!({"t": 1, "u": "x"}),
+            json!({}),
+        ])
+        .prop_map(|filter| SessionFilter::try_from(filter).unwrap()),
     );
     let own = (1..=SOCKETS).prop_map(|n| ByteString::from(socket(n).as_str()));
     let named = || a_room().prop_map(ByteString::from);
@@ -528,7 +555,7 @@ fn a_step() -> impl Strategy<Value = Step> {
     prop_oneof![
         4 => (n(), rooms()).prop_map(|(n, rooms)| Step::Up(n, rooms)),
         6 => (n(), rooms(), any::<bool>()).prop_map(|(n, rooms, joins)| Step::Move(n, rooms, joins)),
-        2 => (n(), prop::sample::select(vec![r#"{"u":"x"}"#, r#"{"u":"y"}"#]))
+        5 => (n(), prop::sample::select(SESSIONS.to_vec()))
             .prop_map(|(n, text)| Step::Write(n, text)),
         20 => a_target().prop_map(Step::Packet),
         3 => n().prop_map(Step::Detach),
@@ -540,6 +567,9 @@ fn a_step() -> impl Strategy<Value = Step> {
         1 => (1..=3_u64).prop_map(Step::NodeDies),
         1 => (1..=3_u32).prop_map(Step::Drop),
         1 => Just(Step::Snapshot),
+        1 => prop::sample::select(vec!["u", "t"]).prop_map(Step::Key),
+        2 => n().prop_map(Step::Spans),
+        1 => n().prop_map(Step::Disconnect),
     ]
 }
 
@@ -573,9 +603,19 @@ impl History {
     }
 
     fn take(&mut self, step: Step, terms: RecoveryTerms) {
+        let has_level_four = self.log.state.feature_level() >= FeatureLevel::FOURTH;
         match step {
+            Step::Key(_) | Step::Spans(_) | Step::Disconnect(_) if !has_level_four => {}
+            Step::Key(key) => drop(self.propose(1, Change::WindowKeys(vec![key.into()]))),
+            Step::Spans(n) => self.report_spans(n),
+            Step::Disconnect(n) => self.disconnect(n),
+            Step::Claim(n, back) if self.model.disconnected.contains_key(&n) => {
+                self.hear_disconnect(n, back);
+            }
             Step::Up(n, rooms) => {
-                if self.log.state.socket(socket(n)).is_none() {
+                if self.log.state.socket(socket(n)).is_none()
+                    && !self.model.disconnected.contains_key(&n)
+                {
                     self.propose(1 + u64::from(n) % 3, up(n, terms, &rooms));
                     let mut joined = rooms;
                     joined.sort_unstable();
@@ -642,6 +682,39 @@ impl History {
         }
     }
 
+    /// Reports all spans between the socket's packets, up to now.
+    fn report_spans(&mut self, n: u8) {
+        let Some(meant) = self.model.meant.get(&n) else { return };
+        let starts = [LogPosition::default()].into_iter().chain(meant.iter().copied());
+        let now = LogPosition { index: self.log.index, position: 0 };
+        let ends = meant.iter().map(|packet| packet.before()).chain([now]);
+        let spans = starts.zip(ends).map(|(after, through)| EmptySpan { after, through }).collect();
+        self.propose(1, Change::EmptySpans { socket: socket(n), spans });
+    }
+
+    fn disconnect(&mut self, n: u8) {
+        let Some(meant) = self.model.meant.get(&n).cloned() else { return };
+        self.propose(3, disconnect(n));
+        if let Some(node) = self.owner_of(n) {
+            self.propose(node, Change::SocketGone { socket: socket(n), claim: self.claim_of(n) });
+        }
+        self.model.forget(n);
+        self.model.disconnected.insert(n, meant);
+    }
+
+    /// The client of a disconnected socket comes back without its last `back` packets.
+    fn hear_disconnect(&mut self, n: u8, back: usize) {
+        let meant = self.model.disconnected.remove(&n).unwrap();
+        let has = meant.len().saturating_sub(back);
+        let offset = has.checked_sub(1).map(|last| meant[last]).unwrap_or_default();
+        let (applied, _) = self.propose(2, claim(n, offset, 7));
+        match disconnects::told(&applied) {
+            Some((packets, missed)) if missed.has_gap => assert!(meant.ends_with(&packets)),
+            Some((packets, _)) => assert_eq!(packets, meant[has..]),
+            None => assert_eq!(applied.outcome, Outcome::UnknownSocket, "it has expired"),
+        }
+    }
+
     fn change_rooms(&mut self, n: u8, rooms: &[&'static str], joins: bool) {
         let Some(in_now) = self.model.rooms.get_mut(&n) else { return };
         for room in rooms {
@@ -703,7 +776,7 @@ impl History {
                 assert_eq!(missed, meant[has..]);
             }
             None => {
-                assert_eq!(applied.outcome, Outcome::Lost);
+                assert!(matches!(applied.outcome, Outcome::Refused(_)), "{applied:?}");
                 assert!(self.log.state.socket(socket(n)).is_none());
                 self.model.forget(n);
             }
@@ -718,7 +791,7 @@ proptest! {
     fn recovered_socket_gets_exactly_its_missed_packets(
         steps in prop::collection::vec(a_step(), 1..150),
         packets in 2..20_u64,
-        level in model::a_level(),
+        level in prop_oneof![model::a_level(), Just(FeatureLevel::FOURTH)],
     ) {
         let max_bytes = packets * (KEPT_PACKET_BYTES + 8);
         let mut history = History::new(level);
@@ -727,24 +800,41 @@ proptest! {
         }
     }
 
-    /// Without session filters and excluded rooms, the state knows exactly which packets a socket
-    /// has missed. It must not refuse a client that missed no evicted packet.
+    /// Without excluded rooms, and with no other filters than those for one key of the window, the
+    /// state knows exactly which packets a socket has missed. With any other target, it knows that
+    /// from the spans of the socket's node. It must not refuse a client that missed no evicted
+    /// packet.
     #[test]
     fn socket_that_missed_no_evicted_packet_is_recovered(
         steps in prop::collection::vec(a_step(), 1..150),
+        (level, has_spans) in prop::sample::select(vec![
+            (FeatureLevel::FIRST, false),
+            (FeatureLevel::FOURTH, false),
+            (FeatureLevel::FOURTH, true),
+        ]),
     ) {
-        let mut history = History::new(FeatureLevel::FIRST);
+        let terms = RecoveryTerms { max_age_ms: 400, max_bytes: 2_000 };
+        let mut history = History::new(level);
+        let has_keys = level == FeatureLevel::FOURTH && !has_spans;
+        for key in ["u", "t"].into_iter().filter(|_| has_keys) {
+            history.take(Step::Key(key), terms);
+        }
         for step in steps {
-            let is_plain = match &step {
+            let is_known = match &step {
                 Step::Packet(target) => {
-                    target.filter.is_none()
-                        && target.except.iter().all(|room| room.parse::<SocketId>().is_ok())
+                    let by_key = |filter: &SessionFilter| {
+                        has_keys && filter.pairs().len() == 1 && target.rooms.is_empty()
+                    };
+                    has_spans
+                        || (target.filter.as_ref().is_none_or(by_key)
+                            && target.except.iter().all(|room| room.parse::<SocketId>().is_ok()))
                 }
+                Step::Spans(_) => has_spans,
                 _ => true,
             };
             let Step::Claim(n, back) = step else {
-                if is_plain {
-                    history.take(step, RecoveryTerms { max_age_ms: 400, max_bytes: 2_000 });
+                if is_known {
+                    history.take(step, terms);
                 }
                 continue;
             };
@@ -752,6 +842,9 @@ proptest! {
             let has = meant.len().saturating_sub(back);
             let oldest = history.log.state.windows["/"].oldest();
             let is_gone = meant[has..].iter().any(|position| *position < oldest);
+            if has_spans {
+                history.report_spans(n);
+            }
             history.come_back(n, back);
             prop_assert_eq!(history.log.state.socket(socket(n)).is_none(), is_gone);
         }

@@ -73,7 +73,7 @@ impl ConnectionTask {
         drop(handler);
         match transport {
             ActiveTransport::Polling(polling) => {
-                end_polling(polling, &outbox, registration, reason, mode).await;
+                end_polling(polling, &outbox, registration, cause, mode).await;
             }
             ActiveTransport::WebSocket(websocket) => {
                 let phases = registration.phases();
@@ -121,9 +121,9 @@ impl ConnectionTask {
 /// A connection that is asked to end works as before until no ack is due and there is nothing to
 /// read or write. Then the client learns of the end:
 ///
-/// - A polling client gets the close packet in a payload without other packets. If no poll is
-///   open, the node waits for the next one (`polling/last_poll.rs`): two seconds, unless its port
-///   is closed already.
+/// - A polling client gets its last packets, and its next poll fails. If no poll is open, the node
+///   waits for the next one (`polling/last_poll.rs`): two seconds, unless its port is closed
+///   already.
 /// - A WebSocket gets a close frame. The node still handles what the client sent before it saw
 ///   that frame.
 /// - A client that may recover its sockets is an exception: its sockets are detached before the
@@ -244,13 +244,17 @@ async fn end_websocket(
 }
 
 /// Answers the last poll with a close packet, or with a noop if the client itself has closed.
+///
+/// If the client must come back, the poll fails instead, as it does after a restart of any server:
+/// python-socketio's client never reconnects after a close packet.
 async fn end_polling(
     mut polling: Box<Polling>,
     outbox: &Outbox,
     registration: RegistryGuard,
-    reason: CloseReason,
+    cause: CloseCause,
     mode: EndMode,
 ) {
+    let reason = cause.reason();
     drop(polling.take_probe());
     let mut queued = std::mem::take(&mut polling.pending);
     let mut pushed = VecDeque::new();
@@ -281,6 +285,9 @@ async fn end_polling(
         EndMode::LastInput => queued.clear(),
     }
     drop(registration);
+    if matches!(cause, CloseCause::Server(cause) if cause.expects_return()) {
+        return polling.fail_poll();
+    }
     let close = encoded(&Packet::Close);
     polling.answer_poll(queued, Some(&close), Instant::now());
 }

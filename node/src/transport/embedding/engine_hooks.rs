@@ -48,7 +48,7 @@ pub(crate) struct EngineHooks {
 type Middleware = dyn Fn(Exchange) -> BoxFuture<'static, Result<Exchange, Halt>> + Send + Sync;
 type AllowRequest = dyn Fn(Parts) -> BoxFuture<'static, Result<(), Forbidden>> + Send + Sync;
 type CheckHandshake =
-    dyn Fn(Handshake) -> BoxFuture<'static, Result<Extensions, Forbidden>> + Send + Sync;
+    dyn Fn(Handshake) -> BoxFuture<'static, Result<Extensions, HandshakeRefusal>> + Send + Sync;
 type EditHeaders = dyn Fn(&mut HeaderMap, &Parts) + Send + Sync;
 type OnConnection = dyn Fn(&Arc<Handshake>) + Send + Sync;
 type OnError = dyn Fn(&ConnectionError) + Send + Sync;
@@ -87,6 +87,13 @@ impl<T: Into<String>> From<T> for Forbidden {
     fn from(message: T) -> Self {
         Self { message: Some(message.into()) }
     }
+}
+
+/// Why a service of the node refuses a handshake.
+pub(crate) enum HandshakeRefusal {
+    Forbidden(Forbidden),
+    /// The response is 503, with this text.
+    Unavailable(&'static str),
 }
 
 /// A refused request. The official server reports it by the event `connection_error`.

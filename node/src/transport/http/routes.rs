@@ -23,7 +23,9 @@ use crate::limits::ExceededRate;
 use crate::transport::connection::ConnectionTask;
 use crate::transport::connection::connection_registry::{ConnectionHandle, RegistryGuard};
 use crate::transport::connection_handler::{ConnectionHandler, Denied, Handshake, Refusal};
-use crate::transport::embedding::engine_hooks::{EngineHooks, Forbidden, Halt, head};
+use crate::transport::embedding::engine_hooks::{
+    EngineHooks, Forbidden, Halt, HandshakeRefusal, head,
+};
 use crate::transport::embedding::layer::Secure;
 use crate::transport::polling::{Polling, PollingCommand, empty};
 use crate::transport::relay::Relayed;
@@ -200,8 +202,15 @@ impl Transport {
         }
         if let Some(check) = &hooks.check_handshake {
             let mut copy = Request::from_parts(head(&request), ());
-            let extensions = check(self.handshake(self.new_sid(), &mut copy, address)).await?;
-            request.extensions_mut().extend(extensions);
+            match check(self.handshake(self.new_sid(), &mut copy, address)).await {
+                Ok(extensions) => request.extensions_mut().extend(extensions),
+                Err(HandshakeRefusal::Forbidden(forbidden)) => return Err(forbidden.into()),
+                Err(HandshakeRefusal::Unavailable(why)) => return Ok(unavailable(why.to_owned())),
+            }
+            // The check may have waited for seconds.
+            if let Err(refusal) = self.acceptor.ready() {
+                return Ok(refuse_for_now(refusal));
+            }
         }
         let mut headers = HeaderMap::new();
         if self.acceptor.checks_handshakes() {

@@ -69,6 +69,8 @@ pub(crate) enum PollAnswer {
     Packets(PacketsBody),
     /// Another poll is already open.
     Overlap,
+    /// The connection has ended, and its client should open a new one.
+    Ended,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -199,6 +201,13 @@ impl Polling {
         if let Some(post) = self.post.take() {
             // This fails if the client has gone away. The heartbeat then ends the connection.
             let _ = post.answer.send(answer);
+        }
+    }
+
+    pub(crate) fn fail_poll(&mut self) {
+        if let Some(poll) = self.poll.take() {
+            // This fails if the client has gone away.
+            let _ = poll.send(PollAnswer::Ended);
         }
     }
 

@@ -7,7 +7,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{PacketsBody, PollAnswer, PollingCommand, Post, PostAnswer, ProbeSender, Uncompressed};
 use crate::engineio::v3::{Form, Piece};
-use crate::engineio::{CloseCause, Encoding, EngineConfig, Revision, v3};
+use crate::engineio::{CloseCause, Encoding, EngineConfig, RequestError, Revision, v3};
 use crate::metrics;
 use crate::transport::http::body::RequestBody;
 
@@ -37,6 +37,13 @@ pub(crate) async fn serve_poll(
             response
         }
         PollAnswer::Overlap => empty(StatusCode::BAD_REQUEST),
+        // The answer that any later poll gets. A 5xx would count against the node at a balancer.
+        PollAnswer::Ended => {
+            let mut response = Response::new(Full::from(RequestError::UnknownSid.to_json()));
+            *response.status_mut() = StatusCode::BAD_REQUEST;
+            response.headers_mut().insert(header::CONTENT_TYPE, JSON);
+            response
+        }
     })
 }
 
@@ -62,6 +69,7 @@ pub(crate) fn packets_response(body: impl Into<Bytes>) -> Response<Full<Bytes>> 
 const TEXT_PLAIN: HeaderValue = HeaderValue::from_static("text/plain; charset=UTF-8");
 const OCTET_STREAM: HeaderValue = HeaderValue::from_static("application/octet-stream");
 const TEXT_HTML: HeaderValue = HeaderValue::from_static("text/html");
+const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");
 
 pub(crate) fn empty(status: StatusCode) -> Response<Full<Bytes>> {

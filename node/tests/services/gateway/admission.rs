@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use flotilla::adapter::RecoveryConfig;
+use flotilla::config::Config;
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::Message;
 
 use super::raw_worker::RawWorker;
 use super::{KEY, gauge, start, start_two};
-use crate::common::roaming;
+use crate::common::{TestNode, roaming};
 
 #[tokio::test]
 async fn refusal_of_a_worker_names_the_setting() {
@@ -56,19 +57,58 @@ async fn invalid_message_ends_the_link_and_an_invalid_frame_does_not() {
     }
 }
 
+const HANDSHAKE: &str = "GET /socket.io/?EIO=4&transport=polling HTTP/1.1\r\n";
+
+/// A node that also serves a namespace without workers, so that handshakes need none.
+async fn start_beside_own_namespace(change: impl FnOnce(&mut Config)) -> TestNode {
+    let node = start(change).await;
+    node.io().of("/own");
+    node
+}
+
 #[tokio::test]
-async fn client_without_a_worker_is_told_when_to_return_and_leaves_nothing() {
+async fn handshake_waits_for_a_worker_and_then_gets_503() {
     let node = start(|config| config.gateway.no_worker_timeout = Duration::from_millis(20)).await;
-    let mut client = node.open().await;
+    let request = roaming::send(node.node.addresses().listen, HANDSHAKE, b"").await;
+    let answer = roaming::receive(request).await;
+    assert_eq!((answer.status, &*answer.body), (503, "no backend"));
+
+    let node = start(|_config| {}).await;
+    let request = roaming::send(node.node.addresses().listen, HANDSHAKE, b"").await;
+    let _worker = RawWorker::open(&node).await;
+    assert_eq!(roaming::receive(request).await.status, 200);
+}
+
+#[tokio::test]
+async fn connect_without_a_worker_gets_no_final_answer_and_leaves_nothing() {
+    let impatient =
+        |config: &mut Config| config.gateway.no_worker_timeout = Duration::from_millis(20);
+    let node = start_beside_own_namespace(impatient).await;
     for namespace in ["/", "/chat"] {
+        let mut client = node.open().await;
         client.ask(namespace, "").await;
-        let text = client.text().await;
-        assert!(text.contains(r#""code":"NoBackend","retry_after_ms":"#), "{text}");
+        client.expect_closed().await;
     }
     assert!(!node.io().has_namespace("/chat"));
-    drop(client);
     gauge(&node, "worker_sockets", 0).await;
     gauge(&node, "worker_waiting_connections", 0).await;
+}
+
+#[tokio::test]
+async fn client_with_another_socket_stays_until_a_worker_comes() {
+    let impatient =
+        |config: &mut Config| config.gateway.no_worker_timeout = Duration::from_millis(20);
+    let node = start_beside_own_namespace(impatient).await;
+    let mut client = node.open().await;
+    client.connect("/own", "").await;
+    client.ask("/", "").await;
+    // This client asks later, so the time of the first one has also run out.
+    let mut other = node.open().await;
+    other.ask("/chat", "").await;
+    other.expect_closed().await;
+    let mut worker = RawWorker::open(&node).await;
+    worker.accept().await;
+    client.accepted().await;
 }
 
 #[tokio::test]
@@ -91,7 +131,7 @@ async fn namespace_is_made_only_if_a_worker_knows_it() {
 
 #[tokio::test]
 async fn worker_checks_handshakes_also_those_from_before_its_start() {
-    let node = start(|_config| {}).await;
+    let node = start_beside_own_namespace(|_config| {}).await;
     let mut early = node.open().await;
     let mut worker =
         RawWorker::with_hello(&node, json!({"version": 1, "allow_request": true})).await;
@@ -101,14 +141,13 @@ async fn worker_checks_handshakes_also_those_from_before_its_start() {
         assert_eq!(question[2]["address"], "127.0.0.1");
         worker.send([json!(["verdict", question[1], "not you"])]).await;
     };
-    let head = "GET /socket.io/?EIO=4&transport=polling HTTP/1.1\r\n";
-    let request = roaming::send(node.node.addresses().listen, head, b"").await;
+    let request = roaming::send(node.node.addresses().listen, HANDSHAKE, b"").await;
     refuse().await;
     let answer = roaming::receive(request).await;
     assert!(answer.status == 403 && answer.body.contains("not you"), "{}", answer.body);
     early.ask("/", "").await;
     refuse().await;
-    early.expect(r#"4{"message":"not you"}"#).await;
+    early.expect_closed().await;
 }
 
 #[tokio::test]
@@ -128,15 +167,15 @@ async fn refusal_reaches_the_client_before_the_close_that_follows_it() {
 }
 
 #[tokio::test]
-async fn client_is_refused_after_two_workers_were_lost_over_it() {
-    let node = start(|config| config.gateway.no_worker_timeout *= 10).await;
+async fn client_is_turned_away_after_two_workers_were_lost_over_it() {
+    let node = start_beside_own_namespace(|config| config.gateway.no_worker_timeout *= 10).await;
     for (namespace, kind) in [("/chat", "namespace"), ("/", "connect")] {
         let mut client = node.open().await;
         client.ask(namespace, "").await;
         for _ in 0..2 {
             RawWorker::open(&node).await.take(kind).await;
         }
-        assert!(client.text().await.contains("NoBackend"));
+        client.expect_closed().await;
     }
 }
 

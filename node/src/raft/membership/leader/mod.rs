@@ -165,7 +165,10 @@ async fn expire_recovery_windows(shared: &RaftShared) {
         }
         let view = shared.view.load();
         let now_ms = shared.clock.now_ms();
-        for change in view.windows_to_expire(now_ms).chain(view.departures_to_expire(now_ms)) {
+        let expiries = view.windows_to_expire(now_ms).chain(view.departures_to_expire(now_ms));
+        // For windows that are older than their keys, as after an upgrade.
+        let keys = view.missing_window_keys().filter(|_| view.has_windows());
+        for change in expiries.chain(keys) {
             // If this is refused, the next tick proposes it again.
             let _ = shared.proposals.enqueue_without_receipt(change);
         }

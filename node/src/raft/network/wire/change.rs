@@ -10,9 +10,9 @@ use super::WireError;
 use crate::socketio::Payload;
 use crate::state::open::Change;
 use crate::state::{
-    AddressedNotice, FeatureLevel, LogPosition, NodeUp, Once, Packet, Pid, RecoveryTerms,
-    SessionEdit, SessionFilter, SessionId, SessionMerge, SocketClaim, SocketId, SocketUp, Target,
-    Ticket, WorkerStep,
+    AddressedNotice, EmptySpan, FeatureLevel, LogPosition, NodeUp, Once, Packet, Pid,
+    RecoveryTerms, SessionEdit, SessionFilter, SessionId, SessionMerge, SocketClaim, SocketId,
+    SocketUp, Target, Ticket, WorkerStep,
 };
 
 pub(super) fn change_to_wire(change: &Change) -> proto::Change {
@@ -144,6 +144,13 @@ pub(super) fn change_to_wire(change: &Change) -> proto::Change {
         Change::PlaceBucket(bucket) => {
             Kind::PlaceBucket(proto::PlaceBucket { bucket: (*bucket).into() })
         }
+        Change::WindowKeys(keys) => {
+            Kind::WindowKeys(proto::WindowKeys { keys: texts_to_wire(keys) })
+        }
+        Change::EmptySpans { socket, spans } => Kind::EmptySpans(proto::EmptySpans {
+            socket: id_to_wire(socket.as_str()),
+            spans: spans.iter().map(span_to_wire).collect(),
+        }),
     };
     proto::Change { kind: Some(kind) }
 }
@@ -258,7 +265,28 @@ pub(super) fn change_from_wire(change: proto::Change) -> Result<Change, WireErro
         Kind::Ticket(ticket) => {
             Change::Ticket(Box::new(Ticket::from_wire(ticket).ok_or(WireError::Invalid("ticket"))?))
         }
+        Kind::WindowKeys(proto::WindowKeys { keys }) => Change::WindowKeys(texts(keys)?),
+        Kind::EmptySpans(empty) => Change::EmptySpans {
+            socket: socket_id(&empty.socket)?,
+            spans: empty.spans.iter().map(span_from_wire).collect(),
+        },
     })
+}
+
+fn span_to_wire(EmptySpan { after, through }: &EmptySpan) -> proto::EmptySpan {
+    proto::EmptySpan {
+        after_index: after.index,
+        after_position: after.position,
+        through_index: through.index,
+        through_position: through.position,
+    }
+}
+
+fn span_from_wire(span: &proto::EmptySpan) -> EmptySpan {
+    EmptySpan {
+        after: LogPosition { index: span.after_index, position: span.after_position },
+        through: LogPosition { index: span.through_index, position: span.through_position },
+    }
 }
 
 pub(crate) fn notice_to_wire(notice: &AddressedNotice) -> proto::Notice {
@@ -413,6 +441,13 @@ pub(super) mod tests {
             worker(WorkerStep::Draining),
             worker(WorkerStep::Gone { may_return: true }),
             Change::PlaceBucket(u16::MAX),
+            Change::WindowKeys(vec!["user".into(), "ü".into()]),
+            Change::EmptySpans {
+                socket,
+                spans: [EmptySpan { after: LogPosition::END.before(), through: LogPosition::END };
+                    9]
+                    .into(),
+            },
             Change::Ticket(Box::new(Ticket::for_rooms(&[&["a"], &["b", "ü"]]))),
             Change::NodeUp(Box::new(NodeUp {
                 boot: 7,

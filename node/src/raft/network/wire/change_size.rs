@@ -12,6 +12,9 @@ const CHANGE_BYTES: usize = 96;
 /// The maximum size of the recovery terms of a new socket.
 const TERMS_BYTES: usize = 24;
 
+/// The maximum size of an empty span.
+const SPAN_BYTES: usize = 36;
+
 /// An upper bound of the bytes that a change adds to a proposal. It must never be too low: an
 /// entry that does not fit into a message stops replication.
 pub(crate) fn max_change_wire_bytes(change: &Change) -> usize {
@@ -69,6 +72,8 @@ fn variable_bytes(change: &Change) -> usize {
         }
         Change::Worker { step: WorkerStep::Up { application, .. }, .. } => text(application),
         Change::Ticket(ticket) => ticket.to_wire().encoded_len(),
+        Change::WindowKeys(keys) => texts(keys),
+        Change::EmptySpans { spans, .. } => spans.len() * SPAN_BYTES,
     }
 }
 
@@ -134,6 +139,7 @@ mod tests {
             }
             Change::Worker { step: WorkerStep::Up { application, .. }, .. } => *application = text,
             Change::Ticket(ticket) => ticket.namespace = text,
+            Change::WindowKeys(keys) => *keys = vec![text; 64],
             Change::NodeDraining
             | Change::NodeDown { .. }
             | Change::SocketGone { .. }
@@ -146,6 +152,7 @@ mod tests {
             | Change::DropEndedSockets { .. }
             | Change::Once(_)
             | Change::Worker { .. }
+            | Change::EmptySpans { .. }
             | Change::PlaceBucket(_) => {}
         }
     }

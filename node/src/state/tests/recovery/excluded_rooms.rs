@@ -28,7 +28,10 @@ fn packet_that_excluded_a_forgotten_room_is_not_replayed() {
         for mut log in [log, restored] {
             hop(&mut log);
             let applied = log.propose(2, claim(1, LogPosition::default(), 7));
-            assert_eq!((missed(&applied), applied.outcome), (None, Outcome::Lost));
+            assert_eq!(
+                (missed(&applied), applied.outcome),
+                (None, Outcome::Refused(ClaimRefusal::History))
+            );
         }
     }
 }

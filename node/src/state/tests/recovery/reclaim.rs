@@ -100,7 +100,7 @@ fn socket_that_missed_an_evicted_packet_is_not_reclaimed() {
     }
     log.register(1, 7);
     let applied = log.propose(1, reclaim(1, seen, 0));
-    assert_eq!((applied.outcome, applied.effects.len()), (Outcome::Lost, 0));
+    assert_eq!((applied.outcome, applied.effects.len()), (EVICTED, 0));
     assert!(log.state.socket(socket(1)).is_none());
 }
 

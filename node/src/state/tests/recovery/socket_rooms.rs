@@ -17,7 +17,7 @@ fn claim_after_the_named_socket_has_ended(level: FeatureLevel) -> Outcome {
 
 #[test]
 fn gap_is_found_after_the_named_socket_has_ended() {
-    assert_eq!(claim_after_the_named_socket_has_ended(FeatureLevel::SECOND), Outcome::Lost);
+    assert_eq!(claim_after_the_named_socket_has_ended(FeatureLevel::SECOND), EVICTED);
 }
 
 #[test]

@@ -18,6 +18,7 @@ use crate::apps::services::gateway::protocol::{
     SocketNumber, WorkerCommand, WorkerReply, names_for_worker, without_slot,
 };
 use crate::apps::services::gateway::{FastMap, Gateway, ticks};
+use crate::engineio::ServerCause;
 use crate::metrics::worker_metrics::{ACKS_WITHHELD, DELAY, MOVES_LOST, MOVES_RELEASED};
 use crate::server::{ConnectError, Socket};
 use crate::socketio::Payload;
@@ -259,7 +260,7 @@ impl Router {
             }
             WorkerReply::Close => {
                 if let Some(connection) = self.connections.get(&ConnectionNumber(number)) {
-                    connection.conn.close();
+                    connection.conn.close_because(ServerCause::WorkerClosed);
                 }
             }
         }
@@ -440,8 +441,9 @@ impl Router {
                     .connections
                     .iter()
                     .filter_map(|number| self.connections.get(number));
-                own.filter(|connection| connection.key == Some(name))
-                    .for_each(|connection| connection.conn.close());
+                own.filter(|connection| connection.key == Some(name)).for_each(|connection| {
+                    connection.conn.close_because(ServerCause::WorkerClosed)
+                });
             }
         }
     }

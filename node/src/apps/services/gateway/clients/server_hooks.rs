@@ -2,20 +2,24 @@
 
 use std::future::ready;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use http::Extensions;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::routing::{Item, MAX_LOST_WORKERS};
 use super::{VerdictSender, WorkerId, WorkerQuestion};
 use crate::apps::services::gateway::Gateway;
 use crate::apps::services::gateway::protocol::{ConnectionNumber, Json, SocketNumber};
+use crate::engineio::ServerCause;
+use crate::metrics::worker_metrics::CLIENTS_TURNED_AWAY;
 use crate::server::{
     ConnectError, EventError, Forbidden, Handshake, HandshakeDetails, Io, NamespaceHandle,
-    ParentNamespace, Reason, RoomEvent, Socket,
+    NoWorker, ParentNamespace, Reason, RoomEvent, Socket,
 };
+use crate::transport::HandshakeRefusal;
 
 /// Marks a handshake that no worker could check. A worker then checks it at each CONNECT.
 #[derive(Clone)]
@@ -24,14 +28,19 @@ struct Unchecked;
 /// `None` if the worker allows the handshake or namespace. Otherwise the message of its refusal.
 type RefusalMessage = Option<String>;
 
-/// The error for a client that no worker can serve. The retry time is random, so that the refused
-/// clients do not return together.
-fn no_backend() -> ConnectError {
-    let retry_after_ms = 1000 + crate::random::number() % 1000;
-    ConnectError::with_data(
-        "no backend",
-        json!({"code": "NoBackend", "retry_after_ms": retry_after_ms}),
-    )
+/// What a client reads in the 503 if no worker can serve it.
+const NO_BACKEND: &str = "no backend";
+
+/// A question that has failed is repeated after this pause, so that it cannot spin.
+const ASK_AGAIN_PAUSE: Duration = Duration::from_millis(200);
+
+/// Closes the connection of a client that no worker takes. Official clients try again after that,
+/// but never after a CONNECT_ERROR. The returned error does not reach the client: a closed outbox
+/// takes no packets.
+fn turn_away(socket: &Socket) -> ConnectError {
+    CLIENTS_TURNED_AWAY.add(1);
+    socket.conn().close_because(ServerCause::NoWorker);
+    ConnectError::new(NO_BACKEND)
 }
 
 /// Adds the parent that creates a namespace only if a worker says that it exists.
@@ -40,7 +49,15 @@ pub(crate) fn add_parent(io: &Io, gateway: Weak<Gateway>) -> ParentNamespace {
         let gateway = gateway.upgrade();
         let auth = if auth.is_null() { json!({}) } else { auth };
         let question = WorkerQuestion::Namespace(format!("{},{auth}", Json(name)).into());
-        async move { Ok(gateway.ok_or_else(no_backend)?.verdict(question).await?.is_none()) }
+        async move {
+            if let Some(gateway) = gateway
+                && let Ok(refusal) = gateway.verdict(question).await
+            {
+                return Ok(refusal.is_none());
+            }
+            sleep(ASK_AGAIN_PAUSE).await;
+            Err(NoWorker)
+        }
     })
 }
 
@@ -124,26 +141,34 @@ impl Gateway {
         });
     }
 
+    /// A refused handshake is the best answer while there is no worker: the official client
+    /// reports a `connect_error`, and also tries again. But a handshake names no namespace, so it
+    /// must pass if this node serves any namespace without workers.
     async fn check_handshake(
         self: Arc<Self>,
         handshake: Handshake,
-    ) -> Result<Extensions, Forbidden> {
+    ) -> Result<Extensions, HandshakeRefusal> {
         let mut extensions = Extensions::new();
         let worker = self.router().choose_worker();
-        let verdict = match worker {
-            Some(worker) if !self.checks_requests(worker) => Ok(None),
-            Some(_) => self.verdict(request_question(&handshake)).await,
-            None => Err(no_backend()),
-        };
-        match verdict {
-            Ok(None) => {}
-            Ok(Some(message)) => {
-                return Err(Forbidden { message: (!message.is_empty()).then_some(message) });
+        match worker {
+            Some(worker) if !self.checks_requests(worker) => return Ok(extensions),
+            None if !self.io.has_only_children_of(&self.parent) => {
+                extensions.insert(Unchecked);
+                return Ok(extensions);
             }
-            Err(error) if worker.is_some() => return Err(error.message.into()),
-            Err(_no_backend) => drop(extensions.insert(Unchecked)),
+            Some(_) | None => {}
         }
-        Ok(extensions)
+        match self.stopping.run_until_cancelled(self.verdict(request_question(&handshake))).await {
+            Some(Ok(None)) => Ok(extensions),
+            Some(Ok(Some(message))) => {
+                let message = (!message.is_empty()).then_some(message);
+                Err(HandshakeRefusal::Forbidden(Forbidden { message }))
+            }
+            Some(Err(NoWorker)) | None => {
+                CLIENTS_TURNED_AWAY.add(1);
+                Err(HandshakeRefusal::Unavailable(NO_BACKEND))
+            }
+        }
     }
 
     fn checks_requests(&self, worker: WorkerId) -> bool {
@@ -151,7 +176,7 @@ impl Gateway {
     }
 
     /// Asks any worker to allow a handshake or a namespace. Asks another if the worker is lost.
-    async fn verdict(&self, question: WorkerQuestion) -> Result<RefusalMessage, ConnectError> {
+    async fn verdict(&self, question: WorkerQuestion) -> Result<RefusalMessage, NoWorker> {
         let available = self.router().worker_available.clone();
         let asking = async {
             let mut lost_workers = 0;
@@ -173,18 +198,29 @@ impl Gateway {
                 }
                 lost_workers += 1;
             }
-            Err(no_backend())
+            Err(NoWorker)
         };
-        timeout(self.config.no_worker_timeout, asking).await.map_err(|_elapsed| no_backend())?
+        timeout(self.config.no_worker_timeout, asking).await.map_err(|_elapsed| NoWorker)?
     }
 
     /// The middleware: waits for the verdict of the worker's middleware.
     async fn admit(self: Arc<Self>, socket: Socket) -> Result<(), ConnectError> {
+        // A close would also end the client's other sockets.
+        let must_stay = || socket.conn().has_connected_socket();
         let handshake = socket.handshake();
-        if handshake.extensions.get::<Unchecked>().is_some()
-            && let Some(message) = self.verdict(request_question(handshake)).await?
+        while handshake.extensions.get::<Unchecked>().is_some()
+            && socket.recipient().is_connecting()
         {
-            return Err(ConnectError::new(message));
+            match self.verdict(request_question(handshake)).await {
+                Ok(None) => break,
+                // The next handshake of the client gets this refusal, which does not stop it.
+                Ok(Some(message)) => {
+                    socket.conn().close_because(ServerCause::WorkerClosed);
+                    return Err(ConnectError::new(message));
+                }
+                Err(NoWorker) if must_stay() => sleep(ASK_AGAIN_PAUSE).await,
+                Err(NoWorker) => return Err(turn_away(&socket)),
+            }
         }
         if !socket.recipient().is_connecting() {
             return Ok(());
@@ -198,14 +234,20 @@ impl Gateway {
         {
             self.router().handle_closed(connection, reason.as_str());
         }
+        // Slow middleware is no reason to turn a client away, and neither is a key that moves.
+        let may_wait = || {
+            let router = self.router();
+            !router.lacks_worker(number) || router.choose_worker().is_some() || must_stay()
+        };
         let verdict = loop {
-            match timeout(self.config.no_worker_timeout, &mut answer).await {
+            match timeout(self.config.no_worker_timeout.max(ASK_AGAIN_PAUSE), &mut answer).await {
                 Ok(Ok(verdict)) => break verdict,
-                // Slow middleware is no reason to refuse a client.
-                Err(_)
-                    if socket.recipient().is_connecting()
-                        && !self.router().lacks_worker(number) => {}
-                Ok(Err(_)) | Err(_) => break Err(no_backend()),
+                // The client has left this namespace, and may still be in others.
+                Ok(Err(_)) | Err(_) if !socket.recipient().is_connecting() => {
+                    break Err(ConnectError::new(NO_BACKEND));
+                }
+                Err(_) if may_wait() => {}
+                Ok(Err(_)) | Err(_) => break Err(turn_away(&socket)),
             }
         };
         // The worker gets a recovered socket a second time, once its rooms and data are restored.

@@ -1,0 +1,93 @@
+//! A client that was away hears of the disconnect of its socket.
+
+use super::*;
+
+/// The packets and the disconnect that a claim returns.
+pub(super) fn told(applied: &Applied) -> Option<(Vec<LogPosition>, &MissedDisconnect)> {
+    let [Effect::DisconnectMissed { missed, .. }] = &applied.effects[..] else { return None };
+    Some((missed.backlog.packets().iter().map(|packet| packet.place).collect(), missed))
+}
+
+fn first_claim(n: u8) -> Change {
+    claim(n, LogPosition::default(), 7)
+}
+
+#[test]
+fn client_gets_the_packets_before_the_disconnect_and_the_disconnect_once() {
+    let mut log = Log::at(FeatureLevel::FOURTH);
+    log.propose(1, up(1, LARGE_WINDOW, &["a"]));
+    log.propose(1, detached(1, 0));
+    let before = log.position(2, packet(to(&["a"])));
+    log.propose(2, disconnect(1));
+    assert!(log.state.socket(socket(1)).is_none());
+    log.propose(2, packet(Target::default()));
+    log.state = State::decode(log.state.encode()).unwrap();
+
+    let Change::SocketClaim(mut forged) = first_claim(1) else { unreachable!() };
+    forged.pid = Pid::from_bits([9; 15]);
+    assert!(log.propose(2, Change::SocketClaim(forged)).effects.is_empty());
+    let applied = log.propose(2, first_claim(1));
+    let (packets, missed) = told(&applied).unwrap();
+    assert_eq!((packets, missed.is_unsent, missed.has_gap), (vec![before], true, false));
+    assert_eq!(log.propose(2, first_claim(1)).outcome, Outcome::UnknownSocket);
+    assert!(log.state.windows.is_empty());
+}
+
+#[test]
+fn disconnect_counts_as_sent_unless_the_node_died_before_it_reported_the_end() {
+    for dies in [false, true] {
+        let mut log = Log::at(FeatureLevel::FOURTH);
+        log.propose(1, up(1, LARGE_WINDOW, &[]));
+        log.propose(2, disconnect(1));
+        if dies {
+            log.declare_down(2, 1, 0);
+        } else {
+            log.propose(1, gone(1));
+        }
+        assert_eq!(told(&log.propose(2, first_claim(1))).unwrap().1.is_unsent, dies);
+    }
+}
+
+#[test]
+fn gap_is_found_after_the_rooms_of_the_socket_are_forgotten() {
+    let own = socket(1);
+    for room in ["a", own.as_str()] {
+        let mut log = Log::at(FeatureLevel::FOURTH);
+        log.propose(1, up(1, RecoveryTerms { max_bytes: 800, ..LARGE_WINDOW }, &["a"]));
+        log.propose(1, detached(1, 0));
+        log.propose(2, packet(to(&[room])));
+        log.propose(2, disconnect(1));
+        for _ in 0..3 {
+            log.propose(2, packet(to(&["b"])));
+        }
+        assert!(told(&log.propose(2, first_claim(1))).unwrap().1.has_gap);
+    }
+}
+
+#[test]
+fn disconnect_that_closes_also_ends_the_other_sockets_of_the_lost_connection() {
+    for close in [false, true] {
+        let mut log = Log::at(FeatureLevel::FOURTH);
+        let Change::SocketUp(mut second) = up(2, LARGE_WINDOW, &[]) else { unreachable!() };
+        (second.namespace, second.session) = ("/chat".into(), session(1));
+        log.propose(1, up(1, LARGE_WINDOW, &[]));
+        log.propose(1, Change::SocketUp(second));
+        log.declare_down(2, 1, 0);
+        let (namespace, target) = ("/".into(), Box::default());
+        log.propose(2, Change::DisconnectMatching { namespace, target, close });
+        let is_kept = log.state.windows["/chat"].disconnects.get(&socket(2).to_bits()).is_some();
+        assert_eq!((log.state.socket(socket(2)).is_none(), is_kept), (close, close));
+    }
+}
+
+#[test]
+fn disconnect_expires_with_the_window() {
+    let mut log = Log::at(FeatureLevel::FOURTH);
+    log.propose(1, up(1, LARGE_WINDOW, &[]));
+    log.propose(1, detached(1, 0));
+    log.propose_at(2, 500, disconnect(1));
+    assert_eq!(log.state.windows_to_expire(1_499).count(), 0);
+    let due = log.state.windows_to_expire(1_500).next().unwrap();
+    log.propose_at(2, 1_500, due);
+    assert!(log.state.windows.is_empty());
+}
