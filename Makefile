@@ -329,7 +329,7 @@ parcels-test: programs released-binaries $(JS_INSTALLED) $(WORKERS_INSTALLED) ##
 
 .PHONY: comeback-test
 comeback-test: programs $(JS_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) $(HAPROXY) ## Unchanged applications and quiet clients through passing faults; MINUTES=30 runs longer.
-	FLOTILLA_BIN=$${FLOTILLA_BIN:-$(CURDIR)/$(PROGRAMS)/flotilla} node --test --test-reporter=spec $(JS)/comeback/comeback.test.mjs
+	FLOTILLA_BIN=$${FLOTILLA_BIN:-$(CURDIR)/$(PROGRAMS)/flotilla} node --test --test-reporter=spec --test-concurrency=4 $(JS)/comeback/*.test.mjs
 
 example-node: local-build $(WORKERS_INSTALLED) ## Runs a Node.js chat as two processes on three nodes until Ctrl-C.
 	@PORT=$(PORT) FLOTILLA_BIN="$(CURDIR)/target/$(PROFILE)/flotilla" exec node workers/example/run.mjs

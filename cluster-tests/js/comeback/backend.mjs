@@ -7,6 +7,9 @@ import { visit } from "./users.mjs";
 
 const TICK = 250;
 
+/** Without a limit, repeated calls would pile up on a busy machine. */
+const MAX_OPEN_PUSHES = 12;
+
 /** A quiet user gets no packet for this long, so the previous one has left the recovery window. */
 export const QUIET = MAX_AGE + 3000;
 
@@ -17,6 +20,8 @@ export class Backend {
   activePid;
   #ticks = 0;
   #calls = 0;
+  #openPushes = 0;
+  #isSending = true;
   #isStopped = false;
   #hasSessions;
   #visitor;
@@ -40,29 +45,33 @@ export class Backend {
   }
 
   stopSending() {
-    clearInterval(this.timer);
+    this.#isSending = false;
     this.#visitor?.close();
   }
 
   stop() {
     this.stopSending();
+    clearInterval(this.timer);
     this.#isStopped = true;
   }
 
   #tick() {
     const turn = this.#ticks++;
     for (const user of this.users) if (user.isConnected && !user.socket.from) this.#lookUp(user);
+    if (!this.#isSending) return;
     if (this.site.workers.length > 0 && turn % 2 === 0) {
       this.#visitor?.close();
-      this.#visitor = visit(this.site.line.url);
+      this.#visitor = visit(this.site.balancerUrl);
     }
     const busy = this.users.filter(({ team }) => team === "busy");
     const target = busy[turn % (busy.length + 1)];
-    if (target) this.#send(this.routes[turn % 2], [target]);
-    else this.#send(this.routes[turn % 2], busy, "busy");
+    if (this.#openPushes < MAX_OPEN_PUSHES) this.#send(this.routes[turn % 2], target ? [target] : busy, !target && "busy");
     for (const user of this.users) {
-      if (this.lastNotesFrom !== undefined) for (const route of this.lacksLastNote(user)) this.#send(route, [user]);
-      else if (user.team === "quiet" && this.#isTurnOf(user)) this.#send(this.#hasSessions && turn % 2 ? "session" : "room", [user]);
+      if (this.lastNotesFrom === undefined) {
+        if (user.team === "quiet" && this.#isTurnOf(user)) this.#send(this.#hasSessions && turn % 2 ? "session" : "room", [user]);
+      } else if (turn % 4 === 0 && this.#openPushes < MAX_OPEN_PUSHES) {
+        for (const route of this.lacksLastNote(user)) this.#send(route, [user]);
+      }
     }
   }
 
@@ -89,7 +98,7 @@ export class Backend {
     const speakers = this.users.filter((user) => user.team === "busy" && user.client?.connected);
     // Sessions have no team, and only a connected client can call the application.
     if ((route === "session" && team) || (route === "application" && speakers.length === 0)) route = "room";
-    const note = { id: this.notes.length, route, room: team ?? `user:${users[0].name}`, users, sent: Date.now() };
+    const note = { id: this.notes.length, route, room: team || `user:${users[0].name}`, users, sent: Date.now() };
     this.notes.push(note);
     if (route === "application") this.#say(speakers[(note.id >> 1) % speakers.length], note);
     else this.#push(route === "session" ? { session: { user: users[0].name } } : { rooms: [note.room] }, note);
@@ -106,12 +115,14 @@ export class Backend {
 
   /** Repeats the call as docs/push.md says. */
   async #push(to, note) {
+    this.#openPushes += 1;
     while (!this.#isStopped) {
       const { status, error } = await this.#call("emit", emit(to, { id: note.id }), { "idempotency-key": `${note.id}` });
       if (status === 200) note.confirmed = Date.now();
       else if (status && ![429, 503, 504].includes(status)) note.refusal = `${status} ${error.message}`;
-      if (note.confirmed || note.refusal) return;
+      if (note.confirmed || note.refusal) break;
       await delay(TICK);
     }
+    this.#openPushes -= 1;
   }
 }

@@ -14,7 +14,6 @@ function mayHaveExpired({ left, back }, pauses) {
 /** Describes what no later packet can repair. */
 export function violations(user, { backend: { notes }, pauses, time, describe }) {
   const found = [];
-  if (user.client && !user.client.active) found.push("has stopped trying to connect");
   for (const absence of user.canRecover ? user.absences : []) {
     if (absence.isRecovered || mayHaveExpired(absence, pauses)) continue;
     found.push(`was not recovered, and was away only from ${time(absence.left)} to ${time(absence.back)}`);

@@ -1,6 +1,7 @@
 """Clients of python-socketio with their default reconnection. Prints what happens to them, as one JSON array a line."""
 
 import asyncio
+import functools
 import json
 import os
 
@@ -9,10 +10,20 @@ import socketio
 
 
 async def run(user, team, transports, token_url=None):
-    client = socketio.AsyncClient(handle_sigint=False)
-
     def report(*event):
         print(json.dumps([user, *event]), flush=True)
+
+    async def watch(request, send):
+        try:
+            return await send(request)
+        except aiohttp.ClientError as error:
+            if request.method == "GET" and "sid" in request.url.query:
+                report("brokenPoll", repr(error))
+            raise
+
+    client = socketio.AsyncClient(handle_sigint=False, http_session=lambda: aiohttp.ClientSession(middlewares=[watch]))
+    # By default, each attempt waits one second for the answer to its CONNECT. A busy machine can need more each time.
+    client.connect = functools.partial(client.connect, wait_timeout=4)
 
     async def auth():
         if token_url is None:
@@ -25,7 +36,7 @@ async def run(user, team, transports, token_url=None):
                 await asyncio.sleep(1)
 
     def connect():
-        # The client gives up an attempt after a second. A later answer still calls this handler, but not `disconnect`.
+        # An answer after `wait_timeout` still calls this handler, but not `disconnect`.
         if client.eio.state == "connected":
             report("connect", client.get_sid())
 
@@ -33,7 +44,8 @@ async def run(user, team, transports, token_url=None):
     client.on("disconnect", lambda reason: report("disconnect", reason))
     client.on("connect_error", lambda *error: report("refusal", json.dumps(error)))
     client.on("note", lambda note, _offset=None: report("note", note["id"]))
-    # `retry` does not cover a first CONNECT that takes more than a second.
+    report("log", "started")
+    # `retry` does not cover a first CONNECT without an answer.
     while not client.connected:
         try:
             await client.connect(os.environ["URL"], auth=auth, transports=transports)

@@ -14,7 +14,7 @@ export function newKey() {
 
 export function sign({ privateKey, jwk: { alg, kid } }, { user, team, seconds }) {
   const token = new SignJWT({ sub: user, rooms: [team], iss: ISSUER, aud: AUDIENCE });
-  return token.setProtectedHeader({ alg, kid }).setExpirationTime(`${seconds}s`).sign(privateKey);
+  return token.setProtectedHeader({ alg, kid }).setIssuedAt().setExpirationTime(`${seconds}s`).sign(privateKey);
 }
 
 export class Provider {

@@ -4,7 +4,7 @@ import { rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
 import { path } from "../../../workers/test/lib/cluster.mjs";
-import { PATIENCE } from "../lib/until.mjs";
+import { PATIENCE, until } from "../lib/until.mjs";
 import { Backend, QUIET } from "./backend.mjs";
 import { missing, violations } from "./checks.mjs";
 import { KINDS, drawFaults, picker } from "./faults.mjs";
@@ -67,6 +67,7 @@ export class Round {
     if (!setup.application) this.provider = await new Provider().start(t);
     await this.site.start(t, { settings: this.provider?.settings, ...setup }, this.balancerMode);
     this.users = startUsers(t, this.site, setup.hasRecovery, this.provider);
+    await until("the start of all clients", () => this.users.every(({ client, history }) => client || history.length > 0));
     this.backend = new Backend(this.site, this.users);
     await this.#untilAllAreBack();
   }
@@ -93,7 +94,7 @@ export class Round {
   async #untilAllAreBack() {
     const now = Date.now();
     await this.#untilEach((user) => [
-      ...(user.isConnected ? [] : ["is not connected"]),
+      ...(user.isConnected ? [] : [user.client?.active === false ? "has stopped trying to connect" : "is not connected"]),
       ...(user.isConnected && !user.socket.from ? ["is connected, but not in its room"] : []),
       ...missing(user, this.backend.notes, now).map((note) => `lacks ${this.describe(note)}`),
     ]);
@@ -140,7 +141,7 @@ export class Round {
     this.site.saveLogs(directory);
     writeFileSync(join(directory, "users.log"), this.users.flatMap(({ name, history }) => [name, ...lines(history)]).join("\n"));
     const users = this.users.flatMap((user) => {
-      const found = [...violations(user, this), ...(error.lacks?.(user) ?? [])];
+      const found = [...(this.backend ? violations(user, this) : []), ...(error.lacks?.(user) ?? [])];
       const more = found.length > 5 ? [`has ${found.length - 5} more problems`] : [];
       return found.length > 0 ? [...[...found.slice(0, 5), ...more].map((text) => `${user.name} ${text}`), ...lines(user.history.slice(-6))] : [];
     });

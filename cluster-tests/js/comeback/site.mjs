@@ -4,6 +4,7 @@ import { once } from "node:events";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { connect, createServer } from "node:net";
 import { join } from "node:path";
+import { setTimeout as delay } from "node:timers/promises";
 import { Cluster, FLOTILLA, Process, path } from "../../../workers/test/lib/cluster.mjs";
 import { startBalancer } from "../lib/haproxy.mjs";
 import { openLine } from "../lib/line.mjs";
@@ -122,7 +123,8 @@ export class Site {
     await this.untilWhole();
     const balancer = await startBalancer(balancerMode, this.nodes, this.#cluster.directory, "check");
     t.after(() => balancer.stop());
-    /** The clients' way to the balancer. */
+    this.balancerUrl = balancer.url;
+    /** The users' way to the balancer. */
     this.line = await openLine(t, balancer);
   }
 
@@ -142,9 +144,10 @@ export class Site {
   }
 
   #until(what, probe, state) {
-    const check = () => {
+    const check = async () => {
       if (this.crashes().length > 0) throw new Error(`a process has failed before ${what}`);
-      return probe();
+      // Frequent probes would slow down the clients in this process.
+      return (await probe()) || delay(100);
     };
     return until(what, check, state);
   }

@@ -48,24 +48,31 @@ class User {
     return this.sockets.at(-1);
   }
 
-  #log(text) {
+  log(text) {
     this.history.push({ at: Date.now(), text });
   }
 
   connect(id, isRecovered = false) {
-    this.#log(`${isRecovered ? "recovered" : "new socket"} ${id}`);
+    this.log(`${isRecovered ? "recovered" : "new socket"} ${id}`);
     if (this.socket) this.absences.push({ left: this.left, back: Date.now(), isRecovered });
     if (!isRecovered) this.sockets.push({ id });
     this.isConnected = true;
   }
 
   disconnect(reason) {
-    this.#log(`disconnect: ${reason}`);
-    Object.assign(this, { isConnected: false, left: Date.now() });
+    this.log(`disconnect: ${reason}`);
+    // The JavaScript client also reports the end of a failed attempt.
+    if (this.isConnected) Object.assign(this, { isConnected: false, left: Date.now() });
+  }
+
+  /** aiohttp repeats a poll that got no answer. Engine.IO cannot repeat the answer, so the record continues as with a new socket. */
+  brokenPoll(error) {
+    this.log(`broken poll: ${error}`);
+    if (this.isConnected) this.sockets.push({ id: this.socket.id });
   }
 
   refusal(error) {
-    this.#log(`connect_error: ${error}`);
+    this.log(`connect_error: ${error}`);
   }
 
   note(id, isUnreported = false) {
@@ -85,6 +92,7 @@ function openJavaScript(t, user, url, tokenUrl) {
   // The client keeps a packet that arrives as its connection closes, and does not tell the server: see docs/recovery.md.
   const unreported = new WeakSet();
   client.io.on("open", () => client.receiveBuffer.forEach(([name, note]) => name === "note" && unreported.add(note)));
+  client.io.on("open", () => client.io.engine.on("upgradeError", (error) => user.log(`upgradeError: ${error.message}`)));
   client.on("connect", () => user.connect(client.id, client.recovered));
   client.on("disconnect", (reason) => user.disconnect(reason));
   client.on("connect_error", (error) => user.refusal(`${error.message} ${error.data?.code ?? ""}`));
