@@ -96,11 +96,18 @@ test("a socket without a token does not get the session of a token on its connec
 
 test('with "*", a namespace needs a token before it is created, or a worker is asked', async (t) => {
   const settings = { "auth.namespaces": "*" };
-  const [[gateway], [push]] = await Promise.all([start(t, 1, { ...settings, apps: "gateway,relay" }), start(t, 1, settings)]);
+  const [[gateway], [push]] = await Promise.all([start(t, 1, { ...settings, apps: "gateway" }), start(t, 1, settings)]);
   for (const name of ["/new", "/admin"]) {
     for (const node of [gateway, push]) assert.match(await verdict(t, node.url + name, undefined), /^NoToken/);
     assert.equal(await verdict(t, push.url + name, sign({})), "connected");
   }
+});
+
+test("a client with a token gets an error while there is no worker, and keeps trying", async (t) => {
+  const [node] = await start(t, 1, { apps: "gateway", "gateway.no_worker_timeout": "200ms" });
+  const client = open(t, node.url, { token: await sign({}) });
+  await until("two errors", () => client.refusals.length > 1);
+  assert.ok(client.active);
 });
 
 test("a client joins only the rooms of may_join", async (t) => {

@@ -128,6 +128,20 @@ impl CloseCause {
             || self.reason() == CloseReason::SlowConsumer
     }
 
+    /// Whether the cause passes, so that the client must come back. The others are decisions of the
+    /// application or the client, or mistakes of the client.
+    pub(crate) fn expects_return(self) -> bool {
+        use ServerCause::{ConnClosed, Disconnected, ProtocolError, Unspecified};
+        match self {
+            Self::Server(ConnClosed | Disconnected | ProtocolError(_)) => false,
+            Self::Server(Unspecified(reason)) => {
+                matches!(reason, CloseReason::ServerShutdown | CloseReason::SlowConsumer)
+            }
+            Self::Server(_) | Self::PostAborted | Self::PostTooSlow => true,
+            _ => self.reason() == CloseReason::PingTimeout,
+        }
+    }
+
     pub(crate) fn reason(self) -> CloseReason {
         match self {
             Self::ClosePacket | Self::CloseFrame(_) | Self::StreamEnded | Self::ReadFailed(_) => {
@@ -224,18 +238,6 @@ impl ServerCause {
                 | Self::CutOff
                 | Self::Unspecified(CloseReason::ServerShutdown)
         )
-    }
-
-    /// Whether the cause passes, so that the client must come back. The others are decisions of the
-    /// application, or mistakes of the client.
-    pub(crate) fn expects_return(self) -> bool {
-        match self {
-            Self::ConnClosed | Self::Disconnected | Self::ProtocolError(_) => false,
-            Self::Unspecified(reason) => {
-                matches!(reason, CloseReason::ServerShutdown | CloseReason::SlowConsumer)
-            }
-            _ => true,
-        }
     }
 
     pub(crate) fn reason(self) -> CloseReason {

@@ -237,6 +237,11 @@ impl Raft {
         self.shared.member_state.status_at(Instant::now())
     }
 
+    /// For how much longer the leader will certainly not declare this node dead.
+    pub(crate) fn lease_left(&self) -> Duration {
+        self.shared.member_state.lease().until().saturating_duration_since(Instant::now())
+    }
+
     /// Whether the cluster works, but its log entries do not reach this node.
     pub(crate) fn is_log_stuck(&self) -> watch::Receiver<bool> {
         self.shared.member_state.is_log_stuck.subscribe()

@@ -56,7 +56,7 @@ pub use sessions::key_index::{IndexEntry, SessionKeys};
 pub use sessions::{SESSION_TTL_MS, SOCKETLESS_SESSION_TTL_MS, Session, next_revision};
 pub use snapshot::DecodeError;
 pub use sockets::MAX_ROOMS;
-pub(crate) use workers::bucket_of;
+pub(crate) use workers::{KeyPlace, bucket_of};
 
 // The closed types of the releases. The node uses those in `open`.
 pub use crate::released::changes::{Change, Proposal};

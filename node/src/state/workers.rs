@@ -3,6 +3,11 @@
 //! A key falls into one of 65,536 *buckets*, so that clients cannot make the table grow. A bucket
 //! belongs to a *holder*: the name of a worker. So a worker keeps its keys when it dials another
 //! node. If several workers have one name, the one that connected first serves.
+//!
+//! The *epoch* of a key says when its present link got it, and grows with each move. It follows the
+//! cluster's time, so that it also grows in a new cluster. Below feature level 4, it is 0.
+
+use std::collections::BTreeMap;
 
 use imbl::{OrdMap, Vector};
 
@@ -22,6 +27,30 @@ pub(super) struct WorkerRow {
     pub(super) name: u64,
     pub(super) application: Box<str>,
     pub(super) is_draining: bool,
+    /// When it became the link that serves its name.
+    pub(super) epoch: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Bucket {
+    pub(super) holder: u64,
+    /// When it got this holder.
+    pub(super) epoch: u64,
+}
+
+/// The link of the worker that serves a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct KeyPlace {
+    pub(crate) agent: u64,
+    /// `None` for a key that is the name of a worker, and below feature level 4.
+    pub(crate) epoch: Option<u64>,
+}
+
+/// When a change is applied.
+#[derive(Clone, Copy)]
+pub(super) struct Moment {
+    pub(super) stamp_ms: u64,
+    pub(super) epoch: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -36,8 +65,10 @@ pub(super) struct WorkerTable {
     /// In the order in which the workers have connected.
     pub(super) rows: Vector<WorkerRow>,
     pub(super) holders: OrdMap<u64, Holder>,
-    /// The holder of each bucket. A bucket whose holder is not in `holders` is free.
-    pub(super) buckets: OrdMap<u16, u64>,
+    /// A bucket whose holder is not in `holders` is free.
+    pub(super) buckets: OrdMap<u16, Bucket>,
+    /// The epoch of the last change of this table.
+    pub(super) epoch: u64,
 }
 
 pub(crate) fn bucket_of(key: u64) -> u16 {
@@ -50,9 +81,9 @@ impl WorkerTable {
         nodes: &NodeTable,
         (owner, agent): (Owner, u64),
         step: WorkerStep,
-        stamp_ms: u64,
+        now: Moment,
     ) -> Outcome {
-        self.remove_ended(nodes, stamp_ms);
+        self.remove_ended(nodes, now);
         let at = self.rows.iter().position(|row| row.owner == owner && row.agent == agent);
         match (step, at) {
             (WorkerStep::Up { name, application }, None) => {
@@ -66,12 +97,14 @@ impl WorkerTable {
                     name,
                     application,
                     is_draining: false,
+                    epoch: now.epoch,
                 });
                 self.holders.entry(name).or_default().missed_ms = None;
             }
             (WorkerStep::Draining, Some(at)) => self.rows[at].is_draining = true,
             (WorkerStep::Gone { may_return }, Some(at)) => {
-                let name = self.rows.remove(at).name;
+                let name = self.rows[at].name;
+                self.remove_rows(now, |row| row.owner == owner && row.agent == agent);
                 if !may_return && self.rows.iter().all(|row| row.name != name) {
                     self.holders.remove(&name);
                 }
@@ -82,23 +115,39 @@ impl WorkerTable {
     }
 
     /// Gives a free bucket to the worker with the fewest.
-    pub(super) fn place(&mut self, nodes: &NodeTable, bucket: u16, stamp_ms: u64) {
-        self.remove_ended(nodes, stamp_ms);
-        if self.buckets.get(&bucket).is_some_and(|name| self.holders.contains_key(name)) {
+    pub(super) fn place(&mut self, nodes: &NodeTable, bucket: u16, now: Moment) {
+        self.remove_ended(nodes, now);
+        if self.buckets.get(&bucket).is_some_and(|row| self.holders.contains_key(&row.holder)) {
             return;
         }
         let names = self.rows.iter().filter(|row| !row.is_draining).map(|row| row.name);
         let count = |name: &u64| self.holders.get(name).map_or(0, |holder| holder.buckets);
         if let Some(name) = names.min_by_key(count) {
-            self.buckets.insert(bucket, name);
+            self.buckets.insert(bucket, Bucket { holder: name, epoch: now.epoch });
             self.holders.entry(name).or_default().buckets += 1;
         }
     }
 
+    /// If a removed row has served its name, the next row with that name begins a new epoch.
+    fn remove_rows(&mut self, now: Moment, is_gone: impl Fn(&WorkerRow) -> bool) {
+        let mut is_served = BTreeMap::new();
+        for mut row in std::mem::take(&mut self.rows) {
+            if is_gone(&row) {
+                is_served.entry(row.name).or_insert(false);
+                continue;
+            }
+            if is_served.insert(row.name, true) == Some(false) {
+                row.epoch = now.epoch;
+            }
+            self.rows.push_back(row);
+        }
+    }
+
     /// Removes the workers of ended incarnations, and the holders that have not returned in time.
-    fn remove_ended(&mut self, nodes: &NodeTable, stamp_ms: u64) {
+    fn remove_ended(&mut self, nodes: &NodeTable, now: Moment) {
+        let stamp_ms = now.stamp_ms;
         if self.rows.iter().any(|row| !nodes.is_alive(row.owner)) {
-            self.rows = self.rows.iter().filter(|row| nodes.is_alive(row.owner)).cloned().collect();
+            self.remove_rows(now, |row| !nodes.is_alive(row.owner));
         }
         let mut present: Vec<u64> = self.rows.iter().map(|row| row.name).collect();
         present.sort_unstable();
@@ -112,15 +161,17 @@ impl WorkerTable {
         }
     }
 
-    /// The agent of the worker that serves a key. A key that is a worker's name needs no bucket.
-    pub(super) fn agent_of(&self, nodes: &NodeTable, key: u64) -> Option<u64> {
-        let name = if self.holders.contains_key(&key) {
-            key
-        } else {
-            *self.buckets.get(&bucket_of(key))?
+    /// A key that is a worker's name needs no bucket. If the link that serves a name has ended
+    /// with its node, the next one begins only when a change has given it its epoch.
+    pub(super) fn place_of(&self, nodes: &NodeTable, key: u64) -> Option<KeyPlace> {
+        let bucket = match self.holders.contains_key(&key) {
+            true => None,
+            false => Some(self.buckets.get(&bucket_of(key))?),
         };
-        let row = self.rows.iter().find(|row| row.name == name && nodes.is_alive(row.owner))?;
-        Some(row.agent)
+        let name = bucket.map_or(key, |bucket| bucket.holder);
+        let row = self.rows.iter().find(|row| row.name == name)?;
+        let epoch = bucket.map(|bucket| bucket.epoch.max(row.epoch));
+        nodes.is_alive(row.owner).then_some(KeyPlace { agent: row.agent, epoch })
     }
 
     pub(super) fn takes_buckets(&self, nodes: &NodeTable) -> bool {

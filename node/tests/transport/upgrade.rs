@@ -296,3 +296,19 @@ async fn connection_that_ends_closes_its_probe() {
     drop(ws);
     node.stop().await;
 }
+
+/// The official client has stopped polling by then, and would wait for its ping timeout.
+#[tokio::test]
+async fn close_after_the_probe_reaches_the_client_by_its_websocket() {
+    let node = Node::start().await;
+    let sid = node.open().await;
+    let mut ws = node.probe(&sid).await;
+    let outbox = node.echo.outbox(0);
+    outbox.push(message("last"));
+    outbox.close(CloseReason::ForcedServerClose);
+    assert_eq!(node.echo.closed(1).await, [CloseReason::ForcedServerClose]);
+    ws.send("5").await;
+    assert_eq!(ws.text().await, "4last");
+    drop(ws);
+    node.stop().await;
+}

@@ -37,7 +37,7 @@ pub struct Recipient {
     pub outbox: Arc<Outbox>,
     /// Identifies the connection that has the socket.
     pub claim: ClaimKey,
-    /// The session of a recovered socket, or of one that does not share that of its connection.
+    /// The session of a recovered socket.
     session: OnceLock<SessionId>,
     pub(in crate::adapter) overdue_event: OverdueEvent,
     phase: SharedPhase,
@@ -74,8 +74,8 @@ impl Recipient {
         self.session.get().copied()
     }
 
-    pub(crate) fn set_session(&self, session: SessionId) {
-        // A socket is either new or recovered, and only once. So the value cannot be set already.
+    pub(in crate::adapter) fn set_session(&self, session: SessionId) {
+        // A connection recovers a socket at most once, so the value cannot be set already.
         let _ = self.session.set(session);
     }
 

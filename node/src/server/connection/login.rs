@@ -20,7 +20,6 @@ use crate::server::base::token_refusals;
 use crate::server::broadcast::room_names;
 use crate::server::objects::socket_object::{ConnectionUser, Socket};
 use crate::server::session::SessionUpdate;
-use crate::state::SessionId;
 
 /// A client whose token was accepted, until its socket is committed.
 pub(super) struct Login {
@@ -30,10 +29,6 @@ pub(super) struct Login {
     /// The write of `session`, until its outcome is known.
     write: Option<SessionUpdate>,
 }
-
-/// Marks a socket whose token has other session claims than the first one of its connection. In a
-/// shared session, the claims of each token would outlive it with the socket of the other.
-pub(super) struct OwnSession;
 
 /// Returns `None` if the client was refused. `needs_session` is false for a recovery without
 /// middleware: nothing then reads the session before the socket has its old one.
@@ -64,18 +59,13 @@ fn accept(socket: &Socket, grant: Grant, needs_session: bool) -> Result<Login, T
         return Err(TokenRefusal::OtherUser);
     }
     user.expires_at = user.expires_at.min(expires_at);
-    // A session of `session.sources` outlives its connections, and gets the claims of all tokens.
-    let has_own_session = user.claims != session && socket.io().sessions().is_none();
-    drop(user);
-    if has_own_session {
-        socket.set_extension(OwnSession);
-        if !socket.recovered() {
-            socket.recipient().set_session(SessionId::random());
-        }
+    if user.claims != session {
+        // In a shared session, the claims of each token would outlive it with the other's socket.
+        socket.take_own_session();
     }
+    drop(user);
     let mut login = Login { binding, session, write: None };
-    // Until a socket has recovered its own session, a write would go to that of the connection.
-    if needs_session && !(has_own_session && socket.recovered()) {
+    if needs_session {
         login.write_session(socket);
         if login.failure() == Some(ErrorKind::SessionTooLarge) {
             return Err(TokenRefusal::bad("its session exceeds session.max_bytes"));

@@ -11,7 +11,6 @@ use std::sync::atomic::Ordering;
 
 use tracing::debug;
 
-use super::login::OwnSession;
 use super::phase_steps::{Handled, PhaseStep};
 use super::{ConnectionSockets, SocketEntry};
 use crate::adapter::{Adapter, Recipient};
@@ -138,7 +137,7 @@ impl ConnectionSockets {
         // A client has one session: its next sockets share the session of the recovered one.
         if socket.recovered()
             && !self.io.is_open_beside_tokens(socket.namespace_name())
-            && socket.extension::<OwnSession>().is_none()
+            && !socket.has_own_session()
         {
             self.session = socket.session_id();
         }

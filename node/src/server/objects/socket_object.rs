@@ -43,6 +43,8 @@ pub(in crate::server) struct SocketInner {
     /// Replaces the session of the connection: the session that the client named in its `auth`, or
     /// the session of a recovered socket.
     requested_session: OnceLock<Arc<SessionRef>>,
+    /// Replaces the session of the connection, for a token with other claims than its first one.
+    own_session: OnceLock<Box<SessionId>>,
     middleware_rooms: Mutex<MiddlewareRooms>,
     own: OnceLock<Box<Mutex<OwnState>>>,
     /// Set when the socket has ended and keeps no more handlers. It is not part of `own`, so that
@@ -85,6 +87,7 @@ impl Socket {
             session,
             session_ref,
             requested_session: OnceLock::new(),
+            own_session: OnceLock::new(),
             middleware_rooms: Mutex::new(MiddlewareRooms::Collected(None)),
             own: OnceLock::new(),
             are_handlers_dropped: AtomicBool::new(false),
@@ -207,7 +210,17 @@ impl Socket {
     /// the client named in its `auth`, else the session of the connection.
     pub(crate) fn session_id(&self) -> SessionId {
         let requested = self.0.requested_session.get().map(|session_ref| session_ref.id);
-        self.0.recipient.session().or(requested).unwrap_or(self.0.session)
+        let own = self.0.own_session.get().map(|id| **id);
+        self.0.recipient.session().or(own).or(requested).unwrap_or(self.0.session)
+    }
+
+    /// Call this before the middleware runs.
+    pub(in crate::server) fn take_own_session(&self) {
+        self.0.own_session.get_or_init(|| Box::new(SessionId::random()));
+    }
+
+    pub(in crate::server) fn has_own_session(&self) -> bool {
+        self.0.own_session.get().is_some()
     }
 
     /// Returns `None` if `session.sources` is empty.

@@ -70,10 +70,8 @@ impl State {
 
     fn end_ownerless_socket(&mut self, id: &SocketBits, ended: &EndedIncarnation) {
         if self.is_recoverable(id) {
-            return self.detach(id, ended.stamp_ms, None);
-        }
-        self.note_unsent_disconnect(id);
-        if let Some(row) = self.remove_socket(id) {
+            self.detach(id, ended.stamp_ms, None);
+        } else if let Some(row) = self.remove_socket(id) {
             if ended.had_listener {
                 let (node, stamp_ms) = (ended.owner.node, ended.stamp_ms);
                 self.record_departed(id, &row, node, Departure::NodeDown, stamp_ms);

@@ -12,10 +12,12 @@ pub(super) mod socket_claims;
 mod unrecoverable;
 
 use super::State;
+use super::change::feature_level::FeatureLevel;
 use super::change::log_position::LogPosition;
 use super::change::outcome::Outcome;
 use super::change::{Change, ChangeContext, Incarnation, NodeId, NodeUp, Owner, Proposal};
 use super::nodes::NodeStatus;
+use super::workers::Moment;
 use effect::{Effect, Effects};
 use socket_changes::RoomAction;
 
@@ -125,6 +127,9 @@ impl State {
             }
             Change::SocketUp(up) => self.socket_up(context, *up, effects),
             Change::SocketGone { socket, claim } => {
+                if self.owns(context, &socket.to_bits()) {
+                    self.note_sent_disconnect(&socket.to_bits());
+                }
                 self.socket_gone(context, socket, claim, effects)
             }
             Change::Join { socket, rooms } => {
@@ -196,10 +201,12 @@ impl State {
             }
             Change::SessionMerge(merge) => self.session_merge(context, &merge, effects),
             Change::Worker { agent, step } => {
-                self.workers.apply_step(&self.nodes, (context.owner, agent), step, context.stamp_ms)
+                let now = self.moment(context);
+                self.workers.apply_step(&self.nodes, (context.owner, agent), step, now)
             }
             Change::PlaceBucket(bucket) => {
-                self.workers.place(&self.nodes, bucket, context.stamp_ms);
+                let now = self.moment(context);
+                self.workers.place(&self.nodes, bucket, now);
                 Outcome::Applied
             }
             Change::Ticket(ticket) => {
@@ -216,6 +223,14 @@ impl State {
                 Outcome::Applied
             }
         }
+    }
+
+    /// Begins the next epoch of the workers.
+    fn moment(&mut self, context: ChangeContext) -> Moment {
+        if self.feature_level >= FeatureLevel::FOURTH {
+            self.workers.epoch = context.stamp_ms.max(self.workers.epoch + 1);
+        }
+        Moment { stamp_ms: context.stamp_ms, epoch: self.workers.epoch }
     }
 
     /// Registers a process under a new incarnation, and ends the previous incarnation of its node.

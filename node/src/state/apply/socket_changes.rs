@@ -172,42 +172,47 @@ impl State {
         effects: &mut Effects,
     ) -> Outcome {
         for id in self.select(namespace, target) {
-            let Some(row) = self.sockets.get(&id) else { continue };
-            if row.scope.owner == Owner::NOBODY {
-                let others = if close { self.detached_beside(&id) } else { Vec::new() };
-                for id in [id].into_iter().chain(others) {
-                    self.keep_disconnect(context, &id);
-                    self.end_unrecoverable(&id, context.stamp_ms, Departure::Disconnected);
-                }
-                continue;
+            let Some(owner) = self.sockets.get(&id).map(|row| row.scope.owner) else { continue };
+            let others = if close { self.recoverable_beside(&id) } else { Vec::new() };
+            effects.extend(self.disconnect(context, &id, close));
+            for other in others {
+                // The owner ends all sockets of the connection that it closes.
+                let effect = self.disconnect(context, &other, close);
+                effects.extend(effect.filter(|_| owner == Owner::NOBODY));
             }
-            self.keep_disconnect(context, &id);
-            self.mark_disconnected(&id);
-            let Some(row) = self.sockets.get(&id) else { continue };
-            effects.push(Effect::Disconnect {
-                namespace: namespace.clone(),
-                owner: row.scope.owner,
-                socket: SocketId::from_bits(id),
-                close,
-            });
         }
         Outcome::Applied
     }
 
-    /// The other detached sockets of the connection that a socket had. They share its session,
-    /// unless that session can also belong to other connections.
-    fn detached_beside(&mut self, id: &SocketBits) -> Vec<SocketBits> {
+    /// Returns the effect for the socket's owner, if it has one.
+    fn disconnect(
+        &mut self,
+        context: ChangeContext,
+        id: &SocketBits,
+        close: bool,
+    ) -> Option<Effect> {
+        let scope = self.sockets.get(id)?.scope.clone();
+        self.keep_disconnect(context, id);
+        if scope.owner == Owner::NOBODY {
+            self.end_unrecoverable(id, context.stamp_ms, Departure::Disconnected);
+            return None;
+        }
+        self.mark_disconnected(id);
+        let (namespace, socket) = (scope.namespace.clone(), SocketId::from_bits(*id));
+        Some(Effect::Disconnect { namespace, owner: scope.owner, socket, close })
+    }
+
+    /// The other recoverable sockets of a socket's connection. They share its session, unless that
+    /// session can also belong to other connections.
+    fn recoverable_beside(&mut self, id: &SocketBits) -> Vec<SocketBits> {
         let Some(session) = self.sockets.get(id).map(|row| row.session) else { return Vec::new() };
         let is_shared = self.sessions.get(&session).is_some_and(|row| row.keep_ms > 0);
         if is_shared || self.feature_level < FeatureLevel::FOURTH {
             return Vec::new();
         }
         self.drop_ended_of_session(&session);
-        let is_detached = |other: &&SocketBits| {
-            self.sockets.get(other).is_some_and(|row| row.scope.owner == Owner::NOBODY)
-        };
         let others = self.sessions.sockets_of(&session).filter(|other| *other != id);
-        others.filter(is_detached).copied().collect()
+        others.filter(|other| self.is_recoverable(other)).copied().collect()
     }
 }
 

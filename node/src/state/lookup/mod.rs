@@ -12,6 +12,7 @@ use super::sessions::Session;
 use super::sessions::key_index::SessionKeys;
 use super::sockets::SocketRow;
 use super::sockets::rooms::RoomRow;
+use super::workers::KeyPlace;
 
 /// A socket in the replicated state.
 #[derive(Clone, Copy, Debug)]
@@ -191,9 +192,11 @@ impl State {
         self.sessions.bytes()
     }
 
-    /// The agent of the worker that serves a placement key, if the key has one now.
-    pub(crate) fn agent_of(&self, key: u64) -> Option<u64> {
-        self.workers.agent_of(&self.nodes, key)
+    /// The worker that serves a placement key, if the key has one now.
+    pub(crate) fn place_of(&self, key: u64) -> Option<KeyPlace> {
+        let place = self.workers.place_of(&self.nodes, key)?;
+        let epoch = place.epoch.filter(|_| self.feature_level >= FeatureLevel::FOURTH);
+        Some(KeyPlace { epoch, ..place })
     }
 
     /// The hash of the name of an agent's worker.

@@ -25,7 +25,7 @@ pub(in crate::state) struct KeptDisconnect {
     /// The socket has left all its rooms at `position`, also that of its own id.
     pub(in crate::state) history: Arc<SocketHistory>,
     pub(in crate::state) session: Option<Arc<SessionValue>>,
-    /// The socket was detached, or its node died before it reported the end.
+    /// No node has reported the end of the socket: it was detached, or its node has failed.
     pub(in crate::state) is_unsent: bool,
 }
 
@@ -59,9 +59,9 @@ impl KeptDisconnects {
         self.rows.insert(socket, Arc::new(disconnect));
     }
 
-    pub(super) fn mark_unsent(&mut self, socket: &SocketBits) {
+    pub(super) fn mark_sent(&mut self, socket: &SocketBits) {
         if let Some(row) = self.rows.get_mut(socket) {
-            Arc::make_mut(row).is_unsent = true;
+            Arc::make_mut(row).is_unsent = false;
         }
     }
 

@@ -255,16 +255,16 @@ impl State {
             stamp_ms: window.now(context.stamp_ms),
             history: Arc::new(history),
             session: self.sessions.get(&row.session).map(|session| session.value.clone()),
-            is_unsent: row.scope.owner == Owner::NOBODY,
+            is_unsent: true,
         };
         window.disconnects.insert(*id, disconnect);
     }
 
-    /// The node of a disconnected socket has died before it reported the socket's end.
-    pub(super) fn note_unsent_disconnect(&mut self, id: &SocketBits) {
+    /// The node of a socket reports its end. So it has sent the disconnect, if there was one.
+    pub(super) fn note_sent_disconnect(&mut self, id: &SocketBits) {
         let Some(row) = self.sockets.get(id) else { return };
         if let Some(window) = window_of(&mut self.windows, row, id) {
-            window.disconnects.mark_unsent(id);
+            window.disconnects.mark_sent(id);
         }
     }
 

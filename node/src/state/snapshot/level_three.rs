@@ -5,7 +5,7 @@ use flotilla_proto::state as proto;
 
 use crate::state::State;
 use crate::state::change::Owner;
-use crate::state::workers::{Holder, WorkerRow};
+use crate::state::workers::{Bucket, Holder, WorkerRow};
 
 impl State {
     /// A snapshot that has only these tables.
@@ -21,18 +21,23 @@ impl State {
             name: row.name,
             application: row.application.to_string(),
             is_draining: row.is_draining,
+            epoch: row.epoch,
         });
         let holders = self.workers.holders.iter().map(|(&name, &Holder { buckets, missed_ms })| {
             proto::Holder { name, buckets, missed_ms }
         });
         let buckets = self.workers.buckets.iter();
-        let buckets =
-            buckets.map(|(&bucket, &holder)| proto::Bucket { bucket: bucket.into(), holder });
+        let buckets = buckets.map(|(&bucket, &Bucket { holder, epoch })| proto::Bucket {
+            bucket: bucket.into(),
+            holder,
+            epoch,
+        });
         proto::Snapshot {
             once_keys: once_keys.collect(),
             workers: workers.collect(),
             holders: holders.collect(),
             buckets: buckets.collect(),
+            worker_epoch: self.workers.epoch,
             ..proto::Snapshot::default()
         }
     }
@@ -55,14 +60,16 @@ impl State {
                 name: row.name,
                 application: row.application.as_str().into(),
                 is_draining: row.is_draining,
+                epoch: row.epoch,
             });
         }
         for &proto::Holder { name, buckets, missed_ms } in &snapshot.holders {
             self.workers.holders.insert(name, Holder { buckets, missed_ms });
         }
+        self.workers.epoch = snapshot.worker_epoch;
         for row in &snapshot.buckets {
             let bucket = row.bucket.try_into().map_err(|_| "a bucket is out of range")?;
-            self.workers.buckets.insert(bucket, row.holder);
+            self.workers.buckets.insert(bucket, Bucket { holder: row.holder, epoch: row.epoch });
         }
         Ok(())
     }

@@ -34,7 +34,7 @@ const FORMAT: u32 = FORMAT_OF_LEVEL[FORMAT_OF_LEVEL.len() - 1];
 
 /// The oldest format that this version reads. Format 2 added recovery, 3 sessions that outlive
 /// their sockets, 4 departed sockets, 5 the feature level and ended incarnations, 6 idempotency
-/// keys and workers, and 7 value rooms, empty spans and kept disconnects.
+/// keys and workers, and 7 value rooms, empty spans, kept disconnects and epochs.
 const OLDEST_FORMAT: u32 = 1;
 
 /// The bytes are not a snapshot, or this version cannot read it.

@@ -25,7 +25,7 @@ impl Log {
     /// The agent that serves a key, after its bucket was asked for.
     fn place(&mut self, stamp_ms: u64, key: u64) -> Option<u64> {
         self.propose_all(3, stamp_ms, vec![Change::PlaceBucket(bucket_of(key))]);
-        self.state.agent_of(key)
+        self.state.place_of(key).map(|place| place.agent)
     }
 
     fn text_of_session(&self, n: u8) -> &str {
@@ -135,12 +135,43 @@ fn worker_of_a_dead_node_keeps_its_keys_if_it_returns_in_time() {
 }
 
 #[test]
+fn epoch_of_a_key_grows_with_each_move_and_only_then() {
+    let mut log = Log::at(FeatureLevel::FOURTH);
+    let mut places = Vec::new();
+    let mut note = |log: &mut Log| {
+        log.place(0, 1);
+        let place = log.state.place_of(1).unwrap();
+        places.push((place.agent, place.epoch.unwrap()));
+    };
+    let gone = || WorkerStep::Gone { may_return: false };
+    // Three links with one name, all older than the bucket.
+    for (node, agent) in [(1, 10), (2, 20), (3, 30), (3, 31)] {
+        log.step(node, 0, agent, up(100));
+    }
+    note(&mut log);
+    log.step(3, 0, 31, gone());
+    log.step(3, 0, 40, up(200));
+    log.place(0, 2);
+    note(&mut log);
+    log.declare_down(3, 1, 0);
+    assert_eq!(log.state.place_of(1), None, "the next link has no epoch yet");
+    note(&mut log);
+    for (node, agent) in [(2, 20), (3, 30)] {
+        log.step(node, 0, agent, gone());
+        note(&mut log);
+    }
+    assert_eq!(places[0], places[1]);
+    assert!(places[1..].is_sorted_by(|a, b| a.0 < b.0 && a.1 < b.1), "{places:?}");
+    assert_eq!(log.state.place_of(200).unwrap().epoch, None, "a name can return to its worker");
+}
+
+#[test]
 fn workers_of_two_applications_are_never_listed_together() {
     let mut log = Log::at(FeatureLevel::THIRD);
     let other = || WorkerStep::Up { name: 200, application: "game".into() };
     log.step(1, 0, 10, up(100));
     assert_eq!(log.step(2, 0, 20, other()), Outcome::OtherApplication("chat".into()));
-    assert_eq!(log.state.agent_of(200), None);
+    assert_eq!(log.state.place_of(200), None);
     log.declare_down(2, 1, 0);
     assert_eq!(log.step(2, 0, 21, other()), Outcome::Applied);
 }

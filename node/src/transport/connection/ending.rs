@@ -25,6 +25,7 @@ use crate::transport::connection_handler::Handshake;
 use crate::transport::polling::last_poll::{LastPoll, LastPollStep};
 use crate::transport::polling::{Polling, PollingCommand, PollingEvent, PostAnswer};
 use crate::transport::shutdown::ShutdownPhases;
+use crate::transport::websocket::frames::Frame;
 use crate::transport::websocket::{CLOSE_TIMEOUT, WebSocket, encoded};
 
 /// A client closes its connection by a POST. Clients always keep a poll open, but that poll may
@@ -34,6 +35,9 @@ const POLL_GRACE: Duration = Duration::from_millis(200);
 
 /// How long a client may take to fetch its queued packets.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long a closing connection waits for an upgrade that is under way.
+const UPGRADE_GRACE: Duration = Duration::from_secs(5);
 
 /// A connection can have thousands of sockets. The line names this many.
 const MAX_SOCKETS: usize = 8;
@@ -69,8 +73,15 @@ impl ConnectionTask {
         }
         self.stage = ConnectionStage::Closed;
         self.call_handler(|handler| handler.handle_close(reason));
-        let Self { transport, outbox, registration, handler, .. } = *self;
+        let Self { mut transport, outbox, registration, handler, .. } = *self;
         drop(handler);
+        if let ActiveTransport::Polling(polling) = &mut transport
+            && mode == EndMode::Flush
+            && let Some(Some(websocket)) =
+                registration.phases().until_cut_off(finish_upgrade(polling)).await
+        {
+            transport = ActiveTransport::WebSocket(websocket);
+        }
         match transport {
             ActiveTransport::Polling(polling) => {
                 end_polling(polling, &outbox, registration, cause, mode).await;
@@ -225,6 +236,36 @@ impl ConnectionTask {
     }
 }
 
+/// Lets a client finish an upgrade that is under way, and returns its WebSocket then. Once its probe
+/// is answered, the official client does not poll again, even if the WebSocket closes. It would
+/// learn of the end only by its ping timeout.
+async fn finish_upgrade(polling: &mut Polling) -> Option<WebSocket> {
+    let mut probe = polling.take_probe()?;
+    let upgrade = async {
+        loop {
+            // The client upgrades only when it has no open request.
+            polling.answer_post(PostAnswer::Taken);
+            polling.answer_poll(VecDeque::new(), Some(&encoded(&Packet::Noop)), Instant::now());
+            let mut received = tokio::select! {
+                received = poll_fn(|context| probe.poll_read(context)) => received.ok()?,
+                () = next_http_poll(polling) => continue,
+            };
+            if received.is_empty() {
+                return None;
+            }
+            let (encoding, mut input) = (probe.encoding(), received.bytes());
+            // Any other packet is the probe itself. Without an answer, the client goes on polling.
+            match probe.reader.next(&mut input).ok()? {
+                Some(Frame::Text(text)) => return encoding.parse_text(text).ok(),
+                Some(_) => return None,
+                None => {}
+            }
+        }
+    };
+    let packet = tokio::time::timeout(UPGRADE_GRACE, upgrade).await.ok()??;
+    matches!(packet, Packet::Upgrade).then(|| *probe)
+}
+
 async fn end_websocket(
     mut websocket: WebSocket,
     outbox: &Outbox,
@@ -285,7 +326,7 @@ async fn end_polling(
         EndMode::LastInput => queued.clear(),
     }
     drop(registration);
-    if matches!(cause, CloseCause::Server(cause) if cause.expects_return()) {
+    if cause.expects_return() {
         return polling.fail_poll();
     }
     let close = encoded(&Packet::Close);

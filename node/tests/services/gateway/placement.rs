@@ -94,6 +94,56 @@ async fn standby_gets_all_clients_when_the_active_worker_is_lost() {
     standby.take_over().await;
 }
 
+async fn with_lease(node: &TestNode, name: &str) -> RawWorker {
+    let hello = json!({"version": 1, "name": name, "lease": true});
+    let mut worker = RawWorker::with_hello(node, hello).await;
+    assert_eq!(worker.take("welcome").await[1]["placement"], "single");
+    worker
+}
+
+/// Reads leases until the worker is the active one. Returns its epoch.
+async fn become_active(worker: &mut RawWorker) -> u64 {
+    loop {
+        let lease = worker.take("lease").await;
+        assert!(lease[1].as_u64().unwrap() > 1000, "{lease}");
+        if lease[2] == true {
+            return lease[3].as_u64().unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn worker_is_active_before_any_client_comes_and_its_standby_gets_a_higher_epoch() {
+    let nodes = start_two(Some(Placement::Single)).await;
+    let mut active = with_lease(&nodes[0], "active").await;
+    let epoch = become_active(&mut active).await;
+    let mut standby = with_lease(&nodes[1], "standby").await;
+    assert_eq!(standby.take("lease").await.as_array().unwrap()[2..], [json!(false), Value::Null]);
+    drop(active);
+    assert!(become_active(&mut standby).await > epoch);
+}
+
+#[tokio::test]
+async fn all_connections_of_a_key_have_one_epoch_until_it_moves() {
+    let nodes = start_two(Some(Placement::Single)).await;
+    let mut first = named(&nodes[0], "first").await;
+    let (mut clients, mut epochs) = (Vec::new(), Vec::new());
+    for node in &nodes {
+        clients.push(node.open().await);
+        clients.last_mut().unwrap().ask("/", "").await;
+        epochs.push(first.take("connect").await[7]["epoch"].as_u64().unwrap());
+    }
+    let mut second = named(&nodes[1], "second").await;
+    drop(first);
+    for _ in &clients {
+        epochs.push(second.take("connect").await[7]["epoch"].as_u64().unwrap());
+    }
+    assert!(
+        epochs[0] == epochs[1] && epochs[1] < epochs[2] && epochs[2] == epochs[3],
+        "{epochs:?}"
+    );
+}
+
 #[tokio::test]
 async fn namespaces_of_one_connection_can_have_different_workers() {
     let nodes = start_two(Some(Placement::Namespace)).await;

@@ -29,6 +29,7 @@ pub mod simulated;
 mod workers;
 
 use std::net::SocketAddr;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
@@ -75,6 +76,8 @@ pub(crate) struct Gateway {
     remote_workers: Mutex<RemoteWorkers>,
     /// For each agent, its queue of notices from other nodes.
     agents: Mutex<FastMap<u64, mpsc::Sender<(NodeId, Notice)>>>,
+    /// Whether a client has found no worker in time, since a handshake last found one.
+    has_waited_in_vain: AtomicBool,
     /// Cancelled when the workers must leave this node. They then get the frame `stopping`.
     stopping: CancellationToken,
 }
@@ -109,6 +112,7 @@ impl Gateway {
             node,
             remote_workers: Mutex::default(),
             agents: Mutex::default(),
+            has_waited_in_vain: AtomicBool::new(false),
             stopping: CancellationToken::new(),
         });
         gateway.add_hooks();

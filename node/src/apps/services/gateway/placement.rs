@@ -37,11 +37,24 @@ impl TryFrom<String> for Placement {
     }
 }
 
+/// The key of all clients with [`Placement::Single`].
+pub(super) const SINGLE_KEY: u64 = 0;
+
 impl Placement {
+    /// The word for it in the worker protocol.
+    pub(super) fn kind(&self) -> &'static str {
+        match self {
+            Self::Single => "single",
+            Self::Namespace => "namespace",
+            Self::Query(_) => "query",
+            Self::Cookie(_) => "cookie",
+        }
+    }
+
     /// The hash of a client's key. `None` if the client has none, so that any worker may serve it.
     pub(super) fn key_of(&self, namespace: &str, handshake: &Handshake) -> Option<u64> {
         let key: Cow<'_, str> = match self {
-            Self::Single => return Some(0),
+            Self::Single => return Some(SINGLE_KEY),
             Self::Namespace => namespace.into(),
             Self::Query(name) => query_value(&handshake.url, name)?.into(),
             Self::Cookie(name) => {

@@ -36,7 +36,7 @@ impl OwnLease {
         self.log_end.load(Ordering::Acquire)
     }
 
-    pub(super) fn until(&self) -> Instant {
+    pub(crate) fn until(&self) -> Instant {
         self.start + Duration::from_micros(self.until_micros.load(Ordering::Acquire))
     }
 

@@ -34,17 +34,21 @@ fn client_gets_the_packets_before_the_disconnect_and_the_disconnect_once() {
 }
 
 #[test]
-fn disconnect_counts_as_sent_unless_the_node_died_before_it_reported_the_end() {
-    for dies in [false, true] {
+fn disconnect_counts_as_sent_only_if_the_node_has_reported_the_end() {
+    type End = fn(&mut Log);
+    let ends: [(End, bool); 4] = [
+        (|log| drop(log.propose(1, gone(1))), false),
+        (|log| drop(log.propose(1, detached(1, 0))), true),
+        (|log| drop(log.declare_down(2, 1, 0)), true),
+        // The client is back before its node is declared dead.
+        (|_log| {}, true),
+    ];
+    for (end, is_unsent) in ends {
         let mut log = Log::at(FeatureLevel::FOURTH);
         log.propose(1, up(1, LARGE_WINDOW, &[]));
         log.propose(2, disconnect(1));
-        if dies {
-            log.declare_down(2, 1, 0);
-        } else {
-            log.propose(1, gone(1));
-        }
-        assert_eq!(told(&log.propose(2, first_claim(1))).unwrap().1.is_unsent, dies);
+        end(&mut log);
+        assert_eq!(told(&log.propose(2, first_claim(1))).unwrap().1.is_unsent, is_unsent);
     }
 }
 
@@ -66,17 +70,19 @@ fn gap_is_found_after_the_rooms_of_the_socket_are_forgotten() {
 
 #[test]
 fn disconnect_that_closes_also_ends_the_other_sockets_of_the_lost_connection() {
-    for close in [false, true] {
+    for (close, is_declared_dead) in [(false, true), (true, true), (true, false)] {
         let mut log = Log::at(FeatureLevel::FOURTH);
         let Change::SocketUp(mut second) = up(2, LARGE_WINDOW, &[]) else { unreachable!() };
         (second.namespace, second.session) = ("/chat".into(), session(1));
         log.propose(1, up(1, LARGE_WINDOW, &[]));
         log.propose(1, Change::SocketUp(second));
-        log.declare_down(2, 1, 0);
+        if is_declared_dead {
+            log.declare_down(2, 1, 0);
+        }
         let (namespace, target) = ("/".into(), Box::default());
         log.propose(2, Change::DisconnectMatching { namespace, target, close });
         let is_kept = log.state.windows["/chat"].disconnects.get(&socket(2).to_bits()).is_some();
-        assert_eq!((log.state.socket(socket(2)).is_none(), is_kept), (close, close));
+        assert_eq!((log.state.is_recoverable(&socket(2).to_bits()), is_kept), (!close, close));
     }
 }
 

@@ -75,6 +75,8 @@ struct RoutedConnection {
     conn: Conn,
     /// The hash of its placement key.
     key: Option<u64>,
+    /// The epoch of that key at its present worker.
+    epoch: Option<u64>,
     sockets: Vec<SocketNumber>,
     queue: ConnectionQueue,
 }
@@ -270,6 +272,7 @@ impl Router {
         let routed = self.connections.entry(connection).or_insert_with(|| RoutedConnection {
             conn: socket.conn(),
             key,
+            epoch: None,
             sockets: Vec::new(),
             queue: ConnectionQueue::default(),
         });

@@ -77,13 +77,13 @@ impl Gateway {
         if !keys.is_empty() && self.level() < FeatureLevel::THIRD && WARNINGS.admit("level") {
             warn!("clients wait, because gateway.placement needs feature level 3 on all nodes");
         }
-        let (agents, takes_buckets): (Vec<_>, _) = self.io.cluster().raft().read_state(|state| {
-            (keys.iter().map(|key| state.agent_of(*key)).collect(), state.takes_buckets())
+        let (places, takes_buckets): (Vec<_>, _) = self.io.cluster().raft().read_state(|state| {
+            (keys.iter().map(|key| state.place_of(*key)).collect(), state.takes_buckets())
         });
         let (mut router, mut free_buckets) = (self.router(), Vec::new());
-        for (key, agent) in keys.into_iter().zip(agents) {
-            match agent {
-                Some(agent) => router.place(key, agent),
+        for (key, place) in keys.into_iter().zip(places) {
+            match place {
+                Some(place) => router.place(key, place),
                 None if takes_buckets => free_buckets.push(bucket_of(key)),
                 None => {}
             }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use super::routing::{ConnectPhase, Item, Stage, WorkerQueue, choose_worker};
-use super::{RoutedSocket, Router, Worker, WorkerId, WorkerQuestion};
+use super::{RoutedConnection, RoutedSocket, Router, Worker, WorkerId, WorkerQuestion};
 use crate::apps::services::gateway::protocol::{
     AgentUpdate, ConnectionNumber, FrameBatch, Frames, Json, OWN_SLOT, RouterSlot, SocketAction,
     SocketNumber, WorkerCommand, WorkerReply, names_for_worker, without_slot,
@@ -22,6 +22,7 @@ use crate::engineio::ServerCause;
 use crate::metrics::worker_metrics::{ACKS_WITHHELD, DELAY, MOVES_LOST, MOVES_RELEASED};
 use crate::server::{ConnectError, Socket};
 use crate::socketio::Payload;
+use crate::state::KeyPlace;
 
 /// The time between two checks of adoptions. In an *adoption*, a worker takes over a socket that
 /// is already connected. The third check ends it, so the worker has 30 to 45 seconds to accept.
@@ -196,7 +197,8 @@ impl Router {
                 continue;
             }
             let before = batch.frames.count;
-            let mut writer = ItemWriter { batch: &mut batch, slot, sockets: &mut self.sockets };
+            let (sockets, connections) = (&mut self.sockets, &self.connections);
+            let mut writer = ItemWriter { batch: &mut batch, slot, sockets, connections };
             // A question has no connection, and its frame does not use this number.
             writer.write(connection.unwrap_or(ConnectionNumber(0)).with_slot(slot), &item);
             if batch.frames.count > before {
@@ -448,8 +450,8 @@ impl Router {
         }
     }
 
-    /// Gives the connections with this key to the worker of `agent`, as long as it takes clients.
-    pub(super) fn place(&mut self, key: u64, agent: u64) {
+    /// Gives the connections with this key to its worker, as long as that takes clients.
+    pub(super) fn place(&mut self, key: u64, KeyPlace { agent, epoch }: KeyPlace) {
         let Some((&id, _)) = self.workers.iter().find(|(_, worker)| worker.agent == agent) else {
             return;
         };
@@ -458,6 +460,9 @@ impl Router {
             && let Some(&(_, number)) = self.unplaced.range(with_key.clone()).next()
         {
             self.unplaced.remove(&(key, number));
+            if let Some(connection) = self.connections.get_mut(&number) {
+                connection.epoch = epoch;
+            }
             self.assign(number, id);
         }
     }
@@ -474,7 +479,7 @@ impl RoutedSocket {
         };
         if self.progress.handle_worker_lost() {
             let socket = self.socket.id();
-            warn!(%socket, "client refused: its workers were lost before their verdict");
+            warn!(%socket, "client turned away: its workers were lost before their verdict");
             self.middleware = None;
         }
         kept.map(|(ack, payload)| Item::Event { socket, payload, ack, read_at: at }).collect()
@@ -485,6 +490,7 @@ struct ItemWriter<'a> {
     batch: &'a mut FrameBatch,
     slot: RouterSlot,
     sockets: &'a mut FastMap<SocketNumber, RoutedSocket>,
+    connections: &'a FastMap<ConnectionNumber, RoutedConnection>,
 }
 
 impl ItemWriter<'_> {
@@ -550,10 +556,9 @@ impl ItemWriter<'_> {
     }
 
     fn connect(&mut self, number: SocketNumber, connection: ConnectionNumber, stage: Stage) {
-        let Some(RoutedSocket { socket, session_revision, .. }) = self.sockets.get_mut(&number)
-        else {
-            return;
-        };
+        let Some(routed) = self.sockets.get_mut(&number) else { return };
+        let epoch = self.connections.get(&routed.connection).and_then(|routed| routed.epoch);
+        let RoutedSocket { socket, session_revision, .. } = routed;
         let (session, revision) = socket.session().text();
         *session_revision = revision;
         let (handshake, conn) = (socket.handshake_details(), socket.conn());
@@ -568,6 +573,7 @@ impl ItemWriter<'_> {
             "headers": handshake.headers,
             "query": handshake.query,
             "remote": self.slot != OWN_SLOT,
+            "epoch": epoch,
         });
         let number = number.with_slot(self.slot);
         let (id, namespace) = (socket.id().to_string(), socket.namespace_name().to_owned());

@@ -1,6 +1,7 @@
 //! Connects the router to the server: middleware, handlers, and the checks that ask a worker.
 
 use std::future::ready;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -143,16 +144,22 @@ impl Gateway {
 
     /// A refused handshake is the best answer while there is no worker: the official client
     /// reports a `connect_error`, and also tries again. But a handshake names no namespace, so it
-    /// must pass if this node serves any namespace without workers.
+    /// must pass if this node serves any namespace without workers. It has no token either, so
+    /// with tokens it passes until a client with a valid one has waited in vain.
     async fn check_handshake(
         self: Arc<Self>,
         handshake: Handshake,
     ) -> Result<Extensions, HandshakeRefusal> {
         let mut extensions = Extensions::new();
         let worker = self.router().choose_worker();
+        let has_waited = self.has_waited_in_vain.fetch_and(worker.is_none(), Ordering::Relaxed);
+        let must_pass = || {
+            (self.io.tokens().is_some() && !has_waited)
+                || !self.io.has_only_children_of(&self.parent)
+        };
         match worker {
             Some(worker) if !self.checks_requests(worker) => return Ok(extensions),
-            None if !self.io.has_only_children_of(&self.parent) => {
+            None if must_pass() => {
                 extensions.insert(Unchecked);
                 return Ok(extensions);
             }
@@ -200,7 +207,10 @@ impl Gateway {
             }
             Err(NoWorker)
         };
-        timeout(self.config.no_worker_timeout, asking).await.map_err(|_elapsed| NoWorker)?
+        timeout(self.config.no_worker_timeout, asking).await.unwrap_or_else(|_elapsed| {
+            self.has_waited_in_vain.store(true, Ordering::Relaxed);
+            Err(NoWorker)
+        })
     }
 
     /// The middleware: waits for the verdict of the worker's middleware.
@@ -247,7 +257,10 @@ impl Gateway {
                     break Err(ConnectError::new(NO_BACKEND));
                 }
                 Err(_) if may_wait() => {}
-                Ok(Err(_)) | Err(_) => break Err(turn_away(&socket)),
+                Ok(Err(_)) | Err(_) => {
+                    self.has_waited_in_vain.store(true, Ordering::Relaxed);
+                    break Err(turn_away(&socket));
+                }
             }
         };
         // The worker gets a recovered socket a second time, once its rooms and data are restored.

@@ -26,6 +26,9 @@ pub(crate) struct Hello {
     pub(crate) allow_request: bool,
     #[serde(default)]
     pub(crate) application: String,
+    /// Whether the worker lets its sockets go when its lease ends.
+    #[serde(default)]
+    pub(crate) lease: bool,
 }
 
 #[derive(Debug)]

@@ -17,7 +17,7 @@ use super::{AgentPhase, Listing, WorkerAgent};
 use crate::apps::services::gateway::protocol::{
     Frames, Hello, Notice, OWN_SLOT, TICK, VERSION, parse_message,
 };
-use crate::apps::services::gateway::{Gateway, lock, ticks};
+use crate::apps::services::gateway::{Gateway, Placement, lock, ticks};
 use crate::fairness::yield_to_ready;
 use crate::metrics::worker_metrics::LINKS_REFUSED;
 use crate::state::NodeId;
@@ -61,6 +61,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
     lock(&gateway.agents).insert(agent.id, notice_sender);
     info!(worker = agent.hello.name, "worker has connected");
     agent.welcome();
+    agent.renew_lease();
     agent.check_channels();
     let Err(end) = agent.serve(&mut stream, &mut inputs).await;
     if matches!(agent.phase, AgentPhase::Releasing(_)) {
@@ -86,6 +87,7 @@ impl WorkerAgent {
             "max_message_bytes": config.max_message_bytes,
             "max_data_bytes": config.max_data_bytes,
             "features": ["sessions"],
+            "placement": node.placement.as_ref().map(Placement::kind),
             "settings": node.settings,
         });
         self.queue_frame("welcome", format_args!("{welcome}"));
@@ -116,6 +118,7 @@ impl WorkerAgent {
                 Some(frames) = inputs.answers.recv(), if has_capacity => self.queue(None, frames),
                 _ = inputs.ticks.tick() => {
                     self.handle_tick();
+                    self.renew_lease();
                     self.list().await?;
                 }
                 _ = pings.tick() => stream.ping(self.may_read())?,
@@ -204,7 +207,7 @@ impl WorkerAgent {
         self.gateway.router().remove_worker(self.worker, Instant::now());
         self.phase = AgentPhase::Releasing(BTreeSet::new());
         self.given_up.clear();
-        self.unlist();
+        self.unlist(self.keys_free_at());
         self.retry_unlisting();
         // Otherwise each router sees the end of this node in its log, behind the last replies.
         if !self.has_node_ended() {

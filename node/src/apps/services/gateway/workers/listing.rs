@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use super::worker_stream::StreamEnd;
 use super::{Listing, WorkerAgent};
 use crate::apps::services::gateway::placement::hash_of;
@@ -39,15 +41,19 @@ impl WorkerAgent {
 
     /// Frees the keys of the worker. It must have no pending changes, and get no more events.
     /// [`retry_unlisting`](Self::retry_unlisting) must follow.
-    pub(super) fn unlist(&mut self) {
+    pub(super) fn unlist(&mut self, not_before: Instant) {
         if self.listing == Listing::Listed {
             // A worker that its node sends away dials another one.
-            self.listing = Listing::Leaving { may_return: self.gateway.stopping.is_cancelled() };
+            let may_return = self.gateway.stopping.is_cancelled();
+            self.listing = Listing::Leaving { may_return, not_before };
         }
     }
 
     pub(super) fn retry_unlisting(&mut self) {
-        let Listing::Leaving { may_return } = self.listing else { return };
+        let Listing::Leaving { may_return, not_before } = self.listing else { return };
+        if Instant::now() < not_before {
+            return;
+        }
         if self.has_node_ended() || !self.propose_step(WorkerStep::Gone { may_return }).has_failed()
         {
             self.listing = Listing::Left;

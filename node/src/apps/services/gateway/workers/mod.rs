@@ -11,6 +11,7 @@ mod pending_changes;
 mod warnings;
 mod worker_actions;
 mod worker_commands;
+mod worker_lease;
 mod worker_port;
 mod worker_stream;
 
@@ -54,6 +55,8 @@ struct WorkerAgent {
     given_up: BTreeMap<RouterSlot, (NodeId, u64)>,
     outage: Outage,
     listing: Listing,
+    /// When the last lease of the worker ends, if it has got any.
+    lease_ends: Option<Instant>,
     /// When the worker was last told of a filter with the wrong type.
     last_hint: Option<Instant>,
     /// The sockets of the worker, by the numbers that it knows.
@@ -96,6 +99,7 @@ impl WorkerAgent {
             worker: WorkerId::NONE,
             given_up: BTreeMap::new(),
             listing: Listing::Unlisted,
+            lease_ends: None,
             last_hint: None,
             phase: AgentPhase::Serving,
             channels: BTreeMap::new(),
@@ -196,9 +200,10 @@ impl Outage {
 enum Listing {
     Unlisted,
     Listed,
-    /// The worker is gone, but the queue has not accepted this change yet.
+    /// The worker is gone, but its lease still runs, or the queue has not accepted this change yet.
     Leaving {
         may_return: bool,
+        not_before: Instant,
     },
     Left,
 }

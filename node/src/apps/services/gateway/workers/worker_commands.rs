@@ -123,7 +123,7 @@ impl WorkerAgent {
                 self.phase = AgentPhase::Draining(self.pass_to_all(frame))
             }
             Some(WorkerCommand::Release) => {
-                self.unlist();
+                self.unlist(Instant::now());
                 self.phase = AgentPhase::Releasing(self.pass_to_all(frame))
             }
             None => {
