@@ -9,7 +9,7 @@ import { Backend, QUIET } from "./backend.mjs";
 import { missing, violations } from "./checks.mjs";
 import { KINDS, drawFaults, picker } from "./faults.mjs";
 import { Provider } from "./provider.mjs";
-import { Site } from "./site.mjs";
+import { START_PATIENCE, Site } from "./site.mjs";
 import { startUsers } from "./users.mjs";
 
 /** A client that recovers needs no verdict of a worker, so only rounds without recovery show what new clients get. */
@@ -67,7 +67,8 @@ export class Round {
     if (!setup.application) this.provider = await new Provider().start(t);
     await this.site.start(t, { settings: this.provider?.settings, ...setup }, this.balancerMode);
     this.users = startUsers(t, this.site, setup.hasRecovery, this.provider);
-    await until("the start of all clients", () => this.users.every(({ client, history }) => client || history.length > 0));
+    const starting = () => this.users.filter(({ client, history }) => !client && history.length === 0).map(({ name }) => name);
+    await until("the start of all clients", () => starting().length === 0, starting, START_PATIENCE);
     this.backend = new Backend(this.site, this.users);
     await this.#untilAllAreBack();
   }

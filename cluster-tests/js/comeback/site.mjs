@@ -8,13 +8,16 @@ import { setTimeout as delay } from "node:timers/promises";
 import { Cluster, FLOTILLA, Process, path } from "../../../workers/test/lib/cluster.mjs";
 import { startBalancer } from "../lib/haproxy.mjs";
 import { openLine } from "../lib/line.mjs";
-import { until } from "../lib/until.mjs";
+import { PATIENCE, until } from "../lib/until.mjs";
 import { KEY } from "../push/push.mjs";
 
 /** `max_age` of the recovery. It exceeds the longest fault together with the clients' longest delay. */
 export const MAX_AGE = 25_000;
 
-export const here = (file) => path(`../cluster-tests/js/comeback/${file}`);
+/** On a very busy machine, Python's imports alone can outlast `PATIENCE`. */
+export const START_PATIENCE = 3 * PATIENCE;
+
+const here = (file) => path(`../cluster-tests/js/comeback/${file}`);
 
 /** One program in its successive processes. */
 class Service {
@@ -149,7 +152,7 @@ export class Site {
       // Frequent probes would slow down the clients in this process.
       return (await probe()) || delay(100);
     };
-    return until(what, check, state);
+    return until(what, check, state, START_PATIENCE);
   }
 
   /** Waits until all nodes are ready and vote, and all workers are linked. */
