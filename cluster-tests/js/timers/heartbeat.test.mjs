@@ -94,8 +94,9 @@ describe("heartbeat by polling", together, () => {
   test("a GET that is pending when the client is given up is answered", async () => {
     const session = await Polling.join(first);
     assert.equal((await session.get()).text, "2");
-    const last = await session.get();
-    assert.equal(last.status, 200);
+    const { status, text } = await session.get();
+    // The official server sends the close packet. A node fails the poll, so that python-socketio's client returns too.
+    assert.ok(status === 200 ? text === "1" : status === 400 && JSON.parse(text).code === 1, `${status} ${text}`);
     await session.gone();
   });
 });

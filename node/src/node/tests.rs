@@ -78,7 +78,7 @@ async fn failed_node_closes_its_clients_although_nobody_awaits_it() {
     assert!(ask(admin, "GET /healthz").await.starts_with("HTTP/1.1 200"));
     let poll = format!("{HANDSHAKE}&sid={}", open(listen, HANDSHAKE).await);
     let (poll, ()) = tokio::join!(ask(listen, &poll), node.backbone.raft.fail());
-    assert!(poll.starts_with("HTTP/1.1 200") && poll.ends_with("\r\n\r\n1"), "{poll}");
+    assert!(poll.starts_with("HTTP/1.1 400") && poll.contains("Session ID unknown"), "{poll}");
     let health = ask(admin, "GET /healthz").await;
     assert!(health.starts_with("HTTP/1.1 503") && health.contains("failed: consensus"), "{health}");
     assert!(ask(listen, HANDSHAKE).await.starts_with("HTTP/1.1 503"));

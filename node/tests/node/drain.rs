@@ -167,7 +167,7 @@ async fn client_gets_its_pending_acks_before_it_is_disconnected() {
     client.expect(r#"31["done"]"#).await;
     client.expect_closed().await;
     assert_eq!(roaming::receive(poll).await.packets(), [r#"431["done"]"#]);
-    assert_eq!(roamer.poll(address).await.packets(), ["1"]);
+    assert_eq!(roamer.poll(address).await.status, 400);
     drained.await.unwrap().unwrap();
 }
 

@@ -9,8 +9,15 @@ use regex::Regex;
 use super::architecture::sources;
 
 /// Pages whose inline code is in other languages, or names internals.
-const OTHER_PAGES: [&str; 6] =
-    ["ARCHITECTURE.md", "formats.md", "node.md", "python.md", "performance.md", "runbook.md"];
+const OTHER_PAGES: [&str; 7] = [
+    "ARCHITECTURE.md",
+    "formats.md",
+    "node.md",
+    "python.md",
+    "workers.md",
+    "performance.md",
+    "runbook.md",
+];
 
 /// Calls of Socket.IO for JavaScript and of socketioxide, which pages set beside ours.
 const FOREIGN: [&str; 9] = [

@@ -199,7 +199,7 @@ async fn shutdown_of_the_node_closes_embedded_clients() {
     let poll = node.begin_open_poll(&sid).await;
     node.shutdown.cancel();
     assert_eq!(ws.close_code().await, 1005);
-    assert_eq!(receive(poll).await.body, "1");
+    assert_eq!(receive(poll).await.status, 400);
     node.stop().await;
 }
 

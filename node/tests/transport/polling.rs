@@ -87,7 +87,7 @@ async fn silent_client_is_closed() {
     let node = Node::with(heartbeat(Duration::from_secs(3))).await;
     let sid = node.open().await;
     assert_eq!(node.poll(&sid).await.body, "2");
-    assert_eq!(node.poll(&sid).await.body, "1");
+    assert_eq!(node.poll(&sid).await.body, UNKNOWN_SID);
     assert_eq!(node.echo.closed(1).await, [CloseReason::PingTimeout]);
     assert_eq!(node.poll(&sid).await.body, UNKNOWN_SID);
     node.stop().await;
@@ -287,22 +287,20 @@ async fn shutdown_ends_the_open_poll() {
     let (sid, _without_poll) = (node.open().await, node.open().await);
     let poll = node.begin_open_poll(&sid).await;
     node.shutdown.cancel();
-    assert_eq!(receive(poll).await.body, "1");
+    assert_eq!(receive(poll).await.body, UNKNOWN_SID);
     assert_eq!(node.echo.closed(2).await, [CloseReason::ServerShutdown; 2]);
     node.stop().await;
 }
 
-/// Official clients handle a close before the other packets of the same payload. With recovery,
-/// they would then get those packets a second time.
 #[tokio::test]
-async fn stopping_node_sends_the_close_in_a_separate_payload() {
+async fn stopping_node_fails_only_the_poll_after_the_last_packets() {
     let node = Node::start().await;
     let sid = node.open().await;
     let poll = node.begin_open_poll(&sid).await;
     node.echo.outbox(0).push(message("last"));
     node.transport.drain_all();
     assert_eq!(receive(poll).await.body, "4last");
-    assert_eq!(node.poll(&sid).await.body, "1");
+    assert_eq!(node.poll(&sid).await.body, UNKNOWN_SID);
     assert_eq!(node.echo.closed(1).await, [CloseReason::ServerShutdown]);
     node.stop().await;
 }
@@ -315,7 +313,7 @@ async fn client_between_two_polls_gets_queued_packets_before_the_node_stops() {
     node.transport.drain_all();
     assert_eq!(node.post(&sid, "4does not know yet").await.body, "ok");
     assert_eq!(node.poll(&sid).await.body, "4waits");
-    assert_eq!(node.poll(&sid).await.body, "1");
+    assert_eq!(node.poll(&sid).await.body, UNKNOWN_SID);
     assert_eq!(node.echo.closed(1).await, [CloseReason::ServerShutdown]);
     assert_eq!(node.echo.closed.lock().unwrap()[0].1, ["does not know yet"]);
     node.stop().await;

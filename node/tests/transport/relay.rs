@@ -487,7 +487,7 @@ async fn stopping_node_ends_relayed_polls_and_websockets() {
     // When an owner stops, its connections end, and their sids become unknown.
     let poll = polls.begin(&polling, c).await;
     first.node.drain().await.unwrap();
-    assert_eq!(receive(poll).await.packets(), ["1"]);
+    assert_unknown(&receive(poll).await);
     assert_unknown(&polling.poll(c).await);
 }
 

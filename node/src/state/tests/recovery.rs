@@ -400,7 +400,7 @@ fn evicted_packets_to_a_left_room_still_count_as_missed() {
     log.propose(1, packet(to(&["a"])));
     log.propose(1, join(1, &["b"]));
     log.propose(1, leave(1, &["b"]));
-    assert_eq!(log.propose(2, claim(1, seen, 7)).outcome, EVICTED);
+    assert_eq!(log.propose(2, claim(1, seen, 7)).outcome, Outcome::Refused(ClaimRefusal::History));
     let mut log = Log { index: early.index(), state: early };
     assert_eq!(missed(&log.propose(2, claim(1, seen, 7))), Some(vec![one]));
 }

@@ -84,9 +84,10 @@ async fn worker_can_answer_after_its_release_and_learns_that_its_node_stops() {
 #[tokio::test]
 async fn socket_moves_at_each_stage_and_its_end_waits_for_a_worker() {
     let node = start(|_config| {}).await;
-    let mut client = node.open().await;
+    let (mut first, mut client) = (RawWorker::open(&node).await, node.open().await);
     client.ask("/", "").await;
-    assert_eq!(RawWorker::open(&node).await.take("connect").await[5], 0);
+    assert_eq!(first.take("connect").await[5], 0);
+    drop(first);
 
     let mut second = RawWorker::open(&node).await;
     let connect = second.take("connect").await;
