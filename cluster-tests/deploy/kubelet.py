@@ -3,6 +3,7 @@
 import random
 import re
 import shutil
+import socket
 import subprocess
 from dataclasses import dataclass
 from pathlib import Path
@@ -10,6 +11,12 @@ from pathlib import Path
 import requests
 
 from deployment import FLOTILLA, ROOT, contents, image_environment, pod_environment
+
+# The arguments of Node.js for each image of a worker.
+APPLICATIONS = {
+    "chat": [ROOT / "workers/example/chat.js"],
+    "feathers": ["--import", ROOT / "workers/node/register.js", ROOT / "workers/test/apps/feathers/app.mjs"],
+}
 
 
 @dataclass
@@ -70,7 +77,7 @@ class Kubelet:
         name = pod["metadata"]["name"]
         (container,) = pod["spec"]["containers"]
         is_node = container["name"] == "flotilla"
-        address = self.address(name) if is_node else None
+        address = self.address(name) if is_node else f"{self.network}.{100 + self.starts}"
         environment = (image_environment() if is_node else {}) | pod_environment(container, self.secrets(), name, address)
         nodes = [self.address(each["metadata"]["name"]) for each in pods if each["spec"]["containers"][0]["name"] == "flotilla"]
 
@@ -80,7 +87,9 @@ class Kubelet:
                 return ",".join(f"{service[1] or ''}{node}{service[2]}" for node in nodes)
             return re.sub(r"^(\[::\]|0\.0\.0\.0):", f"{address}:", value).replace("/var/lib/flotilla", str(self.directory / name))
 
-        command = [FLOTILLA] if is_node else [shutil.which("node"), ROOT / "workers/example/chat.js"]
+        command = [FLOTILLA] if is_node else [shutil.which("node"), *APPLICATIONS[container["image"].partition(":")[0]]]
+        if not is_node and "ports" in container:
+            environment |= {"HOST": address, "PORT": str(container["ports"][0]["containerPort"])}
         environment = {variable: on_loopback(value) for variable, value in environment.items()}
         return self.spawn(name, command + container.get("args", []), environment, address)
 
@@ -94,11 +103,14 @@ class Kubelet:
         (container,) = pod["spec"]["containers"]
         if "readinessProbe" not in container:
             return True
-        request = container["readinessProbe"]["httpGet"]
+        request = container["readinessProbe"].get("httpGet") or container["readinessProbe"]["tcpSocket"]
         (port,) = (port["containerPort"] for port in container["ports"] if port["name"] == request["port"])
         try:
+            if "path" not in request:
+                socket.create_connection((running.address, port), timeout=10).close()
+                return True
             return requests.get(f"http://{running.address}:{port}{request['path']}", timeout=10).ok
-        except requests.RequestException:
+        except OSError:
             return False
 
     def logs(self):

@@ -111,6 +111,32 @@ class Rollouts(unittest.TestCase):
         self.assertNotIn("ONE STEP IS LEFT", self.roll_out(values))
         self.assertEqual(self.variable("CLUSTER__SECRET"), new)
 
+    def test_feathers_with_single_sees_the_writes_at_all_pods_through_a_rollout(self):
+        deployment = f"/apis/apps/v1/namespaces/{self.namespace}/deployments/flotilla-workers"
+
+        def has_rolled_out():
+            self.kubelet.step()
+            found = plane.call("GET", deployment).json()
+            counts = {found["status"].get(name) for name in ("replicas", "readyReplicas", "updatedReplicas")}
+            return found["status"].get("observedGeneration") == found["metadata"]["generation"] and counts == {2} and len(pods()) == 2
+
+        def pods():
+            return [f"http://{running.address}:8080" for name, running in self.kubelet.running.items() if "workers" in name]
+
+        def has_active_worker():
+            return sorted(requests.get(f"{pod}/socket.io/active", timeout=60).status_code for pod in pods()) == [200, 503]
+
+        for tag in ("1", "2"):
+            workers = {"enabled": True, "port": 8080, "image": {"repository": "feathers", "tag": tag}}
+            self.roll_out({"replicas": 1, "workers": workers, "settings": {"gateway.placement": "single"}})
+            until("the rollout of the workers", has_rolled_out)
+            until("one active worker", has_active_worker)
+            client, events = self.connect(0, None)
+            for number, pod in enumerate(pods() * 2):
+                self.assertEqual(requests.post(f"{pod}/messages", json={}, timeout=60).json(), {"id": number}, self.kubelet.logs())
+                self.assertEqual(events.get(timeout=60), ("messages created", {"id": number}))
+            client.disconnect()
+
     def test_cluster_of_0_1_1_is_upgraded_and_gets_its_first_secret(self):
         self.roll_out({}, chart=released_chart("0.1.1", self.enterContext(tempfile.TemporaryDirectory())))
         # This flag keeps the defaults of the released chart, and hides those of the current one.

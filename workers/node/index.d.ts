@@ -13,6 +13,10 @@ export interface FlotillaOptions {
   clientUrl?: string;
   /** The name of this worker in the node's log. Default: `FLOTILLA_WORKER_NAME`, else host name and pid. */
   name?: string;
+  /** Where standbys reach the HTTP port of this worker. Default: `FLOTILLA_WORKER_URL`, else the address on which it listens. */
+  workerUrl?: string;
+  /** A standby answers requests itself if their path begins with one of these. Default: `FLOTILLA_LOCAL_PATHS`. */
+  localPaths?: string[];
   /** For `wss://`, such as `{ ca }`. Default: the file `FLOTILLA_TLS_CA`. */
   tls?: SecureContextOptions;
   /**
@@ -37,6 +41,11 @@ declare module "socket.io" {
   }
 
   interface Socket {
+    /**
+     * With `gateway.placement`: a number that grows with each move of this client's key to a worker. A database can
+     * refuse the late writes of an earlier worker by it. It is `undefined` without a key.
+     */
+    epoch?: number;
     /** Read it here, and change it with `setSession`. It is `undefined` while it has no key. */
     session?: Readonly<Session>;
     /** Sets these keys, and keeps the others. `undefined` removes a key. Later emits see the change. */

@@ -6,60 +6,16 @@ import { createConnection, createServer } from "node:net";
 import { pipeline } from "node:stream";
 import { test } from "node:test";
 import { Server } from "@flotilla/socket.io";
-import { WebSocketServer } from "ws";
 import { Fetches } from "../node/lib/fetches.js";
 import { ask, connect, next, open } from "./lib/clients.mjs";
 import { Cluster, path, startCluster, until, within } from "./lib/cluster.mjs";
+import { WELCOME, scriptedNode } from "./lib/scripted.mjs";
 import { serve } from "./lib/servers.mjs";
 import { startServer } from "./python/servers.mjs";
 
 const RECONNECTING = { reconnection: true, reconnectionDelay: 10, reconnectionDelayMax: 50 };
-const WELCOME = {
-  node: "scripted",
-  port: 1,
-  tls: false,
-  path: "/socket.io/",
-  settings: { "engine.path": "/socket.io" },
-  heartbeat_ms: 60_000,
-  timeout_ms: 240_000,
-  max_message_bytes: 100_000,
-};
 const row = (id) => ({ id, handshake: {}, rooms: [id], data: {} });
 const ids = (sockets) => sockets.map(({ id }) => id);
-
-/** A port that takes workers as a node does. The test reads and writes the frames of each link. */
-async function scriptedNode(t, options) {
-  const port = new WebSocketServer({ host: "127.0.0.1", port: 0, ...options });
-  t.after(() => port.close());
-  await once(port, "listening");
-  const links = [];
-  port.on("connection", (ws) => {
-    const frames = [];
-    const send = (...list) => ws.send(JSON.stringify([0, ...list]));
-    ws.once("message", () =>
-      ws.on("message", (text) => {
-        for (const frame of JSON.parse(text).slice(1)) {
-          if (frame[0] === "drain") send(["drained"]);
-          else if (frame[0] === "release") send(["released"]);
-          else frames.push(frame);
-        }
-      }),
-    );
-    const take = async (kind) => {
-      await until(`the frame ${kind}`, () => frames.some(([first]) => first === kind));
-      return frames.splice(0, frames.findIndex(([first]) => first === kind) + 1).at(-1);
-    };
-    links.push({ ws, frames, send, take });
-  });
-  return {
-    workersUrl: `ws://127.0.0.1:${port.address().port}`,
-    async link(welcome, ...frames) {
-      const link = await until("a link", () => links.shift());
-      link.send(["welcome", { ...WELCOME, ...welcome }], ...frames);
-      return link;
-    },
-  };
-}
 
 async function scripted(t, ...frames) {
   const node = await scriptedNode(t);
@@ -246,12 +202,13 @@ test("Python workers let a client return after a failure that can pass, and refu
   const returns = async (options) => {
     const client = open(t, url, { ...RECONNECTING, ...options });
     const events = [];
-    for (const event of ["connect", "connect_error"]) client.on(event, () => events.push(event));
+    client.on("connect", () => events.push("connect")).on("connect_error", ({ message }) => events.push(message));
     await next(client.io, "close");
     client.auth = {};
     delete client.io.opts.query?.database;
     await next(client, "connect");
-    assert.deepEqual(events, ["connect"]);
+    // The last poll of a client that should come back fails.
+    assert.deepEqual(events, options.transports[0] === "polling" ? ["xhr poll error", "connect"] : ["connect"]);
     client.close();
   };
   const check = async () => {

@@ -137,6 +137,36 @@ test("docs/production.md leads from three empty machines to production", { skip:
     await shows(/second survived/);
   });
 
+  await t.test("with single, the sockets of Feathers see all REST writes, also after a restart and a kill -9", async () => {
+    await paste(`kill $!; ip link set cable3 up; cp ${path("../../../workers/test/apps/feathers/app.mjs")} opt/chat/`);
+    await eventually("ssh -n root@$N1 flotilla status", /(^10\.0\.0\.\d +(leader|voter) +alive .*\n){3}/m);
+    await paste("(cd opt/chat && npm install @feathersjs/feathers@5.0.50 @feathersjs/socketio@5.0.50)");
+    await paste(`echo 'Object.assign(process.env, { HOST: "::", PORT: 3000 }); import("./app.mjs");' > opt/chat/app.js`);
+    await paste(`echo 'gateway.placement = "single"' >> etc/flotilla.toml`);
+    await paste(change);
+    const listeners = "on('connect', function () { this.emit('create', 'logins', {}, (_, { pid }) => console.log('feathers in', pid)) })";
+    await startClient(connect.replace("onAny(console.log)", `${listeners}.onAny((event, { text }) => console.log('saw', text))`));
+    /** Resolves to the machine and the process of the active worker, once the client is there. */
+    async function writeSix(round) {
+      const active = "for N in $N1 $N2 $N3; do ! curl -fs -o /dev/null $N:3000/socket.io/active || echo $N $(ssh -n root@$N cat /run/chat.main-pid); done";
+      await eventually(active, /^\S+ \d+\n$/);
+      const [machine, pid] = (await paste(active)).trim().split(" ");
+      await shows(RegExp(`feathers in \\S*${pid}\\b`));
+      for (let id = 0; id < 6; id += 1) {
+        const text = `${round}-${id}`;
+        assert.deepEqual(JSON.parse(await paste(`curl -fsS https://$DOMAIN/messages -d '{"text": "${text}"}'`)), { text, id });
+        await shows(RegExp(`saw ${text}`));
+      }
+      return [machine, pid];
+    }
+    await writeSix("first");
+    await paste("for N in $N1 $N2 $N3; do ssh -n root@$N systemctl restart chat && curl -s --retry 60 --retry-delay 1 --retry-connrefused $N:3000/messages; done");
+    const [machine, pid] = await writeSix("restarted");
+    await paste(`ssh -n root@${machine} kill -9 ${pid}`);
+    await writeSix("killed");
+    await paste("sed -i /^gateway.placement/d etc/flotilla.toml");
+  });
+
   await t.test("a Rust program takes the place of the node, with the same tokens and push", async () => {
     await paste(`kill $!; ip link set cable3 up; strip -o chat ${path("../../../target/programs/examples/chat")}`);
     await eventually("ssh -n root@$N1 flotilla status", /(^10\.0\.0\.\d +(leader|voter) +alive .*\n){3}/m);

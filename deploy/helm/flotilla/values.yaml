@@ -57,7 +57,7 @@ workers:
   extraVolumes: []
   extraVolumeMounts: []
   resources: {}
-  # By default, a check that `port` is open.
+  # By default, a check that `port` is open. With gateway.placement single, standbys must pass it, too.
   readinessProbe: {}
   # More than FLOTILLA_WORKER_DRAIN_TIMEOUT.
   terminationGracePeriodSeconds: 30

@@ -7,6 +7,7 @@ const { SocketHandle, Stage } = require("./handle");
 const { Link } = require("./link");
 const { SESSIONS_FIX } = require("./options");
 const { PROBE_EVENT } = require("./server-events");
+const { ACTIVE_EVENT } = require("./standby");
 const { warn } = require("./warnings");
 
 /** The sweep takes at most `SWEEP_MS` of each interval: under one percent of the time. */
@@ -19,8 +20,10 @@ const RELEASE_WAIT_MS = 500;
 const QUIET_MS = 1000;
 /** How long a dynamic namespace waits for the socket for which a node has asked. That may go to another worker. */
 const NAMESPACE_WAIT_MS = 1000;
-/** How long a node may take to answer `drain` and `release`. */
+/** How long a node may take to answer `drain` and `release`, unless a large message is under way. */
 const NODE_WAIT_MS = 10_000;
+/** How long a stopping worker stays for the HTTP requests that it passes on to the active one. */
+const PASS_ON_WAIT_MS = 2000;
 
 /** @type {Record<string, (handle: SocketHandle, frame: any[]) => void>} */
 const SOCKET_FRAMES = {
@@ -56,6 +59,10 @@ class Dispatcher {
   hasSessions = false;
   /** @type {"dialling" | "serving" | "drained" | "released"} */
   state = "dialling";
+  #hasPlacement = false;
+  /** By the last frame `lease`. */
+  #isChosen = false;
+  #hasLetGo = false;
   /** @type {Map<number, Connection>} */
   #connections = new Map();
   /** @type {Promise<void> | undefined} */
@@ -75,9 +82,14 @@ class Dispatcher {
     this.url = url;
     this.questions = worker.questions;
     const { name, application } = worker.options;
-    const hello = { version: 1, name, application, allow_request: worker.engine.checksHandshakes };
+    const hello = { version: 1, name, application, allow_request: worker.engine.checksHandshakes, lease: true };
     /** @type {Link} */
     this.link = new Link(url, worker.options, hello, this);
+  }
+
+  /** With the placement "single". A connection can come before the lease that says so. */
+  get isActive() {
+    return !this.#hasLetGo && (this.#isChosen || this.#connections.size > 0);
   }
 
   /** @param {any[]} frame */
@@ -95,9 +107,11 @@ class Dispatcher {
       this.#sweeps ??= setInterval(() => this.#sweep(), SWEEP_INTERVAL_MS).unref();
       this.maxDataBytes = welcome.max_data_bytes;
       this.hasSessions = Boolean(welcome.features?.includes("sessions"));
+      this.#hasPlacement = Boolean(welcome.placement);
       this.link.configure(welcome);
       this.#worker.linked(this.url, welcome);
     },
+    lease: ([, , isActive]) => (this.#isChosen = isActive === true),
     workers: ([, count]) => (this.#worker.workerCount = Math.max(count, 1)),
     request: ([, q, details]) => {
       this.#worker.engine.checkHandshake(details, (message, isAllowed) => {
@@ -145,7 +159,7 @@ class Dispatcher {
     const reconnects = options.handover === "reconnect";
     // Without a verdict, a new connection waits for the release, and then goes to the next worker.
     if (reconnects && this.stoppedAt !== 0 && !this.#connections.has(c)) return;
-    const connection = this.#connections.get(c) ?? new Connection(engine, this.link, c, details);
+    const connection = this.#connections.get(c) ?? new Connection(engine, this, c, details);
     this.#connections.set(c, connection);
     const handle = new SocketHandle(this, connection, { number, id, namespace, stage, auth, rooms, data, session });
     if (reconnects && stage === Stage.RECOVERED && handle.isHandedOver) handle.reconnect();
@@ -162,6 +176,7 @@ class Dispatcher {
       isAnswered = true;
     };
     if (args[0] === PROBE_EVENT) return answer(true);
+    if (args[0] === ACTIVE_EVENT) return answer(this.#worker.standby.answer());
     this.#worker.server._nsps.get(name)?._onServerSideEmit(q === 0 ? args : [...args, answer]);
   }
 
@@ -215,18 +230,37 @@ class Dispatcher {
     const isIdle = () =>
       this.runningHandlers === 0 &&
       ![...this.handles.values()].some((handle) => handle.isBusy(Date.now() - drainTimeout));
+    const isQuiet = () => Date.now() - this.lastUnackedAt >= QUIET_MS && isIdle();
     this.stoppedAt = Date.now();
     if (handover === "reconnect") await this.#closeConnections();
-    const timeLeft = drainTimeout - (Date.now() - this.stoppedAt);
-    this.link.send("drain");
-    await this.#until(() => this.state === "drained", NODE_WAIT_MS);
-    if (handover === "reconnect") for (const c of this.#connections.keys()) this.#endConnection(c, "transport close");
+    let timeLeft = drainTimeout - (Date.now() - this.stoppedAt);
+    await this.#ask("drain", "drained");
+    const drainedAt = Date.now();
+    if (handover === "reconnect") this.#endConnections(() => false);
+    else if (this.#hasPlacement) await this.#until(isQuiet, timeLeft);
     else await this.#until(isIdle, Math.min(RELEASE_WAIT_MS, drainTimeout));
     for (const handle of this.handles.values()) handle.saveData();
+    if (this.#hasPlacement && this.link.isOpen) {
+      // Applications save a document when its last client has gone. The next worker must not load it before that.
+      this.#endConnections(() => true);
+      await this.#until(isIdle, Math.max(timeLeft - (Date.now() - drainedAt), RELEASE_WAIT_MS));
+      timeLeft -= Date.now() - drainedAt;
+    }
     this.link.flush();
-    this.link.send("release");
-    await this.#until(() => this.state === "released", NODE_WAIT_MS);
-    await this.#until(() => Date.now() - this.lastUnackedAt >= QUIET_MS && isIdle(), timeLeft - RELEASE_WAIT_MS);
+    await this.#ask("release", "released");
+    await this.#until(isQuiet, timeLeft - RELEASE_WAIT_MS);
+    if (this.#worker.isStopped) await this.#until(() => this.#worker.standby.openRequests === 0, PASS_ON_WAIT_MS);
+  }
+
+  /**
+   * @param {"drain" | "release"} request
+   * @param {"drained" | "released"} answer
+   */
+  async #ask(request, answer) {
+    this.link.send(request);
+    const hasMoved = this.link.watchTransfers();
+    do await this.#until(() => this.state === answer, NODE_WAIT_MS);
+    while (this.link.isOpen && this.state !== answer && hasMoved());
   }
 
   /**
@@ -273,10 +307,16 @@ class Dispatcher {
     clearInterval(this.#sweeps);
     this.questions.abandonAll();
     const isSeamless = this.#worker.options.handover === "seamless";
+    this.#endConnections(({ details }) => isSeamless && (this.state === "released" || details.remote));
+  }
+
+  /** @param {(connection: Connection) => boolean} livesOn whether another worker takes the connection over */
+  #endConnections(livesOn) {
+    this.#hasLetGo = true;
     for (const [c, connection] of this.#connections) {
-      const livesOn = isSeamless && (this.state === "released" || connection.details.remote);
-      if (livesOn) for (const handle of connection.handles) handle.forget();
-      this.#endConnection(c, livesOn ? "handover" : "transport close");
+      const isHandedOver = livesOn(connection);
+      if (isHandedOver) for (const handle of connection.handles) handle.forget();
+      this.#endConnection(c, isHandedOver ? "handover" : "transport close");
     }
   }
 }

@@ -8,7 +8,7 @@ const { IncomingMessage, ServerResponse } = require("node:http");
 /** @import { SocketHandle } from "./handle" */
 /**
  * @typedef {{ url: string, method?: string, headers: Record<string, string>, address: string, secure?: boolean, query?: object }} RequestDetails
- * @typedef {RequestDetails & { id: string, protocol: number, transport: string, issued: number, remote: boolean }} ConnectionDetails
+ * @typedef {RequestDetails & { id: string, protocol: number, transport: string, issued: number, remote: boolean, epoch?: number | null }} ConnectionDetails
  * @typedef {(request: IncomingMessage, response: ServerResponse, next: (error?: unknown) => void) => void} Middleware
  * @typedef {{ type: number, nsp?: string, id?: number, data?: any }} Packet
  */
@@ -153,19 +153,21 @@ class Connection extends EventEmitter {
   writtenAt = -1;
   /** @type {string | undefined} replaces the reason that the node gives for the end */
   closeReason;
+  #dispatcher;
   #admission;
   #isAnnounced = false;
 
   /**
    * @param {Engine} engine
-   * @param {import("./link").Link} link
+   * @param {import("./dispatcher").Dispatcher} dispatcher
    * @param {number} number
    * @param {ConnectionDetails} details
    */
-  constructor(engine, link, number, details) {
+  constructor(engine, dispatcher, number, details) {
     super();
     this.server = engine;
-    this.link = link;
+    this.#dispatcher = dispatcher;
+    this.link = dispatcher.link;
     this.number = number;
     this.details = details;
     this.id = details.id;
@@ -243,7 +245,13 @@ class Connection extends EventEmitter {
     delete this.server.clients[this.id];
     this.server.clientsCount -= 1;
     for (const handle of this.handles) handle.end(reason);
-    this.emit("close", reason);
+    for (const listener of this.rawListeners("close")) {
+      const result = listener.call(this, reason);
+      if (!(result instanceof Promise)) continue;
+      // A handover waits for it. `finally` leaves a rejection unhandled, as it is without this package.
+      this.#dispatcher.runningHandlers += 1;
+      result.finally(() => (this.#dispatcher.runningHandlers -= 1));
+    }
   }
 }
 

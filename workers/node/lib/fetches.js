@@ -71,6 +71,7 @@ class Fetches {
     const ask = questions.ask(
       { answer: (rows) => this.#resolve(calls, rows), end: () => this.#defer(target, calls) },
       ATTEMPT_MS,
+      link.watchTransfers(),
     );
     if (link.write(`${target},${ask}]`)) return;
     this.#reject(calls, failure("fetchSockets: the names of the rooms exceed gateway.max_message_bytes"));

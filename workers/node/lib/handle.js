@@ -271,6 +271,8 @@ class SocketHandle {
 
   /** Removes a socket that lives on in another worker, without `disconnect`. */
   forget() {
+    // The next worker decides on a socket that is still in the middleware.
+    this.hasVerdict = true;
     this.#remove();
     this.proceed(new Error("handover"));
     if (!this.socket?.connected) return;

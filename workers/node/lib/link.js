@@ -2,12 +2,13 @@
 "use strict";
 
 const { WebSocket } = require("ws");
+const { Lease } = require("./lease");
 const { NO_ATTACHMENTS, decode } = require("./payload");
 const { warn } = require("./warnings");
 
 /**
  * @typedef {{ heartbeat_ms: number, timeout_ms: number, max_message_bytes: number, max_data_bytes: number }} Limits
- * @typedef {Limits & { port: number, tls: boolean, path: string, settings?: Record<string, unknown>, features?: string[] }} Welcome
+ * @typedef {Limits & { port: number, tls: boolean, path: string, settings?: Record<string, unknown>, features?: string[], placement?: string | null }} Welcome
  * @typedef {{ status?: number, reason: string }} Failure `status` is that of HTTP, or a close code
  * @typedef {{ receive(frame: any[]): void, saveData(): void }} Receiver
  */
@@ -36,6 +37,15 @@ class Link {
   /** When the last message was read, by `Date.now()`. */
   readAt = 0;
   #ws;
+  /** @type {import("node:net").Socket | undefined} */
+  #socket;
+  #lease = new Lease(() =>
+    this.#fail({ reason: "it has not renewed the lease, so this worker has given up its placement keys" }),
+  );
+  /** Whether the bytes that were just read have completed a message or a ping. */
+  #hasCompleted = false;
+  /** Counts the reads that have completed nothing. */
+  #partialReads = 0;
   #receiver;
   #maxBytes = Infinity;
   #silentMs = 0;
@@ -66,12 +76,19 @@ class Link {
       headers: { authorization: `Bearer ${key}` },
       perMessageDeflate: false,
       maxPayload: 0,
+      // `close` has a limit of its own, which lets a large message finish.
+      .../** @type {object} */ ({ closeTimeout: 2 ** 31 - 1 }),
     }));
     /** @type {Failure | undefined} */
     this.failure = undefined;
     this.timer = setTimeout(() => this.#fail({ reason: "it does not answer" }), DIAL_TIMEOUT_MS);
-    ws.on("open", () => ws.send(JSON.stringify(hello)));
-    ws.on("ping", () => (this.#silentMs = 0));
+    ws.on("upgrade", ({ socket }) => (this.#socket = socket));
+    ws.on("open", () => {
+      // This listener runs after that of `ws`.
+      this.#socket?.on("data", () => this.#noteBytes());
+      ws.send(JSON.stringify(hello));
+    });
+    ws.on("ping", () => (this.#hasCompleted = true));
     ws.on("message", (data, isBinary) => this.#read(/** @type {Buffer} */ (data), isBinary));
     ws.on("error", (error) => this.#fail({ reason: error.message || String(error) }));
     ws.on("unexpected-response", (_request, { statusCode: status }) =>
@@ -81,6 +98,7 @@ class Link {
     this.closed = new Promise((resolve) => {
       ws.on("close", (status, reason) => {
         clearTimeout(this.timer);
+        this.#lease.cancel();
         // The frames that were read before are handled first.
         setImmediate(resolve, this.failure ?? { status, reason: String(reason) || "the connection ended" });
       });
@@ -91,12 +109,31 @@ class Link {
     return this.#ws.readyState === WebSocket.OPEN;
   }
 
+  get localAddress() {
+    return this.#socket?.localAddress;
+  }
+
+  /** @returns {() => boolean} tells whether a large message has made progress since the last call, in either direction */
+  watchTransfers() {
+    const read = () => {
+      // Only the handle shows the progress within one write. The timeouts of Node.js read it, too.
+      const handle = /** @type {any} */ (this.#socket)?._handle;
+      return `${this.#partialReads} ${(handle?._parent ?? handle)?.writeQueueSize}`;
+    };
+    let last = read();
+    return () => last !== (last = read());
+  }
+
   /** @param {Welcome} welcome */
   configure({ heartbeat_ms, timeout_ms, max_message_bytes }) {
     this.#maxBytes = max_message_bytes - ENVELOPE_BYTES;
     clearTimeout(this.timer);
+    let partialReads = 0;
     // Counts intervals and reads no clock, so that a blocked event loop does not look like a silent node.
     this.timer = setInterval(() => {
+      // The node's pings wait behind its large message, so they get an answer in advance.
+      if (partialReads !== this.#partialReads && this.isOpen) this.#ws.pong();
+      partialReads = this.#partialReads;
       this.#silentMs += heartbeat_ms;
       if (this.#silentMs > timeout_ms) this.#fail({ reason: `it was silent for ${timeout_ms} ms` });
     }, heartbeat_ms);
@@ -108,12 +145,18 @@ class Link {
     this.#ws.terminate();
   }
 
+  #noteBytes() {
+    this.#silentMs = 0;
+    if (!this.#hasCompleted) this.#partialReads += 1;
+    this.#lease.noteBytes(!this.#hasCompleted);
+    this.#hasCompleted = false;
+  }
+
   /**
    * @param {Buffer} data
    * @param {boolean} isBinary
    */
   #read(data, isBinary) {
-    this.#silentMs = 0;
     // The node gives these frames to another worker, because no `done` can follow.
     if (!this.isOpen) return;
     this.readAt = Date.now();
@@ -122,7 +165,10 @@ class Link {
       if (isBinary) this.#messageAttachments.push(data);
       else this.#message = JSON.parse(data.toString());
       if (this.#messageAttachments.length < this.#message[0]) return;
+      this.#hasCompleted = true;
       for (const frame of this.#message.splice(1)) {
+        if (frame[0] === "lease") this.#lease.renew(frame[1]);
+        else if (frame[0] === "released") this.#lease.cancel();
         if ((frame[0] === "event" || frame[0] === "answer") && frame[3] > 0)
           decode(frame[2], this.#messageAttachments.splice(0, frame[3]));
         this.#inbox.push(frame);
@@ -207,9 +253,10 @@ class Link {
   async close() {
     this.flush();
     this.#ws.close(1000);
-    const timer = setTimeout(() => this.#ws.terminate(), CLOSE_TIMEOUT_MS);
+    const hasMoved = this.watchTransfers();
+    const timer = setInterval(() => hasMoved() || this.#ws.terminate(), CLOSE_TIMEOUT_MS);
     await this.closed;
-    clearTimeout(timer);
+    clearInterval(timer);
   }
 }
 

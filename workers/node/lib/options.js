@@ -35,6 +35,9 @@ function linkUrl(text) {
   return new URL(origin + pathname.replace(/(\/v1\/workers)?\/*$/, WORKERS_PATH));
 }
 
+/** @param {string} text */
+const isHttpUrl = (text) => /^https?:\/\//.test(text) && URL.canParse(text);
+
 /** @returns {import("node:tls").SecureContextOptions} */
 function tlsOfEnvironment() {
   const file = variable("FLOTILLA_TLS_CA");
@@ -62,6 +65,8 @@ function readOptions(options) {
     // An empty name is a choice here: it is the name of workers that have none.
     application = process.env.FLOTILLA_APPLICATION?.trim() ?? defaults.application(),
     clientUrl = variable("FLOTILLA_CLIENT_URL"),
+    workerUrl = variable("FLOTILLA_WORKER_URL"),
+    localPaths = variable("FLOTILLA_LOCAL_PATHS")?.split(/\s*,\s*/) ?? [],
     name = variable("FLOTILLA_WORKER_NAME") ?? `${hostname().slice(0, 50)}-${process.pid}`,
     tls = tlsOfEnvironment(),
     handover = variable("FLOTILLA_HANDOVER") ?? defaults.handover,
@@ -72,7 +77,7 @@ function readOptions(options) {
   const [misspelt] = Object.keys(unknown);
   if (misspelt) {
     throw new Error(
-      `flotilla.${misspelt} is no option. Use url, key, application, clientUrl, name, tls, handover or drainTimeout`,
+      `flotilla.${misspelt} is no option. Use url, key, application, clientUrl, workerUrl, localPaths, name, tls, handover or drainTimeout`,
     );
   }
   if (!/^[ -~]*$/.test(key.trim())) throw new Error(`The key must be printable ASCII. ${KEY_FIX}`);
@@ -84,9 +89,13 @@ function readOptions(options) {
       "Set FLOTILLA_WORKER_DRAIN_TIMEOUT (or the option flotilla.drainTimeout) to a number of milliseconds, such as 5000",
     );
   }
-  if (clientUrl && !(/^https?:\/\//.test(clientUrl) && URL.canParse(clientUrl))) {
+  if (clientUrl && !isHttpUrl(clientUrl)) {
     throw new Error("Set FLOTILLA_CLIENT_URL (or the option flotilla.clientUrl) to a URL such as http://10.0.0.1:3001");
   }
+  if (workerUrl && !isHttpUrl(workerUrl))
+    throw new Error("Set FLOTILLA_WORKER_URL (or the option flotilla.workerUrl) to a URL such as http://10.0.0.1:3000");
+  if (!Array.isArray(localPaths) || !localPaths.every((path) => String(path).startsWith("/")))
+    throw new Error("Set FLOTILLA_LOCAL_PATHS (or the option flotilla.localPaths) to paths such as /healthz,/metrics");
   const hasUrl = String(url) !== "" || process.env.NODE_ENV === "production";
   return {
     /** Empty if there is no cluster, outside of production. */
@@ -95,6 +104,8 @@ function readOptions(options) {
     application,
     isNamedInCode: options.application !== undefined,
     clientUrl,
+    workerUrl,
+    localPaths,
     name,
     tls,
     handover,

@@ -1,14 +1,16 @@
-// Passes the Socket.IO requests that reach the application's own port on to a node.
+// Passes requests at the application's own port on: those of Socket.IO to a node, and a standby's others to the active worker.
 "use strict";
 
 const http = require("node:http");
 const https = require("node:https");
 const cors = require("cors");
+const { warnUnreachable } = require("./standby");
 
 /** @import { Duplex } from "node:stream" */
 /** @import { AttachOptions, ServerOptions } from "engine.io" */
 
 /** @typedef {{ node: URL, path: string }} ClientAddress where a node serves clients. `path` has no slash at its end */
+/** @typedef {{ server: URL, path: string }} Target */
 /** @typedef {(request: any, response: any, next: (error?: unknown) => void) => void} Middleware */
 
 /** These describe one HTTP/1 connection, and HTTP/2 forbids them. */
@@ -16,6 +18,11 @@ const CONNECTION_HEADERS = ["connection", "keep-alive", "transfer-encoding"];
 
 /** How long the last packets may take to pass through when the server closes. */
 const CLOSE_GRACE_MS = 250;
+const DIAL_TIMEOUT_MS = 5000;
+
+/** Below the path of Socket.IO: the check for load balancers. */
+const CHECK_PATH = "active";
+const NO_ACTIVE_WORKER = "no active worker can take this request";
 
 /** @param {http.IncomingMessage} request */
 function forwardedHeaders({ headers, socket }) {
@@ -29,7 +36,7 @@ function forwardedHeaders({ headers, socket }) {
 }
 
 /**
- * @param {http.IncomingMessage} answer of the node
+ * @param {http.IncomingMessage} answer
  * @param {http.ServerResponse} response
  * @param {boolean} hasOwnCors whether the application's option `cors` replaces the node's setting
  */
@@ -63,19 +70,49 @@ function refuse(client, status) {
   client.end(`HTTP/1.1 ${status} ${http.STATUS_CODES[status]}\r\n\r\n`, () => client.destroy());
 }
 
+/**
+ * @param {http.ClientRequest} upstream
+ * @param {http.IncomingMessage} request
+ * @param {http.ServerResponse} response
+ * @param {boolean} hasOwnCors
+ */
+function relayRequest(upstream, request, response, hasOwnCors) {
+  upstream.on("response", (answer) => {
+    copyHead(answer, response, hasOwnCors);
+    answer.on("error", () => response.destroy()).pipe(response);
+  });
+  request.pipe(upstream);
+}
+
+/**
+ * @param {http.ClientRequest} upstream
+ * @param {Duplex} client
+ * @param {Buffer} head
+ */
+function relayUpgrade(upstream, client, head) {
+  client.on("finish", () => client.destroy());
+  upstream.on("response", (refusal) => {
+    client.write(responseHead(refusal));
+    refusal.on("error", () => client.destroy()).pipe(client);
+  });
+  upstream.on("upgrade", (answer, server, serverHead) => {
+    server.setNoDelay(true).on("error", () => client.destroy());
+    client.on("close", () => server.destroy());
+    client.write(Buffer.concat([Buffer.from(responseHead(answer), "latin1"), serverHead]));
+    server.write(head);
+    client.pipe(server).pipe(client);
+  });
+  upstream.end();
+}
+
 class ClientProxy {
   /** @type {Set<Duplex | http.ServerResponse>} */
   #open = new Set();
-  #findNode;
-  #tls;
+  #worker;
 
-  /**
-   * @param {() => Promise<ClientAddress | undefined>} findNode gives the address of a node for clients, if there is a node
-   * @param {import("node:tls").SecureContextOptions} tls
-   */
-  constructor(findNode, tls) {
-    this.#findNode = findNode;
-    this.#tls = tls;
+  /** @param {import("./worker").Worker} worker */
+  constructor(worker) {
+    this.#worker = worker;
   }
 
   /**
@@ -96,6 +133,7 @@ class ClientProxy {
         for (const listener of listeners) listener.call(server, request, response);
         return;
       }
+      if (belowPath(request).split("?")[0] === CHECK_PATH) return this.#answerCheck(response);
       applyCors(request, response, (error) => {
         if (!error) return this.#request(request, belowPath(request), response, Boolean(options.cors));
         response.writeHead(400, { "content-type": "application/json" }).end('{"code":3,"message":"Bad request"}');
@@ -111,6 +149,89 @@ class ClientProxy {
       if (!destroyUpgrade) return;
       setTimeout(() => request.socket.bytesWritten === 0 && socket.destroy(), destroyUpgradeTimeout).unref();
     });
+    this.#intercept(server, prefix);
+  }
+
+  /** @param {http.ServerResponse} response */
+  #answerCheck(response) {
+    const { isActive } = this.#worker.standby;
+    response.writeHead(isActive ? 200 : 503, { "cache-control": "no-store" }).end(isActive ? "active" : "not active");
+  }
+
+  /**
+   * Keeps requests from the application while its worker is a standby, also from listeners that it adds later.
+   * @param {http.Server} server
+   * @param {string} prefix
+   */
+  #intercept(server, prefix) {
+    const { standby } = this.#worker;
+    standby.httpServer = server;
+    /** @type {Function} */
+    const emit = server.emit;
+    /** @type {(event: string, ...args: any[]) => boolean} */
+    server.emit = (event, ...args) => {
+      const [request, client, head] = args;
+      const isRequest = event === "request" || event === "upgrade";
+      if (!isRequest || request.url.startsWith(prefix) || standby.isLocal(request))
+        return emit.call(server, event, ...args);
+      this.#passToActive(request, client, head, () => emit.call(server, event, ...args));
+      return true;
+    };
+  }
+
+  /**
+   * @param {http.IncomingMessage} request
+   * @param {any} client the response, or the socket of an upgrade
+   * @param {Buffer | undefined} head of an upgrade
+   * @param {() => void} answerHere
+   */
+  async #passToActive(request, client, head, answerHere) {
+    const { standby } = this.#worker;
+    let isOpen = true;
+    const finish = () => {
+      if (isOpen) standby.openRequests -= 1;
+      isOpen = false;
+    };
+    standby.openRequests += 1;
+    this.#track(client);
+    client.on("close", finish);
+    if (head) client.on("error", () => client.destroy());
+    const server = await standby.find(request);
+    if (!isOpen) return;
+    if (head || server === "here") finish();
+    // In a tick, an error of the application is an uncaught exception, as it is without this package.
+    if (server === "here") {
+      this.#open.delete(client);
+      return process.nextTick(answerHere);
+    }
+    const giveUp = () => (head ? refuse(client, 503) : client.writeHead(503).end(NO_ACTIVE_WORKER));
+    // A connection of its own: the active worker could be closing one that is idle.
+    const upstream = server && this.#repeat(request, { server, path: request.url ?? "/" }, client, { agent: false });
+    if (!upstream) return giveUp();
+    const timer = setTimeout(() => upstream.destroy(new Error("it does not answer")), DIAL_TIMEOUT_MS).unref();
+    let isConnected = false;
+    upstream.on("socket", (socket) =>
+      socket.once(server.protocol === "https:" ? "secureConnect" : "connect", () => {
+        clearTimeout(timer);
+        isConnected = true;
+      }),
+    );
+    upstream.on("error", ({ message }) => {
+      clearTimeout(timer);
+      // After that, the request may have had its effect, which a 503 would deny.
+      if (isConnected || client.destroyed) return void (client.writableEnded || client.destroy());
+      warnUnreachable(`${server.origin}: ${message}`);
+      giveUp();
+    });
+    if (head) return relayUpgrade(upstream, client, head);
+    upstream.setHeader("connection", "close");
+    relayRequest(upstream, request, client, false);
+  }
+
+  /** @param {Duplex | http.ServerResponse} client */
+  #track(client) {
+    this.#open.add(client);
+    client.on("close", () => this.#open.delete(client));
   }
 
   /** Ends the requests in progress, which would keep the HTTP server from closing. */
@@ -126,17 +247,25 @@ class ClientProxy {
    * @param {Duplex | http.ServerResponse} client
    */
   async #forward(request, rest, client) {
-    this.#open.add(client);
-    client.on("close", () => this.#open.delete(client));
-    const address = await this.#findNode();
+    this.#track(client);
+    const address = await this.#worker.clientAddress();
     if (!address || !this.#open.has(client)) return undefined;
-    const { node, path } = address;
-    const options = { ...this.#tls, method: request.method, path: `${path}/${rest}`, timeout: 0 };
+    const upstream = this.#repeat(request, { server: address.node, path: `${address.path}/${rest}` }, client);
+    return upstream?.on("error", () => client.destroy());
+  }
+
+  /**
+   * @param {http.IncomingMessage} request
+   * @param {Target} target
+   * @param {Duplex | http.ServerResponse} client
+   * @param {http.RequestOptions} [more]
+   */
+  #repeat(request, { server, path }, client, more) {
+    const options = { ...this.#worker.options.tls, method: request.method, path, timeout: 0, ...more };
     try {
-      const upstream = (node.protocol === "https:" ? https : http).request(node, options);
-      upstream.on("error", () => client.destroy());
+      const upstream = (server.protocol === "https:" ? https : http).request(server, options);
       client.on("close", () => upstream.destroy());
-      // Set afterwards, because TLS would compare the node's certificate with the client's `Host`.
+      // Set afterwards, because TLS would compare the certificate with the client's `Host`.
       for (const [name, value] of Object.entries(forwardedHeaders(request))) upstream.setHeader(name, value);
       return upstream;
     } catch {
@@ -154,11 +283,7 @@ class ClientProxy {
   async #request(request, rest, response, hasOwnCors) {
     const upstream = await this.#forward(request, rest, response);
     if (!upstream) return void response.writeHead(503).end("no Flotilla node can take this request");
-    upstream.on("response", (answer) => {
-      copyHead(answer, response, hasOwnCors);
-      answer.on("error", () => response.destroy()).pipe(response);
-    });
-    request.pipe(upstream);
+    relayRequest(upstream, request, response, hasOwnCors);
   }
 
   /**
@@ -170,19 +295,7 @@ class ClientProxy {
   async #upgrade(request, rest, client, head) {
     const upstream = await this.#forward(request, rest, client);
     if (!upstream) return refuse(client, 503);
-    client.on("finish", () => client.destroy());
-    upstream.on("response", (refusal) => {
-      client.write(responseHead(refusal));
-      refusal.on("error", () => client.destroy()).pipe(client);
-    });
-    upstream.on("upgrade", (answer, node, nodeHead) => {
-      node.setNoDelay(true).on("error", () => client.destroy());
-      client.on("close", () => node.destroy());
-      client.write(Buffer.concat([Buffer.from(responseHead(answer), "latin1"), nodeHead]));
-      node.write(head);
-      client.pipe(node).pipe(client);
-    });
-    upstream.end();
+    relayUpgrade(upstream, client, head);
   }
 }
 

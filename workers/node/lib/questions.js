@@ -20,11 +20,14 @@ class Questions {
   /**
    * @param {Question} question
    * @param {number} [timeoutMs]
+   * @param {() => boolean} [hasMoved] starts the timeout again, because the answer may wait behind a large message
    * @returns {number} the `ask` of the frame
    */
-  ask(question, timeoutMs) {
+  ask(question, timeoutMs, hasMoved) {
     const ask = ++this.#last;
-    const timer = timeoutMs === undefined ? undefined : setTimeout(() => this.end(ask, false), timeoutMs).unref();
+    const expire = () => (hasMoved?.() ? timer?.refresh() : this.end(ask, false));
+    /** @type {NodeJS.Timeout | undefined} */
+    const timer = timeoutMs === undefined ? undefined : setTimeout(expire, timeoutMs).unref();
     this.#open.set(ask, { ...question, timer });
     return ask;
   }

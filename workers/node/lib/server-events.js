@@ -61,6 +61,7 @@ class ServerEvents {
       { answer: ([value]) => answers.push(value), end: (isComplete, code) => end(isComplete, answers, code) },
       // Between two links, the frame waits in the backlog.
       isStarted && !link ? undefined : ATTEMPT_MS,
+      link?.watchTransfers(),
     );
     if ((isStopped && !link) || !this.#worker.write(`${head},${ask}]`))
       process.nextTick(() => questions.end(ask, false));

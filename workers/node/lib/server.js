@@ -54,7 +54,7 @@ class Server extends official.Server {
     super({ ...common, ...(worker && clusterOptions(worker)) });
     this.#worker = worker;
     if (worker) {
-      this.#proxy = new ClientProxy(() => worker.clientAddress(), worker.options.tls);
+      this.#proxy = new ClientProxy(worker);
       worker.server = this;
       worker.engine.opts = worker.givenOptions = common;
       this.eio = worker.engine;

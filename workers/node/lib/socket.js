@@ -141,8 +141,9 @@ function createSocket(namespace, client, auth) {
   // A client can recover its socket before the node of its old connection has reported the end.
   namespace.adapter.handles.get(handle.id)?.end("transport close");
   const socket = new Socket(namespace, client, auth);
-  const { issued } = handle.connection.details;
+  const { issued, epoch } = handle.connection.details;
   Object.assign(socket, { id: handle.id, recovered: handle.stage === Stage.RECOVERED });
+  if (typeof epoch === "number") Object.assign(socket, { epoch });
   Object.assign(socket.handshake, { issued, time: String(new Date(issued)) });
   handles.set(socket, handle);
   handle.socket = socket;

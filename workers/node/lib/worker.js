@@ -14,6 +14,7 @@ const { NO_ATTACHMENTS } = require("./payload");
 const { Questions } = require("./questions");
 const { ServerEvents } = require("./server-events");
 const { unwatchProcess, watchProcess, workers } = require("./shutdown");
+const { Standby } = require("./standby");
 const { warn } = require("./warnings");
 
 const MAX_BACKLOG_BYTES = 16 * 1024 * 1024;
@@ -61,6 +62,8 @@ class Worker {
   fetches = new Fetches(this);
   /** @type {ServerEvents} */
   serverEvents = new ServerEvents(this);
+  /** @type {Standby} */
+  standby = new Standby(this);
   workerCount = 1;
   hasOutgoingListeners = false;
   /** @type {any} the Socket.IO server, whose private methods have no types */
@@ -99,6 +102,11 @@ class Worker {
     return dispatcher?.link.isOpen && dispatcher.state !== "dialling" ? dispatcher.link : undefined;
   }
 
+  /** With the placement "single": whether this worker is the active one. */
+  get hasSingleKey() {
+    return this.link !== undefined && Boolean(this.#dispatcher?.isActive);
+  }
+
   /** Resolves at the first link, or at `stop`. Rejects if the nodes refuse the worker before that. */
   start() {
     if (!this.#run) {
@@ -107,6 +115,7 @@ class Worker {
       }
       this.isStopped = false;
       watchProcess(this);
+      this.standby.started();
       const stop = new AbortController();
       const ended = this.#keepLinked(stop.signal).finally(() => {
         this.#run = undefined;
@@ -200,6 +209,7 @@ class Worker {
       );
     for (const [frame, attachments] of known) this.write(frame, attachments);
     this.fetches.retry();
+    this.standby.linked(welcome);
     this.#events.emit("linked");
   }
 

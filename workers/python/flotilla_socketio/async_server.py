@@ -15,7 +15,7 @@ from flotilla_worker.link import Uplink
 from flotilla_worker.payload import target_rooms
 from flotilla_worker.session import Filter
 
-from . import middleware, process
+from . import fronts, middleware, process
 from .base_server import BaseServer, prepare
 from .bridge import Bridge
 from .dispatcher import Job
@@ -85,6 +85,7 @@ class AsyncServer(BaseServer, async_server.AsyncServer):  # type: ignore[misc]
         if self.bridge and not self._serving:
             process.check_alone(self)
             self.bridge.is_started = True
+            self.bridge.standby.note_start()
             self.bridge.replay = self.bridge.replay or process.uvicorn_replay(self)
             self._serving = asyncio.create_task(self._serve(self.bridge), context=contextvars.Context())
 
@@ -94,6 +95,7 @@ class AsyncServer(BaseServer, async_server.AsyncServer):  # type: ignore[misc]
         except ConfigurationError as error:
             process.fail(error)
         finally:
+            bridge.has_ended = True
             self._proxy.close()
 
     async def shutdown(self) -> None:
@@ -106,7 +108,10 @@ class AsyncServer(BaseServer, async_server.AsyncServer):  # type: ignore[misc]
     def attach(self, app: Any, socketio_path: str = "socket.io") -> None:
         super().attach(app, socketio_path)
         if self.bridge and self.async_mode == "aiohttp":
-            self.bridge.replay = middleware.aiohttp_replay(app, f"/{socketio_path.strip('/')}/")
+            path = f"/{socketio_path.strip('/')}/"
+            resource = next(resource for resource in app.router.resources() if resource.canonical == path)
+            self.bridge.replay = middleware.aiohttp_replay(app, resource)
+            app.middlewares.insert(0, fronts.aiohttp_front(self.bridge.standby, resource))
             process.wrap("aiohttp.web_runner", "BaseSite.start", process.start_async_before)
             app.on_shutdown.insert(0, lambda _app: self.shutdown())
         elif self.bridge and self.async_mode == "sanic":
@@ -225,6 +230,11 @@ class AsyncServer(BaseServer, async_server.AsyncServer):  # type: ignore[misc]
 
 class ASGIApp(asgi.ASGIApp):  # type: ignore[misc]
     """Takes clients after the start-up of the application, and hands them over before its shutdown."""
+
+    async def __call__(self, scope: Message, receive: fronts.Receive, send: fronts.Send) -> None:
+        bridge = getattr(self.engineio_server, "bridge", None)
+        if not (bridge and await fronts.serve_asgi(bridge.standby, self.engineio_path or "/", scope, receive, send)):
+            await super().__call__(scope, receive, send)
 
     async def lifespan(
         self, scope: Message, receive: Callable[[], Awaitable[Message]], send: Callable[[Message], Awaitable[None]]

@@ -81,6 +81,13 @@ class BaseServer:
             return self.bridge.transport(sid, namespace)
         return super().transport(sid, namespace)  # type: ignore[misc, no-any-return]
 
+    def epoch(self, sid: str, namespace: str | None = None) -> int | None:
+        """A number that grows with each move of this client's placement key. A database can refuse late writes by it.
+
+        It is `None` without a key. Raises `KeyError` for a socket that this worker does not have.
+        """
+        return self.bridge.epoch(sid, namespace or "/") if self.bridge else None
+
     def instrument(self, *args: Any, **options: Any) -> Any:
         if self.bridge:
             return log.warning("instrument() has no effect. Add admin to the apps of the nodes")

@@ -9,17 +9,22 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from websockets.exceptions import WebSocketException
+from websockets.frames import Frame as WireFrame
+from websockets.frames import Opcode
 
-from flotilla_worker.link import NODE_WAIT, RELEASE_WAIT, OpenReceiver
+from flotilla_worker.lease import Lease, LeaseExpiredError
+from flotilla_worker.link import LEASE_SETTLE, NODE_WAIT, PASS_ON_WAIT, OpenReceiver, handover_waits
 from flotilla_worker.outbox import Outbox
 from flotilla_worker.payload import Frame, parse_message, restore_attachments
-from flotilla_worker.settings import Nodes, drain_seconds
+from flotilla_worker.settings import Nodes
 
 from .blocking_socket import BlockingWebSocket, open_stream
 from .threads import Threads
 
 # A signal handler, or a thread beside greenlets, cannot wake the link. So the link also looks by itself.
 POLL_SECONDS = 0.05
+# The timeout of the socket, after which the reader looks at the lease.
+READ_SECONDS = 0.1
 
 
 class BlockingUplink:
@@ -50,7 +55,6 @@ class BlockingUplink:
             websocket.send(nodes.hello())
             frames = read_frames(websocket)
             nodes.linked()
-            stream.socket.settimeout(frames[0][1]["timeout_ms"] / 1000)
             BlockingLink(self, websocket, url, frames).serve()
 
 
@@ -59,6 +63,46 @@ def read_frames(websocket: BlockingWebSocket) -> list[Frame]:
     if count:
         restore_attachments(frames, [websocket.recv() for _ in range(count)])
     return frames
+
+
+class Watch:
+    """Notices a silent node and the end of the lease, in the thread that reads."""
+
+    def __init__(self, websocket: BlockingWebSocket, welcome: dict[str, Any]) -> None:
+        self.lease = Lease()
+        self._websocket = websocket
+        self._heartbeat, self._timeout_ms = welcome["heartbeat_ms"] / 1000, welcome["timeout_ms"]
+        self._silent_reads = 0
+        self._read_began = self._answered_at = time.monotonic()
+
+    def note_read(self, frames: list[WireFrame] | None) -> None:
+        if frames is None:
+            self._note_silence()
+        else:
+            self._silent_reads = 0
+            if not any(frame.fin and frame.opcode is not Opcode.BINARY for frame in frames):
+                self._note_partial_read()
+        self._read_began = time.monotonic()
+        # Frames that go on arriving must not hide the end of the lease.
+        seconds = LEASE_SETTLE if self._read_began >= self.lease.ends_at else READ_SECONDS
+        if seconds != self._websocket.stream.socket.gettimeout():
+            self._websocket.stream.socket.settimeout(seconds)
+
+    def _note_silence(self) -> None:
+        # After a pause of the process, bytes may wait. So only a later read that finds nothing ends the lease.
+        if self._read_began >= self.lease.ends_at:
+            raise LeaseExpiredError
+        # Counts reads and reads no clock, so that a pause does not look like a silent node.
+        self._silent_reads += 1
+        if self._silent_reads * READ_SECONDS * 1000 > self._timeout_ms:
+            raise TimeoutError(f"the node was silent for {self._timeout_ms} ms")
+
+    def _note_partial_read(self) -> None:
+        self.lease.note_partial_read()
+        if time.monotonic() - self._answered_at > self._heartbeat:
+            # The node's pings wait behind its large message, so they get an answer in advance.
+            self._answered_at = time.monotonic()
+            self._websocket.send_pong()
 
 
 class BlockingLink:
@@ -74,7 +118,13 @@ class BlockingLink:
         self._has_work = uplink.eio.create_event()
         self._native_id = threading.get_native_id()
         self._outbox = Outbox(frames[0][1]["max_message_bytes"], self._wake)
-        self._receiver = uplink.open_receiver(url, frames[0][1], self._outbox)
+        self._welcome = frames[0][1]
+        self._watch = Watch(websocket, self._welcome)
+        self._watch.lease.note_frames(frames)
+        websocket.on_read = self._watch.note_read
+        websocket.stream.socket.settimeout(READ_SECONDS)
+        local_host = websocket.stream.socket.getsockname()[0]
+        self._receiver = uplink.open_receiver(url, local_host, self._welcome, self._outbox)
 
     def _wake(self) -> None:
         if self._uplink.eio.async_mode == "threading" or threading.get_native_id() == self._native_id:
@@ -101,10 +151,14 @@ class BlockingLink:
     def _read(self) -> None:
         try:
             while True:
-                self._inbox.append(read_frames(self._websocket))
+                frames = read_frames(self._websocket)
+                self._watch.lease.note_frames(frames)
+                self._inbox.append(frames)
                 self._wake()
         except Exception as error:
             self._failure = error if isinstance(error, OSError | WebSocketException) else OSError(repr(error))
+            # Ends a write that waits for the node.
+            self._websocket.stream.interrupt()
             self._wake()
 
     def _work_until(self, condition: Callable[[], bool], seconds: float) -> bool:
@@ -131,17 +185,33 @@ class BlockingLink:
         self._threads.run_turn()
         self._receiver.save_data()
         if messages := self._outbox.take_messages(len(frames)):
-            self._websocket.send(*messages)
+            try:
+                self._websocket.send(*messages)
+            except OSError as error:
+                raise self._failure or error from None
 
     def _hand_over(self) -> None:
         self._ask("drain", "drained")
-        self._work_until(lambda: not self._threads.running, min(RELEASE_WAIT, drain_seconds()))
+        waits = handover_waits(self._welcome)
+        self._finish_handlers(next(waits))
         self._receiver.prepare_release()
+        # Starts the handlers of `disconnect`.
         self._work()
+        self._finish_handlers(next(waits))
         self._ask("release", "released")
-        self._work_until(lambda: not self._threads.running, drain_seconds() - RELEASE_WAIT)
+        self._finish_handlers(next(waits))
+        if self._uplink.is_stopping:
+            self._work_until(lambda: not self._receiver.is_passing_on(), PASS_ON_WAIT)
+
+    def _finish_handlers(self, seconds: float) -> None:
+        self._work_until(lambda: not self._threads.running, seconds)
 
     def _ask(self, request: str, answer: str) -> None:
         self._outbox.send(request)
-        if not self._work_until(lambda: answer in self._steps, NODE_WAIT):
-            raise TimeoutError(f"the node has not answered {request}")
+        # Returns when the request and all before it are written, however long that takes.
+        self._work()
+        before = None
+        while before != (before := self._watch.lease.partial_reads):
+            if self._work_until(lambda: answer in self._steps, NODE_WAIT):
+                return
+        raise TimeoutError(f"the node has not answered {request}")

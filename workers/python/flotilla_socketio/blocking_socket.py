@@ -4,7 +4,7 @@ import contextlib
 import importlib
 import socket
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from websockets.client import ClientProtocol
@@ -32,9 +32,9 @@ class Stream:
             self.socket.shutdown(socket.SHUT_RDWR)
 
 
-def open_stream(async_mode: str, host: str, port: int, is_secure: bool) -> Stream:
+def open_stream(async_mode: str, host: str, port: int, is_secure: bool, timeout: float = NODE_WAIT) -> Stream:
     package = PACKAGES.get(async_mode, "")
-    connection = importlib.import_module(f"{package}socket").create_connection((host, port), NODE_WAIT)
+    connection = importlib.import_module(f"{package}socket").create_connection((host, port), timeout)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     if is_secure:
         ssl = importlib.import_module(f"{package}ssl")
@@ -45,15 +45,39 @@ def open_stream(async_mode: str, host: str, port: int, is_secure: bool) -> Strea
     return Stream(connection)
 
 
+def is_poll_timeout(error: OSError) -> bool:
+    """A connection that the system has given up has an `errno`."""
+    return error.errno is None and (isinstance(error, TimeoutError) or "timed out" in str(error))
+
+
+class Lock:
+    """Also lets other greenlets run. The queue has one item while nobody holds the lock."""
+
+    def __init__(self, eio: Any) -> None:
+        self._free, self._empty = eio.create_queue(), eio.get_queue_empty_exception()
+        self.release()
+
+    def acquire(self, should_wait: bool = True) -> bool:
+        try:
+            self._free.get(should_wait)
+        except self._empty:
+            return False
+        return True
+
+    def release(self) -> None:
+        self._free.put(None)
+
+
 class BlockingWebSocket:
     """One thread receives, and any thread may send."""
 
     def __init__(self, eio: Any, stream: Stream, url: str, headers: dict[str, str]) -> None:
         self.stream = stream
+        # Gets the frames of each read, or `None` after a timeout of the socket. Without it, a timeout is an error.
+        self.on_read: Callable[[list[Frame] | None], None] | None = None
         self._frames = deque[Frame]()
-        # A lock that also lets other greenlets run: the queue has one item while nobody holds the lock.
-        self._free = eio.create_queue()
-        self._free.put(None)
+        self._unsent = deque[memoryview]()
+        self._protocol_lock, self._socket_lock = Lock(eio), Lock(eio)
         try:
             self._protocol = ClientProtocol(parse_uri(url), max_size=None)
             self._shake_hands(headers)
@@ -74,24 +98,50 @@ class BlockingWebSocket:
         self.stream.socket.settimeout(None)
 
     @contextlib.contextmanager
-    def _writing(self) -> Iterator[None]:
-        self._free.get()
+    def _writing(self, should_wait: bool = True) -> Iterator[None]:
+        """The reader does not wait for a large message that is being written: the next call sends its pongs."""
+        self._protocol_lock.acquire()
         try:
             yield
             if data := b"".join(self._protocol.data_to_send()):
-                self.stream.socket.sendall(data)
+                self._unsent.append(memoryview(data))
         finally:
-            self._free.put(None)
+            self._protocol_lock.release()
+        if self._unsent and self._socket_lock.acquire(should_wait):
+            try:
+                while self._unsent and (self._write_part() or should_wait):
+                    pass
+            finally:
+                self._socket_lock.release()
+
+    def _write_part(self) -> int:
+        try:
+            sent = self.stream.socket.send(self._unsent[0][: 2**16])
+        except OSError as error:
+            if not (self.on_read and is_poll_timeout(error)):
+                raise
+            sent = 0
+        self._unsent[0] = self._unsent[0][sent:]
+        if not self._unsent[0]:
+            self._unsent.popleft()
+        return sent
 
     def _read(self) -> None:
-        data = self.stream.read()
-        with self._writing():
+        try:
+            data = self.stream.read()
+        except OSError as error:
+            if not (self.on_read and is_poll_timeout(error)):
+                raise
+            return self.on_read(None)
+        with self._writing(should_wait=False):
             if data:
                 self._protocol.receive_data(data)
             else:
                 self._protocol.receive_eof()
             events = self._protocol.events_received()
-        self._frames.extend(event for event in events if isinstance(event, Frame))
+        self._frames.extend(frames := [event for event in events if isinstance(event, Frame)])
+        if self.on_read:
+            self.on_read(frames)
 
     def recv(self) -> str | bytes:
         parts: list[Frame] = []
@@ -114,6 +164,11 @@ class BlockingWebSocket:
                     self._protocol.send_text(message.encode())
                 else:
                     self._protocol.send_binary(message)
+
+    def send_pong(self) -> None:
+        with self._writing(should_wait=False):
+            if self._protocol.state is State.OPEN:
+                self._protocol.send_pong(b"")
 
     def send_close(self) -> None:
         with self._writing():

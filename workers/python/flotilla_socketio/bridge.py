@@ -18,6 +18,7 @@ from .registry import Registry
 from .sessions import Session
 from .settings import log, node_settings, reconnects_at_handover, session_keys
 from .socket import Socket, current
+from .standby import Standby
 
 
 class Runner(Protocol):
@@ -43,7 +44,8 @@ class Bridge:
         self.client_port: ClientPort | None = None
         self.open_flask_session: Callable[[Socket], object] | None = None
         self.replay: Replay | None = None
-        self.is_started = False
+        self.is_started = self.has_ended = False
+        self.standby = Standby(self)
         self._options = options
         self._dispatcher: Dispatcher | None = None
         self._asks = itertools.count(1)
@@ -55,13 +57,14 @@ class Bridge:
             self._warnings.add(subject)
             log.warning("%s", message)
 
-    def link(self, url: str, welcome: dict[str, Any], outbox: Outbox) -> Dispatcher:
+    def link(self, url: str, local_host: str, welcome: dict[str, Any], outbox: Outbox) -> Dispatcher:
         if lines := "\n".join(node_settings(self._options, welcome.get("settings", {}))):
             self.warn_once("settings", f"options of this server need these settings on the nodes:\n{lines}")
         if self.session_keys and not has_sessions(welcome):
             self.warn_once("sessions", "FLOTILLA_SESSION_KEYS has no effect until all nodes run 0.1.2 or later")
         with self.registry.lock:
-            dispatcher = self._dispatcher = Dispatcher(self, outbox, has_sessions(welcome))
+            dispatcher = self._dispatcher = Dispatcher(self, outbox, welcome)
+            self.standby.note_link(welcome, local_host)
             self.client_port = ClientPort.of(url, welcome)
             self._backlog.move_to(outbox)
         log.info("linked to the node %s", welcome["node"])
@@ -82,6 +85,18 @@ class Bridge:
     @property
     def is_linked(self) -> bool:
         return self._dispatcher is not None
+
+    @property
+    def has_single_key(self) -> bool:
+        """With the placement "single": whether this worker is the active one."""
+        dispatcher = self._dispatcher
+        return dispatcher is not None and dispatcher.is_active
+
+    def ask_workers(self, event: str, callback: Callable[..., object]) -> None:
+        """`callback` gets the answer of each other worker. Without a link, nothing happens."""
+        with self.registry.lock:
+            if self._dispatcher:
+                self._dispatcher.outbox.send("server_emit", "/", [event], self._ask(callback))
 
     def encode(self, args: tuple[object, ...]) -> Payload:
         return encode(args, self.server.packet_class.json)
@@ -110,13 +125,15 @@ class Bridge:
         return socket if socket and not socket.outbox.is_closed else None
 
     def _is_muted(self) -> bool:
-        """Whether the caller is a `connect` handler that runs again after a handover. Its effects are dropped.
+        """Whether the caller is a `connect` or `disconnect` handler that runs for a handover. Its effects are dropped.
 
         Also notes that the calling handler may have changed its session before this effect.
         """
         caller = current.get()
         if caller and caller.is_open and self._dispatcher:
             self._dispatcher.touch(caller)
+        if caller and caller.is_handed_over:
+            return not caller.has_ended
         return caller is not None and caller.is_taken_over and caller.is_connecting
 
     def emit(
@@ -229,7 +246,7 @@ class Bridge:
     async def disconnect(self, sid: object, namespace: str, session: Filter | None) -> None:
         with self.registry.lock:
             socket, dispatcher = self._local(sid, namespace) if session is None else None, self._dispatcher
-            if self._is_muted() and socket is not current.get():
+            if self._is_muted() and (socket is not current.get() or (socket and socket.is_handed_over)):
                 return
             if not (socket and dispatcher):
                 return self._select("sockets_disconnect", sid, namespace, session, False)
@@ -258,6 +275,13 @@ class Bridge:
     def save_session(self, sid: object, session: Session, namespace: str | None) -> None:
         with self.registry.lock:
             self.socket(sid, namespace).replace_session(session)
+
+    def epoch(self, sid: object, namespace: str) -> int | None:
+        # A handler that outlasts its link must not get the number with which the socket has come back.
+        caller = current.get()
+        socket = caller if caller and (caller.sid, caller.namespace) == (sid, namespace) else None
+        epoch: int | None = (socket or self.socket(sid, namespace)).connection.get("epoch")
+        return epoch
 
     def transport(self, sid: object, namespace: str | None) -> str:
         socket = self.socket(sid, namespace)

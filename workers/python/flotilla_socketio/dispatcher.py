@@ -11,11 +11,13 @@ from flotilla_worker.codec import arguments
 from flotilla_worker.outbox import Outbox
 from flotilla_worker.payload import JSON_ERRORS, Frame, frame_with_args
 from flotilla_worker.refusals import NodeWarning, can_pass
-from flotilla_worker.socket import NEW
+from flotilla_worker.session import has_sessions
+from flotilla_worker.socket import HANDOVER, NEW
 
 from .environ import is_origin_allowed
 from .settings import log
 from .socket import Socket, current
+from .standby import ACTIVE_EVENT
 
 if TYPE_CHECKING:
     from .bridge import Bridge
@@ -41,8 +43,8 @@ class UnavailableError(Exception):
 
 
 class Dispatcher:
-    def __init__(self, bridge: "Bridge", outbox: Outbox, has_sessions: bool) -> None:
-        self.has_sessions = has_sessions
+    def __init__(self, bridge: "Bridge", outbox: Outbox, welcome: dict[str, Any]) -> None:
+        self.has_sessions = has_sessions(welcome)
         self.outbox = outbox
         self._bridge = bridge
         self._server = bridge.server
@@ -50,6 +52,15 @@ class Dispatcher:
         self._sockets: dict[int, Socket] = {}
         self._connections: dict[int, list[Socket]] = {}
         self._touched: set[Socket] = set()
+        self._has_placement = bool(welcome.get("placement"))
+        # By the last frame `lease`.
+        self._is_chosen = False
+        self._has_let_go = False
+
+    @property
+    def is_active(self) -> bool:
+        """With the placement "single". A socket can come before the lease that says so."""
+        return not self._has_let_go and (self._is_chosen or bool(self._sockets))
 
     def receive(self, frame: Frame) -> None:
         match frame:
@@ -60,6 +71,10 @@ class Dispatcher:
                 keys = self._bridge.session_keys if self.has_sessions else frozenset()
                 with self._registry.lock:
                     self._add(Socket(self.outbox, frame, keys, self._connections.get(connection, [])))
+            case ["lease", _, is_active, *_]:
+                self._is_chosen = is_active is True
+            case ["server_event", _, [event, *_], question, *_] if event == ACTIVE_EVENT and question:
+                self.outbox.send("server_answer", question, [self._bridge.standby.answer()])
             case ["upgraded", number, transport, *_]:
                 self._bridge.transports[number] = transport
             case ["closed", number, *_]:
@@ -256,11 +271,13 @@ class Dispatcher:
             socket.release_held()
         # python-socketio has reasons since 5.12.
         args = (socket.sid, reason) if hasattr(self._server, "reason") else (socket.sid,)
+        token = current.set(socket)
         try:
             await self._bridge.runner.call(self._server._trigger_event, "disconnect", socket.namespace, *args)
         except Exception:
             log.exception("the handler of 'disconnect' failed for socket %s", socket.sid)
         finally:
+            current.reset(token)
             self._registry.remove(socket)
 
     def touch(self, socket: Socket) -> None:
@@ -283,6 +300,7 @@ class Dispatcher:
                     log.exception("the session of socket %s cannot be saved", socket.sid)
 
     def prepare_release(self) -> None:
+        self._has_let_go = True
         sockets = list(self._sockets.values())
         self._touched.update(sockets)
         if self._bridge.reconnects:
@@ -290,13 +308,30 @@ class Dispatcher:
                 self.outbox.send("close", number)
             for socket in sockets:
                 self._submit(socket, self.close, socket, "server disconnect")
+        elif self._has_placement:
+            self.save_data()
+            for socket in sockets:
+                self._hand_over(socket)
+
+    def _hand_over(self, socket: Socket) -> None:
+        """With placement, the application must learn that its copy of the client's document is no longer valid."""
+        if socket.is_open and self._has_placement:
+            socket.is_handed_over = True
+            self._submit(socket, self.close, socket, HANDOVER)
+        elif not socket.is_handed_over:
+            self._registry.remove(socket)
+
+    def is_passing_on(self) -> bool:
+        return bool(self._bridge.standby.open_requests)
 
     def end(self, is_released: bool) -> None:
         """If the link broke, the clients of its node count as disconnected. The others live on in another worker."""
         self._bridge.unlink()
         for socket in list(self._sockets.values()):
             lives_on = not self._bridge.reconnects and (is_released or socket.connection["remote"])
-            if lives_on or not socket.is_open:
+            if lives_on:
+                self._hand_over(socket)
+            elif not socket.is_open:
                 self._registry.remove(socket)
             else:
                 self._submit(socket, self.close, socket, "transport close")

@@ -1,6 +1,7 @@
 """Flask-SocketIO with its clients on a cluster: `from flotilla_socketio.flask import SocketIO, emit`."""
 
 import copy
+from collections.abc import Callable
 from typing import Any
 
 import flask
@@ -21,6 +22,8 @@ from flask_socketio import send as original_send
 import flotilla_socketio
 from flotilla_worker.session import Filter
 
+from . import fronts
+from .environ import Environ
 from .socket import Socket
 
 __all__ = [
@@ -83,3 +86,14 @@ class SocketIO(flask_socketio.SocketIO):  # type: ignore[misc]
         if self.manage_session:
             self.server.bridge.open_flask_session = open_session
         app.before_request(self.server.start)
+        inner, own_path = app.wsgi_app, self.sockio_mw.engineio_path
+
+        def front(environ: Environ, start_response: Callable[..., Any]) -> Any:
+            answer = fronts.serve_wsgi(self.server, own_path, environ, start_response)
+            return inner(environ, start_response) if answer is None else answer
+
+        app.wsgi_app = front  # type: ignore[method-assign]
+
+    def epoch(self, sid: str, namespace: str | None = None) -> int | None:
+        """See `Server.epoch`."""
+        return self.server.epoch(sid, namespace)  # type: ignore[no-any-return]

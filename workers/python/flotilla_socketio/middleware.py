@@ -89,10 +89,8 @@ class Transport:
         return self._details.get(name, default)
 
 
-def aiohttp_replay(app: Any, path: str) -> Replay:
+def aiohttp_replay(app: Any, resource: Any) -> Replay:
     from aiohttp import test_utils, web
-
-    resource = next(resource for resource in app.router.resources() if resource.canonical == path)
 
     async def replay(environ: Environ) -> int | None:
         headers = [(name.decode(), value.decode()) for name, value in environ["asgi.scope"]["headers"]]

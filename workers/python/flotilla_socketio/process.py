@@ -16,6 +16,7 @@ from typing import Any, NoReturn
 
 from flotilla_worker import ConfigurationError
 
+from .fronts import ASGIFront
 from .middleware import Replay, asgi_replay
 from .settings import log
 
@@ -102,10 +103,19 @@ def wrap(module: str, path: str, wrapper: Callable[[Any], Callable[..., Any]]) -
     setattr(owner, name, functools.wraps(original)(wrapper(original)))
 
 
+def listener_of(owner: Any) -> Any:
+    """The listening socket of a web server. eventlet gets the socket itself."""
+    if sockets := getattr(owner, "sockets", None):
+        return sockets[0]
+    listener = getattr(owner, "socket", owner)
+    return listener if hasattr(listener, "getsockname") else None
+
+
 def start_before(original: Callable[..., Any]) -> Callable[..., Any]:
     def serve(*args: Any, **options: Any) -> Any:
         server = chosen_server()
         if not server.is_asyncio_based():
+            server.bridge.standby.find_listener = functools.partial(listener_of, args[0] if args else options["sock"])
             server.start()
         return original(*args, **options)
 
@@ -118,6 +128,7 @@ def start_async_before(original: Callable[..., Any]) -> Callable[..., Any]:
     async def serve(*args: Any, **options: Any) -> Any:
         server = chosen_server()
         if server.is_asyncio_based():
+            server.bridge.standby.find_listener = lambda: listener_of(args[0]._server)
             await server.start()
         return await original(*args, **options)
 
@@ -143,9 +154,11 @@ def serve_beside(main_loop: Callable[..., Any]) -> Callable[..., Any]:
 
     async def serve(web_server: Any) -> None:
         server = chosen_server()
+        server.bridge.standby.find_listener = lambda: listener_of(next(iter(web_server.servers), None))
         if not server.is_asyncio_based():
             server.start()
             return await main_loop(web_server)  # type: ignore[no-any-return]
+        web_server.config.loaded_app = ASGIFront(web_server.config.loaded_app, server)
         await server.start()
         try:
             await main_loop(web_server)

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import os
 from collections.abc import Callable
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlsplit
@@ -10,11 +9,11 @@ from urllib.parse import quote, urlsplit
 from websockets.asyncio.client import connect
 from websockets.exceptions import WebSocketException
 
-from flotilla_worker import ConfigurationError
 from flotilla_worker.link import NODE_WAIT
 
 from .blocking_socket import BlockingWebSocket, open_stream
 from .environ import Environ
+from .standby import Address, address_in
 
 Headers = list[tuple[str, str]]
 # The proxy sets these headers itself.
@@ -73,14 +72,8 @@ class ClientPort(NamedTuple):
         return "\r\n".join(lines).encode("latin-1", "replace") + body
 
 
-def client_url() -> tuple[str, int, bool] | None:
-    if not (text := os.environ.get("FLOTILLA_CLIENT_URL")):
-        return None
-    with contextlib.suppress(ValueError):
-        url = urlsplit(text)
-        if url.scheme in ("http", "https") and url.hostname:
-            return url.hostname, url.port or (443 if url.scheme == "https" else 80), url.scheme == "https"
-    raise ConfigurationError("Set FLOTILLA_CLIENT_URL to a URL such as http://10.0.0.1:3001")
+def client_url() -> Address | None:
+    return address_in("FLOTILLA_CLIENT_URL", "http://10.0.0.1:3001")
 
 
 def forwarded_headers(environ: Environ, address: str) -> Headers:

@@ -56,6 +56,8 @@ class Socket:
         # From the end of the `connect` handler to the start of the `disconnect` handler.
         self.is_open = False
         self.has_ended = False
+        # With placement, `disconnect` also runs for a socket that lives on in another worker.
+        self.is_handed_over = False
         # One item for each running handler of an event. Threads can share a list, but not a counter.
         self.running_handlers: list[str] = []
 
@@ -105,7 +107,7 @@ class Socket:
 
     def share_session(self) -> None:
         """Sends the changes of the shared keys to the cluster."""
-        if self.has_ended or (self.is_taken_over and self.is_connecting):
+        if self.has_ended or self.is_handed_over or (self.is_taken_over and self.is_connecting):
             return
         before, values, remove = self.shared.values, {}, []
         for key in self._shared_keys:

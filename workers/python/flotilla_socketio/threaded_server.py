@@ -19,7 +19,7 @@ from flotilla_worker.payload import target_rooms
 from flotilla_worker.session import Filter
 from flotilla_worker.settings import drain_seconds
 
-from . import process
+from . import fronts, process
 from .base_server import BaseServer, prepare
 from .blocking_link import BlockingUplink
 from .bridge import Bridge
@@ -35,7 +35,6 @@ class Server(BaseServer, server.Server):  # type: ignore[misc]
         options.update(client_manager=client_manager)
         super().__init__(logger=logger, **prepare(options))
         self._starting = threading.Lock()
-        self._has_ended = False
         self._signal: int | None = None
         if not self._open_emitter(client_manager) and has_cluster():
             threads = Threads(self.eio)
@@ -44,7 +43,7 @@ class Server(BaseServer, server.Server):  # type: ignore[misc]
 
     @property
     def _is_serving(self) -> bool:
-        return self.bridge is not None and self.bridge.is_started and not self._has_ended
+        return self.bridge is not None and self.bridge.is_started and not self.bridge.has_ended
 
     def start(self) -> None:
         """Begins to take clients, without waiting for a node. Most web servers call it by themselves."""
@@ -55,6 +54,7 @@ class Server(BaseServer, server.Server):  # type: ignore[misc]
                 return
             process.check_alone(self)
             self.bridge.is_started = True
+            self.bridge.standby.note_start()
         atexit.register(self.shutdown)
         with contextlib.suppress(ValueError):  # Only the main thread can handle signals.
             self._delay_signal(signal.SIGTERM)
@@ -83,7 +83,7 @@ class Server(BaseServer, server.Server):  # type: ignore[misc]
             process.fail(error)
         finally:
             self._proxy.close()
-            self._has_ended = True
+            bridge.has_ended = True
         if self._signal is not None:
             os.kill(os.getpid(), self._signal)
 
@@ -201,4 +201,8 @@ class WSGIApp(middleware.WSGIApp):  # type: ignore[misc]
     def __call__(self, environ: Environ, start_response: Callable[..., object]) -> Any:
         if isinstance(self.engineio_app, Server):
             self.engineio_app.start()
+            if self.engineio_app.bridge:
+                answer = fronts.serve_wsgi(self.engineio_app, self.engineio_path, environ, start_response)
+                if answer is not None:
+                    return answer
         return super().__call__(environ, start_response)

@@ -8,8 +8,9 @@ from .outbox import Outbox
 from .payload import JSON_ERRORS, Frame, encode_args, frame_with_args
 from .questions import Questions
 from .refusals import NodeWarning, can_pass
+from .session import has_sessions
 from .settings import log
-from .socket import NEW, Socket
+from .socket import HANDOVER, NEW, Socket
 
 Handler = Callable[..., object]
 # A client must not be able to call these handlers by sending an event.
@@ -30,13 +31,14 @@ class Dispatcher:
     def __init__(
         self,
         outbox: Outbox,
-        has_sessions: bool,
+        welcome: dict[str, Any],
         handlers: dict[str, dict[str, Handler]],
         spawn: Callable[[Coroutine[None, None, None]], None],
         on_end: Callable[[], None],
     ) -> None:
         self.outbox = outbox
-        self.has_sessions = has_sessions
+        self.has_sessions = has_sessions(welcome)
+        self._has_placement = bool(welcome.get("placement"))
         self.questions = Questions()
         self._handlers = handlers
         self._spawn = spawn
@@ -165,12 +167,20 @@ class Dispatcher:
 
     def prepare_release(self) -> None:
         self._touched.update(self._sockets.values())
+        if self._has_placement:
+            self.save_data()
+            for socket in list(self._sockets.values()):
+                self._disconnect(socket, HANDOVER)
+
+    def is_passing_on(self) -> bool:
+        return False
 
     def end(self, is_released: bool) -> None:
         """If the link broke, the clients of its node count as disconnected."""
         self._on_end()
         self.questions.abandon()
         for socket in list(self._sockets.values()):
-            if is_released or socket.connection["remote"]:
+            lives_on = is_released or socket.connection["remote"]
+            if lives_on and not self._has_placement:
                 socket.connected = False
-            self._disconnect(socket, "transport close")
+            self._disconnect(socket, HANDOVER if lives_on else "transport close")

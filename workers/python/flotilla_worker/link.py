@@ -2,40 +2,88 @@
 
 import asyncio
 import contextlib
+import functools
 import threading
-from collections.abc import Callable, Coroutine
+import time
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from typing import Any, Protocol
 
 from websockets.asyncio.client import ClientConnection, connect
 from websockets.exceptions import WebSocketException
+from websockets.frames import Opcode
+from websockets.protocol import State
 
+from .lease import Lease, LeaseExpiredError
 from .outbox import Outbox
 from .payload import Frame, parse_message, restore_attachments
 from .settings import Nodes, drain_seconds
 
 # Seconds for which clients wait at a handover for running handlers, so that the next worker gets their data.
 RELEASE_WAIT = 0.5
-# Seconds in which a node must answer a dial, the hello, `drain` or `release`.
+# Seconds in which a node must answer a dial, the hello, `drain` or `release`, unless a large message is under way.
 NODE_WAIT = 10
+# Seconds for which a stopping worker stays for the HTTP requests that it passes on to the active one.
+PASS_ON_WAIT = 2
+# Seconds between two looks at a lease that is about to end or has ended, and at one that lasts.
+LEASE_SETTLE, LEASE_POLL = 0.005, 0.25
 
 
 class WatchedConnection(ClientConnection):
     """Notices a silent node. The library's own ping cannot, while it waits behind data that the node does not read."""
 
-    _has_read = False
+    def __init__(self, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        self.lease = Lease()
+        self._reads = 0
+        # Whether the current read has completed a text message or a ping.
+        self._has_completed = False
 
     def data_received(self, data: bytes) -> None:
-        self._has_read = True
+        self._reads += 1
+        self._has_completed = False
         super().data_received(data)
+        if not self._has_completed:
+            self.lease.note_partial_read()
+
+    def process_event(self, event: Any) -> None:
+        self._has_completed |= getattr(event, "fin", True) and getattr(event, "opcode", None) is not Opcode.BINARY
+        super().process_event(event)
+
+    async def patiently(self, work: Awaitable[object]) -> None:
+        """Raises `TimeoutError` after `NODE_WAIT` in which no large message has made progress, in either direction."""
+        task, before = asyncio.ensure_future(work), None
+        try:
+            while before != (before := (self.lease.partial_reads, self.transport.get_write_buffer_size())):
+                if (await asyncio.wait([task], timeout=NODE_WAIT))[0]:
+                    task.result()
+                    return
+            raise TimeoutError("the node has not answered in time")
+        finally:
+            task.cancel()
+
+    async def watch_lease(self) -> None:
+        while True:
+            now, reads = time.monotonic(), self._reads
+            # After a blocked event loop, bytes may wait. So only a later poll that finds nothing ends the lease.
+            await asyncio.sleep(min(max(self.lease.ends_at - now, LEASE_SETTLE), LEASE_POLL))
+            if now >= self.lease.ends_at:
+                # In uvloop, a timer that is overdue can run before the poll.
+                await asyncio.sleep(LEASE_SETTLE)
+            if now >= self.lease.ends_at and reads == self._reads:
+                self.transport.abort()
+                raise LeaseExpiredError
 
     async def watch(self, heartbeat_ms: int, timeout_ms: int) -> None:
         # Counts intervals and reads no clock, so that a blocked event loop does not look like a silent node.
         silent_ms = 0
         while silent_ms < timeout_ms:
-            self._has_read, unsent = False, self.transport.get_write_buffer_size()
+            reads, partial_reads, unsent = self._reads, self.lease.partial_reads, self.transport.get_write_buffer_size()
             await asyncio.sleep(heartbeat_ms / 1000)
-            # Reading pauses while a message is written.
-            is_alive = self._has_read or self.transport.get_write_buffer_size() < unsent
+            is_alive = self._reads != reads or self.transport.get_write_buffer_size() < unsent
+            if self.lease.partial_reads != partial_reads and self.protocol.state is State.OPEN:
+                # The node's pings wait behind its large message, so they get an answer in advance.
+                self.protocol.send_pong(b"")
+                self.send_data()
             silent_ms = 0 if is_alive else silent_ms + heartbeat_ms
         self.transport.abort()
         raise TimeoutError(f"the node was silent for {timeout_ms} ms")
@@ -51,14 +99,17 @@ class Receiver(Protocol):
         """Called before each message to the node."""
 
     def prepare_release(self) -> None:
-        """Called before the last message whose `data` reaches the next worker."""
+        """Called before the last message whose `data` reaches the next worker. With placement, lets the sockets go."""
+
+    def is_passing_on(self) -> bool:
+        """Whether HTTP requests of the application's port need the link."""
 
     def end(self, is_released: bool) -> None:
         """Called when the link has closed, after a handover or without one."""
 
 
-# Gets the URL of the node, the content of its `welcome`, and the outbox of the new link.
-OpenReceiver = Callable[[str, dict[str, Any], Outbox], Receiver]
+# Gets the URL of the node, this end's IP address, the content of the `welcome`, and the outbox of the new link.
+OpenReceiver = Callable[[str, str, dict[str, Any], Outbox], Receiver]
 
 
 class Uplink:
@@ -88,6 +139,7 @@ class Uplink:
     def stop(self) -> None:
         self._is_stopping = True
         if self._link:
+            self._link.is_last = True
             self._link.leaving.set()
 
     async def serve(self, nodes: Nodes) -> None:
@@ -111,6 +163,7 @@ class Uplink:
             max_size=None,
             proxy=None,
             open_timeout=NODE_WAIT,
+            ping_interval=None,
             create_connection=WatchedConnection,
         ) as websocket:
             assert isinstance(websocket, WatchedConnection)
@@ -119,15 +172,29 @@ class Uplink:
             if self._is_stopping:
                 return
             nodes.linked()
-            self._link = Link(websocket, frames[0][1], lambda *args: self._open_receiver(url, *args), self._tasks)
+            open_receiver = functools.partial(self._open_receiver, url, websocket.local_address[0])
+            self._link = Link(websocket, frames[0][1], open_receiver, self._tasks)
             await self._link.serve(frames)
 
 
-async def read_frames(websocket: ClientConnection) -> list[Frame]:
+async def read_frames(websocket: WatchedConnection) -> list[Frame]:
     count, frames = parse_message(await websocket.recv())
     if count:
         restore_attachments(frames, [await websocket.recv() for _ in range(count)])
+    websocket.lease.note_frames(frames)
     return frames
+
+
+def handover_waits(welcome: dict[str, Any]) -> Iterator[float]:
+    """Yields the seconds that handlers get: before `prepare_release`, before `release`, and after it."""
+    if not welcome.get("placement"):
+        yield from (min(RELEASE_WAIT, drain_seconds()), 0, drain_seconds() - RELEASE_WAIT)
+        return
+    # Applications save a document when its last client has gone. The next worker must not load it before that.
+    deadline = time.monotonic() + drain_seconds()
+    yield drain_seconds()
+    yield max(deadline - time.monotonic(), RELEASE_WAIT)
+    yield deadline - time.monotonic()
 
 
 class Link:
@@ -142,7 +209,10 @@ class Link:
     ) -> None:
         self.leaving, self._drained, self._released = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._steps = {"stopping": self.leaving, "drained": self._drained, "released": self._released}
+        self.is_last = False
         self._websocket = websocket
+        # The node limits the frames that are not done. A message that is being written must not hold up the lease.
+        self._inbox = asyncio.Queue[list[Frame]]()
         self._welcome = welcome
         self._tasks = tasks
         self._loop, self._thread = asyncio.get_running_loop(), threading.get_ident()
@@ -162,7 +232,10 @@ class Link:
     async def serve(self, first_frames: list[Frame]) -> None:
         try:
             async with asyncio.TaskGroup() as group:
-                tasks = [group.create_task(self._read(first_frames)), group.create_task(self._write())]
+                self._inbox.put_nowait(first_frames)
+                tasks = [group.create_task(work) for work in (self._read(), self._handle(), self._write())]
+                if self._welcome.get("placement"):
+                    tasks.append(group.create_task(self._websocket.watch_lease()))
                 if heartbeat_ms := self._welcome.get("heartbeat_ms"):
                     tasks.append(group.create_task(self._websocket.watch(heartbeat_ms, self._welcome["timeout_ms"])))
                 await self.leaving.wait()
@@ -173,8 +246,17 @@ class Link:
             self._outbox.close()
             self._receiver.end(self._released.is_set())
 
-    async def _read(self, frames: list[Frame]) -> None:
+    async def _read(self) -> None:
+        try:
+            while True:
+                self._inbox.put_nowait(await read_frames(self._websocket))
+        except WebSocketException:
+            await self._inbox.join()
+            raise
+
+    async def _handle(self) -> None:
         while True:
+            frames = await self._inbox.get()
             async with self._turn:
                 for frame in frames:
                     if step := self._steps.get(frame[0]):
@@ -185,7 +267,7 @@ class Link:
                 await asyncio.sleep(0)
                 self._handled += len(frames)
                 self._has_work.set()
-            frames = await read_frames(self._websocket)
+            self._inbox.task_done()
 
     async def _write(self) -> None:
         while await self._has_work.wait():
@@ -201,15 +283,19 @@ class Link:
 
     async def _hand_over(self) -> None:
         self._outbox.send("drain")
-        await asyncio.wait_for(self._drained.wait(), NODE_WAIT)
-        await self._finish_handlers(min(RELEASE_WAIT, drain_seconds()))
+        await self._websocket.patiently(self._drained.wait())
+        waits = handover_waits(self._welcome)
+        await self._finish_handlers(next(waits))
         self._receiver.prepare_release()
-        await self._finish_handlers(0)
+        await self._finish_handlers(next(waits))
         self._outbox.send("release")
-        await asyncio.wait_for(self._released.wait(), NODE_WAIT)
-        await self._finish_handlers(drain_seconds() - RELEASE_WAIT)
+        await self._websocket.patiently(self._released.wait())
+        await self._finish_handlers(next(waits))
+        deadline = time.monotonic() + PASS_ON_WAIT
+        while self.is_last and self._receiver.is_passing_on() and time.monotonic() < deadline:  # noqa: ASYNC110
+            await asyncio.sleep(0.002)
 
     async def _finish_handlers(self, seconds: float) -> None:
         if self._tasks:
             await asyncio.wait(self._tasks, timeout=seconds)
-        await asyncio.wait_for(self._flush(), NODE_WAIT)
+        await self._websocket.patiently(self._flush())

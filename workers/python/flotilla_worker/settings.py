@@ -72,7 +72,8 @@ class Nodes:
         return next(self._urls)
 
     def hello(self) -> str:
-        return to_json({"version": 1, "name": worker_name(), "application": os.environ.get("FLOTILLA_APPLICATION", "")})
+        application = os.environ.get("FLOTILLA_APPLICATION", "")
+        return to_json({"version": 1, "name": worker_name(), "application": application, "lease": True})
 
     def linked(self) -> None:
         self._failures, self._was_linked = 0, True

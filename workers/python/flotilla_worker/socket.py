@@ -11,6 +11,8 @@ from .session import SessionCopy, require_sessions
 
 # Stages of the frame `connect`.
 NEW, RECOVERED = 0, 2
+# With placement, the reason for `disconnect` if the socket lives on in another worker.
+HANDOVER = "handover"
 
 
 class Socket:
@@ -24,6 +26,8 @@ class Socket:
         self.connected = False
         self.auth: dict[str, Any] = auth or {}
         self.connection: dict[str, Any] = connection
+        # Grows with each move of this client's placement key. A database can refuse late writes by it.
+        self.epoch: int | None = connection.get("epoch")
         self.rooms: set[str] = {sid, *rooms}
         self.data: dict[str, Any] = data or {}
         self.number: int = number

@@ -12,7 +12,7 @@ from .fetches import Fetches, Rows
 from .link import Uplink
 from .outbox import Outbox
 from .payload import Payload, encode_args, encode_frame, frame_with_args, room_names
-from .session import Filter, filtered, has_sessions, require_sessions
+from .session import Filter, filtered, require_sessions
 from .settings import Nodes, log
 
 H = TypeVar("H", bound=Handler)
@@ -158,8 +158,8 @@ class Worker:
             self._is_serving = False
             self._fetches.end()
 
-    def _open(self, _url: str, welcome: dict[str, Any], outbox: Outbox) -> Dispatcher:
-        dispatcher = Dispatcher(outbox, has_sessions(welcome), self._handlers, self._uplink.spawn, self.linked.clear)
+    def _open(self, _url: str, _local_host: str, welcome: dict[str, Any], outbox: Outbox) -> Dispatcher:
+        dispatcher = Dispatcher(outbox, welcome, self._handlers, self._uplink.spawn, self.linked.clear)
         with self._lock:
             self._backlog.move_to(outbox)
             self._dispatcher = dispatcher

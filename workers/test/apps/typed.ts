@@ -16,6 +16,7 @@ io.on("connection", (socket) => {
   if (!(socket instanceof Socket)) throw new Error("there are two copies of socket.io");
   const own: Server<Events> = socket.nsp.server;
   if (own !== io) throw new Error("the socket has another server");
+  void (socket.epoch satisfies number | undefined);
   socket.on("double", (number, ack) => ack(2 * number));
   // @ts-expect-error: the events keep their types
   socket.on("triple", () => undefined);

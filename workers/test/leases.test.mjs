@@ -1,0 +1,94 @@
+// A worker gives its keys up when its lease ends, and only then. The node is scripted.
+
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { describe, test } from "node:test";
+import { setTimeout as delay } from "node:timers/promises";
+import { Cluster, until } from "./lib/cluster.mjs";
+import { journal, startKeyed } from "./lib/keyed.mjs";
+import { scriptedNode } from "./lib/scripted.mjs";
+
+const EPOCH = 2 ** 53 - 1;
+const CONNECTION = { id: "c", protocol: 4, transport: "websocket", address: "127.0.0.1", secure: false, issued: 0 };
+const DETAILS = { ...CONNECTION, url: "/socket.io/", headers: {}, query: {}, remote: true, epoch: EPOCH };
+const WELCOME = { placement: "query", max_message_bytes: 2 ** 24 };
+
+const lease = (ms) => ["lease", ms, null, null];
+const LONG_LEASE = lease(600_000);
+const event = (ack, ...args) => ["event", 1, args, 0, ack];
+
+/** A client of another node has its socket in the worker. */
+async function admit(node, welcome) {
+  const connect = ["connect", 1, 1, "socket", "/", 1, {}, DETAILS, [], {}, {}];
+  const link = await node.link({ ...WELCOME, ...welcome }, LONG_LEASE, connect);
+  await link.take("accept");
+  return link;
+}
+
+describe("leases", { concurrency: 3 }, () => {
+  for (const kind of ["node", "none", "aiohttp", "threads", "gevent"]) {
+    test(kind, async (t) => {
+      const [cluster, node] = [new Cluster(), await scriptedNode(t)];
+      t.after(() => cluster.stop());
+      const worker = await startKeyed(cluster, kind, [node]);
+      let link = await admit(node);
+      const keepsItsSocket = async () => {
+        link.send(event(7, "who"));
+        assert.deepEqual((await link.take("ack"))[2], [[worker.pid, EPOCH]]);
+      };
+
+      await t.test("a paused worker reads the renewals that have arrived before it gives up", async () => {
+        link.send(lease(1000), event(0, "pause"));
+        await until("the pause", () => /\) T /.test(readFileSync(`/proc/${worker.pid}/stat`, "utf8")));
+        link.send(LONG_LEASE);
+        await delay(1000);
+        worker.child.kill("SIGCONT");
+        await keepsItsSocket();
+      });
+
+      await t.test("a renewal may wait behind a large message", async () => {
+        link.send(lease(200));
+        link.ws.send('[0,["unknown","', { fin: false });
+        for (let part = 0; part < 100; part += 1) {
+          link.ws.send("x".repeat(1000), { fin: false });
+          await delay(10);
+        }
+        link.ws.send(`"],${JSON.stringify(LONG_LEASE)}]`);
+        await keepsItsSocket();
+      });
+
+      await t.test("a worker reads renewals while it cannot write", async () => {
+        link.ws.pause();
+        link.send(lease(1000), event(8, "large", 15_000_000));
+        await until("the begin of the answer", () => link.ws._socket.readableLength > 1000);
+        link.send(LONG_LEASE);
+        await delay(1200);
+        link.ws.resume();
+        assert.equal((await link.take("ack"))[4], 8);
+        await keepsItsSocket();
+      });
+
+      await t.test("pings and other frames renew nothing: the worker saves, warns and dials again", async () => {
+        const { ws, send } = link;
+        const noise = setInterval(() => (ws.ping(), send(["workers", 1])), 50);
+        t.after(() => clearInterval(noise));
+        send(lease(100));
+        await worker.until("the last save", () => journal(cluster).includes(`saved ${worker.pid} ${EPOCH}`));
+        await worker.until("a warning", () => /has not renewed the lease/.test(worker.output));
+        link = await admit(node, { heartbeat_ms: 250, timeout_ms: 1000 });
+      });
+
+      await t.test("a large message is no silence, and the node hears of its progress", async () => {
+        let pongs = 0;
+        link.ws.on("pong", () => (pongs += 1));
+        // A frame of 65,535 bytes, in parts.
+        const text = `[0,["unknown","${"x".repeat(65_535 - 18)}"]]`;
+        link.ws._socket.write(Buffer.from([0x81, 126, 255, 255]));
+        let sent = 0;
+        await until("six pongs", () => (link.ws._socket.write(text[sent++]), pongs >= 6));
+        link.ws._socket.write(text.slice(sent));
+        await keepsItsSocket();
+      });
+    });
+  }
+});

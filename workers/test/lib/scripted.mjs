@@ -1,0 +1,50 @@
+// A node whose frames a test reads and writes.
+
+import { once } from "node:events";
+import { WebSocketServer } from "ws";
+import { until } from "./cluster.mjs";
+
+export const WELCOME = {
+  node: "scripted",
+  port: 1,
+  tls: false,
+  path: "/socket.io/",
+  settings: { "engine.path": "/socket.io" },
+  heartbeat_ms: 60_000,
+  timeout_ms: 240_000,
+  max_message_bytes: 100_000,
+};
+
+/** A port that takes workers as a node does. The test reads and writes the frames of each link. */
+export async function scriptedNode(t, options) {
+  const port = new WebSocketServer({ host: "127.0.0.1", port: 0, ...options });
+  t.after(() => port.close());
+  await once(port, "listening");
+  const links = [];
+  port.on("connection", (ws) => {
+    const frames = [];
+    const send = (...list) => ws.send(JSON.stringify([0, ...list]));
+    ws.once("message", () =>
+      ws.on("message", (text) => {
+        for (const frame of JSON.parse(text).slice(1)) {
+          if (frame[0] === "drain") send(["drained"]);
+          else if (frame[0] === "release") send(["released"]);
+          else frames.push(frame);
+        }
+      }),
+    );
+    const take = async (kind) => {
+      await until(`the frame ${kind}`, () => frames.some(([first]) => first === kind));
+      return frames.splice(0, frames.findIndex(([first]) => first === kind) + 1).at(-1);
+    };
+    links.push({ ws, frames, send, take });
+  });
+  return {
+    workersUrl: `ws://127.0.0.1:${port.address().port}`,
+    async link(welcome, ...frames) {
+      const link = await until("a link", () => links.shift());
+      link.send(["welcome", { ...WELCOME, ...welcome }], ...frames);
+      return link;
+    },
+  };
+}
