@@ -57,15 +57,19 @@ describe("leases", { concurrency: 3 }, () => {
         await keepsItsSocket();
       });
 
-      await t.test("a worker reads renewals while it cannot write", async () => {
+      const givesUp = async (times) => {
+        const saves = () => journal(cluster).filter((line) => line === `saved ${worker.pid} ${EPOCH}`);
+        await worker.until("the last save", () => saves().length === times);
+      };
+
+      await t.test("a worker follows its lease while it cannot write", async () => {
         link.ws.pause();
-        link.send(lease(1000), event(8, "large", 15_000_000));
+        link.send(event(8, "large", 15_000_000));
         await until("the begin of the answer", () => link.ws._socket.readableLength > 1000);
-        link.send(LONG_LEASE);
-        await delay(1200);
-        link.ws.resume();
-        assert.equal((await link.take("ack"))[4], 8);
-        await keepsItsSocket();
+        link.send(lease(100));
+        await givesUp(1);
+        link.ws.terminate();
+        link = await admit(node);
       });
 
       await t.test("pings and other frames renew nothing: the worker saves, warns and dials again", async () => {
@@ -73,7 +77,7 @@ describe("leases", { concurrency: 3 }, () => {
         const noise = setInterval(() => (ws.ping(), send(["workers", 1])), 50);
         t.after(() => clearInterval(noise));
         send(lease(100));
-        await worker.until("the last save", () => journal(cluster).includes(`saved ${worker.pid} ${EPOCH}`));
+        await givesUp(2);
         await worker.until("a warning", () => /has not renewed the lease/.test(worker.output));
         link = await admit(node, { heartbeat_ms: 250, timeout_ms: 1000 });
       });
