@@ -23,7 +23,9 @@ test("without a worker, clients stay, their events wait, and new clients get an 
   const load = await startLoad(t, cluster.nodes);
   await load.progress(5);
   await worker.stop("SIGKILL");
-  const newcomers = cluster.nodes.map(({ url }, at) => open(t, url, { reconnection: true, transports: [at ? "websocket" : "polling"] }));
+  const newcomers = cluster.nodes.map(({ url }, at) =>
+    open(t, url, { reconnection: true, transports: [at ? "websocket" : "polling"] }),
+  );
   await Promise.all(newcomers.map((client) => next(client, "connect_error")));
   const connected = newcomers.map((client) => next(client, "connect"));
   await cluster.worker("counter.js");
