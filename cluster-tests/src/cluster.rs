@@ -249,11 +249,17 @@ impl Cluster {
 
     /// Adds a node with the next name and all nodes as its seeds. Waits until it is ready.
     pub async fn add_node(&mut self) -> String {
+        let id = self.start_new_node();
+        self.wait_ready(&id).await;
+        id
+    }
+
+    /// Like [`add_node`](Self::add_node), but does not wait.
+    pub fn start_new_node(&mut self) -> String {
         let id = self.settle(Addresses::pick(None, 0)).expect("a directory can be made");
         let seeds: Vec<_> = self.nodes.iter().map(|node| node.settings.advertise).collect();
         self.node_mut(&id).settings.seeds = seeds;
         self.start_node(&id);
-        self.wait_ready(&id).await;
         id
     }
 

@@ -3,6 +3,7 @@
 //! All peers dial the one address that a node advertises, so its proxy must find out who is
 //! calling: it looks up the process that owns the other end of the connection. Each pair of nodes
 //! thus has a link for each direction of dialling, and each of these can be cut, held or muted.
+//! All links together can also get a delay and a limited rate.
 
 mod dialler;
 
@@ -11,11 +12,13 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -39,6 +42,21 @@ struct Link {
 
 const WHOLE: Link = Link { cut: false, requests: Flow::Pass, replies: Flow::Pass };
 
+/// What slow links do to all bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Shape {
+    /// In each direction.
+    pub delay: Duration,
+    /// How much each node can send to all others together.
+    pub bytes_per_second: u32,
+}
+
+/// The connections of a node take turns with at most this many bytes.
+const CHUNK_BYTES: usize = 16 << 10;
+
+/// How many chunks of one direction may be delayed at once. Further ones are not read yet.
+const MAX_DELAYED_CHUNKS: usize = 256;
+
 /// The links between the nodes of one cluster. Dropping it closes them.
 #[derive(Debug)]
 pub struct Links {
@@ -53,6 +71,15 @@ struct Table {
     // From the dialling node to the dialled one.
     links: Mutex<HashMap<(String, String), watch::Sender<Link>>>,
     dropped_bytes: AtomicU64,
+    shaping: Mutex<Shaping>,
+}
+
+#[derive(Debug, Default)]
+struct Shaping {
+    shape: Option<Shape>,
+    // Until when the link of each node is taken.
+    busy_until: HashMap<String, Instant>,
+    bytes: u64,
 }
 
 impl Links {
@@ -116,7 +143,17 @@ impl Links {
         self.table.dropped_bytes.load(Ordering::Relaxed)
     }
 
-    /// Removes all faults from all links.
+    /// Makes all links slow from now on.
+    pub fn shape(&self, shape: Shape) {
+        self.table.shaping.lock().expect("no panic under this lock").shape = Some(shape);
+    }
+
+    /// How many bytes the links have carried since they are slow.
+    pub fn shaped_bytes(&self) -> u64 {
+        self.table.shaping.lock().expect("no panic under this lock").bytes
+    }
+
+    /// Removes all faults from all links. Slow links stay slow.
     pub fn heal(&self) {
         let links = self.table.links.lock().expect("no panic under this lock");
         for link in links.values() {
@@ -132,6 +169,16 @@ impl Drop for Links {
 }
 
 impl Table {
+    // When these bytes have left their sender, and when they arrive. `None` on fast links.
+    fn schedule(&self, sender: &str, bytes: usize) -> Option<(Instant, Instant)> {
+        let mut shaping = self.shaping.lock().expect("no panic under this lock");
+        let (Shape { delay, bytes_per_second }, now) = (shaping.shape?, Instant::now());
+        shaping.bytes += bytes as u64;
+        let left = shaping.busy_until.entry(sender.to_owned()).or_insert(now);
+        *left = now.max(*left) + Duration::from_secs(bytes as u64) / bytes_per_second;
+        Some((*left, *left + delay))
+    }
+
     fn change(&self, dialler: &str, dialled: &str, change: impl FnOnce(&mut Link)) {
         self.with_link(dialler, dialled, |link| link.send_modify(change));
     }
@@ -175,7 +222,13 @@ impl Proxy {
         while let Ok((caller, near)) = listener.accept().await {
             let dialler = self.table.dialler(near, self.address);
             let link = self.table.watch(&dialler, &self.name);
-            let carry = carry(caller, self.target, link, Arc::clone(&self.table));
+            let carry = carry(
+                caller,
+                self.target,
+                [dialler, self.name.clone()],
+                link,
+                Arc::clone(&self.table),
+            );
             self.tasks.spawn(open.clone().run_until_cancelled_owned(carry));
         }
     }
@@ -185,6 +238,7 @@ impl Proxy {
 async fn carry(
     caller: TcpStream,
     target: SocketAddr,
+    [dialler, dialled]: [String; 2],
     link: watch::Receiver<Link>,
     table: Arc<Table>,
 ) {
@@ -197,9 +251,9 @@ async fn carry(
     }
     let (caller_read, caller_write) = caller.into_split();
     let (callee_read, callee_write) = callee.into_split();
-    let dropped = &table.dropped_bytes;
-    let requests = copy(caller_read, callee_write, link.clone(), |link| link.requests, dropped);
-    let replies = copy(callee_read, caller_write, link, |link| link.replies, dropped);
+    let requests =
+        copy(caller_read, callee_write, link.clone(), |link| link.requests, &table, &dialler);
+    let replies = copy(callee_read, caller_write, link, |link| link.replies, &table, &dialled);
     tokio::select! {
         () = requests => {}
         () = replies => {}
@@ -208,13 +262,45 @@ async fn carry(
 
 // Returns when this connection must end.
 async fn copy(
-    mut from: OwnedReadHalf,
+    from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
+    link: watch::Receiver<Link>,
+    flow: fn(&Link) -> Flow,
+    table: &Table,
+    sender: &str,
+) {
+    let (chunks, mut delayed) = mpsc::channel(MAX_DELAYED_CHUNKS);
+    let reading = async {
+        read_chunks(from, chunks, link, flow, table, sender).await;
+        // The writer ends after the last chunk.
+        std::future::pending::<()>().await;
+    };
+    let writing = async {
+        while let Some((arrival, chunk)) = delayed.recv().await {
+            if let Some(arrival) = arrival {
+                sleep_until(arrival).await;
+            }
+            if to.write_all(&chunk).await.is_err() {
+                return;
+            }
+        }
+    };
+    tokio::select! {
+        () = reading => {}
+        () = writing => {}
+    }
+}
+
+// Passes on each chunk with the time of its arrival, until the connection must end.
+async fn read_chunks(
+    mut from: OwnedReadHalf,
+    chunks: mpsc::Sender<(Option<Instant>, Vec<u8>)>,
     mut link: watch::Receiver<Link>,
     flow: fn(&Link) -> Flow,
-    dropped: &AtomicU64,
+    table: &Table,
+    sender: &str,
 ) {
-    let mut buffer = vec![0; 64 * 1024];
+    let mut buffer = vec![0; CHUNK_BYTES];
     let mut lost = false;
     loop {
         let state = *link.borrow_and_update();
@@ -236,11 +322,15 @@ async fn copy(
         match flow(&state) {
             Flow::Drop => {
                 lost = true;
-                dropped.fetch_add(length as u64, Ordering::Relaxed);
+                table.dropped_bytes.fetch_add(length as u64, Ordering::Relaxed);
             }
             Flow::Pass | Flow::Hold => {
-                if to.write_all(&buffer[..length]).await.is_err() {
+                let (left, arrival) = table.schedule(sender, length).unzip();
+                if chunks.send((arrival, buffer[..length].to_vec())).await.is_err() {
                     return;
+                }
+                if let Some(left) = left {
+                    sleep_until(left).await;
                 }
             }
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use cluster_tests::cluster::{Cluster, DRAIN_PATIENCE};
 use cluster_tests::nodes_file::NodeEntry;
 use cluster_tests::{process, wait};
+use futures_util::future::join_all;
 use serde_json::Value;
 
 /// Removing a member may take 10 s.
@@ -129,6 +130,24 @@ async fn three_nodes_leave_down_to_one_and_the_cluster_grows_again() {
         cluster.restart(id).await;
     }
     operator.status_when(&last, "that all three vote", has_members(3)).await;
+}
+
+#[tokio::test]
+async fn four_of_seven_nodes_leave_at_once_with_all_voters_among_them() {
+    let mut cluster = Cluster::start(3).await;
+    for _ in 0..4 {
+        cluster.start_new_node();
+    }
+    cluster.wait_all_ready().await;
+    cluster.wait_peers().await;
+    let (operator, ids) = (Operator::of(&cluster), cluster.ids());
+    let (leaving, staying) = ids.split_at(4);
+    let answers = join_all(leaving.iter().map(|id| operator.run(id, &["leave"]))).await;
+    assert!(answers.iter().all(|(_, has_left)| *has_left), "{answers:?}\n{}", cluster.logs());
+    let has_three_voters = |status: &Value| {
+        problems(status).is_empty() && status["members"].as_array().unwrap().len() == 3
+    };
+    operator.status_when(&staying[0], "that three nodes are left", has_three_voters).await;
 }
 
 #[tokio::test]

@@ -31,6 +31,7 @@ mod relay;
 mod rolling_restart;
 mod scale_down;
 mod sessions;
+mod slow_links;
 mod slow_reader;
 mod start_order;
 mod total_loss;

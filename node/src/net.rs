@@ -5,11 +5,14 @@
 mod byte_stream;
 mod dialer;
 mod dns;
+mod frame_cursor;
 mod grpc_server;
 mod http_client;
 mod pending_connections;
+mod progress;
 mod tcp_listener;
 mod tls;
+mod watched_stream;
 
 #[doc(hidden)]
 pub use byte_stream::{BoxedIo, ByteStream};
@@ -20,6 +23,7 @@ pub(crate) use grpc_server::incoming_with_tls;
 pub use grpc_server::{Incoming, serve, tcp_incoming};
 #[doc(hidden)]
 pub use http_client::send_request;
+pub(crate) use progress::Progress;
 #[doc(hidden)]
 pub use tcp_listener::bind_cluster_port;
 pub(crate) use tcp_listener::{Acceptor, listen_advice};

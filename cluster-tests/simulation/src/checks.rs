@@ -80,6 +80,10 @@ pub enum Violation {
         machine: usize,
         ms: u64,
     },
+    /// A large packet on a slow link has caused more than delay.
+    Disturbed {
+        what: String,
+    },
     /// At the end, a machine still had parcels.
     Hoarded {
         machine: usize,
@@ -128,6 +132,7 @@ impl fmt::Display for Violation {
             Self::Late { label, by } => {
                 write!(f, "{label:?} was acknowledged before client {by} of its node had it")
             }
+            Self::Disturbed { what } => write!(f, "a large packet has caused {what}"),
             Self::Doubled { label, by } => write!(f, "client {by} heard {label:?} again"),
             Self::Undead { label, by } => write!(f, "{label:?} was refused; client {by} heard it"),
             Self::Strayed { label, by } => write!(f, "{label:?} was not meant for client {by}"),

@@ -209,7 +209,7 @@ pub(super) fn text(label: Label) -> String {
 }
 
 fn label(text: &str) -> Label {
-    let (client, number) = text.split_once(':').expect("a label is client:number");
+    let (client, number) = text.trim_end().split_once(':').expect("a label is client:number");
     let number_of = |text: &str| text.parse().expect("a label has two numbers");
     (number_of(client), number_of(number))
 }

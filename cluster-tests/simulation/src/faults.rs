@@ -121,11 +121,24 @@ pub(super) struct Network {
     machines: usize,
     /// `open[a][b]`: what `a` sends reaches `b`.
     open: Vec<Vec<bool>>,
+    /// What each message takes at least.
+    delay: Duration,
 }
 
 impl Network {
     pub(super) fn new(machines: usize) -> Self {
-        Self { machines, open: vec![vec![true; machines]; machines] }
+        Self { machines, open: vec![vec![true; machines]; machines], delay: Duration::ZERO }
+    }
+
+    /// Adds a delay to all links, for the whole run. The machines must exist.
+    pub(super) fn delay_all(&mut self, sim: &Sim<'_>, delay: Duration) {
+        self.delay = delay;
+        for a in 0..self.machines {
+            for b in 0..a {
+                sim.set_link_latency(name(a), name(b), delay);
+                sim.set_link_max_message_latency(name(a), name(b), delay + MAX_LATENCY);
+            }
+        }
     }
 
     /// Whether two machines can talk.
@@ -173,7 +186,7 @@ impl Network {
             FaultKind::Loss => sim.set_fail_rate(0.01),
             FaultKind::Latency => {
                 for other in others {
-                    let latency = Duration::from_millis(120);
+                    let latency = self.delay + Duration::from_millis(120);
                     sim.set_link_max_message_latency(name(machine), name(other), latency);
                 }
             }
@@ -191,7 +204,7 @@ impl Network {
                 } else {
                     sim.repair(name(a), name(b));
                 }
-                sim.set_link_max_message_latency(name(a), name(b), MAX_LATENCY);
+                sim.set_link_max_message_latency(name(a), name(b), self.delay + MAX_LATENCY);
                 self.open[a][b] = true;
             }
         }

@@ -34,9 +34,12 @@ pub(super) fn texts(mut frames: &[u8]) -> Vec<&str> {
         assert_eq!(frames[0], 0x81, "a final text frame");
         let (start, len) = match frames[1] {
             126 => (4, usize::from(frames[2]) << 8 | usize::from(frames[3])),
+            127 => {
+                (10, frames[2..10].iter().fold(0_usize, |len, byte| len << 8 | usize::from(*byte)))
+            }
             len => (2, usize::from(len)),
         };
-        assert!(len < 1 << 15, "a short, unmasked frame");
+        assert!(frames[1] < 128, "an unmasked frame");
         let text = std::str::from_utf8(&frames[start..start + len]).expect("text is UTF-8");
         texts.push(text);
         frames = &frames[start + len..];

@@ -19,6 +19,7 @@ mod restarts;
 mod run;
 mod traffic;
 mod travel;
+mod uplinks;
 
 pub use checks::Violation;
 pub use faults::{Fault, FaultKind};
@@ -28,4 +29,4 @@ pub use gateway::{Served, serve_clients};
 pub use history::{Aim, Alteration, Answer, At, ClientId, Event, History, Label};
 pub use report::{Answers, Report, Returns};
 pub use restarts::{Restarted, restart_all};
-pub use run::{Coverage, Outcome, Run};
+pub use run::{Coverage, Outcome, Run, Scenario};

@@ -20,6 +20,7 @@ use super::client::{Client, Clients};
 use super::history::{Event, History};
 use super::traffic::{Life, Town};
 use super::travel::{self, Gate};
+use super::uplinks::Uplinks;
 
 const PORT: u16 = 7000;
 
@@ -43,6 +44,7 @@ pub(super) struct Machine {
     pub(super) parcels: ParcelSettings,
     pub(super) history: History,
     pub(super) town: Town,
+    pub(super) uplinks: Uplinks,
     /// The raft instance of the running process, if there is one.
     pub(super) raft: Mutex<Weak<Raft>>,
     /// How many processes have started on this machine.
@@ -70,6 +72,7 @@ impl Machine {
             parcels: ParcelSettings::default(),
             history: History::default(),
             town: Town::default(),
+            uplinks: Uplinks::default(),
             raft: Mutex::default(),
             processes: AtomicUsize::default(),
         })
@@ -97,7 +100,7 @@ impl Machine {
     pub(super) async fn start(&self, tasks: &TaskTracker) -> turmoil::Result<Backbone> {
         let listener = TcpListener::bind(("0.0.0.0", PORT)).await?;
         let (options, stop) = (self.options(), CancellationToken::new());
-        let incoming = incoming(listener);
+        let incoming = incoming(listener, self.uplinks.clone());
         let backbone =
             Backbone::start(options, incoming, Encoder::default(), tasks.clone(), stop).await?;
         backbone.raft.configure_parcels(self.parcels.clone());
@@ -161,7 +164,7 @@ impl Machine {
     }
 
     fn options(&self) -> Options {
-        let skew_ms = self.skew_ms;
+        let (skew_ms, uplinks) = (self.skew_ms, self.uplinks.clone());
         let clock = move || {
             // There is no simulated time outside the machines, where the run reads a node's
             // metrics.
@@ -184,7 +187,7 @@ impl Machine {
             version: "simulated".to_owned(),
             address: address(self.number),
             data_dir: PathBuf::new(),
-            dialer: Dialer::new(dial),
+            dialer: Dialer::new(move |uri| dial(uri, uplinks.clone())),
             threads: Threads::Shared,
             disk: Some(self.disk().clone()),
             // A session index is local to a node. Only some nodes get one, and all must behave the
@@ -219,14 +222,14 @@ fn address(machine: usize) -> String {
     format!("{}:{PORT}", name(machine))
 }
 
-async fn dial(uri: http::Uri) -> io::Result<BoxedIo> {
+async fn dial(uri: http::Uri, uplinks: Uplinks) -> io::Result<BoxedIo> {
     let host = uri.host().ok_or(io::ErrorKind::InvalidInput)?.to_owned();
-    TcpStream::connect((host, PORT)).await.map(BoxedIo::new)
+    uplinks.attach(TcpStream::connect((host, PORT)).await?)
 }
 
-fn incoming(listener: TcpListener) -> Incoming {
-    Box::pin(futures_util::stream::unfold(listener, |listener| async move {
-        let accepted = listener.accept().await.map(|(stream, _)| BoxedIo::new(stream));
-        Some((accepted, listener))
+fn incoming(listener: TcpListener, uplinks: Uplinks) -> Incoming {
+    Box::pin(futures_util::stream::unfold((listener, uplinks), |(listener, uplinks)| async move {
+        let accepted = listener.accept().await.and_then(|(stream, _)| uplinks.attach(stream));
+        Some((accepted, (listener, uplinks)))
     }))
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use clap::ValueEnum;
 use flotilla::raft::{MemoryDisk, ParcelBug, ParcelSettings, PlantedBug, Status};
 use flotilla::random::{self, Sequence};
 use serde::{Deserialize, Serialize};
@@ -14,10 +15,11 @@ use super::checks::{self, Violation};
 use super::faults::{
     Episode, Fault, FaultKind, LONG_CALM_MS, MAX_LATENCY, Network, simulated_network,
 };
-use super::history::{Event, History};
+use super::history::{Answer, Event, History};
 use super::machine::{Machine, name};
 use super::observer::Observer;
 use super::traffic::Town;
+use super::uplinks::Uplinks;
 
 /// How long a fault waits for a machine's next parcel.
 const PARCEL_WAIT_MS: u64 = 2_000;
@@ -36,10 +38,29 @@ const SYNC_TIME: Duration = Duration::from_millis(3);
 const LAST_WORDS_MS: u64 = 2_000;
 const LISTENING_MS: u64 = 8_000;
 
+/// The rate of a slow link. Links and packets are a tenth of real ones, which saves CPU time.
+const SLOW_BYTES_PER_SECOND: u32 = 1_000_000;
+
+/// The size of a large packet is between these. On five machines, it takes 5 to 15 s.
+const LARGE_BYTES: (u64, u64) = (1_000_000, 3_000_000);
+
+/// The links of a run, and what happens on them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub enum Scenario {
+    /// Faults on a fast network.
+    #[default]
+    Faults,
+    /// Faults on limited links with a round trip of up to 200 ms.
+    SlowFaults,
+    /// Large packets on such links, and no fault.
+    LargePackets,
+}
+
 /// What to simulate.
 #[derive(Clone, Copy, Debug)]
 pub struct Run {
     pub seed: u64,
+    pub scenario: Scenario,
     /// How long new faults are injected.
     pub trouble: Duration,
     pub bug: Option<PlantedBug>,
@@ -73,6 +94,7 @@ pub struct Coverage {
     pub tickets: u64,
     /// Faults that hit a sender or its keepers just after a parcel.
     pub parcels_hit: usize,
+    pub large_packets: usize,
 }
 
 impl Coverage {
@@ -87,6 +109,7 @@ impl Coverage {
         self.deaths_checked += other.deaths_checked;
         self.tickets += other.tickets;
         self.parcels_hit += other.parcels_hit;
+        self.large_packets += other.large_packets;
     }
 }
 
@@ -94,7 +117,7 @@ impl Run {
     pub fn execute(self) -> Outcome {
         let _seeded = random::seed_thread(self.seed);
         let mut world = World::new(self);
-        if let Err(error) = world.live(self.trouble.as_millis() as u64, self.only) {
+        if let Err(error) = world.live(self) {
             world.observer.violate(Violation::Failed(error));
         }
         world.close()
@@ -107,6 +130,11 @@ impl Run {
             2 => (5, 5),
             _ => (5, 3),
         }
+    }
+
+    /// What a message takes at least.
+    fn delay(self) -> Duration {
+        Duration::from_millis([0, 100, 20, 100, 50][self.seed as usize % 5])
     }
 
     fn parcel_settings(self) -> ParcelSettings {
@@ -131,6 +159,7 @@ struct World {
     observer: Observer,
     history: History,
     town: Town,
+    uplinks: Uplinks,
     coverage: Coverage,
     /// A long period without faults preceded the latest fault.
     was_settled: bool,
@@ -147,6 +176,9 @@ impl World {
         let mut draw = Sequence::new(seed);
         let mut sim = simulated_network(seed, Duration::from_millis(TICK_MS));
         let (history, town) = (History::default(), Town::default());
+        let is_slow = run.scenario != Scenario::Faults;
+        let uplinks =
+            if is_slow { Uplinks::limited_to(SLOW_BYTES_PER_SECOND) } else { Uplinks::default() };
         // Half of the seeds have a small skew, because the time that a client may stay away is
         // certain only if the clocks agree.
         let max_skew_ms = if seed.is_multiple_of(2) { 20_000 } else { 2_000 };
@@ -164,6 +196,7 @@ impl World {
                     skew_ms: draw.below(max_skew_ms),
                     history: history.clone(),
                     town: town.clone(),
+                    uplinks: uplinks.clone(),
                     raft: Mutex::new(Weak::new()),
                     processes: AtomicUsize::default(),
                 })
@@ -177,16 +210,21 @@ impl World {
             let machine = machine.clone();
             sim.host(name(machine.number), move || machine.clone().run());
         }
+        let mut network = Network::new(count);
+        if is_slow {
+            network.delay_all(&sim, run.delay());
+        }
         Self {
             sim,
             ms: 0,
             seed,
             draw,
             machines,
-            network: Network::new(count),
+            network,
             observer: Observer::new(count),
             history,
             town,
+            uplinks,
             coverage: Coverage::default(),
             was_settled: true,
             lost_disk: false,
@@ -194,16 +232,13 @@ impl World {
         }
     }
 
-    fn live(&mut self, trouble_ms: u64, only: Option<FaultKind>) -> Result<(), Broken> {
+    fn live(&mut self, run: Run) -> Result<(), Broken> {
         self.form()?;
         self.pass(1_000)?;
-        let until = self.ms + trouble_ms;
-        // The seed selects the first fault, so that consecutive seeds cover every kind.
-        let mut next_kind = Some(FaultKind::of(self.seed));
-        while self.ms < until {
-            let kind = next_kind.take().unwrap_or_else(|| FaultKind::of(self.draw.next()));
-            let episode = Episode::draw(only.unwrap_or(kind), &mut self.draw, self.machines.len());
-            self.suffer(episode)?;
+        let until = self.ms + run.trouble.as_millis() as u64;
+        match run.scenario {
+            Scenario::Faults | Scenario::SlowFaults => self.inject_faults(until, run.only)?,
+            Scenario::LargePackets => self.send_large_packets(until)?,
         }
         self.pass(LONG_CALM_MS)?;
         self.observer.check_available(self.ms, &self.machines);
@@ -214,6 +249,59 @@ impl World {
         let living = self.town.sockets_of(&self.history.living());
         let missing = self.town.travellers.missing();
         self.observer.check_rest(&self.machines, &living, &missing);
+        Ok(())
+    }
+
+    fn inject_faults(&mut self, until: u64, only: Option<FaultKind>) -> Result<(), Broken> {
+        // The seed selects the first fault, so that consecutive seeds cover every kind.
+        let mut next_kind = Some(FaultKind::of(self.seed));
+        while self.ms < until {
+            let kind = next_kind.take().unwrap_or_else(|| FaultKind::of(self.draw.next()));
+            let episode = Episode::draw(only.unwrap_or(kind), &mut self.draw, self.machines.len());
+            self.suffer(episode)?;
+        }
+        Ok(())
+    }
+
+    /// Lets clients emit large packets, sometimes two at once. Each may cross the links once for
+    /// each machine, and must cause no election, no loss of a lease, and no failed call.
+    fn send_large_packets(&mut self, until: u64) -> Result<(), Broken> {
+        let terms = |machines: &[Arc<Machine>]| -> Vec<_> {
+            machines.iter().map(|machine| Some(machine.raft()?.stats().term)).collect()
+        };
+        let (start, first_terms) = (self.ms, terms(&self.machines));
+        let mut disturbances = Vec::new();
+        while self.ms < until {
+            let (before, mut needed) = (self.uplinks.bytes(), 0);
+            for _ in 0..1 + self.draw.below(2) {
+                let bytes = LARGE_BYTES.0 + self.draw.below(LARGE_BYTES.1 - LARGE_BYTES.0);
+                self.town.enlarge_next_packet(bytes as usize);
+                self.coverage.large_packets += 1;
+                needed += bytes * self.machines.len() as u64;
+                self.pass(500)?;
+            }
+            self.pass(2_000 + needed * 1_000 / u64::from(SLOW_BYTES_PER_SECOND))?;
+            // The rest is for the small packets.
+            let sent = self.uplinks.bytes() - before;
+            if sent > needed + needed / 8 {
+                disturbances.push(format!("{sent} bytes for {needed} until {} ms", self.ms));
+            }
+        }
+        if terms(&self.machines) != first_terms {
+            disturbances.push("an election".to_owned());
+        }
+        let events = self.history.events();
+        let failures = events.iter().filter(|at| match at.event {
+            Event::Emitted { answer, .. } | Event::Altered { answer, .. } => {
+                answer != Answer::Agreed
+            }
+            Event::Fenced { .. } | Event::Closed { .. } => true,
+            _ => false,
+        });
+        disturbances.extend(failures.filter(|at| at.ms > start).map(|at| format!("{at:?}")));
+        for what in disturbances {
+            self.observer.violate(Violation::Disturbed { what });
+        }
         Ok(())
     }
 

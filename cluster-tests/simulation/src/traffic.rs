@@ -1,7 +1,7 @@
 //! Drives simulated clients: they connect, emit, change rooms and sessions, and disconnect.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -38,11 +38,21 @@ pub(super) struct Town {
     pub(super) travellers: Travellers,
     /// Set at the end of a run, when clients must stop sending.
     quiet: Arc<AtomicBool>,
+    /// How many spaces follow the label of the next packet in `/`.
+    padding: Arc<AtomicUsize>,
 }
 
 impl Town {
     pub(super) fn hush(&self) {
         self.quiet.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn enlarge_next_packet(&self, bytes: usize) {
+        self.padding.store(bytes, Ordering::Relaxed);
+    }
+
+    fn take_padding(&self, namespace: &str) -> String {
+        " ".repeat(if namespace == "/" { self.padding.swap(0, Ordering::Relaxed) } else { 0 })
     }
 
     pub(super) fn is_quiet(&self) -> bool {
@@ -126,7 +136,8 @@ impl Life {
         let label = (client.id, 1 + client.counts.emitted.fetch_add(1, Ordering::Relaxed));
         let (aim, target) = self.aim(draw);
         client.history.add(Event::Emitting { label, aim });
-        let json = json!(["m", text(label)]).to_string().into();
+        let padding = self.town.take_padding(client.namespace);
+        let json = format!(r#"["m","{}{padding}"]"#, text(label)).into();
         let payload = Payload { json, attachments: Vec::new() };
         let receipt = client.adapter.emit(target, payload, EmitFlags::default());
         let (history, neighbours) = (client.history.clone(), self.neighbours.clone());

@@ -57,7 +57,7 @@ fn run_by(program: &OsStr, seed: u64, options: &[&str]) -> Report {
 }
 
 /// As many beside each other as there are cores.
-fn run_all(seeds: RangeInclusive<u64>) -> Vec<Report> {
+fn run_all(seeds: RangeInclusive<u64>, options: &[&str]) -> Vec<Report> {
     let next = AtomicU64::new(*seeds.start());
     let work = || {
         let mut reports = Vec::new();
@@ -66,7 +66,7 @@ fn run_all(seeds: RangeInclusive<u64>) -> Vec<Report> {
             if !seeds.contains(&seed) {
                 return reports;
             }
-            reports.push(run(seed, &[]));
+            reports.push(run(seed, options));
         }
     };
     let threads = thread::available_parallelism().map_or(1, usize::from);
@@ -78,7 +78,7 @@ fn run_all(seeds: RangeInclusive<u64>) -> Vec<Report> {
 
 #[test]
 fn promises_hold_whatever_happens() {
-    let reports = run_all(seeds());
+    let reports = run_all(seeds(), &[]);
     let mut coverage = Coverage::default();
     let mut answers = Answers::default();
     let mut returns = Returns::default();
@@ -114,6 +114,32 @@ fn promises_hold_whatever_happens() {
     assert!(recovered > 500 && replayed > 500, "only few came back, or missed anything");
     assert!(refused > 10, "hardly anybody was away for too long");
     assert!(wasted > 100, "lost connections were noticed too soon");
+}
+
+/// Runs the first seeds of a scenario, which must break no promise.
+fn assert_scenario_holds(scenario: &str, count: u64, trouble_seconds: &str) -> Vec<Report> {
+    let (first, last) = seeds().into_inner();
+    let options = ["--scenario", scenario, "--trouble-seconds", trouble_seconds];
+    let reports = run_all(first..=last.min(first + count - 1), &options);
+    for Report { seed, violations, .. } in &reports {
+        let shown: Vec<_> = violations.iter().take(20).collect();
+        assert!(shown.is_empty(), "replay with FLOTILLA_SIM_SEED={seed}: {shown:#?}");
+    }
+    reports
+}
+
+#[test]
+fn promises_hold_on_slow_links() {
+    for report in assert_scenario_holds("slow-faults", 6, "20") {
+        assert!(report.answers.agreed > 100, "seed {} has committed little", report.seed);
+    }
+}
+
+#[test]
+fn large_packets_on_slow_links_cause_only_delay() {
+    for report in assert_scenario_holds("large-packets", 6, "20") {
+        assert!(report.coverage.large_packets > 0);
+    }
 }
 
 #[test]

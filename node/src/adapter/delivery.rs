@@ -26,13 +26,14 @@ use super::namespace::{Adapter, InboundBroadcast};
 use super::packets::emit_flags::EmitFlags;
 use super::tickets::{Redeemed, RedeemedTickets, has_ticket};
 use crate::peers::Broadcast;
-use crate::raft::Status;
 use crate::raft::open::{Delivery, DeliveryBatch, DeliveryEvent};
+use crate::raft::{MAX_EXTENSION, Status};
 use crate::state::open::Effect;
 use crate::state::{LogPosition, NodeId, RoomAction};
 
 /// How long a direct packet waits for the log at most. This is longer than an election and than
-/// the default lease, so it ends only the wait of a node that is far behind or is draining.
+/// the default lease, so it ends only the wait of a node that is far behind or is draining. It
+/// is extended while large entries are on their way.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The packets of this many batches are fetched together, at most.
@@ -148,13 +149,19 @@ impl CatchUp {
             return;
         }
         let mut status = raft.status();
-        let no_lease = status
-            .wait_for(|status| matches!(status, Status::Starting | Status::Fenced | Status::Down));
-        if tokio::time::timeout(CATCH_UP_TIMEOUT, no_lease).await.is_err() {
-            self.missed_index = index;
-            let (namespace, applied) = (&adapter.name, raft.applied_index());
-            warn!(%namespace, index, applied, "direct packets stop waiting for the log");
+        let has_no_lease =
+            |status: &Status| matches!(status, Status::Starting | Status::Fenced | Status::Down);
+        for _ in 0..MAX_EXTENSION {
+            if tokio::time::timeout(CATCH_UP_TIMEOUT, status.wait_for(has_no_lease)).await.is_ok() {
+                return;
+            }
+            if !raft.is_transferring() {
+                break;
+            }
         }
+        self.missed_index = index;
+        let (namespace, applied) = (&adapter.name, raft.applied_index());
+        warn!(%namespace, index, applied, "direct packets stop waiting for the log");
     }
 }
 

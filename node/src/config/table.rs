@@ -126,7 +126,7 @@ settings! {
     /// if the leader would otherwise send this many bytes of them. `0`: never
     "raft.parcel_bytes" => parcel_bytes: usize = DEFAULT_PARCEL_BYTES;
     /// A change that is not committed in this time fails: `NoQuorum` if it was never sent, else
-    /// `Timeout`
+    /// `Timeout`. [Large packets](guarantees.md#slow-links-and-large-packets) extend it
     "raft.propose_timeout" => base.raft.propose_timeout, bounds = "`100ms` to `1h`";
     /// Changes that may wait to be proposed. Further ones fail with `Overloaded`
     "raft.max_queued_changes" => base.raft.max_queued_changes, bounds = "from 1";

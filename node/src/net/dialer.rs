@@ -12,14 +12,18 @@ use tonic::transport::{Channel, Endpoint};
 use super::byte_stream::BoxedIo;
 use super::dns;
 use super::grpc_server::WINDOW;
+use super::progress::Progress;
 use super::tls::{NodeTls, find_mismatch};
+use super::watched_stream::{PONG_TIMEOUT, WatchedStream};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// TCP and TLS take a round trip each.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The side that opened the connection must detect soon that the other one is gone.
 const CLIENT_PING_INTERVAL: Duration = Duration::from_millis(500);
 
-const CLIENT_PING_TIMEOUT: Duration = Duration::from_millis(1000);
+/// How long no byte may arrive after a ping.
+const CLIENT_MAX_SILENCE: Duration = Duration::from_secs(1);
 
 /// The flow-control window of one stream of a [`Dialer::relay_channel`].
 const RELAY_STREAM_WINDOW: u32 = 64 << 10;
@@ -112,16 +116,31 @@ impl Dialer {
     /// Returns a channel to `host:port`. It connects when it is first used, and again when the
     /// connection breaks.
     ///
-    /// While a call is open, HTTP/2 pings detect a silent peer within about 1.5 s.
+    /// While a call is open, HTTP/2 pings detect a silent peer within about 1.5 s, or 5.5 s during
+    /// a large message.
     pub fn channel(&self, address: &str) -> Result<Channel, InvalidAddress> {
-        self.channel_with(address, WINDOW, WINDOW)
+        self.watched_channel(address, Progress::default())
+    }
+
+    /// Like [`channel`](Self::channel). Its connections note their large messages in `progress`.
+    pub(crate) fn watched_channel(
+        &self,
+        address: &str,
+        progress: Progress,
+    ) -> Result<Channel, InvalidAddress> {
+        self.channel_with(address, WINDOW, WINDOW, progress)
     }
 
     /// Returns a channel for many streams, some of which are not read for a while. Each stream has
     /// a small flow-control window, so about 16,000 unread streams fit into the window of the
     /// connection.
     pub fn relay_channel(&self, address: &str) -> Result<Channel, InvalidAddress> {
-        self.channel_with(address, RELAY_STREAM_WINDOW, RELAY_CONNECTION_WINDOW)
+        self.channel_with(
+            address,
+            RELAY_STREAM_WINDOW,
+            RELAY_CONNECTION_WINDOW,
+            Progress::default(),
+        )
     }
 
     fn channel_with(
@@ -129,18 +148,22 @@ impl Dialer {
         address: &str,
         stream_window: u32,
         connection_window: u32,
+        progress: Progress,
     ) -> Result<Channel, InvalidAddress> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|_| InvalidAddress { address: address.to_owned() })?
             .connect_timeout(CONNECT_TIMEOUT)
             .http2_keep_alive_interval(CLIENT_PING_INTERVAL)
-            .keep_alive_timeout(CLIENT_PING_TIMEOUT)
+            .keep_alive_timeout(PONG_TIMEOUT)
             .initial_stream_window_size(stream_window)
             .initial_connection_window_size(connection_window);
         let dial = self.dial.clone();
         let connector = tower::service_fn(move |uri| {
-            let stream = dial(uri);
-            async move { stream.await.map(TokioIo::new) }
+            let (stream, progress) = (dial(uri), progress.clone());
+            async move {
+                let watched = WatchedStream::of_client(stream.await?, CLIENT_MAX_SILENCE, progress);
+                Ok::<_, io::Error>(TokioIo::new(watched))
+            }
         });
         Ok(endpoint.connect_with_connector_lazy(connector))
     }

@@ -3,8 +3,8 @@
 use std::io;
 use std::time::Duration;
 
-use futures_util::Stream;
 use futures_util::stream::BoxStream;
+use futures_util::{Stream, TryStreamExt as _};
 use tokio::net::TcpListener;
 use tonic::service::Routes;
 use tonic::transport::Server;
@@ -12,12 +12,14 @@ use tonic::transport::Server;
 use super::byte_stream::BoxedIo;
 use super::pending_connections::PendingConnections;
 use super::tls::NodeTls;
+use super::watched_stream::{PONG_TIMEOUT, WatchedStream};
 
 /// The side that accepted the connection only has to free the resources of a peer that is gone,
 /// and can take its time. Each ping wakes both nodes, and each timer wakes this one.
 const SERVER_PING_INTERVAL: Duration = Duration::from_secs(10);
 
-const SERVER_PING_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long no byte may arrive after a ping.
+const SERVER_MAX_SILENCE: Duration = Duration::from_secs(5);
 
 /// The flow-control window of a stream and of its connection. With HTTP/2's default of 64 KiB, the
 /// sender of a large log entry would have to wait for the receiver twice.
@@ -56,11 +58,12 @@ pub async fn serve(
     routes: Routes,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), tonic::transport::Error> {
+    let incoming = incoming.map_ok(|io| WatchedStream::of_server(io, SERVER_MAX_SILENCE));
     let server = Server::builder()
         .initial_stream_window_size(WINDOW)
         .initial_connection_window_size(WINDOW)
         .http2_keepalive_interval(Some(SERVER_PING_INTERVAL))
-        .http2_keepalive_timeout(Some(SERVER_PING_TIMEOUT))
+        .http2_keepalive_timeout(Some(PONG_TIMEOUT))
         .http2_max_pending_accept_reset_streams(Some(MAX_PENDING_RESETS))
         .add_routes(routes)
         .serve_with_incoming(incoming);

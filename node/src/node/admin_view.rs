@@ -100,6 +100,12 @@ impl AdminView {
                 status == Status::Fenced && !*self.backbone.raft.is_log_stuck().borrow();
             return Err(if has_lost_quorum { format!("no quorum; {obstacle}") } else { obstacle });
         }
+        if status != Status::Ready
+            && status != Status::Draining
+            && let Some(catch_up) = self.backbone.raft.own_catch_up()
+        {
+            return Err(catch_up.to_string());
+        }
         if *self.backbone.raft.is_log_stuck().borrow() {
             return Err("no log entries arrive: check that the other nodes can connect to \
                 cluster.advertise or cluster.address of this node"

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 
 use super::admin_view::AdminView;
 use crate::admin::{ClusterReport, MemberReport, Operations};
-use crate::raft::{GroupMember, Raft, RaftStats};
+use crate::raft::{CatchUp, GroupMember, Raft, RaftStats};
 use crate::state::{NodeId, NodeStatus, State};
 
 /// What operators see and change through the admin port of a node.
@@ -38,7 +38,8 @@ impl Operations for NodeOperations {
             members,
             problems: Vec::new(),
         };
-        report.problems = problems(&report, readiness.err(), raft.findings(), &stats);
+        report.problems =
+            problems(&report, readiness.err(), raft.findings(), &raft.catching_up(), &stats);
         if raft.has_withdrawn() {
             // The other problems only come from its outdated view of the cluster.
             report.problems.truncate(1);
@@ -76,12 +77,19 @@ fn check_leave(members: &[MemberReport], me: NodeId) -> Result<(), &'static str>
         return Err("a member has version 0.1.0, which cannot do this; upgrade it first");
     }
     let stays = |member: &&MemberReport| member.state == NodeStatus::Alive.as_str();
+    let drains = |member: &&MemberReport| member.state == NodeStatus::Draining.as_str();
+    let voters = || others().filter(|member| member.role != LEARNER);
     let votes = members.iter().any(|member| member.id == me && member.role != LEARNER);
-    let successor = others().filter(|member| votes && member.role == LEARNER).find(stays);
-    let voters: Vec<_> =
-        others().filter(|member| member.role != LEARNER).chain(successor).collect();
-    if voters.iter().copied().filter(stays).count() * 2 <= voters.len() {
-        return Err("the others would have no quorum. First start or remove the missing members");
+    // The leader gives the vote of each node that stops to a learner, as long as there is one.
+    let learners = others().filter(|member| member.role == LEARNER).filter(stays).count();
+    let for_others = learners.min(voters().filter(drains).count());
+    let for_me = usize::from(votes && learners > for_others);
+    if (voters().filter(stays).count() + for_others + for_me) * 2 <= voters().count() + for_me {
+        return Err(if others().all(|other| stays(&other) || drains(&other)) {
+            "the others would have no quorum, because some of them are stopping. Wait for these"
+        } else {
+            "the others would have no quorum. First start or remove the missing members"
+        });
     }
     Ok(())
 }
@@ -154,6 +162,7 @@ fn problems(
     report: &ClusterReport,
     unready: Option<String>,
     mut findings: Vec<String>,
+    catching_up: &[CatchUp],
     stats: &RaftStats,
 ) -> Vec<String> {
     let ClusterReport { node, members, .. } = report;
@@ -168,7 +177,12 @@ fn problems(
             .push(format!("{node} knows no leader. Its view of the other members may be outdated"));
     }
     problems.extend(quorum_problem(members));
-    problems.extend(members.iter().filter_map(|member| problem_of(member, node, members)));
+    problems.extend(members.iter().filter_map(|member| {
+        match catching_up.iter().find(|catch_up| catch_up.node == member.id) {
+            Some(catch_up) => Some(format!("{} is {catch_up}", member.name)),
+            None => problem_of(member, node, members),
+        }
+    }));
     if stats.namesakes > 0 {
         problems.push(format!("another node has the name {node}, too"));
     }
@@ -241,7 +255,7 @@ mod tests {
         let leader = leader.map(|leader| leader.name.clone());
         let node = "n1".to_owned();
         let report = ClusterReport { node, leader, members, ..ClusterReport::default() };
-        problems(&report, None, Vec::new(), &RaftStats::default())
+        problems(&report, None, Vec::new(), &[], &RaftStats::default())
     }
 
     #[test]
@@ -283,6 +297,20 @@ mod tests {
             assert!(!may_leave(&[voter, ("voter", state)]), "{state}");
             assert!(may_leave(&[voter, ("voter", state), learner]), "{state}");
         }
+        let (leaving_voter, leaving_learner) = (("voter", "draining"), (LEARNER, "draining"));
+        let others = [leaving_voter, leaving_voter, leaving_learner, learner, learner, learner];
+        assert!(may_leave(&others), "four of seven leave at once");
+        assert!(!may_leave(&others[..4]));
+    }
+
+    #[test]
+    fn member_that_gets_a_snapshot_is_not_to_be_removed() {
+        let members = vec![member("n1", 1, LEADER, "alive"), member("n4", 4, LEARNER, DOWN)];
+        let report = ClusterReport { members, ..ClusterReport::default() };
+        let catch_up = CatchUp { node: 4, bytes: 40_000_000, total_bytes: 146_000_000 };
+        let problems = problems(&report, None, Vec::new(), &[catch_up], &RaftStats::default());
+        assert_eq!(problems.last().unwrap(), "n4 is receiving a snapshot: 40.0 of 146.0 MB");
+        assert!(!problems.concat().contains("remove"));
     }
 
     #[test]

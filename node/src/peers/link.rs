@@ -20,7 +20,7 @@ use super::peer_queue::PeerQueue;
 use super::wire::message_to_wire;
 use super::{LocalNode, Member, PeersConfig, SendError, VERSION};
 use crate::metrics;
-use crate::net::Dialer;
+use crate::net::{Dialer, Progress};
 
 /// How long a peer may take to answer a hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,6 +37,7 @@ pub(super) struct PeerLink {
     /// For log messages.
     peer_name: Option<String>,
     queue: PeerQueue,
+    progress: Progress,
     stop: CancellationToken,
 }
 
@@ -47,7 +48,8 @@ impl PeerLink {
         config: &PeersConfig,
         stop: CancellationToken,
     ) -> Self {
-        Self { to, peer_name: peer_name.map(str::to_owned), queue: PeerQueue::new(config), stop }
+        let (peer_name, queue) = (peer_name.map(str::to_owned), PeerQueue::new(config));
+        Self { to, peer_name, queue, progress: Progress::default(), stop }
     }
 
     pub(super) fn to(&self) -> &Member {
@@ -67,6 +69,10 @@ impl PeerLink {
         self.queue.is_open()
     }
 
+    pub(super) fn progress(&self) -> &Progress {
+        &self.progress
+    }
+
     pub(super) fn queue_bytes(&self) -> usize {
         self.queue.bytes()
     }
@@ -78,7 +84,7 @@ impl PeerLink {
 
     /// Keeps a stream to the peer open until the link is stopped.
     pub(super) async fn run(self: Arc<Self>, me: Arc<LocalNode>, dialer: Dialer) {
-        let channel = match dialer.channel(&self.to.address) {
+        let channel = match dialer.watched_channel(&self.to.address, self.progress.clone()) {
             Ok(channel) => channel,
             Err(error) => return warn!(%error, "the peer's address is not valid"),
         };

@@ -15,6 +15,7 @@ mod wire;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytestring::ByteString;
@@ -33,7 +34,7 @@ pub use self::tunnel::StopNotifier as Leaver;
 pub use self::tunnel::{StopNotifier, Tunnel};
 pub use self::tunnels::{Accepted, OpenError, RelayService, Tunnels};
 use crate::metrics;
-use crate::net::Dialer;
+use crate::net::{Dialer, Progress};
 use crate::state::{Incarnation, NodeId};
 
 /// The version of the messages in a stream. A node accepts its own version and all earlier ones.
@@ -53,6 +54,9 @@ const MAX_MESSAGE_BYTES: usize = 32 << 20;
 /// The maximum size of a decoded frame. A frame contains at most one large message, after smaller
 /// ones.
 const MAX_DECODED_BYTES: usize = 2 * MAX_MESSAGE_BYTES;
+
+/// A stream is busy if it has shown that within this time.
+const BUSY_FOR: Duration = Duration::from_millis(1500);
 
 /// How much may wait for one peer. Beyond that, messages are refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,6 +103,8 @@ struct PeersShared {
     me: Arc<LocalNode>,
     dialer: Dialer,
     inbound: mpsc::Sender<Vec<Inbound>>,
+    /// Of the streams from all peers.
+    arriving: Progress,
     links: ArcSwap<BTreeMap<NodeId, Arc<PeerLink>>>,
     /// Held while the links are replaced.
     changing: Mutex<()>,
@@ -149,6 +155,7 @@ impl Peers {
             me,
             dialer,
             inbound,
+            arriving: Progress::default(),
             links,
             changing,
             peers_known,
@@ -234,6 +241,18 @@ impl Peers {
     /// Whether the peer accepts messages from this node now.
     pub fn is_up(&self, node: NodeId) -> bool {
         self.0.links.load().get(&node).is_some_and(|link| link.is_up())
+    }
+
+    /// Whether the stream to the peer moves, but more slowly than it is filled. A message that was
+    /// sent a while ago may then still arrive.
+    pub(crate) fn has_backlog(&self, node: NodeId) -> bool {
+        let links = self.0.links.load();
+        links.get(&node).is_some_and(|link| link.progress().had_backlog_within(BUSY_FOR))
+    }
+
+    /// Whether a large message of any peer is arriving. Its later messages wait behind it.
+    pub(crate) fn is_receiving_large(&self) -> bool {
+        self.0.arriving.has_moved_within(BUSY_FOR)
     }
 
     /// The size of all messages that wait for peers.

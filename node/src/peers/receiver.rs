@@ -73,6 +73,7 @@ impl PeersRpc for Service {
         &self,
         request: Request<Streaming<proto::Frame>>,
     ) -> Result<Response<Self::TalkStream>, Status> {
+        self.peers.arriving.follow(&request);
         let mut frames = request.into_inner();
         let first = timeout(HELLO_TIMEOUT, frames.message())
             .await

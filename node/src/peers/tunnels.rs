@@ -30,8 +30,9 @@ use crate::engineio::Sid;
 use crate::metrics;
 use crate::state::NodeId;
 
-/// How long the owner may take to accept a tunnel. After that it counts as unreachable.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the owner may take to accept a tunnel. The request may wait for a new connection, or
+/// behind the data of other tunnels. The connection itself detects a silent owner earlier.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How many accepted tunnels may wait for this node to serve them. Beyond that, the opening nodes
 /// wait until their timeout.

@@ -50,6 +50,7 @@ use base::failure_cause::FailureCause;
 use lifecycle::service::RaftService;
 use lifecycle::start::threads::OwnThreads;
 use membership::raft_shared::RaftShared;
+use network::transfers::RECENT;
 use parcels::Parcels;
 
 /// [`crate::state`], for applications that use it by this path.
@@ -67,6 +68,7 @@ pub use membership::leader_watch::LeaderWatch;
 pub use membership::member::role::Role;
 pub use membership::member::status::Status;
 pub use membership::operator_commands::{GroupMember, RemoveError};
+pub(crate) use network::transfers::{CatchUp, MAX_EXTENSION};
 pub(crate) use parcels::{DEFAULT_PARCEL_BYTES, WantedPackets};
 pub use parcels::{ParcelSettings, ParcelStats};
 pub(crate) use proposals::Persistence;
@@ -162,6 +164,11 @@ impl Raft {
     /// redeem tickets. Only then this node puts packets of the namespace into parcels.
     pub(crate) fn filter_packets(&self, namespace: &Namespace, filter: PacketFilter) {
         self.shared.outputs.filter_packets(namespace, filter);
+    }
+
+    /// Whether large entries or parcels are on their way, for which changes have to wait.
+    pub(crate) fn is_transferring(&self) -> bool {
+        self.shared.client_pool.transfers.log.has_moved_within(RECENT)
     }
 
     pub(crate) fn parcels(&self) -> &Parcels {

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 use simulation::{
-    At, FaultKind, Forming, ParcelBug, PlantedBug, Report, Run, restart_all, serve_clients,
+    At, FaultKind, Forming, ParcelBug, PlantedBug, Report, Run, Scenario, restart_all,
+    serve_clients,
 };
 
 /// Simulates a cluster with faults, and prints the result as one line of JSON.
@@ -30,6 +31,9 @@ struct Arguments {
     /// Simulates the gateway with workers, while a machine is cut off for about a lease.
     #[arg(long, conflicts_with_all = ["trouble_seconds", "history", "forming", "restarts", "bug"])]
     workers: bool,
+    /// The links, and what happens on them.
+    #[arg(long, value_enum, default_value_t, conflicts_with_all = ["forming", "restarts", "workers"])]
+    scenario: Scenario,
     /// A deliberate bug to enable in the nodes.
     #[arg(long)]
     bug: Option<Bug>,
@@ -103,7 +107,8 @@ fn main() -> io::Result<()> {
     }
     let trouble = Duration::from_secs(arguments.trouble_seconds);
     let parcel_bug = arguments.parcel_bug.map(ParcelBug::from);
-    let run = Run { seed, trouble, bug, parcel_bug, only: arguments.only };
+    let run =
+        Run { seed, scenario: arguments.scenario, trouble, bug, parcel_bug, only: arguments.only };
     let outcome = run.execute();
     if let Some(path) = &arguments.history {
         write_history(path, &outcome.history.events())?;

@@ -303,7 +303,10 @@ impl Adapter {
     async fn send_late_acks(self: Arc<Self>) {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            if !self.pending_packets.send_late(Instant::now()) {
+            // Behind large entries, a packet is late although there is a quorum. Its own timeout
+            // then ends the wait.
+            let must_wait = self.cluster.raft.is_transferring();
+            if !must_wait && !self.pending_packets.send_late(Instant::now()) {
                 return;
             }
         }

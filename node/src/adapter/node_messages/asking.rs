@@ -48,6 +48,16 @@ impl Cluster {
         self.peers.is_up(node)
     }
 
+    /// Whether messages to the node wait behind data that moves.
+    pub(crate) fn has_backlog_to(&self, node: NodeId) -> bool {
+        self.peers.has_backlog(node)
+    }
+
+    /// Whether messages from the node may wait behind data that moves.
+    pub(crate) fn may_have_backlog_from(&self, node: NodeId) -> bool {
+        self.peers.is_receiving_large() && self.peers.is_up(node)
+    }
+
     /// Sends a question that needs no answer. The node gets it after everything that this node has
     /// sent before.
     pub fn tell_node(&self, node: NodeId, namespace: Namespace, question: Question) {

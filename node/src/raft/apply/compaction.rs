@@ -8,7 +8,11 @@
 //! - 64 MiB of entries, or twice the size of the last snapshot, if that is more
 //!
 //! Before each snapshot, a node lowers these limits by a random amount of up to a quarter.
+//!
+//! The log keeps the entries after the snapshot before the newest one. For a follower on a slow
+//! link, it keeps those of two more snapshots.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -18,6 +22,8 @@ use tokio::time::MissedTickBehavior;
 use tracing::debug;
 
 use super::state_machine::Consensus;
+use crate::raft::base::types::LogId;
+use crate::raft::network::client_pool::ClientPool;
 use crate::raft::storage::log::LogGauge;
 use crate::random;
 
@@ -31,6 +37,33 @@ const MIN_LOG_BYTES: u64 = 64 << 20;
 /// A node with a large state takes a snapshot after this many intervals at the latest, because
 /// entries take memory.
 const MAX_INTERVALS: u64 = 10;
+
+/// How many snapshots back the log reaches at most, without the newest one.
+const MAX_KEPT_SNAPSHOTS: usize = 3;
+
+/// Where the snapshots before the newest one end, the oldest first.
+#[derive(Debug, Default)]
+struct EarlierSnapshots(VecDeque<u64>);
+
+impl EarlierSnapshots {
+    fn push(&mut self, index: u64) {
+        if self.0.len() == MAX_KEPT_SNAPSHOTS {
+            self.0.pop_front();
+        }
+        self.0.push_back(index);
+    }
+
+    /// No follower keeps the entries up to this index in the log.
+    fn limit(&self) -> Option<u64> {
+        self.0.front().copied().filter(|_| self.0.len() == MAX_KEPT_SNAPSHOTS)
+    }
+
+    /// Up to which index the log is purged. The receiver of a snapshot needs the entries after it
+    /// next. Without them it would need another snapshot, and might never catch up.
+    fn purge_upto(&self, sends_snapshot: bool) -> Option<u64> {
+        if sends_snapshot { self.limit() } else { self.0.back().copied() }
+    }
+}
 
 /// The size of the newest snapshot in bytes. Clones share the value.
 #[derive(Clone, Debug, Default)]
@@ -87,6 +120,7 @@ pub(crate) struct Compaction {
     pub(crate) snapshot_size: SnapshotSize,
     /// The number of log entries between two snapshots of a small state.
     pub(crate) interval: u64,
+    pub(crate) client_pool: Arc<ClientPool>,
 }
 
 impl Compaction {
@@ -95,7 +129,7 @@ impl Compaction {
         let mut ticks = tokio::time::interval(INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut threshold = SnapshotThreshold::draw(self.interval);
-        let mut snapshot = None;
+        let (mut snapshot, mut earlier) = (None::<LogId>, EarlierSnapshots::default());
         // `length` covers the entries from the end of the snapshot to before the index `counted`.
         let (mut length, mut counted) = (LogLength::default(), 0);
         loop {
@@ -104,7 +138,8 @@ impl Compaction {
             let now = metrics.borrow_watched().clone();
             if now.snapshot != snapshot {
                 if let Some(before) = snapshot {
-                    self.purge(before.index).await;
+                    earlier.push(before.index);
+                    self.purge(&earlier).await;
                 }
                 snapshot = now.snapshot;
                 threshold = SnapshotThreshold::draw(self.interval);
@@ -127,10 +162,12 @@ impl Compaction {
         }
     }
 
-    /// Purges the entries that are in the snapshot before the newest one. The entries between the
-    /// two stay: a follower that is being sent the older snapshot needs them next.
-    async fn purge(&self, upto: u64) {
-        let _ = self.consensus.trigger().purge_log(upto).await;
+    async fn purge(&self, earlier: &EarlierSnapshots) {
+        let transfers = &self.client_pool.transfers;
+        if let Some(upto) = earlier.purge_upto(!transfers.snapshots().is_empty()) {
+            let _ = self.consensus.trigger().purge_log(upto).await;
+        }
+        transfers.set_oldest_kept(earlier.limit().unwrap_or(0));
     }
 }
 
@@ -165,6 +202,17 @@ mod tests {
         assert!(!is_due(150, 105 * MIB, 53 * MIB));
         assert!(is_due(150, 106 * MIB, 53 * MIB));
         assert!(is_due(100_000, MIB, 53 * MIB), "entries take memory");
+    }
+
+    #[test]
+    fn snapshot_on_its_way_holds_the_purge_back_by_two_snapshots() {
+        let mut earlier = EarlierSnapshots::default();
+        let purged = [10, 20, 30, 40].map(|index| {
+            earlier.push(index);
+            assert_eq!(earlier.purge_upto(false), Some(index));
+            earlier.purge_upto(true)
+        });
+        assert_eq!(purged, [None, None, Some(10), Some(20)]);
     }
 
     #[test]

@@ -11,8 +11,12 @@ use tokio::time::MissedTickBehavior;
 
 use crate::random;
 
-/// Tokio's runtime, except for the random numbers. openraft draws election timeouts from them, and
-/// a simulation must be able to repeat these.
+/// openraft gives up a vote after `raft.election_timeout_min`. That is too early for a distant
+/// voter, and a late reply does no harm. So none of its timeouts is shorter than this.
+pub(in crate::raft) const MIN_CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Tokio's runtime, except for [`MIN_CALL_TIMEOUT`] and the random numbers. openraft draws election
+/// timeouts from them, and a simulation must be able to repeat these.
 #[derive(Debug)]
 pub(crate) struct Runtime(TokioRuntime);
 
@@ -51,7 +55,7 @@ impl AsyncRuntime for Runtime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        Tokio::timeout(duration, future)
+        Tokio::timeout(duration.max(MIN_CALL_TIMEOUT), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(

@@ -17,6 +17,7 @@ use crate::raft::base::types::LogId;
 use crate::raft::config::Durability;
 use crate::raft::membership::member::status::Status;
 use crate::raft::membership::{ask_for_successor, is_removed, report_exit, still_votes};
+use crate::raft::network::transfers::MAX_EXTENSION;
 use crate::raft::{GroupMember, Raft};
 use crate::state::open::Change;
 use crate::state::{NodeId, NodeStatus};
@@ -72,7 +73,9 @@ impl Raft {
         }
         self.transfer_leadership().await;
         let limit = self.shared.settings.propose_timeout + DRAIN_STEP;
-        if self.unless_quorum_lost(limit, self.shared.proposals.drain()).await.is_none() {
+        let transfers = &self.shared.client_pool.transfers.log;
+        let drained = transfers.unless_stalled(limit, limit, self.shared.proposals.drain());
+        if self.unless_quorum_lost(limit * MAX_EXTENSION, drained).await.flatten().is_none() {
             warn!("stopping with proposed changes whose outcome is unknown");
         }
         if self.shared.member_state.leaves_for_good.is_cancelled() {
@@ -175,7 +178,12 @@ impl Raft {
 
     /// Asks the leader to take this node out of the voters, and then out of the members.
     async fn leave_members(&self) {
-        while still_votes(&self.shared).await || !is_removed(&self.shared).await {
+        loop {
+            // The request is what makes the leader act. A leader that has left answers it no more.
+            still_votes(&self.shared).await;
+            if is_removed(&self.shared).await {
+                break;
+            }
             self.transfer_leadership().await;
             tokio::time::sleep(VOTE_PAUSE).await;
         }

@@ -8,9 +8,10 @@ use flotilla_proto::parcels::parcels_server::{Parcels, ParcelsServer};
 use flotilla_proto::raft as proto;
 use flotilla_proto::raft::raft_server::{Raft, RaftServer};
 use futures_util::stream::BoxStream;
-use futures_util::{Stream, StreamExt};
+use futures_util::{Stream, StreamExt, TryStreamExt as _};
 use openraft::raft::{StreamAppendError, StreamAppendResult};
 use proto::propose_reply::Result as Reply;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
@@ -19,6 +20,7 @@ use tracing::{debug, warn};
 use super::heartbeats;
 use super::snapshot_chunks::{collect_chunks, next_chunk};
 use crate::limits::WarningLimit;
+use crate::net::Progress;
 use crate::raft::apply::state_machine::Consensus;
 use crate::raft::base::types::{LogId, Snapshot, TypeConfig};
 use crate::raft::membership;
@@ -164,6 +166,7 @@ impl Raft for RaftService {
         request: Request<Streaming<proto::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
         self.admit(&request)?;
+        self.shared.client_pool.transfers.entries.follow(&request);
         let requests = self.valid_messages(request.into_inner(), leader_of, wire::append_from_wire);
         let requests = requests.take_until(self.stop.clone().cancelled_owned());
         // One more than the index up to which the leader has committed.
@@ -219,12 +222,17 @@ impl Raft for RaftService {
         let request = request.into_inner();
         let pre = request.pre;
         let request = wire::vote_request_from_wire(request)?;
+        let rank = (request.last_log_id, request.vote.leader_id.voted_for);
         let reply = if pre {
             self.consensus().pre_vote(request).await
         } else {
             self.consensus().vote(request).await
         };
-        Ok(Response::new(wire::vote_reply_to_wire(&reply.map_err(fatal)?)))
+        let reply = reply.map_err(fatal)?;
+        if pre && reply.vote_granted {
+            self.shared.client_pool.rivals().note_granted(rank, Instant::now());
+        }
+        Ok(Response::new(wire::vote_reply_to_wire(&reply)))
     }
 
     async fn install_snapshot(
@@ -232,10 +240,13 @@ impl Raft for RaftService {
         request: Request<Streaming<proto::SnapshotChunk>>,
     ) -> Result<Response<proto::SnapshotReply>, Status> {
         self.admit(&request)?;
-        let _transfer = self.shared.member_state.snapshot_transfers.clone();
+        let progress = request.extensions().get::<Progress>().cloned().unwrap_or_default();
         let mut chunks = request.into_inner();
         let first = next_chunk(&mut chunks).await?.and_then(|chunk| chunk.head);
         let head = first.ok_or(WireError::Missing("snapshot head"))?;
+        let transfers = &self.shared.client_pool.transfers;
+        let transfer = transfers.begin_snapshot(self.shared.me, head.len, progress);
+        let mut chunks = chunks.inspect_ok(|chunk| transfer.add(chunk.data.len()));
         let snapshot = collect_chunks(&mut chunks, head.len, head.crc).await?;
         let vote = wire::vote_from_wire(head.ballot)?;
         let meta = wire::meta_from_wire(head.meta.ok_or(WireError::Missing("snapshot meta"))?)?;
@@ -338,6 +349,7 @@ impl Parcels for RaftService {
         request: Request<parcels::FetchRequest>,
     ) -> Result<Response<parcels::FetchReply>, Status> {
         self.admit(&request)?;
+        self.shared.parcels.served.follow(&request);
         Ok(Response::new(self.shared.parcels.look_up(request.get_ref())))
     }
 }

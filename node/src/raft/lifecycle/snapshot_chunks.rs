@@ -10,7 +10,7 @@ use tonic::Status;
 /// The largest snapshot that a node accepts. It is held in memory.
 const MAX_SNAPSHOT_BYTES: u64 = 4 << 30;
 
-/// How long a node waits for one chunk. The leader allows this time for the whole snapshot.
+/// How long a node waits for one chunk. The whole snapshot has no time limit.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The next chunk, or None after the last one.

@@ -11,6 +11,7 @@ use super::discovery::findings::Finding;
 use super::raft_shared::RaftShared;
 use crate::raft::Raft;
 use crate::raft::network::client_pool::ConnectionKind;
+use crate::raft::network::transfers::CatchUp;
 use crate::state::NodeId;
 
 /// A member of the raft group, as this node knows it.
@@ -68,6 +69,20 @@ impl Raft {
             lag: if *node == shared.me { own_lag(shared) } else { lag_of(node) },
         });
         members.collect()
+    }
+
+    /// The snapshot or the large entries that this node receives now.
+    pub(crate) fn own_catch_up(&self) -> Option<CatchUp> {
+        self.shared.own_catch_up()
+    }
+
+    /// The members that receive a snapshot, or the log before they can register.
+    pub(crate) fn catching_up(&self) -> Vec<CatchUp> {
+        if self.shared.leads() {
+            self.shared.followers_catching_up()
+        } else {
+            self.shared.client_pool.transfers.reported()
+        }
     }
 
     /// The mistakes that this node and the other members have found, each with its fix.

@@ -19,7 +19,8 @@ use crate::raft::apply::view::SharedState;
 use crate::raft::base::cluster_clock::ClusterClock;
 use crate::raft::base::types::MemberInfo;
 use crate::raft::config::{ClusterConfig, RaftConfig};
-use crate::raft::network::client_pool::ClientPool;
+use crate::raft::network::client_pool::{ClientPool, ConnectionKind};
+use crate::raft::network::transfers::{CatchUp, RECENT};
 use crate::raft::parcels::Parcels;
 use crate::raft::proposals::ProposalQueue;
 use crate::raft::proposals::batcher::Batcher;
@@ -138,12 +139,51 @@ impl RaftShared {
 
     /// Whether a quorum has confirmed this leader so recently that no other node can lead.
     pub(crate) fn leads_with_quorum(&self) -> bool {
-        let Ok(leader) = self.consensus.as_leader() else { return false };
-        let membership = self.consensus.server_metrics().borrow_watched().membership_config.clone();
-        // A single voter needs no confirmation, and openraft reports none.
-        let is_only_voter = membership.voter_ids().eq([self.me]);
-        let is_recent = |acked| Instant::elapsed(&acked) < self.settings.election_timeout_max;
-        is_only_voter || leader.last_quorum_acked().is_some_and(is_recent)
+        if self.consensus.as_leader().is_err() {
+            return false;
+        }
+        // Clone at once: openraft's core task blocks while a metric is borrowed.
+        let metrics = self.consensus.metrics().borrow_watched().clone();
+        let (reply_times, now) = (self.client_pool.reply_times(), tokio::time::Instant::now());
+        let has_confirmed = |node: &&NodeId| {
+            let acked = metrics.heartbeat.as_ref().and_then(|all| *all.get(*node)?);
+            let age =
+                acked.map(|at| reply_times.confirmation_age(**node, Instant::elapsed(&*at), now));
+            **node == self.me || age.is_some_and(|age| age < self.settings.election_timeout_max)
+        };
+        let is_majority = |voters: &BTreeSet<NodeId>| {
+            voters.iter().filter(has_confirmed).count() * 2 > voters.len()
+        };
+        let configs = metrics.membership_config.membership().get_joint_config();
+        !configs.is_empty() && configs.iter().all(is_majority)
+    }
+
+    /// The snapshot or the large entries that this node receives now.
+    pub(crate) fn own_catch_up(&self) -> Option<CatchUp> {
+        let transfers = &self.client_pool.transfers;
+        let snapshot = transfers.snapshots().into_iter().find(|it| it.node == self.me);
+        let has_entries = transfers.entries.has_moved_within(RECENT);
+        snapshot.or_else(|| has_entries.then_some(CatchUp::by_entries(self.me)))
+    }
+
+    /// The members to which this leader sends a snapshot, and those to which it sends large
+    /// entries although they are not alive yet.
+    pub(crate) fn followers_catching_up(&self) -> Vec<CatchUp> {
+        let mut followers = self.client_pool.transfers.snapshots();
+        if !self.client_pool.transfers.log.has_moved_within(RECENT) {
+            return followers;
+        }
+        for (node, member) in self.members() {
+            let moves = || {
+                let kind = ConnectionKind::Replication;
+                let client = self.client_pool.watched_client(node, &member.address, kind);
+                client.is_ok_and(|(_, progress)| progress.has_moved_within(RECENT))
+            };
+            if self.view.read_state(|state| state.alive(node).is_none()) && moves() {
+                followers.push(CatchUp::by_entries(node));
+            }
+        }
+        followers
     }
 }
 

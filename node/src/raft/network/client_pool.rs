@@ -13,8 +13,11 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
+use super::reply_times::ReplyTimes;
+use super::rivals::Rivals;
 use super::roles::Roles;
-use crate::net::Dialer;
+use super::transfers::Transfers;
+use crate::net::{Dialer, Progress};
 use crate::raft::base::agreed_level::AgreedLevel;
 use crate::state::NodeId;
 
@@ -34,6 +37,8 @@ const MAX_CHANNELS: usize = 1024;
 pub(crate) type NodeClient = RaftClient<InterceptedService<Channel, CallMetadata>>;
 
 pub(crate) type ParcelClient = ParcelsClient<InterceptedService<Channel, CallMetadata>>;
+
+type WatchedChannel = (Channel, Progress);
 
 /// Adds to each call which cluster and node the caller means, and the feature level that its
 /// messages may use.
@@ -61,7 +66,8 @@ pub(crate) enum ConnectionKind {
     /// Heartbeats, votes, and transfers of leadership.
     Heartbeat,
     Snapshot,
-    /// Proposals, leases, joining.
+    Proposals,
+    /// Leases, joining, and other small calls.
     Requests,
     Parcels,
 }
@@ -74,11 +80,14 @@ pub(crate) struct ClientPool {
     takes_part: AtomicBool,
     agreed_level: AgreedLevel,
     roles: Mutex<Roles>,
+    reply_times: Mutex<ReplyTimes>,
+    rivals: Mutex<Rivals>,
+    pub(crate) transfers: Transfers,
     dialer: Dialer,
     /// Addresses that the nodes themselves reported. They are newer than the membership if a node
     /// has moved.
     addresses: Mutex<HashMap<NodeId, String>>,
-    channels: Mutex<HashMap<(String, ConnectionKind), Channel>>,
+    channels: Mutex<HashMap<(String, ConnectionKind), WatchedChannel>>,
 }
 
 impl ClientPool {
@@ -89,6 +98,9 @@ impl ClientPool {
             takes_part: AtomicBool::new(true),
             agreed_level,
             roles: Mutex::default(),
+            reply_times: Mutex::default(),
+            rivals: Mutex::default(),
+            transfers: Transfers::new(),
             dialer,
             addresses: Mutex::default(),
             channels: Mutex::default(),
@@ -116,6 +128,14 @@ impl ClientPool {
         self.roles.lock().expect("no code panics under this lock")
     }
 
+    pub(crate) fn reply_times(&self) -> MutexGuard<'_, ReplyTimes> {
+        self.reply_times.lock().expect("no code panics under this lock")
+    }
+
+    pub(crate) fn rivals(&self) -> MutexGuard<'_, Rivals> {
+        self.rivals.lock().expect("no code panics under this lock")
+    }
+
     pub(crate) fn learn(&self, node: NodeId, address: &str) {
         let mut addresses = self.addresses.lock().expect("no code panics under this lock");
         addresses.insert(node, address.to_owned());
@@ -133,14 +153,30 @@ impl ClientPool {
         address: &str,
         kind: ConnectionKind,
     ) -> io::Result<NodeClient> {
-        Ok(RaftClient::new(self.member_channel(node, address, kind)?)
-            .max_decoding_message_size(MAX_MESSAGE_BYTES)
-            .max_encoding_message_size(MAX_MESSAGE_BYTES))
+        Ok(self.watched_client(node, address, kind)?.0)
     }
 
-    pub(crate) fn parcel_client(&self, node: NodeId, address: &str) -> io::Result<ParcelClient> {
-        let channel = self.member_channel(node, address, ConnectionKind::Parcels)?;
-        Ok(ParcelsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES))
+    /// Like [`client`](Self::client), with the progress of its connection.
+    pub(crate) fn watched_client(
+        &self,
+        node: NodeId,
+        address: &str,
+        kind: ConnectionKind,
+    ) -> io::Result<(NodeClient, Progress)> {
+        let (channel, progress) = self.member_channel(node, address, kind)?;
+        let client = RaftClient::new(channel)
+            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_MESSAGE_BYTES);
+        Ok((client, progress))
+    }
+
+    pub(crate) fn parcel_client(
+        &self,
+        node: NodeId,
+        address: &str,
+    ) -> io::Result<(ParcelClient, Progress)> {
+        let (channel, progress) = self.member_channel(node, address, ConnectionKind::Parcels)?;
+        Ok((ParcelsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES), progress))
     }
 
     fn member_channel(
@@ -148,22 +184,22 @@ impl ClientPool {
         node: NodeId,
         address: &str,
         kind: ConnectionKind,
-    ) -> io::Result<InterceptedService<Channel, CallMetadata>> {
+    ) -> io::Result<(InterceptedService<Channel, CallMetadata>, Progress)> {
         if !self.takes_part() {
             return Err(io::Error::other("this node takes no part in its cluster"));
         }
-        let channel = self.channel(&self.address(node, address), kind)?;
+        let (channel, progress) = self.channel(&self.address(node, address), kind)?;
         let identify = CallMetadata {
             cluster: AsciiMetadataValue::from(self.cluster()),
             to: AsciiMetadataValue::from(node),
             feature_level: AsciiMetadataValue::from(self.agreed_level.get().number()),
         };
-        Ok(InterceptedService::new(channel, identify))
+        Ok((InterceptedService::new(channel, identify), progress))
     }
 
     /// A client for the node at `address`, whichever node that is.
     pub(crate) fn client_at(&self, address: &str) -> io::Result<RaftClient<Channel>> {
-        Ok(RaftClient::new(self.channel(address, ConnectionKind::Requests)?))
+        Ok(RaftClient::new(self.channel(address, ConnectionKind::Requests)?.0))
     }
 
     /// A client for the node at the address of `node`, whichever node answers there. `address` is
@@ -182,7 +218,7 @@ impl ClientPool {
         self.dialer.encryption_mismatch(address).await
     }
 
-    fn channel(&self, address: &str, kind: ConnectionKind) -> io::Result<Channel> {
+    fn channel(&self, address: &str, kind: ConnectionKind) -> io::Result<WatchedChannel> {
         let mut channels = self.channels.lock().expect("no code panics under this lock");
         if channels.len() >= MAX_CHANNELS {
             // Channels in use stay open until their clients are dropped.
@@ -191,11 +227,19 @@ impl ClientPool {
         if let Some(channel) = channels.get(&(address.to_owned(), kind)) {
             return Ok(channel.clone());
         }
+        let progress = match kind {
+            ConnectionKind::Replication | ConnectionKind::Proposals | ConnectionKind::Parcels => {
+                self.transfers.log.child()
+            }
+            ConnectionKind::Heartbeat | ConnectionKind::Snapshot | ConnectionKind::Requests => {
+                Progress::default()
+            }
+        };
         let channel = self
             .dialer
-            .channel(address)
+            .watched_channel(address, progress.clone())
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        channels.insert((address.to_owned(), kind), channel.clone());
-        Ok(channel)
+        channels.insert((address.to_owned(), kind), (channel.clone(), progress.clone()));
+        Ok((channel, progress))
     }
 }

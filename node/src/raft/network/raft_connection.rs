@@ -1,7 +1,7 @@
 //! The network client of openraft: sends entries, heartbeats, votes and snapshots to one node.
 
+use std::future::ready;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,14 +17,17 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory};
-use tokio::sync::mpsc;
 use tokio::time::Instant;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
+use tracing::{info, warn};
 
+use super::append_stream::{AppendReplies, mixes_terms};
 use super::client_pool::{ClientPool, ConnectionKind, NodeClient};
 use super::commit_notices::hold_until_committed;
+use super::heartbeat_stream::HeartbeatStream;
+use super::outgoing::Outgoing;
 use super::wire;
+use crate::raft::base::runtime::MIN_CALL_TIMEOUT;
 use crate::raft::base::types::{MemberInfo, Snapshot, TypeConfig, Vote};
 use crate::state::NodeId;
 
@@ -32,11 +35,14 @@ use crate::state::NodeId;
 /// and would spin without the pause.
 const SETUP_PAUSE: Duration = Duration::from_millis(50);
 
-/// A follower replies to entries after it has stored them. This is longer than a sync takes on any
-/// usable disk. HTTP/2 pings detect dead connections earlier.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
+/// The leader warns of a member that has accepted no stream of entries for this long.
+const WARN_AFTER: Duration = Duration::from_secs(10);
 
-const SNAPSHOT_CHUNK: usize = 1 << 20;
+/// A full link loses heartbeats, and TCP repeats them only after 200 ms or more. So large entries
+/// that have moved within this time stand in for them, at the leader and at the follower.
+const ENTRIES_AS_HEARTBEAT: Duration = Duration::from_millis(500);
+
+const SNAPSHOT_CHUNK: usize = 256 << 10;
 
 /// Creates openraft's network clients.
 #[derive(Clone, Debug)]
@@ -51,9 +57,8 @@ impl ConnectionFactory {
         member: &MemberInfo,
         kind: ConnectionKind,
     ) -> RaftConnection {
-        let address = member.address.clone();
-        let client_pool = self.client_pool.clone();
-        RaftConnection { client_pool, target, address, kind, heartbeats: None }
+        let (member, client_pool) = (member.clone(), self.client_pool.clone());
+        RaftConnection { client_pool, target, member, kind, heartbeats: None, outage: None }
     }
 }
 
@@ -82,48 +87,31 @@ impl RaftNetworkFactory<TypeConfig> for ConnectionFactory {
 pub(crate) struct RaftConnection {
     client_pool: Arc<ClientPool>,
     target: NodeId,
-    /// The node's address in the membership.
-    address: String,
+    /// The node's name and address in the membership.
+    member: MemberInfo,
     kind: ConnectionKind,
     /// Used only for [`ConnectionKind::Heartbeat`].
     heartbeats: Option<HeartbeatStream>,
+    /// Used only for [`ConnectionKind::Replication`].
+    outage: Option<Outage>,
 }
 
-/// A stream that carries heartbeats, one after the other. A separate call for each heartbeat would
-/// cost several times as much.
+/// The node accepts no stream of entries.
 #[derive(Debug)]
-struct HeartbeatStream {
-    requests: mpsc::Sender<proto::AppendRequest>,
-    replies: tonic::Streaming<proto::AppendReply>,
-}
-
-impl HeartbeatStream {
-    async fn open(client: Result<NodeClient, RpcError>) -> Result<Self, RpcError> {
-        // One heartbeat is in flight at a time. A full queue counts as a broken stream.
-        let (requests, receiver) = mpsc::channel(1);
-        let call = client?.heartbeat(ReceiverStream::new(receiver)).await;
-        let replies = call.map_err(|status| unreachable(&status))?.into_inner();
-        Ok(Self { requests, replies })
-    }
-
-    /// Sends a heartbeat and returns the reply. `None` if the stream is broken.
-    async fn send(&mut self, request: proto::AppendRequest) -> Option<proto::AppendReply> {
-        self.requests.try_send(request).ok()?;
-        self.replies.message().await.ok()?
-    }
+struct Outage {
+    since: Instant,
+    has_warned: bool,
 }
 
 type RpcError = RPCError<TypeConfig>;
 
 impl RaftConnection {
     fn client(&self, kind: ConnectionKind) -> Result<NodeClient, RpcError> {
-        self.client_pool.client(self.target, &self.address, kind).map_err(|e| unreachable(&e))
+        let client = self.client_pool.client(self.target, &self.member.address, kind);
+        client.map_err(|e| unreachable(&e))
     }
 
-    fn with_fewer_notices<S>(
-        &self,
-        requests: S,
-    ) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static + use<S>
+    fn requests_to_send<S>(&self, requests: S) -> Outgoing<AppendEntriesRequest<TypeConfig>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
@@ -131,7 +119,8 @@ impl RaftConnection {
         let pool = client_pool.clone();
         let hold_for = move || pool.roles().hold_for(pool.me, target, Instant::now());
         let missed = move || client_pool.roles().note_missed(target, Instant::now());
-        hold_until_committed(requests, hold_for, missed)
+        let requests = requests.take_while(|request| ready(!mixes_terms(request)));
+        Outgoing::new(hold_until_committed(requests, hold_for, missed))
     }
 
     /// Asks for a vote, or for a pre-vote. Votes use the connection of the heartbeats, because
@@ -142,38 +131,107 @@ impl RaftConnection {
         option: RPCOption,
         pre: bool,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        if pre && self.client_pool.transfers.entries.has_moved_within(ENTRIES_AS_HEARTBEAT) {
+            return Err(RPCError::Unreachable(Unreachable::from_string("the leader still sends")));
+        }
         let mut client = self.client(ConnectionKind::Heartbeat)?;
         let call = client.vote(wire::vote_request_to_wire(&request, pre));
-        let reply = within(option.soft_ttl(), call).await?.into_inner();
+        let sent = Instant::now();
+        let reply = within(&option, call).await?.into_inner();
+        let (now, rank) = (Instant::now(), (request.last_log_id, self.client_pool.me));
+        self.client_pool.reply_times().note_reply(self.target, sent, now);
+        if pre && reply.granted && self.client_pool.rivals().must_step_back(rank, sent, now) {
+            return Err(RPCError::Unreachable(Unreachable::from_string("a rival goes first")));
+        }
         wire::vote_reply_from_wire(reply).map_err(|e| unreachable(&e))
     }
 
-    /// Sends a heartbeat. If this future is dropped, the stream is dropped too, because its next
-    /// reply would answer the abandoned heartbeat.
-    async fn heartbeat(&mut self, request: proto::AppendRequest) -> Result<AppendResult, RpcError> {
-        let mut reply = None;
-        if let Some(mut heartbeats) = self.heartbeats.take() {
-            reply = heartbeats.send(request.clone()).await.map(|reply| (heartbeats, reply));
-        }
-        let (heartbeats, reply) = match reply {
-            Some(answered) => answered,
-            // Open a new stream. The node may have restarted since the last heartbeat.
-            None => {
-                let mut heartbeats = HeartbeatStream::open(self.client(self.kind)).await?;
-                let reply = heartbeats.send(request).await;
-                (heartbeats, reply.ok_or_else(|| unreachable(&NoReply))?)
+    /// Sends a heartbeat, and returns the newest reply that has come `until` then.
+    async fn heartbeat(
+        &mut self,
+        request: proto::AppendRequest,
+        until: Instant,
+    ) -> Result<AppendResult, RpcError> {
+        loop {
+            let is_new = self.heartbeats.is_none();
+            let mut heartbeats = match self.heartbeats.take() {
+                Some(heartbeats) => heartbeats,
+                None => HeartbeatStream::new(self.client(self.kind)?),
+            };
+            let follower = (&*self.client_pool, self.target);
+            match heartbeats.exchange(request.clone(), until, follower).await {
+                // The next heartbeat opens a new stream.
+                Ok(Some(Err(refusal))) => return Ok(Err(refusal)),
+                Ok(result) => {
+                    self.heartbeats = Some(heartbeats);
+                    return result.map_or_else(|| self.credit_entries(), Ok);
+                }
+                Err(status) if is_new => return Err(unreachable(&status)),
+                // The node may have restarted since the last heartbeat.
+                Err(_broken) => {}
             }
+        }
+    }
+
+    /// Takes a heartbeat for answered if the follower is receiving entries. Without answers,
+    /// openraft would pause the heartbeats, and so cause an election.
+    fn credit_entries(&self) -> Result<AppendResult, RpcError> {
+        let (pool, kind) = (&self.client_pool, ConnectionKind::Replication);
+        let replication = pool.watched_client(self.target, &self.member.address, kind);
+        if !replication.is_ok_and(|(_, entries)| entries.has_moved_within(ENTRIES_AS_HEARTBEAT)) {
+            return Err(unreachable(&NoReply));
+        }
+        pool.reply_times().note_credited(self.target, Instant::now());
+        Ok(Ok(None))
+    }
+
+    async fn open_append<S>(&self, input: S) -> Result<AppendResults<'static>, Status>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
+    {
+        let (client, progress) =
+            self.client_pool.watched_client(self.target, &self.member.address, self.kind)?;
+        let replies = AppendReplies::open(client, progress, self.requests_to_send(input)).await?;
+        let state = (replies, self.client_pool.clone());
+        let results = stream::unfold(state, |(mut replies, client_pool)| async move {
+            let result = match replies.next().await.transpose()? {
+                // openraft keeps all entries that an open stream still needs.
+                Ok(Ok(Some(stored))) if stored.index < client_pool.transfers.oldest_kept() => {
+                    Err(RPCError::Unreachable(Unreachable::from_string("too far behind")))
+                }
+                result => result.map_err(|status| unreachable(&status)),
+            };
+            Some((result, (replies, client_pool)))
+        });
+        Ok(Box::pin(results))
+    }
+
+    /// Logs when the node has accepted no stream of entries for a while, and when that ends.
+    fn note_opening(&mut self, failure: Option<&Status>) {
+        let (node, MemberInfo { name, address }) = (self.target, &self.member);
+        let Some(status) = failure else {
+            if self.outage.take().is_some_and(|outage| outage.has_warned) {
+                info!(node, name, "a member gets the log again");
+            }
+            return;
         };
-        let result = wire::append_reply_from_wire(reply).map_err(|e| unreachable(&e))?;
-        // After an error, the next heartbeat opens a new stream.
-        self.heartbeats = result.is_ok().then_some(heartbeats);
-        Ok(result)
+        let new = || Outage { since: Instant::now(), has_warned: false };
+        let outage = self.outage.get_or_insert_with(new);
+        if !outage.has_warned && outage.since.elapsed() >= WARN_AFTER {
+            outage.has_warned = true;
+            warn!(
+                node,
+                name,
+                address,
+                reason = status.message(),
+                "cannot send the log to a member"
+            );
+        }
     }
 }
 
-/// The stream of heartbeats ended without a reply.
 #[derive(Debug, thiserror::Error)]
-#[error("no reply to a heartbeat")]
+#[error("no reply to a heartbeat yet")]
 struct NoReply;
 
 fn unreachable(error: &(impl std::error::Error + 'static)) -> RpcError {
@@ -181,10 +239,10 @@ fn unreachable(error: &(impl std::error::Error + 'static)) -> RpcError {
 }
 
 async fn within<T>(
-    timeout: Duration,
+    option: &RPCOption,
     call: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, RpcError> {
-    match tokio::time::timeout(timeout, call).await {
+    match tokio::time::timeout(option.soft_ttl().max(MIN_CALL_TIMEOUT), call).await {
         Ok(result) => result.map_err(|status| unreachable(&status)),
         Err(elapsed) => Err(unreachable(&elapsed)),
     }
@@ -230,94 +288,49 @@ impl NetStreamAppend<TypeConfig> for RaftConnection {
         Box::pin(async move {
             if self.kind == ConnectionKind::Heartbeat {
                 let Some(request) = input.next().await else { return Ok(stream::empty().boxed()) };
-                let reply = self.heartbeat(wire::append_to_wire(&request));
-                let result = tokio::time::timeout(option.soft_ttl(), reply).await;
-                let result = result.map_err(|elapsed| unreachable(&elapsed))??;
+                let until = Instant::now() + option.soft_ttl();
+                let result = self.heartbeat(wire::append_to_wire(&request), until).await?;
                 return Ok(stream::iter([Ok(result)]).boxed());
             }
-            let input = self.with_fewer_notices(input);
-            match open_append(self.client(self.kind), input, option.soft_ttl()).await {
+            let opened = self.open_append(input).await;
+            self.note_opening(opened.as_ref().err());
+            match opened {
                 Ok(results) => Ok(results),
-                Err(error) => {
+                Err(status) => {
                     tokio::time::sleep(SETUP_PAUSE).await;
-                    Err(error)
+                    Err(unreachable(&status))
                 }
             }
         })
     }
 }
 
-async fn open_append<'s, S>(
-    client: Result<NodeClient, RpcError>,
-    input: S,
-    ttl: Duration,
-) -> Result<AppendResults<'s>, RpcError>
-where
-    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
-{
-    let mut client = client?;
-    let sent = Arc::new(AtomicU64::new(0));
-    let count = sent.clone();
-    let mut is_first = true;
-    let requests = input.map(move |request| {
-        // The follower replies to requests with entries, and to the first request of a stream.
-        if std::mem::take(&mut is_first) || !request.entries.is_empty() {
-            count.fetch_add(1, Ordering::Relaxed);
-        }
-        wire::append_to_wire(&request)
-    });
-    let replies = within(ttl, client.append(requests)).await?.into_inner();
-    let results = stream::unfold((replies, 0), move |(mut replies, received)| {
-        let sent = sent.clone();
-        async move {
-            let result = next_result(&mut replies, &sent, received).await?;
-            Some((result, (replies, received + 1)))
-        }
-    });
-    Ok(Box::pin(results))
-}
-
-/// Waits for a reply. While no reply is due, this waits without a limit. While one is due, it
-/// waits at most twice [`REPLY_TIMEOUT`]: a stream that is half dead would block replication for
-/// ever.
-async fn next_result(
-    replies: &mut tonic::Streaming<proto::AppendReply>,
-    sent: &AtomicU64,
-    received: u64,
-) -> Option<Result<AppendResult, RpcError>> {
-    let mut due = false;
-    loop {
-        match tokio::time::timeout(REPLY_TIMEOUT, replies.next()).await {
-            Ok(None) => return None,
-            Ok(Some(Ok(reply))) => {
-                return Some(wire::append_reply_from_wire(reply).map_err(|e| unreachable(&e)));
-            }
-            Ok(Some(Err(status))) => return Some(Err(unreachable(&status))),
-            Err(elapsed) => {
-                if due {
-                    return Some(Err(unreachable(&elapsed)));
-                }
-                due = sent.load(Ordering::Relaxed) > received;
-            }
-        }
-    }
-}
-
 impl NetSnapshot<TypeConfig> for RaftConnection {
     type SnapshotData = Bytes;
 
+    /// This has no time limit. The connection fails if it falls silent, and the receiver gives up
+    /// if the chunks stall.
     async fn full_snapshot(
         &mut self,
         vote: Vote,
         snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let mut client = self.client(ConnectionKind::Snapshot)?;
-        let chunks = stream::iter(snapshot_chunks(&vote, &snapshot));
-        let call = within(option.hard_ttl(), client.install_snapshot(chunks));
+        let client = self.client_pool.watched_client(self.target, &self.member.address, self.kind);
+        let (mut client, progress) = client.map_err(|e| unreachable(&e))?;
+        let total_bytes = snapshot.snapshot.len() as u64;
+        let transfer =
+            self.client_pool.transfers.begin_snapshot(self.target, total_bytes, progress);
+        // HTTP/2 reads the chunks in a task of its own. They must end when this call is given up.
+        let wanted = Arc::downgrade(&transfer);
+        let chunks = snapshot_chunks(&vote, &snapshot).into_iter().map_while(move |chunk| {
+            wanted.upgrade()?.add(chunk.data.len());
+            Some(chunk)
+        });
+        let call = client.install_snapshot(Outgoing::new(stream::iter(chunks)));
         let reply = tokio::select! {
-            reply = call => reply,
+            reply = call => reply.map_err(|status| unreachable(&status)),
             closed = cancel => return Err(closed.into()),
         };
         match reply {
@@ -358,7 +371,7 @@ impl NetTransferLeader<TypeConfig> for RaftConnection {
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
         let mut client = self.client(ConnectionKind::Heartbeat)?;
         let call = client.transfer_leader(wire::transfer_to_wire(&request));
-        let reply = within(option.soft_ttl(), call).await?.into_inner();
+        let reply = within(&option, call).await?.into_inner();
         if reply.refusal.is_empty() {
             Ok(Ok(()))
         } else {

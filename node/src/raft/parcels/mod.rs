@@ -10,6 +10,7 @@
 //!
 //! - `packing`: which packets go into a parcel, and the tickets that replace them.
 //! - `keepers`: which nodes get a copy, so that the sender may die.
+//! - `patience`: how long another node may take to answer.
 //! - `store`: the parcels that this node has sent or keeps, and for how long.
 //! - `calls`: the calls to other nodes. `lifecycle/service.rs` answers them.
 //!
@@ -18,6 +19,7 @@
 mod calls;
 mod keepers;
 mod packing;
+mod patience;
 mod store;
 
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -35,13 +37,16 @@ use super::apply::view::SharedState;
 use super::base::planted::ParcelBug;
 use super::base::runtime::every;
 use super::network::client_pool::ClientPool;
+use super::network::transfers::MAX_EXTENSION;
 use super::network::wire::encode_change;
 use crate::metrics;
+use crate::net::Progress;
 use crate::state::open::{Change, Proposal};
 use crate::state::{FeatureLevel, Keepers, NodeId, NodeStatus, Owner, State};
 pub(crate) use calls::WantedPackets;
 use keepers::KeeperChoice;
 use packing::Packing;
+use patience::Patience;
 use store::{ParcelId, ParcelStore, SWEEP_INTERVAL};
 
 pub(crate) const DEFAULT_PARCEL_BYTES: usize = 64 << 10;
@@ -54,6 +59,11 @@ const FULL_REPLY_BYTES: usize = 1 << 20;
 
 /// A node that stops waits until its newest parcel is a lease old, but no longer than this.
 const MAX_LINGER: Duration = Duration::from_secs(3);
+
+/// After that, it waits at most this long for nodes that are still fetching.
+const MAX_SLOW_LINGER: Duration = Duration::from_secs(10);
+
+const MAX_STALL: Duration = Duration::from_secs(2);
 
 /// The recipients of this many packets of a parcel are considered as its keepers.
 const SAMPLED_PACKETS: usize = 8;
@@ -97,12 +107,15 @@ pub(crate) struct Parcels {
     /// Never held together with another lock, except for that of `view`, which comes second.
     inner: Mutex<Inner>,
     stored: Notify,
+    /// The connections on which other nodes fetch from this one.
+    pub(super) served: Progress,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
     store: ParcelStore,
     choice: KeeperChoice,
+    patience: Patience,
     /// Sequence numbers are used again after a refusal, so they cannot name a parcel.
     last_number: u64,
     last_stored: Option<Instant>,
@@ -116,8 +129,8 @@ impl Parcels {
         outputs: Arc<ApplyOutputs>,
         lease: Duration,
     ) -> Self {
-        let (settings, inner, stored) = Default::default();
-        Self { client_pool, view, outputs, lease, settings, inner, stored }
+        let (settings, inner, stored, served) = Default::default();
+        Self { client_pool, view, outputs, lease, settings, inner, stored, served }
     }
 
     pub(super) fn configure(&self, settings: ParcelSettings) {
@@ -208,9 +221,18 @@ impl Parcels {
     /// holders may be stopping too.
     pub(super) async fn linger(&self) {
         let last_stored = self.lock().last_stored;
-        if let Some(stored) = last_stored {
-            tokio::time::sleep_until(stored + self.lease.min(MAX_LINGER)).await;
+        let Some(stored) = last_stored else { return };
+        tokio::time::sleep_until(stored + self.lease.min(MAX_LINGER)).await;
+        // This node renews no lease any more, so only its own connections show a slow fetch.
+        let until = Instant::now() + MAX_SLOW_LINGER;
+        while self.served.has_moved_within(self.stall_limit()) && Instant::now() < until {
+            tokio::time::sleep(SWEEP_INTERVAL).await;
         }
+    }
+
+    /// How long the bytes of a parcel may stand still before another way is tried.
+    fn stall_limit(&self) -> Duration {
+        (self.lease / 2).min(MAX_STALL)
     }
 
     /// Answers a fetch from the store.
@@ -234,14 +256,18 @@ impl Parcels {
     }
 
     /// Drops old parcels. They age only while this node has a lease: without a leader, other nodes
-    /// may not learn of a ticket that this node has applied.
+    /// may not learn of a ticket that this node has applied. They age more slowly while any node is
+    /// busy with a long fetch, because it asks for the later parcels only after that.
     pub(super) async fn sweep(&self, has_lease: impl Fn() -> bool) {
         loop {
             self.stored.notified().await;
-            let mut ticks = every(SWEEP_INTERVAL);
+            let (mut ticks, mut skipped) = (every(SWEEP_INTERVAL), 0);
             while self.lock().store.bytes() > 0 {
                 ticks.tick().await;
-                if has_lease() {
+                let slow_fetch = &self.client_pool.transfers.any_slow_fetch;
+                let is_slow = slow_fetch.has_moved_within(self.lease / 3);
+                skipped = if is_slow { (skipped + 1) % MAX_EXTENSION } else { 0 };
+                if has_lease() && skipped == 0 {
                     let (state, max_bytes) = (self.view.load(), self.settings.load().store_bytes);
                     let is_decided = |sender, first_seq| is_decided(&state, sender, first_seq);
                     let dropped = self.lock().store.sweep(2 * self.lease, max_bytes, is_decided);

@@ -51,11 +51,12 @@ pub(crate) trait Propose: Send + 'static {
     /// Where a proposal would go now.
     fn destination(&self) -> Destination;
 
-    /// Makes one attempt to propose `changes` changes, until `until` at the latest.
+    /// Makes one attempt to propose `changes` changes. It fails if it has not reached the leader
+    /// `until` then. After that it fails only if the leader, its term or the stream ends.
     ///
     /// A remote leader replies only to a proposal that was not applied. After a success the future
-    /// stays pending until `until`, so the caller must also watch this node's log. If the future
-    /// is dropped, the outcome is unknown. `is_repeat`: an earlier attempt may have reached a log.
+    /// stays pending, so the caller must also watch this node's log. If the future is dropped, the
+    /// outcome is unknown. `is_repeat`: an earlier attempt may have reached a log.
     fn propose(
         &mut self,
         proposal: Bytes,
@@ -87,6 +88,7 @@ pub(crate) struct LeaderClient {
 /// A stream to one leader. The leader replies only to proposals that were not applied.
 struct ProposalStream {
     leader: NodeId,
+    term: u64,
     requests: mpsc::Sender<proto::ProposeRequest>,
     replies: Streaming<proto::ProposeReply>,
     /// The number of requests that were sent.
@@ -104,17 +106,20 @@ impl LeaderClient {
 
     async fn propose_to(
         &mut self,
-        leader: NodeId,
+        (leader, term): (NodeId, u64),
         member: &MemberInfo,
         request: proto::ProposeRequest,
         is_repeat: bool,
+        until: Instant,
     ) -> Result<ProposalResult, AttemptError> {
         if leader == self.client_pool.me {
             self.note_sent(is_repeat);
             return propose_here(&self.consensus, request.proposal).await;
         }
-        if self.stream.as_ref().is_none_or(|stream| stream.leader != leader) {
-            self.stream = Some(self.open(leader, member).await?);
+        if self.stream.as_ref().is_none_or(|stream| (stream.leader, stream.term) != (leader, term))
+        {
+            let opened = tokio::time::timeout_at(until, self.open(leader, term, member)).await;
+            self.stream = Some(opened.unwrap_or(Err(AttemptError::NotSent))?);
         }
         self.note_sent(is_repeat);
         let stream = self.stream.as_mut().expect("the stream was opened above");
@@ -135,6 +140,7 @@ impl LeaderClient {
     async fn open(
         &self,
         leader: NodeId,
+        term: u64,
         member: &MemberInfo,
     ) -> Result<ProposalStream, AttemptError> {
         // Capacity for the proposal in flight, and for some whose attempt was dropped. If the
@@ -142,13 +148,17 @@ impl LeaderClient {
         let (requests, receiver) = mpsc::channel(16);
         let opened = async {
             let mut client =
-                self.client_pool.client(leader, &member.address, ConnectionKind::Requests)?;
+                self.client_pool.client(leader, &member.address, ConnectionKind::Proposals)?;
             client.propose(ReceiverStream::new(receiver)).await
         };
         match opened.await {
-            Ok(replies) => {
-                Ok(ProposalStream { leader, requests, replies: replies.into_inner(), sent: 0 })
-            }
+            Ok(replies) => Ok(ProposalStream {
+                leader,
+                term,
+                requests,
+                replies: replies.into_inner(),
+                sent: 0,
+            }),
             Err(status) => {
                 debug!(leader, name = member.name, %status, "could not open a stream of proposals");
                 tokio::time::sleep(NO_LEADER_PAUSE).await;
@@ -223,9 +233,10 @@ impl Propose for LeaderClient {
             }
             return Err(AttemptError::NotSent);
         };
-        let mut leader_changes = self.known_leader.clone();
+        let (mut leader_changes, term) = (self.known_leader.clone(), known.term);
+        let has_ended = |known: &KnownLeader| known.id() != Some(leader) || known.term != term;
         let another_leads = async {
-            if leader_changes.wait_for(|known| known.id() != Some(leader)).await.is_err() {
+            if leader_changes.wait_for(has_ended).await.is_err() {
                 // The sender is gone, because consensus has ended. The attempt itself will report
                 // that.
                 std::future::pending().await
@@ -234,9 +245,8 @@ impl Propose for LeaderClient {
         self.may_be_in_log = false;
         let request = proto::ProposeRequest { proposal, changes };
         let result = tokio::select! {
-            result = self.propose_to(leader, &member, request, is_repeat) => Some(result),
+            result = self.propose_to((leader, term), &member, request, is_repeat, until) => Some(result),
             () = another_leads => None,
-            () = tokio::time::sleep_until(until) => None,
         };
         result.unwrap_or_else(|| {
             self.stream = None;

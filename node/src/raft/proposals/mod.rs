@@ -10,6 +10,7 @@
 
 pub(super) mod batch_timing;
 pub(super) mod batcher;
+mod deadlines;
 pub(super) mod leader_client;
 mod queue;
 pub(super) mod queue_contents;
@@ -40,6 +41,8 @@ pub(crate) use task::ProposeTask;
 /// A change that was sent, but is not known to be applied within the timeout, is reported as
 /// `Timeout`: its outcome is unknown. This node continues to propose it, with the same sequence
 /// number. The state applies each sequence number only once.
+///
+/// The timeout is extended while large messages move between the nodes.
 #[derive(Clone, Debug)]
 pub struct ProposalQueue {
     queue: Arc<ChangeQueue>,
@@ -110,7 +113,7 @@ impl ProposalQueue {
     }
 
     /// Makes the changes that `propose` proposes persistent, and puts them into one log entry,
-    /// unless the entry gets full. No entry is made meanwhile, so `propose` must be short.
+    /// unless the entry gets full. Later changes wait meanwhile, so `propose` must be short.
     pub(crate) fn in_one_entry<R>(
         &self,
         persistence: Persistence,

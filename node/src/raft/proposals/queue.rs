@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -38,11 +39,27 @@ impl Drop for PersistenceScope {
     }
 }
 
+/// Keeps the changes that are added meanwhile in the queue, until it is dropped.
+pub(super) struct OpenGroup<'a> {
+    queue: &'a ChangeQueue,
+    _only_one: MutexGuard<'a, ()>,
+}
+
+impl Drop for OpenGroup<'_> {
+    fn drop(&mut self) {
+        let must_wake = self.queue.lock().close_group();
+        if must_wake {
+            self.queue.filled.notify_one();
+        }
+    }
+}
+
 /// Changes in the order of their arrival. Callers that propose share it with the `ProposeTask`.
 #[derive(Debug)]
 pub(super) struct ChangeQueue {
     contents: Mutex<QueueContents>,
-    /// Held while a caller adds changes that belong into one log entry.
+    /// Held while a caller adds changes that belong into one log entry. The `ProposeTask` never
+    /// takes it: a large message of a worker would stop the thread of heartbeats and leases.
     group: Mutex<()>,
     pub(super) filled: Notify,
     /// False while a proposal is in flight, and while a closed queue still has changes. It turns
@@ -93,8 +110,15 @@ impl ChangeQueue {
             drop(queue);
             return Err((cause.report_change(&change), waiter));
         }
-        let queued =
-            QueuedChange { change, bytes, waiter, deadline, persists_for, is_joined: false };
+        let queued = QueuedChange {
+            change,
+            bytes,
+            waiter,
+            deadline,
+            persists_for,
+            is_joined: false,
+            group: 0,
+        };
         let must_wake = queue.add(queued, urgency, now);
         drop(queue);
         if must_wake {
@@ -112,7 +136,15 @@ impl ChangeQueue {
             let (bytes, (waiter, receipt)) = (max_change_wire_bytes(&change), Receipt::pending());
             let (waiter, is_joined) = (Some(waiter), number < count);
             (
-                QueuedChange { change, bytes, waiter, deadline, persists_for: None, is_joined },
+                QueuedChange {
+                    change,
+                    bytes,
+                    waiter,
+                    deadline,
+                    persists_for: None,
+                    is_joined,
+                    group: 0,
+                },
                 receipt,
             )
         };
@@ -158,6 +190,10 @@ impl ChangeQueue {
         true
     }
 
+    pub(super) fn timeout(&self) -> Duration {
+        self.limits.timeout
+    }
+
     pub(super) fn open(&self) {
         self.lock().open();
     }
@@ -188,6 +224,8 @@ impl ChangeQueue {
     /// Refuses all queued and new changes with `Draining`.
     pub(super) fn abandon(&self) {
         self.close();
+        // A group that is opened later gets no changes.
+        drop(self.group());
         while let batch = self.take()
             && !batch.is_empty()
         {
@@ -255,15 +293,23 @@ impl ChangeQueue {
     /// Takes the changes of the next log entry. This changes `idle` under the same lock, so that a
     /// drain finds each change either queued or in flight.
     pub(super) fn take(&self) -> Vec<QueuedChange> {
-        let _group = self.group();
         let mut queue = self.lock();
         let batch = queue.take_batch();
-        self.idle.send_replace(batch.is_empty());
+        self.idle.send_replace(batch.is_empty() && queue.is_empty());
         batch
     }
 
-    pub(super) fn group(&self) -> MutexGuard<'_, ()> {
-        self.group.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    /// Waits while all queued changes belong to an open group.
+    pub(super) async fn wait_for_group(&self) {
+        while self.lock().await_group() {
+            self.filled.notified().await;
+        }
+    }
+
+    pub(super) fn group(&self) -> OpenGroup<'_> {
+        let _only_one = self.group.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        self.lock().open_group();
+        OpenGroup { queue: self, _only_one }
     }
 
     fn lock(&self) -> MutexGuard<'_, QueueContents> {

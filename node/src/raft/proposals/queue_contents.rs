@@ -50,6 +50,8 @@ pub(super) struct QueuedChange {
     pub(super) persists_for: Option<Incarnation>,
     /// The next change must be in the same log entry.
     pub(super) is_joined: bool,
+    /// The number of the group that was opened last when the change was added.
+    pub(super) group: u64,
 }
 
 /// Makes changes *persistent*, for a caller that cannot pass a failure on. Such a change has no
@@ -100,6 +102,12 @@ pub(super) struct QueueContents {
     /// If set, all queued changes are deferrable, and may wait until then.
     deferred_until: Option<Instant>,
     admission: Admission,
+    /// The number of the group that was opened last.
+    group: u64,
+    /// While a group is open, the changes since its beginning stay queued.
+    is_group_open: bool,
+    /// Whether the `ProposeTask` waits for the end of the group.
+    is_group_awaited: bool,
 }
 
 impl QueueContents {
@@ -110,6 +118,9 @@ impl QueueContents {
             awaited_count: 0,
             deferred_until: None,
             admission: Admission::Starting,
+            group: 0,
+            is_group_open: false,
+            is_group_awaited: false,
         }
     }
 
@@ -174,12 +185,30 @@ impl QueueContents {
     pub(super) fn add(&mut self, change: QueuedChange, urgency: Urgency, now: Instant) -> bool {
         let was_empty = self.changes.is_empty();
         self.bytes += change.bytes;
-        self.changes.push_back(change);
+        self.changes.push_back(QueuedChange { group: self.group, ..change });
         if urgency == Urgency::Deferrable && was_empty {
             self.deferred_until = Some(now + MAX_DEFERRAL);
         }
         let ends_deferral = urgency == Urgency::Now && self.end_deferral();
         was_empty || ends_deferral || self.changes.len() == self.awaited_count
+    }
+
+    pub(super) fn open_group(&mut self) {
+        (self.group, self.is_group_open) = (self.group + 1, true);
+    }
+
+    /// Returns whether the first change belongs to an open group, whose end must then wake the
+    /// `ProposeTask`.
+    pub(super) fn await_group(&mut self) -> bool {
+        let is_first = self.changes.front().is_some_and(|first| first.group == self.group);
+        self.is_group_awaited = self.is_group_open && is_first;
+        self.is_group_awaited
+    }
+
+    /// Returns whether the `ProposeTask` must be woken.
+    pub(super) fn close_group(&mut self) -> bool {
+        self.is_group_open = false;
+        std::mem::take(&mut self.is_group_awaited)
     }
 
     /// Accepts changes from now on, unless the node drains.
@@ -239,6 +268,10 @@ impl QueueContents {
         let mut bytes = 0;
         let mut count = 0;
         for (number, queued) in (1..).zip(&self.changes) {
+            if self.is_group_open && queued.group == self.group {
+                self.is_group_awaited = count == 0;
+                break;
+            }
             bytes += queued.bytes;
             if count > 0 && (number > MAX_BATCH_CHANGES || bytes > MAX_BATCH_BYTES) {
                 break;
@@ -274,8 +307,21 @@ mod tests {
             deadline: now,
             persists_for: None,
             is_joined: false,
+            group: 0,
         };
         queue.add(change, urgency, now)
+    }
+
+    #[test]
+    fn open_group_holds_back_only_its_own_changes() {
+        let mut queue = QueueContents::starting();
+        add(&mut queue, Urgency::Now);
+        queue.open_group();
+        add(&mut queue, Urgency::Now);
+        assert_eq!([(); 2].map(|()| queue.take_batch().len()), [1, 0]);
+        add(&mut queue, Urgency::Now);
+        assert!(queue.await_group() && queue.close_group() && !queue.await_group());
+        assert_eq!(queue.take_batch().len(), 2);
     }
 
     #[test]

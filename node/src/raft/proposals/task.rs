@@ -12,11 +12,13 @@ use tracing::{debug, warn};
 
 use super::ProposalQueue;
 use super::batcher::Batcher;
+use super::deadlines::Deadlines;
 use super::leader_client::{AttemptError, Propose};
 use super::queue::{ChangeQueue, refuse};
 use super::queue_contents::QueuedChange;
 use super::send_progress::{AfterFailure, SendProgress};
 use crate::metrics;
+use crate::net::Progress;
 use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::own_registration::OwnRegistration;
 use crate::raft::base::cluster_clock::Clock;
@@ -28,14 +30,21 @@ use crate::raft::parcels::Parcels;
 use crate::state::open::Proposal;
 use crate::state::{Incarnation, NodeId, Owner};
 
-/// After this time without an answer, the task proposes the same bytes again, perhaps to another
-/// leader.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long an attempt may take to reach the leader. Once it has sent the proposal, it lasts as long
+/// as that leader and the stream to it: a repeat would only add to the load.
+const SEND_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// An attempt that has sent nothing ends at most this long after its time.
+const SEND_GRACE: Duration = Duration::from_millis(100);
+
+/// How long this node's log may take to show an outcome that the leader has reported, at least.
+const OWN_LOG_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Takes changes from the queue and proposes them. One proposal is in flight at a time.
 pub(crate) struct ProposeTask<P> {
     me: NodeId,
     queue: Arc<ChangeQueue>,
+    deadlines: Deadlines,
     outputs: Arc<ApplyOutputs>,
     registration: watch::Receiver<OwnRegistration>,
     batcher: Arc<Batcher>,
@@ -84,6 +93,7 @@ impl<P: Propose> ProposeTask<P> {
         let queue = proposals.queue.clone();
         Self {
             me,
+            deadlines: Deadlines { timeout: queue.timeout(), transfers: Progress::default() },
             queue,
             outputs,
             registration,
@@ -99,6 +109,12 @@ impl<P: Propose> ProposeTask<P> {
     /// Lets packets travel beside the log.
     pub(crate) fn with_parcels(self, parcels: Arc<Parcels>) -> Self {
         Self { parcels: Some(parcels), ..self }
+    }
+
+    /// Lets changes wait while these transfers move.
+    pub(crate) fn waiting_for(mut self, transfers: Progress) -> Self {
+        self.deadlines.transfers = transfers;
+        self
     }
 
     pub(crate) async fn run(mut self, stop: CancellationToken) {
@@ -121,11 +137,12 @@ impl<P: Propose> ProposeTask<P> {
     /// proposal.
     async fn next_proposal(&mut self) -> InFlight {
         loop {
-            let next_expiry = self.queue.expire(Instant::now());
+            let next_expiry = self.deadlines.expire(&self.queue);
             let deferred_until = self.queue.deferred_until(Instant::now());
             if deferred_until.is_none() {
                 if !self.queue.is_empty() {
                     self.batcher.wait_for_own_batch(&self.queue, self.leader.destination()).await;
+                    self.queue.wait_for_group().await;
                 }
                 let live = self.registration.borrow_and_update().live;
                 if let Some(incarnation) = live {
@@ -209,7 +226,7 @@ impl<P: Propose> ProposeTask<P> {
     async fn propose_until_known(&mut self, proposal: &InFlight) -> ProposalEnd {
         let mut progress = SendProgress::Unsent;
         loop {
-            let result = match self.attempt(proposal, progress).await {
+            let result = match self.attempt(proposal, &mut progress).await {
                 ControlFlow::Break(end) => return end,
                 ControlFlow::Continue(result) => result,
             };
@@ -217,7 +234,8 @@ impl<P: Propose> ProposeTask<P> {
                 Ok(result) => return self.wait_for_own_log(proposal, result).await,
                 Err(error) => error,
             };
-            match progress.note_failure(error, Instant::now() >= proposal.deadline) {
+            let is_late = Instant::now() >= self.deadlines.extend(proposal.deadline);
+            match progress.note_failure(error, is_late) {
                 AfterFailure::Repeat => {}
                 AfterFailure::TimeOutAndRepeat => self.outputs.waiters.time_out(),
                 AfterFailure::Abandon if proposal.persists => {
@@ -233,26 +251,34 @@ impl<P: Propose> ProposeTask<P> {
     async fn attempt(
         &mut self,
         proposal: &InFlight,
-        progress: SendProgress,
+        progress: &mut SendProgress,
     ) -> ControlFlow<ProposalEnd, Result<ProposalResult, AttemptError>> {
-        let latest = Instant::now() + ATTEMPT_TIMEOUT;
-        let until =
-            if progress == SendProgress::Overdue { latest } else { latest.min(proposal.deadline) };
-        let is_repeat = progress != SendProgress::Unsent;
+        let mut until = Instant::now() + SEND_TIMEOUT;
+        if *progress != SendProgress::Overdue {
+            until = until.min(self.deadlines.extend(proposal.deadline));
+        }
+        let is_repeat = *progress != SendProgress::Unsent;
+        let due = || self.deadlines.extend(proposal.deadline).max(until + SEND_GRACE);
         let attempt =
             self.leader.propose(proposal.bytes.clone(), proposal.changes, is_repeat, until);
         tokio::pin!(attempt);
         loop {
-            let next_expiry = self.queue.expire(Instant::now());
+            let next_expiry = self.deadlines.expire(&self.queue);
+            let is_overdue = *progress == SendProgress::Overdue;
             tokio::select! {
                 biased;
                 end = outcome_in_log(&mut self.registration, proposal) => {
                     return ControlFlow::Break(end);
                 }
                 result = &mut attempt => return ControlFlow::Continue(result),
-                () = sleep_until(next_expiry) => {}
+                () = sleep_until(earlier(next_expiry, (!is_overdue).then(due))) => {
+                    if !is_overdue && Instant::now() >= due() {
+                        *progress = SendProgress::Overdue;
+                        self.outputs.waiters.time_out();
+                    }
+                }
                 // Only such an attempt can last beyond the deadline of a change that comes now.
-                () = self.queue.filled.notified(), if progress == SendProgress::Overdue => {}
+                () = self.queue.filled.notified(), if is_overdue => {}
             }
         }
     }
@@ -272,7 +298,7 @@ impl<P: Propose> ProposeTask<P> {
                 "the cluster refused a proposal of this node"
             );
         }
-        let until = proposal.deadline.max(Instant::now() + ATTEMPT_TIMEOUT);
+        let until = proposal.deadline.max(Instant::now() + OWN_LOG_TIMEOUT);
         match tokio::time::timeout_at(until, outcome_in_log(&mut self.registration, proposal)).await
         {
             Ok(end) => end,

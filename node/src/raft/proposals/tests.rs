@@ -13,6 +13,7 @@ use super::batcher::Batcher;
 use super::leader_client::{AttemptError, Propose};
 use super::queue_contents::{MAX_CHANGE_BYTES, MAX_DEFERRAL};
 use super::*;
+use crate::net::Progress;
 use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::own_registration::OwnRegistration;
 use crate::raft::base::agreed_level::AgreedLevel;
@@ -38,6 +39,8 @@ enum Leader {
     Absent,
     /// Never answers, and never commits.
     Hangs,
+    /// Has the proposal, and commits it when the test catches up.
+    IsSlow,
     Refuses,
 }
 
@@ -107,7 +110,7 @@ impl Propose for FakeLeader {
             world.attempts += 1;
             world.repeats += usize::from(again);
             let does = world.plan.pop_front().unwrap_or(world.otherwise);
-            if matches!(does, Leader::Commits | Leader::CommitsSilently) {
+            if matches!(does, Leader::Commits | Leader::CommitsSilently | Leader::IsSlow) {
                 let proposal = decode_proposal(&proposal).unwrap();
                 world.proposals.push(proposal.clone());
                 world.unapplied.push_back(proposal);
@@ -126,6 +129,7 @@ impl Propose for FakeLeader {
                 tokio::time::sleep_until(pause.min(until)).await;
                 Err(AttemptError::NotSent)
             }
+            Leader::IsSlow => std::future::pending().await,
             Leader::Hangs => {
                 tokio::time::sleep_until(until).await;
                 Err(AttemptError::Unknown)
@@ -137,6 +141,7 @@ impl Propose for FakeLeader {
 struct Fixture {
     proposals: ProposalQueue,
     fake: FakeLeader,
+    transfers: Progress,
     stop: CancellationToken,
 }
 
@@ -186,8 +191,9 @@ fn bench_with(plan: &[Leader], otherwise: Leader, limits: QueueLimits) -> Fixtur
     let batcher = Arc::new(Batcher::new(Duration::from_millis(1)));
     let task = ProposeTask::new(ME, &proposals, outputs, batcher, fake.clone(), Arc::new(|| 0));
     let tasks = tokio_util::task::TaskTracker::new();
-    tasks.spawn(task.run(stop.clone()));
-    Fixture { proposals, fake, stop }
+    let transfers = Progress::default();
+    tasks.spawn(task.waiting_for(transfers.clone()).run(stop.clone()));
+    Fixture { proposals, fake, transfers, stop }
 }
 
 fn change(number: u64) -> Change {
@@ -347,6 +353,42 @@ async fn sent_change_is_unknown_at_its_deadline_and_still_applied_once() {
     bench.world().otherwise = Leader::CommitsSilently;
     assert_eq!(bench.proposals.enqueue(change(2)).result().await, Ok(Outcome::Applied));
     assert_eq!(bench.world().applied, [change(0), change(2)]);
+}
+
+/// One change is at a slow leader, and one waits behind it, while large messages move for so long.
+async fn behind_a_transfer(seconds: u32) -> (Fixture, [Receipt; 2]) {
+    let bench = bench(&[Leader::IsSlow], Leader::Commits);
+    bench.world().lagging = true;
+    let sent = bench.proposals.enqueue(change(0));
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    let queued = bench.proposals.enqueue(change(1));
+    for _ in 0..seconds {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        bench.transfers.note(Instant::now());
+    }
+    (bench, [sent, queued])
+}
+
+#[tokio::test(start_paused = true)]
+async fn changes_wait_for_a_transfer_that_moves_and_are_sent_once() {
+    let (bench, receipts) = behind_a_transfer(60).await;
+    bench.fake.catch_up();
+    for receipt in receipts {
+        assert_eq!(receipt.result().await, Ok(Outcome::Applied));
+    }
+    assert_eq!(bench.world().attempts, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn changes_expire_when_a_transfer_stalls_or_takes_twenty_timeouts() {
+    for (seconds, remaining) in [(60, limits().timeout), (101, Duration::ZERO)] {
+        let (bench, [sent, queued]) = behind_a_transfer(seconds).await;
+        let start = Instant::now();
+        assert_eq!(sent.result().await, Err(ErrorKind::Timeout));
+        assert_eq!(queued.result().await, Err(ErrorKind::NoQuorum));
+        assert_eq!(start.elapsed(), remaining, "the clock is simulated");
+        assert_eq!(bench.world().attempts, 1);
+    }
 }
 
 #[tokio::test(start_paused = true)]

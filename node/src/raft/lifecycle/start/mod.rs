@@ -220,6 +220,7 @@ fn propose_task(shared: &RaftShared) -> ProposeTask<LeaderClient> {
         Arc::new(move || clock.now_ms()),
     )
     .with_parcels(shared.parcels.clone())
+    .waiting_for(shared.client_pool.transfers.log.clone())
 }
 
 async fn run_until(stop: CancellationToken, task: impl Future<Output = ()>) {

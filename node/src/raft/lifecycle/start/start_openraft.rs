@@ -61,12 +61,18 @@ pub(in crate::raft) async fn start_consensus(
     let machine = StateMachine::new(view.clone(), outputs.clone(), snapshots)
         .with_sync_waiter(sync_waiter.clone());
     let (gauge, snapshot_size) = (log.gauge(), machine.snapshot_size());
+    let client_pool = network.client_pool.clone();
     let consensus = Consensus::new(identity.node, Arc::new(config), network, log, machine)
         .await
         .map_err(|error| RaftStartError::Consensus { reason: outputs.failure(&error) })?;
     let interval = options.raft.snapshot_interval;
-    let compaction =
-        Compaction { consensus: consensus.clone(), log: gauge, snapshot_size, interval };
+    let compaction = Compaction {
+        consensus: consensus.clone(),
+        log: gauge,
+        snapshot_size,
+        interval,
+        client_pool,
+    };
     Ok(StartedConsensus { consensus, log_released, sync_waiter, compaction, log_end })
 }
 
@@ -103,7 +109,6 @@ fn openraft_config(
         heartbeat_min_interval: Some(millis(settings.heartbeat_interval) / 2),
         election_timeout_min: millis(elections.min),
         election_timeout_max: election_max,
-        install_snapshot_timeout: 60_000,
         // An entry holds many changes. The log store limits the bytes of a message, so that it
         // stays below the limit of gRPC.
         max_payload_entries: 512,

@@ -38,6 +38,8 @@ pub(crate) enum Finding {
     LostEntries,
     /// The node at `address` encrypts in another way.
     Encryption { address: String, reason: String },
+    /// This member takes longer than `limit` to answer.
+    Distant { member: MemberInfo, limit: Duration },
 }
 
 impl Finding {
@@ -85,6 +87,13 @@ impl Finding {
             Self::Encryption { address, reason } => {
                 format!("{me} cannot connect to the node at {address}: {reason}")
             }
+            Self::Distant { member, limit } => format!(
+                "{} takes more than {} ms to answer {me}, so the cluster may lose its leader. On \
+                 all nodes, set raft.election_timeout_max to three times the round trip, \
+                 raft.election_timeout_min to half of that, and cluster.lease to six times that",
+                at(member),
+                limit.as_millis()
+            ),
         }
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! So a node that has lost its data learns of its cluster, two clusters learn of each other, and
 //! a wrong secret is noticed. A cluster whose seeds and members are all alive makes no call.
+//!
+//! The survey also reports the members that answer too slowly for the settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -32,6 +34,7 @@ pub(in crate::raft::membership) async fn survey(shared: &RaftShared) {
         let is_full = Instant::now() >= next_full;
         if is_full {
             next_full = Instant::now() + FULL_INTERVAL;
+            note_distant_members(shared);
             seeds = resolve_seeds(shared).await.concat();
             answered.retain(|address, _| seeds.contains(address));
         } else if !shared.leads() {
@@ -43,6 +46,18 @@ pub(in crate::raft::membership) async fn survey(shared: &RaftShared) {
             Some((address, node))
         });
         answered.extend(join_all(calls).await.into_iter().flatten());
+    }
+}
+
+/// A leader needs a reply within `raft.election_timeout_max`, less the time between two heartbeats.
+fn note_distant_members(shared: &RaftShared) {
+    let (mut members, limit) = (shared.members(), shared.settings.election_timeout_max * 3 / 5);
+    let mut reply_times = shared.client_pool.reply_times();
+    reply_times.keep_only(|node| members.contains_key(node));
+    members.retain(|node, _| reply_times.is_slower_than(*node, limit, Instant::now()));
+    drop(reply_times);
+    for member in members.into_values() {
+        shared.findings.note(Finding::Distant { member, limit });
     }
 }
 

@@ -22,6 +22,7 @@ use tracing::warn;
 use super::member::status::Status;
 use super::raft_shared::RaftShared;
 use crate::raft::base::runtime::every;
+use crate::raft::network::transfers::CatchUp;
 use crate::state::open::Change;
 use crate::state::{FeatureLevel, NodeStatus, Owner};
 use drop_ended::drop_ended_sockets;
@@ -47,12 +48,17 @@ const MAX_EXPIRED_SESSIONS: usize = 10_000;
 pub(crate) fn renew(shared: &RaftShared, request: &proto::RenewRequest) -> proto::RenewReply {
     let owner = Owner { node: request.node, incarnation: request.incarnation };
     let lease = renew_lease(shared, owner);
+    let (transfers, interval) =
+        (&shared.client_pool.transfers, shared.member_state.lease().interval());
     let mut must_wait = false;
     if lease == proto::Lease::Granted {
         let mut known = shared.leader_state.known_levels();
         known.note(owner, FeatureLevel::from_number(request.feature_level));
         drop(known);
-        shared.findings.note_reported(&request.problems, shared.member_state.lease().interval());
+        shared.findings.note_reported(&request.problems, interval);
+        if request.has_slow_fetch {
+            transfers.any_slow_fetch.note(Instant::now());
+        }
         must_wait = voters_task::handle_report(shared, owner, request);
     }
     // This is not the commit index, because openraft may report that only after it has answered a
@@ -60,8 +66,16 @@ pub(crate) fn renew(shared: &RaftShared, request: &proto::RenewRequest) -> proto
     // acknowledged.
     let log_end = shared.consensus.metrics().borrow_watched().last_log_index.unwrap_or(0);
     let clock_ms = if shared.clock.is_known() { shared.clock.now_ms() } else { 0 };
-    let problems = shared.findings.all();
-    proto::RenewReply { lease: lease.into(), log_end, must_wait, clock_ms, problems }
+    proto::RenewReply {
+        lease: lease.into(),
+        log_end,
+        must_wait,
+        clock_ms,
+        problems: shared.findings.all(),
+        is_transferring: transfers.log.has_moved_within(interval),
+        has_slow_fetch: transfers.any_slow_fetch.has_moved_within(2 * interval),
+        catching_up: shared.followers_catching_up().into_iter().map(CatchUp::to_wire).collect(),
+    }
 }
 
 fn renew_lease(shared: &RaftShared, owner: Owner) -> proto::Lease {

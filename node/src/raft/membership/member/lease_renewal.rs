@@ -67,9 +67,15 @@ pub(super) struct LogProgress {
 
 impl LogProgress {
     /// Notes a renewal, and returns whether the log is stuck. A log that grows is never stuck,
-    /// however far it is behind.
-    pub(super) fn is_stuck_after(&mut self, own_end: u64, leader_end: u64) -> bool {
-        let is_waiting = own_end == self.own_end && own_end < leader_end;
+    /// however far it is behind. Nor is it while the node `is_receiving` a large entry or a
+    /// snapshot.
+    pub(super) fn is_stuck_after(
+        &mut self,
+        own_end: u64,
+        leader_end: u64,
+        is_receiving: bool,
+    ) -> bool {
+        let is_waiting = own_end == self.own_end && own_end < leader_end && !is_receiving;
         self.renewals_behind = if is_waiting { self.renewals_behind + 1 } else { 0 };
         self.own_end = own_end;
         self.renewals_behind >= STUCK_RENEWALS
@@ -108,10 +114,11 @@ mod tests {
     #[test]
     fn only_a_log_that_is_behind_and_does_not_grow_is_stuck() {
         let mut progress = LogProgress::default();
-        assert!((1..100).all(|own_end| !progress.is_stuck_after(own_end, 9000)));
-        assert!((1..100).all(|_| !progress.is_stuck_after(100, 100)));
-        assert!((1..STUCK_RENEWALS).all(|_| !progress.is_stuck_after(100, 101)));
-        assert!(progress.is_stuck_after(100, 101));
+        assert!((1..100).all(|own_end| !progress.is_stuck_after(own_end, 9000, false)));
+        assert!((1..100).all(|_| !progress.is_stuck_after(100, 100, false)));
+        assert!((1..100).all(|_| !progress.is_stuck_after(100, 101, true)));
+        assert!((1..STUCK_RENEWALS).all(|_| !progress.is_stuck_after(100, 101, false)));
+        assert!(progress.is_stuck_after(100, 101, false));
     }
 
     #[test]

@@ -4,10 +4,12 @@
 use std::time::Duration;
 
 use flotilla_proto::raft as proto;
+use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::registration::request_lease;
 use crate::raft::membership::discovery::peer_discovery::query_member;
+use crate::raft::membership::forming::PeerReport;
 use crate::raft::membership::raft_shared::RaftShared;
 
 /// Pause before the leader is told again.
@@ -26,11 +28,20 @@ pub(crate) async fn still_votes(shared: &RaftShared) -> bool {
     reply.ok().is_none_or(|reply| reply.must_wait || reply.lease() == proto::Lease::NotLeader)
 }
 
-/// Whether the leader has taken this node out of the members. A node gets no entry about that.
+/// Whether the leader has taken this node out of the members. A node gets no entry about that, and
+/// none about later leaders. So it asks the other members if its leader does not answer.
 pub(crate) async fn is_removed(shared: &RaftShared) -> bool {
-    let Some((leader, member)) = shared.known_leader.borrow().leader.clone() else { return false };
-    let report = query_member(shared, leader, &member.address).await;
-    report.is_some_and(|report| !report.members.contains_key(&shared.me))
+    let lacks_me = |report: &PeerReport| !report.members.contains_key(&shared.me);
+    let leader = shared.known_leader.borrow().leader.clone();
+    if let Some((leader, member)) = leader
+        && let Some(report) = query_member(shared, leader, &member.address).await
+    {
+        return lacks_me(&report);
+    }
+    let members = shared.members();
+    let others = members.iter().filter(|(node, _)| **node != shared.me);
+    let reports = join_all(others.map(|(node, it)| query_member(shared, *node, &it.address))).await;
+    reports.iter().flatten().any(|report| report.has_lease && lacks_me(report))
 }
 
 /// Makes the leader look at the voters now. It does that at each renewal of a node that drains.

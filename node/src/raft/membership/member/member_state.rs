@@ -10,7 +10,6 @@
 //!
 //! `Draining` can follow every status. The task in `registration.rs` makes all other transitions.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -29,8 +28,6 @@ pub(crate) struct MemberState {
     proposals: ProposalQueue,
     /// Whether the node is fenced because the entries of a working cluster do not reach it.
     pub(crate) is_log_stuck: watch::Sender<bool>,
-    /// Each transfer of a snapshot to this node holds a clone.
-    pub(crate) snapshot_transfers: Arc<()>,
     /// Cancelled if an operator wants this node to leave the cluster for good when it drains.
     pub(crate) leaves_for_good: CancellationToken,
     /// Cancelled once the leader has removed such a node.
@@ -45,7 +42,6 @@ impl MemberState {
             lease: OwnLease::new(lease),
             proposals,
             is_log_stuck,
-            snapshot_transfers: Arc::default(),
             leaves_for_good: CancellationToken::new(),
             is_removed: CancellationToken::new(),
         }

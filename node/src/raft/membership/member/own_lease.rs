@@ -44,11 +44,14 @@ impl OwnLease {
     /// early. So this node fences itself before another node can take it for dead, even if their
     /// clocks do not run at the same speed.
     pub(super) fn renew(&self, requested_at: Instant, log_end: u64) {
-        let margin = self.lease / 5;
-        let until = requested_at + self.lease - margin;
+        let until = self.end_if_requested_at(requested_at);
         let micros = until.saturating_duration_since(self.start).as_micros() as u64;
         self.log_end.store(log_end, Ordering::Release);
         self.until_micros.store(micros, Ordering::Release);
+    }
+
+    pub(super) fn end_if_requested_at(&self, requested_at: Instant) -> Instant {
+        requested_at + self.lease - self.lease / 5
     }
 
     pub(super) fn end(&self) {

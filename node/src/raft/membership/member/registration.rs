@@ -12,6 +12,8 @@ use std::io;
 use std::time::Duration;
 
 use flotilla_proto::raft as proto;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -25,7 +27,7 @@ use crate::raft::membership::bootstrap::{become_member, rejoin_if_removed};
 use crate::raft::membership::discovery::data_check::{check_data, stay_out, withdraw};
 use crate::raft::membership::discovery::survey::survey;
 use crate::raft::membership::raft_shared::RaftShared;
-use crate::raft::network::client_pool::ConnectionKind;
+use crate::raft::network::client_pool::{ConnectionKind, NodeClient};
 use crate::raft::network::wire::encode_proposal;
 use crate::raft::proposals::leader_client::{LeaderClient, Propose};
 use crate::raft::storage::identity::Identity;
@@ -138,7 +140,8 @@ async fn register(shared: &RaftShared, proposer: &mut LeaderClient) -> Incarnati
             Ok(registration) = registration.wait_for(|registration| registration.live.is_some()) => {
                 return registration.live.expect("`wait_for` has checked the incarnation");
             }
-            () = attempt => {}
+            // The log may have skipped the registration with a snapshot.
+            _ = tokio::time::timeout_at(until, attempt) => {}
         }
     }
 }
@@ -166,8 +169,7 @@ async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_read
                 wait_while_second_cluster(shared).await;
             }
             RenewalStep::Extend { log_end, is_ready: true }
-                if !is_receiving_snapshot(shared)
-                    && progress.is_stuck_after(own_log_end(shared), log_end) =>
+                if progress.is_stuck_after(own_log_end(shared), log_end, is_receiving(shared)) =>
             {
                 wait_for_entries(shared).await;
             }
@@ -191,9 +193,8 @@ async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_read
     }
 }
 
-/// The log does not grow meanwhile. A transfer that stalls ends by a timeout of its own.
-fn is_receiving_snapshot(shared: &RaftShared) -> bool {
-    std::sync::Arc::strong_count(&shared.member_state.snapshot_transfers) > 1
+fn is_receiving(shared: &RaftShared) -> bool {
+    shared.own_catch_up().is_some()
 }
 
 fn own_log_end(shared: &RaftShared) -> u64 {
@@ -224,8 +225,8 @@ async fn wait_while_second_cluster(shared: &RaftShared) {
     shared.member_state.is_log_stuck.send_replace(false);
 }
 
-/// Sends one request for a lease. Gives up after one renewal interval, or earlier if the present
-/// lease ends.
+/// Asks the leader for a lease. Gives up when the leader changes, or when the present or the
+/// requested lease ends.
 pub(super) async fn request_lease(
     shared: &RaftShared,
     incarnation: Incarnation,
@@ -236,6 +237,8 @@ pub(super) async fn request_lease(
     let stage = stage.into();
     let clock_ms = shared.clock.own_ms();
     let problems = shared.findings.own(|_| true);
+    let (lease, transfers) = (shared.member_state.lease(), &shared.client_pool.transfers);
+    let has_slow_fetch = transfers.own_slow_fetch.has_moved_within(lease.interval());
     let request = proto::RenewRequest {
         node: shared.me,
         incarnation,
@@ -243,27 +246,61 @@ pub(super) async fn request_lease(
         stage,
         clock_ms,
         problems,
+        has_slow_fetch,
     };
     let (leader, member) =
         shared.known_leader.borrow().leader.clone().ok_or(RenewalError::NoLeader)?;
     if leader == shared.me {
         return Ok(crate::raft::membership::leader::renew(shared, &request));
     }
-    let lease = shared.member_state.lease();
-    let mut until = requested_at + lease.interval();
+    let mut until = lease.end_if_requested_at(requested_at);
     if lease.is_held(requested_at) {
         until = until.min(lease.until());
     }
     let client = shared.client_pool.client(leader, &member.address, ConnectionKind::Requests);
-    let mut client = client.map_err(RenewalError::InvalidAddress)?;
-    let reply = tokio::time::timeout_at(until, client.renew(request)).await;
+    let client = client.map_err(RenewalError::InvalidAddress)?;
+    let renewed = first_reply(client, request, lease.interval() / 2);
+    let mut known_leader = shared.known_leader.clone();
+    let reply = tokio::select! {
+        biased;
+        reply = tokio::time::timeout_at(until, renewed) => reply,
+        Ok(_) = known_leader.wait_for(|known| known.id() != Some(leader)) => {
+            return Err(RenewalError::Refused);
+        }
+    };
     let reply = reply.map_err(|_elapsed| RenewalError::Timeout)?;
     let reply = reply.map_err(RenewalError::Call)?.into_inner();
-    if reply.clock_ms > 0 && reply.lease() != proto::Lease::NotLeader {
+    // The time in a slow reply is old.
+    let is_current = requested_at.elapsed() <= lease.interval() || !shared.clock.is_known();
+    if is_current && reply.clock_ms > 0 && reply.lease() != proto::Lease::NotLeader {
         shared.clock.set_cluster_time(reply.clock_ms);
     }
     if reply.lease() == proto::Lease::Granted {
         shared.findings.note_reported(&reply.problems, lease.interval());
+        transfers.note_reported(&reply, 3 * lease.interval());
     }
     Ok(reply)
+}
+
+/// Sends `request` again after each `pause`, without giving up the earlier calls. A full link loses
+/// small segments, and further bytes make TCP repeat them sooner than its timer would.
+async fn first_reply(
+    client: NodeClient,
+    request: proto::RenewRequest,
+    pause: Duration,
+) -> tonic::Result<tonic::Response<proto::RenewReply>> {
+    let mut calls = FuturesUnordered::new();
+    loop {
+        calls.push(call_renew(client.clone(), request.clone()));
+        if let Ok(Some(reply)) = tokio::time::timeout(pause, calls.next()).await {
+            return reply;
+        }
+    }
+}
+
+async fn call_renew(
+    mut client: NodeClient,
+    request: proto::RenewRequest,
+) -> tonic::Result<tonic::Response<proto::RenewReply>> {
+    client.renew(request).await
 }

@@ -134,7 +134,12 @@ impl Gateway {
         let is_reachable = cluster.is_connected_to(channel.node);
         self.router().set_reachable(worker.id, is_reachable);
         self.notify(channel.node, channel, worker.replies.received(), NoticeContent::Heartbeat);
-        if worker.frames.handle_tick() && is_reachable {
+        let is_late =
+            cluster.may_have_backlog_from(channel.node) && worker.liveness.excuse_silence();
+        if is_late || cluster.has_backlog_to(channel.node) {
+            worker.frames.postpone_resend();
+        }
+        if worker.frames.handle_tick(is_reachable) {
             for (_, (_, payload)) in worker.frames.since(0) {
                 cluster.send_notice(channel.node, None, payload.clone());
             }

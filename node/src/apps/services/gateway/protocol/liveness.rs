@@ -5,6 +5,9 @@ use crate::state::Incarnation;
 /// A channel ends after this many ticks without a notice, even if both nodes are live members.
 const TICKS_UNTIL_LOST: u32 = 40;
 
+/// The other end sends a notice at each tick. After this many without one, it is late.
+const TICKS_UNTIL_LATE: u32 = 2;
+
 /// Why the other end of a channel is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ChannelLoss {
@@ -41,6 +44,12 @@ impl Liveness {
         self.silent_ticks = Some(0);
     }
 
+    /// Lets no silence count while notices may wait behind data. Returns whether they are late.
+    pub(crate) fn excuse_silence(&mut self) -> bool {
+        self.silent_ticks = self.silent_ticks.map(|ticks| ticks.min(TICKS_UNTIL_LATE));
+        self.silent_ticks == Some(TICKS_UNTIL_LATE)
+    }
+
     /// `alive` is the live incarnation of the other node, as this node's state has it.
     pub(crate) fn handle_tick(&mut self, alive: Option<Incarnation>) -> Option<ChannelLoss> {
         self.silent_ticks = self.silent_ticks.map(|ticks| ticks + 1);
@@ -63,6 +72,15 @@ mod tests {
         let mut agent = Liveness::of_agent(7);
         let losses = [None, Some(7), None, None].map(|alive| agent.handle_tick(alive));
         assert_eq!(losses, [None, None, None, Some(ChannelLoss::NodeEnded)]);
+    }
+
+    #[test]
+    fn silence_behind_data_does_not_end_a_channel() {
+        let mut agent = Liveness::of_agent(7);
+        for tick in 0..2 * TICKS_UNTIL_LOST {
+            assert_eq!(agent.excuse_silence(), tick >= TICKS_UNTIL_LATE);
+            assert_eq!(agent.handle_tick(Some(7)), None);
+        }
     }
 
     #[test]

@@ -3,8 +3,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// After this many ticks without a confirmation, messages are sent again.
+/// After this many ticks without a confirmation, messages are sent again. Each repeat that brings
+/// none doubles the time, up to the maximum.
 const TICKS_UNTIL_RESEND: u32 = 3;
+const MAX_TICKS_UNTIL_RESEND: u32 = 12;
 
 /// How many out-of-order messages are kept. Further ones are dropped, and their sender repeats
 /// them.
@@ -15,11 +17,17 @@ pub(crate) struct Unconfirmed<T> {
     first: u64,
     messages: VecDeque<T>,
     idle_ticks: u32,
+    ticks_until_resend: u32,
 }
 
 impl<T> Unconfirmed<T> {
     pub(crate) fn new() -> Self {
-        Self { first: 0, messages: VecDeque::new(), idle_ticks: 0 }
+        Self {
+            first: 0,
+            messages: VecDeque::new(),
+            idle_ticks: 0,
+            ticks_until_resend: TICKS_UNTIL_RESEND,
+        }
     }
 
     pub(crate) fn next_number(&self) -> u64 {
@@ -34,7 +42,7 @@ impl<T> Unconfirmed<T> {
     pub(crate) fn confirm(&mut self, received: u64) {
         while self.first < received && self.messages.pop_front().is_some() {
             self.first += 1;
-            self.idle_ticks = 0;
+            (self.idle_ticks, self.ticks_until_resend) = (0, TICKS_UNTIL_RESEND);
         }
     }
 
@@ -48,13 +56,27 @@ impl<T> Unconfirmed<T> {
         self.messages.iter_mut().skip(start.saturating_sub(self.first) as usize)
     }
 
+    /// Begins the wait for a confirmation anew, because the messages or the confirmation are still
+    /// on their way. A repeat would only wait behind them.
+    pub(crate) fn postpone_resend(&mut self) {
+        self.idle_ticks = 0;
+    }
+
     /// Returns whether the messages must be sent again now.
-    pub(crate) fn handle_tick(&mut self) -> bool {
+    pub(crate) fn handle_tick(&mut self, is_reachable: bool) -> bool {
         if self.messages.is_empty() {
             return false;
         }
         self.idle_ticks += 1;
-        self.idle_ticks.is_multiple_of(TICKS_UNTIL_RESEND)
+        if !is_reachable {
+            self.ticks_until_resend = TICKS_UNTIL_RESEND;
+        }
+        let is_due = is_reachable && self.idle_ticks >= self.ticks_until_resend;
+        if is_due {
+            self.idle_ticks = 0;
+            self.ticks_until_resend = MAX_TICKS_UNTIL_RESEND.min(2 * self.ticks_until_resend);
+        }
+        is_due
     }
 }
 
@@ -97,12 +119,26 @@ mod tests {
         receiver.insert(0, 'a');
         assert_eq!([receiver.pop(), receiver.pop()], [Some('a'), None]);
         sender.confirm(receiver.received());
-        assert_eq!([(); 3].map(|()| sender.handle_tick()), [false, false, true]);
+        assert_eq!([(); 3].map(|()| sender.handle_tick(true)), [false, false, true]);
         receiver.insert(0, 'a');
         sender.since(0).for_each(|(number, message)| receiver.insert(number, *message));
         assert_eq!([(); 3].map(|()| receiver.pop()), [Some('b'), Some('c'), None]);
         sender.confirm(receiver.received());
-        assert_eq!([(); 3].map(|()| sender.handle_tick()), [false; 3]);
+        assert_eq!([(); 3].map(|()| sender.handle_tick(true)), [false; 3]);
         assert_eq!(sender.next_number(), 3);
+    }
+
+    #[test]
+    fn repeats_become_rarer_and_wait_for_a_backlog() {
+        let mut sender = Unconfirmed::new();
+        sender.push('a');
+        let repeats: Vec<_> = (1..=33).filter(|_| sender.handle_tick(true)).collect();
+        assert_eq!(repeats, [3, 9, 21, 33]);
+        for _ in 0..100 {
+            sender.postpone_resend();
+            assert!(!sender.handle_tick(true));
+        }
+        assert!((0..5).all(|_| !sender.handle_tick(false)));
+        assert!(sender.handle_tick(true), "a new stream gets the messages at once");
     }
 }

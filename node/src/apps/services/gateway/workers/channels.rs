@@ -244,7 +244,14 @@ impl WorkerAgent {
                 NoticeContent::Offer { incarnation, checks_requests: self.hello.allow_request }
             };
             self.gateway.notify(channel.node, channel.id, channel.frames.received(), content);
-            if channel.notices.handle_tick() && cluster.is_connected_to(channel.node) {
+            let is_late =
+                cluster.may_have_backlog_from(channel.node) && channel.liveness.excuse_silence();
+            let is_in_log =
+                channel.notices.since(0).take(1).any(|(first, _)| first >= channel.sendable);
+            if is_late || is_in_log || cluster.has_backlog_to(channel.node) {
+                channel.notices.postpone_resend();
+            }
+            if channel.notices.handle_tick(cluster.is_connected_to(channel.node)) {
                 channel.send(cluster, 0, channel.sendable);
             }
         }

@@ -6,6 +6,7 @@ mod agent_task;
 mod asks;
 mod channels;
 mod listing;
+mod metered_stream;
 mod outages;
 mod pending_changes;
 mod warnings;

@@ -22,6 +22,7 @@ use tokio_util::either::Either;
 use tracing::{debug, info, warn};
 
 use super::agent_task;
+use super::metered_stream::MeteredStream;
 use super::worker_stream::{StreamEnd, WorkerStream};
 use crate::apps::services::gateway::protocol::{Hello, VERSION};
 use crate::apps::services::gateway::{Gateway, lock};
@@ -158,7 +159,8 @@ impl WorkerHandshake {
             .read_buffer_size(READ_BUFFER_BYTES)
             .max_message_size(Some(max_bytes))
             .max_frame_size(Some(max_bytes));
-        let mut socket = accept_hdr_async_with_config(stream, self, Some(limits)).await?;
+        let mut socket =
+            accept_hdr_async_with_config(MeteredStream::new(stream), self, Some(limits)).await?;
         let hello = socket.next().await.ok_or(Error::ConnectionClosed)??;
         Ok((WorkerStream::new(socket, max_bytes), serde_json::from_slice(&hello.into_data()).ok()))
     }

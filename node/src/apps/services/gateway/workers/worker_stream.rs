@@ -15,11 +15,12 @@ use tokio_tungstenite::tungstenite::protocol::CloseFrame;
 use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_util::either::Either;
 
+use super::metered_stream::MeteredStream;
 use crate::apps::services::gateway::config::PINGS_UNTIL_LOST;
 use crate::apps::services::gateway::protocol::{Frames, attachment_count};
 use crate::net::BoxedIo;
 
-pub(super) type WorkerSocket = WebSocketStream<Either<TcpStream, BoxedIo>>;
+pub(super) type WorkerSocket = WebSocketStream<MeteredStream<Either<TcpStream, BoxedIo>>>;
 
 const VIOLATION_CODE: u16 = 4400;
 const OTHER_APPLICATION_CODE: u16 = 4409;
@@ -174,8 +175,12 @@ impl WorkerStream {
         }
     }
 
-    /// Queues a ping. Silence does not count against the worker while the agent does not read.
+    /// Queues a ping. Silence does not count against the worker while the agent does not read, or
+    /// while a large message moves.
     pub(super) fn ping(&mut self, is_reading: bool) -> Result<(), StreamEnd> {
+        if self.socket.get_mut().take_has_moved() {
+            self.unanswered_pings = 0;
+        }
         self.unanswered_pings += u32::from(is_reading);
         if self.unwritten.is_empty() {
             self.unwritten.push_back(Message::Ping(Bytes::new()));
