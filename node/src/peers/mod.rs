@@ -103,8 +103,8 @@ struct PeersShared {
     me: Arc<LocalNode>,
     dialer: Dialer,
     inbound: mpsc::Sender<Vec<Inbound>>,
-    /// Of the streams from all peers.
-    arriving: Progress,
+    /// Of the connection that has the newest stream from each peer.
+    arriving: ArcSwap<BTreeMap<NodeId, Progress>>,
     links: ArcSwap<BTreeMap<NodeId, Arc<PeerLink>>>,
     /// Held while the links are replaced.
     changing: Mutex<()>,
@@ -155,7 +155,7 @@ impl Peers {
             me,
             dialer,
             inbound,
-            arriving: Progress::default(),
+            arriving: ArcSwap::default(),
             links,
             changing,
             peers_known,
@@ -250,9 +250,9 @@ impl Peers {
         links.get(&node).is_some_and(|link| link.progress().had_backlog_within(BUSY_FOR))
     }
 
-    /// Whether a large message of any peer is arriving. Its later messages wait behind it.
-    pub(crate) fn is_receiving_large(&self) -> bool {
-        self.0.arriving.has_moved_within(BUSY_FOR)
+    /// Whether a large message of the peer is arriving. Its later messages wait behind it.
+    pub(crate) fn is_receiving_large(&self, node: NodeId) -> bool {
+        self.0.arriving.load().get(&node).is_some_and(|stream| stream.has_moved_within(BUSY_FOR))
     }
 
     /// The size of all messages that wait for peers.

@@ -18,6 +18,7 @@ use super::peer_message::Inbound;
 use super::wire::message_from_wire;
 use super::{LocalNode, PeersShared, VERSION};
 use crate::metrics;
+use crate::net::Progress;
 use crate::state::{Incarnation, NodeId};
 
 /// How long a caller may take to send its hello.
@@ -73,7 +74,7 @@ impl PeersRpc for Service {
         &self,
         request: Request<Streaming<proto::Frame>>,
     ) -> Result<Response<Self::TalkStream>, Status> {
-        self.peers.arriving.follow(&request);
+        let progress = request.extensions().get::<Progress>().cloned().unwrap_or_default();
         let mut frames = request.into_inner();
         let first = timeout(HELLO_TIMEOUT, frames.message())
             .await
@@ -83,6 +84,12 @@ impl PeersRpc for Service {
             .ok_or_else(|| Status::invalid_argument("the first frame has no hello"))?;
         self.peers.me.check(&hello)?;
         let stream = self.streams.open(hello.from, hello.from_incarnation, &self.peers.shutdown)?;
+        self.peers.arriving.rcu(|known| {
+            let (mut known, links) = (BTreeMap::clone(known), self.peers.links.load());
+            known.retain(|node, _| links.contains_key(node));
+            known.insert(hello.from, progress.clone());
+            known
+        });
 
         // The reply stream carries only the reason for its end, which tells the caller that the
         // link is down. So a capacity of 1 is enough.

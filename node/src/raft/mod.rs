@@ -166,9 +166,11 @@ impl Raft {
         self.shared.outputs.filter_packets(namespace, filter);
     }
 
-    /// Whether large entries or parcels are on their way, for which changes have to wait.
+    /// Whether large entries or parcels are on their way, for which changes have to wait. Without a
+    /// lease, they are not the reason.
     pub(crate) fn is_transferring(&self) -> bool {
         self.shared.client_pool.transfers.log.has_moved_within(RECENT)
+            && self.shared.member_state.lease().is_held(Instant::now())
     }
 
     pub(crate) fn parcels(&self) -> &Parcels {

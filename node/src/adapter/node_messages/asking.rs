@@ -55,7 +55,7 @@ impl Cluster {
 
     /// Whether messages from the node may wait behind data that moves.
     pub(crate) fn may_have_backlog_from(&self, node: NodeId) -> bool {
-        self.peers.is_receiving_large() && self.peers.is_up(node)
+        self.peers.is_receiving_large(node) && self.peers.is_up(node)
     }
 
     /// Sends a question that needs no answer. The node gets it after everything that this node has

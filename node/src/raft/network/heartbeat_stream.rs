@@ -13,7 +13,7 @@ use std::time::Duration;
 use flotilla_proto::raft as proto;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use openraft::raft::StreamAppendResult;
+use openraft::raft::{StreamAppendError, StreamAppendResult};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
@@ -76,6 +76,11 @@ impl HeartbeatStream {
             newest = Some(wire::append_reply_from_wire(reply)?);
             self.unanswered.pop_front();
             let (mut times, now) = (client_pool.reply_times(), Instant::now());
+            // A node that knows a later leader confirms nothing.
+            if matches!(newest, Some(Err(StreamAppendError::HigherVote(_)))) {
+                times.note_reply(target, sent, now);
+                break;
+            }
             times.note_confirmed(target, sent, now);
             if !self.unanswered.is_empty() {
                 times.note_credited(target, now);

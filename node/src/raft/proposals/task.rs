@@ -234,7 +234,7 @@ impl<P: Propose> ProposeTask<P> {
                 Ok(result) => return self.wait_for_own_log(proposal, result).await,
                 Err(error) => error,
             };
-            let is_late = Instant::now() >= self.deadlines.extend(proposal.deadline);
+            let is_late = Instant::now() >= self.deadlines.extend(proposal.deadline, &self.queue);
             match progress.note_failure(error, is_late) {
                 AfterFailure::Repeat => {}
                 AfterFailure::TimeOutAndRepeat => self.outputs.waiters.time_out(),
@@ -255,10 +255,10 @@ impl<P: Propose> ProposeTask<P> {
     ) -> ControlFlow<ProposalEnd, Result<ProposalResult, AttemptError>> {
         let mut until = Instant::now() + SEND_TIMEOUT;
         if *progress != SendProgress::Overdue {
-            until = until.min(self.deadlines.extend(proposal.deadline));
+            until = until.min(self.deadlines.extend(proposal.deadline, &self.queue));
         }
         let is_repeat = *progress != SendProgress::Unsent;
-        let due = || self.deadlines.extend(proposal.deadline).max(until + SEND_GRACE);
+        let due = || self.deadlines.extend(proposal.deadline, &self.queue).max(until + SEND_GRACE);
         let attempt =
             self.leader.propose(proposal.bytes.clone(), proposal.changes, is_repeat, until);
         tokio::pin!(attempt);

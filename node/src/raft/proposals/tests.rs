@@ -380,6 +380,18 @@ async fn changes_wait_for_a_transfer_that_moves_and_are_sent_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn transfer_extends_no_wait_of_a_fenced_node() {
+    let (bench, [sent, _queued]) = behind_a_transfer(1).await;
+    bench.proposals.fence();
+    for _ in 0..2 * limits().timeout.as_secs() + 2 {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        bench.transfers.note(Instant::now());
+    }
+    let outcome = tokio::time::timeout(Duration::ZERO, sent.result()).await;
+    assert_eq!(outcome, Ok(Err(ErrorKind::Timeout)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn changes_expire_when_a_transfer_stalls_or_takes_twenty_timeouts() {
     for (seconds, remaining) in [(60, limits().timeout), (101, Duration::ZERO)] {
         let (bench, [sent, queued]) = behind_a_transfer(seconds).await;

@@ -90,7 +90,8 @@ impl Finding {
             Self::Distant { member, limit } => format!(
                 "{} takes more than {} ms to answer {me}, so the cluster may lose its leader. On \
                  all nodes, set raft.election_timeout_max to three times the round trip, \
-                 raft.election_timeout_min to half of that, and cluster.lease to six times that",
+                 raft.election_timeout_min to half of that, and cluster.lease to six times \
+                 raft.election_timeout_max",
                 at(member),
                 limit.as_millis()
             ),

@@ -256,6 +256,9 @@ pub(super) async fn request_lease(
     let mut until = lease.end_if_requested_at(requested_at);
     if lease.is_held(requested_at) {
         until = until.min(lease.until());
+    } else if !shared.proposals.is_fenced() {
+        // The lease has run out unnoticed, as in a pause. The node fences itself after this call.
+        until = requested_at + lease.interval();
     }
     let client = shared.client_pool.client(leader, &member.address, ConnectionKind::Requests);
     let client = client.map_err(RenewalError::InvalidAddress)?;
