@@ -32,8 +32,8 @@ async fn large_emit_and_snapshot_cross_slow_links_once() {
         .setting(&["session", "max_bytes"], 8_000_000)
         .setting(&["raft", "snapshot_interval"], 100)
         // A busy machine must cause no election.
-        .setting(&["raft", "election_timeout_min"], "1s")
-        .setting(&["raft", "election_timeout_max"], "2s")
+        .setting(&["raft", "election_timeout_min"], "750ms")
+        .setting(&["raft", "election_timeout_max"], "1500ms")
         .start()
         .await;
     let (leader, follower) = cluster.roles().await;

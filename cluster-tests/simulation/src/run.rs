@@ -244,7 +244,9 @@ impl World {
         self.observer.check_available(self.ms, &self.machines);
         self.pass(LAST_WORDS_MS)?;
         self.town.hush();
-        self.pass(LISTENING_MS)?;
+        // The last packets of a node take two more parcels and proposals, each with up to 8 delays.
+        let delay_ms = if run.scenario == Scenario::Faults { 0 } else { run.delay().as_millis() };
+        self.pass(LISTENING_MS + 16 * delay_ms as u64)?;
         self.await_same_index()?;
         let living = self.town.sockets_of(&self.history.living());
         let missing = self.town.travellers.missing();
