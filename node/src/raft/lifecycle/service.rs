@@ -31,6 +31,7 @@ use crate::raft::network::client_pool::{
     CLUSTER_KEY, FEATURE_LEVEL_KEY, MAX_MESSAGE_BYTES, TO_KEY,
 };
 use crate::raft::network::commit_notices::gather_replies;
+use crate::raft::network::transfers::LEADER_IS_SENDING;
 use crate::raft::network::wire;
 use crate::raft::network::wire::WireError;
 use crate::raft::proposals::batch_timing::Proposer;
@@ -221,6 +222,9 @@ impl Raft for RaftService {
         self.admit(&request)?;
         let request = request.into_inner();
         let pre = request.pre;
+        if pre && self.shared.client_pool.transfers.entries.has_moved_within(LEADER_IS_SENDING) {
+            return Err(Status::unavailable("large entries of the leader are arriving"));
+        }
         let request = wire::vote_request_from_wire(request)?;
         let rank = (request.last_log_id, request.vote.leader_id.voted_for);
         let reply = if pre {

@@ -18,6 +18,10 @@ use crate::state::NodeId;
 /// A transfer is under way if its bytes have moved within this time.
 pub(crate) const RECENT: Duration = Duration::from_millis(1500);
 
+/// A follower grants no pre-vote for this long after bytes of large entries have arrived. They show
+/// that the leader lives, while its full link may drop its heartbeats.
+pub(crate) const LEADER_IS_SENDING: Duration = Duration::from_millis(500);
+
 /// Transfers extend a time limit by at most this factor.
 pub(crate) const MAX_EXTENSION: u32 = 20;
 

@@ -34,6 +34,11 @@ const SLOW_FETCH: Duration = Duration::from_millis(500);
 /// A keeper gets more time for a large parcel: as much as 10 MB a second need.
 const PATIENCE_FOR_A_BYTE: Duration = Duration::from_nanos(100);
 
+/// A parcel of this size also gets the time for a first receipt, which shows that it moves. It
+/// would be dear to send it again through the log.
+const LARGE_PARCEL_BYTES: usize = 256 << 10;
+const FIRST_RECEIPT: Duration = Duration::from_millis(500);
+
 /// The effects of packets and notices.
 type Packets = Vec<Effect>;
 
@@ -109,7 +114,10 @@ impl Parcels {
         bytes: usize,
     ) -> Result<(), Status> {
         let (mut client, progress) = self.client(keeper)?;
-        let patience = self.lock().patience.with(keeper) + PATIENCE_FOR_A_BYTE * bytes as u32;
+        let mut patience = self.lock().patience.with(keeper) + PATIENCE_FOR_A_BYTE * bytes as u32;
+        if bytes >= LARGE_PARCEL_BYTES {
+            patience += FIRST_RECEIPT;
+        }
         let sent = Instant::now();
         let kept = progress.unless_stalled(patience, self.stall_limit(), client.keep(parcel)).await;
         self.lock().patience.note(keeper, sent.elapsed());
