@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 #[tokio::test]
 async fn a_message_whose_reply_was_lost_comes_exactly_once() {
-    // The follower gets nothing from the leader for two seconds. Long timeouts keep its lease valid
+    // The follower gets nothing from the leader for a moment. Long timeouts keep its lease valid
     // and prevent an election.
     let builder = Cluster::builder(3)
         .proxied()
@@ -41,16 +41,35 @@ async fn lose_one_reply(
         let metrics = cluster.metrics(follower).await.unwrap();
         metrics.sum("flotilla_raft_proposals_repeated_total")
     };
+    let peers = async || cluster.metrics(follower).await.unwrap().sum("flotilla_peers_up");
+    wait::until("both links of the follower", async || {
+        let up = peers().await;
+        wait::holds(up > 1.0, up)
+    })
+    .await;
     let before = repeated().await;
     // A follower learns of commits only through the log, which arrives in the leader's requests.
     links.requests(leader, follower, Flow::Hold);
     let say = ann.confirm("bcast", std::slice::from_ref(word));
     let lose = async {
         // Bob is connected to the leader. So the message is committed when Bob receives it.
-        wait::until("the message to be committed and proposed again", async || {
-            let heard = bob.received("msg").contains(word);
-            let again = repeated().await > before;
-            wait::holds(heard && again, (heard, again))
+        wait::until("the message to be committed", async || {
+            let heard = bob.received("msg");
+            wait::holds(heard.contains(word), heard)
+        })
+        .await;
+        // A proposal is repeated only after its stream has broken.
+        links.cut(leader, follower);
+        wait::until("the connections to end", async || {
+            let up = peers().await;
+            wait::holds(up < 2.0, up)
+        })
+        .await;
+        links.heal();
+        links.requests(leader, follower, Flow::Hold);
+        wait::until("the message to be proposed again", async || {
+            let now = repeated().await;
+            wait::holds(now > before, now)
         })
         .await;
         links.heal();

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
 import { connectAll, unique } from "../lib/client.mjs";
+import { pause } from "../lib/pause.mjs";
 import { until } from "../lib/until.mjs";
 import { counted, heardBy, membersOf, message, namesIn, range, start, withParcels } from "./parcels.mjs";
 
@@ -59,7 +60,7 @@ test("a node that cannot fetch from sender or keeper closes just the concerned s
   await send();
   await concerned.until("the first message", () => concerned.inbox.length === 1);
 
-  stopped.child.kill("SIGSTOP");
+  await pause(stopped.child);
   // A node that has got a packet of a parcel without fetching it is the keeper.
   await until("a parcel that only two nodes have", async () => {
     const [sent, fetched] = [await counted([sender], "sent"), await counted([keeper], "fetched")];

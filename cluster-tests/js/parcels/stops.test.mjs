@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { unique } from "../lib/client.mjs";
+import { pause } from "../lib/pause.mjs";
 import { until } from "../lib/until.mjs";
 import { counted, membersOf, message, namesIn, range, start } from "./parcels.mjs";
 
@@ -22,7 +23,7 @@ test("a node that lags gets its packets from a sender and a keeper that have bee
     return (await counted([sender], "sent")) > 0;
   });
 
-  lagging.child.kill("SIGSTOP");
+  await pause(lagging.child);
   const began = Date.now();
   for (const number of range(5)) await atSender.done("room", room, message(number));
   for (const client of [atSender, atKeeper]) client.socket.disconnect();

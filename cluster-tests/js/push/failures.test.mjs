@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { pause } from "../lib/pause.mjs";
 import { until } from "../lib/until.mjs";
 import { call, connect, heardBy, note, start } from "./push.mjs";
 
@@ -42,7 +43,7 @@ for (const role of ["leader", "follower"]) {
 test("a call that has not happened for lack of a quorum never happens", async (t) => {
   const nodes = await start(t, 3, { "cluster.lease": "4s", "raft.propose_timeout": "2s" });
   const client = await connect(t, nodes[0], { sub: "1", rooms: ["deck"] });
-  for (const node of nodes.slice(1)) node.child.kill("SIGSTOP");
+  await Promise.all(nodes.slice(1).map((node) => pause(node.child)));
   const unknown = await call(nodes[0], "emit", note(everyone, "perhaps"), { "idempotency-key": "k" });
   assert.deepEqual([unknown.status, unknown.error.happened], [504, "unknown"]);
   await until("the end of the lease", async () => !(await nodes[0].status()).ready);
