@@ -18,6 +18,8 @@ declare_gauges! {
         "flotilla_outbox_largest_bytes" { outbox_largest_bytes: u64 }
         /// Sockets of this node, in all namespaces.
         "flotilla_sockets" { sockets: u64 }
+        /// CONNECTs that wait for their turn, because many clients connect at once.
+        "flotilla_waiting_connects" { waiting_connects: u64 }
         /// Rooms with members, on any node.
         "flotilla_rooms" { rooms: u64 }
         /// Sessions that were written, of all nodes.

@@ -10,6 +10,7 @@ use crate::backbone::Backbone;
 use crate::limits;
 use crate::metrics::NodeGauges;
 use crate::raft::{GroupMember, Role, Status};
+use crate::server::Io;
 use crate::state::NodeStatus;
 use crate::telemetry::Exporter;
 use crate::transport::Transport;
@@ -18,6 +19,7 @@ use crate::transport::Transport;
 #[derive(Clone)]
 pub(super) struct AdminView {
     pub(super) backbone: Backbone,
+    pub(super) io: Io,
     pub(super) transport: Arc<Transport>,
     pub(super) gateway: Option<Arc<Gateway>>,
     pub(super) health: Health,
@@ -52,6 +54,7 @@ impl AdminView {
             outbox_packets: outboxes.packets as u64,
             outbox_largest_bytes: largest_bytes as u64,
             sockets: view.sockets_of(raft.node_id()) as u64,
+            waiting_connects: self.io.waiting_connects() as u64,
             rooms: view.rooms_len() as u64,
             sessions: view.sessions_len() as u64,
             raft_term: stats.term,

@@ -1,6 +1,7 @@
 //! Types that refer to no server, namespace or socket object. The objects are built from them.
 
 pub(super) mod connect_error;
+pub(super) mod connect_gate;
 pub(crate) mod error;
 pub(super) mod event_values;
 pub(super) mod gone_socket;

@@ -1,5 +1,5 @@
 //! Connects a client to a namespace: finds its session, runs the middleware, and registers the
-//! socket with the cluster.
+//! socket with the cluster. `base/connect_gate.rs` decides when it may.
 //!
 //! Without a quorum, the node retries the session lookup and the registration for 3 s each. An
 //! attempt that has begun may take longer. Then the node closes the connection, so that the client
@@ -9,6 +9,7 @@
 //! stays connected instead: the node proposes it again five times a second until the cluster
 //! commits it. Until then, the socket cannot join rooms.
 
+use std::future::ready;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +25,7 @@ use crate::errors::ErrorKind;
 use crate::metrics::{self, RecoveryRefusal};
 use crate::raft::Receipt;
 use crate::server::base::connect_error::ConnectError;
+use crate::server::base::connect_gate::{Arrival, Turn};
 use crate::server::base::session_store::sessions::NoSession;
 use crate::server::base::socketio2_clients;
 use crate::server::objects::handler_call::BoxMiddleware;
@@ -44,19 +46,22 @@ const CONNECT_RETRY: Duration = Duration::from_millis(200);
 /// answers the CONNECT. `token` is the session token from the client's `auth`.
 pub(in crate::server) async fn connect(
     socket: Socket,
+    arrival: Arrival,
     token: Result<Option<String>, NoSession>,
     middleware: Vec<BoxMiddleware>,
     mut claim: Option<Claim>,
 ) {
+    let io = socket.io();
+    let mut turn = io.0.connect_gate.turn(arrival);
+    if !enter(&mut turn, &socket).await {
+        return;
+    }
     let mut login = None;
-    if let Some(tokens) =
-        socket.io().tokens().filter(|tokens| tokens.guards(socket.namespace_name()))
-    {
+    if let Some(tokens) = io.tokens().filter(|tokens| tokens.guards(socket.namespace_name())) {
         let needs_session = claim.is_none() || !middleware.is_empty();
         // Boxed, so that a CONNECT without a token does not pay for the size of this future.
-        let Some(mut accepted) = Box::pin(log_in(&socket, tokens, needs_session)).await else {
-            return;
-        };
+        let logging_in = Box::pin(log_in(&socket, tokens, needs_session));
+        let Some(mut accepted) = turn.aside(logging_in, ready(())).await else { return };
         if let Some(error) = accepted.failure() {
             return close_unregistered(&socket, error);
         }
@@ -65,9 +70,21 @@ pub(in crate::server) async fn connect(
         }
         login = Some(accepted);
     }
-    if choose_session(&socket, token).await && run_middleware(&socket, middleware).await {
-        register_socket(socket, claim, login).await;
+    let checks =
+        async { choose_session(&socket, token).await && run_middleware(&socket, middleware).await };
+    let written = async {
+        if let Some(login) = &mut login {
+            login.written().await;
+        }
+    };
+    if turn.aside(checks, written).await {
+        register_socket(&socket, turn, claim, login).await;
     }
+}
+
+/// Waits for the gate. Returns false if the socket has ended.
+async fn enter(turn: &mut Turn<'_>, socket: &Socket) -> bool {
+    turn.enter(|| socket.recipient().phase().is_ending()).await
 }
 
 /// Gives the socket the session that `token` names. Without a token, or if that session does not
@@ -156,21 +173,28 @@ async fn run_middleware(socket: &Socket, middleware: Vec<BoxMiddleware>) -> bool
 
 /// Proposes the socket, or the claim for its recovery, until the cluster decides. Closes the
 /// connection if the cluster cannot decide in time.
-async fn register_socket(socket: Socket, mut claim: Option<Claim>, mut login: Option<Login>) {
+async fn register_socket(
+    socket: &Socket,
+    mut turn: Turn<'_>,
+    mut claim: Option<Claim>,
+    mut login: Option<Login>,
+) {
     let adapter = socket.adapter();
     let binding = login.as_ref().and_then(|login| login.binding);
     let rooms = if let Some(claim) = &mut claim {
-        socket.find_previous_socket(claim).await;
+        turn.aside(socket.find_previous_socket(claim), ready(())).await;
         Rooms::new()
     } else {
         socket.take_middleware_rooms().joined
     };
     let deadline = Instant::now() + QUORUM_TIMEOUT;
-    loop {
+    while enter(&mut turn, socket).await {
         if let Some(login) = &mut login {
-            login.repair(&socket);
+            login.repair(socket);
         }
-        match propose_socket(&socket, claim.as_ref(), &rooms, binding).result().await {
+        let result = propose_socket(socket, claim.as_ref(), &rooms, binding).result().await;
+        turn.leave();
+        match result {
             Ok(outcome @ (Outcome::UnknownSocket | Outcome::Refused(_))) if claim.is_some() => {
                 let reason = refusal_reason(&outcome);
                 reason.counter().add(1);
@@ -180,12 +204,14 @@ async fn register_socket(socket: Socket, mut claim: Option<Claim>, mut login: Op
                 }
                 return;
             }
+            // The outbox cannot hold what the client has missed, or the client has left.
+            Ok(_) if claim.is_some() && socket.recipient().phase() >= Phase::NotRecovered => return,
             // `SocketExists` means that an earlier attempt was committed, too.
             Ok(_) => {
                 // The change has created the session. A later write must not create it again.
                 socket.session_ref().into_iter().for_each(|session_ref| session_ref.set_created());
                 if let Some(login) = login {
-                    login.finish(&socket).await;
+                    login.finish(socket).await;
                 }
                 return;
             }
@@ -197,7 +223,7 @@ async fn register_socket(socket: Socket, mut claim: Option<Claim>, mut login: Op
                 match after_failure(error, is_accepted, Instant::now() >= deadline) {
                     AfterFailure::LeaveToDelivery => return,
                     AfterFailure::Retry => tokio::time::sleep(CONNECT_RETRY).await,
-                    AfterFailure::Close => return close_unregistered(&socket, error),
+                    AfterFailure::Close => return close_unregistered(socket, error),
                 }
             }
         }

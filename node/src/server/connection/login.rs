@@ -92,8 +92,13 @@ impl Login {
 
     /// Why the write has failed, if that is known already. [`repair`](Self::repair) repeats it.
     pub(super) fn failure(&mut self) -> Option<ErrorKind> {
+        self.written().now_or_never()?
+    }
+
+    /// Waits for the write, and returns why it has failed. Cancel-safe.
+    pub(super) async fn written(&mut self) -> Option<ErrorKind> {
         let write = self.write.as_mut()?;
-        let outcome = poll_fn(|context| write.poll_detailed(context)).now_or_never()?;
+        let outcome = poll_fn(|context| write.poll_detailed(context)).await;
         let failure = outcome.err().map(|error| error.kind());
         self.write = failure.map(|kind| SessionUpdate::done(Err(kind.into())));
         failure

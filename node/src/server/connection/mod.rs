@@ -28,6 +28,7 @@ use tracing::debug;
 
 use self::phase_steps::{Handled, PhaseStep};
 use self::waiting_handlers::{HOLD_CHECK, HandlerLoad, Overload};
+use super::base::connect_gate::Arrival;
 use super::base::event_values::{EventError, Reason};
 use super::base::session_store::sessions::FoundSession;
 use super::namespace::dynamic::ParentSearch;
@@ -70,6 +71,8 @@ struct SocketEntry {
     socket: Socket,
     /// The sockets of a connection are numbered in the order in which the client asked for them.
     number: u32,
+    /// Its place at the gate for CONNECTs.
+    arrival: Arrival,
     handled: Handled,
     /// How much of `limits.event_rate` this socket has used up.
     events: RateUsage,

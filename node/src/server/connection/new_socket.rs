@@ -180,16 +180,18 @@ impl ConnectionSockets {
         }
         let number = self.socket_count;
         self.socket_count += 1;
+        let arrival = self.io.0.connect_gate.arrive();
         let entry = SocketEntry {
             socket: socket.clone(),
             number,
+            arrival,
             handled: Handled::Nothing,
             events: RateUsage::default(),
             guard,
         };
         self.dynamic_count += u32::from(entry.is_dynamic());
         self.sockets.insert(entry);
-        let connecting = connect::connect(socket, token, middleware, claim);
+        let connecting = connect::connect(socket, arrival, token, middleware, claim);
         handler::run_in_place(Box::pin(connecting), self.io.cluster(), None);
     }
 

@@ -168,7 +168,7 @@ impl ConnectionSockets {
         let Some(entry) = self.remove_socket(namespace) else { return };
         let has_run_connect_handlers = entry.has_run_connect_handlers();
         // The guard is dropped last, because dropping it may remove the dynamic namespace.
-        let SocketEntry { socket, guard: _guard, .. } = entry;
+        let SocketEntry { socket, arrival, guard: _guard, .. } = entry;
         debug!(sid = %self.shared.handshake.sid, socket = %socket.id(), reason, "socket ended");
         let context = Context { socket: &socket, occasion: Occasion::Disconnect { reason } };
         if has_run_connect_handlers {
@@ -183,6 +183,8 @@ impl ConnectionSockets {
                 handler::run(handler, &context, self.io.cluster());
             }
             companions::ended(&socket, reason);
+        } else {
+            self.io.0.connect_gate.wake(arrival);
         }
         socket.drop_handlers();
     }

@@ -12,10 +12,12 @@ use super::namespace_object::{NamespaceHandle, NamespaceInner, ParentInner};
 use crate::adapter::{Cluster, DeliveryMode};
 use crate::auth::Tokens;
 use crate::limits::Rate;
+use crate::server::base::connect_gate::ConnectGate;
 use crate::server::base::gone_socket::DepartedHook;
 use crate::server::base::server_settings::Settings;
 use crate::server::base::session_store::pending_writes::PendingWrites;
 use crate::server::base::session_store::sessions::Sessions;
+use crate::state::NodeStatus;
 use crate::transport;
 use crate::transport::Engine;
 
@@ -38,6 +40,7 @@ pub(in crate::server) struct IoInner {
     middleware: ArcSwap<Vec<BoxMiddleware>>,
     pub(in crate::server) settings: Settings,
     pending_writes: PendingWrites,
+    pub(in crate::server) connect_gate: ConnectGate,
     /// `None` if `session.sources` is empty: each connection then has a session of its own.
     sessions: Option<Arc<Sessions>>,
     /// Set before the first client connects, if `auth.namespaces` is set.
@@ -55,8 +58,12 @@ pub(in crate::server) type NewNamespace = Arc<dyn Fn(NamespaceHandle) + Send + S
 
 impl Io {
     pub(in crate::server) fn without_tasks(cluster: Arc<Cluster>, settings: Settings) -> Self {
+        let peers = cluster.raft().peers();
+        let live_nodes =
+            move || peers.borrow().iter().filter(|peer| peer.status != NodeStatus::Down).count();
         Self(Arc::new(IoInner {
             cluster,
+            connect_gate: ConnectGate::new(live_nodes),
             namespaces: RwLock::default(),
             parents: ArcSwap::default(),
             new_namespace: ArcSwap::default(),
@@ -138,6 +145,11 @@ impl Io {
 
     pub(crate) fn prefixes_id_rooms(&self) -> bool {
         self.0.prefixes_id_rooms.load(Ordering::Relaxed)
+    }
+
+    /// How many CONNECTs wait for their turn.
+    pub(crate) fn waiting_connects(&self) -> usize {
+        self.0.connect_gate.waiting()
     }
 
     pub(crate) fn pending_writes(&self) -> &PendingWrites {

@@ -50,6 +50,9 @@ const NEEDS_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\
 /// reset the stream, and the client could lose the answer.
 const MAX_PLAIN_BYTES: usize = 16 * 1024;
 
+/// After this many new streams, the port lets the tasks of the connected clients run.
+const STREAMS_AT_ONCE: u32 = 32;
+
 impl Transport {
     /// Serves clients until shutdown. Then the open connections end, each in its own task.
     pub async fn serve(self: Arc<Self>, listener: TcpListener) {
@@ -66,7 +69,10 @@ impl Transport {
         // Only changes are logged, because thousands of streams may come in a second.
         let mut is_full = false;
         let mut acceptor = Acceptor::new(listener, "clients");
-        loop {
+        for is_last in (1..=STREAMS_AT_ONCE).map(|count| count == STREAMS_AT_ONCE).cycle() {
+            if is_last {
+                tokio::task::yield_now().await;
+            }
             let (stream, address) = tokio::select! {
                 biased;
                 () = self.stop_accepting.cancelled() => break,

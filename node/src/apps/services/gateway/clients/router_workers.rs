@@ -104,10 +104,16 @@ impl Router {
     pub(super) fn assign_waiting(&mut self) {
         self.worker_available.notify_waiters();
         while let Some(id) = self.choose_worker()
+            && self.takes_next_client(id)
             && let Some(number) = self.waiting.pop_first()
         {
             self.assign(number, id);
         }
+    }
+
+    fn takes_next_client(&self, id: WorkerId) -> bool {
+        let queue = self.workers.get(&id).map(|worker| &worker.queue);
+        queue.is_some_and(|queue| queue.takes_clients(&self.config) && !queue.is_crowded())
     }
 
     pub(super) fn assign(&mut self, number: ConnectionNumber, id: WorkerId) {
@@ -456,7 +462,7 @@ impl Router {
             return;
         };
         let with_key = (key, ConnectionNumber(0))..=(key, ConnectionNumber(u64::MAX));
-        while self.workers.get(&id).is_some_and(|worker| worker.queue.takes_clients(&self.config))
+        while self.takes_next_client(id)
             && let Some(&(_, number)) = self.unplaced.range(with_key.clone()).next()
         {
             self.unplaced.remove(&(key, number));

@@ -72,6 +72,11 @@ pub(crate) enum WorkerQuestion {
 }
 
 impl Item {
+    /// Whether the worker runs middleware or `connection` handlers for it.
+    pub(crate) fn is_connect(&self) -> bool {
+        matches!(self, Self::Connect(..) | Self::Connected(_))
+    }
+
     /// The size that counts towards the limits of the queues.
     pub(crate) fn bytes(&self) -> usize {
         match self {

@@ -11,6 +11,10 @@ use crate::apps::services::gateway::protocol::{ConnectionNumber, OWN_SLOT, Route
 /// multiple of the limits.
 const QUESTION_FACTOR: usize = 4;
 
+/// A worker with this many unhandled connects gets no further connection. So the events of its
+/// clients do not wait behind thousands of new ones. Middleware that waits counts as handled.
+const MAX_CONNECTS: usize = 256;
+
 /// Names a worker within one router.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct WorkerId(pub(crate) u64);
@@ -47,6 +51,8 @@ pub(crate) struct WorkerQueue {
     /// The size of the items in `unsent` and `sent`.
     bytes: usize,
     sent_bytes: usize,
+    /// How many of the items in `unsent` and `sent` are connects.
+    connects: usize,
 }
 
 /// Prefers the workers of this node, and then the worker with the fewest connections. A full
@@ -57,7 +63,7 @@ pub(crate) fn choose_worker<'a>(
 ) -> Option<WorkerId> {
     workers
         .filter(|(_, queue)| queue.takes_clients(config))
-        .min_by_key(|(_, queue)| (queue.is_remote(), queue.connections.len()))
+        .min_by_key(|(_, queue)| (queue.is_remote(), queue.is_crowded(), queue.connections.len()))
         .map(|(id, _)| id)
 }
 
@@ -105,6 +111,11 @@ impl WorkerQueue {
         self.availability == Availability::Available && !self.is_full(config)
     }
 
+    /// Whether new connections must wait, although the worker takes clients.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.connects >= MAX_CONNECTS
+    }
+
     pub(crate) fn takes_questions(&self, config: &GatewayConfig) -> bool {
         self.pending() / QUESTION_FACTOR < config.max_pending_frames
             && self.bytes / QUESTION_FACTOR < config.max_pending_bytes
@@ -112,6 +123,7 @@ impl WorkerQueue {
 
     pub(crate) fn push(&mut self, connection: Option<ConnectionNumber>, item: Item) {
         self.bytes += item.bytes();
+        self.connects += usize::from(item.is_connect());
         self.unsent.push_back((connection, item));
     }
 
@@ -120,11 +132,13 @@ impl WorkerQueue {
     pub(crate) fn pop_unsent(&mut self, config: &GatewayConfig) -> Option<QueuedItem> {
         let may_send = self.sent.len() < config.max_pending_frames
             && self.sent_bytes < config.max_pending_bytes;
-        if may_send { self.unsent.pop_front() } else { None }
+        let next = if may_send { self.unsent.pop_front() } else { None };
+        next.inspect(|(_, item)| self.connects -= usize::from(item.is_connect()))
     }
 
     pub(crate) fn push_sent(&mut self, connection: Option<ConnectionNumber>, item: Item) {
         self.sent_bytes += item.bytes();
+        self.connects += usize::from(item.is_connect());
         self.sent.push_back((connection, item));
     }
 
@@ -137,12 +151,13 @@ impl WorkerQueue {
         let (connection, item) = self.sent.pop_front()?;
         self.bytes -= item.bytes();
         self.sent_bytes -= item.bytes();
+        self.connects -= usize::from(item.is_connect());
         Some((connection, item))
     }
 
     /// Takes all items, the oldest first.
     pub(crate) fn take_items(&mut self) -> impl DoubleEndedIterator<Item = QueuedItem> {
-        (self.bytes, self.sent_bytes) = (0, 0);
+        (self.bytes, self.sent_bytes, self.connects) = (0, 0, 0);
         take(&mut self.sent).into_iter().chain(take(&mut self.unsent))
     }
 }
@@ -176,6 +191,21 @@ mod tests {
         assert_eq!(chosen(&queues), None);
         assert_eq!(queues.each_mut().map(|queue| queue.set_reachable(true)), [false, false, true]);
         assert_eq!(chosen(&queues), Some(2));
+    }
+
+    #[test]
+    fn worker_is_crowded_until_it_has_handled_a_connect() {
+        let (mut queue, config) = (WorkerQueue::default(), GatewayConfig::default());
+        (0..MAX_CONNECTS).for_each(|_| queue.push(None, Item::Upgraded));
+        assert!(!queue.is_crowded());
+        drop(queue.take_items());
+        let connected = || Item::Connected(super::super::SocketNumber(1024));
+        (0..MAX_CONNECTS).for_each(|_| queue.push(None, connected()));
+        let (connection, item) = queue.pop_unsent(&config).unwrap();
+        queue.push_sent(connection, item);
+        assert!(queue.is_crowded() && queue.takes_clients(&config));
+        queue.pop_done();
+        assert!(!queue.is_crowded());
     }
 
     #[test]
