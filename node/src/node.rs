@@ -14,6 +14,7 @@ mod run;
 mod start_error;
 #[cfg(test)]
 mod tests;
+mod window_advice;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -207,6 +208,7 @@ impl Node {
         }
         node.watch_health();
         node.watch_certificates();
+        node.watch_recovery_windows();
         if let Some((port, push)) = push.zip(push_port) {
             node.tasks.spawn(push.serve(
                 port.listener,
@@ -317,6 +319,7 @@ impl Node {
         let admin_view = AdminView {
             gateway: self.gateway.clone(),
             backbone: self.backbone.clone(),
+            io: self.io.clone(),
             transport: self.transport.clone(),
             health: self.health.clone(),
             drain_requested: self.drain_requested.clone(),

@@ -164,6 +164,11 @@ impl Cluster {
         &self.raft
     }
 
+    /// Whether `node` is this one, or has an open stream from it.
+    pub(crate) fn reaches(&self, node: NodeId) -> bool {
+        node == self.raft.node_id() || self.peers.is_up(node)
+    }
+
     /// Encodes packets with the parser of this server.
     pub fn encoder(&self) -> &Encoder {
         &self.encoder

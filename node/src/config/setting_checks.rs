@@ -101,7 +101,7 @@ impl Config {
             require(name.starts_with('/'), &key, problem)?;
             // A comma ends the name in a packet (Socket.IO v5, "Packet encoding").
             require(!name.contains(','), &key, "a namespace's name has no comma")?;
-            self.check_recovery(&key, namespace)?;
+            Self::check_recovery(&key, namespace)?;
         }
         self.check_node_settings()
     }
@@ -121,7 +121,7 @@ impl Config {
         )
     }
 
-    fn check_recovery(&self, key: &str, namespace: &NamespaceConfig) -> Result<(), SettingProblem> {
+    fn check_recovery(key: &str, namespace: &NamespaceConfig) -> Result<(), SettingProblem> {
         let Some(recovery) = &namespace.recovery else { return Ok(()) };
         let is_replicated = namespace.delivery == DeliveryMode::Replicated;
         let key = format!("{key}.recovery");
@@ -130,17 +130,7 @@ impl Config {
         let is_age = recovery.max_age <= LONGEST_RECOVERY;
         require(is_age, &key, "max_age must be at most a year")?;
         let has_room = recovery.max_bytes > KEPT_PACKET_BYTES;
-        require(has_room, &key, "max_bytes must be more than 320, for one packet to fit")?;
-        // All packets that are kept may be for the same client. They then wait in its outbox when
-        // it returns.
-        let max_packets = recovery.max_bytes / KEPT_PACKET_BYTES;
-        require(
-            recovery.max_bytes <= self.outbox.max_bytes as u64
-                && max_packets < self.outbox.max_packets as u64,
-            &key,
-            "max_bytes must be at most outbox.max_bytes, and less than 320 for each of \
-             outbox.max_packets",
-        )
+        require(has_room, &key, "max_bytes must be more than 320, for one packet to fit")
     }
 
     fn check_rates(&self) -> Result<(), SettingProblem> {

@@ -289,6 +289,9 @@ settings! {
     "push.max_body_bytes" => push.max_body_bytes, bounds = "1 KiB to 8 MiB";
     /// Connections of callers that have shown a key
     "push.max_connections" => push.max_connections, bounds = "1 to 1000000";
+    /// Idempotency keys of the last 5 minutes, in the whole cluster. See
+    /// [sizing](performance.md#sizing)
+    "push.max_keys" => push.max_keys, bounds = "1 to 100000000";
 
     /// Namespaces whose clients need a [token](push.md#tokens). `"*"` is all but that of the admin
     /// UI

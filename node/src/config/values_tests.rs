@@ -104,6 +104,7 @@ const NUMBERS: &[&str] = &[
     "session.max_total_bytes",
     "push.max_body_bytes",
     "push.max_connections",
+    "push.max_keys",
 ];
 /// Keys that allow only a few words.
 const WORDS: &[&str] = &[
@@ -326,6 +327,7 @@ const UNUSABLE: &[(&str, &str, &str)] = &[
     ("push.keys", "[{key = '0123456789abcdef', scopes = ['write']}]", "emit, manage, read, token"),
     ("push.keys", "[{key = '0123456789abcdef', namespaces = ['chat']}]", "with a slash"),
     ("push.max_body_bytes", "0", "from 1024"),
+    ("push.max_keys", "0", "from 1 to"),
     ("auth.namespaces", "['/']", "needs auth.secrets or auth.jwks"),
     ("auth.secrets", "['short']", "at least 32"),
     ("auth.secrets", "['0123456789abcdef0123456789abcdef']", "no client would need a token"),

@@ -206,6 +206,7 @@ declare_counters! {
             Evicted = "evicted",
             UnindexedFilter = "unindexed_filter",
             History = "history",
+            Outbox = "outbox",
         }
     }
     /// Packets sent to clients that came back, because they had missed them.

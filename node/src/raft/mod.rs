@@ -181,6 +181,11 @@ impl Raft {
         self.shared.parcels.configure(settings);
     }
 
+    /// Tells the leader's tasks the value of `session.max_total_bytes`.
+    pub(crate) fn limit_sessions(&self, max_total_bytes: u64) {
+        self.shared.leader_state.limit_sessions(max_total_bytes);
+    }
+
     pub fn parcel_stats(&self) -> ParcelStats {
         self.shared.parcels.stats()
     }

@@ -48,6 +48,7 @@ pub use change::{
 pub use lookup::SocketView;
 pub use lookup::select::NodeIds;
 pub use nodes::{Node, NodeStatus};
+pub(crate) use recovery::ShortWindow;
 pub use recovery::WindowStats;
 pub use recovery::claim_backlog::Backlog;
 pub use recovery::departures::{Departed, Departure};

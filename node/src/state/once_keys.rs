@@ -7,9 +7,6 @@ use super::change::outcome::Outcome;
 
 pub(super) const KEPT_MS: u64 = 5 * 60 * 1000;
 
-/// A full table refuses new keys. It never forgets a key early.
-const MAX_KEYS: usize = 300_000;
-
 /// Each use removes up to this many expired keys, so that none takes long.
 const REMOVED_AT_ONCE: usize = 8;
 
@@ -35,7 +32,7 @@ impl OnceKeys {
                 return Outcome::KnownKey { digest };
             }
             Some(_) => self.remove(&once.key),
-            None if self.rows.len() >= MAX_KEYS => return Outcome::TooManyKeys,
+            None if self.rows.len() >= once.limit() => return Outcome::TooManyKeys,
             None => {}
         }
         self.insert(once.key, once.digest, stamp_ms.saturating_add(KEPT_MS));
@@ -63,8 +60,19 @@ impl OnceKeys {
 mod tests {
     use super::*;
 
+    const MAX_KEYS: usize = 300_000;
+
     fn once(number: usize, digest: u64) -> Once {
-        Once { key: (number as u128).to_be_bytes(), digest, count: 1 }
+        Once { key: (number as u128).to_be_bytes(), digest, count: 1, max_keys: None }
+    }
+
+    #[test]
+    fn each_key_brings_its_limit() {
+        let mut keys = OnceKeys::default();
+        let outcomes = [(0, 1), (1, 1), (1, 2)].map(|(number, limit)| {
+            keys.admit(&Once { max_keys: Some(limit), ..once(number, 1) }, 0)
+        });
+        assert_eq!(outcomes, [Outcome::Applied, Outcome::TooManyKeys, Outcome::Applied]);
     }
 
     #[test]

@@ -152,6 +152,10 @@ impl Outbox {
         Self { inner: Mutex::new(inner), limits, revision, control: ConnectionControl::default() }
     }
 
+    pub(in crate::adapter) fn limits(&self) -> OutboxLimits {
+        self.limits
+    }
+
     /// The client's revision of Engine.IO. A few packets differ for revision 3.
     pub fn revision(&self) -> Revision {
         self.revision

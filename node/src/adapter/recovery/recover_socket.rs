@@ -2,7 +2,8 @@
 //!
 //! # Replay
 //!
-//! Queues the packets that a recovered or reclaimed socket has missed.
+//! Queues the packets that a recovered or reclaimed socket has missed. A window may be larger than
+//! an outbox. If the packets do not fit, the client gets a new socket.
 //!
 //! # Reclaim
 //!
@@ -39,7 +40,7 @@ use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::packets::projection::Projection;
 use crate::engineio::ServerCause;
 use crate::errors::ErrorKind;
-use crate::metrics;
+use crate::metrics::{self, RecoveryRefusal};
 use crate::raft::Receipt;
 use crate::raft::open::ChangeResult;
 use crate::socketio::Payload;
@@ -177,8 +178,14 @@ impl Adapter {
             tracing::debug!(socket = %before.id, "another connection has recovered the socket");
             before.outbox.close_because(ServerCause::SocketRecovered);
         }
+        let (missed, fits) = newest_that_fit(&backlog, recipient);
+        if !fits {
+            self.give_back(recipient, data.as_deref());
+            return OutgoingEvents::default();
+        }
         metrics::RECOVERIES.recovered.add(1);
-        let Replayed { events, range } = self.replay(recipient, &backlog, socket.partial_packet);
+        let Replayed { events, range } =
+            self.replay(recipient, &backlog, missed, socket.partial_packet);
         recipient.set_session(session);
         if let Some(handler) = recipient.handler() {
             handler.restore(data.as_deref());
@@ -191,6 +198,20 @@ impl Adapter {
         self.local.with_sent(recipient, |sent, _| *sent = SentPackets::after(socket.offset));
         self.note_replay(recipient, range, &backlog);
         events
+    }
+
+    /// Refuses a claim that the cluster has granted. The socket is detached again, and ends like any
+    /// other whose client does not come back. So the hook for departed sockets runs for it.
+    fn give_back(&self, recipient: &Recipient, data: Option<&str>) {
+        let (socket, claim) = (recipient.id, recipient.claim);
+        metrics::RECOVERIES.refused.add(1);
+        RecoveryRefusal::Outbox.counter().add(1);
+        tracing::debug!(%socket, reason = RecoveryRefusal::Outbox.as_str(), "recovery refused");
+        let detached = Change::SocketDetached { socket, claim, data: data.map(Into::into) };
+        self.cluster.propose_socket_end(detached, EndUrgency::Urgent);
+        if recipient.advance(Phase::NotRecovered) {
+            recipient.outbox.nudge();
+        }
     }
 
     fn note_replay(&self, recipient: &Recipient, range: Option<PacketRange>, backlog: &Backlog) {
@@ -213,11 +234,13 @@ impl Adapter {
             return OutgoingEvents::default();
         };
         let recipient = socket.recipient.clone();
-        let Replayed { events, range } = self.replay(&recipient, &backlog, socket.partial_packet);
-        if range.is_none() && !is_unsent {
+        let (missed, fits) = newest_that_fit(&backlog, &recipient);
+        let Replayed { events, range } =
+            self.replay(&recipient, &backlog, missed, socket.partial_packet);
+        if range.is_none() && fits && !is_unsent {
             return events;
         }
-        if has_gap {
+        if has_gap || !fits {
             // With another `pid`, the client does not count as recovered.
             socket.pid = Pid::random();
         }
@@ -228,6 +251,21 @@ impl Adapter {
         recipient.outbox.push_and_nudge(self.encode(Kind::Disconnect, None, &Payload::default()));
         events
     }
+}
+
+/// The newest packets of a backlog that fit into the socket's outbox together with its CONNECT, and
+/// whether these are all. A kept packet counts for more than its frames.
+fn newest_that_fit(backlog: &Backlog, recipient: &Recipient) -> (Vec<Arc<KeptPacket>>, bool) {
+    let (mut missed, limits) = (backlog.packets(), recipient.outbox.limits());
+    let mut bytes = 0;
+    let newest = missed.iter().rev().take(limits.max_packets.saturating_sub(1));
+    let fitting = newest.take_while(|packet| {
+        bytes += packet.bytes();
+        bytes <= limits.max_bytes as u64
+    });
+    let excess = missed.len() - fitting.count();
+    missed.drain(..excess);
+    (missed, excess == 0)
 }
 
 /// The positions of a first and a last packet.
@@ -256,9 +294,9 @@ impl Adapter {
         &self,
         recipient: &Arc<Recipient>,
         backlog: &Backlog,
+        missed: Vec<Arc<KeptPacket>>,
         partial_packet: Option<(LogPosition, u32)>,
     ) -> Replayed {
-        let missed = backlog.packets();
         metrics::RECOVERIES.replayed.add(missed.len() as u64);
         let has_listeners = recipient.has_outgoing_listeners();
         let (mut events, mut range) = (OutgoingEvents::default(), None::<PacketRange>);
@@ -278,7 +316,7 @@ impl Adapter {
                 }
             }
             if gets_packet {
-                recipient.outbox.push(self.replay_frames(&packet));
+                recipient.outbox.push(self.replay_frames(&packet, recipient));
                 if has_listeners {
                     events.add(recipient, self.stamper().with_offset(&packet.payload, position));
                 }
@@ -288,14 +326,14 @@ impl Adapter {
     }
 
     /// The frames of a missed packet with its offset, encoded once for all clients that missed it.
-    fn replay_frames(&self, packet: &KeptPacket) -> Arc<Encoded> {
+    fn replay_frames(&self, packet: &KeptPacket, recipient: &Recipient) -> Arc<Encoded> {
         let position = packet.place;
         let encode = || {
             let payload = self.stamper().with_offset(&packet.payload, position);
             self.encode(Kind::Event, None, &payload).into_replay()
         };
         let Some(Recovery { replays, .. }) = &self.recovery else { return encode() };
-        let frames = replays.frames(position, encode);
+        let frames = replays.frames(position, recipient.outbox.limits().max_bytes as u64, encode);
         if replays.needs_expiry_task() {
             self.cluster.spawn(replays.clone().clear_when_idle());
         }
@@ -448,8 +486,13 @@ impl Adapter {
         let Some(recipient) = self.local.get_orphaned(&socket, claim) else {
             return OutgoingEvents::default();
         };
+        let (missed, fits) = newest_that_fit(&backlog, &recipient);
+        if !fits {
+            self.close_lost(&recipient);
+            return OutgoingEvents::default();
+        }
         metrics::RECOVERIES.renewed.add(1);
-        let Replayed { events, range } = self.replay(&recipient, &backlog, None);
+        let Replayed { events, range } = self.replay(&recipient, &backlog, missed, None);
         self.local.reclaim(&socket, &rooms, value);
         self.note_replay(&recipient, range, &backlog);
         events

@@ -17,9 +17,9 @@ const IDLE: Duration = Duration::from_secs(10);
 /// The frames of replayed packets of one namespace, by the packets' positions in the log.
 ///
 /// The size is limited. Beyond the limit, the frames of the oldest packets are removed, because
-/// these packets are also the first that the cluster stops keeping. With the namespace's
-/// `max_bytes` as the limit, the frames of all kept packets fit, because a kept packet counts for
-/// more than its frames.
+/// these packets are also the first that the cluster stops keeping. The limit is the namespace's
+/// `max_bytes`, or that of an outbox if that is less. So the frames of any backlog fit, because a
+/// kept packet counts for more than its frames.
 #[derive(Debug)]
 pub(in crate::adapter) struct ReplayCache {
     max_bytes: u64,
@@ -45,6 +45,7 @@ impl ReplayCache {
     pub(in crate::adapter) fn frames(
         &self,
         position: LogPosition,
+        outbox_bytes: u64,
         encode: impl FnOnce() -> Arc<Encoded>,
     ) -> Arc<Encoded> {
         let mut cached = self.cached();
@@ -55,7 +56,7 @@ impl ReplayCache {
         let frames = encode();
         cached.bytes += frames.frames().len() as u64;
         cached.frames.insert(position, frames.clone());
-        while cached.bytes > self.max_bytes
+        while cached.bytes > self.max_bytes.min(outbox_bytes)
             && let Some((_, oldest)) = cached.frames.pop_first()
         {
             cached.bytes -= oldest.frames().len() as u64;
@@ -103,7 +104,7 @@ mod tests {
     fn ask(replays: &ReplayCache, index: u64) -> bool {
         let mut made = false;
         let payload = Payload { json: r#"["m"]"#.into(), attachments: Vec::new() };
-        replays.frames(position(index), || {
+        replays.frames(position(index), u64::MAX, || {
             made = true;
             Encoded::packet(Kind::Event, "/", None, &payload)
         });

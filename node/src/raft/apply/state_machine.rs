@@ -26,6 +26,12 @@ use crate::state::{LogPosition, Owner, State, Verdict};
 /// reserves memory for this many entries.
 const MAX_BATCH: usize = 32;
 
+/// After the entry that completes this many changes, heartbeats get a turn. They share the thread.
+const CHANGES_WITHOUT_PAUSE: usize = 1024;
+
+/// An entry that may visit many sockets counts as this many more changes.
+const WIDE_CHANGES: usize = 256;
+
 /// Changes the replicated state, and knows the last entry that was applied. openraft's apply task
 /// owns it.
 #[derive(Debug)]
@@ -41,6 +47,8 @@ pub(crate) struct StateMachine {
     stored_snapshot: Option<LogId>,
     /// The changes of the current entry. The field keeps the allocated memory for the next one.
     changes: Vec<Applied>,
+    /// The changes that were applied since the last pause.
+    changes_in_a_row: usize,
     sync_waiter: Option<SyncWaiter>,
     snapshot_size: SnapshotSize,
 }
@@ -59,6 +67,7 @@ impl StateMachine {
             snapshots,
             stored_snapshot: None,
             changes: Vec::new(),
+            changes_in_a_row: 0,
             sync_waiter: None,
             snapshot_size: SnapshotSize::default(),
         }
@@ -129,6 +138,7 @@ impl StateMachine {
                 result.refused = true;
             }
         }
+        self.changes_in_a_row += if is_wide { WIDE_CHANGES } else { 0 } + self.changes.len();
         self.outputs.own_packets.unpack(proposer, &mut self.changes);
         for mut change in self.changes.drain(..) {
             self.outputs.planted.shift_backlog(&mut change.effects);
@@ -179,19 +189,29 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let mut answers: Vec<(ApplyResponder<TypeConfig>, ProposalResult)> = Vec::new();
         let mut ready = entries.ready_chunks(MAX_BATCH);
         while let Some(chunk) = ready.next().await {
-            let mut batch = EffectBatch::begin(&outputs);
-            for item in chunk {
-                let (entry, responder) = item?;
-                let result = self.apply_entry(&entry, &mut batch).inspect_err(|error| {
-                    let index = entry.log_id.index;
-                    // Only the first failure matters.
-                    let _ = outputs.failure.set(format!("log entry {index}: {error}"));
-                })?;
-                answers.extend(responder.map(|responder| (responder, result)));
-            }
-            batch.deliver(&outputs, &self.view).await;
-            for (responder, result) in answers.drain(..) {
-                responder.send(result);
+            let mut chunk = chunk.into_iter();
+            while chunk.len() > 0 {
+                let mut batch = EffectBatch::begin(&outputs);
+                while self.changes_in_a_row < CHANGES_WITHOUT_PAUSE
+                    && let Some(item) = chunk.next()
+                {
+                    let (entry, responder) = item?;
+                    let result = self.apply_entry(&entry, &mut batch).inspect_err(|error| {
+                        let index = entry.log_id.index;
+                        // Only the first failure matters.
+                        let _ = outputs.failure.set(format!("log entry {index}: {error}"));
+                    })?;
+                    answers.extend(responder.map(|responder| (responder, result)));
+                }
+                batch.deliver(&outputs, &self.view).await;
+                for (responder, result) in answers.drain(..) {
+                    responder.send(result);
+                }
+                if self.changes_in_a_row >= CHANGES_WITHOUT_PAUSE {
+                    self.changes_in_a_row = 0;
+                    // Unlike `yield_to_ready`, this also polls the sockets.
+                    tokio::task::yield_now().await;
+                }
             }
         }
         Ok(())

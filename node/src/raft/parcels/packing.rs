@@ -248,7 +248,7 @@ mod tests {
 
     #[test]
     fn ticket_ends_with_the_call_that_the_state_may_skip() {
-        let once = Change::Once(Once { key: [0; 16], digest: 0, count: 2 });
+        let once = Change::Once(Once { key: [0; 16], digest: 0, count: 2, max_keys: None });
         assert_eq!(shape(&pack(vec![once, to_room(), to_room(), to_room()], 1).0), [0, 2, 1]);
     }
 }

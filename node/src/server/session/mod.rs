@@ -375,6 +375,7 @@ impl Io {
     /// Sets `session.max_total_bytes`.
     pub(crate) fn limit_sessions(&self, max_total_bytes: u64) {
         self.pending_writes().total_limit.set(max_total_bytes);
+        self.cluster().raft().limit_sessions(max_total_bytes);
     }
 
     /// Whether the cluster may create this session, unless it has it already.

@@ -3,16 +3,19 @@
 use std::sync::Arc;
 
 use crate::state::State;
+use crate::state::change::feature_level::FeatureLevel;
 use crate::state::change::id::SocketBits;
 use crate::state::change::outcome::Outcome;
 use crate::state::change::{ChangeContext, Namespace, Owner};
 use crate::state::recovery::departures::Departure;
 
-/// The maximum number of packets, and of sockets, that one `WindowExpired` removes. If more have
-/// expired, the leader proposes another one.
-const MAX_EXPIRED: usize = 10_000;
-
 impl State {
+    /// How many packets, and how many sockets, one `WindowExpired` removes at most. If more have
+    /// expired, the leader proposes another one.
+    pub(in crate::state) fn max_expired(&self) -> (usize, usize) {
+        if self.feature_level >= FeatureLevel::FOURTH { (2_000, 250) } else { (10_000, 10_000) }
+    }
+
     /// Ends a socket that its client can no longer recover.
     pub(super) fn end_unrecoverable(
         &mut self,
@@ -37,13 +40,14 @@ impl State {
         context: ChangeContext,
         namespace: &Namespace,
     ) -> Outcome {
+        let (max_packets, max_sockets) = self.max_expired();
         let Some(window) = self.windows.get_mut(namespace) else { return Outcome::Applied };
         let sockets = &self.sockets;
         let has_members = |room: &str| sockets.room(namespace, room).is_some();
         let window = Arc::make_mut(window);
-        window.evict_overdue(context.stamp_ms, MAX_EXPIRED, has_members);
-        window.disconnects.expire(window.terms.max_age_ms, context.stamp_ms, MAX_EXPIRED);
-        let overdue: Vec<_> = window.overdue(context.stamp_ms).take(MAX_EXPIRED).collect();
+        window.evict_overdue(context.stamp_ms, max_packets, has_members);
+        window.disconnects.expire(window.terms.max_age_ms, context.stamp_ms, max_packets);
+        let overdue: Vec<_> = window.overdue(context.stamp_ms).take(max_sockets).collect();
         for id in overdue {
             self.end_unrecoverable(&id, context.stamp_ms, Departure::WindowEnded);
         }

@@ -33,7 +33,8 @@ impl FeatureLevel {
     pub const THIRD: Self = Self(3);
 
     /// Adds the changes from `WindowKeys` on, and snapshots of format 7. A recovery window keeps
-    /// the disconnects that clients may have missed. Placement keys have epochs.
+    /// the disconnects that clients may have missed. Placement keys have epochs. An idempotency key
+    /// brings its limit, and `WindowExpired` removes less at once.
     pub(crate) const FOURTH: Self = Self(4);
 
     /// The highest level that this version supports.

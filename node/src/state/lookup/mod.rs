@@ -1,6 +1,7 @@
 //! Read access to the replicated state.
 
 mod filter_hint;
+mod lost_sessions;
 pub(super) mod select;
 
 use super::State;

@@ -56,6 +56,14 @@ pub struct WindowStats {
     pub data_bytes: u64,
 }
 
+/// A window that covers too little time, and the `max_bytes` that it needs at its present load.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ShortWindow {
+    pub(crate) namespace: Namespace,
+    pub(crate) covered_ms: u64,
+    pub(crate) needed_bytes: u64,
+}
+
 impl State {
     /// The total size of all windows.
     pub fn window_stats(&self) -> WindowStats {
@@ -81,6 +89,35 @@ impl State {
             .iter()
             .filter(move |(_, window)| window.has_overdue(now_ms))
             .map(|(namespace, _)| Change::WindowExpired { namespace: namespace.clone() })
+    }
+
+    /// The first of these changes, which remove about as many sockets together as a single one may.
+    pub(crate) fn next_window_expiries(&self, now_ms: u64) -> Vec<Change> {
+        let (_, max_sockets) = self.max_expired();
+        let mut spent = 0;
+        let due = self.windows.iter().filter(|(_, window)| window.has_overdue(now_ms));
+        due.map_while(|(namespace, window)| {
+            let has_room = spent < max_sockets;
+            spent += window.overdue(now_ms).take(max_sockets).count().max(1);
+            has_room.then(|| Change::WindowExpired { namespace: namespace.clone() })
+        })
+        .collect()
+    }
+
+    /// The windows whose `max_bytes` lets them cover less than `needed_ms`.
+    pub(crate) fn short_windows(&self, now_ms: u64, needed_ms: u64) -> Vec<ShortWindow> {
+        let short = self.windows.iter().filter_map(|(namespace, window)| {
+            let (covered_ms, terms) = (window.covered_ms(now_ms)?, window.terms);
+            let needed_ms = needed_ms.min(terms.max_age_ms);
+            // A quarter more, because clients also need a moment to connect.
+            let bytes = (terms.max_bytes / 4).saturating_mul(5 * needed_ms) / covered_ms.max(1);
+            (covered_ms < needed_ms).then(|| ShortWindow {
+                namespace: namespace.clone(),
+                covered_ms,
+                needed_bytes: bytes.div_ceil(1 << 20).saturating_mul(1 << 20),
+            })
+        });
+        short.collect()
     }
 
     /// Starts to keep packets for a new socket, if it is recoverable.

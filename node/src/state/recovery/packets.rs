@@ -91,18 +91,20 @@ impl RecoveryWindow {
         self.bytes
     }
 
-    /// The share of `max_age` that the packets cover. It is below 1 only if `max_bytes` has evicted
-    /// packets early. The state does not record why it evicted a packet, so this assumes it of a
-    /// window that is nearly full.
+    /// The share of `max_age` that the packets cover.
     pub(super) fn coverage(&self, now_ms: u64) -> f64 {
-        let (Some(oldest), Some(newest)) = (self.packets.front(), self.packets.back()) else {
-            return 1.0;
-        };
+        self.covered_ms(now_ms).map_or(1.0, |ms| ms as f64 / self.terms.max_age_ms as f64)
+    }
+
+    /// The time that the packets cover, if `max_bytes` has evicted packets early. The state does
+    /// not record why it evicted a packet, so this assumes it of a window that is nearly full.
+    pub(super) fn covered_ms(&self, now_ms: u64) -> Option<u64> {
+        let (oldest, newest) = self.packets.front().zip(self.packets.back())?;
         let RecoveryTerms { max_age_ms, max_bytes } = self.terms;
         let margin = oldest.bytes().max(newest.bytes()).max(max_bytes / 16);
         let is_full = self.first > 0 && self.bytes + margin > max_bytes;
         let age_ms = now_ms.saturating_sub(oldest.stamp_ms);
-        if is_full && age_ms < max_age_ms { age_ms as f64 / max_age_ms as f64 } else { 1.0 }
+        (is_full && age_ms < max_age_ms).then_some(age_ms)
     }
 
     pub(in crate::state) fn sockets(

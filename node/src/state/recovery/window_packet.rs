@@ -48,7 +48,7 @@ impl KeptPacket {
         }
     }
 
-    pub(super) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         let attachments = self.payload.attachments.iter().map(bytes::Bytes::len);
         let texts = self.target.bytes() + self.payload.json.len();
         KEPT_PACKET_BYTES + (texts + attachments.sum::<usize>()) as u64

@@ -86,11 +86,31 @@ pub(super) struct SessionTable {
     rows: OrdMap<SessionBits, Session>,
     /// Each socket with its session, also if the session has no row.
     sockets: OrdSet<(SessionBits, SocketBits)>,
-    /// The rows that no socket uses, ordered by their expiry time.
-    idle: OrdSet<(u64, SessionBits)>,
+    idle: IdleRows,
     index: SessionIndex,
     /// The sum of [`estimated_bytes`] of all rows.
     bytes: u64,
+}
+
+/// The rows that no socket uses, ordered by their expiry time.
+#[derive(Clone, Debug, Default, PartialEq)]
+struct IdleRows {
+    of_connections: OrdSet<(u64, SessionBits)>,
+    kept: OrdSet<(u64, SessionBits)>,
+}
+
+impl IdleRows {
+    fn insert(&mut self, id: SessionBits, row: &Session) {
+        self.list_of(row).insert((row.expires_ms, id));
+    }
+
+    fn remove(&mut self, id: SessionBits, row: &Session) {
+        self.list_of(row).remove(&(row.expires_ms, id));
+    }
+
+    fn list_of(&mut self, row: &Session) -> &mut OrdSet<(u64, SessionBits)> {
+        if row.keep_ms == 0 { &mut self.of_connections } else { &mut self.kept }
+    }
 }
 
 /// About how much memory a session takes: its row, its text, and the parsed object. There, each
@@ -159,7 +179,7 @@ impl SessionTable {
     pub(super) fn destroy(&mut self, id: &SessionBits) -> Option<Session> {
         let row = self.rows.remove(id)?;
         self.bytes -= estimated_bytes(&row.value);
-        self.idle.remove(&(row.expires_ms, *id));
+        self.idle.remove(*id, &row);
         self.index.change(*id, Some(&row.value.object), None);
         Some(row)
     }
@@ -167,17 +187,15 @@ impl SessionTable {
     /// The only function that adds or replaces rows. It updates `idle`, `index` and `bytes`.
     fn insert(&mut self, id: SessionBits, row: Session) {
         let is_idle = !self.in_use(&id);
-        let (value, expires_ms) = (row.value.clone(), row.expires_ms);
+        if is_idle {
+            self.rows.get(&id).into_iter().for_each(|before| self.idle.remove(id, before));
+            self.idle.insert(id, &row);
+        }
+        let value = row.value.clone();
         let before = self.rows.insert(id, row);
         if !before.as_ref().is_some_and(|row| Arc::ptr_eq(&row.value, &value)) {
             self.bytes += estimated_bytes(&value);
             self.bytes -= before.as_ref().map_or(0, |row| estimated_bytes(&row.value));
-        }
-        if is_idle {
-            self.idle.extend([(expires_ms, id)]);
-            if let Some(before) = before.as_ref().filter(|row| row.expires_ms != expires_ms) {
-                self.idle.remove(&(before.expires_ms, id));
-            }
         }
         let before = before.as_ref().map(|row| &row.value.object);
         self.index.change(id, before, Some(&value.object));
@@ -194,16 +212,31 @@ impl SessionTable {
         }
     }
 
-    /// The expired sessions that no socket uses, the oldest first.
+    /// The expired sessions that no socket uses.
     pub(super) fn expired(&self, now_ms: u64) -> impl Iterator<Item = (&SessionBits, &Session)> {
-        let expired = self.idle.range(..=(now_ms, [u8::MAX; 15]));
+        let lists = [&self.idle.of_connections, &self.idle.kept].into_iter();
+        let expired = lists.flat_map(move |list| list.range(..=(now_ms, [u8::MAX; 15])));
         expired.filter_map(|(_, id)| Some((id, self.rows.get(id)?)))
+    }
+
+    /// The sessions that [`abandon`](Self::abandon) has left, with their sizes, the oldest first.
+    /// Other unused sessions of connections expire within a minute. The second minute is for
+    /// clocks that differ.
+    pub(super) fn abandoned(&self, now_ms: u64) -> impl Iterator<Item = (&SessionBits, u64)> {
+        let from = (now_ms.saturating_add(2 * SOCKETLESS_SESSION_TTL_MS), [0; 15]);
+        let rows = self.idle.of_connections.range(from..);
+        rows.filter_map(|(_, id)| Some((id, estimated_bytes(&self.rows.get(id)?.value))))
+    }
+
+    /// An upper bound of their number, which is found without visiting them.
+    pub(super) fn max_abandoned(&self, now_ms: u64) -> usize {
+        self.abandoned(now_ms).next().map_or(0, |_| self.idle.of_connections.len())
     }
 
     /// Records that a socket uses the session.
     pub(super) fn enter(&mut self, id: SessionBits, socket: SocketBits, stamp_ms: u64) {
         if let Some(row) = self.rows.get(&id) {
-            self.idle.remove(&(row.expires_ms, id));
+            self.idle.remove(id, row);
         }
         self.sockets.insert((id, socket));
         self.extend_expiry(&id, stamp_ms);
@@ -236,7 +269,7 @@ impl SessionTable {
         if let Some(row) = self.rows.get(&id)
             && !self.in_use(&id)
         {
-            self.idle.insert((row.expires_ms, id));
+            self.idle.insert(id, row);
         }
     }
 
@@ -257,7 +290,7 @@ impl SessionTable {
 
     pub(super) fn restore_use(&mut self, id: SessionBits, socket: SocketBits) {
         if let Some(row) = self.rows.get(&id) {
-            self.idle.remove(&(row.expires_ms, id));
+            self.idle.remove(id, row);
         }
         self.sockets.insert((id, socket));
     }

@@ -23,33 +23,6 @@ use crate::state::recovery::value_rooms::{ValueRoom, WindowKeys};
 use crate::state::recovery::window_packet::KeptPacket;
 
 impl State {
-    pub(in crate::state) fn encode_windows(&self) -> Vec<proto::Window> {
-        self.windows
-            .iter()
-            .map(|(namespace, window)| {
-                let [all, filtered] = window.general_evictions();
-                let channel = |(room, channel)| encode_channel(room, channel);
-                proto::Window {
-                    namespace: namespace.to_string(),
-                    max_age_ms: window.terms.max_age_ms,
-                    max_bytes: window.terms.max_bytes,
-                    latest_ms: window.latest_ms(),
-                    first: window.first(),
-                    packets: window.packets().map(|packet| encode_packet(packet)).collect(),
-                    sockets: window
-                        .sockets()
-                        .map(|(id, history)| encode_socket(id, history))
-                        .collect(),
-                    all: Some(encode_evicted(&all)),
-                    filtered: Some(encode_evicted(&filtered)),
-                    channels: window.channels().map(channel).collect(),
-                    value_channels: window.values.channels().map(encode_value_channel).collect(),
-                    disconnects: window.disconnects.iter().map(encode_disconnect).collect(),
-                }
-            })
-            .collect()
-    }
-
     pub(in crate::state) fn encode_window_keys(&self) -> Vec<proto::WindowKey> {
         let key = |(name, since): &(Box<str>, LogPosition)| proto::WindowKey {
             name: name.to_string(),
@@ -102,6 +75,29 @@ impl State {
     }
 }
 
+/// A window without its packets: the fields before them, and those after them.
+pub(super) fn encode_window(namespace: &str, window: &RecoveryWindow) -> [proto::Window; 2] {
+    let [all, filtered] = window.general_evictions();
+    let head = proto::Window {
+        namespace: namespace.to_owned(),
+        max_age_ms: window.terms.max_age_ms,
+        max_bytes: window.terms.max_bytes,
+        latest_ms: window.latest_ms(),
+        first: window.first(),
+        ..proto::Window::default()
+    };
+    let tail = proto::Window {
+        sockets: window.sockets().map(|(id, history)| encode_socket(id, history)).collect(),
+        all: Some(encode_evicted(&all)),
+        filtered: Some(encode_evicted(&filtered)),
+        channels: window.channels().map(|(room, channel)| encode_channel(room, channel)).collect(),
+        value_channels: window.values.channels().map(encode_value_channel).collect(),
+        disconnects: window.disconnects.iter().map(encode_disconnect).collect(),
+        ..proto::Window::default()
+    };
+    [head, tail]
+}
+
 fn encode_position(position: LogPosition) -> proto::Place {
     proto::Place { index: position.index, position: position.position }
 }
@@ -111,7 +107,7 @@ fn decode_position(position: Option<proto::Place>) -> LogPosition {
     LogPosition { index: position.index, position: position.position }
 }
 
-fn encode_packet(packet: &KeptPacket) -> proto::KeptPacket {
+pub(super) fn encode_packet(packet: &KeptPacket) -> proto::KeptPacket {
     let texts = |texts: &[ByteString]| texts.iter().map(ByteString::to_string).collect();
     let KeptPacket { target, payload, .. } = packet;
     proto::KeptPacket {

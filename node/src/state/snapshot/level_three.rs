@@ -8,13 +8,16 @@ use crate::state::change::Owner;
 use crate::state::workers::{Bucket, Holder, WorkerRow};
 
 impl State {
-    /// A snapshot that has only these tables.
-    pub(super) fn encode_level_three(&self) -> proto::Snapshot {
-        let once_keys = self.once_keys.iter().map(|(key, &(digest, expires_ms))| proto::OnceKey {
+    pub(super) fn encode_once_keys(&self) -> impl Iterator<Item = proto::OnceKey> {
+        self.once_keys.iter().map(|(key, &(digest, expires_ms))| proto::OnceKey {
             key: Bytes::copy_from_slice(key),
             digest,
             expires_ms,
-        });
+        })
+    }
+
+    /// A snapshot that has only the tables of the workers.
+    pub(super) fn encode_level_three(&self) -> proto::Snapshot {
         let workers = self.workers.rows.iter().map(|row| proto::Worker {
             agent: row.agent,
             owner: Some(proto::Owner { node: row.owner.node, incarnation: row.owner.incarnation }),
@@ -33,7 +36,6 @@ impl State {
             epoch,
         });
         proto::Snapshot {
-            once_keys: once_keys.collect(),
             workers: workers.collect(),
             holders: holders.collect(),
             buckets: buckets.collect(),

@@ -6,6 +6,7 @@ pub(super) mod dump;
 pub(super) mod kept_departures;
 pub(super) mod kept_packets;
 mod level_three;
+mod long_lists;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -59,7 +60,7 @@ impl State {
     /// Encodes the state as a snapshot.
     pub fn encode(&self) -> Vec<u8> {
         let scopes = self.scopes();
-        let snapshot = proto::Snapshot {
+        let head = proto::Snapshot {
             format: self.format(),
             index: self.index,
             nodes: self.nodes.iter().map(|(id, node)| encode_node(id, node)).collect(),
@@ -67,14 +68,17 @@ impl State {
             homes: scopes.keys().map(|scope| encode_scope(scope)).collect(),
             sessions: self.encode_sessions(),
             applied: self.applied[..self.counted_kinds()].to_vec(),
-            windows: self.encode_windows(),
-            window_keys: self.encode_window_keys(),
+            ..proto::Snapshot::default()
+        };
+        let middle = proto::Snapshot {
             departures: Some(self.encode_departures()),
             feature_level: self.encode_feature_level(),
             ended: self.ended.iter().map(encode_ended).collect(),
-            ..self.encode_level_three()
+            ..proto::Snapshot::default()
         };
-        snapshot.encode_to_vec()
+        let tail =
+            proto::Snapshot { window_keys: self.encode_window_keys(), ..self.encode_level_three() };
+        self.encode_with_long_lists([head, middle, tail])
     }
 
     fn format(&self) -> u32 {

@@ -60,7 +60,7 @@ fn known_key_skips_exactly_its_changes_on_any_node_until_it_expires() {
             let (namespace, target) = ("/".into(), Target::default().into());
             Change::JoinMatching { namespace, target, rooms: rooms(&[room]) }
         };
-        let once = Change::Once(Once { key: [1; 16], digest, count: 2 });
+        let once = Change::Once(Once { key: [1; 16], digest, count: 2, max_keys: None });
         let applied =
             log.propose_all(node, stamp_ms, vec![once, add(first), add(second), add(later)]);
         (applied[0].outcome.clone(), log.rooms_of_socket(1).concat())
@@ -184,7 +184,7 @@ fn ticket() -> Change {
 fn ticket_takes_a_number_for_each_packet_and_is_applied_once() {
     let mut log = Log::at(FeatureLevel::THIRD);
     let before = log.state.node(1).unwrap().last_seq;
-    let once = || Change::Once(Once { key: [1; 16], digest: 1, count: 3 });
+    let once = || Change::Once(Once { key: [1; 16], digest: 1, count: 3, max_keys: None });
     let changes = vec![once(), ticket(), once(), ticket(), ticket()];
     let first = Proposal { changes: changes.clone(), ..log.next(1, 0, Vec::new()) };
     let applied = log.propose_all(1, 0, changes);

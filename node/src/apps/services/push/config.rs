@@ -29,6 +29,8 @@ pub struct PushConfig {
     pub max_body_bytes: usize,
     /// How many connections of callers may be open.
     pub max_connections: usize,
+    /// How many idempotency keys the cluster may have when this node adds one.
+    pub max_keys: u32,
 }
 
 /// A key, and what its callers may do.
@@ -60,7 +62,13 @@ pub enum Scope {
 
 impl Default for PushConfig {
     fn default() -> Self {
-        Self { address: None, keys: Vec::new(), max_body_bytes: 512 << 10, max_connections: 1024 }
+        Self {
+            address: None,
+            keys: Vec::new(),
+            max_body_bytes: 512 << 10,
+            max_connections: 1024,
+            max_keys: 4_000_000,
+        }
     }
 }
 
@@ -122,6 +130,8 @@ impl PushConfig {
         require(is_local || !self.keys.is_empty(), "address", problem)?;
         let is_size = (1024..=LARGEST_BODY_BYTES).contains(&self.max_body_bytes);
         require(is_size, "max_body_bytes", "must be from 1024 bytes to 8 MiB")?;
+        let is_count = (1..=100_000_000).contains(&self.max_keys);
+        require(is_count, "max_keys", "must be from 1 to 100000000")?;
         require(
             (1..=1_000_000).contains(&self.max_connections),
             "max_connections",

@@ -44,6 +44,8 @@ static WARNINGS: WarningLimit = WarningLimit::new();
 /// Carries out the calls of one node.
 struct Push {
     io: Io,
+    /// `push.max_keys`.
+    max_keys: u32,
 }
 
 /// The answer to a call that has succeeded.

@@ -60,10 +60,14 @@ impl Push {
                 if is_batch { error.within(format_args!("calls[{number}]")) } else { error }
             })?);
         }
-        if let Some((key, digest)) = once {
-            changes.insert(0, Change::Once(Once { key, digest, count: changes.len() as u32 }));
-        }
         let raft = self.io.cluster().raft();
+        let once = once.map(|(key, digest)| {
+            let max_keys = (raft.feature_level() >= FeatureLevel::FOURTH).then_some(self.max_keys);
+            Once { key, digest, count: changes.len() as u32, max_keys }
+        });
+        if let Some(once) = once {
+            changes.insert(0, Change::Once(once));
+        }
         if changes.iter().any(|change| change.since() > raft.feature_level()) {
             self.require_member(true)?;
             let (level, needed) = (raft.feature_level(), FeatureLevel::THIRD);
@@ -74,11 +78,11 @@ impl Push {
             return Err(CallError::new(ErrorCode::Upgrading, problem));
         }
         let mut receipts = raft.proposals().enqueue_all(changes)?.into_iter();
-        if let Some((_, digest)) = once
+        if let Some(once) = once
             && let Some(first) = receipts.next()
         {
             match first.result().await? {
-                Outcome::KnownKey { digest: known } if known == digest => {
+                Outcome::KnownKey { digest } if digest == once.digest => {
                     REPEATS.add(1);
                     return Ok(Answer::default().with("repeated", true));
                 }
@@ -88,7 +92,12 @@ impl Push {
                     return Err(CallError::new(ErrorCode::KeyReused, problem));
                 }
                 Outcome::TooManyKeys => {
-                    let problem = "the cluster has 300000 idempotency keys of the last 5 minutes; put calls into batches";
+                    let fix = once.max_keys.map_or("upgrade all nodes", |_| "raise push.max_keys");
+                    let problem = format!(
+                        "the cluster has {} idempotency keys of the last 5 minutes; put calls into \
+                         batches, or {fix}",
+                        once.limit()
+                    );
                     return Err(CallError::new(ErrorCode::TooManyKeys, problem));
                 }
                 _ => {}

@@ -16,7 +16,7 @@ use crate::state::open::Change;
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Pause between two entries, so that most of the time is left for other proposals.
-const PAUSE: Duration = Duration::from_millis(5);
+pub(super) const PAUSE: Duration = Duration::from_millis(5);
 
 /// This change takes one or two milliseconds to apply.
 const DROP_BATCH: Change = Change::DropEndedSockets { max_dropped: 250 };

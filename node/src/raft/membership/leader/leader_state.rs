@@ -1,5 +1,6 @@
 //! The state that a node uses only while it leads. It is not replicated.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -14,6 +15,8 @@ pub(crate) struct LeaderState {
     leases: Mutex<Leases>,
     known_levels: Mutex<KnownLevels>,
     notes: Mutex<LeaderNotes>,
+    /// `session.max_total_bytes`.
+    max_sessions_bytes: AtomicU64,
     /// Makes the leader check at once whether the membership should change.
     pub(super) membership_review: Notify,
     /// Held while the membership changes. Two changes at the same time could leave it in the joint
@@ -28,9 +31,18 @@ impl LeaderState {
             leases: Mutex::new(Leases::new(lease)),
             known_levels: Mutex::default(),
             notes: Mutex::default(),
+            max_sessions_bytes: AtomicU64::new(u64::MAX),
             membership_review: Notify::new(),
             membership_change: tokio::sync::Mutex::new(()),
         }
+    }
+
+    pub(crate) fn limit_sessions(&self, max_bytes: u64) {
+        self.max_sessions_bytes.store(max_bytes, Ordering::Relaxed);
+    }
+
+    pub(super) fn max_sessions_bytes(&self) -> u64 {
+        self.max_sessions_bytes.load(Ordering::Relaxed)
     }
 
     /// The leases that this leader has granted.

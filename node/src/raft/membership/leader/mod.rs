@@ -2,6 +2,7 @@
 //! chooses the voters, and removes expired data.
 
 pub(super) mod drop_ended;
+mod expiry;
 pub(super) mod join_requests;
 pub(super) mod known_levels;
 pub(super) mod leader_notes;
@@ -26,23 +27,13 @@ use crate::raft::network::transfers::CatchUp;
 use crate::state::open::Change;
 use crate::state::{FeatureLevel, NodeStatus, Owner};
 use drop_ended::drop_ended_sockets;
+use expiry::{expire_recovery_windows, expire_sessions};
 use leases::{LeaderKnowledge, LeaseDecision};
 use raise_level::raise_feature_level;
 use voters_task::maintain_membership;
 
 /// How often the leader looks for leases that have run out.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
-
-/// How often the leader ends expired sessions. Until then they use memory, but nobody can use
-/// them.
-const SESSIONS_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How often the leader removes expired recovery data. Clients may recover for up to this much
-/// longer than their namespace promises.
-const WINDOWS_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How many sessions the leader ends in one round. The next round ends the others.
-const MAX_EXPIRED_SESSIONS: usize = 10_000;
 
 /// Renews the lease of a node, or says why not.
 pub(crate) fn renew(shared: &RaftShared, request: &proto::RenewRequest) -> proto::RenewReply {
@@ -148,43 +139,4 @@ fn expired_leases(shared: &RaftShared, now: Instant) -> Vec<Owner> {
         .filter(|(node, row)| *node != shared.me && row.status != NodeStatus::Down)
         .map(|(node, row)| Owner { node, incarnation: row.incarnation });
     leases.expire(alive, now)
-}
-
-/// Ends sessions that nobody has used for a long time.
-async fn expire_sessions(shared: &RaftShared) {
-    let mut ticks = every(SESSIONS_INTERVAL);
-    loop {
-        ticks.tick().await;
-        if !shared.leads() || !shared.clock.is_known() {
-            continue;
-        }
-        let view = shared.view.load();
-        let expired = view.sessions_to_expire(shared.clock.now_ms()).take(MAX_EXPIRED_SESSIONS);
-        for change in expired {
-            if shared.proposals.enqueue_without_receipt(change).is_err() {
-                break;
-            }
-        }
-    }
-}
-
-/// Removes packets and detached sockets that are older than the recovery window of their
-/// namespace. Also removes departed sockets that no application was told of in time.
-async fn expire_recovery_windows(shared: &RaftShared) {
-    let mut ticks = every(WINDOWS_INTERVAL);
-    loop {
-        ticks.tick().await;
-        if !shared.leads() || !shared.clock.is_known() {
-            continue;
-        }
-        let view = shared.view.load();
-        let now_ms = shared.clock.now_ms();
-        let expiries = view.windows_to_expire(now_ms).chain(view.departures_to_expire(now_ms));
-        // For windows that are older than their keys, as after an upgrade.
-        let keys = view.missing_window_keys().filter(|_| view.has_windows());
-        for change in expiries.chain(keys) {
-            // If this is refused, the next tick proposes it again.
-            let _ = shared.proposals.enqueue_without_receipt(change);
-        }
-    }
 }

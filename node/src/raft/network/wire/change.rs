@@ -115,10 +115,11 @@ pub(super) fn change_to_wire(change: &Change) -> proto::Change {
             Kind::DropEndedSockets(proto::DropEndedSockets { max_dropped: *max_dropped })
         }
         Change::Notice(notice) => Kind::Notice(notice_to_wire(notice)),
-        Change::Once(Once { key, digest, count }) => Kind::Once(proto::Once {
+        Change::Once(Once { key, digest, count, max_keys }) => Kind::Once(proto::Once {
             key: Bytes::copy_from_slice(key),
             digest: *digest,
             count: *count,
+            max_keys: *max_keys,
         }),
         Change::SessionMerge(merge) => Kind::SessionMerge(proto::SessionMerge {
             namespace: text_to_wire(&merge.namespace),
@@ -253,9 +254,9 @@ pub(super) fn change_from_wire(change: proto::Change) -> Result<Change, WireErro
             Change::DropEndedSockets { max_dropped }
         }
         Kind::Notice(notice) => Change::Notice(Box::new(notice_from_wire(notice)?)),
-        Kind::Once(proto::Once { key, digest, count }) => {
+        Kind::Once(proto::Once { key, digest, count, max_keys }) => {
             let key = key[..].try_into().map_err(|_| WireError::Invalid("idempotency key"))?;
-            Change::Once(Once { key, digest, count })
+            Change::Once(Once { key, digest, count, max_keys })
         }
         Kind::SessionMerge(merge) => merge_from_wire(merge)?,
         Kind::Worker(worker) => worker_from_wire(worker)?,
@@ -428,7 +429,7 @@ pub(super) mod tests {
                 namespace: namespace.clone(),
                 message: Bytes::from_static(&[0, 255]),
             })),
-            Change::Once(Once { key: [7; 16], digest: u64::MAX, count: 3 }),
+            Change::Once(Once { key: [7; 16], digest: u64::MAX, count: 3, max_keys: Some(9) }),
             Change::SessionMerge(Box::new(SessionMerge {
                 namespace: namespace.clone(),
                 target: target.clone(),

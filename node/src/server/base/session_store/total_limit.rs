@@ -2,6 +2,9 @@
 //!
 //! Large sessions may take only half of it. So a client that writes large sessions does not keep
 //! others from logging in.
+//!
+//! The sessions of a dead node's connections do not count, up to the size of the limit. Their
+//! clients log in again before the leader can end them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -53,6 +56,11 @@ impl TotalLimit {
             session.and_then(|id| state.session(id)).is_none_or(|row| bytes > row.value.text.len())
         };
         if cluster.raft().read_state(|state| state.sessions_bytes() < limit || !grows(state)) {
+            return Ok(());
+        }
+        let (view, now_ms) = (cluster.view(), cluster.raft().cluster_time_ms());
+        let lost_bytes = view.lost_sessions_bytes(now_ms, |node| !cluster.reaches(node));
+        if view.sessions_bytes() < limit.saturating_add(lost_bytes.min(limit)) {
             return Ok(());
         }
         CLIENT_LIMITS.all_sessions.add(1);
