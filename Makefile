@@ -22,12 +22,13 @@ SUITES ?=
 SINCE ?= HEAD
 # `make unit-test`, `cluster-test` and `released-test` run only the tests whose names contain this.
 ONLY ?=
-# Options of `make bench`, `make bench-growth`, `make compare` and `make fuzz-test`.
+# Options of `make bench`, `make bench-growth`, `make bench-storm`, `make compare` and `make fuzz-test`.
 BENCH_ARGS ?=
 GROWTH_ARGS ?=
+STORM_ARGS ?=
 COMPARE_ARGS ?=
 FUZZ_SECONDS ?=
-# Options of `make comeback-test`: see cluster-tests/README.md.
+# Options of `make comeback-test`: see cluster-tests/README.md. `make soak` takes MINUTES too.
 SETUP ?=
 SEED ?=
 FAULTS ?=
@@ -71,7 +72,7 @@ help_group = awk -F ':.*\#\# ' 'BEGIN { print "$(1)" } /^[a-z-]+%?:.*\#\# / { su
 	if ($$1 ~ /^($(2))$$/ && $$1 !~ /^($(3))$$/) printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 HELP_USE := cluster|run|example-.*|build|dist
 HELP_DEVELOP := setup|check|quick|test|part-test
-HELP_MEASURE := bench.*|compare
+HELP_MEASURE := bench.*|compare|soak
 
 help: ## Lists these commands.
 	@$(call help_group,Run and build,$(HELP_USE),none)
@@ -327,6 +328,10 @@ packages-test: programs packages-tools deploy-tools $(JS_INSTALLED) $(WORKERS_PY
 parcels-test: programs released-binaries $(JS_INSTALLED) $(WORKERS_INSTALLED) ## Packets that travel beside the log, on five and six nodes, also with kills.
 	FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla npm --prefix $(JS) run --silent parcels
 
+.PHONY: storms-test
+storms-test: programs $(JS_INSTALLED) $(WORKERS_INSTALLED) ## Many clients at once, and the limits that the clients of a dead node meet.
+	FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla node --test --test-reporter=spec --test-timeout=900000 $(JS)/storms/*.test.mjs
+
 .PHONY: comeback-test
 comeback-test: programs $(JS_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) $(HAPROXY) ## Unchanged applications and quiet clients through passing faults; MINUTES=30 runs longer.
 	FLOTILLA_BIN=$${FLOTILLA_BIN:-$(CURDIR)/$(PROGRAMS)/flotilla} node --test --test-reporter=spec --test-concurrency=4 $(JS)/comeback/*.test.mjs
@@ -364,10 +369,18 @@ fuzz-test: fuzz-build ## Each fuzz target, of the codecs and of queries, as many
 GROWTH = { command -v ss > /dev/null || $(call debian,iproute2); } && \
 	python3 cluster-tests/compare/growth.py --flotilla $(FLOTILLA) $(GROWTH_ARGS)
 
-bench: build ## Starts a cluster with the local settings and measures deliveries, latencies, losses, server CPU; then bench-growth. Only one load: BENCH_ARGS="--scenario echo"
+bench: build ## Starts a cluster with the local settings and measures deliveries, latencies, losses, server CPU; then bench-growth and bench-storm. Only one load: BENCH_ARGS="--scenario echo"
 	FLOTILLA_RAFT__DURABILITY=os FLOTILLA_NODE__SCHEDULING=batch \
 		target/release/bench --start $(NODES) --flotilla $(FLOTILLA) $(BENCH_ARGS)
 	$(if $(BENCH_ARGS),,@$(GROWTH))
+	$(if $(BENCH_ARGS),,@$(MAKE) --no-print-directory bench-storm)
+
+.PHONY: bench-storm soak
+bench-storm: build workers-tools $(JS_INSTALLED) $(WORKERS_INSTALLED) ## What other clients notice when those of a dead node come back. STORM_ARGS="--clients 54000 --setups plain"
+	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/storms/benchmark.mjs $(STORM_ARGS)
+
+soak: build $(JS_INSTALLED) $(WORKERS_INSTALLED) ## An hour of connects, tokens, sessions, keys and workers; fails unless memory, files and disk are flat. MINUTES=60
+	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) MINUTES=$(MINUTES) node $(JS)/storms/soak.mjs
 
 .PHONY: bench-growth
 bench-growth: build ## What one emit costs each kind of node, on 3 to 15 nodes, with and without parcels. GROWTH_ARGS="--nodes 5,9"

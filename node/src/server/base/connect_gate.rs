@@ -30,7 +30,7 @@ pub(in crate::server) struct ConnectGate {
     queue: Mutex<GateQueue>,
 }
 
-/// Each entry is a socket of a connection, and ends with it at `engine.connect_timeout`.
+/// Each entry is a socket of a connection, and ends with it at `socketio.connect_timeout`.
 #[derive(Default)]
 struct GateQueue {
     taken: usize,
