@@ -195,6 +195,7 @@ class Dispatcher {
   }
 
   saveData() {
+    if (this.touched.size === 0) return;
     for (const handle of this.touched) handle.saveData();
     this.touched.clear();
   }

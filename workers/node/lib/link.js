@@ -1,15 +1,15 @@
 // The WebSocket to one node: reads frames one by one, and writes all frames of one turn of the event loop as one message.
 "use strict";
 
-const { WebSocket } = require("ws");
 const { Lease } = require("./lease");
 const { NO_ATTACHMENTS, decode } = require("./payload");
 const { warn } = require("./warnings");
+const { WebSocketClient } = require("./websocket");
 
 /**
  * @typedef {{ heartbeat_ms: number, timeout_ms: number, max_message_bytes: number, max_data_bytes: number }} Limits
  * @typedef {Limits & { port: number, tls: boolean, path: string, settings?: Record<string, unknown>, features?: string[], placement?: string | null }} Welcome
- * @typedef {{ status?: number, reason: string }} Failure `status` is that of HTTP, or a close code
+ * @typedef {import("./websocket").Failure} Failure
  * @typedef {{ receive(frame: any[]): void, saveData(): void }} Receiver
  */
 
@@ -20,6 +20,7 @@ const ENVELOPE_BYTES = 64;
 /** The highest value of `gateway.max_message_bytes`. */
 const MAX_MESSAGE_BYTES = 16 * 1024 * 1024;
 const RESOLVED = Promise.resolve();
+const NO_MESSAGE = [0];
 
 /**
  * @param {string} frame
@@ -37,10 +38,8 @@ class Link {
   /** When the last message was read, by `Date.now()`. */
   readAt = 0;
   #ws;
-  /** @type {import("node:net").Socket | undefined} */
-  #socket;
   #lease = new Lease(() =>
-    this.#fail({ reason: "it has not renewed the lease, so this worker has given up its placement keys" }),
+    this.#ws.fail({ reason: "it has not renewed the lease, so this worker has given up its placement keys" }),
   );
   /** Whether the bytes that were just read have completed a message or a ping. */
   #hasCompleted = false;
@@ -50,7 +49,7 @@ class Link {
   #maxBytes = Infinity;
   #silentMs = 0;
   /** @type {any[]} the last text message, which may wait for its attachments */
-  #message = [];
+  #message = NO_MESSAGE;
   /** @type {Buffer[]} */
   #messageAttachments = [];
   /** @type {any[][]} */
@@ -71,53 +70,42 @@ class Link {
    */
   constructor(url, { key, tls }, hello, receiver) {
     this.#receiver = receiver;
-    const ws = (this.#ws = new WebSocket(url, {
-      ...tls,
-      headers: { authorization: `Bearer ${key}` },
-      perMessageDeflate: false,
-      maxPayload: 0,
-      // `close` has a limit of its own, which lets a large message finish.
-      .../** @type {object} */ ({ closeTimeout: 2 ** 31 - 1 }),
-    }));
-    /** @type {Failure | undefined} */
-    this.failure = undefined;
-    this.timer = setTimeout(() => this.#fail({ reason: "it does not answer" }), DIAL_TIMEOUT_MS);
-    ws.on("upgrade", ({ socket }) => (this.#socket = socket));
-    ws.on("open", () => {
-      // This listener runs after that of `ws`.
-      this.#socket?.on("data", () => this.#noteBytes());
-      ws.send(JSON.stringify(hello));
-    });
-    ws.on("ping", () => (this.#hasCompleted = true));
-    ws.on("message", (data, isBinary) => this.#read(/** @type {Buffer} */ (data), isBinary));
-    ws.on("error", (error) => this.#fail({ reason: error.message || String(error) }));
-    ws.on("unexpected-response", (_request, { statusCode: status }) =>
-      this.#fail({ status, reason: `HTTP ${status}` }),
-    );
+    /** @type {(failure: Failure) => void} */
+    let resolveClosed;
     /** @type {Promise<Failure>} */
-    this.closed = new Promise((resolve) => {
-      ws.on("close", (status, reason) => {
-        clearTimeout(this.timer);
-        this.#lease.cancel();
-        // The frames that were read before are handled first.
-        setImmediate(resolve, this.failure ?? { status, reason: String(reason) || "the connection ended" });
-      });
-    });
+    this.closed = new Promise((resolve) => (resolveClosed = resolve));
+    this.#ws = new WebSocketClient(
+      url,
+      { authorization: `Bearer ${key}`, tls },
+      {
+        open: () => this.#ws.send(JSON.stringify(hello)),
+        message: (data) => this.#read(data),
+        ping: () => (this.#hasCompleted = true),
+        bytes: () => this.#noteBytes(),
+        close: (failure) => {
+          clearTimeout(this.timer);
+          this.#lease.cancel();
+          // The frames that were read before are handled first.
+          setImmediate(resolveClosed, failure);
+        },
+      },
+    );
+    this.timer = setTimeout(() => this.#ws.fail({ reason: "it does not answer" }), DIAL_TIMEOUT_MS);
   }
 
   get isOpen() {
-    return this.#ws.readyState === WebSocket.OPEN;
+    return this.#ws.isOpen;
   }
 
   get localAddress() {
-    return this.#socket?.localAddress;
+    return this.#ws.socket.localAddress;
   }
 
   /** @returns {() => boolean} tells whether a large message has made progress since the last call, in either direction */
   watchTransfers() {
     const read = () => {
       // Only the handle shows the progress within one write. The timeouts of Node.js read it, too.
-      const handle = /** @type {any} */ (this.#socket)?._handle;
+      const handle = /** @type {any} */ (this.#ws.socket)._handle;
       return `${this.#partialReads} ${(handle?._parent ?? handle)?.writeQueueSize}`;
     };
     let last = read();
@@ -135,14 +123,8 @@ class Link {
       if (partialReads !== this.#partialReads && this.isOpen) this.#ws.pong();
       partialReads = this.#partialReads;
       this.#silentMs += heartbeat_ms;
-      if (this.#silentMs > timeout_ms) this.#fail({ reason: `it was silent for ${timeout_ms} ms` });
+      if (this.#silentMs > timeout_ms) this.#ws.fail({ reason: `it was silent for ${timeout_ms} ms` });
     }, heartbeat_ms);
-  }
-
-  /** @param {Failure} failure */
-  #fail(failure) {
-    this.failure ??= failure;
-    this.#ws.terminate();
   }
 
   #noteBytes() {
@@ -153,20 +135,22 @@ class Link {
   }
 
   /**
-   * @param {Buffer} data
-   * @param {boolean} isBinary
+   * Takes a message of the node. None comes once the link is closing: no `done` could follow, so the node gives these
+   * frames to another worker.
+   * @param {string | Buffer} data
    */
-  #read(data, isBinary) {
-    // The node gives these frames to another worker, because no `done` can follow.
-    if (!this.isOpen) return;
+  #read(data) {
     this.readAt = Date.now();
     const wasIdle = this.#inbox.length === 0;
     try {
-      if (isBinary) this.#messageAttachments.push(data);
-      else this.#message = JSON.parse(data.toString());
+      if (typeof data === "string") this.#message = JSON.parse(data);
+      else this.#messageAttachments.push(data);
       if (this.#messageAttachments.length < this.#message[0]) return;
       this.#hasCompleted = true;
-      for (const frame of this.#message.splice(1)) {
+      const message = this.#message;
+      this.#message = NO_MESSAGE;
+      for (let index = 1; index < message.length; index++) {
+        const frame = message[index];
         if (frame[0] === "lease") this.#lease.renew(frame[1]);
         else if (frame[0] === "released") this.#lease.cancel();
         if ((frame[0] === "event" || frame[0] === "answer") && frame[3] > 0)
@@ -174,7 +158,7 @@ class Link {
         this.#inbox.push(frame);
       }
     } catch {
-      return this.#fail({ reason: "it sent a malformed message" });
+      return this.#ws.fail({ reason: "it sent a malformed message" });
     }
     if (wasIdle && this.#inbox.length > 0) this.#handleInTick();
   }
@@ -184,16 +168,17 @@ class Link {
    * overtake a handler, and `done` is exact when a handler crashes the process.
    */
   #handleNext = () => {
-    if (this.#position === this.#inbox.length) {
-      this.#inbox.length = this.#position = 0;
-      return;
-    }
     if (this.#bytes > this.#maxBytes / 2) this.flush();
     this.step += 1;
     this.#handled += 1;
     this.scheduleFlush();
-    RESOLVED.then(this.#handleInTick);
-    this.#receiver.receive(this.#inbox[this.#position++]);
+    const frame = this.#inbox[this.#position++];
+    if (this.#position < this.#inbox.length) RESOLVED.then(this.#handleInTick);
+    else {
+      this.#inbox = [];
+      this.#position = 0;
+    }
+    this.#receiver.receive(frame);
   };
 
   #handleInTick = () => process.nextTick(this.#handleNext);
@@ -242,19 +227,17 @@ class Link {
   }
 
   #sendMessage() {
-    if (this.isOpen) {
-      this.#ws.send(`[${this.#attachments.length}${this.#frames}]`);
-      for (const attachment of this.#attachments) this.#ws.send(attachment);
-    }
+    this.#ws.send(`[${this.#attachments.length}${this.#frames}]`);
+    if (this.#attachments.length > 0) for (const attachment of this.#attachments.splice(0)) this.#ws.send(attachment);
     this.#frames = "";
-    this.#attachments.length = this.#bytes = 0;
+    this.#bytes = 0;
   }
 
   async close() {
     this.flush();
-    this.#ws.close(1000);
+    this.#ws.close();
     const hasMoved = this.watchTransfers();
-    const timer = setInterval(() => hasMoved() || this.#ws.terminate(), CLOSE_TIMEOUT_MS);
+    const timer = setInterval(() => hasMoved() || this.#ws.fail({ reason: "it does not close" }), CLOSE_TIMEOUT_MS);
     await this.closed;
     clearInterval(timer);
   }

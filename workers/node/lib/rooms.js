@@ -40,7 +40,11 @@ function roomName(room) {
 }
 
 /** @param {Iterable<unknown>} rooms */
-const roomNames = (rooms = []) => Array.from(rooms, roomName);
+function roomNames(rooms = []) {
+  const names = [];
+  for (const room of rooms) names.push(roomName(room));
+  return names;
+}
 
 /**
  * Applies the limits of the cluster, which refuses a join as a whole.
