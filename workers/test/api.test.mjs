@@ -40,6 +40,18 @@ test("binary data and acks travel both ways, through the application's port and 
   }
 });
 
+for (const method of ["on", "addListener", "prependListener"]) {
+  test(`a listener of packetCreate from ${method} sees packets for the socket and for a room`, async (t) => {
+    const io = await serve(t);
+    const [, socket] = await pair(t, io, nodes[0].url);
+    const packets = [];
+    socket.conn[method]("packetCreate", ({ data }) => packets.push(data));
+    socket.emit("own");
+    io.to(socket.id).emit("shared");
+    assert.deepEqual(packets, ['2["own"]', '2["shared"]']);
+  });
+}
+
 test("middleware refuses with data, and joins rooms in a dynamic namespace", async (t) => {
   const io = await serve(t);
   const teams = io.of(/^\/team-\d+$/).use((socket, proceed) => {

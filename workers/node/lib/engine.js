@@ -151,6 +151,8 @@ class Connection extends EventEmitter {
   readyState = "open";
   /** The `step` of the link in which the last packet was written. */
   writtenAt = -1;
+  /** Whether `packetCreate` has ever had a listener. */
+  isWatched = false;
   /** @type {string | undefined} replaces the reason that the node gives for the end */
   closeReason;
   #dispatcher;
@@ -165,6 +167,7 @@ class Connection extends EventEmitter {
    */
   constructor(engine, dispatcher, number, details) {
     super();
+    this.on("newListener", this.#noteListener);
     this.server = engine;
     this.#dispatcher = dispatcher;
     this.link = dispatcher.link;
@@ -218,13 +221,11 @@ class Connection extends EventEmitter {
     this.emit("packetCreate", { type: "message", data: text, options: { compress } });
   }
 
-  /**
-   * @param {string | symbol} event
-   * @param {(...args: any[]) => void} listener
-   */
-  on(event, listener) {
-    if (event === "packetCreate") this.server.emit("outgoing_listener");
-    return super.on(event, listener);
+  /** @param {string | symbol} event */
+  #noteListener(event) {
+    if (event !== "packetCreate") return;
+    this.isWatched = true;
+    this.server.emit("outgoing_listener");
   }
 
   /** @param {string} name */

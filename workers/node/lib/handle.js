@@ -171,8 +171,7 @@ class SocketHandle {
       const timeout = flags.timeout === undefined ? 0 : wholeMilliseconds(flags.timeout);
       link.write(`["send",${fields},${flagBits(flags)},${this.#ask(packet.id, flags)},${timeout}]`, attachments);
     }
-    if (connection.listenerCount("packetCreate") > 0)
-      connection.notifyPacket({ ...packet, nsp: this.namespace }, flags);
+    if (connection.isWatched) connection.notifyPacket({ ...packet, nsp: this.namespace }, flags);
   }
 
   /**

@@ -16,19 +16,35 @@ const HANDLER_WAIT_MS = 5000;
 const LISTENER_WAIT_MS = 1000;
 const RESERVED_EVENTS = new Set(["error", "disconnect", "disconnecting"]);
 
-/** @type {WeakMap<object, SocketHandle>} */
-const handles = new WeakMap();
-
 /** @param {object} socket */
-const handleOf = (socket) => /** @type {SocketHandle} */ (handles.get(socket));
+const handleOf = (socket) => /** @type {SocketHandle} */ (Socket.findHandle(socket));
 
 class Socket extends official.Socket {
+  #handle;
+
+  /**
+   * @param {SocketHandle} handle
+   * @param {unknown[]} args of Socket.IO's constructor
+   */
+  constructor(handle, ...args) {
+    super(...args);
+    this.#handle = handle;
+  }
+
+  /**
+   * @param {unknown} value
+   * @returns {SocketHandle | undefined} nothing for other values, and while Socket.IO's constructor runs
+   */
+  static findHandle(value) {
+    return typeof value === "object" && value !== null && #handle in value ? value.#handle : undefined;
+  }
+
   get data() {
     return handleOf(this).data;
   }
 
   set data(data) {
-    const handle = handles.get(this);
+    const handle = Socket.findHandle(this);
     // The constructor assigns an empty object before there is a handle.
     if (handle) handle.data = data;
   }
@@ -66,7 +82,7 @@ class Socket extends official.Socket {
    * @param {Function} listener
    */
   on(event, listener) {
-    const handle = handles.get(this);
+    const handle = Socket.findHandle(this);
     if (!handle || typeof listener !== "function") return super.on(event, listener);
     /** @param {unknown[]} args */
     const counted = (...args) => handle.call(listener, this, args);
@@ -140,12 +156,11 @@ function createSocket(namespace, client, auth) {
   const handle = /** @type {SocketHandle} */ (handlesByAuth.get(auth));
   // A client can recover its socket before the node of its old connection has reported the end.
   namespace.adapter.handles.get(handle.id)?.end("transport close");
-  const socket = new Socket(namespace, client, auth);
+  const socket = new Socket(handle, namespace, client, auth);
   const { issued, epoch } = handle.connection.details;
   Object.assign(socket, { id: handle.id, recovered: handle.stage === Stage.RECOVERED });
   if (typeof epoch === "number") Object.assign(socket, { epoch });
   Object.assign(socket.handshake, { issued, time: String(new Date(issued)) });
-  handles.set(socket, handle);
   handle.socket = socket;
   namespace.adapter.register(handle);
   return socket;
@@ -193,7 +208,7 @@ function hookNamespace(namespace) {
 
   /** @type {(event: string, subject: object) => void} */
   namespace.emitReserved = (event, subject) => {
-    const handle = handles.get(subject);
+    const handle = Socket.findHandle(subject);
     if (!handle) return emitReserved.call(namespace, event, subject);
     if (event === "connection") handle.noteServed();
     try {
