@@ -41,6 +41,7 @@ PY := cluster-tests/py
 PY_INSTALLED := $(PY)/.venv/installed
 WORKERS_INSTALLED := workers/node_modules/.package-lock.json
 WORKERS_PY_INSTALLED := workers/.venv/installed
+COMPARE_PY_INSTALLED := cluster-tests/compare/.venv/installed
 WEB := node/web
 WEB_INSTALLED := $(WEB)/node_modules/.package-lock.json
 CLIENT_DIR := $(WEB)/node_modules/socket.io-client/dist
@@ -93,7 +94,7 @@ $(WORKERS_INSTALLED): workers/package.json workers/package-lock.json workers/nod
 	cd workers && npm ci
 	@touch $@
 
-$(PY_INSTALLED) $(WORKERS_PY_INSTALLED): %/.venv/installed: %/requirements.txt
+$(PY_INSTALLED) $(WORKERS_PY_INSTALLED) $(COMPARE_PY_INSTALLED): %/.venv/installed: %/requirements.txt
 	@python3 -c 'import ensurepip' 2> /dev/null || $(call debian,python3-venv)
 	python3 -m venv $(@D)
 	$(@D)/bin/pip install --quiet --disable-pip-version-check --requirement $<
@@ -397,7 +398,7 @@ bench-compression: build $(JS_INSTALLED) ## CPU time, bytes and memory with comp
 
 # A separate package, like rust-client.
 .PHONY: compare
-compare: build $(WORKERS_INSTALLED) ## The same load on socketioxide and the official server, with Redis: COMPARE_ARGS="--scenario join"
+compare: build $(WORKERS_INSTALLED) $(COMPARE_PY_INSTALLED) ## The same load on socketioxide, the official server and python-socketio, with Redis: COMPARE_ARGS="--scenario join"
 	@command -v redis-server > /dev/null || $(call debian,redis-server)
 	npm --prefix cluster-tests/compare ci --no-audit --no-fund
 	cargo build --locked --release --manifest-path cluster-tests/compare/Cargo.toml --target-dir target/compare

@@ -1,7 +1,8 @@
-"""Measures Flotilla beside socketioxide and the official server, without and with their Redis adapters.
+"""Measures Flotilla beside socketioxide, the official server and python-socketio, without and with Redis.
 
 `bench` puts the same load on one small application for each server. The runs alternate, so that other work on the
-machine affects all servers alike. The table shows medians, and includes the CPU time of Redis.
+machine affects all servers alike. The table shows medians, and includes the CPU time of Redis. Processes of Node.js
+are warmed up first, and serve all rounds of a load. The other servers start anew for each round.
 """
 
 import argparse
@@ -16,15 +17,25 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 from nodes import environment, free_port, start_nodes, wait_for_page
 
-HERE = Path(__file__).parent
-SCENARIOS = "idle,connect,echo,lone,bcast,bcast-max,burst,binary,room,rooms-max,dm,join"
+HERE = Path(__file__).absolute().parent
+WORKERS = HERE.parent.parent / "workers"
+SCENARIOS = "idle,connect,echo,echo-200,lone,bcast,bcast-max,burst,binary,room,rooms-max,dm,join"
 FAULTS = ("lost", "doubled", "misordered", "split", "refused", "broken")
 CORES = sorted(os.sched_getaffinity(0))
-LONE = ["--scenario", "echo", "--clients", "1"]
+# The loads that are a scenario of `bench` with another number of clients.
+VARIANTS = {"lone": ("echo", 1), "echo-3": ("echo", 3), "echo-200": ("echo", 200)}
+# V8 compiles a function after thousands of calls, which takes minutes under a paced load. The first of these loads
+# repeats the code that runs once for each read, and the second the code that runs for each emit.
+WARM_UP_LOADS = ("echo-3", "rooms-max")
+WARM_UP_SECONDS = 4
+# A server is warm when two runs in a row cost at least this share of the cheapest run before them.
+FLAT_SHARE = 0.95
+MAX_WARM_UP_RUNS = 10
 DIRECT = ["--namespace", "/relay-direct", "--direct"]
 
 
@@ -55,14 +66,41 @@ class Contestant:
         self.name, self.nodes, self.command, self.namespace = name, nodes, command, namespace
         self.binary = binary
 
-    def is_plain_flotilla(self) -> bool:
-        return self.command is None
+    def baseline(self, options: argparse.Namespace) -> "Contestant | None":
+        """The same column for the other version, if this is one of Flotilla."""
+        if self.command or not options.baseline:
+            return None
+        return Contestant(f"{self.name} (baseline)", self.nodes, namespace=self.namespace, binary=options.baseline)
 
-    def measure(self, scenario, options):
-        with contextlib.ExitStack() as running, tempfile.NamedTemporaryFile(suffix=".json") as report:
-            bench = [options.bench, "--seconds", str(options.seconds), "--json", report.name]
-            bench += LONE if scenario == "lone" else ["--scenario", scenario]
-            bench += self.servers(running, options)
+    def prepare(self, running: contextlib.ExitStack, scenario: str, options: argparse.Namespace) -> Callable[[], dict]:
+        """Returns a function that measures one round."""
+        # `idle` measures the growth of new processes.
+        if self.command is not official or scenario == "idle":
+            return lambda: self.measure_anew(scenario, options)
+        servers = self.servers(running, options)
+        self.warm_up(servers, scenario, options)
+        return lambda: self.measure(servers, scenario, options.seconds, options)
+
+    def measure_anew(self, scenario: str, options: argparse.Namespace) -> dict:
+        with contextlib.ExitStack() as running:
+            return self.measure(self.servers(running, options), scenario, options.seconds, options)
+
+    def warm_up(self, servers: list[str], scenario: str, options: argparse.Namespace) -> None:
+        for load in WARM_UP_LOADS:
+            self.measure(servers, load, WARM_UP_SECONDS, options)
+        costs: list[float] = []
+        while len(costs) < 3 or min(costs[-2:]) < FLAT_SHARE * min(costs[:-2]):
+            if len(costs) == MAX_WARM_UP_RUNS:
+                print(f"{self.name}: the cost of {scenario} still falls: {costs}", file=sys.stderr)
+                return
+            costs.append(cost(self.measure(servers, scenario, WARM_UP_SECONDS, options)))
+
+    def measure(self, servers: list[str], scenario: str, seconds: float, options: argparse.Namespace) -> dict:
+        with tempfile.NamedTemporaryFile(suffix=".json") as report:
+            scenario, clients = VARIANTS.get(scenario, (scenario, None))
+            bench = [options.bench, "--seconds", str(seconds), "--json", report.name, "--scenario", scenario, *servers]
+            if clients:
+                bench += ["--clients", str(clients)]
             if options.pin:
                 bench = ["taskset", "--cpu-list", str(CORES[-1]), *bench]
             done = subprocess.run(bench, env=environment(), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
@@ -72,7 +110,7 @@ class Contestant:
             return json.load(report)["rows"][0]
 
     def servers(self, running, options):
-        if self.is_plain_flotilla():
+        if self.command is None:
             nodes = start_nodes(running, self.binary or options.flotilla, self.nodes, ["apps=relay"])
             return [*measured([node.url for node in nodes], [node.pid for node in nodes]), *self.namespace]
         env, pids, urls = environment(), [], []
@@ -85,24 +123,32 @@ class Contestant:
             port = free_port()
             pids.append(running.enter_context(started([*self.command(options), str(port)], port, env)))
             urls.append(f"http://127.0.0.1:{port}")
-        # Neither server promises that all clients receive messages in the same order.
+        # None of these servers promises that all clients receive messages in the same order.
         return [*measured(urls, pids), "--direct"]
 
 
 class Gateway(Contestant):
-    """Nodes that each have the official server's application as their worker. The CPU time of both counts."""
+    """Nodes that each have another server's application as their worker. The CPU time of both counts."""
 
-    def is_plain_flotilla(self) -> bool:
-        return False
+    def __init__(self, name: str, nodes: int, command: Callable, binary: str | None = None, workers: Path = WORKERS):
+        super().__init__(name, nodes, command, binary=binary)
+        self.workers = workers
+
+    def baseline(self, options: argparse.Namespace) -> Contestant | None:
+        if not (options.baseline or options.baseline_workers):
+            return None
+        workers = (options.baseline_workers or WORKERS).absolute()
+        return Gateway(f"{self.name} (baseline)", self.nodes, self.command, options.baseline, workers)
 
     def servers(self, running, options):
         key = secrets.token_hex(16)
         settings = ["apps=gateway", "gateway.address=127.0.0.1:0", f"gateway.keys={json.dumps([key])}"]
-        nodes = start_nodes(running, options.flotilla, self.nodes, settings)
+        nodes = start_nodes(running, self.binary or options.flotilla, self.nodes, settings)
+        env = environment() | {"WORKERS": str(self.workers), "PYTHONPATH": str(self.workers / "python")}
         pids = [node.pid for node in nodes]
         for node in nodes:
             port, link = free_port(), {"FLOTILLA_URL": f"ws://{node.addresses['gateway']}", "FLOTILLA_KEY": key}
-            pids.append(running.enter_context(started([*official(options), str(port)], port, environment() | link)))
+            pids.append(running.enter_context(started([*self.command(options), str(port)], port, env | link)))
             wait_for_page(node, "/metrics", "\nflotilla_workers 1")
         return measured([node.url for node in nodes], pids)
 
@@ -119,29 +165,27 @@ def official(_options):
     return ["node", str(HERE / "relay.mjs")]
 
 
+def python(_options: argparse.Namespace) -> list[str]:
+    return [str(HERE / ".venv/bin/python"), str(HERE / "relay.py")]
+
+
 CONTESTANTS = [
     Contestant("1 Flotilla, direct", 1, namespace=DIRECT),
     Contestant("1 Flotilla, replicated", 1),
     Contestant("1 socketioxide", 1, socketioxide),
     Contestant("1 Node", 1, official),
     Contestant("1 Node, Redis", 1, official),
-    Gateway("1 Flotilla, Node worker", 1),
+    Gateway("1 Flotilla, Node worker", 1, official),
+    Contestant("1 Python, Redis", 1, python),
+    Gateway("1 Flotilla, Python worker", 1, python),
     Contestant("3 Flotilla, direct", 3, namespace=DIRECT),
     Contestant("3 socketioxide, Redis", 3, socketioxide),
     Contestant("3 Flotilla, replicated", 3),
     Contestant("3 Node, Redis", 3, official),
-    Gateway("3 Flotilla, Node workers", 3),
+    Gateway("3 Flotilla, Node workers", 3, official),
+    Contestant("3 Python, Redis", 3, python),
+    Gateway("3 Flotilla, Python workers", 3, python),
 ]
-
-
-def with_baseline(contestants: list[Contestant], binary: str) -> list[Contestant]:
-    """Adds a column for another build of the node after each column of Flotilla without workers."""
-    columns = []
-    for own in contestants:
-        columns.append(own)
-        if own.is_plain_flotilla():
-            columns.append(Contestant(f"{own.name} (baseline)", own.nodes, namespace=own.namespace, binary=binary))
-    return columns
 
 
 def latency(row: dict) -> float:
@@ -165,6 +209,7 @@ def main():
     parser.add_argument("--bench", default="target/release/bench")
     parser.add_argument("--flotilla", default="target/release/flotilla")
     parser.add_argument("--baseline", help="another build of the node, measured beside --flotilla")
+    parser.add_argument("--baseline-workers", type=Path, help="the folder workers/ of another version")
     parser.add_argument("--json", type=Path, help="a file for the reports of all rounds")
     parser.add_argument("--socketioxide", default="target/compare/release/compare")
     parser.add_argument("--scenario", default=SCENARIOS, help="names, with commas between them")
@@ -174,8 +219,7 @@ def main():
     parser.add_argument("--pin", action="store_true", help="servers on one core, the load generator on another")
     options = parser.parse_args()
     contestants = [c for c in CONTESTANTS if re.search(options.only, c.name)]
-    if options.baseline:
-        contestants = with_baseline(contestants, options.baseline)
+    contestants = [column for c in contestants for column in (c, c.baseline(options)) if column]
     if options.pin:
         os.sched_setaffinity(0, CORES[:1])
     print("| µs of server CPU each (idle: KiB, lone: µs until the ack) |", " | ".join(c.name for c in contestants), "|")
@@ -183,9 +227,11 @@ def main():
     reports = {}
     for scenario in options.scenario.split(","):
         rows = {contestant: [] for contestant in contestants}
-        for turn in range(options.rounds):
-            for contestant in contestants if turn % 2 == 0 else contestants[::-1]:
-                rows[contestant].append(contestant.measure(scenario, options))
+        with contextlib.ExitStack() as running:
+            measure = {contestant: contestant.prepare(running, scenario, options) for contestant in contestants}
+            for turn in range(options.rounds):
+                for contestant in contestants if turn % 2 == 0 else contestants[::-1]:
+                    rows[contestant].append(measure[contestant]())
         figures = {f"`{scenario}`": latency if scenario == "lone" else cost}
         if scenario == "dm":
             figures["`dm`, median latency in µs"] = latency

@@ -1,12 +1,12 @@
 // Flotilla's relay application on the official server; with REDIS_URL, on its Redis adapter. The argument is the port.
-// With FLOTILLA_URL, the same application is a worker of a node.
+// With FLOTILLA_URL, the same application is a worker of a node, with the package in the folder WORKERS.
 
 import { createServer } from "node:http";
 import { createAdapter } from "@socket.io/redis-adapter";
 import { createClient } from "redis";
 
-const { Server } = await import(process.env.FLOTILLA_URL ? "../../workers/node/index.mjs" : "socket.io");
-const { REDIS_URL: url } = process.env;
+const { FLOTILLA_URL, REDIS_URL: url, WORKERS = "../../workers" } = process.env;
+const { Server } = await import(FLOTILLA_URL ? `${WORKERS}/node/index.mjs` : "socket.io");
 const http = createServer();
 const options = {};
 if (url !== undefined) {

@@ -1,0 +1,49 @@
+"""Flotilla's relay application on python-socketio and aiohttp; with REDIS_URL, on its Redis manager.
+
+The argument is the port. With FLOTILLA_URL, the same application is a worker of a node.
+"""
+
+import importlib
+import os
+import sys
+
+from aiohttp import web
+
+socketio = importlib.import_module("flotilla_socketio" if "FLOTILLA_URL" in os.environ else "socketio")
+url = os.environ.get("REDIS_URL")
+sio = socketio.AsyncServer(async_mode="aiohttp", client_manager=socketio.AsyncRedisManager(url) if url else None)
+
+
+@sio.event
+async def echo(_sid: str, *args: object) -> tuple[object, ...]:
+    return args
+
+
+@sio.event
+async def join(sid: str, name: str) -> None:
+    await sio.enter_room(sid, name)
+
+
+@sio.event
+async def leave(sid: str, name: str) -> None:
+    await sio.leave_room(sid, name)
+
+
+@sio.event
+async def bcast(_sid: str, data: object) -> None:
+    await sio.emit("msg", data)
+
+
+@sio.event
+async def room(_sid: str, name: str, data: object) -> None:
+    await sio.emit("msg", data, to=name)
+
+
+@sio.event
+async def dm(_sid: str, recipient: str, data: object) -> None:
+    await sio.emit("msg", data, to=recipient)
+
+
+app = web.Application()
+sio.attach(app)
+web.run_app(app, host="127.0.0.1", port=int(sys.argv[1]), print=None, shutdown_timeout=1)
