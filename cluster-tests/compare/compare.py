@@ -36,6 +36,9 @@ WARM_UP_SECONDS = 4
 # A server is warm when two runs in a row cost at least this share of the cheapest run before them.
 FLAT_SHARE = 0.95
 MAX_WARM_UP_RUNS = 10
+# A server has no clients while the others are measured. V8 would then collect the hidden classes of its sockets, and
+# drop the compiled code that depends on them.
+STAY_WARM = ("--no-memory-reducer", "--no-flush-bytecode", "--retain-maps-for-n-gc=1000000")
 DIRECT = ["--namespace", "/relay-direct", "--direct"]
 
 
@@ -162,7 +165,7 @@ def socketioxide(options):
 
 
 def official(_options):
-    return ["node", str(HERE / "relay.mjs")]
+    return ["node", *STAY_WARM, str(HERE / "relay.mjs")]
 
 
 def python(_options: argparse.Namespace) -> list[str]:
