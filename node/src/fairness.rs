@@ -24,11 +24,49 @@ pub(crate) async fn yield_to_ready() {
     .await;
 }
 
+/// Continues after all tasks of the runtime that are ready now have run, also under overload.
+///
+/// A thread of tokio queues 256 tasks, and moves further ones to a queue that it rarely looks at.
+/// A task that only yields stays in the first queue. If it makes work for others, the second queue
+/// grows without a limit. A task that another thread spawns goes to the end of that queue.
+pub(crate) async fn yield_to_all() {
+    tokio::task::yield_now().await;
+    let runtime = tokio::runtime::Handle::current();
+    if runtime.metrics().global_queue_depth() > 0
+        && let Ok(marker) = tokio::task::spawn_blocking(move || runtime.spawn(async {})).await
+    {
+        // This fails only if the runtime ends.
+        let _ = marker.await;
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
     use tokio_util::task::TaskTracker;
 
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn task_that_makes_work_does_not_overtake_it() {
+        let unfinished = Arc::new(AtomicUsize::new(0));
+        let making = TaskTracker::new().spawn(async move {
+            let (tasks, mut most) = (TaskTracker::new(), 0);
+            for _ in 0..20 {
+                for _ in 0..1000 {
+                    let unfinished = unfinished.clone();
+                    unfinished.fetch_add(1, Ordering::Relaxed);
+                    tasks.spawn(async move { unfinished.fetch_sub(1, Ordering::Relaxed) });
+                }
+                yield_to_all().await;
+                most = most.max(unfinished.load(Ordering::Relaxed));
+            }
+            most
+        });
+        assert!(making.await.unwrap() < 1000);
+    }
 
     #[tokio::test]
     async fn ready_tasks_run_first_and_once() {

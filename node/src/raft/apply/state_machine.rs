@@ -27,10 +27,8 @@ use crate::state::{LogPosition, Owner, State, Verdict};
 const MAX_BATCH: usize = 32;
 
 /// After the entry that completes this many changes, heartbeats get a turn. They share the thread.
+/// They also get one after each entry that may visit many sockets.
 const CHANGES_WITHOUT_PAUSE: usize = 1024;
-
-/// An entry that may visit many sockets counts as this many more changes.
-const WIDE_CHANGES: usize = 256;
 
 /// Changes the replicated state, and knows the last entry that was applied. openraft's apply task
 /// owns it.
@@ -124,7 +122,12 @@ impl StateMachine {
         if proposal.changes.iter().any(|change| matches!(change, Change::NodeDraining)) {
             batch.note_changed_peers();
         }
-        let is_wide = proposal.changes.iter().any(Change::is_wide);
+        let level = self.view.agreed_level().get();
+        let is_step = |change: &Change| change.is_cleanup_step(level);
+        let is_wide = proposal.changes.iter().any(|change| change.is_wide() && !is_step(change));
+        if is_wide || proposal.changes.iter().any(is_step) {
+            self.changes_in_a_row += CHANGES_WITHOUT_PAUSE;
+        }
         let apply = |state: &mut State| state.apply_logged(index, proposal, &mut self.changes);
         let verdict = if is_wide { self.view.change_copy(apply) } else { self.view.change(apply) };
         match verdict {
@@ -138,7 +141,7 @@ impl StateMachine {
                 result.refused = true;
             }
         }
-        self.changes_in_a_row += if is_wide { WIDE_CHANGES } else { 0 } + self.changes.len();
+        self.changes_in_a_row += self.changes.len();
         self.outputs.own_packets.unpack(proposer, &mut self.changes);
         for mut change in self.changes.drain(..) {
             self.outputs.planted.shift_backlog(&mut change.effects);

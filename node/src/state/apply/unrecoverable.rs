@@ -13,7 +13,7 @@ impl State {
     /// How many packets, and how many sockets, one `WindowExpired` removes at most. If more have
     /// expired, the leader proposes another one.
     pub(in crate::state) fn max_expired(&self) -> (usize, usize) {
-        if self.feature_level >= FeatureLevel::FOURTH { (2_000, 250) } else { (10_000, 10_000) }
+        if self.feature_level >= FeatureLevel::FOURTH { (2_000, 200) } else { (10_000, 10_000) }
     }
 
     /// Ends a socket that its client can no longer recover.

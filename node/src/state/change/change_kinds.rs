@@ -89,6 +89,16 @@ impl Change {
         }
     }
 
+    /// Whether this change removes a limited number of sockets or packets. That takes a few
+    /// milliseconds, and several times as long on a copy of the state.
+    pub(crate) fn is_cleanup_step(&self, level: FeatureLevel) -> bool {
+        match self {
+            Self::DropEndedSockets { .. } => true,
+            Self::WindowExpired { .. } => level >= FeatureLevel::FOURTH,
+            _ => false,
+        }
+    }
+
     /// Whether this change may visit all sockets of a node or namespace, or thousands of kept
     /// packets. Its whole log entry is then applied to a copy of the state, so that readers do not
     /// wait for it.

@@ -41,7 +41,7 @@ fn only_sessions_that_nobody_can_return_to_are_freed_and_only_after_their_hook()
 
 #[test]
 fn from_level_four_sockets_expire_in_steps() {
-    for (level, expected) in [(FeatureLevel::THIRD, &[0][..]), (FeatureLevel::FOURTH, &[6, 0])] {
+    for (level, expected) in [(FeatureLevel::THIRD, &[0][..]), (FeatureLevel::FOURTH, &[56, 0])] {
         let mut log = Log::at(level);
         for n in 0..=u8::MAX {
             log.propose(1, up(n, LARGE_WINDOW, &[]));

@@ -27,7 +27,7 @@ use crate::net::{Acceptor, ClientTls, begins_with_tls};
 use crate::transport::Transport;
 use crate::transport::embedding::layer::Secure;
 use crate::transport::relay::RelayedByNode;
-use crate::{limits, metrics};
+use crate::{fairness, limits, metrics};
 
 /// How long an HTTP connection may be idle by default. This is longer than common load balancers
 /// keep idle connections (60 s). Otherwise the node could close a connection while the balancer
@@ -71,7 +71,7 @@ impl Transport {
         let mut acceptor = Acceptor::new(listener, "clients");
         for is_last in (1..=STREAMS_AT_ONCE).map(|count| count == STREAMS_AT_ONCE).cycle() {
             if is_last {
-                tokio::task::yield_now().await;
+                fairness::yield_to_all().await;
             }
             let (stream, address) = tokio::select! {
                 biased;
