@@ -42,7 +42,7 @@ pub use crate::adapter::{DeliveryMode, OutboxPolicy, RecoveryConfig};
 pub use crate::apps::admin_ui::{AdminUiConfig, AdminUiMode};
 pub use crate::apps::gateway::{GatewayConfig, Placement};
 pub use crate::apps::push::{PushConfig, PushKey, Scope};
-pub use crate::auth::AuthConfig;
+pub use crate::auth::{AuthConfig, ClaimNames};
 pub use crate::engineio::{
     CompressionConfig, CookieConfig, CookiePriority, CorsConfig, EngineConfig, Origins, SameSite,
     TransportKind, TrustProxy,

@@ -23,6 +23,7 @@ pub(crate) use grpc_server::incoming_with_tls;
 pub use grpc_server::{Incoming, serve, tcp_incoming};
 #[doc(hidden)]
 pub use http_client::send_request;
+pub(crate) use http_client::send_request_through;
 pub(crate) use progress::Progress;
 #[doc(hidden)]
 pub use tcp_listener::bind_cluster_port;

@@ -317,6 +317,7 @@ impl Node {
         let admin_view = AdminView {
             gateway: self.gateway.clone(),
             backbone: self.backbone.clone(),
+            tokens: self.io.tokens().cloned(),
             transport: self.transport.clone(),
             health: self.health.clone(),
             drain_requested: self.drain_requested.clone(),

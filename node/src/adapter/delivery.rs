@@ -237,6 +237,7 @@ fn handle_effect(adapter: &Arc<Adapter>, position: LogPosition, effect: Effect) 
             adapter.local.commit_rooms(&socket, &rooms, RoomAction::Leave)
         }
         Effect::Disconnect { socket, close, .. } => adapter.disconnect_local(&socket, close),
+        Effect::Close { socket, motive, .. } => adapter.close_connection(&socket, motive),
         Effect::SessionChanged { socket, value, .. } => {
             adapter.local.set_session(&socket, value);
             if let Some(listener) = adapter.session_listener.get() {

@@ -78,6 +78,7 @@ impl<'a> LookAhead<'a> {
             Effect::SocketGone { .. }
             | Effect::Left { .. }
             | Effect::Disconnect { .. }
+            | Effect::Close { .. }
             | Effect::Packet(..)
             | Effect::Notice { .. }
             | Effect::Ticket(..)

@@ -1,36 +1,122 @@
 //! The settings of tokens: the section `[auth]`.
 
+use std::net::IpAddr;
+use std::time::Duration;
+
 use http::Uri;
 use serde::Deserialize;
 
+use super::claims::is_template;
 use super::secret::Secret;
 use crate::engineio::InvalidSetting;
+use crate::state::USER_KEY;
 
 /// RFC 7518, section 3.2.
 const MIN_SECRET_BYTES: usize = 32;
 
+/// The limit prevents an overflow of the clock. A client with a longer token just reconnects.
+pub(super) const LONGEST_LIFETIME: Duration = Duration::from_secs(366 * 24 * 60 * 60);
+
 /// The settings of tokens: the section `[auth]`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 #[non_exhaustive]
 pub struct AuthConfig {
     /// The namespaces whose clients need a token. `*` is all but that of the admin UI.
     pub namespaces: Vec<String>,
-    /// The secrets for HS256. The first one signs, all of them verify.
+    /// The secrets for HS256, HS384 and HS512. The first one signs, all of them verify.
     pub secrets: Vec<Secret>,
     /// The URL or the file of an identity provider's public keys.
     pub jwks: Option<String>,
-    /// If set, each token must have this `iss`.
+    /// The URL of an HTTP proxy through which `jwks` is loaded.
+    pub jwks_proxy: Option<String>,
+    /// If set, each token must have this `iss`, or one of `more_issuers`.
     pub issuer: Option<String>,
-    /// If set, each token must have this `aud`. Otherwise it must have none.
+    /// The further items, if the setting `auth.issuer` is a list.
+    #[serde(skip)]
+    pub more_issuers: Vec<String>,
+    /// If set, each token must have this audience, or one of `more_audiences`. Otherwise it must
+    /// have none.
     pub audience: Option<String>,
-    /// Claims that become keys of the session, for providers that cannot nest claims.
+    /// The further items, if the setting `auth.audience` is a list.
+    #[serde(skip)]
+    pub more_audiences: Vec<String>,
+    /// Values that each token must have, as `claim=value`.
+    pub required_claims: Vec<String>,
+    /// Claims that become keys of the session, as `claim` or `key=claim`.
     pub session_claims: Vec<String>,
+    /// Rooms for each client with a token. `{claim}` stands for each value of that claim.
+    pub rooms: Vec<String>,
+    /// Rooms that each client with a token may join, written like `rooms`.
+    pub may_join: Vec<String>,
+    pub max_token_bytes: usize,
+    /// If set, no token may be valid for longer, and revocations are kept for this time.
+    #[serde(with = "humantime_serde")]
+    pub max_lifetime: Option<Duration>,
+    pub claims: ClaimNames,
+}
+
+/// Where a token has what the node reads: the section `[auth.claims]`. A name may be a path with
+/// dots. No claim is read for an empty name.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct ClaimNames {
+    /// The first of these claims that a token has is its audience.
+    pub audience: Vec<String>,
+    pub user: String,
+    pub session: String,
+    pub rooms: String,
+    pub may_join: String,
+}
+
+impl Default for AuthConfig {
+    fn default() -> Self {
+        Self {
+            namespaces: Vec::new(),
+            secrets: Vec::new(),
+            jwks: None,
+            jwks_proxy: None,
+            issuer: None,
+            more_issuers: Vec::new(),
+            audience: None,
+            more_audiences: Vec::new(),
+            required_claims: Vec::new(),
+            session_claims: Vec::new(),
+            rooms: Vec::new(),
+            may_join: Vec::new(),
+            // Entra puts up to 200 groups into a token, which then has about 12 KiB.
+            max_token_bytes: 16 << 10,
+            max_lifetime: None,
+            claims: ClaimNames::default(),
+        }
+    }
+}
+
+impl Default for ClaimNames {
+    fn default() -> Self {
+        let [audience, user, session, rooms, may_join] =
+            ["aud", "sub", "session", "rooms", "may_join"].map(str::to_owned);
+        Self { audience: vec![audience], user, session, rooms, may_join }
+    }
 }
 
 impl AuthConfig {
     pub(crate) fn is_on(&self) -> bool {
         !self.namespaces.is_empty()
+    }
+
+    pub(super) fn issuers(&self) -> impl Iterator<Item = &str> {
+        self.issuer.iter().chain(&self.more_issuers).map(String::as_str)
+    }
+
+    pub(super) fn audiences(&self) -> impl Iterator<Item = &str> {
+        self.audience.iter().chain(&self.more_audiences).map(String::as_str)
+    }
+
+    /// Each item of `required_claims` as a claim and its value.
+    pub(super) fn required_values(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.required_claims.iter().filter_map(|item| assignment(item))
     }
 
     /// `jwks` as a URL. `None` if it is a file, or is not set.
@@ -39,32 +125,94 @@ impl AuthConfig {
     }
 
     pub(crate) fn check(&self) -> Result<(), InvalidSetting> {
-        let require = |holds: bool, key, reason| {
-            if holds { Ok(()) } else { Err(InvalidSetting { key, reason }) }
-        };
         let is_name = |name: &String| name == "*" || (name.starts_with('/') && !name.contains(','));
         let problem = "must be names with a slash, such as \"/chat\", or \"*\" for all";
         require(self.namespaces.iter().all(is_name), "namespaces", problem)?;
         let is_long = |secret: &Secret| secret.as_bytes().len() >= MIN_SECRET_BYTES;
         let problem = "a secret has at least 32 characters; `flotilla secret` prints one";
         require(self.secrets.iter().all(is_long), "secrets", problem)?;
-        if let Some(jwks) = &self.jwks {
-            let is_usable = match self.jwks_url() {
-                Some(url) => {
-                    url.is_ok_and(|url| matches!(url.scheme_str(), Some("http" | "https")))
-                }
-                None => std::path::Path::new(jwks).is_file(),
-            };
-            require(is_usable, "jwks", "must be a URL that begins with https://, or a file")?;
-            let problem = "is needed with auth.jwks: a provider signs tokens for others, too";
-            require(self.issuer.is_some(), "issuer", problem)?;
-            require(self.audience.is_some(), "audience", problem)?;
-        }
-        require(self.issuer.as_deref() != Some(""), "issuer", "must not be empty")?;
-        require(self.audience.as_deref() != Some(""), "audience", "must not be empty")?;
+        self.check_jwks()?;
+        self.check_claims()?;
+        let is_size = (1 << 10..=256 << 10).contains(&self.max_token_bytes);
+        require(is_size, "max_token_bytes", "must be from 1 KiB to 256 KiB")?;
+        let lifetimes = Duration::from_secs(1)..=LONGEST_LIFETIME;
+        let is_lifetime = self.max_lifetime.is_none_or(|it| lifetimes.contains(&it));
+        require(is_lifetime, "max_lifetime", "must be from 1s to 366 days")?;
         let has_keys = !self.secrets.is_empty() || self.jwks.is_some();
         require(has_keys || !self.is_on(), "namespaces", "needs auth.secrets or auth.jwks")?;
         let problem = "is empty, so no client would need a token; set it to [\"/\"] or [\"*\"]";
         require(self.is_on() || *self == Self::default(), "namespaces", problem)
     }
+
+    fn check_jwks(&self) -> Result<(), InvalidSetting> {
+        if let Some(proxy) = &self.jwks_proxy {
+            let is_url = proxy.parse().is_ok_and(|url: Uri| url.scheme_str() == Some("http"));
+            require(is_url, "jwks_proxy", "must be a URL such as http://proxy.example.com:3128")?;
+            require(self.jwks_url().is_some(), "jwks_proxy", "needs a URL in auth.jwks")?;
+        }
+        let Some(jwks) = &self.jwks else { return Ok(()) };
+        let is_usable = match self.jwks_url() {
+            Some(url) => url.is_ok_and(|url| matches!(url.scheme_str(), Some("http" | "https"))),
+            None => std::path::Path::new(jwks).is_file(),
+        };
+        require(is_usable, "jwks", "must be a URL that begins with https://, or a file")?;
+        let problem = "is needed with auth.jwks: a provider signs tokens for others, too";
+        require(self.issuer.is_some(), "issuer", problem)?;
+        let problem = "is needed with auth.jwks: a provider signs tokens for others, too. \
+                       If its tokens have no aud, name another claim in auth.claims.audience";
+        require(self.audience.is_some(), "audience", problem)
+    }
+
+    fn check_claims(&self) -> Result<(), InvalidSetting> {
+        require(!self.issuers().any(str::is_empty), "issuer", "must not be empty")?;
+        require(!self.audiences().any(str::is_empty), "audience", "must not be empty")?;
+        let ClaimNames { audience, user, .. } = &self.claims;
+        let has_audience = !audience.is_empty() && !audience.iter().any(String::is_empty);
+        require(has_audience, "claims.audience", "must name a claim, as in [\"azp\"]")?;
+        require(!user.is_empty(), "claims.user", "must name a claim, such as sub")?;
+        let are_assignments = self.required_values().count() == self.required_claims.len();
+        let problem = "must be claims with their values, as in [\"token_type=access\"]";
+        require(are_assignments, "required_claims", problem)?;
+        let sets_user = |item: &String| assignment(item).is_some_and(|(key, _)| key == USER_KEY);
+        let problem = "cannot set the key user; name its claim in auth.claims.user";
+        require(!self.session_claims.iter().any(sets_user), "session_claims", problem)?;
+        let problem = "must be names, in which braces enclose a claim, as in \"team:{groups}\"";
+        require(self.rooms.iter().all(|room| is_template(room)), "rooms", problem)?;
+        require(self.may_join.iter().all(|room| is_template(room)), "may_join", problem)
+    }
+
+    /// The keys and problems of values that are probably mistakes.
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = (&'static str, &'static str)> + use<> {
+        let is_loopback = |host: &str| {
+            let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+            host == "localhost" || address.is_ok_and(|it| it.to_canonical().is_loopback())
+        };
+        let is_exposed =
+            |url: Uri| url.scheme_str() == Some("http") && !url.host().is_some_and(is_loopback);
+        let has_comma = |first: &Option<String>, more: &[String]| {
+            more.is_empty() && first.as_ref().is_some_and(|text| text.contains(','))
+        };
+        let one_text = "has a comma, but counts as one text; write a list as [\"a\", \"b\"]";
+        let warnings = [
+            (
+                self.jwks_url().is_some_and(|url| url.is_ok_and(is_exposed)),
+                "auth.jwks",
+                "is loaded without TLS, so anybody on the way can replace the keys and log in as \
+                 any user; use https://",
+            ),
+            (has_comma(&self.issuer, &self.more_issuers), "auth.issuer", one_text),
+            (has_comma(&self.audience, &self.more_audiences), "auth.audience", one_text),
+        ];
+        warnings.into_iter().filter_map(|(holds, key, problem)| holds.then_some((key, problem)))
+    }
+}
+
+/// Splits `name=value`.
+pub(super) fn assignment(item: &str) -> Option<(&str, &str)> {
+    let (name, value) = item.split_once('=')?;
+    Some((name.trim(), value.trim())).filter(|(name, value)| !name.is_empty() && !value.is_empty())
+}
+
+fn require(holds: bool, key: &'static str, reason: &'static str) -> Result<(), InvalidSetting> {
+    if holds { Ok(()) } else { Err(InvalidSetting { key, reason }) }
 }

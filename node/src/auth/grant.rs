@@ -1,51 +1,67 @@
-//! Reads what the verified claims of a token allow.
+//! Judges the claims of a token, and reads what they allow.
 
+use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytestring::ByteString;
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::TokenRefusal;
+use super::claims::{Claims, fill, find, present, texts};
+use super::config::{AuthConfig, LONGEST_LIFETIME, assignment};
+use super::refusal::TokenRefusal;
 use crate::adapter::{MAX_ROOM_NAME_BYTES, PidBinding};
+use crate::state::{
+    MAX_ROOMS, RightHash, USER_KEY, USER_ROOM, UserHash, right_to_join, right_to_room,
+    rights_to_value, user_hash,
+};
 
-/// The key of the session that has `sub`.
-pub(crate) const USER_KEY: &str = "user";
-
-/// Each user has a room with this prefix.
-const USER_ROOM: &str = "user:";
-
-const MAX_SUB_BYTES: usize = 1024;
+pub(crate) const MAX_USER_BYTES: usize = 1024;
 
 /// The year 5138 in seconds, and 1973 in milliseconds.
 const LATEST_EXP: f64 = 1e11;
 
-/// The limit prevents an overflow of the clock. A client with a longer token just reconnects.
-const LONGEST_LIFETIME: Duration = Duration::from_secs(366 * 24 * 60 * 60);
+/// How far the clock of a token's signer may be ahead, for `nbf`.
+const CLOCK_SKEW_SECONDS: f64 = 30.0;
+
+/// A token that becomes valid within this time makes its client try again. A later one is refused.
+const MAX_EARLY_SECONDS: f64 = 300.0;
 
 /// What a valid token says.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Grant {
+    pub(crate) user: UserHash,
+    /// 0 if the token does not say.
+    pub(crate) issued_ms: u64,
     pub(crate) expires_in: Duration,
+    pub(crate) rights: Rights,
+}
+
+/// What a token gives to a socket.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Rights {
     /// With [`USER_KEY`].
-    pub(crate) session: Map<String, Value>,
+    pub(crate) session: Arc<Map<String, Value>>,
     /// With the user's own room.
     pub(crate) rooms: Vec<ByteString>,
     pub(crate) may_join: MayJoin,
 }
 
 /// The rooms that a client may join by itself: names, and prefixes that end in `*`.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct MayJoin(pub(crate) Vec<ByteString>);
 
 impl Grant {
     /// `now` is the time since the Unix epoch. `exp` gets no leeway: otherwise a client would
     /// return with its old token as soon as its connection is closed.
     pub(super) fn of(
-        mut claims: Map<String, Value>,
-        session_claims: &[String],
+        claims: &Claims,
+        config: &AuthConfig,
         now: Duration,
     ) -> Result<Self, TokenRefusal> {
+        check_purpose(claims, config)?;
+        let now = now.as_secs_f64();
         let exp = match claims.get("exp").and_then(Value::as_f64) {
             Some(exp) if exp < LATEST_EXP => exp,
             Some(_) => {
@@ -53,38 +69,178 @@ impl Grant {
             }
             None => return Err(TokenRefusal::bad("it needs exp, a number of seconds since 1970")),
         };
-        let expires_in = Duration::try_from_secs_f64(exp - now.as_secs_f64()).unwrap_or_default();
+        let expires_in = Duration::try_from_secs_f64(exp - now).unwrap_or_default();
         if expires_in.is_zero() {
             return Err(TokenRefusal::Expired);
         }
-        let user = match claims.get("sub") {
-            Some(Value::String(sub)) if (1..=MAX_SUB_BYTES).contains(&sub.len()) => sub.clone(),
-            Some(Value::Number(sub)) if !sub.is_f64() => sub.to_string(),
-            _ => {
-                return Err(TokenRefusal::bad(
-                    "it needs sub, a text of 1 to 1024 bytes or a whole number",
-                ));
-            }
-        };
-        let mut session = match claims.remove("session") {
-            Some(Value::Object(session)) => session,
+        // With an `iat` far in the future, as one in milliseconds, no revocation would apply.
+        let issued = claims.get("iat").and_then(Value::as_f64);
+        let issued = issued.filter(|iat| *iat <= now + MAX_EARLY_SECONDS);
+        check_lifetime(issued, exp, config)?;
+        let user = user(claims, &config.claims.user)?;
+        let rights = Rights::of(claims, config, &user)?;
+        check_begin(claims, now)?;
+        Ok(Self {
+            user: user_hash(&user),
+            issued_ms: (issued.unwrap_or(0.0) * 1000.0) as u64,
+            expires_in: expires_in.min(LONGEST_LIFETIME),
+            rights,
+        })
+    }
+}
+
+/// Checks who has issued the token, and for what.
+fn check_purpose(claims: &Claims, config: &AuthConfig) -> Result<(), TokenRefusal> {
+    let values = |claim| present(claims, claim).map(texts).unwrap_or_default();
+    let is_issuer = |iss: &str| config.issuers().any(|issuer| issuer == iss);
+    if config.issuer.is_some() && !values("iss").iter().any(|iss| is_issuer(iss)) {
+        return Err(TokenRefusal::bad("its iss is not auth.issuer"));
+    }
+    let names = &config.claims.audience;
+    let is_audience = |value: &str| config.audiences().any(|audience| audience == value);
+    let is_empty_list = |value: &Value| value.as_array().is_some_and(Vec::is_empty);
+    let has = |name: &&String| present(claims, name).is_some_and(|value| !is_empty_list(value));
+    match names.iter().find(has) {
+        Some(name) if !values(name).iter().any(|value| is_audience(value)) => {
+            return Err(TokenRefusal::bad(format!("its {name} is not auth.audience")));
+        }
+        None if config.audience.is_some() => {
+            return Err(TokenRefusal::bad(format!(
+                "it needs {}, or name the claim that has its audience in auth.claims.audience",
+                names.join(" or ")
+            )));
+        }
+        Some(_) | None => {}
+    }
+    for (claim, _) in config.required_values() {
+        let is_allowed = |value: &str| config.required_values().any(|it| it == (claim, value));
+        if !values(claim).iter().any(|value| is_allowed(value)) {
+            return Err(TokenRefusal::bad(format!(
+                "its {claim} is not as in auth.required_claims"
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn check_lifetime(issued: Option<f64>, exp: f64, config: &AuthConfig) -> Result<(), TokenRefusal> {
+    let Some(max) = config.max_lifetime else { return Ok(()) };
+    let problem = "with auth.max_lifetime it needs iat, a number of seconds since 1970";
+    let issued = issued.ok_or_else(|| TokenRefusal::bad(problem))?;
+    // Signers round both times.
+    if exp - issued > max.as_secs_f64() + 1.0 {
+        return Err(TokenRefusal::bad("it is valid for longer than auth.max_lifetime"));
+    }
+    Ok(())
+}
+
+fn check_begin(claims: &Claims, now: f64) -> Result<(), TokenRefusal> {
+    let Some(nbf) = present(claims, "nbf") else { return Ok(()) };
+    match nbf.as_f64().map(|nbf| nbf - now) {
+        Some(..=CLOCK_SKEW_SECONDS) => Ok(()),
+        Some(..=MAX_EARLY_SECONDS) => Err(TokenRefusal::TooEarly),
+        Some(_) => Err(TokenRefusal::bad("its nbf is in the future; check the clocks")),
+        None => Err(TokenRefusal::bad("nbf must be a number of seconds since 1970")),
+    }
+}
+
+fn user(claims: &Claims, claim: &str) -> Result<String, TokenRefusal> {
+    match present(claims, claim) {
+        Some(Value::String(user)) if (1..=MAX_USER_BYTES).contains(&user.len()) => Ok(user.clone()),
+        Some(Value::Number(user)) if !user.is_f64() => Ok(user.to_string()),
+        _ => Err(TokenRefusal::bad(format!(
+            "it needs {claim}, a text of 1 to 1024 bytes or a whole number; \
+             auth.claims.user can name another claim"
+        ))),
+    }
+}
+
+/// The key of the session and the claim that an item of `auth.session_claims` names.
+pub(super) fn session_claim<'a>(item: &'a str, claims: &Claims) -> (&'a str, &'a str) {
+    assignment(item).filter(|_| !claims.contains_key(item)).unwrap_or((item, item))
+}
+
+fn names(claims: &Claims, claim: &str, key: &str) -> Result<Vec<ByteString>, TokenRefusal> {
+    let names = match present(claims, claim) {
+        None => Some(Vec::new()),
+        Some(Value::Array(items)) => items.iter().map(|it| Some(it.as_str()?.into())).collect(),
+        Some(_) => None,
+    };
+    names.ok_or_else(|| wrong_type(claim, "a list of texts", key))
+}
+
+fn wrong_type(claim: &str, wanted: &str, key: &str) -> TokenRefusal {
+    TokenRefusal::bad(format!(
+        "{claim} must be {wanted}; if it means something else, set auth.claims.{key} to \"\""
+    ))
+}
+
+/// The names that the templates of a setting give. The value of a claim, which users can often
+/// choose, makes neither a user's room nor a prefix out of a template that is none.
+fn filled<'a>(templates: &'a [String], claims: &'a Claims) -> impl Iterator<Item = ByteString> {
+    templates.iter().flat_map(|template| {
+        let kind = |name: &str| (name.starts_with(USER_ROOM), name.ends_with('*'));
+        let names = fill(template, claims).into_iter();
+        names.filter(move |name| kind(name) == kind(template)).map(ByteString::from)
+    })
+}
+
+impl Rights {
+    fn of(claims: &Claims, config: &AuthConfig, user: &str) -> Result<Self, TokenRefusal> {
+        let mut session = match present(claims, &config.claims.session) {
+            Some(Value::Object(session)) => session.clone(),
             // PHP writes an empty object as a list.
             Some(Value::Array(items)) if items.is_empty() => Map::new(),
-            None | Some(Value::Null) => Map::new(),
-            Some(_) => return Err(TokenRefusal::bad("session must be an object")),
+            None => Map::new(),
+            Some(_) => return Err(wrong_type(&config.claims.session, "an object", "session")),
         };
-        for name in session_claims {
-            session.extend(claims.get(name).map(|value| (name.clone(), value.clone())));
+        for item in &config.session_claims {
+            let (key, claim) = session_claim(item, claims);
+            session.extend(find(claims, claim).map(|value| (key.to_owned(), value.clone())));
         }
-        session.insert(USER_KEY.to_owned(), user.as_str().into());
-        let mut rooms = names(&mut claims, "rooms")?;
-        rooms.insert(0, [USER_ROOM, &user].concat().into());
-        let may_join = MayJoin(names(&mut claims, "may_join")?);
-        Ok(Self { expires_in: expires_in.min(LONGEST_LIFETIME), session, rooms, may_join })
+        session.insert(USER_KEY.to_owned(), user.into());
+        let mut rooms = names(claims, &config.claims.rooms, "rooms")?;
+        rooms.insert(0, [USER_ROOM, user].concat().into());
+        rooms.extend(filled(&config.rooms, claims));
+        let mut may_join = names(claims, &config.claims.may_join, "may_join")?;
+        may_join.extend(filled(&config.may_join, claims));
+        for (what, names) in [("rooms", &rooms), ("may_join", &may_join)] {
+            if names.len() > MAX_ROOMS || names.iter().any(|it| it.len() > MAX_ROOM_NAME_BYTES) {
+                let problem = format!("its {what} may be 4096 names, each of at most 4096 bytes");
+                return Err(TokenRefusal::bad(problem));
+            }
+        }
+        Ok(Self { session: Arc::new(session), rooms, may_join: MayJoin(may_join) })
     }
 
-    /// A hash of all that the token grants, in any order. A socket that a client recovers keeps
-    /// its rooms and its session, so the client must show the same grant again.
+    /// `max_bytes` is the setting `session.max_bytes`.
+    pub(crate) fn check_session_size(&self, max_bytes: usize) -> Result<(), TokenRefusal> {
+        let text = serde_json::to_string(&self.session).expect("a JSON object is JSON");
+        if text.len() > max_bytes {
+            return Err(TokenRefusal::bad("its session exceeds session.max_bytes"));
+        }
+        Ok(())
+    }
+
+    /// A hash for each right, sorted.
+    pub(crate) fn hashes(&self) -> Box<[RightHash]> {
+        let values = self.session.iter().flat_map(|(key, value)| rights_to_value(key, value));
+        let rooms = self.rooms.iter().map(|room| right_to_room(room));
+        let patterns = self.may_join.0.iter().map(|pattern| right_to_join(pattern));
+        let mut hashes: Vec<_> = values.chain(rooms).chain(patterns).collect();
+        hashes.sort_unstable();
+        hashes.dedup();
+        hashes.into()
+    }
+
+    /// The rooms that `other` lacks.
+    pub(crate) fn rooms_beyond(&self, other: &Self) -> Vec<ByteString> {
+        let mut seen: HashSet<&str> = other.rooms.iter().map(|room| &**room).collect();
+        self.rooms.iter().filter(|room| seen.insert(room)).cloned().collect()
+    }
+
+    /// A hash of all rights, in any order. Below feature level 4 the state knows no rights, so a
+    /// client must show exactly the same ones to recover its socket.
     pub(crate) fn binding(&self) -> PidBinding {
         let sorted = |names: &[ByteString]| {
             let mut names = names.to_vec();
@@ -95,21 +251,6 @@ impl Grant {
         all.sort_all_objects();
         PidBinding(*Sha256::digest(all.to_string()).first_chunk().expect("the hash has 32 bytes"))
     }
-}
-
-fn names(claims: &mut Map<String, Value>, claim: &str) -> Result<Vec<ByteString>, TokenRefusal> {
-    let name = |item| match item {
-        Value::String(name) if name.len() <= MAX_ROOM_NAME_BYTES => Some(name.into()),
-        _ => None,
-    };
-    let names = match claims.remove(claim) {
-        None | Some(Value::Null) => Some(Vec::new()),
-        Some(Value::Array(items)) => items.into_iter().map(name).collect(),
-        Some(_) => None,
-    };
-    names.ok_or_else(|| {
-        TokenRefusal::bad(format!("{claim} must be a list of texts of at most 4096 bytes"))
-    })
 }
 
 impl MayJoin {

@@ -1,70 +1,82 @@
-//! Loads the public keys of an identity provider, and keeps the last good set.
+//! Decides when to load the public keys of an identity provider, and keeps the last good set.
 
-use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use bytes::Bytes;
-use http::{Request, header};
-use http_body_util::{BodyExt as _, Full, Limited};
-use jsonwebtoken::Header;
-use serde_json::{Map, Value};
-use tokio::io::AsyncReadExt as _;
+use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::TokenRefusal;
 use super::config::AuthConfig;
 use super::grant::{Grant, now};
-use super::key_set::{KeySet, unverified_claims};
-use super::unknown_keys::{Loaded, UnknownKeys, max_age};
+use super::jwks_source::{self, LoadFailure};
+use super::jwt::Jwt;
+use super::key_set::KeySet;
+use super::refusal::TokenRefusal;
+use super::unknown_keys::{Loaded, UnknownKeys};
 use crate::limits::WarningLimit;
 use crate::metrics::push_metrics::JWKS_LOADS;
-use crate::net::send_request;
 
 const INTERVAL: Duration = Duration::from_secs(10 * 60);
-/// The time between two attempts while the last one has failed.
+/// The time between two attempts while the last one has failed, unless the provider asks for more.
 const RETRY: Duration = Duration::from_secs(2);
 /// Any client can name an unknown key. So that causes a load at most this often.
 const UNKNOWN_KEY_INTERVAL: Duration = Duration::from_secs(10);
-const TIMEOUT: Duration = Duration::from_secs(5);
-const MAX_BYTES: usize = 256 << 10;
 
 static WARNINGS: WarningLimit = WarningLimit::new();
-
-type Failure = Box<dyn Error + Send + Sync>;
-type Claims = Result<Map<String, Value>, TokenRefusal>;
 
 pub(super) struct Jwks {
     config: AuthConfig,
     keys: ArcSwapOption<KeySet>,
+    /// Why the last load has failed.
+    failure: ArcSwapOption<String>,
     /// Locked during a load.
     loads: Mutex<Loads>,
 }
 
 #[derive(Default)]
 struct Loads {
-    has_failed: bool,
-    /// When the last load has ended.
-    last: Option<Instant>,
+    /// When the next load is due. `None` before the first one.
+    next: Option<Instant>,
     last_for_unknown_key: Option<Instant>,
     last_good: Option<Loaded>,
     unknown_keys: UnknownKeys,
 }
 
+/// What operators see of the JWKS.
+#[derive(Default)]
+pub(crate) struct KeysStatus {
+    pub(crate) usable: usize,
+    /// Each key that is not used, with the reason.
+    pub(crate) skipped: Vec<String>,
+    /// Why the last load has failed.
+    pub(crate) failure: Option<Arc<String>>,
+}
+
+impl KeysStatus {
+    /// The line for the status of a node.
+    pub(crate) fn problem(&self, node: &str) -> Option<String> {
+        let effect = match self.usable {
+            0 => "admits no token of the provider",
+            _ => "uses the keys that it had",
+        };
+        Some(format!("{node} cannot load auth.jwks, and {effect}: {}", self.failure.as_ref()?))
+    }
+}
+
 impl Jwks {
     pub(super) fn new(config: &AuthConfig) -> Option<Self> {
         config.jwks.as_ref()?;
-        Some(Self { config: config.clone(), keys: ArcSwapOption::empty(), loads: Mutex::default() })
+        let (keys, failure, loads) = Default::default();
+        Some(Self { config: config.clone(), keys, failure, loads })
     }
 
     pub(super) async fn keep_loading(&self) {
         loop {
             let mut loads = self.loads.lock().await;
-            let interval = if loads.has_failed { RETRY } else { INTERVAL };
-            if loads.last.is_none_or(|last| last.elapsed() >= interval) {
+            if loads.next.is_none_or(|next| next <= Instant::now()) {
                 self.load(&mut loads).await;
             }
             drop(loads);
@@ -76,120 +88,110 @@ impl Jwks {
         self.load(&mut *self.loads.lock().await).await;
     }
 
-    /// Verifies a token. Loads the keys first if another key than the known ones may have signed
-    /// it.
-    pub(super) async fn verify(&self, token: &str, header: &Header) -> Claims {
+    pub(super) fn status(&self) -> KeysStatus {
+        let keys = self.keys.load_full().unwrap_or_default();
+        let skipped = keys.skipped.iter().map(ToString::to_string).collect();
+        KeysStatus { usable: keys.len(), skipped, failure: self.failure.load_full() }
+    }
+
+    fn has_failed(&self) -> bool {
+        self.failure.load().is_some()
+    }
+
+    /// Verifies the signature of a token. Loads the keys first if another key than the known ones
+    /// may have made it.
+    pub(super) async fn verify(&self, jwt: &Jwt<'_>) -> Result<(), TokenRefusal> {
         let decide = |keys: &Option<Arc<KeySet>>| {
             let keys = keys.as_ref()?;
-            if keys.names_key_of(header) {
-                return Some(keys.verify(token, header));
+            if keys.names_key_of(jwt) {
+                return Some(keys.verify(jwt));
             }
-            keys.verify_if_signed(token, header)
+            keys.has_signed(jwt).then_some(Ok(()))
         };
         let tried = self.keys.load_full();
-        if let Some(claims) = decide(&tried) {
-            return claims;
+        if let Some(verdict) = decide(&tried) {
+            return verdict;
         }
-        let (token_age, arrived) = (self.check_unverified(token)?, Instant::now());
+        // No new key would make a token with wrong claims valid.
+        Grant::of(&jwt.claims, &self.config, now())?;
+        let (token_age, arrived) = (age_of(jwt), Instant::now());
         let mut loads = self.loads.lock().await;
         let is_due =
             loads.last_for_unknown_key.is_none_or(|last| last.elapsed() >= UNKNOWN_KEY_INTERVAL);
-        // After a failure, `keep_loading` tries again soon.
-        if is_due && !loads.has_failed {
-            loads.last_for_unknown_key = loads.last.map(|_| Instant::now());
+        // After a failure, `keep_loading` tries again.
+        if is_due && !self.has_failed() {
+            loads.last_for_unknown_key = loads.next.map(|_| Instant::now());
             self.load(&mut loads).await;
         }
         let keys = self.keys.load_full();
         let is_new = keys.as_ref().map(Arc::as_ptr) != tried.as_ref().map(Arc::as_ptr);
-        if is_new && let Some(claims) = decide(&keys) {
-            return claims;
+        if is_new && let Some(verdict) = decide(&keys) {
+            return verdict;
         }
-        let known = keys.zip(loads.last_good).filter(|_| !loads.has_failed);
+        let known = keys.zip(loads.last_good).filter(|_| !self.has_failed());
         let (keys, loaded) = known.ok_or(TokenRefusal::NoKeys)?;
-        let (name, token_age, loaded) = match &header.kid {
+        let (name, token_age, loaded) = match &jwt.kid {
             Some(kid) => (kid.as_str(), token_age, loaded),
             // Such a token is more likely forged, so one load after its arrival decides.
-            None => (token, arrived.elapsed(), Loaded { max_age: Duration::ZERO, ..loaded }),
+            None => {
+                (jwt.signature, arrived.elapsed(), Loaded { max_age: Duration::ZERO, ..loaded })
+            }
         };
-        if !loads.unknown_keys.may_come(name, token_age, loaded, Instant::now()) {
+        if keys.skips_key_of(jwt)
+            || !loads.unknown_keys.may_come(name, token_age, loaded, Instant::now())
+        {
             drop(loads);
-            return keys.verify(token, header);
+            return keys.verify(jwt);
         }
         if WARNINGS.admit("unknown key") {
-            let kid = header.kid.as_deref().map(|kid| kid.chars().take(64).collect::<String>());
+            let kid = jwt.kid.as_deref().map(|kid| kid.chars().take(64).collect::<String>());
             warn!(?kid, "a token has a key that auth.jwks lacks; its client will try again");
         }
         Err(TokenRefusal::UnknownKey)
     }
 
-    /// Refuses a token that no new key would make valid. Returns the age of any other.
-    fn check_unverified(&self, token: &str) -> Result<Duration, TokenRefusal> {
-        let claims = unverified_claims(token)?;
-        if let (Some(wanted), Some(Value::String(issuer))) =
-            (&self.config.issuer, claims.get("iss"))
-            && issuer != wanted
-        {
-            return Err(TokenRefusal::bad("its iss is not auth.issuer"));
-        }
-        let issued = claims.get("iat").and_then(Value::as_f64);
-        let age = issued.and_then(|at| Duration::try_from_secs_f64(now().as_secs_f64() - at).ok());
-        Grant::of(claims, &[], now()).map(|_| age.unwrap_or_default())
-    }
-
     async fn load(&self, loads: &mut Loads) {
         let began = Instant::now();
-        let read = tokio::time::timeout(TIMEOUT, self.read()).await;
-        let read = read.unwrap_or_else(|_elapsed| Err("no complete answer within 5 s".into()));
-        let keys = read.and_then(|(json, age)| Ok((KeySet::of_jwks(&json, &self.config)?, age)));
-        let is_news = loads.has_failed || loads.last.is_none();
-        (loads.has_failed, loads.last) = (keys.is_err(), Some(Instant::now()));
-        match keys {
+        let read = jwks_source::read(&self.config).await;
+        match read.and_then(|it| Ok((KeySet::of_jwks(&it.json)?, it.max_age))) {
             Ok((keys, max_age)) => {
                 loads.last_good = Some(Loaded { began, max_age });
+                loads.next = Some(Instant::now() + INTERVAL);
                 JWKS_LOADS.loaded.add(1);
-                self.keys.store(Some(Arc::new(keys)));
-                if is_news {
-                    info!("loaded the keys of auth.jwks");
-                }
+                self.install(keys);
             }
-            Err(error) => {
+            Err(LoadFailure { reason, retry_after }) => {
+                loads.next = Some(Instant::now() + retry_after.max(RETRY));
                 JWKS_LOADS.failed.add(1);
                 if WARNINGS.admit("jwks") {
-                    let causes =
-                        std::iter::successors(Some::<&dyn Error>(&*error), |&error| error.source());
-                    let reason = causes.map(ToString::to_string).collect::<Vec<_>>().join(": ");
                     let has_old_keys = self.keys.load().is_some();
                     warn!(reason, has_old_keys, "cannot load the keys of auth.jwks");
                 }
+                self.failure.store(Some(Arc::new(reason)));
             }
         }
     }
 
-    /// Returns the keys, and how long caches may have kept them.
-    async fn read(&self) -> Result<(Bytes, Duration), Failure> {
-        let too_large = "the keys exceed 256 KiB";
-        let Some(url) = self.config.jwks_url() else {
-            let file =
-                tokio::fs::File::open(self.config.jwks.as_deref().unwrap_or_default()).await?;
-            let mut json = Vec::new();
-            file.take(MAX_BYTES as u64 + 1).read_to_end(&mut json).await?;
-            let fits = json.len() <= MAX_BYTES;
-            return if fits { Ok((json.into(), max_age(""))) } else { Err(too_large.into()) };
-        };
-        let request = Request::get(url?)
-            .header(header::ACCEPT, "application/json")
-            .header(header::USER_AGENT, concat!("flotilla/", env!("CARGO_PKG_VERSION")));
-        let response = send_request(request.body(Full::default())?).await?;
-        if !response.status().is_success() {
-            let status = response.status();
-            return Err(format!("the answer is {status}; redirects are not followed").into());
+    /// Uses these keys from now on, and logs what is new.
+    fn install(&self, keys: KeySet) {
+        let keys = Arc::new(keys);
+        let (old, failure) = (self.keys.swap(Some(keys.clone())), self.failure.swap(None));
+        if old.is_none() || failure.is_some() {
+            info!(keys = keys.len(), "loaded the keys of auth.jwks");
         }
-        let cache_control = response.headers().get(header::CACHE_CONTROL);
-        let max_age =
-            max_age(cache_control.and_then(|text| text.to_str().ok()).unwrap_or_default());
-        let body = Limited::new(response.into_body(), MAX_BYTES).collect().await;
-        let body =
-            body.map_err(|error| format!("{too_large}, or their transfer has failed: {error}"))?;
-        Ok((body.to_bytes(), max_age))
+        let old = old.unwrap_or_default();
+        for key in keys.skipped.iter().filter(|key| !old.skipped.contains(key)) {
+            if key.is_usual() {
+                info!(%key, "a key of auth.jwks is skipped");
+            } else {
+                warn!(%key, "a key of auth.jwks is skipped");
+            }
+        }
     }
+}
+
+fn age_of(jwt: &Jwt<'_>) -> Duration {
+    let issued = jwt.claims.get("iat").and_then(Value::as_f64);
+    let age = issued.and_then(|at| Duration::try_from_secs_f64(now().as_secs_f64() - at).ok());
+    age.unwrap_or_default()
 }

@@ -1,176 +1,209 @@
-//! The keys that verify tokens. Each key has one algorithm, so a token cannot choose another.
+//! The keys that verify tokens. A token can choose only among the algorithms of its key's kind.
 
-use jsonwebtoken::errors::{Error, ErrorKind};
-use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, PublicKeyUse};
-use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Header, Validation};
-use serde::Deserialize;
-use serde_json::{Map, Value};
+use std::fmt;
 
-use super::TokenRefusal;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
+use serde_json::Value;
+
 use super::config::AuthConfig;
-use super::grant::now;
-
-/// How far the clock of a token's signer may be ahead, for `nbf`.
-const CLOCK_SKEW_SECONDS: u64 = 30;
-
-/// A token that becomes valid within this time makes its client try again. A later one is refused.
-const MAX_EARLY_SECONDS: f64 = 300.0;
+use super::jwt::{Jwt, algorithm_named};
+use super::refusal::TokenRefusal;
+use crate::limits::shorten;
 
 /// A token without a `kid` is tried with at most this many keys of a JWKS.
 const MAX_TRIED_KEYS: usize = 8;
 
+/// A JWKS can have thousands of keys. Messages name only this many that were skipped.
+const MAX_SKIPPED_KEYS: usize = 16;
+
+const NOT_FOR_SIGNATURES: &str = "its use, key_ops or alg is not for signatures";
+
 struct Key {
     id: Option<String>,
     key: DecodingKey,
-    validation: Validation,
+    /// `None` allows each algorithm of the key's family.
+    algorithm: Option<Algorithm>,
+}
+
+/// A key of a JWKS that verifies nothing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct SkippedKey {
+    id: Option<String>,
+    reason: &'static str,
 }
 
 #[derive(Default)]
-pub(super) struct KeySet(Vec<Key>);
+pub(super) struct KeySet {
+    keys: Vec<Key>,
+    pub(super) skipped: Vec<SkippedKey>,
+}
+
+/// A number of a key. Providers also write it with padding, or in the other alphabet of base64.
+fn number(jwk: &Value, name: &str) -> Result<Vec<u8>, &'static str> {
+    let text = jwk[name].as_str().ok_or("it lacks n and e, or x and y; x5c alone is not read")?;
+    let text = text.trim().trim_end_matches('=').replace('+', "-").replace('/', "_");
+    URL_SAFE_NO_PAD.decode(text).map_err(|_| "one of its numbers is not base64url")
+}
+
+/// Providers add sign bytes, and leave out leading zeros.
+fn significant(number: &[u8]) -> &[u8] {
+    &number[number.iter().take_while(|byte| **byte == 0).count()..]
+}
+
+fn rsa_key(jwk: &Value) -> Result<DecodingKey, &'static str> {
+    let (n, e) = (number(jwk, "n")?, number(jwk, "e")?);
+    if !(2048 / 8..=8192 / 8).contains(&significant(&n).len()) {
+        return Err("an RSA key must have 2048 to 8192 bits");
+    }
+    Ok(DecodingKey::from_rsa_raw_components(significant(&n), significant(&e)))
+}
+
+/// `bytes` is the length of a coordinate.
+fn curve_key(jwk: &Value, bytes: usize) -> Result<DecodingKey, &'static str> {
+    let coordinate = |name| {
+        let number = number(jwk, name)?;
+        let zeros =
+            bytes.checked_sub(significant(&number).len()).ok_or("its x or y is too long")?;
+        Ok::<_, &'static str>([&vec![0; zeros], significant(&number)].concat())
+    };
+    // An uncompressed point (SEC 1, section 2.3.3).
+    Ok(DecodingKey::from_ec_der(&[vec![4], coordinate("x")?, coordinate("y")?].concat()))
+}
 
 impl Key {
-    fn new(
-        id: Option<String>,
-        key: DecodingKey,
-        algorithm: Algorithm,
-        config: &AuthConfig,
-    ) -> Self {
-        let mut validation = Validation::new(algorithm);
-        // `Grant` checks `exp`, without leeway.
-        validation.required_spec_claims.clear();
-        (validation.validate_exp, validation.validate_nbf) = (false, true);
-        validation.leeway = CLOCK_SKEW_SECONDS;
-        if let Some(issuer) = &config.issuer {
-            validation.set_issuer(&[issuer]);
-            validation.required_spec_claims.insert("iss".to_owned());
+    /// The error says why the key verifies nothing.
+    fn of_jwk(jwk: &Value) -> Result<Self, &'static str> {
+        let is_for_signatures = |operation: &Value| operation == "verify" || operation == "sign";
+        let named = jwk["alg"].as_str();
+        if jwk["use"].as_str().is_some_and(|purpose| purpose != "sig")
+            || jwk["key_ops"].as_array().is_some_and(|all| !all.iter().any(is_for_signatures))
+            || named.is_some_and(|name| name.starts_with("RSA") || name.starts_with("ECDH"))
+        {
+            return Err(NOT_FOR_SIGNATURES);
         }
-        if let Some(audience) = &config.audience {
-            validation.set_audience(&[audience]);
-            validation.required_spec_claims.insert("aud".to_owned());
-        }
-        Self { id, key, validation }
+        let (key, algorithm) = match (jwk["kty"].as_str(), jwk["crv"].as_str()) {
+            (Some("RSA"), _) => {
+                let rsa = |name| {
+                    let known =
+                        algorithm_named(name).filter(|it| it.family() == AlgorithmFamily::Rsa);
+                    known.ok_or("its alg is none of RS256 to RS512 and PS256 to PS512")
+                };
+                (rsa_key(jwk)?, named.map(rsa).transpose()?)
+            }
+            (Some("EC"), Some("P-256")) => (curve_key(jwk, 32)?, Some(Algorithm::ES256)),
+            (Some("EC"), Some("P-384")) => (curve_key(jwk, 48)?, Some(Algorithm::ES384)),
+            (Some("OKP"), Some("Ed25519")) => {
+                (DecodingKey::from_ed_der(&number(jwk, "x")?), Some(Algorithm::EdDSA))
+            }
+            (Some("EC" | "OKP"), _) => return Err("its crv is none of P-256, P-384 and Ed25519"),
+            (Some("oct"), _) => return Err("it is a secret, which belongs into auth.secrets"),
+            _ => return Err("its kty is none of RSA, EC and OKP"),
+        };
+        Ok(Self { id: id_of(jwk), key, algorithm })
     }
 
-    /// `None` for a key that is not for signatures, is secret, or is of an unknown kind.
-    fn of_jwk(jwk: Value, config: &AuthConfig) -> Option<Self> {
-        let jwk: Jwk = serde_json::from_value(jwk).ok()?;
-        let usual = match &jwk.algorithm {
-            AlgorithmParameters::RSA(_) => Algorithm::RS256,
-            AlgorithmParameters::EllipticCurve(key) if key.curve == EllipticCurve::P256 => {
-                Algorithm::ES256
-            }
-            AlgorithmParameters::EllipticCurve(key) if key.curve == EllipticCurve::P384 => {
-                Algorithm::ES384
-            }
-            AlgorithmParameters::OctetKeyPair(key) if key.curve == EllipticCurve::Ed25519 => {
-                Algorithm::EdDSA
-            }
-            _ => return None,
-        };
-        let algorithm = match jwk.common.key_algorithm {
-            Some(named) if usual.family() == AlgorithmFamily::Rsa => named.try_into().ok()?,
-            _ => usual,
-        };
-        let signs = matches!(jwk.common.public_key_use, None | Some(PublicKeyUse::Signature));
-        let key = DecodingKey::from_jwk(&jwk).ok()?;
-        (signs && algorithm.family() == usual.family())
-            .then(|| Self::new(jwk.common.key_id, key, algorithm, config))
+    fn fits(&self, jwt: &Jwt<'_>) -> bool {
+        self.key.family() == jwt.algorithm.family()
+            && self.algorithm.is_none_or(|algorithm| algorithm == jwt.algorithm)
+            && (self.id.is_none() || jwt.kid.is_none() || self.id == jwt.kid)
     }
+}
 
-    fn fits(&self, header: &Header) -> bool {
-        self.validation.algorithms == [header.alg]
-            && (self.id.is_none() || header.kid.is_none() || self.id == header.kid)
+fn id_of(jwk: &Value) -> Option<String> {
+    jwk["kid"].as_str().map(str::to_owned)
+}
+
+impl SkippedKey {
+    /// Many providers also publish keys for encryption.
+    pub(super) fn is_usual(&self) -> bool {
+        self.reason == NOT_FOR_SIGNATURES
+    }
+}
+
+impl fmt::Display for SkippedKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.id {
+            Some(id) => write!(f, "kid {:?}: {}", shorten(id), self.reason),
+            None => write!(f, "no kid: {}", self.reason),
+        }
     }
 }
 
 impl KeySet {
     pub(super) fn of_secrets(config: &AuthConfig) -> Self {
-        let keys = config
-            .secrets
-            .iter()
-            .filter_map(|secret| DecodingKey::from_secret(secret.as_bytes()).ok());
-        Self(keys.map(|key| Key::new(None, key, Algorithm::HS256, config)).collect())
+        let secrets = config.secrets.iter();
+        let keys = secrets.filter_map(|secret| DecodingKey::from_secret(secret.as_bytes()).ok());
+        let keys = keys.map(|key| Key { id: None, key, algorithm: None }).collect();
+        Self { keys, skipped: Vec::new() }
     }
 
-    /// Reads a JWKS (RFC 7517, section 5). Leaves out the keys that it cannot use.
-    pub(super) fn of_jwks(json: &[u8], config: &AuthConfig) -> Result<Self, &'static str> {
-        #[derive(Deserialize)]
-        struct Document {
-            keys: Vec<Value>,
-        }
+    /// Reads a JWKS (RFC 7517, section 5). Fails if it has no key that verifies tokens.
+    pub(super) fn of_jwks(json: &[u8]) -> Result<Self, String> {
         let json = json.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(json);
-        let document: Document = serde_json::from_slice(json)
-            .map_err(|_| "this is no JSON with a list `keys`; set the provider's jwks_uri")?;
-        let keys: Vec<_> =
-            document.keys.into_iter().filter_map(|jwk| Key::of_jwk(jwk, config)).collect();
-        if keys.is_empty() {
-            return Err("no key is for signatures with RSA, P-256, P-384 or Ed25519");
+        let document: Value = serde_json::from_slice(json).unwrap_or_default();
+        let Some(listed) = document["keys"].as_array() else {
+            let url = document["jwks_uri"].as_str().map(|url| format!(", {url:?}"));
+            return Err(format!(
+                "this is no JSON with a list `keys`; set the provider's jwks_uri{}",
+                url.unwrap_or_default()
+            ));
+        };
+        let mut set = Self::default();
+        for jwk in listed {
+            match Key::of_jwk(jwk) {
+                Ok(key) => set.keys.push(key),
+                Err(reason) => set.skipped.push(SkippedKey { id: id_of(jwk), reason }),
+            }
         }
-        Ok(Self(keys))
+        set.skipped.truncate(MAX_SKIPPED_KEYS);
+        if set.keys.is_empty() {
+            let skipped: Vec<_> = set.skipped.iter().map(ToString::to_string).collect();
+            return Err(format!("no key can verify tokens [{}]", skipped.join("; ")));
+        }
+        Ok(set)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.keys.len()
     }
 
     /// Whether one of the keys has the `kid` of a token. No other key can then have signed it.
-    pub(super) fn names_key_of(&self, header: &Header) -> bool {
-        header.kid.is_some() && self.0.iter().any(|key| key.id == header.kid)
+    pub(super) fn names_key_of(&self, jwt: &Jwt<'_>) -> bool {
+        jwt.kid.is_some() && self.keys.iter().any(|key| key.id == jwt.kid)
     }
 
-    /// Returns the claims, if a key has signed the token, and its `iss`, `aud` and `nbf` are right.
-    pub(super) fn verify(
-        &self,
-        token: &str,
-        header: &Header,
-    ) -> Result<Map<String, Value>, TokenRefusal> {
-        self.verify_if_signed(token, header).unwrap_or_else(|| {
-            Err(TokenRefusal::bad(if self.0.iter().any(|key| key.fits(header)) {
-                "its signature fits no key of auth.secrets or auth.jwks"
-            } else {
-                "no key of auth.secrets or auth.jwks has its alg and kid"
-            }))
-        })
+    pub(super) fn skips_key_of(&self, jwt: &Jwt<'_>) -> bool {
+        jwt.kid.is_some() && self.skipped.iter().any(|key| key.id == jwt.kid)
     }
 
-    /// Like [`verify`](Self::verify). `None` if none of the keys has signed the token.
-    pub(super) fn verify_if_signed(
-        &self,
-        token: &str,
-        header: &Header,
-    ) -> Option<Result<Map<String, Value>, TokenRefusal>> {
-        let max_keys = if header.alg == Algorithm::HS256 { usize::MAX } else { MAX_TRIED_KEYS };
-        let mut keys = self.0.iter().filter(|key| key.fits(header)).take(max_keys);
-        keys.find_map(|key| match jsonwebtoken::decode(token, &key.key, &key.validation) {
-            Ok(verified) => Some(Ok(verified.claims)),
-            Err(error) if *error.kind() == ErrorKind::InvalidSignature => None,
-            Err(error) if *error.kind() == ErrorKind::ImmatureSignature && begins_soon(token) => {
-                Some(Err(TokenRefusal::TooEarly))
-            }
-            Err(error) => Some(Err(explain(&error))),
-        })
+    pub(super) fn has_signed(&self, jwt: &Jwt<'_>) -> bool {
+        let is_secret = jwt.algorithm.family() == AlgorithmFamily::Hmac;
+        let max_keys = if is_secret { usize::MAX } else { MAX_TRIED_KEYS };
+        let mut keys = self.keys.iter().filter(|key| key.fits(jwt)).take(max_keys);
+        keys.any(|key| jwt.is_signed_by(&key.key))
     }
-}
 
-/// The claims of a token, which nobody has verified. They may only choose among refusals.
-pub(super) fn unverified_claims(token: &str) -> Result<Map<String, Value>, TokenRefusal> {
-    jsonwebtoken::dangerous::insecure_decode_claims(token).map_err(|error| explain(&error))
-}
-
-fn begins_soon(token: &str) -> bool {
-    let begin = unverified_claims(token).ok().and_then(|claims| claims.get("nbf")?.as_f64());
-    begin.is_some_and(|begin| begin - now().as_secs_f64() <= MAX_EARLY_SECONDS)
-}
-
-fn explain(error: &Error) -> TokenRefusal {
-    match error.kind() {
-        ErrorKind::InvalidIssuer => TokenRefusal::bad("its iss is not auth.issuer"),
-        ErrorKind::InvalidAudience => TokenRefusal::bad("its aud is not auth.audience"),
-        ErrorKind::ImmatureSignature => {
-            TokenRefusal::bad("its nbf is in the future; check the clocks")
+    /// Succeeds if one of the keys has signed the token.
+    pub(super) fn verify(&self, jwt: &Jwt<'_>) -> Result<(), TokenRefusal> {
+        if self.has_signed(jwt) {
+            return Ok(());
         }
-        ErrorKind::MissingRequiredClaim(claim) => {
-            TokenRefusal::bad(format!("it needs {claim}, as [auth] has it"))
-        }
-        ErrorKind::InvalidClaimFormat(claim) => {
-            TokenRefusal::bad(format!("its {claim} has the wrong type"))
-        }
-        _ => TokenRefusal::bad("it is no well-formed JWT"),
+        let is_secret = jwt.algorithm.family() == AlgorithmFamily::Hmac;
+        let (setting, algorithm) =
+            (if is_secret { "auth.secrets" } else { "auth.jwks" }, jwt.algorithm);
+        let skipped = self.skipped.iter().find(|key| key.id.is_some() && key.id == jwt.kid);
+        Err(TokenRefusal::bad(if self.keys.iter().any(|key| key.fits(jwt)) {
+            format!("its signature fits no key of {setting}")
+        } else if self.names_key_of(jwt) {
+            format!("the key with its kid in auth.jwks is not for its alg {algorithm:?}")
+        } else if let Some(SkippedKey { reason, .. }) = skipped {
+            format!("the key with its kid in auth.jwks is skipped, because {reason}")
+        } else if is_secret || self.keys.is_empty() {
+            format!("its alg {algorithm:?} needs {setting}, which is not set")
+        } else {
+            "no key of auth.jwks has its alg and kid; is this the JWKS of its issuer?".to_owned()
+        }))
     }
 }

@@ -1,16 +1,21 @@
 //! Verifies the tokens (JWTs) with which clients say who they are, and signs new ones.
 //!
 //! - `config`: the section `[auth]`
-//! - `grant`: what the claims of a token allow
+//! - `jwt`, `claims`: the parts of a token, and its claims by their names
+//! - `grant`, `refusal`: what the claims of a token allow, or why they allow nothing
 //! - `key_set`: the keys that verify, from the settings and from a JWKS
-//! - `jwks`: loads the JWKS again and again
+//! - `jwks`, `jwks_source`: when the JWKS is loaded, and how
 //! - `unknown_keys`: decides whether a key that the JWKS lacks may still come
 //! - `ring_provider`: the cryptography for the crate `jsonwebtoken`
 
+mod claims;
 mod config;
 mod grant;
 mod jwks;
+mod jwks_source;
+mod jwt;
 mod key_set;
+mod refusal;
 mod ring_provider;
 mod secret;
 #[cfg(test)]
@@ -20,62 +25,32 @@ mod unknown_keys;
 use std::borrow::Cow;
 use std::time::Duration;
 
-use jsonwebtoken::{Algorithm, EncodingKey, Header};
+use bytestring::ByteString;
+use jsonwebtoken::{Algorithm, AlgorithmFamily, EncodingKey, Header};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use crate::metrics::push_metrics::TokenOutcome;
+use crate::adapter::Cluster;
+use crate::state::Revoke;
+use claims::Claims;
+use config::LONGEST_LIFETIME;
 use grant::now;
 use jwks::Jwks;
+use jwt::Jwt;
 use key_set::KeySet;
 
-pub use config::AuthConfig;
-pub(crate) use grant::{Grant, MayJoin, USER_KEY};
+pub(crate) use crate::state::USER_KEY;
+pub use config::{AuthConfig, ClaimNames};
+pub(crate) use grant::{Grant, MAX_USER_BYTES, MayJoin, Rights};
+pub(crate) use jwks::KeysStatus;
+pub(crate) use refusal::TokenRefusal;
 pub use secret::Secret;
-
-const MAX_TOKEN_BYTES: usize = 8 << 10;
 
 /// The namespace of the admin UI has a login of its own.
 const ADMIN_NAMESPACE: &str = "/admin";
 
-/// Why a token does not let a client in. No text has any part of the token.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum TokenRefusal {
-    #[error("this namespace needs a token; pass it as auth: {{ token }}")]
-    Missing,
-    #[error("the token is not valid: {0}")]
-    Bad(Cow<'static, str>),
-    #[error("the token has expired; make the option auth a function that gets a new one")]
-    Expired,
-    #[error("this connection has a token with another sub; open a new one for this token")]
-    OtherUser,
-    /// With this and the following causes, the token may be right. The client must try again, so
-    /// it gets no answer.
-    #[error("the keys of auth.jwks could not be loaded")]
-    NoKeys,
-    #[error("auth.jwks does not have the token's key yet")]
-    UnknownKey,
-    #[error("the token's nbf is a little in the future")]
-    TooEarly,
-}
-
-impl TokenRefusal {
-    pub(crate) fn bad(problem: impl Into<Cow<'static, str>>) -> Self {
-        Self::Bad(problem.into())
-    }
-
-    pub(crate) fn outcome(&self) -> TokenOutcome {
-        match self {
-            Self::Missing => TokenOutcome::NoToken,
-            Self::Bad(_) => TokenOutcome::BadToken,
-            Self::Expired => TokenOutcome::TokenExpired,
-            Self::OtherUser => TokenOutcome::OtherUser,
-            Self::NoKeys => TokenOutcome::NoKeys,
-            Self::UnknownKey => TokenOutcome::UnknownKey,
-            Self::TooEarly => TokenOutcome::TooEarly,
-        }
-    }
-}
+/// A revocation outlasts its tokens by this time, in case that the clocks of the nodes differ.
+const REVOCATION_MARGIN: Duration = Duration::from_secs(60);
 
 /// Verifies and signs tokens as the section `[auth]` says.
 pub(crate) struct Tokens {
@@ -111,6 +86,10 @@ impl Tokens {
         }
     }
 
+    pub(crate) fn keys_status(&self) -> KeysStatus {
+        self.jwks.as_ref().map(Jwks::status).unwrap_or_default()
+    }
+
     pub(crate) fn namespaces(&self) -> &[String] {
         &self.config.namespaces
     }
@@ -122,42 +101,109 @@ impl Tokens {
         self.config.namespaces.iter().any(is_named)
     }
 
-    /// Verifies the token in the `auth` of a CONNECT. Waits only if its key may be new.
-    pub(crate) async fn verify(&self, auth: Option<&str>) -> Result<Grant, TokenRefusal> {
-        let token = token_in(auth)?;
-        let token = token.strip_prefix("Bearer ").unwrap_or(&token).trim();
-        let header = jsonwebtoken::decode_header(token)
-            .map_err(|_| TokenRefusal::bad("it is no JWT, or its alg is none or unknown"))?;
-        let claims = match &self.jwks {
-            Some(jwks) if header.alg != Algorithm::HS256 => jwks.verify(token, &header).await?,
-            _ => self.secrets.verify(token, &header)?,
-        };
-        Grant::of(claims, &self.config.session_claims, now())
+    /// Verifies the token in the `auth` of a CONNECT. Also refuses it if this node knows of its
+    /// revocation.
+    pub(crate) async fn admit(
+        &self,
+        auth: Option<&str>,
+        cluster: &Cluster,
+    ) -> Result<Grant, TokenRefusal> {
+        let grant = self.verify(&token_in(auth)?).await?;
+        if cluster.raft().read_state(|state| state.is_revoked(grant.user, grant.issued_ms)) {
+            return Err(TokenRefusal::Revoked);
+        }
+        Ok(grant)
     }
 
-    /// Signs a token with the first secret. The error is a sentence for the caller.
-    pub(crate) fn sign(
-        &self,
-        mut claims: Map<String, Value>,
-        lifetime: Duration,
-    ) -> Result<String, String> {
-        let secret =
-            self.config.secrets.first().ok_or("this node has no auth.secrets to sign with")?;
-        claims.insert("exp".to_owned(), ((now() + lifetime).as_secs_f64().ceil() as u64).into());
-        for (claim, value) in [("iss", &self.config.issuer), ("aud", &self.config.audience)] {
-            claims.extend(value.as_deref().map(|value| (claim.to_owned(), value.into())));
+    /// Waits only if the token's key may be new.
+    pub(crate) async fn verify(&self, token: &str) -> Result<Grant, TokenRefusal> {
+        let token = jwt::bare(token);
+        self.check_size(token)?;
+        let jwt = Jwt::parse(token)?;
+        match &self.jwks {
+            Some(jwks) if jwt.algorithm.family() != AlgorithmFamily::Hmac => {
+                jwks.verify(&jwt).await?;
+            }
+            _ => self.secrets.verify(&jwt)?,
         }
-        Grant::of(claims.clone(), &[], now()).map_err(|refusal| refusal.to_string())?;
+        Grant::of(&jwt.claims, &self.config, now())
+    }
+
+    fn check_size(&self, token: &str) -> Result<(), TokenRefusal> {
+        let (bytes, max) = (token.len(), self.config.max_token_bytes);
+        if bytes > max {
+            let problem = format!("it has {bytes} bytes, and auth.max_token_bytes is {max}");
+            return Err(TokenRefusal::bad(problem));
+        }
+        Ok(())
+    }
+
+    /// Signs a token with the first secret. `given` has the usual names of the claims. The error is
+    /// a sentence for the caller.
+    pub(crate) fn sign(&self, given: Claims, lifetime: Duration) -> Result<String, String> {
+        let AuthConfig { secrets, issuer, audience, claims: names, .. } = &self.config;
+        let secret = secrets.first().ok_or("this node has no auth.secrets to sign with")?;
+        let mut claims = Map::new();
+        for (usual, value) in given {
+            let name = match usual.as_str() {
+                "session" => &names.session,
+                "rooms" => &names.rooms,
+                "may_join" => &names.may_join,
+                _ => &names.user,
+            };
+            if name.is_empty() {
+                return Err(format!("no token can have {usual}: auth.claims.{usual} is empty"));
+            }
+            claims.insert(name.clone(), value);
+        }
+        let now = now();
+        claims.insert("iat".to_owned(), now.as_secs().into());
+        claims.insert("exp".to_owned(), ((now + lifetime).as_secs_f64().ceil() as u64).into());
+        let issuer = issuer.as_deref().map(|issuer| ("iss", issuer));
+        let audience = names.audience.first().map(String::as_str).zip(audience.as_deref());
+        for (claim, value) in
+            issuer.into_iter().chain(audience).chain(self.config.required_values())
+        {
+            claims.entry(claim).or_insert_with(|| value.into());
+        }
         let token = EncodingKey::from_secret(secret.as_bytes())
             .and_then(|key| jsonwebtoken::encode(&Header::new(Algorithm::HS256), &claims, &key))
             .map_err(|error| error.to_string())?;
-        if token.len() > MAX_TOKEN_BYTES {
-            return Err(
-                "the token would exceed 8 KiB; give it fewer rooms or a smaller session".to_owned()
-            );
-        }
-        Ok(token)
+        let checked = Grant::of(&claims, &self.config, now).and_then(|_| self.check_size(&token));
+        checked.map(|()| token).map_err(|refusal| refusal.to_string())
     }
+
+    /// Waits until the next second begins, and returns that time in milliseconds. An `iat` is in
+    /// whole seconds, so only such a time divides the tokens before it from those after it.
+    pub(crate) async fn next_second() -> u64 {
+        let second = Duration::from_secs(now().as_secs() + 1);
+        tokio::time::sleep(second.saturating_sub(now())).await;
+        second.as_millis() as u64
+    }
+
+    /// The revocation of a user's tokens from before this time.
+    pub(crate) fn revocation(&self, user: ByteString, before_ms: u64) -> Revoke {
+        let keep = self.config.max_lifetime.unwrap_or(LONGEST_LIFETIME) + REVOCATION_MARGIN;
+        Revoke { user, before_ms, keep_ms: keep.as_millis() as u64 }
+    }
+
+    /// The claims that the settings put into the session or into rooms, and that a token lacks.
+    pub(crate) fn missing_claims(&self, claims: &Claims) -> Vec<&str> {
+        let AuthConfig { session_claims, rooms, may_join, .. } = &self.config;
+        let of_session = session_claims.iter().map(|item| grant::session_claim(item, claims).1);
+        let of_rooms = rooms.iter().chain(may_join).flat_map(|room| claims::named_in(room));
+        let named = of_session.chain(of_rooms);
+        let mut missing: Vec<_> = named.filter(|it| claims::find(claims, it).is_none()).collect();
+        missing.sort_unstable();
+        missing.dedup();
+        missing
+    }
+}
+
+/// The header and the claims of a token, to show them to its owner. Nobody has verified them.
+pub(crate) fn readable_parts(token: &str) -> [Option<Map<String, Value>>; 2] {
+    let mut parts = jwt::bare(token).split('.').map(jwt::object);
+    [parts.next().flatten(), parts.next().flatten()]
 }
 
 fn token_in(auth: Option<&str>) -> Result<Cow<'_, str>, TokenRefusal> {
@@ -168,9 +214,5 @@ fn token_in(auth: Option<&str>) -> Result<Cow<'_, str>, TokenRefusal> {
     }
     let auth: Auth<'_> = serde_json::from_str(auth.ok_or(TokenRefusal::Missing)?)
         .map_err(|_| TokenRefusal::bad("auth.token must be a text"))?;
-    let token = auth.token.filter(|token| !token.is_empty()).ok_or(TokenRefusal::Missing)?;
-    if token.len() > MAX_TOKEN_BYTES {
-        return Err(TokenRefusal::bad("it exceeds 8 KiB"));
-    }
-    Ok(token)
+    auth.token.filter(|token| !token.is_empty()).ok_or(TokenRefusal::Missing)
 }

@@ -59,9 +59,7 @@ fn verifier(algorithm: &Algorithm, key: &DecodingKey) -> Result<Box<dyn JwtVerif
     }
     let rsa = |parameters| match key.kind() {
         DecodingKeyKind::RsaModulusExponent { n, e } => {
-            // Some providers write a sign byte, which ring refuses.
-            let n = n.iter().copied().skip_while(|byte| *byte == 0).collect();
-            Ok(VerifyingKey::Rsa(RsaPublicKeyComponents { n, e: e.clone() }, parameters))
+            Ok(VerifyingKey::Rsa(RsaPublicKeyComponents { n: n.clone(), e: e.clone() }, parameters))
         }
         DecodingKeyKind::SecretOrDer(_) => Err(ErrorKind::InvalidKeyFormat),
     };
@@ -69,10 +67,14 @@ fn verifier(algorithm: &Algorithm, key: &DecodingKey) -> Result<Box<dyn JwtVerif
         key.try_get_as_bytes()
             .map(|bytes| VerifyingKey::Curve(UnparsedPublicKey::new(curve, bytes.to_vec())))
     };
+    let secret = |hash| {
+        key.try_get_as_bytes()
+            .map(|bytes| VerifyingKey::Hmac(Box::new(hmac::Key::new(hash, bytes))))
+    };
     let key = match algorithm {
-        Algorithm::HS256 => {
-            VerifyingKey::Hmac(Box::new(hmac::Key::new(hmac::HMAC_SHA256, key.try_get_as_bytes()?)))
-        }
+        Algorithm::HS256 => secret(hmac::HMAC_SHA256)?,
+        Algorithm::HS384 => secret(hmac::HMAC_SHA384)?,
+        Algorithm::HS512 => secret(hmac::HMAC_SHA512)?,
         Algorithm::RS256 => rsa(&signature::RSA_PKCS1_2048_8192_SHA256)?,
         Algorithm::RS384 => rsa(&signature::RSA_PKCS1_2048_8192_SHA384)?,
         Algorithm::RS512 => rsa(&signature::RSA_PKCS1_2048_8192_SHA512)?,

@@ -1,4 +1,7 @@
-//! Tests the claims of tokens. Tokens of other libraries are in `cluster-tests/js/push/`.
+//! Tests the claims of tokens, and the keys of a JWKS. Tokens of other libraries are in
+//! `cluster-tests/js/push/`.
+
+use std::time::UNIX_EPOCH;
 
 use futures_util::FutureExt as _;
 use proptest::prelude::*;
@@ -8,28 +11,33 @@ use super::*;
 
 const NOW: Duration = Duration::from_secs(1000);
 
-fn grant(mut claims: Value) -> Result<Grant, TokenRefusal> {
-    let claims = claims.as_object_mut().unwrap();
-    claims.entry("exp").or_insert(json!(1060));
-    claims.entry("sub").or_insert(json!("ann"));
-    Grant::of(claims.clone(), &["org".to_owned()], NOW)
+fn config(mut settings: Value) -> AuthConfig {
+    settings["namespaces"] = json!(["*"]);
+    settings["secrets"] = json!(["s".repeat(32)]);
+    serde_json::from_value(settings).unwrap()
 }
 
-fn tokens() -> Tokens {
-    tokens_beside(false)
+fn grant_by(settings: &Value, mut claims: Value) -> Result<Grant, TokenRefusal> {
+    let claims = claims.as_object_mut().unwrap();
+    claims.entry("exp").or_insert_with(|| json!(1060));
+    claims.entry("sub").or_insert_with(|| json!("ann"));
+    Grant::of(claims, &config(settings.clone()), NOW)
+}
+
+fn grant(claims: Value) -> Result<Grant, TokenRefusal> {
+    grant_by(&json!({"session_claims": ["org"]}), claims)
 }
 
 fn tokens_beside(has_admin_ui: bool) -> Tokens {
-    let (namespaces, secrets) = (vec!["*".to_owned()], vec!["s".repeat(32).into()]);
-    Tokens::new(AuthConfig { namespaces, secrets, ..AuthConfig::default() }, has_admin_ui)
+    Tokens::new(config(json!({})), has_admin_ui)
 }
 
 #[test]
 fn sub_is_always_a_text_and_no_claim_replaces_it() {
     let grant =
         grant(json!({"sub": 7, "org": 1, "session": {"user": "8"}, "rooms": ["a"]})).unwrap();
-    assert_eq!(json!(grant.session), json!({"user": "7", "org": 1}));
-    assert_eq!(grant.rooms, ["user:7", "a"]);
+    assert_eq!(json!(grant.rights.session), json!({"user": "7", "org": 1}));
+    assert_eq!(grant.rights.rooms, ["user:7", "a"]);
     assert_eq!(grant.expires_in, Duration::from_secs(60));
 }
 
@@ -38,10 +46,14 @@ fn refusal_names_the_claim() {
     for (claim, value) in [
         ("exp", json!("1060")),
         ("exp", json!(1_800_000_000_000_u64)),
+        ("nbf", json!("soon")),
+        ("aud", json!(7)),
         ("sub", json!("")),
         ("sub", json!(1.5)),
         ("session", json!([1])),
         ("rooms", json!("a")),
+        ("rooms", json!(["a".repeat(4097)])),
+        ("rooms", json!(vec!["a"; 4096])),
         ("may_join", json!([7])),
     ] {
         let refusal = grant(json!({claim: value})).unwrap_err();
@@ -53,25 +65,150 @@ fn refusal_names_the_claim() {
 }
 
 #[test]
-fn binding_depends_on_all_that_is_granted_and_on_nothing_else() {
+fn hashes_depend_on_all_that_is_granted_and_on_nothing_else() {
     let claims = json!({"session": {"a": 1, "b": 2}, "rooms": ["x", "y"], "may_join": ["z"]});
     let with = |claim: &str, value: Value| {
         let mut claims = claims.clone();
         claims[claim] = value;
-        grant(claims).unwrap().binding()
+        let rights = grant(claims).unwrap().rights;
+        (rights.binding(), rights.hashes())
     };
     let same =
         [("exp", json!(2000)), ("rooms", json!(["y", "x"])), ("session", json!({"b": 2, "a": 1}))];
-    let binding = with("jti", json!("other"));
-    assert!(same.into_iter().all(|(claim, value)| with(claim, value) == binding));
-    let others = [
+    let first = with("jti", json!("other"));
+    assert!(same.into_iter().all(|(claim, value)| with(claim, value) == first));
+    for (claim, value) in [
         ("sub", json!("bob")),
         ("session", json!({"a": 1})),
-        ("org", json!(1)),
+        ("session", json!({"a": [1], "b": 2})),
+        ("session", json!({"a": "1", "b": 2})),
+        ("org", json!([])),
         ("rooms", json!(["x"])),
+        ("rooms", json!(["x", "y", "z"])),
         ("may_join", json!([])),
-    ];
-    assert!(others.into_iter().all(|(claim, value)| with(claim, value) != binding));
+    ] {
+        let other = with(claim, value);
+        assert!(other.0 != first.0 && other.1 != first.1, "{claim}");
+    }
+}
+
+#[test]
+fn claims_are_found_by_their_name_first_and_then_by_their_path() {
+    let settings = json!({
+        "claims": {"user": "who.id", "session": "", "rooms": "https://a.b/c.rooms"},
+        "session_claims": ["a.b", "team=app.team", "x=y", "absent.claim"],
+    });
+    let claims = json!({
+        "who": {"id": 7}, "session": "of the provider", "https://a.b/c": {"rooms": ["deck"]},
+        "a.b": 1, "a": {"b": 2}, "app": {"team": "red"}, "x=y": 3, "y": 4,
+    });
+    let rights = grant_by(&settings, claims).unwrap().rights;
+    assert_eq!(json!(rights.session), json!({"user": "7", "a.b": 1, "team": "red", "x=y": 3}));
+    assert_eq!(rights.rooms, ["user:7", "deck"]);
+}
+
+#[test]
+fn values_of_claims_become_rooms_but_no_users_room_and_no_prefix() {
+    let settings = json!({
+        "rooms": ["all", "{groups}", "{org}/{roles}", "x:{absent}"],
+        "may_join": ["doc:{org}:*", "own:{groups}"],
+    });
+    let claims =
+        json!({"org": 5, "groups": ["a", "user:8", "b*", null], "roles": {"r": 1, "s": 2}});
+    let rights = grant_by(&settings, claims).unwrap().rights;
+    assert_eq!(rights.rooms, ["user:ann", "all", "a", "5/r", "5/s"]);
+    assert_eq!(rights.may_join.0, ["doc:5:*", "own:a", "own:user:8"]);
+    let many = json!({"groups": (0..500).collect::<Vec<_>>()});
+    let refusal = grant_by(&json!({"rooms": ["{groups}{groups}{groups}"]}), many).unwrap_err();
+    assert!(refusal.to_string().contains("4096 names"), "{refusal}");
+}
+
+#[test]
+fn first_audience_claim_that_a_token_has_decides() {
+    let settings = json!({"audience": "app", "claims": {"audience": ["aud", "azp"]}});
+    let is_valid = |claims| grant_by(&settings, claims).is_ok();
+    assert!(is_valid(json!({"azp": "app"})) && is_valid(json!({"aud": ["x", "app"], "azp": "y"})));
+    assert!(!is_valid(json!({"aud": "x", "azp": "app"})) && !is_valid(json!({})));
+}
+
+#[test]
+fn token_needs_one_value_of_each_required_claim() {
+    let settings = json!({"required_claims": ["use=id", "use=access", "verified=true"]});
+    let is_valid = |claims| grant_by(&settings, claims).is_ok();
+    assert!(is_valid(json!({"use": "access", "verified": true})));
+    assert!(
+        !is_valid(json!({"use": "refresh", "verified": true})) && !is_valid(json!({"use": "id"}))
+    );
+}
+
+#[test]
+fn no_token_outlives_a_revocation() {
+    let issued_ms = |iat: Value| grant(json!({"iat": iat})).unwrap().issued_ms;
+    assert_eq!([json!(999.5), json!(1_000_000), json!(null)].map(issued_ms), [999_500, 0, 0]);
+    let is_valid = |claims| grant_by(&json!({"max_lifetime": "100s"}), claims).is_ok();
+    assert!(
+        is_valid(json!({"iat": 960})) && !is_valid(json!({"iat": 958})) && !is_valid(json!({}))
+    );
+}
+
+#[test]
+fn own_tokens_fit_the_settings_for_a_provider() {
+    let settings = json!({
+        "issuer": "i", "audience": "a", "required_claims": ["typ=Bearer"], "max_lifetime": "1m",
+        "claims": {"audience": ["azp"], "user": "who.id", "rooms": ""},
+    });
+    let tokens = Tokens::new(config(settings), false);
+    let sign = |claims: Value, seconds| {
+        tokens.sign(claims.as_object().unwrap().clone(), Duration::from_secs(seconds))
+    };
+    let token = sign(json!({"sub": "7"}), 60).unwrap();
+    assert_eq!(tokens.verify(&token).now_or_never().unwrap().unwrap().rights.rooms, ["user:7"]);
+    assert!(sign(json!({"sub": "7"}), 62).unwrap_err().contains("auth.max_lifetime"));
+    assert!(sign(json!({"sub": "7", "rooms": []}), 9).unwrap_err().contains("auth.claims.rooms"));
+}
+
+#[test]
+fn wrong_settings_are_named() {
+    for (key, value) in [
+        ("rooms", json!(["a{b"])),
+        ("rooms", json!(["{}"])),
+        ("may_join", json!(["{a}}"])),
+        ("required_claims", json!(["typ"])),
+        ("session_claims", json!(["user=oid"])),
+        ("jwks_proxy", json!("proxy:3128")),
+        ("max_token_bytes", json!(10)),
+        ("max_lifetime", json!("2years")),
+    ] {
+        assert_eq!(config(json!({key: value})).check().unwrap_err().key, key);
+    }
+    let warned = |settings| config(settings).warnings().map(|(key, _)| key).collect::<Vec<_>>();
+    let doubtful = json!({"jwks": "http://login.example.com/keys", "audience": "web,ios"});
+    assert_eq!(warned(doubtful), ["auth.jwks", "auth.audience"]);
+    assert_eq!(warned(json!({"jwks": "http://[::1]:80/keys"})), [""; 0]);
+}
+
+#[test]
+fn key_set_without_a_usable_key_says_why_for_each() {
+    let keys = json!({"keys": [
+        {"kid": "short", "kty": "RSA", "n": "AQAB", "e": "AQAB"},
+        {"kid": "wraps", "kty": "RSA", "key_ops": ["encrypt"]},
+        {"kid": "line\nbreak", "kty": "EC", "crv": "P-521"},
+        7,
+    ]});
+    let error = KeySet::of_jwks(keys.to_string().as_bytes()).err().unwrap();
+    for part in [r#""short": an RSA"#, r#""wraps": its use"#, r#"\nbreak": its crv"#, "no kid"] {
+        assert!(error.contains(part), "{error}");
+    }
+    let discovery = KeySet::of_jwks(br#"{"jwks_uri": "https://a/keys"}"#).err().unwrap();
+    assert!(discovery.ends_with(r#"jwks_uri, "https://a/keys""#), "{discovery}");
+}
+
+#[test]
+fn retry_after_is_seconds_or_a_date_and_has_a_limit() {
+    let headers =
+        ["60", "Thu, 01 Jan 1970 00:17:10 GMT", "Thu, 01 Jan 1970 00:00:01 GMT", "", "99999"];
+    let seconds = headers.map(|it| jwks_source::retry_after(it, UNIX_EPOCH + NOW).as_secs());
+    assert_eq!(seconds, [60, 30, 0, 0, 3600]);
 }
 
 #[test]
@@ -92,10 +229,8 @@ fn star_guards_all_namespaces_but_that_of_the_admin_ui() {
 proptest! {
     #[test]
     fn changed_token_is_refused(at in any::<prop::sample::Index>(), other in "[A-Za-z0-9.=é_-]{0,2}") {
-        let tokens = tokens();
-        let verify = |token: &str| {
-            tokens.verify(Some(&json!({"token": token}).to_string())).now_or_never().unwrap()
-        };
+        let tokens = tokens_beside(false);
+        let verify = |token: &str| tokens.verify(token).now_or_never().unwrap();
         let claims = json!({"sub": "ann"}).as_object().unwrap().clone();
         let token = tokens.sign(claims, Duration::from_secs(600)).unwrap();
         prop_assert!(verify(&token).is_ok());

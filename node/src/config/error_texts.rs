@@ -20,8 +20,8 @@ pub(super) fn is_secret(key: &str) -> bool {
 pub(super) fn redacted_argument(argument: &str) -> &str {
     let is_of_key = |c: char| c.is_ascii_alphanumeric() || "._-/\"".contains(c);
     let key = argument.trim_start().split(|c| !is_of_key(c)).next().unwrap_or_default();
-    // The URL of `auth.jwks` may have a password.
-    if is_secret(key) || key == "auth.jwks" { key } else { argument }
+    // The URLs of `auth.jwks` and `auth.jwks_proxy` may have a password.
+    if is_secret(key) || key.starts_with("auth.jwks") { key } else { argument }
 }
 
 /// Explains what is wrong with the value of a key.

@@ -159,6 +159,19 @@ fn texts_that_look_like_numbers_stay_as_they_were_typed() {
 }
 
 #[test]
+fn audience_is_a_list_only_in_brackets() {
+    for typed in [r#"["web", "007"]"#, r#"'["web","007"]'"#] {
+        let auth = config("auth.audience", typed).auth;
+        assert_eq!(
+            (auth.audience.unwrap(), auth.more_audiences),
+            ("web".into(), vec!["007".into()])
+        );
+    }
+    let auth = config("auth.audience", "CN=a,O=b").auth;
+    assert_eq!((auth.audience.as_deref(), auth.more_audiences.len()), (Some("CN=a,O=b"), 0));
+}
+
+#[test]
 fn kept_quotes_and_line_breaks_do_not_change_other_values() {
     let lists = SETTINGS.iter().filter(|it| it.is_list && !it.is_secret).map(|it| it.key);
     let lists = lists.chain(INNER_LISTS).map(|key| match key {
@@ -349,7 +362,9 @@ fn every_field_of_a_section_is_declared() {
         keys.iter().map(|key| format!("{section}{key}")).collect()
     };
     let push = of("push.", fields::<PushConfig>(""));
-    let keys = [fields::<Config>(""), push, of("auth.", fields::<AuthConfig>(""))].concat();
+    let mut auth = [fields::<AuthConfig>(""), fields::<AuthConfig>("claims.")].concat();
+    auth.retain(|key| key != "claims");
+    let keys = [fields::<Config>(""), push, of("auth.", auth)].concat();
     assert!(keys.len() > 90, "{keys:?}");
     for key in keys {
         assert!(setting::find(&key).is_some(), "{key} is not in config/table.rs");

@@ -23,10 +23,14 @@ pub(super) fn value_of(key: &str, text: &str) -> Value {
         return Value::from(text);
     }
     let plain = unquoted(text);
+    let is_text_or_list = ["auth.issuer", "auth.audience"].contains(&key);
+    if is_text_or_list && plain.starts_with('[') && plain.ends_with(']') {
+        return list_of(key, plain);
+    }
     let is_address =
         key == "cluster.advertise" || setting::find(key).is_some_and(|it| it.port.is_some());
     // These texts may look like numbers, or begin like a list.
-    let is_text = ["node.name", "auth.issuer", "auth.audience"].contains(&key);
+    let is_text = is_text_or_list || key == "node.name";
     if is_text || (is_address && plain.starts_with('[')) {
         return Value::from(plain);
     }

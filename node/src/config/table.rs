@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::full_config::Reread;
 use super::setting::{Setting, settings};
-use super::values::{ReadResult, SettingValue, assign};
+use super::values::{ReadResult, SettingValue, assign, assign_texts, listed_texts};
 use super::{App, AuthConfig, CompressionConfig, Config, Placement, PushConfig, TrustProxy};
 use crate::raft::DEFAULT_PARCEL_BYTES;
 use crate::server::DEFAULT_TOTAL_BYTES;
@@ -293,18 +293,48 @@ settings! {
     /// Namespaces whose clients need a [token](push.md#tokens). `"*"` is all but that of the admin
     /// UI
     "auth.namespaces" => auth.namespaces, bounds = "not with `session.sources`";
-    /// Secrets for tokens with HS256. The first signs, all verify
+    /// Secrets for tokens with HS256, HS384 or HS512. The first signs, all verify
     "auth.secrets" => auth.secrets, bounds = "from 32 characters";
-    /// URL or file with the public keys of an [identity provider](push.md#identity-providers)
+    /// URL or file with the public keys of an [identity provider](providers.md)
     "auth.jwks" => auth.jwks,
         bounds = "needs `auth.issuer` and `auth.audience`",
         listed = |config| config.auth.jwks.as_deref().map(without_credentials).into();
-    /// The `iss` that each token must have
-    "auth.issuer" => auth.issuer;
-    /// The `aud` that each token must have
-    "auth.audience" => auth.audience;
-    /// Claims that become keys of the session
+    /// HTTP proxy through which these keys are loaded, such as `http://name:password@proxy:3128`
+    "auth.jwks_proxy" => auth.jwks_proxy,
+        listed = |config| config.auth.jwks_proxy.as_deref().map(without_credentials).into();
+    /// The `iss` that each token must have, or a list of the allowed ones
+    "auth.issuer" => auth.issuer,
+        read = Some(|it, value| assign_texts(&mut it.auth.issuer, &mut it.auth.more_issuers, value)),
+        listed = |it| listed_texts(it.auth.issuer.as_deref(), &it.auth.more_issuers);
+    /// The audience that each token must have, or a list of the allowed ones
+    "auth.audience" => auth.audience,
+        read = Some(|it, value| {
+            assign_texts(&mut it.auth.audience, &mut it.auth.more_audiences, value)
+        }),
+        listed = |it| listed_texts(it.auth.audience.as_deref(), &it.auth.more_audiences);
+    /// Values that each token must have, as `claim=value`. Of several for one claim, it needs one
+    "auth.required_claims" => auth.required_claims;
+    /// [Claims](providers.md#claims) that become keys of the session, as `claim` or `key=claim`
     "auth.session_claims" => auth.session_claims;
+    /// [Rooms](providers.md#claims) for each client with a token, such as `team:{groups}`
+    "auth.rooms" => auth.rooms;
+    /// Rooms that each client with a token may join, such as `doc:{org_id}:*`
+    "auth.may_join" => auth.may_join;
+    /// Longest token
+    "auth.max_token_bytes" => auth.max_token_bytes, bounds = "1 KiB to 256 KiB";
+    /// Refuse tokens that are valid for longer, from `iat` to `exp`.
+    /// [Revocations](push.md#revoke-tokens) are kept for this time
+    "auth.max_lifetime" => auth.max_lifetime, bounds = "`1s` to 366 days";
+    /// The first of these claims that a token has is its audience
+    "auth.claims.audience" => auth.claims.audience, bounds = "at least one";
+    /// The claim that has the user
+    "auth.claims.user" => auth.claims.user;
+    /// The claim that has further keys of the session. `""` is none
+    "auth.claims.session" => auth.claims.session;
+    /// The claim that has the rooms. `""` is none
+    "auth.claims.rooms" => auth.claims.rooms;
+    /// The claim that has the rooms that the client may join. `""` is none
+    "auth.claims.may_join" => auth.claims.may_join;
 }
 
 /// Reads `apps`. An application that [`App`] does not have gets a field of its own.

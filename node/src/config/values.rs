@@ -46,6 +46,27 @@ pub(super) fn assign<T: SettingValue>(field: &mut T, given: &Given) -> ReadResul
     T::read(given).map(|value| *field = value)
 }
 
+/// Reads a text or a list of texts, for a setting whose field has only the first.
+pub(super) fn assign_texts(
+    first: &mut Option<String>,
+    more: &mut Vec<String>,
+    given: &Given,
+) -> ReadResult<()> {
+    if given.as_array().is_none_or(<[Given]>::is_empty) {
+        return assign(first, given);
+    }
+    assign(more, given)?;
+    *first = Some(more.remove(0));
+    Ok(())
+}
+
+pub(super) fn listed_texts(first: Option<&str>, more: &[String]) -> Value {
+    if more.is_empty() {
+        return first.into();
+    }
+    first.into_iter().chain(more.iter().map(String::as_str)).collect()
+}
+
 macro_rules! listed {
     ($($type:ty),* => |$value:pat_param| $listed:expr) => {
         $(listed!($type => |$value| $listed; {});)*

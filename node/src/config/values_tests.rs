@@ -130,6 +130,8 @@ const ADDRESSES: &[&str] = &[
 const TEXTS: &[&str] = &[
     "admin.token",
     "auth.audience",
+    "auth.claims.user",
+    "auth.jwks_proxy",
     "auth.issuer",
     "auth.jwks",
     "cluster.tls.ca",
@@ -156,6 +158,8 @@ const TEXTS: &[&str] = &[
 const LISTS: &[&str] = &[
     "apps",
     "auth.namespaces",
+    "auth.claims.audience",
+    "auth.rooms",
     "auth.secrets",
     "auth.session_claims",
     "push.keys",

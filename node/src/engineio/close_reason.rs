@@ -216,6 +216,10 @@ pub(crate) enum ServerCause {
     SocketNotCommitted,
     #[error("the client's token has expired")]
     TokenExpired,
+    #[error("a backend has revoked the client's token")]
+    TokenRevoked,
+    #[error("the client must connect again, to show a new token")]
+    AskedToReconnect,
     #[error("the keys of auth.jwks were unavailable, or may be out of date")]
     TokenKeysUnavailable,
     #[error("the client's token is not valid yet")]
@@ -259,6 +263,8 @@ impl ServerCause {
             | Self::SocketRecovered
             | Self::SessionUnavailable
             | Self::TokenExpired
+            | Self::TokenRevoked
+            | Self::AskedToReconnect
             | Self::TokenKeysUnavailable
             | Self::TokenTooEarly
             | Self::NoWorker

@@ -78,6 +78,12 @@ declare_gauges! {
         "flotilla_recovery_window_coverage_ratio" { window_coverage: f64 }
         /// Size of the parcels that this node has sent or keeps.
         "flotilla_parcel_store_bytes" { parcel_store_bytes: f64 }
+        /// Keys of auth.jwks that this node can use.
+        "flotilla_jwks_keys" { jwks_keys: u64 }
+        /// 1 if the last attempt to load auth.jwks has failed, else 0.
+        "flotilla_jwks_failing" { is_jwks_failing: bool }
+        /// Users whose older tokens are revoked.
+        "flotilla_revocations" { revocations: u64 }
     }
 }
 

@@ -17,6 +17,8 @@ declare_counters! {
             Sockets = "sockets",
             Batch = "batch",
             Token = "token",
+            Revoke = "revoke",
+            Reconnect = "reconnect",
         }
     }
     /// Calls of push that have failed.
@@ -36,6 +38,7 @@ declare_counters! {
             TooLarge = "TooLarge",
             Overloaded = "Overloaded",
             TooManyKeys = "TooManyKeys",
+            TooManyRevocations = "TooManyRevocations",
             NoQuorum = "NoQuorum",
             Draining = "Draining",
             Upgrading = "Upgrading",
@@ -46,15 +49,16 @@ declare_counters! {
     "flotilla_push_repeats_total" { pub(crate) static REPEATS; }
     /// Calls whose session filter had a number for a text, or the reverse.
     "flotilla_push_filter_hints_total" { pub(crate) static FILTER_HINTS; }
-    /// CONNECTs that needed a token.
+    /// Tokens that clients have shown, in a CONNECT or later.
     "flotilla_tokens_total" by outcome {
-        /// What has become of the token of a CONNECT. For a refusal, this is the code that the client
-        /// gets.
+        /// What has become of a token. For a refusal, this is the code that the client gets.
         enum TokenOutcome {
             Accepted = "Accepted",
+            Renewed = "Renewed",
             NoToken = "NoToken",
             BadToken = "BadToken",
             TokenExpired = "TokenExpired",
+            TokenRevoked = "TokenRevoked",
             OtherUser = "OtherUser",
             NoKeys = "NoKeys",
             UnknownKey = "UnknownKey",

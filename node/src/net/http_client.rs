@@ -1,21 +1,30 @@
-//! Sends single HTTP requests, with TLS if the URL asks for it.
+//! Sends single HTTP requests, with TLS if the URL asks for it, and through a proxy if there is one.
 
 use std::error::Error;
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http::{Request, Response};
+use http::{HeaderValue, Request, Response, Uri, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
+use hyper::rt::Executor as _;
 use hyper_rustls::HttpsConnectorBuilder;
 use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::rt::TokioExecutor;
+use percent_encoding::percent_decode_str;
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+use tower::ServiceExt as _;
 
 use super::tls::{FileError, PemFile};
 
 const AUTHORITIES_VARIABLE: &str = "SSL_CERT_FILE";
+
+type Sent = Result<Response<Incoming>, Box<dyn Error + Send + Sync>>;
 
 /// Sends a request on a connection of its own. The server's certificate must come from one of the
 /// system's authorities, or from those in the file `SSL_CERT_FILE`. The caller sets the timeout.
@@ -23,10 +32,21 @@ const AUTHORITIES_VARIABLE: &str = "SSL_CERT_FILE";
 pub async fn send_request(
     request: Request<Full<Bytes>>,
 ) -> Result<Response<Incoming>, Box<dyn Error + Send + Sync>> {
+    send_request_through(None, request).await
+}
+
+/// Like [`send_request`]. `proxy` is a URL with `http://`, and may have a name and a password.
+pub(crate) async fn send_request_through(
+    proxy: Option<Uri>,
+    request: Request<Full<Bytes>>,
+) -> Sent {
     let mut client = Client::builder(TokioExecutor::new());
     client.pool_max_idle_per_host(0);
     if request.uri().scheme_str() != Some("https") {
-        return Ok(client.build_http().request(request).await?);
+        return match proxy {
+            Some(proxy) => forward(proxy, request).await,
+            None => Ok(client.build_http().request(request).await?),
+        };
     }
     // This reads files.
     let authorities = tokio::task::spawn_blocking(authorities).await??;
@@ -34,9 +54,33 @@ pub async fn send_request(
         .with_safe_default_protocol_versions()?
         .with_root_certificates(authorities)
         .with_no_client_auth();
-    let connector =
-        HttpsConnectorBuilder::new().with_tls_config(tls).https_only().enable_http1().build();
-    Ok(client.build(connector).request(request).await?)
+    let tls = HttpsConnectorBuilder::new().with_tls_config(tls).https_only().enable_http1();
+    let Some(proxy) = proxy else { return Ok(client.build(tls.build()).request(request).await?) };
+    let mut tunnel = Tunnel::new(proxy.clone(), HttpConnector::new());
+    if let Some(credentials) = credentials(&proxy) {
+        tunnel = tunnel.with_auth(credentials);
+    }
+    Ok(client.build(tls.wrap_connector(tunnel)).request(request).await?)
+}
+
+/// Sends a request without TLS to a proxy. Most proxies open tunnels only to port 443.
+async fn forward(proxy: Uri, mut request: Request<Full<Bytes>>) -> Sent {
+    let authority = request.uri().authority().ok_or("the URL has no host")?.as_str();
+    let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host).parse()?;
+    request.headers_mut().insert(header::HOST, host);
+    request.headers_mut().extend(credentials(&proxy).map(|it| (header::PROXY_AUTHORIZATION, it)));
+    let stream = HttpConnector::new().oneshot(proxy).await?;
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
+    // The connection ends with the response, or when the caller drops that.
+    TokioExecutor::new().execute(connection);
+    Ok(sender.send_request(request).await?)
+}
+
+/// The header `Proxy-Authorization` for the name and the password in a URL.
+fn credentials(proxy: &Uri) -> Option<HeaderValue> {
+    let (user, _) = proxy.authority()?.as_str().rsplit_once('@')?;
+    let encoded = STANDARD.encode(percent_decode_str(user).collect::<Vec<_>>());
+    format!("Basic {encoded}").parse().ok()
 }
 
 fn authorities() -> Result<RootCertStore, FileError> {

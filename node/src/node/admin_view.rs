@@ -6,6 +6,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::health::Health;
 use crate::apps::gateway::Gateway;
+use crate::auth::{KeysStatus, Tokens};
 use crate::backbone::Backbone;
 use crate::limits;
 use crate::metrics::NodeGauges;
@@ -20,6 +21,7 @@ pub(super) struct AdminView {
     pub(super) backbone: Backbone,
     pub(super) transport: Arc<Transport>,
     pub(super) gateway: Option<Arc<Gateway>>,
+    pub(super) tokens: Option<Arc<Tokens>>,
     pub(super) health: Health,
     /// Cancelled once the node is to stop.
     pub(super) drain_requested: CancellationToken,
@@ -46,6 +48,7 @@ impl AdminView {
         };
         let (outboxes, largest_bytes) = self.transport.outbox_sizes();
         let windows = view.window_stats();
+        let keys = self.keys_status();
         NodeGauges {
             connections: self.transport.connection_count() as u64,
             outbox_bytes: outboxes.bytes as u64,
@@ -76,8 +79,15 @@ impl AdminView {
             parcel_store_bytes: raft.parcel_stats().stored_bytes as f64,
             has_gateway: self.gateway.is_some(),
             window_coverage: view.window_coverage(raft.cluster_time_ms()),
+            jwks_keys: keys.usable as u64,
+            is_jwks_failing: keys.failure.is_some(),
+            revocations: view.revocations_len() as u64,
             ..self.gateway.as_deref().map(Gateway::gauges).unwrap_or_default()
         }
+    }
+
+    pub(super) fn keys_status(&self) -> KeysStatus {
+        self.tokens.as_deref().map(Tokens::keys_status).unwrap_or_default()
     }
 
     /// The answer of `/healthz`.

@@ -41,6 +41,9 @@ pub(super) fn require_tokens(io: &Io, config: &FullConfig) {
     if !config.auth.is_on() {
         return;
     }
+    for (key, problem) in config.auth.warnings() {
+        warn!(problem = %format_args!("{key}: {problem}"), "a setting is probably a mistake");
+    }
     let tokens = Arc::new(Tokens::new(config.auth.clone(), config.base.apps.contains(&App::Admin)));
     io.require_tokens(tokens.clone());
     if config.has_push_app {

@@ -40,6 +40,7 @@ impl Operations for NodeOperations {
         };
         report.problems =
             problems(&report, readiness.err(), raft.findings(), &raft.catching_up(), &stats);
+        report.problems.extend(self.admin_view.keys_status().problem(&self.name));
         if raft.has_withdrawn() {
             // The other problems only come from its outdated view of the cluster.
             report.problems.truncate(1);

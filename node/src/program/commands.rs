@@ -8,7 +8,7 @@ use tokio::runtime::Builder;
 
 use super::admin_commands::{self, Configure};
 use super::terminal::{Failure, print_warnings, program_name, random_digits};
-use super::{manual, push_command};
+use super::{manual, push_command, token_command};
 use crate::config::{Args, AskedNode, Command, SettingsReport};
 use crate::raft;
 
@@ -23,6 +23,9 @@ enum ProgramCommand {
     },
     /// Call the HTTP API of a node: emit to clients, list them, or sign a token
     Push(push_command::PushCall),
+    /// Check the token of a client against the settings of a node
+    #[command(subcommand)]
+    Token(token_command::TokenCommand),
     /// Print a new key for a backend or a worker, and its hash for push.keys or gateway.keys
     Key,
     /// Print the settings that a node would have, each with its source, without secrets
@@ -39,12 +42,14 @@ pub(super) fn command_line(add_flags: fn(clap::Command) -> clap::Command) -> cla
     let node = add_flags(Args::command().mut_group("Args", |group| group.id("flotilla::Args")));
     let flags: Vec<_> = node.get_arguments().map(|flag| flag.clone().required(false)).collect();
     let about = node.get_about().cloned().unwrap_or_default();
+    let with_settings = |command: clap::Command| {
+        command.args(flags.clone()).mut_arg("check_config", |flag| flag.hide(true))
+    };
     ProgramCommand::augment_subcommands(node)
         .about(about)
         .display_name(program_name())
-        .mut_subcommand("settings", |settings| {
-            settings.args(flags).mut_arg("check_config", |flag| flag.hide(true))
-        })
+        .mut_subcommand("settings", with_settings)
+        .mut_subcommand("token", |token| token.mut_subcommand("check", with_settings))
 }
 
 /// Whether the command line asks for something else than a node.
@@ -66,6 +71,10 @@ pub(super) fn run(
             match ProgramCommand::from_arg_matches(matches)? {
                 ProgramCommand::Leave { node } => admin_commands::leave(&node, configure),
                 ProgramCommand::Push(call) => push_command::push(call),
+                ProgramCommand::Token(command) => {
+                    let (_, flags) = flags.subcommand().expect("clap has found this command");
+                    token_command::run(command, read(flags)?)
+                }
                 ProgramCommand::Key => push_command::key(),
                 ProgramCommand::Settings => settings(&read(flags)?),
                 ProgramCommand::Completions { shell } => manual::completions(command_line, shell),

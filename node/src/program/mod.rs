@@ -5,6 +5,7 @@ mod commands;
 mod manual;
 mod push_command;
 mod terminal;
+mod token_command;
 
 use std::error::Error;
 use std::fmt;

@@ -6,7 +6,7 @@
 //! Read the modules in this order. Each uses only earlier ones, also through methods of [`State`]:
 //!
 //! 1. `change`: the changes that nodes propose, their outcomes, and the feature levels
-//! 2. `nodes`, `sockets`, `sessions`, `once_keys`, `workers`: the tables
+//! 2. `nodes`, `sockets`, `sessions`, `once_keys`, `revocations`, `workers`: the tables
 //! 3. `recovery`: detached sockets, and the packets that they miss
 //! 4. `lookup`: read access, and the sockets that a target matches
 //! 5. `apply`: applies a proposal to the tables, and returns its effects
@@ -19,6 +19,7 @@ mod nodes;
 mod once_keys;
 pub(crate) mod open;
 mod recovery;
+mod revocations;
 mod sessions;
 mod snapshot;
 mod sockets;
@@ -27,14 +28,19 @@ mod tests;
 mod workers;
 
 pub use apply::Verdict;
-pub(crate) use apply::effect::MissedDisconnect;
 pub use apply::effect::Recovered;
+pub(crate) use apply::effect::{CloseMotive, MissedDisconnect};
 pub(crate) use apply::socket_changes::RoomAction;
+pub(crate) use change::Login;
 pub use change::feature_level::FeatureLevel;
 pub use change::id::{InvalidId, Pid, SessionId, SocketId};
 pub(crate) use change::level_three::{Once, SessionEdit, SessionMerge, WorkerStep};
 pub(crate) use change::log_position::EmptySpan;
 pub use change::log_position::LogPosition;
+pub(crate) use change::login::{
+    Revoke, RightHash, USER_KEY, USER_ROOM, UserHash, right_to_join, right_to_room,
+    rights_to_value, user_hash,
+};
 pub(crate) use change::notice::AddressedNotice;
 pub(crate) use change::outcome::ClaimRefusal;
 pub use change::session_value::SessionValue;
@@ -52,6 +58,7 @@ pub use recovery::WindowStats;
 pub use recovery::claim_backlog::Backlog;
 pub use recovery::departures::{Departed, Departure};
 pub use recovery::window_packet::{KEPT_PACKET_BYTES, KeptPacket};
+pub(crate) use revocations::MAX_REVOCATIONS;
 pub use sessions::key_index::{IndexEntry, SessionKeys};
 pub use sessions::{SESSION_TTL_MS, SOCKETLESS_SESSION_TTL_MS, Session, next_revision};
 pub use snapshot::DecodeError;
@@ -79,6 +86,7 @@ use once_keys::OnceKeys;
 use recovery::departures::Departures;
 use recovery::packets::RecoveryWindow;
 use recovery::value_rooms::WindowKeys;
+use revocations::Revocations;
 use sessions::SessionTable;
 use sockets::SocketTable;
 use workers::WorkerTable;
@@ -106,8 +114,19 @@ pub struct State {
     window_keys: WindowKeys,
     departures: Departures,
     once_keys: OnceKeys,
+    revocations: Revocations,
     workers: WorkerTable,
-    applied: [u64; open::Change::KINDS.len()],
+    applied: AppliedCounts,
+}
+
+/// How many changes of each kind were applied. An array of this length has no `Default`.
+#[derive(Clone, Debug, PartialEq)]
+struct AppliedCounts([u64; open::Change::KINDS.len()]);
+
+impl Default for AppliedCounts {
+    fn default() -> Self {
+        Self([0; open::Change::KINDS.len()])
+    }
 }
 
 /// The recovery windows of the namespaces that have recoverable sockets.

@@ -56,7 +56,7 @@ use crate::adapter::packets::emit_flags::DeliveryMode;
 use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::recovery::Recovery;
 use crate::adapter::recovery::claim::pid_text;
-use crate::engineio::Revision;
+use crate::engineio::{Revision, ServerCause};
 use crate::errors::ErrorKind;
 use crate::limits::WarningLimit;
 use crate::metrics;
@@ -65,7 +65,8 @@ use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
 use crate::state::open::{Change, Outcome};
 use crate::state::{
-    NO_CLAIM, RoomAction, Rooms, SessionId, SessionValue, SocketId, SocketUp, State, Target,
+    CloseMotive, Login, NO_CLAIM, RoomAction, Rooms, SessionId, SessionValue, SocketId, SocketUp,
+    State, Target,
 };
 
 /// The session of a new socket.
@@ -99,7 +100,7 @@ impl Adapter {
         session: ConnectSession,
         rooms: Rooms,
     ) -> Receipt {
-        self.connect_bound(recipient, session, rooms, None)
+        self.connect_bound(recipient, session, rooms, None, None)
     }
 
     /// The same. Only a claim with the same `binding` can recover the socket.
@@ -109,6 +110,7 @@ impl Adapter {
         session: ConnectSession,
         rooms: Rooms,
         binding: Option<PidBinding>,
+        login: Option<Login>,
     ) -> Receipt {
         let has_session = || {
             session.keep.is_some()
@@ -119,7 +121,7 @@ impl Adapter {
         self.propose_window_keys();
         let connecting = Connecting::new(recipient, session.id);
         let up = self.socket_up(&connecting, session.id, session.keep, rooms, binding);
-        self.propose_connecting(connecting, up, accept)
+        self.propose_connecting(connecting, Login::around(login, up), accept)
     }
 
     /// Gives the recovery windows this node's session keys, before they get a socket of this node.
@@ -377,6 +379,16 @@ impl Adapter {
         })
     }
 
+    /// Proposes the rights of a new token for a connected socket.
+    pub(crate) fn renew_login(self: &Arc<Self>, login: Login) -> Receipt {
+        self.propose_join_matching(Change::Login(Box::new(login)))
+    }
+
+    /// The rooms of a socket of this node, also those that it is about to join or leave.
+    pub(crate) fn local_rooms_of(&self, socket: SocketId) -> Vec<ByteString> {
+        self.local.rooms_of(&socket)
+    }
+
     pub fn leave_matching(&self, target: Target, mut rooms: Rooms) -> Receipt {
         rooms.retain(|room| self.may_have_members(room));
         self.propose(Change::LeaveMatching {
@@ -495,6 +507,16 @@ impl Adapter {
                 &recipient,
                 if close { Phase::Closed } else { Phase::Disconnected },
             );
+        }
+    }
+
+    /// Closes the connection of a socket of this node, in a way after which its client comes back.
+    pub(in crate::adapter) fn close_connection(&self, id: &SocketId, motive: CloseMotive) {
+        if let Some(recipient) = self.local.get(id) {
+            recipient.outbox.close_because(match motive {
+                CloseMotive::Revoked => ServerCause::TokenRevoked,
+                CloseMotive::Reconnect => ServerCause::AskedToReconnect,
+            });
         }
     }
 

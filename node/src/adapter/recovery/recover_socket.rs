@@ -46,8 +46,8 @@ use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
 use crate::state::open::{Change, Outcome};
 use crate::state::{
-    Backlog, ClaimKey, EmptySpan, FeatureLevel, KeptPacket, LogPosition, MissedDisconnect, NodeId,
-    Pid, Recovered, SocketClaim, SocketId, State, Target,
+    Backlog, ClaimKey, EmptySpan, FeatureLevel, KeptPacket, LogPosition, Login, MissedDisconnect,
+    NodeId, Pid, Recovered, SocketClaim, SocketId, State, Target,
 };
 
 impl Adapter {
@@ -76,6 +76,22 @@ impl Adapter {
     /// Proposes to recover a socket. When the claim is committed, the delivery task queues the
     /// missed packets and the CONNECT, and moves the socket to [`Phase::Connected`].
     pub fn claim(&self, recipient: Arc<Recipient>, claim: &Claim) -> Receipt {
+        self.claim_with(recipient, claim, None)
+    }
+
+    /// Whether the claimed socket exists, and has the `pid` and the binding of the claim.
+    pub(crate) fn fits(&self, claim: &Claim) -> bool {
+        let pid = self.cluster.raft.read_state(|state| Some(state.socket(claim.socket)?.pid()));
+        pid == Some(claim.stored_pid())
+    }
+
+    /// Like [`claim`](Self::claim), for a client that may have a token.
+    pub(crate) fn claim_with(
+        &self,
+        recipient: Arc<Recipient>,
+        claim: &Claim,
+        login: Option<Login>,
+    ) -> Receipt {
         let change = SocketClaim {
             socket: claim.socket,
             pid: claim.stored_pid(),
@@ -90,7 +106,7 @@ impl Adapter {
             Connecting { recipient, pid, offset, partial_packet, kept_data, session: None };
         self.propose_connecting(
             connecting,
-            Change::SocketClaim(Box::new(change)),
+            Login::around(login, Change::SocketClaim(Box::new(change))),
             AcceptTime::AfterCommit,
         )
     }

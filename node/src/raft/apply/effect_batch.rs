@@ -114,6 +114,7 @@ impl EffectBatch {
             | Effect::Joined { namespace, owner, .. }
             | Effect::Left { namespace, owner, .. }
             | Effect::Disconnect { namespace, owner, .. }
+            | Effect::Close { namespace, owner, .. }
             | Effect::SocketTaken { namespace, owner, .. }
             | Effect::SocketRecovered { namespace, owner, .. }
             | Effect::DisconnectMissed { namespace, owner, .. }

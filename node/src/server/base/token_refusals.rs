@@ -18,6 +18,7 @@ pub(in crate::server) fn refuse(refusal: &TokenRefusal, outbox: &Outbox) -> Opti
         TokenRefusal::Missing
         | TokenRefusal::Bad(_)
         | TokenRefusal::Expired
+        | TokenRefusal::Revoked
         | TokenRefusal::OtherUser => {
             let data = json!({"code": outcome.as_str()});
             return Some(ConnectError::with_data(refusal.to_string(), data));

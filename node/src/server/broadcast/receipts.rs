@@ -216,6 +216,7 @@ fn result(answer: ChangeResult) -> Result<(), Error> {
         | Outcome::Refused(_)
         | Outcome::KnownKey { .. }
         | Outcome::TooManyKeys
+        | Outcome::Revoked
         | Outcome::OtherApplication(_) => return Ok(()),
     };
     Err(kind.into())

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use tracing::{debug, error};
 
 use super::login::{Login, log_in};
-use crate::adapter::{Claim, ConnectSession, Encoded, Phase, PidBinding};
+use crate::adapter::{Claim, ConnectSession, Encoded, Phase};
 use crate::engineio::{DISCONNECTS_TARGET, Revision, ServerCause};
 use crate::errors::ErrorKind;
 use crate::metrics::{self, RecoveryRefusal};
@@ -61,7 +61,7 @@ pub(in crate::server) async fn connect(
             return close_unregistered(&socket, error);
         }
         if let Some(claim) = &mut claim {
-            claim.binding = accepted.binding;
+            accepted.bind(&socket, claim);
         }
         login = Some(accepted);
     }
@@ -158,7 +158,6 @@ async fn run_middleware(socket: &Socket, middleware: Vec<BoxMiddleware>) -> bool
 /// connection if the cluster cannot decide in time.
 async fn register_socket(socket: Socket, mut claim: Option<Claim>, mut login: Option<Login>) {
     let adapter = socket.adapter();
-    let binding = login.as_ref().and_then(|login| login.binding);
     let rooms = if let Some(claim) = &mut claim {
         socket.find_previous_socket(claim).await;
         Rooms::new()
@@ -170,7 +169,7 @@ async fn register_socket(socket: Socket, mut claim: Option<Claim>, mut login: Op
         if let Some(login) = &mut login {
             login.repair(&socket);
         }
-        match propose_socket(&socket, claim.as_ref(), &rooms, binding).result().await {
+        match propose_socket(&socket, claim.as_ref(), &rooms, login.as_ref()).result().await {
             Ok(outcome @ (Outcome::UnknownSocket | Outcome::Refused(_))) if claim.is_some() => {
                 let reason = refusal_reason(&outcome);
                 reason.counter().add(1);
@@ -181,11 +180,11 @@ async fn register_socket(socket: Socket, mut claim: Option<Claim>, mut login: Op
                 return;
             }
             // `SocketExists` means that an earlier attempt was committed, too.
-            Ok(_) => {
+            Ok(outcome) => {
                 // The change has created the session. A later write must not create it again.
                 socket.session_ref().into_iter().for_each(|session_ref| session_ref.set_created());
                 if let Some(login) = login {
-                    login.finish(&socket).await;
+                    login.finish(&socket, &outcome).await;
                 }
                 return;
             }
@@ -219,19 +218,21 @@ fn propose_socket(
     socket: &Socket,
     claim: Option<&Claim>,
     rooms: &Rooms,
-    binding: Option<PidBinding>,
+    login: Option<&Login>,
 ) -> Receipt {
     let adapter = socket.adapter();
     let recipient = socket.recipient().clone();
+    let record = login.and_then(|login| login.record(socket));
     let receipt = match claim {
-        Some(claim) => adapter.claim(recipient, claim),
+        Some(claim) => adapter.claim_with(recipient, claim, record),
         None => {
             let session_ref = socket.session_ref();
             let keep = session_ref.and_then(|session_ref| session_ref.max_age_to_create());
             let id = socket.session_id();
             let is_written = socket.io().pending_writes().has(id);
             let session = ConnectSession { id, keep, is_written };
-            adapter.connect_bound(recipient, session, rooms.clone(), binding)
+            let binding = login.and_then(|login| login.binding(socket));
+            adapter.connect_bound(recipient, session, rooms.clone(), binding, record)
         }
     };
     // A deferrable change waits a few milliseconds for other changes. The flush spares the

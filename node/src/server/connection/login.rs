@@ -1,42 +1,44 @@
 //! Checks the token of a CONNECT, and gives the socket the session and the rooms of its claims.
 //!
 //! This is no middleware, because a recovery may skip middleware. A recovered socket keeps its
-//! rooms and its session. So its claim is bound to the claims of the token, and fails with others.
+//! rooms and its session. So its claim is bound to the user, and the state refuses it if the token
+//! grants less than the socket's last one.
 
 use std::future::poll_fn;
-use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use serde_json::{Map, Value};
+use serde_json::Map;
+use tokio::sync::OwnedRwLockReadGuard;
 use tokio::time::Instant;
 use tracing::debug;
 
-use crate::adapter::PidBinding;
-use crate::auth::{Grant, TokenRefusal, Tokens, USER_KEY};
+use crate::adapter::{Claim, PidBinding};
+use crate::auth::{Grant, Rights, TokenRefusal, Tokens, USER_KEY};
 use crate::engineio::{DISCONNECTS_TARGET, ServerCause};
 use crate::errors::ErrorKind;
 use crate::metrics::push_metrics::TokenOutcome;
 use crate::server::base::token_refusals;
 use crate::server::broadcast::room_names;
-use crate::server::objects::socket_object::{ConnectionUser, Socket};
+use crate::server::objects::socket_object::{ConnectionUser, HeldToken, Socket};
 use crate::server::session::SessionUpdate;
+use crate::state::open::{Change, Outcome};
+use crate::state::{self, FeatureLevel, SessionEdit, Target};
 
 /// A client whose token was accepted, until its socket is committed.
 pub(super) struct Login {
-    /// `None` in a namespace without recovery.
-    pub(super) binding: Option<PidBinding>,
-    session: Arc<Map<String, Value>>,
-    /// The write of `session`, until its outcome is known.
+    grant: Grant,
+    /// The write of the session's claims, until its outcome is known.
     write: Option<SessionUpdate>,
+    /// A new token on this connection waits for the socket, which may share the session.
+    _turn: OwnedRwLockReadGuard<()>,
 }
 
 /// Returns `None` if the client was refused. `needs_session` is false for a recovery without
 /// middleware: nothing then reads the session before the socket has its old one.
 pub(super) async fn log_in(socket: &Socket, tokens: &Tokens, needs_session: bool) -> Option<Login> {
-    let login = tokens
-        .verify(socket.raw_auth())
-        .await
-        .and_then(|grant| accept(socket, grant, needs_session));
+    let turn = socket.shared().after_renewals().await;
+    let grant = tokens.admit(socket.raw_auth(), socket.cluster()).await;
+    let login = grant.and_then(|grant| accept(socket, grant, needs_session, turn));
     match &login {
         Ok(_) => TokenOutcome::Accepted.counter().add(1),
         Err(refusal) => {
@@ -49,45 +51,130 @@ pub(super) async fn log_in(socket: &Socket, tokens: &Tokens, needs_session: bool
     login.ok()
 }
 
-fn accept(socket: &Socket, grant: Grant, needs_session: bool) -> Result<Login, TokenRefusal> {
-    let binding = socket.adapter().recovery().map(|_| grant.binding());
-    let Grant { expires_in, session, rooms, may_join } = grant;
-    let (session, expires_at) = (Arc::new(session), Instant::now() + expires_in);
+fn accept(
+    socket: &Socket,
+    grant: Grant,
+    needs_session: bool,
+    turn: OwnedRwLockReadGuard<()>,
+) -> Result<Login, TokenRefusal> {
+    let (session, expires_at) = (&grant.rights.session, Instant::now() + grant.expires_in);
     let mut user =
         socket.shared().user_or(|| ConnectionUser { claims: session.clone(), expires_at });
     if user.claims.get(USER_KEY) != session.get(USER_KEY) {
         return Err(TokenRefusal::OtherUser);
     }
-    user.expires_at = user.expires_at.min(expires_at);
-    if user.claims != session {
+    if user.claims != *session {
         // In a shared session, the claims of each token would outlive it with the other's socket.
         socket.take_own_session();
     }
+    let rights = as_stored(socket, &grant.rights);
+    let rooms = (!socket.recovered()).then(|| rights.rooms.clone());
+    // Under the lock, so that the connection sees the token when it looks for the first expiry.
+    socket.hold_token(HeldToken::new(rights, expires_at));
+    user.expires_at = user.expires_at.min(expires_at);
     drop(user);
-    let mut login = Login { binding, session, write: None };
+    let mut login = Login { grant, write: None, _turn: turn };
     if needs_session {
         login.write_session(socket);
         if login.failure() == Some(ErrorKind::SessionTooLarge) {
             return Err(TokenRefusal::bad("its session exceeds session.max_bytes"));
         }
     }
-    if !socket.recovered() {
-        let rooms =
-            if socket.io().prefixes_id_rooms() { room_names::to_join(rooms) } else { rooms };
-        // Proposes nothing by itself. A token is too short to exceed the limit of rooms.
+    if let Some(rooms) = rooms {
+        // Proposes nothing by itself. A grant is within the limits of rooms.
         drop(socket.join(rooms));
-    }
-    if !may_join.0.is_empty() {
-        socket.set_extension(may_join);
     }
     Ok(login)
 }
 
+/// The rights with the names that their rooms have in the state.
+pub(super) fn as_stored(socket: &Socket, rights: &Rights) -> Rights {
+    let mut rights = rights.clone();
+    if socket.io().prefixes_id_rooms() {
+        rights.rooms = room_names::to_join(rights.rooms);
+    }
+    rights
+}
+
+/// Whether the state keeps users and rights.
+pub(super) fn has_logins(socket: &Socket) -> bool {
+    socket.cluster().raft().feature_level() >= FeatureLevel::FOURTH
+}
+
+/// What the state learns of a token that gives `rights` to the socket.
+pub(super) fn record(socket: &Socket, grant: &Grant, rights: &Rights) -> state::Login {
+    let is_recoverable = socket.adapter().recovery().is_some();
+    state::Login {
+        socket: socket.id(),
+        claim: socket.recipient().claim,
+        user: grant.user,
+        issued_ms: grant.issued_ms,
+        rights: if is_recoverable { rights.hashes() } else { Box::default() },
+        changes: Vec::new(),
+    }
+}
+
+/// The change that edits the session of this socket.
+pub(super) fn merge(socket: &Socket, edit: SessionEdit) -> Result<Change, ErrorKind> {
+    let target = Target::by_id([socket.id().as_str().into()].into());
+    socket.io().session_merge(socket.namespace_inner().name().clone(), target, edit)
+}
+
+/// Ends a socket that lacks what its token grants. Its client connects again, and gets a new one.
+pub(super) fn start_over(socket: &Socket, cause: ServerCause) {
+    socket.adapter().leave_namespace(socket.recipient());
+    socket.recipient().outbox.close_because(cause);
+}
+
 impl Login {
+    /// What a client must show again to recover the socket. `None` in a namespace without
+    /// recovery.
+    pub(super) fn binding(&self, socket: &Socket) -> Option<PidBinding> {
+        socket.adapter().recovery()?;
+        let of_user = PidBinding(u128::from(self.grant.user).to_be_bytes());
+        Some(if has_logins(socket) { of_user } else { self.grant.rights.binding() })
+    }
+
+    /// A socket that connected before feature level 4 stays bound to all its rights.
+    pub(super) fn bind(&self, socket: &Socket, claim: &mut Claim) {
+        claim.binding = self.binding(socket);
+        if !socket.adapter().fits(claim) {
+            let mut older = *claim;
+            older.binding = Some(self.grant.rights.binding());
+            if socket.adapter().fits(&older) {
+                *claim = older;
+            }
+        }
+    }
+
+    /// What the state learns together with the socket or its claim. `None` below feature level 4.
+    pub(super) fn record(&self, socket: &Socket) -> Option<state::Login> {
+        let rights = has_logins(socket).then(|| as_stored(socket, &self.grant.rights))?;
+        let mut login = record(socket, &self.grant, &rights);
+        let is_known = |state: &state::State| state.rights_of(socket.id()) == Some(&login.rights);
+        if socket.recovered() && !socket.cluster().raft().read_state(is_known) {
+            let edit = SessionEdit { set: Map::clone(&rights.session), remove: Vec::new() };
+            // Without these changes, the state refuses a token that grants more.
+            if let Ok(merge) = merge(socket, edit) {
+                let join = Change::Join { socket: socket.id(), rooms: rights.rooms.into() };
+                login.changes = vec![merge, join];
+            }
+        }
+        Some(login)
+    }
+
+    /// Writes the claims, unless another socket of the connection has done so. The application may
+    /// have changed them since.
     fn write_session(&mut self, socket: &Socket) {
-        let claims = self.session.clone();
-        self.write =
-            Some(socket.session().update(move |object| object.extend(Map::clone(&claims))));
+        let (claims, session) = (self.grant.rights.session.clone(), socket.session());
+        let is_written = session.get().get(USER_KEY) == claims.get(USER_KEY);
+        self.write = (!is_written).then(|| {
+            session.update(move |object| {
+                if object.get(USER_KEY) != claims.get(USER_KEY) {
+                    object.extend(Map::clone(&claims));
+                }
+            })
+        });
     }
 
     /// Why the write has failed, if that is known already. [`repair`](Self::repair) repeats it.
@@ -106,16 +193,31 @@ impl Login {
         }
     }
 
-    /// Called when the socket is committed. Without its session, no filter would reach it. So it
-    /// ends for good in this case, and its client connects again.
-    pub(super) async fn finish(self, socket: &Socket) {
-        if let Some(write) = self.write.filter(|_| !socket.recovered())
+    /// Called with the outcome of the socket or its claim. Without its session, no filter would
+    /// reach the socket. So it ends for good in this case, and its client connects again.
+    pub(super) async fn finish(mut self, socket: &Socket, outcome: &Outcome) {
+        match outcome {
+            // At its next attempt, the client hears why.
+            Outcome::Revoked => {
+                return socket.recipient().outbox.close_because(ServerCause::TokenRevoked);
+            }
+            Outcome::SessionTooLarge | Outcome::SessionsFull | Outcome::TooManyRooms => {
+                return start_over(socket, ServerCause::AskedToReconnect);
+            }
+            _ if socket.recovered() => return,
+            _ => {}
+        }
+        // The write of another socket may have failed, or its session may have ended with it.
+        let is_missing = |state: &state::State| state.session(socket.session_id()).is_none();
+        if self.write.is_none() && socket.cluster().raft().read_state(is_missing) {
+            self.write_session(socket);
+        }
+        if let Some(write) = self.write
             && let Err(error) = write.detailed().await
         {
             let sid = &socket.handshake().sid;
             debug!(target: DISCONNECTS_TARGET, %sid, %error, "session of a token was not written");
-            socket.adapter().leave_namespace(socket.recipient());
-            socket.recipient().outbox.close_because(ServerCause::SessionUnavailable);
+            start_over(socket, ServerCause::SessionUnavailable);
         }
     }
 }

@@ -4,6 +4,7 @@
 //! - `clients`: accepts, counts and closes the connections
 //! - `new_socket`: finds the namespace of a CONNECT, and creates its socket
 //! - `login`: checks the token of a CONNECT, and applies its claims
+//! - `renewal`: takes a new token on the connection, and closes it when a token expires
 //! - `connect`: runs the middleware, and asks the cluster to commit the socket
 //! - `phase_steps`: decides which step follows from a new phase of the socket
 //! - `socket_phases`: takes these steps, and runs the connect and disconnect handlers
@@ -16,6 +17,7 @@ pub(super) mod dispatch;
 pub(super) mod login;
 mod new_socket;
 mod phase_steps;
+mod renewal;
 mod socket_phases;
 mod waiting_handlers;
 
@@ -190,7 +192,13 @@ impl ConnectionSockets {
             return dispatch::refuse_overloading(&entry.socket, ack_id);
         }
         let Some(name) = payload.event_name() else { return };
-        dispatch::event(&entry.socket, &name, ack_id, payload);
+        // Only the sockets of namespaces with tokens have one.
+        if name == renewal::TOKEN_EVENT && entry.socket.token().is_some() {
+            let socket = entry.socket.clone();
+            self.handle_token(&socket, ack_id, payload);
+        } else {
+            dispatch::event(&entry.socket, &name, ack_id, payload);
+        }
         self.update_hold();
     }
 
@@ -204,12 +212,6 @@ impl ConnectionSockets {
             self.outbox.hold_input(must_hold);
             metrics::CLIENT_LIMITS.pauses.add(u64::from(must_hold));
         }
-    }
-
-    /// When the connection must close, because a token of its client expires.
-    fn token_expiry(&self) -> Option<Instant> {
-        let expires_at = self.shared.user()?.expires_at;
-        self.outbox.closing().is_none().then_some(expires_at)
     }
 
     fn report_error(&self, error: &EventError) {
@@ -257,8 +259,7 @@ impl ConnectionHandler for ConnectionSockets {
 
     fn handle_deadline(&mut self, now: Instant) {
         if self.token_expiry().is_some_and(|expiry| expiry <= now) {
-            metrics::push_metrics::TOKEN_EXPIRIES.add(1);
-            self.outbox.close_because(ServerCause::TokenExpired);
+            self.handle_token_expiry(now);
         }
         self.core.handle_deadline(now);
         self.handle_outputs();

@@ -84,10 +84,11 @@ impl ParentSearch {
         let (parents, result) = (io.parents(), found.clone());
         let (wanted_name, client_auth) = (name.clone(), auth.clone());
         let tokens = io.tokens().filter(|tokens| tokens.guards(&name)).cloned();
+        let cluster = io.cluster().clone();
         let search = async move {
             // A client without a valid token must not create a namespace, which takes memory.
             let first = if let Some(tokens) = tokens
-                && let Err(refusal) = tokens.verify(client_auth.as_deref()).await
+                && let Err(refusal) = tokens.admit(client_auth.as_deref(), &cluster).await
             {
                 let Some(error) = token_refusals::refuse(&refusal, &outbox) else { return };
                 Err(SearchFailure::Refused(error))

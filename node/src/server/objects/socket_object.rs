@@ -8,12 +8,15 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use bytestring::ByteString;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
+use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
+use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 
 use super::handler_call::{BoxEventMiddleware, BoxHandler};
 use super::namespace_object::{NamespaceHandle, NamespaceInner};
 use super::server_object::Io;
-use crate::adapter::{Adapter, Cluster, Phase, Recipient};
+use crate::adapter::{Adapter, Cluster, Phase, PidBinding, Recipient};
+use crate::auth::Rights;
 use crate::server::base::handshake_details::HandshakeDetails;
 use crate::server::base::listeners::{EventListeners, Listeners};
 use crate::server::base::session_store::sessions::SessionRef;
@@ -45,11 +48,28 @@ pub(in crate::server) struct SocketInner {
     requested_session: OnceLock<Arc<SessionRef>>,
     /// Replaces the session of the connection, for a token with other claims than its first one.
     own_session: OnceLock<Box<SessionId>>,
+    token: OnceLock<Box<Mutex<HeldToken>>>,
     middleware_rooms: Mutex<MiddlewareRooms>,
     own: OnceLock<Box<Mutex<OwnState>>>,
     /// Set when the socket has ended and keeps no more handlers. It is not part of `own`, so that
     /// the end of a socket allocates nothing.
     pub(in crate::server) are_handlers_dropped: AtomicBool,
+}
+
+/// The last token that a client has shown for a socket.
+#[derive(Clone)]
+pub(in crate::server) struct HeldToken {
+    pub(in crate::server) rights: Arc<Rights>,
+    /// Equal for tokens that grant the same. Each new token is compared with all sockets of its
+    /// connection, which may be thousands.
+    pub(in crate::server) hash: PidBinding,
+    pub(in crate::server) expires_at: Instant,
+}
+
+impl HeldToken {
+    pub(in crate::server) fn new(rights: Rights, expires_at: Instant) -> Self {
+        Self { hash: rights.binding(), rights: Arc::new(rights), expires_at }
+    }
 }
 
 /// The joins and leaves of middleware. For a new socket, they are part of its `SocketUp`. For a
@@ -88,6 +108,7 @@ impl Socket {
             session_ref,
             requested_session: OnceLock::new(),
             own_session: OnceLock::new(),
+            token: OnceLock::new(),
             middleware_rooms: Mutex::new(MiddlewareRooms::Collected(None)),
             own: OnceLock::new(),
             are_handlers_dropped: AtomicBool::new(false),
@@ -223,6 +244,18 @@ impl Socket {
         self.0.own_session.get().is_some()
     }
 
+    /// Take no other lock under this one.
+    pub(in crate::server) fn token(&self) -> Option<MutexGuard<'_, HeldToken>> {
+        self.0.token.get().map(|token| token.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(in crate::server) fn hold_token(&self, token: HeldToken) {
+        match self.token() {
+            Some(mut held) => *held = token,
+            None => _ = self.0.token.get_or_init(|| Box::new(Mutex::new(token))),
+        }
+    }
+
     /// Returns `None` if `session.sources` is empty.
     pub(crate) fn session_ref(&self) -> Option<&Arc<SessionRef>> {
         let session_ref = self.0.requested_session.get().or(self.0.session_ref.as_ref());
@@ -293,23 +326,36 @@ pub(crate) struct SharedConnection {
     listeners: Mutex<ConnListeners>,
     /// Set by the first token of the connection.
     user: OnceLock<Box<Mutex<ConnectionUser>>>,
+    /// A new token holds this alone, and CONNECTs and joins share it. They get it in their order.
+    token_turn: OnceLock<Arc<RwLock<()>>>,
     /// The sockets whose connect handlers have run, and that have not ended.
     pub(in crate::server) connected_sockets: AtomicU32,
 }
 
 /// Whose connection this is, by its tokens.
 pub(in crate::server) struct ConnectionUser {
-    /// When the first of the tokens expires.
+    /// No token of a socket expires before this time.
     pub(in crate::server) expires_at: Instant,
-    /// The session claims of the first token, with `sub`. The sockets of all tokens with the same
-    /// claims share one session.
+    /// The session claims of the first token, or of the one that has replaced it. The sockets of
+    /// all tokens with the same claims share one session.
     pub(in crate::server) claims: Arc<Map<String, Value>>,
 }
 
 impl SharedConnection {
     pub(in crate::server) fn new(handshake: Arc<Handshake>) -> Self {
         let (listeners, connected_sockets) = (Mutex::new(ConnListeners::Empty), AtomicU32::new(0));
-        Self { handshake, listeners, user: OnceLock::new(), connected_sockets }
+        let (user, token_turn) = Default::default();
+        Self { handshake, listeners, user, token_turn, connected_sockets }
+    }
+
+    /// Waits for the tokens that the client has handed in. Later ones wait for the guard.
+    pub(in crate::server) async fn after_renewals(&self) -> OwnedRwLockReadGuard<()> {
+        // The first poll must take the place in the queue, even if the task has used up its budget.
+        unconstrained(self.token_turn.get_or_init(Arc::default).clone().read_owned()).await
+    }
+
+    pub(in crate::server) async fn turn_to_renew(&self) -> OwnedRwLockWriteGuard<()> {
+        unconstrained(self.token_turn.get_or_init(Arc::default).clone().write_owned()).await
     }
 
     pub(in crate::server) fn has_connected_socket(&self) -> bool {

@@ -51,6 +51,13 @@ pub(crate) enum Effect {
         socket: SocketId,
         close: bool,
     },
+    /// `owner` must close the connection of the socket. Its client then connects again.
+    Close {
+        namespace: Namespace,
+        owner: Owner,
+        socket: SocketId,
+        motive: CloseMotive,
+    },
     /// The session of `socket` changed. Session filters use `value` from here on.
     SessionChanged {
         namespace: Namespace,
@@ -112,6 +119,13 @@ impl Effect {
         };
         Some(Self::Notice { namespace, sender, to, payload })
     }
+}
+
+/// Why the connection of a socket must close.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CloseMotive {
+    Revoked,
+    Reconnect,
 }
 
 /// A recovered socket, with its state at the claim's position in the log.

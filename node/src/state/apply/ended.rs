@@ -58,7 +58,7 @@ impl State {
 
     /// If the socket's incarnation has ended, removes the socket, or detaches it if its client can
     /// recover it.
-    fn drop_if_ended(&mut self, id: &SocketBits) {
+    pub(super) fn drop_if_ended(&mut self, id: &SocketBits) {
         let Some(owner) = self.sockets.get(id).map(|row| row.scope.owner) else { return };
         let Some(at) = self.ended.iter().position(|ended| ended.owner == owner) else { return };
         let ended = self.ended[at];
@@ -106,8 +106,12 @@ impl State {
             | Change::SessionExpired { session, .. }
             | Change::SessionTouch { session, .. }
             | Change::SessionDestroy { session } => self.drop_ended_of_session(&session.to_bits()),
-            // A merge removes those of its sessions itself.
+            // The first three remove those that they concern themselves.
             Change::SessionMerge(_)
+            | Change::Login(_)
+            | Change::Revoke(_)
+            | Change::RevocationsExpired
+            | Change::ReconnectMatching { .. }
             | Change::NodeUp(_)
             | Change::NodeDraining
             | Change::NodeDown { .. }

@@ -6,6 +6,7 @@
 
 pub(super) mod effect;
 pub(super) mod ended;
+mod logins;
 pub(super) mod session_changes;
 pub(super) mod socket_changes;
 pub(super) mod socket_claims;
@@ -93,7 +94,7 @@ impl State {
                 refused -= count.min(refused);
                 Outcome::Skipped
             } else {
-                self.applied[change.kind()] += 1;
+                self.applied.0[change.kind()] += 1;
                 self.apply_change(context, change, &mut refused, &mut effects)
             };
             applied.push(Applied { seq, outcome, effects });
@@ -222,6 +223,15 @@ impl State {
                 self.note_empty_spans(&socket.to_bits(), spans);
                 Outcome::Applied
             }
+            Change::Login(login) => self.login(context, *login, effects),
+            Change::Revoke(revoke) => self.revoke(context, &revoke, effects),
+            Change::RevocationsExpired => {
+                self.revocations.expire(context.stamp_ms);
+                Outcome::Applied
+            }
+            Change::ReconnectMatching { namespace, target } => {
+                self.reconnect_matching(&namespace, &target, effects)
+            }
         }
     }
 
@@ -235,7 +245,7 @@ impl State {
 
     /// Registers a process under a new incarnation, and ends the previous incarnation of its node.
     fn register(&mut self, node: NodeId, seq: u64, up: NodeUp, stamp_ms: u64) -> Applied {
-        self.applied[Change::NODE_UP_KIND] += 1;
+        self.applied.0[Change::NODE_UP_KIND] += 1;
         let registration = self.nodes.register(node, up, self.index);
         let mut effects = Effects::new();
         if let Some(owner) = registration.ended {

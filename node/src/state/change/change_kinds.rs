@@ -67,6 +67,10 @@ change_kinds! {
     Ticket: "ticket", THIRD;
     WindowKeys: "window_keys", FOURTH;
     EmptySpans: "empty_spans", FOURTH;
+    Login: "login", FOURTH;
+    Revoke: "revoke", FOURTH;
+    RevocationsExpired: "revocations_expired", FOURTH;
+    ReconnectMatching: "reconnect_matching", FOURTH;
 }
 
 impl Change {
@@ -99,6 +103,7 @@ impl Change {
             | Self::JoinMatching { .. }
             | Self::LeaveMatching { .. }
             | Self::DisconnectMatching { .. }
+            | Self::ReconnectMatching { .. }
             | Self::WindowExpired { .. }
             | Self::WindowKeys(_) => true,
             Self::SessionMerge(merge) => !merge.target.is_by_id(),

@@ -33,7 +33,8 @@ impl FeatureLevel {
     pub const THIRD: Self = Self(3);
 
     /// Adds the changes from `WindowKeys` on, and snapshots of format 7. A recovery window keeps
-    /// the disconnects that clients may have missed. Placement keys have epochs.
+    /// the disconnects that clients may have missed. Placement keys have epochs. The state knows
+    /// the user and the rights of a socket with a token.
     pub(crate) const FOURTH: Self = Self(4);
 
     /// The highest level that this version supports.

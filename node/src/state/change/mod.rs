@@ -5,6 +5,7 @@ pub(super) mod feature_level;
 pub(super) mod id;
 pub(super) mod level_three;
 pub(super) mod log_position;
+pub(super) mod login;
 pub(super) mod notice;
 pub(super) mod outcome;
 pub(super) mod session_value;
@@ -19,6 +20,7 @@ use feature_level::FeatureLevel;
 use id::{Pid, SessionId, SocketId};
 use level_three::{Once, SessionMerge, WorkerStep};
 use log_position::{EmptySpan, LogPosition};
+use login::{Revoke, RightHash, UserHash};
 use notice::AddressedNotice;
 use target::Target;
 use ticket::Ticket;
@@ -188,6 +190,16 @@ pub(crate) enum Change {
         socket: SocketId,
         spans: Box<[EmptySpan]>,
     },
+    Login(Box<Login>),
+    Revoke(Box<Revoke>),
+    /// The leader removes the revocations whose tokens have all expired.
+    RevocationsExpired,
+    /// The owners close the connections of all matching sockets, so that their clients connect
+    /// again. They can recover their sockets.
+    ReconnectMatching {
+        namespace: Namespace,
+        target: Box<Target>,
+    },
 }
 
 /// What a node tells the cluster about itself when it registers.
@@ -253,6 +265,36 @@ pub struct SocketClaim {
     /// incarnation ended, and it is still open. The state refuses the claim if another connection
     /// has claimed the socket since then.
     pub renews: bool,
+}
+
+/// A client shows a token for a socket. Nothing happens if the token is revoked.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Login {
+    pub(crate) socket: SocketId,
+    /// The connection that shows the token, as in `Change::SocketGone`.
+    pub(crate) claim: ClaimKey,
+    pub(crate) user: UserHash,
+    /// 0 if the token does not say when it was issued.
+    pub(crate) issued_ms: u64,
+    /// All that the token grants, sorted. Empty in a namespace without recovery.
+    pub(crate) rights: Box<[RightHash]>,
+    /// What the token is for. These changes end with the first one that is refused.
+    ///
+    /// - A new socket: its `SocketUp`.
+    /// - A recovery: the `SocketClaim`. A `SessionMerge` and a `Join` with all rights of the token
+    ///   may follow. The state takes from them only what the socket's last token lacked.
+    /// - A connected socket: the `SessionMerge`, `Leave` and `Join` that lead from its last token
+    ///   to this one.
+    pub(crate) changes: Vec<Change>,
+}
+
+impl Login {
+    /// Makes `change` a part of the login, if there is one.
+    pub(crate) fn around(login: Option<Self>, change: Change) -> Change {
+        let Some(mut login) = login else { return change };
+        login.changes.insert(0, change);
+        Change::Login(Box::new(login))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq)]

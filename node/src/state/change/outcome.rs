@@ -63,12 +63,14 @@ pub(crate) enum Outcome {
     TooManyKeys,
     /// `WorkerStep::Up`: workers of this other application are connected.
     OtherApplication(ByteString),
+    /// `Login`: the token is revoked.
+    Revoked,
 }
 
 /// Why the state has refused a claim for a socket that it knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ClaimRefusal {
-    /// The `pid` is wrong, or the client's token grants something else. The socket is unchanged.
+    /// The `pid` is wrong, or the client's token grants less. The socket is unchanged.
     OtherPid,
     /// The application has disconnected the socket.
     Disconnected,

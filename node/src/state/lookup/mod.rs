@@ -6,6 +6,7 @@ pub(super) mod select;
 use super::State;
 use super::change::feature_level::FeatureLevel;
 use super::change::id::{Pid, SessionId, SocketBits, SocketId};
+use super::change::login::{RightHash, UserHash};
 use super::change::{Change, Incarnation, Namespace, NodeId, Owner};
 use super::nodes::Node;
 use super::sessions::Session;
@@ -192,6 +193,25 @@ impl State {
         self.sessions.bytes()
     }
 
+    /// Whether a token of this user and this age is revoked.
+    pub(crate) fn is_revoked(&self, user: UserHash, issued_ms: u64) -> bool {
+        self.revocations.get(user).is_some_and(|row| issued_ms < row.before_ms)
+    }
+
+    pub(crate) fn revocations_len(&self) -> usize {
+        self.revocations.iter().len()
+    }
+
+    /// The change for the leader to propose, if revocations have expired.
+    pub(crate) fn revocations_to_expire(&self, now_ms: u64) -> Option<Change> {
+        self.revocations.has_expired(now_ms).then_some(Change::RevocationsExpired)
+    }
+
+    /// What the last token of a recoverable socket grants.
+    pub(crate) fn rights_of(&self, socket: SocketId) -> Option<&[RightHash]> {
+        self.history(&socket.to_bits()).map(|history| &*history.rights)
+    }
+
     /// The worker that serves a placement key, if the key has one now.
     pub(crate) fn place_of(&self, key: u64) -> Option<KeyPlace> {
         let place = self.workers.place_of(&self.nodes, key)?;
@@ -211,6 +231,6 @@ impl State {
 
     /// How many changes of each kind the cluster has applied since it was created.
     pub fn applied_changes(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        Change::KINDS.into_iter().zip(self.applied)
+        Change::KINDS.into_iter().zip(self.applied.0)
     }
 }

@@ -36,6 +36,7 @@ use super::State;
 use super::change::feature_level::FeatureLevel;
 use super::change::id::{SessionBits, SocketBits, SocketId};
 use super::change::log_position::{EmptySpan, LogPosition};
+use super::change::login::RightHash;
 use super::change::session_value::SessionValue;
 use super::change::{
     Change, ChangeContext, ClaimKey, NO_CLAIM, Namespace, Owner, Packet, Rooms, SocketUp,
@@ -145,6 +146,16 @@ impl State {
             window_of(&mut self.windows, row, id).and_then(|window| window.history_mut(id));
         if let Some(history) = history {
             history.empty_spans = spans;
+        }
+    }
+
+    pub(super) fn note_rights(&mut self, id: &SocketBits, rights: Box<[RightHash]>) {
+        if self.history(id).is_some_and(|history| history.rights != rights)
+            && let Some(row) = self.sockets.get(id)
+            && let Some(window) = window_of(&mut self.windows, row, id)
+            && let Some(history) = window.history_mut(id)
+        {
+            history.rights = rights;
         }
     }
 

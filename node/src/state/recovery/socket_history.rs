@@ -9,6 +9,7 @@ use super::value_rooms::ValueRoom;
 use crate::state::change::ClaimKey;
 use crate::state::change::NodeId;
 use crate::state::change::log_position::{EmptySpan, LogPosition};
+use crate::state::change::login::RightHash;
 use crate::state::change::session_value::SessionValue;
 
 /// What a recovery window knows about one socket.
@@ -26,6 +27,8 @@ pub(in crate::state) struct SocketHistory {
     pub(in crate::state) node: NodeId,
     /// The application disconnected the socket, so its client cannot recover it.
     pub(in crate::state) is_disconnected: bool,
+    /// What its last token grants, sorted. A claim needs a token that grants at least this.
+    pub(in crate::state) rights: Box<[RightHash]>,
     /// The socket cannot be recovered from an earlier position, because the record of older rooms
     /// or session values is gone.
     pub(in crate::state) incomplete_until: LogPosition,
@@ -123,21 +126,34 @@ impl SocketHistory {
         }
     }
 
-    /// Records that the socket joined a room. Does nothing if it is already there.
+    /// Records that the socket joined a room that it was not in. One change may name the room twice.
+    ///
+    /// The names are the shared ones of the rooms' rows, so their addresses are compared. Long names
+    /// that begin alike are slow to compare.
     pub(in crate::state) fn join(&mut self, room: Arc<str>, position: LogPosition) {
-        if !self.intervals.iter().any(|interval| interval.is_open() && interval.room == room) {
+        if !self
+            .intervals
+            .iter()
+            .any(|interval| interval.is_open() && Arc::ptr_eq(&interval.room, &room))
+        {
             self.intervals.push(RoomInterval::open(room, position));
         }
     }
 
     /// Records that the socket left a room. Does nothing if it is not there. `last` becomes
     /// [`RoomInterval::last`].
-    pub(in crate::state) fn leave(&mut self, room: &str, position: LogPosition, last: LogPosition) {
-        let interval = self
-            .intervals
-            .iter_mut()
-            .find(|interval| interval.is_open() && *interval.room == *room);
-        if let Some(interval) = interval {
+    pub(in crate::state) fn leave(
+        &mut self,
+        room: &Arc<str>,
+        position: LogPosition,
+        last: LogPosition,
+    ) {
+        let find = |is_same: fn(&Arc<str>, &Arc<str>) -> bool| {
+            self.intervals.iter().position(|open| open.is_open() && is_same(&open.room, room))
+        };
+        // An interval from a snapshot has a name of its own.
+        if let Some(at) = find(Arc::ptr_eq).or_else(|| find(Arc::eq)) {
+            let interval = &mut self.intervals[at];
             interval.left = position;
             interval.last = last;
         }

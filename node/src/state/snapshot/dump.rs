@@ -19,6 +19,7 @@ impl State {
             "departed_sockets": self.departures.waiting().count(),
             "ended_sockets": self.sockets.count(|owner| self.is_ended(owner)),
             "idempotency_keys": self.once_keys.iter().len(),
+            "revocations": self.revocations_len(),
             "workers": self.workers.rows.len(),
             "applied_changes": self.dump_applied(),
         })

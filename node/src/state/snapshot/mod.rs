@@ -21,6 +21,7 @@ use super::change::id::{SessionBits, SocketBits};
 use super::change::session_value::SessionValue;
 use super::change::{Change, NodeUp, Owner};
 use super::nodes::{EndedIncarnation, Node, NodeStatus};
+use super::revocations::Revocation;
 use super::sessions::Session;
 use super::sockets::SocketScope;
 
@@ -34,7 +35,8 @@ const FORMAT: u32 = FORMAT_OF_LEVEL[FORMAT_OF_LEVEL.len() - 1];
 
 /// The oldest format that this version reads. Format 2 added recovery, 3 sessions that outlive
 /// their sockets, 4 departed sockets, 5 the feature level and ended incarnations, 6 idempotency
-/// keys and workers, and 7 value rooms, empty spans, kept disconnects and epochs.
+/// keys and workers, and 7 value rooms, empty spans, kept disconnects, epochs, logins and
+/// revocations.
 const OLDEST_FORMAT: u32 = 1;
 
 /// The bytes are not a snapshot, or this version cannot read it.
@@ -66,12 +68,13 @@ impl State {
             sockets: self.encode_sockets(&scopes),
             homes: scopes.keys().map(|scope| encode_scope(scope)).collect(),
             sessions: self.encode_sessions(),
-            applied: self.applied[..self.counted_kinds()].to_vec(),
+            applied: self.applied.0[..self.counted_kinds()].to_vec(),
             windows: self.encode_windows(),
             window_keys: self.encode_window_keys(),
             departures: Some(self.encode_departures()),
             feature_level: self.encode_feature_level(),
             ended: self.ended.iter().map(encode_ended).collect(),
+            revocations: self.encode_revocations(),
             ..self.encode_level_three()
         };
         snapshot.encode_to_vec()
@@ -85,7 +88,7 @@ impl State {
     /// A newer kind of change gets a counter only after the first such change was applied.
     /// Versions with and without this kind therefore write the same bytes.
     fn counted_kinds(&self) -> usize {
-        let used = self.applied.iter().rposition(|count| *count > 0).map_or(0, |last| last + 1);
+        let used = self.applied.0.iter().rposition(|count| *count > 0).map_or(0, |last| last + 1);
         used.max(Change::KINDS_OF_FIRST_LEVEL)
     }
 
@@ -109,13 +112,16 @@ impl State {
         let mut state = Self { index: snapshot.index, feature_level, ..Self::default() };
         state.restore_level_three(&snapshot).map_err(DecodeError::Invalid)?;
         // The snapshot has no counters for kinds that are newer than its writer. They stay 0.
-        for (count, stored) in state.applied.iter_mut().zip(snapshot.applied) {
+        for (count, stored) in state.applied.0.iter_mut().zip(snapshot.applied) {
             *count = stored;
         }
         for node in snapshot.nodes {
             state.nodes.restore(node.id, decode_node(node)?);
         }
         state.ended = snapshot.ended.into_iter().map(decode_ended).collect();
+        for proto::Revocation { user, before_ms, expires_ms } in snapshot.revocations {
+            state.revocations.insert(user, Revocation { before_ms, expires_ms });
+        }
         for session in snapshot.sessions {
             state.restore_session(session)?;
         }
@@ -166,9 +172,19 @@ impl State {
                 pid: Bytes::copy_from_slice(&row.pid),
                 session: Bytes::copy_from_slice(&row.session),
                 home: scopes[&row.scope],
+                user: row.user,
                 rooms: row.rooms.iter().map(|room| room.to_string()).collect(),
             })
             .collect()
+    }
+
+    fn encode_revocations(&self) -> Vec<proto::Revocation> {
+        let encode = |(&user, &Revocation { before_ms, expires_ms })| proto::Revocation {
+            user,
+            before_ms,
+            expires_ms,
+        };
+        self.revocations.iter().map(encode).collect()
     }
 
     fn encode_sessions(&self) -> Vec<proto::Session> {
@@ -200,6 +216,7 @@ impl State {
         }
         let rooms: Vec<ByteString> = socket.rooms.into_iter().map(ByteString::from).collect();
         self.sockets.join(&id, &rooms);
+        self.sockets.set_user(&id, socket.user);
         Ok((session, id))
     }
 

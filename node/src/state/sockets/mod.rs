@@ -7,10 +7,11 @@ pub(super) mod rooms;
 use std::sync::Arc;
 
 use bytestring::ByteString;
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use smallvec::SmallVec;
 
 use super::change::id::{SessionBits, SocketBits, SocketId};
+use super::change::login::UserHash;
 use super::change::{Namespace, Owner};
 use joined_rooms::JoinedRooms;
 use owner_index::OwnerIndex;
@@ -22,6 +23,8 @@ use rooms::{RoomRow, RoomTable};
 pub(super) struct SocketRow {
     pub(super) pid: [u8; 15],
     pub(super) session: SessionBits,
+    /// The user of its token. 0 without a token, or if it connected before feature level 4.
+    pub(super) user: UserHash,
     pub(super) scope: Arc<SocketScope>,
     /// The socket's rooms in the order in which it joined them, without the room named after its
     /// own id.
@@ -46,6 +49,7 @@ type Rows = OrdMap<SocketBits, SocketRow>;
 pub(super) struct SocketTable {
     rows: Rows,
     by_owner: OwnerIndex,
+    by_user: OrdSet<(UserHash, SocketBits)>,
     /// The namespaces that have sockets.
     namespaces: OrdMap<Namespace, Arc<NamespaceRow>>,
 }
@@ -79,7 +83,8 @@ impl SocketTable {
             self.namespaces.get_key_value_mut(namespace).expect("a missing key was inserted above");
         let name = name.clone();
         let scope = Arc::make_mut(row).add_to_scope(name, owner);
-        self.rows.insert(id, SocketRow { pid, session, scope, rooms: JoinedRooms::default() });
+        let rooms = JoinedRooms::default();
+        self.rows.insert(id, SocketRow { pid, session, user: 0, scope, rooms });
         self.by_owner.insert(owner, &id);
         true
     }
@@ -88,6 +93,9 @@ impl SocketTable {
         let row = self.rows.remove(id)?;
         let owner = row.scope.owner;
         self.by_owner.remove(owner, id, &self.rows);
+        if row.user != 0 {
+            self.by_user.remove(&(row.user, *id));
+        }
         let namespace = namespace_mut(&mut self.namespaces, &row.scope);
         for name in row.rooms.iter() {
             namespace.rooms.leave(name, id, owner);
@@ -97,6 +105,20 @@ impl SocketTable {
             self.namespaces.remove(&row.scope.namespace);
         }
         Some(row)
+    }
+
+    /// A socket keeps its first user.
+    pub(super) fn set_user(&mut self, id: &SocketBits, user: UserHash) {
+        if user != 0
+            && let Some(row) = self.rows.get_mut(id).filter(|row| row.user == 0)
+        {
+            row.user = user;
+            self.by_user.insert((user, *id));
+        }
+    }
+
+    pub(super) fn of_user(&self, user: UserHash) -> impl Iterator<Item = SocketBits> {
+        self.by_user.range((user, [0; 15])..=(user, [u8::MAX; 15])).map(|(_, id)| *id)
     }
 
     /// Changes the owner of a socket. The socket stays in its rooms.

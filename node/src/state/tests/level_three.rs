@@ -6,7 +6,12 @@ use crate::state::workers::RETURN_MS;
 
 impl Log {
     /// Applies changes as one proposal. A copy from a snapshot must do exactly the same.
-    fn propose_all(&mut self, node: NodeId, stamp_ms: u64, changes: Vec<Change>) -> Vec<Applied> {
+    pub(super) fn propose_all(
+        &mut self,
+        node: NodeId,
+        stamp_ms: u64,
+        changes: Vec<Change>,
+    ) -> Vec<Applied> {
         let proposal = Proposal { changes, ..self.next(node, stamp_ms, Vec::new()) };
         let mut copy = State::decode(self.state.encode()).unwrap();
         let (mut applied, mut by_copy) = (Vec::new(), Vec::new());

@@ -4,6 +4,7 @@
 mod departures;
 mod ended;
 mod level_three;
+mod logins;
 mod model;
 mod recovery;
 

@@ -44,7 +44,9 @@ impl CallError {
             ErrorCode::SlowBody => StatusCode::REQUEST_TIMEOUT,
             ErrorCode::KeyReused => StatusCode::CONFLICT,
             ErrorCode::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-            ErrorCode::Overloaded | ErrorCode::TooManyKeys => StatusCode::TOO_MANY_REQUESTS,
+            ErrorCode::Overloaded | ErrorCode::TooManyKeys | ErrorCode::TooManyRevocations => {
+                StatusCode::TOO_MANY_REQUESTS
+            }
             ErrorCode::NoQuorum | ErrorCode::Draining | ErrorCode::Upgrading => {
                 StatusCode::SERVICE_UNAVAILABLE
             }

@@ -13,7 +13,7 @@ use super::call_error::CallError;
 use super::config::Scope;
 use super::fields::{Field, fields, list, object, text};
 use crate::adapter::MAX_ROOM_NAME_BYTES;
-use crate::auth::USER_KEY;
+use crate::auth::{MAX_USER_BYTES, USER_KEY};
 use crate::metrics::push_metrics::{CallName, ErrorCode};
 use crate::server::check_event;
 use crate::socketio::{Elements, MAX_DEPTH, Payload, ProtocolError};
@@ -44,11 +44,19 @@ pub(super) enum Call {
 /// A call that can be part of a batch.
 #[derive(Debug)]
 pub(super) enum Write {
-    Emit { event: Payload, is_volatile: bool },
+    Emit {
+        event: Payload,
+        is_volatile: bool,
+    },
     Join(Vec<ByteString>),
     Leave(Vec<ByteString>),
-    Disconnect { close: bool },
+    Disconnect {
+        close: bool,
+    },
     SetSession(SessionEdit),
+    Reconnect,
+    /// It has no `to`, so its [`Recipients`] are nobody.
+    Revoke(ByteString),
 }
 
 /// The field `to`.
@@ -73,6 +81,8 @@ impl Call {
             CallName::Leave => leave,
             CallName::Disconnect => disconnect,
             CallName::SetSession => set_session,
+            CallName::Reconnect => reconnect,
+            CallName::Revoke => revoke,
             CallName::Ask => return ask(json),
             CallName::Sockets => return sockets(json),
             CallName::Batch => return batch(json),
@@ -123,6 +133,27 @@ fn disconnect(json: &str) -> Result<(Recipients, Write), CallError> {
     Ok((recipients(to)?, Write::Disconnect { close: close.flag()? }))
 }
 
+fn reconnect(json: &str) -> Result<(Recipients, Write), CallError> {
+    let [to] = fields(json, ["to"])?;
+    Ok((recipients(to)?, Write::Reconnect))
+}
+
+fn revoke(json: &str) -> Result<(Recipients, Write), CallError> {
+    let [sub] = fields(json, ["sub"])?;
+    let namespace = Namespace::from_static("/");
+    let nobody = Recipients { namespace, target: None, is_for_everyone: false };
+    Ok((nobody, Write::Revoke(sub.required(user)?.into())))
+}
+
+/// A whole number becomes a text, as in a token.
+fn user(json: &str) -> Result<String, CallError> {
+    let user = json.parse::<i128>().map_or_else(|_| text(json), |number| Ok(number.to_string()))?;
+    if !(1..=MAX_USER_BYTES).contains(&user.len()) {
+        return Err(CallError::bad("must have 1 to 1024 bytes"));
+    }
+    Ok(user)
+}
+
 fn set_session(json: &str) -> Result<(Recipients, Write), CallError> {
     let [to, set, remove] = fields(json, ["to", "set", "remove"])?;
     let to = recipients(to)?;
@@ -162,8 +193,10 @@ fn sockets(json: &str) -> Result<Call, CallError> {
 
 fn batch(json: &str) -> Result<Call, CallError> {
     let one = |json| {
-        let calls = fields(json, ["emit", "join", "leave", "disconnect", "set_session"])?;
-        let readers: [ReadWrite; 5] = [emit, join, leave, disconnect, set_session];
+        let names = ["emit", "join", "leave", "disconnect", "set_session", "reconnect", "revoke"];
+        let calls = fields(json, names)?;
+        let readers: [ReadWrite; 7] =
+            [emit, join, leave, disconnect, set_session, reconnect, revoke];
         let mut writes = calls
             .into_iter()
             .zip(readers)
@@ -180,10 +213,6 @@ fn batch(json: &str) -> Result<Call, CallError> {
 fn token(json: &str) -> Result<Call, CallError> {
     let [sub, session, joined, may_join, expires_in] =
         fields(json, ["sub", "session", "rooms", "may_join", "expires_in"])?;
-    let user = |json: &str| match json.parse::<i128>() {
-        Ok(number) => Ok(number.to_string()),
-        Err(_) => text(json),
-    };
     let texts =
         |json| rooms(json).map(|names| names.iter().map(|name| Value::from(&**name)).collect());
     let claims = [

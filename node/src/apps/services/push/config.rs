@@ -50,7 +50,7 @@ pub struct PushKey {
 pub enum Scope {
     /// `emit` and `ask`.
     Emit,
-    /// `join`, `leave`, `disconnect` and `set_session`.
+    /// `join`, `leave`, `disconnect`, `reconnect`, `set_session` and `revoke`.
     Manage,
     /// `sockets`.
     Read,

@@ -11,10 +11,12 @@ use crate::server::{Ack, Agreed, ConnectError, Data, ExtractError, Io, Socket};
 
 pub(crate) fn serve_clients(io: &Io, tokens: &Arc<Tokens>) {
     let join = async |socket: Socket, room: Result<Data<String>, ExtractError>, ack: Ack| {
-        change_room(&socket, room, ack, |room| socket.join(room));
+        let join = |room| socket.join(room);
+        socket.with_may_join(|may_join| change_room(&socket, may_join, room, ack, join)).await;
     };
     let leave = async |socket: Socket, room: Result<Data<String>, ExtractError>, ack: Ack| {
-        change_room(&socket, room, ack, |room| socket.leave(room));
+        let leave = |room| socket.leave(room);
+        socket.with_may_join(|may_join| change_room(&socket, may_join, room, ack, leave)).await;
     };
     let named =
         tokens.namespaces().iter().map(String::as_str).filter(|name| !matches!(*name, "*" | "/"));
@@ -35,6 +37,7 @@ pub(crate) fn serve_clients(io: &Io, tokens: &Arc<Tokens>) {
 /// The ack has no arguments, or one with `error` and `message`, as in the relay.
 fn change_room(
     socket: &Socket,
+    may_join: &MayJoin,
     room: Result<Data<String>, ExtractError>,
     ack: Ack,
     change: impl FnOnce(String) -> Agreed,
@@ -49,7 +52,7 @@ fn change_room(
     let raft = socket.cluster().raft();
     let is_socket =
         || room.parse().is_ok_and(|id| raft.read_state(|state| state.socket(id).is_some()));
-    if !socket.extension::<MayJoin>().is_some_and(|may_join| may_join.allows(&room, is_socket)) {
+    if !may_join.allows(&room, is_socket) {
         return refuse(
             ack,
             "Forbidden",

@@ -7,11 +7,14 @@ use super::call_error::CallError;
 use super::calls::{Recipients, Write};
 use super::{Answer, Push};
 use crate::adapter::EmitFlags;
+use crate::auth::Tokens;
 use crate::metrics::CLIENT_LIMITS;
 use crate::metrics::push_metrics::{ErrorCode, REPEATS};
 use crate::server::{room_names, without_duplicates};
 use crate::state::open::{Change, Outcome};
-use crate::state::{FeatureLevel, Namespace, Once, Packet, Rooms, SessionEdit, Target};
+use crate::state::{
+    FeatureLevel, MAX_REVOCATIONS, Namespace, Once, Packet, Rooms, SessionEdit, Target, user_hash,
+};
 
 impl Push {
     pub(super) async fn write(
@@ -53,9 +56,10 @@ impl Push {
         once: Option<([u8; 16], u64)>,
         is_batch: bool,
     ) -> Result<Answer, CallError> {
+        let revoked_before_ms = self.prepare_revocations(&writes).await?;
         let mut changes = Vec::with_capacity(writes.len() + 1);
         for (number, (to, write)) in writes.into_iter().enumerate() {
-            let change = self.change(to, write);
+            let change = self.change(to, write, revoked_before_ms);
             changes.extend(change.map_err(|error| {
                 if is_batch { error.within(format_args!("calls[{number}]")) } else { error }
             })?);
@@ -64,12 +68,15 @@ impl Push {
             changes.insert(0, Change::Once(Once { key, digest, count: changes.len() as u32 }));
         }
         let raft = self.io.cluster().raft();
-        if changes.iter().any(|change| change.since() > raft.feature_level()) {
+        let (level, needed) = (raft.feature_level(), changes.iter().map(Change::since).max());
+        if let Some(needed) = needed.filter(|needed| *needed > level) {
             self.require_member(true)?;
-            let (level, needed) = (raft.feature_level(), FeatureLevel::THIRD);
+            let calls = match needed {
+                FeatureLevel::THIRD => "set_session and Idempotency-Key",
+                _ => "revoke and reconnect",
+            };
             let problem = format!(
-                "set_session and Idempotency-Key need feature level {needed}, and the cluster has \
-                 {level}; upgrade all nodes"
+                "{calls} need feature level {needed}, and the cluster has {level}; upgrade all nodes"
             );
             return Err(CallError::new(ErrorCode::Upgrading, problem));
         }
@@ -107,12 +114,46 @@ impl Push {
         Ok(answer)
     }
 
+    /// Returns the time before which these writes revoke tokens, once it has come.
+    async fn prepare_revocations(&self, writes: &[(Recipients, Write)]) -> Result<u64, CallError> {
+        let users = writes.iter().filter_map(|(_, write)| match write {
+            Write::Revoke(user) => Some(user_hash(user)),
+            _ => None,
+        });
+        let users: Vec<_> = users.collect();
+        if users.is_empty() {
+            return Ok(0);
+        }
+        let before_ms = Tokens::next_second().await;
+        let fits = self.io.cluster().raft().read_state(|state| {
+            // Each revocation covers a token of time 0.
+            let new = users.iter().filter(|user| !state.is_revoked(**user, 0)).count();
+            new == 0 || state.revocations_len() + new <= MAX_REVOCATIONS
+        });
+        if !fits {
+            let problem = format!(
+                "the cluster has revocations of {MAX_REVOCATIONS} users; with the setting \
+                 auth.max_lifetime, new ones end earlier"
+            );
+            return Err(CallError::new(ErrorCode::TooManyRevocations, problem));
+        }
+        Ok(before_ms)
+    }
+
     /// `None` if the write is for nobody.
     fn change(
         &self,
         Recipients { namespace, target, .. }: Recipients,
         write: Write,
+        revoked_before_ms: u64,
     ) -> Result<Option<Change>, CallError> {
+        if let Write::Revoke(user) = write {
+            let tokens = self
+                .io
+                .tokens()
+                .ok_or_else(|| CallError::bad("this node has no section [auth]"))?;
+            return Ok(Some(Change::Revoke(Box::new(tokens.revocation(user, revoked_before_ms)))));
+        }
         if let Write::Emit { is_volatile, .. } = write
             && (is_volatile || self.is_direct(&namespace))
         {
@@ -147,6 +188,8 @@ impl Push {
             Write::Disconnect { close } => {
                 Change::DisconnectMatching { namespace, target: target.into(), close }
             }
+            Write::Reconnect => Change::ReconnectMatching { namespace, target: target.into() },
+            Write::Revoke(_) => unreachable!("it has no target, and is handled above"),
             Write::SetSession(edit) => return self.merge(namespace, target, edit).map(Some),
         };
         Ok(Some(change))

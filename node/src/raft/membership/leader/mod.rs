@@ -169,7 +169,8 @@ async fn expire_sessions(shared: &RaftShared) {
 }
 
 /// Removes packets and detached sockets that are older than the recovery window of their
-/// namespace. Also removes departed sockets that no application was told of in time.
+/// namespace. Also removes departed sockets that no application was told of in time, and expired
+/// revocations.
 async fn expire_recovery_windows(shared: &RaftShared) {
     let mut ticks = every(WINDOWS_INTERVAL);
     loop {
@@ -182,7 +183,7 @@ async fn expire_recovery_windows(shared: &RaftShared) {
         let expiries = view.windows_to_expire(now_ms).chain(view.departures_to_expire(now_ms));
         // For windows that are older than their keys, as after an upgrade.
         let keys = view.missing_window_keys().filter(|_| view.has_windows());
-        for change in expiries.chain(keys) {
+        for change in expiries.chain(keys).chain(view.revocations_to_expire(now_ms)) {
             // If this is refused, the next tick proposes it again.
             let _ = shared.proposals.enqueue_without_receipt(change);
         }

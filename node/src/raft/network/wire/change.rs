@@ -10,9 +10,9 @@ use super::WireError;
 use crate::socketio::Payload;
 use crate::state::open::Change;
 use crate::state::{
-    AddressedNotice, EmptySpan, FeatureLevel, LogPosition, NodeUp, Once, Packet, Pid,
-    RecoveryTerms, SessionEdit, SessionFilter, SessionId, SessionMerge, SocketClaim, SocketId,
-    SocketUp, Target, Ticket, WorkerStep,
+    AddressedNotice, EmptySpan, FeatureLevel, LogPosition, Login, NodeUp, Once, Packet, Pid,
+    RecoveryTerms, Revoke, SessionEdit, SessionFilter, SessionId, SessionMerge, SocketClaim,
+    SocketId, SocketUp, Target, Ticket, WorkerStep,
 };
 
 pub(super) fn change_to_wire(change: &Change) -> proto::Change {
@@ -151,6 +151,26 @@ pub(super) fn change_to_wire(change: &Change) -> proto::Change {
             socket: id_to_wire(socket.as_str()),
             spans: spans.iter().map(span_to_wire).collect(),
         }),
+        Change::Login(login) => Kind::Login(proto::Login {
+            socket: id_to_wire(login.socket.as_str()),
+            claim: login.claim,
+            user: login.user,
+            issued_ms: login.issued_ms,
+            rights: login.rights.to_vec(),
+            changes: login.changes.iter().map(change_to_wire).collect(),
+        }),
+        Change::Revoke(revoke) => Kind::Revoke(proto::Revoke {
+            user: text_to_wire(&revoke.user),
+            before_ms: revoke.before_ms,
+            keep_ms: revoke.keep_ms,
+        }),
+        Change::RevocationsExpired => Kind::RevocationsExpired(proto::RevocationsExpired {}),
+        Change::ReconnectMatching { namespace, target } => {
+            Kind::ReconnectMatching(proto::ReconnectMatching {
+                namespace: text_to_wire(namespace),
+                target: Some(target_to_wire(target)),
+            })
+        }
     };
     proto::Change { kind: Some(kind) }
 }
@@ -269,6 +289,22 @@ pub(super) fn change_from_wire(change: proto::Change) -> Result<Change, WireErro
         Kind::EmptySpans(empty) => Change::EmptySpans {
             socket: socket_id(&empty.socket)?,
             spans: empty.spans.iter().map(span_from_wire).collect(),
+        },
+        Kind::Login(login) => Change::Login(Box::new(Login {
+            socket: socket_id(&login.socket)?,
+            claim: login.claim,
+            user: login.user,
+            issued_ms: login.issued_ms,
+            rights: login.rights.into(),
+            changes: login.changes.into_iter().map(change_from_wire).collect::<Result<_, _>>()?,
+        })),
+        Kind::Revoke(proto::Revoke { user, before_ms, keep_ms }) => {
+            Change::Revoke(Box::new(Revoke { user: text(user)?, before_ms, keep_ms }))
+        }
+        Kind::RevocationsExpired(proto::RevocationsExpired {}) => Change::RevocationsExpired,
+        Kind::ReconnectMatching(reconnect) => Change::ReconnectMatching {
+            namespace: text(reconnect.namespace)?,
+            target: Box::new(target(reconnect.target)?),
         },
     })
 }
@@ -441,6 +477,24 @@ pub(super) mod tests {
             worker(WorkerStep::Draining),
             worker(WorkerStep::Gone { may_return: true }),
             Change::PlaceBucket(u16::MAX),
+            Change::Login(Box::new(Login {
+                socket,
+                claim: u64::MAX,
+                user: u64::MAX,
+                issued_ms: u64::MAX,
+                rights: [u64::MAX; 40].into(),
+                changes: vec![Change::Leave { socket, rooms: rooms.clone() }],
+            })),
+            Change::Revoke(Box::new(Revoke {
+                user: "ü".into(),
+                before_ms: u64::MAX,
+                keep_ms: u64::MAX - 1,
+            })),
+            Change::RevocationsExpired,
+            Change::ReconnectMatching {
+                namespace: namespace.clone(),
+                target: target.clone().into(),
+            },
             Change::WindowKeys(vec!["user".into(), "ü".into()]),
             Change::EmptySpans {
                 socket,

@@ -38,6 +38,7 @@ fn variable_bytes(change: &Change) -> usize {
         | Change::RaiseFeatureLevel { .. }
         | Change::DropEndedSockets { .. }
         | Change::Once(_)
+        | Change::RevocationsExpired
         | Change::Worker { step: WorkerStep::Draining | WorkerStep::Gone { .. }, .. }
         | Change::PlaceBucket(_) => 0,
         Change::NodeUp(up) => text(&up.name) + text(&up.address) + text(&up.version),
@@ -52,7 +53,8 @@ fn variable_bytes(change: &Change) -> usize {
         | Change::LeaveMatching { namespace, target, rooms } => {
             text(namespace) + target.max_wire_bytes() + texts(rooms)
         }
-        Change::DisconnectMatching { namespace, target, .. } => {
+        Change::DisconnectMatching { namespace, target, .. }
+        | Change::ReconnectMatching { namespace, target } => {
             text(namespace) + target.max_wire_bytes()
         }
         Change::SessionPut { value, .. } => text(value),
@@ -74,6 +76,11 @@ fn variable_bytes(change: &Change) -> usize {
         Change::Ticket(ticket) => ticket.to_wire().encoded_len(),
         Change::WindowKeys(keys) => texts(keys),
         Change::EmptySpans { spans, .. } => spans.len() * SPAN_BYTES,
+        Change::Login(login) => {
+            field(size_of_val(&*login.rights))
+                + login.changes.iter().map(max_change_wire_bytes).sum::<usize>()
+        }
+        Change::Revoke(revoke) => text(&revoke.user),
     }
 }
 
@@ -116,6 +123,7 @@ mod tests {
             Change::Join { rooms, .. } | Change::Leave { rooms, .. } => *rooms = to.rooms,
             Change::JoinMatching { namespace, target, .. }
             | Change::LeaveMatching { namespace, target, .. }
+            | Change::ReconnectMatching { namespace, target }
             | Change::DisconnectMatching { namespace, target, .. } => {
                 (*namespace, **target) = (text, to)
             }
@@ -140,6 +148,8 @@ mod tests {
             Change::Worker { step: WorkerStep::Up { application, .. }, .. } => *application = text,
             Change::Ticket(ticket) => ticket.namespace = text,
             Change::WindowKeys(keys) => *keys = vec![text; 64],
+            Change::Login(login) => fill(&mut login.changes[0], text, to),
+            Change::Revoke(revoke) => revoke.user = text,
             Change::NodeDraining
             | Change::NodeDown { .. }
             | Change::SocketGone { .. }
@@ -153,6 +163,7 @@ mod tests {
             | Change::Once(_)
             | Change::Worker { .. }
             | Change::EmptySpans { .. }
+            | Change::RevocationsExpired
             | Change::PlaceBucket(_) => {}
         }
     }

@@ -1,0 +1,72 @@
+//! Splits a token into its parts (RFC 7515, section 7.1). Nothing here is verified yet.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jsonwebtoken::{Algorithm, DecodingKey};
+use serde_json::Value;
+
+use super::claims::{Claims, present};
+use super::refusal::TokenRefusal;
+
+pub(super) struct Jwt<'a> {
+    pub(super) algorithm: Algorithm,
+    pub(super) kid: Option<String>,
+    pub(super) claims: Claims,
+    /// The header and the claims as they were signed.
+    message: &'a str,
+    pub(super) signature: &'a str,
+}
+
+/// Also knows the name that RFC 9864 gives to EdDSA.
+pub(super) fn algorithm_named(name: &str) -> Option<Algorithm> {
+    if name == "Ed25519" { Some(Algorithm::EdDSA) } else { name.parse().ok() }
+}
+
+/// Removes what people copy together with a token.
+pub(super) fn bare(token: &str) -> &str {
+    let token = token.trim();
+    token.strip_prefix("Bearer ").unwrap_or(token).trim_start()
+}
+
+/// Decodes the header or the claims.
+pub(super) fn object(part: &str) -> Option<Claims> {
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
+}
+
+impl<'a> Jwt<'a> {
+    pub(super) fn parse(token: &'a str) -> Result<Self, TokenRefusal> {
+        let malformed = || TokenRefusal::bad("it is no JWT: three parts in base64url, with dots");
+        let parts: Vec<&str> = token.splitn(6, '.').collect();
+        let [header, claims, signature] = parts[..] else {
+            let encrypted = "it is encrypted; get a signed JWT from the provider";
+            return Err(if parts.len() == 5 { TokenRefusal::bad(encrypted) } else { malformed() });
+        };
+        let message = &token[..header.len() + 1 + claims.len()];
+        let (header, claims) = object(header).zip(object(claims)).ok_or_else(malformed)?;
+        let algorithm = match header.get("alg").and_then(Value::as_str) {
+            Some(name @ ("ES512" | "ES256K" | "Ed448")) => Err(format!(
+                "its alg {name} is not supported; let the provider sign with ES256, ES384 or RS256"
+            )),
+            name => {
+                name.and_then(algorithm_named).ok_or_else(|| "its alg is none or unknown".into())
+            }
+        };
+        if present(&header, "crit").is_some() {
+            return Err(TokenRefusal::bad("its header has crit, and no extension is supported"));
+        }
+        let kid = header.get("kid").and_then(Value::as_str).map(str::to_owned);
+        Ok(Self {
+            algorithm: algorithm.map_err(TokenRefusal::bad)?,
+            kid,
+            claims,
+            message,
+            signature,
+        })
+    }
+
+    /// The caller must check that the key is meant for the token's algorithm.
+    pub(super) fn is_signed_by(&self, key: &DecodingKey) -> bool {
+        jsonwebtoken::crypto::verify(self.signature, self.message.as_bytes(), key, self.algorithm)
+            .unwrap_or(false)
+    }
+}

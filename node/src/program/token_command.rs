@@ -1,0 +1,88 @@
+//! The command `token check`, which judges a token as a node with the same settings would.
+
+use std::io::{self, Read as _, Write as _};
+use std::time::Duration;
+
+use humantime_serde::re::humantime::format_duration;
+use serde_json::{Map, Value, json};
+use tokio::runtime::Builder;
+
+use super::terminal::{Failure, print_warnings};
+use crate::auth::{Grant, Rights, TokenRefusal, Tokens, USER_KEY, readable_parts};
+use crate::config::SettingsReport;
+
+/// More than the highest `auth.max_token_bytes`.
+const MAX_INPUT_BYTES: u64 = 1 << 20;
+
+#[derive(clap::Subcommand)]
+pub(super) enum TokenCommand {
+    /// Say why a node would refuse a token, or which user, session and rooms it gives
+    Check {
+        /// The token. With `-` it is read from standard input
+        #[arg(id = "flotilla::jwt", value_name = "TOKEN")]
+        token: String,
+    },
+}
+
+pub(super) fn run(command: TokenCommand, settings: SettingsReport) -> Result<(), Failure> {
+    let TokenCommand::Check { mut token } = command;
+    print_warnings(&settings.warnings());
+    let config = settings.into_checked()?;
+    if !config.auth.is_on() {
+        return Err("these settings have no [auth]; name the file of a node with --config".into());
+    }
+    if token == "-" {
+        token.clear();
+        io::stdin().take(MAX_INPUT_BYTES).read_to_string(&mut token)?;
+    }
+    let tokens = Tokens::new(config.auth, false);
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let verdict = runtime.block_on(tokens.verify(&token));
+    let verdict = verdict.and_then(|grant| {
+        grant.rights.check_session_size(config.base.session.max_bytes).map(|()| grant)
+    });
+    let (keys, [header, claims]) = (tokens.keys_status(), readable_parts(&token));
+    let mut out = io::stdout();
+    for key in &keys.skipped {
+        writeln!(out, "skipped:  the key of auth.jwks with {key}")?;
+    }
+    match verdict {
+        Ok(grant) => print_grant(&grant, &tokens.missing_claims(&claims.unwrap_or_default())),
+        Err(refusal) => {
+            print_parts(header, claims)?;
+            let cause = keys.failure.filter(|_| refusal == TokenRefusal::NoKeys);
+            let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
+            Err(format!("{}: {refusal}{cause}", refusal.outcome().as_str()).into())
+        }
+    }
+}
+
+fn print_grant(grant: &Grant, missing_claims: &[&str]) -> Result<(), Failure> {
+    let Rights { session, rooms, may_join } = &grant.rights;
+    let mut out = io::stdout();
+    writeln!(out, "user:     {}", session[USER_KEY])?;
+    writeln!(out, "session:  {}", json!(session))?;
+    writeln!(out, "rooms:    {}", json!(rooms))?;
+    writeln!(out, "may_join: {}", json!(may_join.0))?;
+    let left = format_duration(Duration::from_secs(grant.expires_in.as_secs()));
+    writeln!(out, "expires:  in {left}")?;
+    if !missing_claims.is_empty() {
+        writeln!(out, "lacks:    the claims {}, which [auth] names", json!(missing_claims))?;
+    }
+    if grant.issued_ms == 0 {
+        writeln!(out, "lacks:    an iat in seconds, so any revocation of its user applies to it")?;
+    }
+    Ok(())
+}
+
+fn print_parts(
+    header: Option<Map<String, Value>>,
+    claims: Option<Map<String, Value>>,
+) -> io::Result<()> {
+    for (name, part) in [("header", header), ("claims", claims)] {
+        if let Some(part) = part {
+            writeln!(io::stdout(), "{name}:   {}", Value::Object(part))?;
+        }
+    }
+    Ok(())
+}

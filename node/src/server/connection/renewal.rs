@@ -1,0 +1,261 @@
+//! Takes a new token on a connection, and closes the connection when a token expires.
+//!
+//! A token with the same rights only moves the expiry, so it needs no quorum. Otherwise one change
+//! for each socket applies what differs between the old token and the new one. What both say stays
+//! as the application has left it.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::time::Instant;
+use tracing::debug;
+
+use super::ConnectionSockets;
+use super::login::{as_stored, has_logins, merge, record, start_over};
+use crate::auth::{Grant, MayJoin, Rights, TokenRefusal, Tokens, USER_KEY};
+use crate::engineio::ServerCause;
+use crate::errors::ErrorKind;
+use crate::metrics::push_metrics::{TOKEN_EXPIRIES, TokenOutcome};
+use crate::server::handlers::ack::Ack;
+use crate::server::handlers::handler;
+use crate::server::objects::socket_object::{HeldToken, Socket};
+use crate::socketio::Payload;
+use crate::state::open::{Change, Outcome};
+use crate::state::{Login, SessionEdit, SessionId};
+
+/// The event with which a client hands in a token. The application does not see it.
+pub(super) const TOKEN_EVENT: &str = "flotilla:token";
+
+/// The pause before a change with an unknown outcome is proposed again.
+const RETRY: Duration = Duration::from_millis(200);
+
+/// Why the old token stays.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error(transparent)]
+    Refused(#[from] TokenRefusal),
+    #[error("a token with other rights needs feature level 4; upgrade all nodes")]
+    Upgrading,
+    #[error("{0}; try again")]
+    Unavailable(#[from] ErrorKind),
+}
+
+impl Failure {
+    fn code(&self) -> &'static str {
+        match self {
+            Self::Refused(refusal) => refusal.outcome().as_str(),
+            Self::Upgrading => "Upgrading",
+            Self::Unavailable(_) => "Unavailable",
+        }
+    }
+}
+
+/// One token that a client has handed in.
+struct Renewal {
+    socket: Socket,
+    /// All sockets of the connection.
+    sockets: Vec<Socket>,
+    /// The session that new sockets of the connection get.
+    shared_session: SessionId,
+    tokens: Arc<Tokens>,
+}
+
+impl ConnectionSockets {
+    pub(super) fn handle_token(&self, socket: &Socket, ack_id: Option<u64>, event: &Payload) {
+        let Some(tokens) = self.io.tokens() else { return };
+        let renewal = Renewal {
+            socket: socket.clone(),
+            sockets: self.sockets.iter().map(|entry| entry.socket.clone()).collect(),
+            shared_session: self.session,
+            tokens: tokens.clone(),
+        };
+        // The token itself, or an object like the option `auth`.
+        let auth = event.elements().nth(1).map(|argument| match argument.starts_with('{') {
+            true => argument.to_owned(),
+            false => format!(r#"{{"token":{argument}}}"#),
+        });
+        let ack = Ack::new(socket.clone(), ack_id, None);
+        handler::run_for_event(Box::pin(renewal.answer(auth, ack)), socket, Some(event));
+    }
+
+    /// When the connection must look at its tokens again.
+    pub(super) fn token_expiry(&self) -> Option<Instant> {
+        let expires_at = self.shared.user()?.expires_at;
+        self.outbox.closing().is_none().then_some(expires_at)
+    }
+
+    /// Closes the connection, unless each socket with a token has a later one by now.
+    pub(super) fn handle_token_expiry(&self, now: Instant) {
+        let Some(mut user) = self.shared.user() else { return };
+        let expiries = self.sockets.iter().filter_map(|it| Some(it.socket.token()?.expires_at));
+        if let Some(first) = expiries.min().filter(|first| *first > now) {
+            user.expires_at = first;
+        } else {
+            drop(user);
+            TOKEN_EXPIRIES.add(1);
+            self.outbox.close_because(ServerCause::TokenExpired);
+        }
+    }
+}
+
+impl Renewal {
+    async fn answer(self, auth: Option<String>, ack: Ack) {
+        let _turn = self.socket.shared().turn_to_renew().await;
+        let answer = match self.renew(auth.as_deref()).await {
+            Ok(expires_at) => {
+                TokenOutcome::Renewed.counter().add(1);
+                let left = expires_at.saturating_duration_since(Instant::now());
+                json!({"expires_in": left.as_millis() as f64 / 1000.0})
+            }
+            Err(failure) => {
+                if let Failure::Refused(refusal) = &failure {
+                    refusal.outcome().counter().add(1);
+                }
+                debug!(sid = %self.socket.handshake().sid, %failure, "new token refused");
+                json!({"error": failure.code(), "message": failure.to_string()})
+            }
+        };
+        ack.send(answer).expect("texts and numbers are JSON");
+    }
+
+    /// Returns when the new token expires.
+    async fn renew(&self, auth: Option<&str>) -> Result<Instant, Failure> {
+        let socket = &self.socket;
+        let grant = self.tokens.admit(auth, socket.cluster()).await?;
+        let expires_at = Instant::now() + grant.expires_in;
+        let old = socket.token().ok_or(ErrorKind::Gone)?.clone();
+        if old.rights.session.get(USER_KEY) != grant.rights.session.get(USER_KEY) {
+            return Err(TokenRefusal::OtherUser.into());
+        }
+        let new = HeldToken::new(as_stored(socket, &grant.rights), expires_at);
+        let planned = self.plan(&old, &new);
+        if new.hash == old.hash {
+            for (socket, token) in planned {
+                self.hold(socket, token);
+            }
+            return Ok(expires_at);
+        }
+        if !has_logins(socket) {
+            return Err(Failure::Upgrading);
+        }
+        new.rights.check_session_size(socket.io().max_session_bytes())?;
+        let renew = |(socket, token)| self.change_rights(socket, &grant, token);
+        let results = futures_util::future::join_all(planned.into_iter().map(renew)).await;
+        results.into_iter().collect::<Result<(), _>>().map(|()| expires_at)
+    }
+
+    /// The sockets whose token changes, each with its next one. The new token replaces all that
+    /// grant the same as the old one. Other sockets of their sessions get only its session.
+    fn plan(&self, old: &HeldToken, new: &HeldToken) -> Vec<(&Socket, HeldToken)> {
+        let held = self.sockets.iter().filter(|socket| !socket.recipient().phase().is_ending());
+        let held = held.filter_map(|socket| Some((socket, socket.token()?.clone())));
+        let (same, others): (Vec<_>, Vec<_>) = held.partition(|(_, it)| it.hash == old.hash);
+        let mut planned: Vec<_> =
+            same.into_iter().map(|(socket, _)| (socket, new.clone())).collect();
+        if new.rights.session != old.rights.session {
+            let sessions: HashSet<_> = planned.iter().map(|(it, _)| it.session_id()).collect();
+            for (socket, token) in others {
+                if sessions.contains(&socket.session_id()) {
+                    let session = new.rights.session.clone();
+                    let rights = Rights { session, ..Rights::clone(&token.rights) };
+                    let expires_at = token.expires_at.min(new.expires_at);
+                    planned.push((socket, HeldToken::new(rights, expires_at)));
+                }
+            }
+        }
+        planned
+    }
+
+    async fn change_rights(
+        &self,
+        socket: &Socket,
+        grant: &Grant,
+        new: HeldToken,
+    ) -> Result<(), Failure> {
+        let old = socket.token().ok_or(ErrorKind::Gone)?.rights.clone();
+        let changes = changes(socket, &old, &new.rights)?;
+        match commit(socket, Login { changes, ..record(socket, grant, &new.rights) }).await? {
+            Outcome::Applied => self.hold(socket, new),
+            Outcome::Revoked => return Err(TokenRefusal::Revoked.into()),
+            Outcome::SessionsFull => return Err(ErrorKind::SessionsFull.into()),
+            Outcome::SessionTooLarge => {
+                return Err(TokenRefusal::bad("the session would exceed session.max_bytes").into());
+            }
+            // The socket has a part of each token's rights now.
+            Outcome::TooManyRooms => {
+                start_over(socket, ServerCause::AskedToReconnect);
+                return Err(ErrorKind::TooManyRooms.into());
+            }
+            _ if socket.recipient().phase().is_ending() => {}
+            // This node must reclaim the socket first.
+            _ => return Err(ErrorKind::NoQuorum.into()),
+        }
+        Ok(())
+    }
+
+    fn hold(&self, socket: &Socket, token: HeldToken) {
+        let Some(mut user) = socket.shared().user() else { return };
+        if socket.session_id() == self.shared_session {
+            user.claims = token.rights.session.clone();
+        }
+        let is_earlier = token.expires_at < user.expires_at;
+        user.expires_at = user.expires_at.min(token.expires_at);
+        socket.hold_token(token);
+        drop(user);
+        if is_earlier {
+            socket.recipient().outbox.nudge();
+        }
+    }
+}
+
+/// The changes that lead from one token's rights to another's. The session is first, because only
+/// it can be refused without a trace.
+fn changes(socket: &Socket, old: &Rights, new: &Rights) -> Result<Vec<Change>, ErrorKind> {
+    let differs = |(key, value): &(&String, &Value)| old.session.get(*key) != Some(value);
+    let set = new.session.iter().filter(differs).map(|(key, value)| (key.clone(), value.clone()));
+    let remove = old.session.keys().filter(|key| !new.session.contains_key(*key)).cloned();
+    let edit = SessionEdit { set: set.collect(), remove: remove.collect() };
+    let mut left = old.rooms_beyond(new);
+    if old.may_join != new.may_join {
+        let granted: HashSet<_> = new.rooms.iter().map(|room| &**room).collect();
+        let allows = |rights: &Rights, room: &str| rights.may_join.allows(room, || false);
+        let is_lost =
+            |room: &str| allows(old, room) && !allows(new, room) && !granted.contains(room);
+        let joined = socket.adapter().local_rooms_of(socket.id());
+        left.extend(joined.into_iter().filter(|room| is_lost(room)));
+    }
+    let mut changes = Vec::new();
+    if edit != SessionEdit::default() {
+        changes.push(merge(socket, edit)?);
+    }
+    changes.push(Change::Leave { socket: socket.id(), rooms: left.into() });
+    changes.push(Change::Join { socket: socket.id(), rooms: new.rooms_beyond(old).into() });
+    Ok(changes)
+}
+
+/// An error means that nothing has changed, or that the socket has ended. The next token is
+/// compared with the last one, so the outcome must not stay unknown.
+async fn commit(socket: &Socket, login: Login) -> Result<Outcome, ErrorKind> {
+    let mut may_have_happened = false;
+    loop {
+        let result = socket.adapter().renew_login(login.clone()).result().await;
+        may_have_happened |= result.as_ref().is_err_and(|error| !error.is_final());
+        let is_decided = result.as_ref().is_ok_and(|outcome| *outcome != Outcome::UnknownSocket);
+        if is_decided || !may_have_happened || !socket.is_connected() {
+            return result;
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+impl Socket {
+    /// Calls `act` with the rooms that the client may join, after the tokens that it has handed in
+    /// so far. A later token sees a join that `act` makes.
+    pub(crate) async fn with_may_join(&self, act: impl FnOnce(&MayJoin)) {
+        let _turn = self.shared().after_renewals().await;
+        let may_join = self.token().map(|token| token.rights.may_join.clone());
+        act(&may_join.unwrap_or_default());
+    }
+}

@@ -1,0 +1,193 @@
+//! Applies what tokens cause: logins, revocations, and requests to connect again.
+
+use serde_json::json;
+
+use super::effect::{CloseMotive, Effect, Effects};
+use crate::state::State;
+use crate::state::change::id::{SessionBits, SocketBits, SocketId};
+use crate::state::change::login::{
+    Revoke, RightHash, USER_KEY, USER_ROOM, right_to_room, rights_to_value, user_hash,
+};
+use crate::state::change::outcome::{ClaimRefusal, Outcome};
+use crate::state::change::target::{SessionFilter, Target};
+use crate::state::change::{Change, ChangeContext, Login, Namespace, Owner, SocketClaim};
+use crate::state::recovery::departures::Departure;
+use crate::state::revocations::Revocation;
+
+impl State {
+    pub(super) fn login(
+        &mut self,
+        context: ChangeContext,
+        login: Login,
+        effects: &mut Effects,
+    ) -> Outcome {
+        let Login { socket, claim, user, issued_ms, rights, mut changes } = login;
+        if self.is_revoked(user, issued_ms) {
+            return Outcome::Revoked;
+        }
+        let id = socket.to_bits();
+        match changes.first() {
+            Some(Change::SocketUp(_)) => {}
+            Some(Change::SocketClaim(claim)) => {
+                let old = self.rights_at_claim(claim);
+                let has_additions = changes.len() > 1;
+                // A socket from before level 4 has no rights here. Its `pid` is bound to them.
+                if old.is_empty() || *old == *rights {
+                    changes.truncate(1);
+                } else if has_additions && old.iter().all(|it| rights.binary_search(it).is_ok()) {
+                    keep_additions(&mut changes, old);
+                } else {
+                    return Outcome::Refused(ClaimRefusal::OtherPid);
+                }
+            }
+            _ if self.owns(context, &id) && self.claim_of(&id) == claim => {}
+            _ => return Outcome::UnknownSocket,
+        }
+        let is_claim = matches!(changes.first(), Some(Change::SocketClaim(_)));
+        for change in changes {
+            let outcome = self.apply_part(context, &id, change, is_claim, effects);
+            if outcome != Outcome::Applied {
+                return outcome;
+            }
+        }
+        self.sockets.set_user(&id, user);
+        self.note_rights(&id, rights);
+        Outcome::Applied
+    }
+
+    /// The rights of the last token of a claimed socket, also if it was disconnected.
+    fn rights_at_claim(&self, claim: &SocketClaim) -> &[RightHash] {
+        let id = claim.socket.to_bits();
+        let window = self.windows.get(&claim.namespace);
+        let history = window.and_then(|window| {
+            window.disconnects.get(&id).map(|kept| &kept.history).or_else(|| window.history(&id))
+        });
+        history.map(|history| &*history.rights).unwrap_or_default()
+    }
+
+    fn apply_part(
+        &mut self,
+        context: ChangeContext,
+        id: &SocketBits,
+        change: Change,
+        is_claim: bool,
+        effects: &mut Effects,
+    ) -> Outcome {
+        let mut added = Vec::new();
+        if let Change::SessionMerge(merge) = &change {
+            added.extend(merge.edit.set.iter().flat_map(|(key, it)| rights_to_value(key, it)));
+        }
+        let effects_before = effects.len();
+        self.applied.0[change.kind()] += 1;
+        let outcome = self.apply_change(context, change, &mut 0, effects);
+        let has_changed_session = !added.is_empty() && effects.len() > effects_before;
+        if has_changed_session {
+            self.share_rights(id, &added, is_claim, effects);
+        }
+        outcome
+    }
+
+    /// A token of one socket has added values to a session. The other sockets of that session
+    /// must not keep them with tokens that lack them. So they need such a token to be recovered.
+    /// After a claim, the connected ones must show it now. A renewal handles them itself.
+    fn share_rights(
+        &mut self,
+        id: &SocketBits,
+        added: &[RightHash],
+        is_claim: bool,
+        effects: &mut Effects,
+    ) {
+        let Some(session) = self.sockets.get(id).map(|row| row.session) else { return };
+        let others = self.sessions.sockets_of(&session).filter(|other| *other != id);
+        for other in others.copied().collect::<Vec<_>>() {
+            if let Some(history) = self.history(&other).filter(|it| !it.rights.is_empty()) {
+                let mut rights = [&*history.rights, added].concat();
+                rights.sort_unstable();
+                rights.dedup();
+                self.note_rights(&other, rights.into());
+            }
+            if is_claim {
+                effects.extend(self.close(&other, CloseMotive::Reconnect));
+            }
+        }
+    }
+
+    pub(super) fn revoke(
+        &mut self,
+        context: ChangeContext,
+        Revoke { user, before_ms, keep_ms }: &Revoke,
+        effects: &mut Effects,
+    ) -> Outcome {
+        let (hash, expires_ms) = (user_hash(user), context.stamp_ms.saturating_add(*keep_ms));
+        self.revocations.insert(hash, Revocation { before_ms: *before_ms, expires_ms });
+        let mut sockets = self.sockets_without_login(user);
+        sockets.extend(self.sockets.of_user(hash));
+        // Sorted, so that the order is the same with and without an index of the sessions.
+        sockets.sort_unstable();
+        for id in sockets {
+            self.drop_if_ended(&id);
+            match self.close(&id, CloseMotive::Revoked) {
+                Some(effect) => {
+                    self.mark_disconnected(&id);
+                    effects.push(effect);
+                }
+                None => self.end_unrecoverable(&id, context.stamp_ms, Departure::Disconnected),
+            }
+        }
+        Outcome::Applied
+    }
+
+    /// The sockets of a user that connected before level 4. Only their session and their room say
+    /// whose they are.
+    fn sockets_without_login(&self, user: &str) -> Vec<SocketBits> {
+        let filter = SessionFilter::try_from(json!({USER_KEY: user})).expect("a text is a scalar");
+        let sessions: Vec<&SessionBits> = match self.sessions.indexed(&filter) {
+            Some(candidates) => candidates.collect(),
+            None => self.sessions.iter().map(|(id, _)| id).collect(),
+        };
+        let is_users = |id: &&SessionBits| {
+            self.sessions.get(id).is_some_and(|row| filter.matches(&row.value.object))
+        };
+        let room = [USER_ROOM, user].concat();
+        let has_no_login = |id: &&SocketBits| {
+            let row = self.sockets.get(id);
+            row.is_some_and(|row| row.user == 0 && row.rooms.iter().any(|it| **it == *room))
+        };
+        let sessions = sessions.into_iter().filter(is_users);
+        sessions.flat_map(|id| self.sessions.sockets_of(id)).filter(has_no_login).copied().collect()
+    }
+
+    pub(super) fn reconnect_matching(
+        &self,
+        namespace: &Namespace,
+        target: &Target,
+        effects: &mut Effects,
+    ) -> Outcome {
+        let selected = self.select(namespace, target);
+        effects.extend(selected.iter().filter_map(|id| self.close(id, CloseMotive::Reconnect)));
+        Outcome::Applied
+    }
+
+    /// `None` if the socket has no connection.
+    fn close(&self, id: &SocketBits, motive: CloseMotive) -> Option<Effect> {
+        let row = self.sockets.get(id)?;
+        let owner = self.owner_of(id, row).filter(|owner| *owner != Owner::NOBODY)?;
+        let (namespace, socket) = (row.scope.namespace.clone(), SocketId::from_bits(*id));
+        Some(Effect::Close { namespace, owner, socket, motive })
+    }
+}
+
+/// Removes from the changes what the `old` token has granted already. The application may have
+/// taken that away since.
+fn keep_additions(changes: &mut [Change], old: &[RightHash]) {
+    let is_new = |right: &RightHash| old.binary_search(right).is_err();
+    for change in changes {
+        match change {
+            Change::Join { rooms, .. } => rooms.retain(|room| is_new(&right_to_room(room))),
+            Change::SessionMerge(merge) => {
+                merge.edit.set.retain(|key, value| rights_to_value(key, value).iter().any(is_new));
+            }
+            _ => {}
+        }
+    }
+}

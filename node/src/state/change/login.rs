@@ -1,0 +1,64 @@
+//! How the state knows users, their rights and their revocations, from feature level 4 on.
+
+use bytestring::ByteString;
+use serde_json::Value;
+use sha2::{Digest as _, Sha256};
+
+/// The key of the session that has the user of a token.
+pub(crate) const USER_KEY: &str = "user";
+
+/// Each user has a room with this prefix.
+pub(crate) const USER_ROOM: &str = "user:";
+
+/// Stands for a user in the state. It is never 0.
+pub(crate) type UserHash = u64;
+
+/// Stands for one thing that a token grants. Hashes are enough to see whether a token grants all
+/// that another one does.
+pub(crate) type RightHash = u64;
+
+/// Ends all sockets of a user, and refuses the tokens that were issued before `before_ms`.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Revoke {
+    pub(crate) user: ByteString,
+    /// By the system's clock, as the times in tokens are.
+    pub(crate) before_ms: u64,
+    /// How long the state remembers this.
+    pub(crate) keep_ms: u64,
+}
+
+fn hash(parts: &[&str]) -> u64 {
+    let mut hash = Sha256::new();
+    for part in parts {
+        hash.update((part.len() as u64).to_be_bytes());
+        hash.update(part);
+    }
+    u64::from_be_bytes(*hash.finalize().first_chunk().expect("the hash has 32 bytes"))
+}
+
+pub(crate) fn user_hash(user: &str) -> UserHash {
+    hash(&[user]).max(1)
+}
+
+pub(crate) fn right_to_room(room: &str) -> RightHash {
+    hash(&["room", room])
+}
+
+pub(crate) fn right_to_join(pattern: &str) -> RightHash {
+    hash(&["may_join", pattern])
+}
+
+/// Each item of a list counts by itself, so a longer list of groups grants more.
+pub(crate) fn rights_to_value(key: &str, value: &Value) -> Vec<RightHash> {
+    let of = |kind, value: &Value| {
+        let mut value = value.clone();
+        value.sort_all_objects();
+        hash(&[kind, key, &value.to_string()])
+    };
+    match value {
+        Value::Array(items) => {
+            items.iter().map(|item| of("item", item)).chain([hash(&["list", key])]).collect()
+        }
+        _ => vec![of("value", value)],
+    }
+}

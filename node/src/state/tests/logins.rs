@@ -1,0 +1,130 @@
+//! Tests logins and revocations, and that a snapshot keeps what they store.
+
+use serde_json::Value;
+
+use super::recovery::{LARGE_WINDOW, claim, detached, disconnect, up};
+use super::*;
+
+const FEWER_RIGHTS: Outcome = Outcome::Refused(ClaimRefusal::OtherPid);
+
+/// The login of `ann` at the socket `n`, with a token that grants these rooms and this session.
+fn login(n: u8, issued_ms: u64, names: &[&str], values: &Value, changes: Vec<Change>) -> Change {
+    let values = values.as_object().into_iter().flatten();
+    let mut rights: Vec<_> = values.flat_map(|(key, value)| rights_to_value(key, value)).collect();
+    rights.extend(names.iter().map(|name| right_to_room(name)));
+    rights.sort_unstable();
+    let (user, rights) = (user_hash("ann"), rights.into());
+    Change::Login(Box::new(Login { socket: socket(n), claim: 0, user, issued_ms, rights, changes }))
+}
+
+fn recovery(n: u8, names: &[&str], values: &Value) -> Change {
+    let merge = SessionMerge {
+        namespace: "/".into(),
+        target: Target::by_id(rooms(&[socket(n).as_str()])),
+        edit: SessionEdit { set: values.as_object().unwrap().clone(), remove: Vec::new() },
+        salt: 1,
+        max_bytes: 1000,
+        max_total_bytes: 10_000,
+    };
+    let claim = claim(n, LogPosition::default(), 7);
+    login(n, 1, names, values, vec![claim, Change::SessionMerge(merge.into()), join(n, names)])
+}
+
+fn revoke(before_ms: u64) -> Change {
+    Change::Revoke(Box::new(Revoke { user: "ann".into(), before_ms, keep_ms: 500 }))
+}
+
+fn step(log: &mut Log, node: NodeId, change: Change) -> Applied {
+    log.propose_all(node, 0, vec![change]).remove(0)
+}
+
+fn closed(applied: &Applied) -> Vec<SocketId> {
+    let closed = |effect: &Effect| match effect {
+        Effect::Close { socket, .. } => Some(*socket),
+        _ => None,
+    };
+    applied.effects.iter().filter_map(closed).collect()
+}
+
+#[test]
+fn revocation_ends_each_kind_of_socket_of_its_user_and_no_other() {
+    let mut log = Log::at(FeatureLevel::FOURTH);
+    for (n, node) in [(1, 1), (2, 1), (3, 3)] {
+        step(&mut log, node, login(n, 5, &["a"], &Value::Null, vec![up(n, LARGE_WINDOW, &[])]));
+    }
+    step(&mut log, 1, detached(2, 0));
+    log.declare_down(1, 3, 0);
+    // The first has connected before level 4. The second has no token.
+    for (n, room) in [(4, "user:ann"), (5, "other")] {
+        step(&mut log, 2, socket_up(n, "/chat", &[room]));
+        step(&mut log, 2, put(n, 0, r#"{"user":"ann"}"#));
+    }
+    assert_eq!(closed(&step(&mut log, 2, revoke(10))), [socket(1), socket(4)]);
+    step(&mut log, 1, detached(1, 0));
+    assert_eq!(log.state.sockets().map(|it| it.id()).collect::<Vec<_>>(), [socket(4), socket(5)]);
+    assert_eq!(log.state.sockets.of_user(user_hash("ann")).count(), 0);
+}
+
+#[test]
+fn revoked_token_that_is_on_its_way_does_nothing_until_the_revocation_expires() {
+    let mut log = Log::at(FeatureLevel::FOURTH);
+    step(&mut log, 2, revoke(10));
+    step(&mut log, 3, revoke(4));
+    let connect =
+        |n, issued_ms| login(n, issued_ms, &[], &Value::Null, vec![socket_up(n, "/", &[])]);
+    let refused = step(&mut log, 1, connect(1, 9));
+    assert_eq!((refused.outcome, refused.effects.len()), (Outcome::Revoked, 0));
+    assert_eq!(step(&mut log, 1, connect(1, 10)).outcome, Outcome::Applied);
+    assert_eq!(log.state.revocations_to_expire(499), None);
+    log.propose_all(1, 500, log.state.revocations_to_expire(500).into_iter().collect());
+    assert_eq!(log.state.revocations_len(), 0);
+}
+
+#[test]
+fn claim_needs_all_old_rights_and_adds_only_the_new_ones() {
+    let mut log = Log::at(FeatureLevel::FOURTH);
+    let old = json!({"role": "admin", "groups": [1]});
+    step(&mut log, 1, login(1, 1, &["a", "b"], &old, vec![up(1, LARGE_WINDOW, &["a", "b"])]));
+    step(&mut log, 1, put(1, 0, r#"{"role":"guest","groups":[1]}"#));
+    step(&mut log, 1, leave(1, &["b"]));
+    for fewer in [recovery(1, &["a", "c"], &old), recovery(1, &["a", "b"], &json!({"groups": [1]}))]
+    {
+        let refused = step(&mut log, 2, fewer);
+        assert_eq!((refused.outcome, refused.effects.len()), (FEWER_RIGHTS, 0));
+    }
+    let more = json!({"role": "admin", "groups": [2, 1]});
+    assert_eq!(step(&mut log, 2, recovery(1, &["a", "b", "c"], &more)).outcome, Outcome::Applied);
+    assert_eq!(log.rooms_of_socket(1), ["a", "c"]);
+    let text = &log.state.session(session(1)).unwrap().value.text;
+    assert_eq!(text, r#"{"role":"guest","groups":[2,1]}"#);
+    assert_eq!(step(&mut log, 3, recovery(1, &["a", "b"], &old)).outcome, FEWER_RIGHTS);
+    step(&mut log, 3, disconnect(1));
+    assert!(step(&mut log, 3, recovery(1, &["a", "b"], &old)).effects.is_empty());
+}
+
+#[test]
+fn other_socket_of_a_session_keeps_new_values_only_with_a_token_that_has_them() {
+    let mut log = Log::at(FeatureLevel::FOURTH);
+    let (old, more) = (json!({"user": "ann"}), json!({"user": "ann", "role": "admin"}));
+    for n in [1, 2] {
+        let Change::SocketUp(mut up) = up(n, LARGE_WINDOW, &[]) else { unreachable!() };
+        up.session = session(1);
+        step(&mut log, 1, login(n, 1, &[], &old, vec![Change::SocketUp(up)]));
+    }
+    assert_eq!(closed(&step(&mut log, 2, recovery(1, &[], &more))), [socket(2)]);
+    assert_eq!(step(&mut log, 2, recovery(2, &[], &old)).outcome, FEWER_RIGHTS);
+    let second = step(&mut log, 2, recovery(2, &[], &more));
+    assert_eq!((closed(&second).len(), second.outcome), (0, Outcome::Applied));
+}
+
+#[test]
+fn only_the_connection_that_has_a_socket_renews_it() {
+    let mut log = Log::at(FeatureLevel::FOURTH);
+    step(&mut log, 1, login(1, 1, &["a"], &json!({}), vec![up(1, LARGE_WINDOW, &["a"])]));
+    let renewal = |room| login(1, 1, &[room], &json!({}), vec![leave(1, &["a"]), join(1, &[room])]);
+    assert_eq!(step(&mut log, 2, renewal("b")).outcome, Outcome::UnknownSocket);
+    assert_eq!(step(&mut log, 1, renewal("b")).outcome, Outcome::Applied);
+    assert_eq!(step(&mut log, 1, recovery(1, &["b"], &json!({}))).outcome, Outcome::Applied);
+    assert_eq!(step(&mut log, 1, renewal("c")).outcome, Outcome::UnknownSocket);
+    assert_eq!(log.rooms_of_socket(1), ["b"]);
+}
