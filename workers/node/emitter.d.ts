@@ -37,6 +37,8 @@ export interface BroadcastOperator<EmitEvents extends Events = AnyEvents> {
   socketsJoin(rooms: string | string[]): Promise<void>;
   socketsLeave(rooms: string | string[]): Promise<void>;
   disconnectSockets(close?: boolean): Promise<void>;
+  /** Makes the clients connect again, so that they show new tokens. */
+  reconnectSockets(): Promise<void>;
 }
 
 export interface Emitter<EmitEvents extends Events = AnyEvents> extends BroadcastOperator<EmitEvents> {}
@@ -49,6 +51,8 @@ export class Emitter<EmitEvents extends Events = AnyEvents> {
   readonly nsp: string;
   /** An emitter for another namespace. The calls of both keep one order. */
   of(namespace: string): Emitter<EmitEvents>;
+  /** Ends the sockets of a user in all namespaces, and revokes the tokens that were issued for that user so far. */
+  revoke(user: string | number): Promise<void>;
   /** Throws, because the HTTP API reaches only clients. */
   serverSideEmit(...args: any[]): void;
   /** Resolves when all earlier calls have succeeded or failed. */

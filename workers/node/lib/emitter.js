@@ -106,6 +106,10 @@ class BroadcastOperator {
     return this.#change("disconnect", { close: Boolean(close) });
   }
 
+  reconnectSockets() {
+    return this.#change("reconnect", {});
+  }
+
   /**
    * @param {string} name
    * @param {object} fields
@@ -140,6 +144,13 @@ class Emitter extends BroadcastOperator {
   /** @param {string} namespace */
   of(namespace) {
     return new Emitter(this.#queue, undefined, namespace);
+  }
+
+  /** @param {unknown} user */
+  revoke(user) {
+    if (typeof user !== "string" && !Number.isSafeInteger(user))
+      throw new TypeError("Name the user of the tokens with a string or an integer");
+    return this.#queue.add("revoke", this.nsp, JSON.stringify({ sub: user }));
   }
 
   serverSideEmit() {

@@ -109,6 +109,14 @@ class Emitter:
     ) -> None:
         self._change("disconnect", sid, namespace, session)
 
+    def reconnect(self, sid: str | None = None, namespace: str | None = None, *, session: Filter | None = None) -> None:
+        """Makes the clients connect again, so that they show new tokens."""
+        self._change("reconnect", sid, namespace, session)
+
+    def revoke(self, user: str | int) -> None:
+        """Ends the sockets of a user in all namespaces, and revokes the tokens that were issued for that user."""
+        self._client().call("revoke", to_json({"sub": user}))
+
     def _change(self, name: str, sid: str | None, namespace: str | None, session: Filter | None, **fields: Any) -> None:
         check_sockets(sid, session)
         self._client().call(name, to_json({"to": target(namespace, sid, None, session), **fields}))
@@ -139,4 +147,6 @@ class AsyncEmitter:
     leave_room = in_thread(Emitter.leave_room)
     close_room = in_thread(Emitter.close_room)
     disconnect = in_thread(Emitter.disconnect)
+    reconnect = in_thread(Emitter.reconnect)
+    revoke = in_thread(Emitter.revoke)
     close = in_thread(Emitter.close)
