@@ -200,6 +200,11 @@ class Alerts(unittest.TestCase):
         series = {f'flotilla_raft_proposal_duration_seconds_bucket{{le="{bound}"}}': values for bound, values in buckets.items()}
         self.check_one_node(series, {7: "SlowDisk"})
 
+    def test_keys_of_the_provider_do_not_load(self):
+        failing = {"flotilla_jwks_failing": then(0, 1)}
+        self.check_one_node({**failing, "flotilla_jwks_keys": steady(0)}, {0: "", 2: "NoTokenKeys", 20: "NoTokenKeys"})
+        self.check_one_node({**failing, "flotilla_jwks_keys": steady(2)}, {14: "", 16: "TokenKeysOld"})
+
     def test_two_nodes_have_one_name(self):
         self.check_one_node({"flotilla_namesakes": then(0, 1)}, {4: "", 6: "Namesakes"})
 
