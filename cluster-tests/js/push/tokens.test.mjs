@@ -36,7 +36,8 @@ test("only a right token lets a client in, and a refusal says why", async (t) =>
     ["a.b.c", /^BadToken/],
     [new UnsecuredJWT({ sub: "7", exp: inSeconds(600) }).encode(), /^BadToken.*alg/],
     [sign({}, bytes("another-secret-of-the-same-length")), /^BadToken.*signature/],
-    [sign({}, bytes(SECRET), { alg: "HS512" }), /^BadToken/],
+    [sign({}, bytes(SECRET), { alg: "HS384" }), /^connected/],
+    [sign({}, bytes(SECRET), { alg: "HS512" }), /^connected/],
     [sign({ exp: inSeconds(-1) }), /^TokenExpired/],
     [sign({ exp: Date.now() }), /^BadToken.*milliseconds/],
     [sign({ exp: undefined }), /^BadToken.*exp/],
@@ -44,7 +45,7 @@ test("only a right token lets a client in, and a refusal says why", async (t) =>
     [sign({ nbf: inSeconds(600) }), /^BadToken.*nbf/],
     [sign({ aud: "another application" }), /^BadToken.*aud/],
     [sign({ rooms: "deck" }), /^BadToken.*rooms must be a list/],
-    [sign({ session: { a: "x".repeat(9000) } }), /^BadToken.*8 KiB/],
+    [sign({ session: { a: "x".repeat(13_000) } }), /^BadToken.*auth.max_token_bytes/],
   ];
   for (const [token, expected] of cases) assert.match(await verdict(t, node.url, token), expected);
   assert.equal(await node.metric("flotilla_tokens_total"), cases.length);
@@ -143,11 +144,13 @@ test("clients miss nothing over many expiring tokens", async (t) => {
   assert.ok((await nodes[0].metric("flotilla_token_expiries_total")) >= 5);
 });
 
-test("recovery needs a valid token with the same claims", async (t) => {
+test("recovery needs a valid token with at least the same rights", async (t) => {
   const [node] = await start(t, 1);
   const claims = { sub: "7", rooms: ["deck", "vault"], session: { role: "admin" } };
   const cases = [
     [{ rooms: ["vault", "deck"] }, "recovered"],
+    [{ rooms: ["vault", "deck", "bridge"] }, "recovered"],
+    [{ session: { role: "guest" } }, "new"],
     [{ exp: inSeconds(-1) }, "TokenExpired"],
     [{ sub: "8" }, "new"],
     [{ rooms: ["deck"] }, "new"],

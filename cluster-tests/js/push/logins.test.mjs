@@ -1,0 +1,196 @@
+// New tokens on a connection, revocations, and clients that must connect again.
+
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { join } from "node:path";
+import { describe, after, before, test } from "node:test";
+import { SignJWT } from "jose";
+import { Cluster, Process, path } from "../../../workers/test/lib/cluster.mjs";
+import { until, within } from "../lib/until.mjs";
+import { SECRET, SETTINGS, call, connect, heardBy, note, ok, open, start } from "./push.mjs";
+
+const now = () => Date.now() / 1000;
+
+/** @returns {Promise<string>} a token as providers sign it, with an `iat` in whole seconds */
+function sign(claims) {
+  return new SignJWT({ iat: Math.floor(now()), exp: now() + 600, ...claims }).setProtectedHeader({ alg: "HS256" }).sign(Buffer.from(SECRET));
+}
+
+/** Hands in a token, and resolves to the ack. */
+const renew = async (client, token) => within("the ack of a token", client.emitWithAck("flotilla:token", await token));
+
+/** Resolves to the session of a client's socket, and to its rooms besides that of its user. */
+async function rightsOf(node, client) {
+  const [{ session, rooms }] = (await ok(node, "sockets", { to: { namespace: client.nsp, rooms: [client.id] } })).sockets;
+  return { session, rooms: rooms.slice(1).sort() };
+}
+
+/** Resolves to a client that is connected. `ends` has the reason of each disconnect. */
+async function connected(client) {
+  client.ends = [];
+  client.on("disconnect", (reason) => client.ends.push(reason));
+  await until("the connection", () => client.connected, () => client.refusals);
+  return client;
+}
+
+/** Opens another namespace on the connection of `client`. */
+function beside(t, client, namespace, token) {
+  const other = client.io.socket(namespace, { auth: { token } });
+  t.after(() => other.close());
+  return connected(other);
+}
+
+/** Ends the connection as a failure of the network does. The client stays away until its `connect`. */
+async function goAway(client) {
+  client.io.reconnection(false).engine.close();
+  await until("the loss", () => !client.connected);
+}
+
+describe("on three nodes", () => {
+  const ends = [];
+  let nodes;
+  before(async () => (nodes = await start({ after: (end) => ends.push(end) }, 3)));
+  after(() => Promise.all(ends.map((end) => end())));
+
+  test("the client of the manual outlives its tokens in two namespaces, without a disconnect", async (t) => {
+    const manual = readFileSync(path("../docs/push.md"), "utf8");
+    const sample = ["Expiry", "A new token on the connection"].map((heading) => new RegExp(`### ${heading}\n.*?\`\`\`js\n(.*?)\`\`\``, "s").exec(manual)[1]).join("");
+    const run = new Function("io", "fetch", "console", `${sample}return socket;`);
+    const firstExpiry = now() + 10;
+    const clients = await Promise.all(["websocket", "polling"].map(async (transport, at) => {
+      let [fetches, second] = [0, undefined];
+      // Only the first token is short, so that a busy machine has time for the others.
+      async function fetch() {
+        if (++fetches === 2) return until("the second namespace", () => second && new Response("", { status: 502 }));
+        return new Response(await sign({ sub: "manual", exp: fetches === 1 ? firstExpiry : now() + 600 }));
+      }
+      const client = await connected(run(({ auth }) => open(t, nodes[at].url, auth, { transports: [transport] }), fetch, { warn() {} }));
+      second = await beside(t, client, "/kept", await sign({ sub: "manual", exp: firstExpiry }));
+      return [client, second];
+    }));
+    const sent = [];
+    await until("the end of the first tokens", async () => {
+      await ok(nodes[2], "emit", note({ rooms: ["user:manual"] }, sent.length));
+      sent.push(sent.length);
+      return now() > firstExpiry + 0.5;
+    });
+    assert.deepEqual(await heardBy(nodes[2], clients.map(([client]) => client)), [sent, sent]);
+    assert.deepEqual(clients.flat().flatMap((client) => client.ends), []);
+  });
+
+  test("a new token changes what differs, and leaves what the backend has changed", async (t) => {
+    const old = { sub: "diff", session: { role: "admin", plan: "free", trial: true }, rooms: ["a", "b", "c"], may_join: ["doc:*", "news"] };
+    const client = await connect(t, nodes[0], old);
+    const to = { session: { user: "diff" } };
+    await ok(nodes[1], "batch", { calls: [{ set_session: { to, set: { role: "guest" } } }, { leave: { to, rooms: ["b"] } }, { join: { to, rooms: ["given"] } }] });
+    const token = await sign({ sub: "diff", session: { role: "admin", plan: "pro" }, rooms: ["b", "c", "d"], may_join: ["news"] });
+    // Nothing waits for an ack, so the joins and the token race.
+    const acks = [["join", "doc:1"], ["join", "news"], ["flotilla:token", { token }], ["join", "doc:2"]].map((event) => client.emitWithAck(...event));
+    const [, , renewed, late] = await within("the acks", Promise.all(acks));
+    assert.ok(renewed.expires_in > 0 && renewed.expires_in <= 600, JSON.stringify(renewed));
+    assert.equal(late.error, "Forbidden");
+    assert.deepEqual(await rightsOf(nodes[0], client), { session: { user: "diff", role: "guest", plan: "pro" }, rooms: ["c", "d", "given", "news"] });
+    for (const room of ["a", "d", "doc:1"]) await ok(nodes[2], "emit", note({ rooms: [room] }, room));
+    assert.deepEqual(await heardBy(nodes[2], [client]), [["d"]]);
+  });
+
+  test("a wrong token changes nothing, and a shorter one ends the connection", async (t) => {
+    const client = await connected(open(t, nodes[0].url, { token: await sign({ sub: "wrong", rooms: ["a"] }) }, { reconnection: false }));
+    const tokens = [null, 7, "a.b.c", sign({ sub: "other" }), sign({ sub: "wrong", exp: 1 }), sign({ sub: "wrong", nbf: now() + 200 })];
+    const errors = await Promise.all(tokens.map(async (token) => (await renew(client, token)).error));
+    assert.deepEqual(errors, ["NoToken", "BadToken", "BadToken", "OtherUser", "TokenExpired", "TooEarly"]);
+    assert.deepEqual((await rightsOf(nodes[0], client)).rooms, ["a"]);
+    await until("a short token", () => renew(client, sign({ sub: "wrong", rooms: ["a"], exp: now() + 1 })).then(({ error }) => !error, () => !client.connected));
+    await until("the expiry", () => !client.connected);
+  });
+
+  test("a second namespace with the old token restores no role, and keeps its own rooms at a renewal", async (t) => {
+    const claims = { sub: "role", session: { role: "admin" } };
+    const first = await connect(t, nodes[0], { ...claims, rooms: ["first"] });
+    await ok(nodes[1], "set_session", { to: { session: { user: "role" } }, set: { role: "guest" } });
+    const second = await beside(t, first, "/kept", await sign({ ...claims, rooms: ["second"] }));
+    await ok(nodes[1], "emit", note({ session: { user: "role", role: "admin" } }, "for admins"));
+    assert.deepEqual(await heardBy(nodes[1], [first]), [[]]);
+    await renew(first, sign({ sub: "role", session: { role: "editor" }, rooms: ["third"] }));
+    const session = { user: "role", role: "editor" };
+    assert.deepEqual([await rightsOf(nodes[0], first), await rightsOf(nodes[0], second)], [{ session, rooms: ["third"] }, { session, rooms: ["second"] }]);
+  });
+
+  test("after a renewal, the new token recovers the socket at another node", async (t) => {
+    const client = await connect(t, nodes[0], { sub: "moves", rooms: ["old"], session: { role: "admin" } }, "/kept");
+    client.auth = { token: await sign({ sub: "moves", rooms: ["new"], session: { role: "guest" } }) };
+    await renew(client, client.auth.token);
+    await goAway(client);
+    for (const room of ["old", "new"]) await ok(nodes[2], "emit", note({ namespace: "/kept", rooms: [room] }, room));
+    client.io.uri = nodes[1].url;
+    await connected(client.connect());
+    assert.deepEqual([client.recovered, await heardBy(nodes[2], [client])], [true, [["new"]]]);
+  });
+
+  test("clients that must connect again get more rights, and miss nothing", async (t) => {
+    let [claims, gate] = [{ sub: "more", rooms: ["deck"] }, Promise.resolve()];
+    const auth = (give) => gate.then(async () => give({ token: await sign(claims) }));
+    const clients = await Promise.all(["websocket", "polling"].map((transport, at) => connected(open(t, `${nodes[at].url}/kept`, auth, { transports: [transport] }))));
+    let pass;
+    [claims, gate] = [{ sub: "more", rooms: ["deck", "team"], session: { team: 4 } }, new Promise((resolve) => (pass = resolve))];
+    await ok(nodes[2], "reconnect", { to: { namespace: "/kept", session: { user: "more" } } });
+    await ok(nodes[2], "emit", note({ namespace: "/kept", rooms: ["deck"] }, "meanwhile"));
+    pass();
+    await until("the return", () => clients.every((client) => client.ends.length === 1 && client.connected));
+    await ok(nodes[2], "emit", note({ namespace: "/kept", rooms: ["team"], session: { team: 4 } }, "team"));
+    assert.deepEqual(await heardBy(nodes[2], clients), [["meanwhile", "team"], ["meanwhile", "team"]]);
+  });
+
+  test("a revocation ends the user's sockets everywhere, and only newer tokens get in", async (t) => {
+    const token = await sign({ sub: "gone" });
+    const pages = await Promise.all(["", "/kept", "/kept"].map((namespace, at) => connected(open(t, nodes[at].url + namespace, { token }))));
+    const away = pages.at(-1);
+    await goAway(away);
+    const fresh = await connected(open(t, `${nodes[0].url}/kept`, async (give) => give({ token: await sign({ sub: "gone" }) })));
+    const other = await connect(t, nodes[1], { sub: "stays" });
+    const calls = [{ emit: note({ rooms: ["user:gone"] }, "logged out") }, { revoke: { sub: "gone" } }, { emit: note({ everyone: true }, "later") }];
+    await ok(nodes[1], "batch", { calls });
+    away.connect().io.reconnection(true);
+    await until("the refusals", () => pages.every((page) => page.refusals.at(-1)?.data?.code === "TokenRevoked"), () => pages.map((page) => page.refusals));
+    assert.deepEqual([pages[0].heard, await heardBy(nodes[0], [other])], [["logged out"], [["later"]]]);
+    await until("the client with a new token", () => fresh.ends.length === 1 && fresh.connected, () => fresh.refusals);
+    assert.deepEqual([fresh.recovered, fresh.refusals], [false, []]);
+    const errors = [token, sign({ sub: "gone", iat: undefined }), sign({ sub: "gone" })].map(async (next) => (await renew(fresh, next)).error);
+    assert.deepEqual(await Promise.all(errors), ["TokenRevoked", "TokenRevoked", undefined]);
+    await connect(t, nodes[2], { sub: "gone" });
+  });
+
+  test("a token with the same rights needs no quorum", async (t) => {
+    const client = await connect(t, nodes[0], { sub: "alone" });
+    for (const node of nodes.slice(1)) await node.stop("SIGKILL");
+    assert.ok((await renew(client, sign({ sub: "alone", exp: now() + 9000 }))).expires_in > 600);
+  });
+});
+
+test("a revocation outlasts a kill of the node", async (t) => {
+  const [node] = await start(t, 1, { "raft.durability": "os" });
+  const token = await sign({ sub: 7 });
+  await ok(node, "revoke", { sub: 7 });
+  await node.stop("SIGKILL");
+  const [program, ...args] = node.child.spawnargs;
+  const again = new Process(program, args);
+  t.after(() => again.stop("SIGKILL"));
+  const file = join(args.find((text) => text.startsWith("data_dir=")).slice("data_dir=".length), "addresses.json");
+  const addresses = () => Promise.resolve().then(() => JSON.parse(readFileSync(file, "utf8"))).catch(() => node.addresses);
+  await again.until("the new addresses", async () => (await addresses()).cluster !== node.addresses.cluster || (await addresses()).listen !== node.addresses.listen);
+  const client = open(t, `http://${(await addresses()).listen}`, { token });
+  await until("the refusal", () => !client.active, () => client.refusals);
+  assert.equal(client.refusals.at(-1).data.code, "TokenRevoked");
+});
+
+test("below feature level 4, only a token with the same rights is taken", async (t) => {
+  const cluster = new Cluster();
+  t.after(() => cluster.stop());
+  const [node] = (await cluster.start(1, { ...SETTINGS, "cluster.max_feature_level": 3 })).nodes;
+  const client = await connect(t, node, { sub: "7", rooms: ["a"] }, "/kept");
+  const errors = [["a"], ["a", "b"]].map(async (rooms) => (await renew(client, sign({ sub: "7", rooms }))).error);
+  assert.deepEqual(await Promise.all(errors), [undefined, "Upgrading"]);
+  assert.match((await call(node, "revoke", { sub: "7" })).error.message, /feature level 4/);
+  await goAway(client);
+  assert.ok((await connected(client.connect())).recovered);
+});
