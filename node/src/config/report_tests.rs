@@ -112,6 +112,32 @@ fn file_of_a_secret_gives_the_same_as_its_variable() {
 }
 
 #[test]
+fn comment_among_keys_is_no_key() {
+    let files = Files::new();
+    for key in ["gateway.keys", "push.keys"] {
+        let (file_key, expected) = (format!("{key}_file"), config(key, "first,sec#ond"));
+        for text in [
+            "#billing-service-key\nfirst\n  #the-shop,and-its-cart\r\nsec#ond",
+            "first # billing, old\nsec#ond,#shop",
+            "first,sec#ond\t#both",
+            "# all keys\n[\n#billing\n'first', # a\n'sec#ond']",
+        ] {
+            assert_eq!(config(&file_key, &files.write("keys", text)), expected, "{text}");
+            assert_eq!(config(key, &format!("#keys\n{text}")), expected, "{text}");
+        }
+        let path = files.write("keys", "#billing-service-key\n");
+        let error = read(&Args::default(), &[(&file_key, &path)]).err().unwrap();
+        assert!(error.contains("has only comments"), "{error}");
+    }
+    assert_eq!(config("gateway.keys", "#one-line\n").base.gateway.keys, ["#one-line".into()]);
+    for key in ["auth.secrets", "cluster.secret", "session.secrets"] {
+        let warnings =
+            report(&[(key, &format!("# for billing, of May\n{SECRET}"))]).warnings().concat();
+        assert!(warnings.contains(&format!(": {key}: has a comment")), "{warnings}");
+    }
+}
+
+#[test]
 fn later_source_decides_between_a_secret_and_its_file() {
     let files = Files::new();
     let path = files.write("secret", "of-the-file");

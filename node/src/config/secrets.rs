@@ -48,9 +48,14 @@ fn replace_file(settings: &mut Value, places: &mut Places, key: &str) -> Result<
         let is_path = path.is_absolute() || path.extension().is_some() || path.exists();
         if is_path { format!("{}: {problem}", path.display()) } else { problem }
     })?;
-    let value = spelling::value_of(key, &text);
+    let value = spelling::value_of_file(key, &text);
     if is_empty(&value) {
-        return Err(format!("{} is empty", path.display()));
+        let lack = if text.starts_with('#') {
+            "has only comments; no key may begin with #"
+        } else {
+            "is empty"
+        };
+        return Err(format!("{} {lack}", path.display()));
     }
     entries.insert(name.to_owned(), value);
     let place = format!("{} (named by {})", path.display(), places.of(&file_key));
@@ -122,6 +127,11 @@ fn stray_characters(secret: &str) -> Option<&'static str> {
         Some("begins with a byte order mark, which counts as part of the secret")
     } else if secret.trim() != secret {
         Some("begins or ends with a space or a line break, which counts as part of the secret")
+    } else if secret.starts_with("# ")
+        || secret.contains("\n#")
+        || (secret.starts_with('#') && secret.contains('\n'))
+    {
+        Some("has a comment, which counts as a secret or as part of one; remove it")
     } else if secret.contains(['\r', '\n']) {
         Some("has several lines, which count as one secret")
     } else {

@@ -15,6 +15,10 @@ use super::{error_texts, setting};
 /// except where a release has used them: as part of a secret, or of the data directory.
 pub(super) fn value_of(key: &str, text: &str) -> Value {
     let is_secret = setting::is_secret(key);
+    // A single line in a variable is no file, and its key may begin with any character.
+    if has_a_key_per_line(key) && text.trim().contains(['\r', '\n']) {
+        return value_of_file(key, text);
+    }
     if setting::is_list(key) {
         return list_of(key, if is_secret { text } else { unquoted(text) });
     }
@@ -41,6 +45,29 @@ pub(super) fn value_of(key: &str, text: &str) -> Value {
         "false" => Value::from(false),
         _ => parse(text),
     }
+}
+
+/// Like [`value_of`], for the text of a file. A file of keys may have comments.
+pub(super) fn value_of_file(key: &str, text: &str) -> Value {
+    if !has_a_key_per_line(key) {
+        return value_of(key, text);
+    }
+    let lines = text.split(['\r', '\n']).map(str::trim);
+    let mut lines: Vec<_> =
+        lines.filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+    // In a list of TOML, the parser knows which `#` is part of a text.
+    if !lines.first().is_some_and(|line| line.starts_with('[')) {
+        for line in &mut lines {
+            let follows_key = |at: &usize| line[..*at].ends_with([' ', '\t', ',']);
+            let comment = line.match_indices('#').map(|(at, _)| at).find(follows_key);
+            *line = &line[..comment.unwrap_or(line.len())];
+        }
+    }
+    list_of(key, &lines.join("\n"))
+}
+
+fn has_a_key_per_line(key: &str) -> bool {
+    matches!(key, "gateway.keys" | "push.keys")
 }
 
 fn parse(text: &str) -> Value {
