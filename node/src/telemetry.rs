@@ -1,5 +1,7 @@
 //! Starts the log, and exports the metrics for Prometheus.
 
+mod text_fields;
+
 use std::fmt::{self, Write as _};
 use std::sync::OnceLock;
 
@@ -15,6 +17,7 @@ use crate::config::{LogConfig, LogFormat};
 use crate::errors::write_with_causes;
 use crate::interim_log;
 use crate::metrics::{self as ours, Delays, NodeGauges, Sample};
+use text_fields::TextFields;
 
 /// Why the log cannot start.
 #[derive(thiserror::Error)]
@@ -78,7 +81,7 @@ where
     let builder = builder.log_internal_errors(false);
     Ok(match config.format {
         // Colours help only in a terminal, and a log is mostly read from a file.
-        LogFormat::Text => Box::new(builder.with_ansi(false).finish()),
+        LogFormat::Text => Box::new(builder.with_ansi(false).fmt_fields(TextFields).finish()),
         LogFormat::Json => Box::new(builder.json().flatten_event(true).finish()),
     })
 }
@@ -170,14 +173,18 @@ mod tests {
     }
 
     fn logged(format: LogFormat, filter: &str) -> String {
+        logged_by(format, filter, || {
+            tracing::info!(peer = "n2", queued = 7, "peer is slow");
+            tracing::debug!("not shown");
+        })
+    }
+
+    fn logged_by(format: LogFormat, filter: &str, events: impl FnOnce()) -> String {
         let lines = Lines::default();
         let writer = lines.clone();
         let config = LogConfig { filter: filter.to_owned(), format };
         let subscriber = subscriber(&config, move || writer.clone()).unwrap();
-        tracing::subscriber::with_default(subscriber, || {
-            tracing::info!(peer = "n2", queued = 7, "peer is slow");
-            tracing::debug!("not shown");
-        });
+        tracing::subscriber::with_default(subscriber, events);
         String::from_utf8(lines.0.lock().unwrap().clone()).unwrap()
     }
 
@@ -187,6 +194,25 @@ mod tests {
         assert_eq!(log.lines().count(), 1);
         assert!(log.contains("INFO") && log.contains("peer is slow peer=\"n2\" queued=7"), "{log}");
         assert_eq!(logged(LogFormat::Text, "warn"), "");
+    }
+
+    #[test]
+    fn text_in_any_kind_of_field_stays_in_its_line_and_its_field() {
+        for end in ['\n', '\r', '\u{1b}', '\u{85}', '\u{2028}', '\u{202e}'] {
+            let text = format!("/a{end}ERROR forged");
+            let log = logged_by(LogFormat::Text, "info", || {
+                let error = io::Error::other(text.clone());
+                let error: &dyn std::error::Error = &error;
+                let _entered = tracing::info_span!("span", %text).entered();
+                tracing::info!(shown = %text, debugged = ?text, text, error, "about {text}");
+            });
+            assert_eq!(log.matches("ERROR forged").count(), 6, "{log}");
+            assert!(!log.strip_suffix('\n').unwrap().contains(end), "{log:?}");
+        }
+        let log = logged_by(LogFormat::Text, "info", || {
+            tracing::info!(a = %"/a peer=n3", b = %"/b?c=d", error = %"no such file", "seen");
+        });
+        assert!(log.ends_with("seen a=\"/a peer=n3\" b=/b?c=d error=no such file\n"), "{log}");
     }
 
     #[test]

@@ -161,7 +161,7 @@ impl CatchUp {
         }
         self.missed_index = index;
         let (namespace, applied) = (&adapter.name, raft.applied_index());
-        warn!(%namespace, index, applied, "direct packets stop waiting for the log");
+        warn!(?namespace, index, applied, "direct packets stop waiting for the log");
     }
 }
 

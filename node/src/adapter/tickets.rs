@@ -205,7 +205,10 @@ impl Redeemer<'_> {
             let name = self.raft.read_state(|state| Some(state.node(sender)?.up.name.clone()));
             let (namespace, sockets) = (self.namespace, recipients.len());
             warn!(
-                %namespace, sockets, peer = sender, peer_name = name.as_deref(),
+                ?namespace,
+                sockets,
+                peer = sender,
+                peer_name = name.as_deref(),
                 "packets could not be fetched from their sender or its keepers; closing their sockets"
             );
         }

@@ -137,7 +137,7 @@ impl MemberCounts {
         if is_full && !self.is_behind {
             self.has_dropped.store(true, Ordering::Release);
             let (namespace, limit) = (&self.namespace, WAITING_EVENTS);
-            warn!(%namespace, limit, "a listener to rooms is too slow; events are dropped");
+            warn!(?namespace, limit, "a listener to rooms is too slow; events are dropped");
         }
         self.is_behind = is_full;
     }
@@ -153,7 +153,7 @@ async fn run_listener(
     while let Some(event) = events.recv().await {
         let name = event.name();
         if catch_unwind(AssertUnwindSafe(|| listener(event))).is_err() {
-            error!(%namespace, event = name, "a listener to rooms panicked");
+            error!(?namespace, event = name, "a listener to rooms panicked");
         }
         if events.is_empty() {
             caught_up();

@@ -371,7 +371,7 @@ impl Adapter {
         let lost = self.local_recipients(&Target::default());
         if !lost.is_empty() {
             let sockets = lost.len();
-            warn!(namespace = %self.name, sockets, "closing sockets: this node was declared dead");
+            warn!(namespace = ?self.name, sockets, "closing sockets: this node was declared dead");
         }
         for recipient in lost {
             self.close_lost(&recipient);
@@ -384,7 +384,7 @@ impl Adapter {
             return;
         }
         let orphaned = self.local.orphaned();
-        info!(namespace = %self.name, sockets = orphaned.len(), "reclaiming orphaned sockets");
+        info!(namespace = ?self.name, sockets = orphaned.len(), "reclaiming orphaned sockets");
         let view = self.view();
         for (recipient, delivered) in orphaned {
             self.propose_reclaim(&view, recipient, delivered);

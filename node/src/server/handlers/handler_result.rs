@@ -110,9 +110,9 @@ impl ErrorReport {
         // Most of these errors are messages of the application for its clients. The node cannot
         // know how severe they are.
         if WARNINGS.admit(event) {
-            warn!(event = %event, %namespace, %socket, %error, "handler failed");
+            warn!(event, namespace, %socket, error = error.to_string(), "handler failed");
         } else {
-            debug!(event = %event, %namespace, %sid, %socket, %error, "handler failed");
+            debug!(event, namespace, %sid, %socket, error = error.to_string(), "handler failed");
         }
         if let Some(ack) = self.ack {
             ack.send(self.socket, &error.to_string());

@@ -258,15 +258,15 @@ impl Request {
         match failed {
             RouteError::Data(_) => {
                 metrics::EVENTS_REFUSED.add(1);
-                debug!(sid, socket, %route, error = %message, "request does not fit its route");
+                debug!(sid, socket, ?route, error = message, "request does not fit its route");
             }
-            RouteError::Panicked => error!(socket, %route, "route panicked"),
+            RouteError::Panicked => error!(socket, ?route, "route panicked"),
             // Most of these errors are messages of the application for its clients. The node
             // cannot know how severe they are.
             _ if WARNINGS.admit(&self.route) => {
-                warn!(socket, %route, error = %message, "route failed");
+                warn!(socket, ?route, error = message, "route failed");
             }
-            _ => debug!(sid, socket, %route, error = %message, "route failed"),
+            _ => debug!(sid, socket, ?route, error = message, "route failed"),
         }
         match &self.inner.source {
             RequestSource::Socket { ack, .. } => {
