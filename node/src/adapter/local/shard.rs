@@ -181,7 +181,8 @@ impl Shard {
         }
         match (before.is_some(), !is_unused) {
             (false, true) => socket.rooms.push(name.clone()),
-            (true, false) => socket.rooms.retain(|joined| joined != name),
+            // The socket shares the row's name. Long names that begin alike are slow to compare.
+            (true, false) => socket.rooms.retain(|joined| !std::ptr::eq::<str>(&**joined, &**name)),
             (false, false) | (true, true) => {}
         }
         if is_empty {

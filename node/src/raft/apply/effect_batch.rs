@@ -1,5 +1,7 @@
 //! Collects the effects of entries that are applied together, and sorts them by namespace.
 
+use foldhash::fast::FixedState;
+use indexmap::IndexMap;
 use smallvec::SmallVec;
 
 use super::apply_outputs::ApplyOutputs;
@@ -21,7 +23,8 @@ pub(crate) struct EffectBatch {
     peers_changed: bool,
     /// The cluster has declared this node dead, so its proposal in flight will never be applied.
     is_declared_dead: bool,
-    namespaces: Vec<(Namespace, Vec<Delivery>)>,
+    /// One change of a session can concern thousands of namespaces.
+    namespaces: IndexMap<Namespace, Vec<Delivery>, FixedState>,
     /// The waiters of own changes that have no effect in this process.
     answers: Vec<(Waiter, Outcome)>,
 }
@@ -60,12 +63,14 @@ impl EffectBatch {
             if let Some(namespace) = self.receiving_namespace(outputs, view, &effect) {
                 let event = DeliveryEvent::Applied(position, effect);
                 let at = self.push(&namespace, Delivery::of(event));
-                if !queued.contains(&at) {
+                if queued.last() != Some(&at) {
                     queued.push(at);
                 }
             }
         }
         if let Some(waiter) = waiter {
+            queued.sort_unstable();
+            queued.dedup();
             self.answer_after(&queued, waiter, applied.outcome);
         }
     }
@@ -76,7 +81,7 @@ impl EffectBatch {
         match *namespaces {
             [] => self.answers.push((waiter, outcome)),
             [at] => {
-                let last = self.namespaces[at].1.last_mut().expect("the caller pushed a delivery");
+                let last = self.namespaces[at].last_mut().expect("the caller pushed a delivery");
                 last.waiter = Some((waiter, outcome));
             }
             _ => {
@@ -148,12 +153,17 @@ impl EffectBatch {
     }
 
     fn push(&mut self, namespace: &Namespace, delivery: Delivery) -> usize {
-        let at = self.namespaces.iter().position(|(name, _)| name == namespace);
-        let at = at.unwrap_or_else(|| {
-            self.namespaces.push((namespace.clone(), Vec::new()));
-            self.namespaces.len() - 1
-        });
-        self.namespaces[at].1.push(delivery);
+        // Most effects are for the namespace of the one before, which spares them the hash.
+        let at = match self.namespaces.last() {
+            Some((last, _)) if last == namespace => self.namespaces.len() - 1,
+            _ => {
+                let entry = self.namespaces.entry(namespace.clone());
+                let at = entry.index();
+                entry.or_default();
+                at
+            }
+        };
+        self.namespaces[at].push(delivery);
         at
     }
 
@@ -206,7 +216,7 @@ mod tests {
             batch.answer_after(&namespaces, waiter, Outcome::Applied);
             for at in order {
                 assert_eq!((&mut receipt).now_or_never(), None);
-                let (waiter, outcome) = batch.namespaces[at].1[0].waiter.take().unwrap();
+                let (waiter, outcome) = batch.namespaces[at][0].waiter.take().unwrap();
                 waiter.resolve(Ok(outcome));
             }
             assert_eq!(receipt.now_or_never(), Some(Ok(Outcome::Applied)));

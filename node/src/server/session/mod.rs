@@ -357,8 +357,18 @@ impl Socket {
 
     /// Edits the session of a socket that the cluster may not know yet, as middleware does.
     pub(crate) fn edit_session_early(&self, edit: SessionEdit) {
-        let (updated, socket) =
-            (self.session().update(move |object| edit.apply_to(object)), self.id());
+        let session = self.session();
+        // Middleware often sets the same values in each namespace of a connection, and each write
+        // has an effect for all its sockets.
+        let (current, revision) = session.io.pending_writes().read(self.cluster(), session.id);
+        let is_set = |(key, value): (&String, &Value)| current.get(key) == Some(value);
+        if revision != 0
+            && edit.set.iter().all(is_set)
+            && !edit.remove.iter().any(|key| current.contains_key(key))
+        {
+            return;
+        }
+        let (updated, socket) = (session.update(move |object| edit.apply_to(object)), self.id());
         self.cluster().spawn(async move {
             if let Err(error) = updated.detailed().await {
                 debug!(%socket, %error, "the session of a connecting socket was not set");

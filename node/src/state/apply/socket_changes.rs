@@ -137,6 +137,7 @@ impl State {
         action: RoomAction,
         effects: &mut Effects,
     ) -> Outcome {
+        let before = self.joined_names(id, &rooms);
         let (scope, effect): (_, RoomEffect) = match action {
             RoomAction::Join => (self.sockets.try_join(id, owner, &rooms), joined),
             RoomAction::Leave => (self.sockets.leave(id, owner, &rooms), left),
@@ -146,7 +147,7 @@ impl State {
             Err(RoomChangeError::UnknownSocket) => return Outcome::UnknownSocket,
             Err(RoomChangeError::TooManyRooms) => return Outcome::TooManyRooms,
         };
-        self.note_rooms(id, &rooms, context.position);
+        self.note_rooms(id, &rooms, &before, context.position);
         let rooms = without_own_room(id, rooms);
         if !rooms.is_empty() {
             effects.push(effect(scope.namespace.clone(), scope.owner, socket, rooms));

@@ -185,20 +185,40 @@ impl State {
         Arc::make_mut(window).evict_up_to(position, |room| sockets.room(namespace, room).is_some());
     }
 
-    /// Records which of the rooms the socket is now in, and which it has left.
-    pub(super) fn note_rooms(&mut self, id: &SocketBits, rooms: &Rooms, position: LogPosition) {
+    /// For each of the rooms, its shared name if the socket is in it. Empty if the socket is not
+    /// recoverable.
+    pub(super) fn joined_names(
+        &self,
+        id: &SocketBits,
+        rooms: &Rooms,
+    ) -> SmallVec<[Option<Arc<str>>; 1]> {
+        if self.history(id).is_none() {
+            return SmallVec::new();
+        }
+        rooms.iter().map(|room| self.sockets.joined_name(id, room).cloned()).collect()
+    }
+
+    /// Records which of the rooms the socket is now in, and which it has left. `before` has their
+    /// [`joined_names`](Self::joined_names) before the change.
+    pub(super) fn note_rooms(
+        &mut self,
+        id: &SocketBits,
+        rooms: &Rooms,
+        before: &[Option<Arc<str>>],
+        position: LogPosition,
+    ) {
         if self.windows.is_empty() {
             return;
         }
         let Some(row) = self.sockets.get(id) else { return };
         let Some(window) = window_of(&mut self.windows, row, id) else { return };
-        for room in rooms {
-            let joined = row.rooms.iter().find(|joined| ***joined == **room);
+        for (room, before) in rooms.iter().zip(before) {
             let last = window.last_packet_in(room, id);
             let Some(history) = window.history_mut(id) else { return };
-            match joined {
-                Some(room) => history.join(room.clone(), position),
-                None => history.leave(room, position, last),
+            match (before, self.sockets.joined_name(id, room)) {
+                (None, Some(room)) => history.join(room.clone(), position),
+                (Some(room), None) => history.leave(room, position, last),
+                (None, None) | (Some(_), Some(_)) => {}
             }
             window.forget_left_rooms(id, self.feature_level);
             let sockets = &self.sockets;

@@ -22,9 +22,11 @@ impl JoinedRooms {
         }
     }
 
-    /// Returns whether the name was in the list.
-    pub(super) fn remove(&mut self, name: &str) -> bool {
-        let Some(at) = self.iter().position(|joined| **joined == *name) else { return false };
+    /// `name` must be the shared one of the room's row. Returns whether it was in the list.
+    pub(super) fn remove(&mut self, name: &Arc<str>) -> bool {
+        let Some(at) = self.iter().position(|joined| Arc::ptr_eq(joined, name)) else {
+            return false;
+        };
         match self {
             Self::One(_) => *self = Self::default(),
             Self::Any(names) if names.len() == 2 => *self = Self::One(names.remove(1 - at)),
@@ -70,14 +72,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn names_stay_in_the_order_of_their_joins(names in prop::collection::vec("[a-d]", 0..30)) {
+        fn names_stay_in_the_order_of_their_joins(names in prop::collection::vec(0..4_usize, 0..30)) {
             let (mut rooms, mut model) = (JoinedRooms::default(), Vec::<Arc<str>>::new());
-            for name in names {
+            let shared = ["a", "b", "c", "d"].map(Arc::<str>::from);
+            for name in names.into_iter().map(|at| shared[at].clone()) {
                 if rooms.remove(&name) {
                     model.retain(|other| **other != *name);
                 } else {
-                    rooms.push(name.as_str().into());
-                    model.push(name.into());
+                    rooms.push(name.clone());
+                    model.push(name);
                 }
                 prop_assert_eq!(&*rooms, &model[..]);
             }

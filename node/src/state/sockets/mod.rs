@@ -39,9 +39,12 @@ pub(super) struct SocketScope {
     pub(super) owner: Owner,
 }
 
-/// The maximum number of rooms of one socket. Every node searches this list at each join, and
-/// clients can often cause joins.
+/// The maximum number of rooms of one socket. Every node stores them, and clients can often cause
+/// joins.
 pub const MAX_ROOMS: usize = 4096;
+
+/// Up to this many rooms, a socket's own list is searched, and not the table of its namespace.
+const FEW_ROOMS: usize = 8;
 
 type Rows = OrdMap<SocketBits, SocketRow>;
 
@@ -152,10 +155,11 @@ impl SocketTable {
         rooms: &[ByteString],
     ) -> Result<Arc<SocketScope>, RoomChangeError> {
         let row = owned(&mut self.rows, id, owner)?;
-        if !row.can_join(rooms) {
+        let namespace = namespace_mut(&mut self.namespaces, &row.scope);
+        if !row.can_join(id, rooms, namespace) {
             return Err(RoomChangeError::TooManyRooms);
         }
-        row.join(id, rooms, namespace_mut(&mut self.namespaces, &row.scope));
+        row.join(id, rooms, namespace);
         Ok(row.scope.clone())
     }
 
@@ -170,11 +174,18 @@ impl SocketTable {
         let row = owned(&mut self.rows, id, owner)?;
         let namespace = namespace_mut(&mut self.namespaces, &row.scope);
         for name in rooms {
-            if row.rooms.remove(name) {
+            if let Some(shared) = row.joined_name(id, name, namespace).cloned() {
+                row.rooms.remove(&shared);
                 namespace.rooms.leave(name, id, row.scope.owner);
             }
         }
         Ok(row.scope.clone())
+    }
+
+    /// The shared name of a room, if the socket is in it.
+    pub(super) fn joined_name(&self, id: &SocketBits, room: &str) -> Option<&Arc<str>> {
+        let row = self.rows.get(id)?;
+        row.joined_name(id, room, self.namespaces.get(&row.scope.namespace)?)
     }
 
     pub(super) fn get(&self, id: &SocketBits) -> Option<&SocketRow> {
@@ -233,23 +244,34 @@ impl SocketTable {
 
 impl SocketRow {
     /// Whether the socket can join these rooms without exceeding [`MAX_ROOMS`].
-    fn can_join(&self, rooms: &[ByteString]) -> bool {
+    fn can_join(&self, id: &SocketBits, rooms: &[ByteString], namespace: &NamespaceRow) -> bool {
         self.rooms.len() + rooms.len() <= MAX_ROOMS || {
-            let is_new = |name: &&ByteString| !self.is_in(name);
+            let is_new = |name: &&ByteString| self.joined_name(id, name, namespace).is_none();
             self.rooms.len() + rooms.iter().filter(is_new).count() <= MAX_ROOMS
         }
     }
 
     fn join(&mut self, id: &SocketBits, rooms: &[ByteString], namespace: &mut NamespaceRow) {
         for name in rooms {
-            if !is_own_room(id, name) && !self.is_in(name) {
+            if !is_own_room(id, name) && self.joined_name(id, name, namespace).is_none() {
                 self.rooms.push(namespace.rooms.join(name, *id, self.scope.owner));
             }
         }
     }
 
-    fn is_in(&self, name: &str) -> bool {
-        self.rooms.iter().any(|room| **room == *name)
+    /// A client can choose 4,096 long names that begin alike. To compare with each of them takes a
+    /// millisecond.
+    fn joined_name<'a>(
+        &'a self,
+        id: &SocketBits,
+        name: &str,
+        namespace: &'a NamespaceRow,
+    ) -> Option<&'a Arc<str>> {
+        if self.rooms.len() <= FEW_ROOMS {
+            self.rooms.iter().find(|room| ***room == *name)
+        } else {
+            namespace.rooms.name_for_member(name, id)
+        }
     }
 }
 

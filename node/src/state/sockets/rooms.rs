@@ -76,6 +76,16 @@ impl RoomTable {
         self.rooms.get(name).map(|room| &**room)
     }
 
+    /// The shared name of a room, if the socket is in it.
+    pub(in crate::state) fn name_for_member(
+        &self,
+        name: &str,
+        socket: &SocketBits,
+    ) -> Option<&Arc<str>> {
+        let (shared, room) = self.rooms.get_key_value(name)?;
+        room.members.contains(socket).then_some(shared)
+    }
+
     pub(in crate::state) fn iter(&self) -> impl Iterator<Item = (&str, &RoomRow)> {
         self.rooms.iter().map(|(name, room)| (&**name, &**room))
     }
@@ -133,6 +143,13 @@ impl Default for RoomMembers {
 }
 
 impl RoomMembers {
+    fn contains(&self, socket: &SocketBits) -> bool {
+        match self {
+            Self::Few(few) => few.binary_search(socket).is_ok(),
+            Self::Many(many) => many.contains(socket),
+        }
+    }
+
     fn insert(&mut self, socket: SocketBits) {
         match self {
             Self::Few(few) => {

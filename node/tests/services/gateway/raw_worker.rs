@@ -77,18 +77,37 @@ impl RawWorker {
         tokio::time::timeout(PATIENCE, next).await.expect("the node should send something")
     }
 
+    async fn next_frame(&mut self) -> Value {
+        loop {
+            if let Some(frame) = self.frames.pop_front() {
+                self.taken += 1;
+                return frame;
+            }
+            self.frames = serde_json::from_slice(&self.read().await.into_data()).unwrap();
+            self.frames.pop_front();
+        }
+    }
+
     /// Takes the next frame other than `workers`. It must be of this kind.
     pub(super) async fn take(&mut self, kind: &str) -> Value {
         loop {
-            let Some(frame) = self.frames.pop_front() else {
-                self.frames = serde_json::from_slice(&self.read().await.into_data()).unwrap();
-                self.frames.pop_front();
-                continue;
-            };
-            self.taken += 1;
+            let frame = self.next_frame().await;
             if frame[0] != "workers" {
                 assert_eq!(frame[0], kind, "{frame}");
                 return frame;
+            }
+        }
+    }
+
+    /// Allows the next dynamic namespace, and returns the number of its socket. Skips all other
+    /// frames.
+    pub(super) async fn allow_namespace(&mut self) -> Value {
+        loop {
+            let mut frame = self.next_frame().await;
+            if frame[0] == "namespace" {
+                self.send([json!(["verdict", frame[1], null])]).await;
+            } else if frame[0] == "connect" {
+                return frame[1].take();
             }
         }
     }

@@ -87,3 +87,23 @@ async fn warning_has_the_code_and_names_the_socket_of_a_refused_write() {
         assert_eq!((&warning[2], &warning[4]), (&json!("RoomNameTooLong"), &json!(0)));
     }
 }
+
+/// Each write has an effect for all sockets of the connection, which may be thousands.
+#[tokio::test]
+async fn middleware_that_sets_the_same_values_in_another_namespace_writes_nothing() {
+    let nodes = start_two(None).await;
+    let (mut worker, mut client) = (RawWorker::open(&nodes[0]).await, nodes[0].open().await);
+    let mut revisions = Vec::new();
+    for (name, team) in [("/a", 7), ("/b", 7), ("/c", 8)] {
+        client.ask(name, "").await;
+        let socket = worker.allow_namespace().await;
+        let set = json!(["set_session", socket, {"team": team}, ["absent"]]);
+        worker.send([set, json!(["accept", socket])]).await;
+        client.accepted().await;
+        let namespace = nodes[0].io().of(name);
+        let session = namespace.sockets()[0].session();
+        assert_eq!(session.value("team"), team);
+        revisions.push(session.revision());
+    }
+    assert!(revisions[0] == revisions[1] && revisions[1] != revisions[2], "{revisions:?}");
+}

@@ -50,3 +50,31 @@ fn state_selects_by_id_only_from_the_second_level_on() {
         assert_eq!(log.state.nodes_of_target("/", &by_id(1)).len(), selected);
     }
 }
+
+/// Many rooms are found by the addresses of their names, which a snapshot does not keep.
+#[test]
+fn socket_with_many_rooms_leaves_and_joins_alike_after_a_snapshot() {
+    let names: Vec<String> = (0..20).map(|number| format!("room {number}")).collect();
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    let run = |is_restored: bool| {
+        let mut log = Log::at(FeatureLevel::LATEST);
+        log.propose(1, up(1, LARGE_WINDOW, &names));
+        log.propose(1, up(2, LARGE_WINDOW, &["other", "room 3"]));
+        if is_restored {
+            log.state = State::decode(log.state.encode()).unwrap();
+        }
+        log.propose(1, leave(1, &["room 3", "room 4", "room 4", "other"]));
+        log.propose(2, packet(to(&["room 3", "room 4"])));
+        log.propose(1, join(1, &["room 5", "room 4", "other", "other"]));
+        let wanted = log.position(2, packet(to(&["other"])));
+        log.propose(1, leave(1, &["other", "room 5"]));
+        log.propose(2, packet(to(&["other", "room 5"])));
+        assert_eq!(
+            missed(&log.propose(2, claim(1, LogPosition::default(), 7))),
+            Some(vec![wanted])
+        );
+        assert_eq!(log.rooms_of_socket(1), [&names[..3], &names[6..], &["room 4"]].concat());
+        log.state.encode()
+    };
+    assert_eq!(run(false), run(true));
+}
