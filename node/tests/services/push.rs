@@ -1,13 +1,16 @@
 //! Tests push beside an application in Rust, and the limits of sessions. The suite
 //! `cluster-tests/js/push` tests its calls and tokens with real processes.
 
+use std::sync::Arc;
+
+use flotilla::adapter::RecoveryConfig;
 use flotilla::config::FullConfig;
 use flotilla::server::{Ack, Data, Io, Session, SessionError, SessionSource};
 use serde_json::{Value, json};
 
 use crate::common::client::Packet;
 use crate::common::roaming::{receive, send};
-use crate::common::{TestNode, start_full};
+use crate::common::{TestNode, start_full, until};
 
 fn application(io: &Io) {
     let set = async |session: Session, Data(user): Data<Value>, ack: Ack| {
@@ -70,4 +73,40 @@ async fn sessions_end_at_their_total_limit_and_large_ones_at_half_of_it() {
     // A session counts with twice its text, and the last one may cross the limit.
     assert!(kept.iter().all(|bytes| (150_000..(1 << 18) + 60_000).contains(bytes)), "{kept:?}");
     assert!(first.so_far().await.is_empty(), "a connected client stays");
+}
+
+#[tokio::test]
+async fn namespaces_that_a_client_invents_share_one_session_write_and_are_freed() {
+    let settings = |config: &mut FullConfig| {
+        config.push.address = Some(config.base.listen.address);
+        (config.has_push_app, config.base.apps) = (true, Vec::new());
+        config.auth.namespaces = vec!["*".to_owned()];
+        config.auth.secrets = vec!["the-secret-that-signs-the-tokens".into()];
+        let kept = config.base.namespaces.entry("/n299".to_owned()).or_default();
+        kept.recovery = Some(RecoveryConfig::default());
+    };
+    let node = start_full("n1", Vec::new(), settings, |_io| {}).await;
+    let auth = call(&node, "token", json!({"sub": "7"})).await.1.to_string();
+    let revision = |name: &str| node.io().of(name).sockets()[0].session().revision();
+    let mut client = node.open().await;
+    client.connect("/", &auth).await;
+    let first = revision("/");
+    for number in 0..300 {
+        client.connect(&format!("/n{number}"), &auth).await;
+    }
+    assert_eq!(revision("/n299"), first);
+    // The listener ends with the namespace's adapter.
+    let in_listener = Arc::new(());
+    let adapter = Arc::downgrade(&in_listener);
+    node.io().of("/n0").on_room_event(move |_event| drop(in_listener.clone()));
+    drop(client);
+    let is_freed = || node.io().namespaces().len() == 1 + 256 && adapter.strong_count() == 0;
+    until("freed namespaces", async || is_freed().then_some(())).await;
+    assert!(node.io().has_namespace("/n299"), "it has recovery");
+
+    let mut client = node.open().await;
+    client.connect("/n0", &auth).await;
+    let emit = json!({"to": {"namespace": "/n0", "session": {"user": "7"}}, "event": "again"});
+    assert_eq!(call(&node, "emit", emit).await.0, 200);
+    client.expect(r#"2/n0,["again"]"#).await;
 }

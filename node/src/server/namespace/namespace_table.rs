@@ -15,6 +15,10 @@ use crate::server::base::parent_rule::{NoWorker, Rule};
 use crate::server::objects::namespace_object::{NamespaceHandle, NamespaceInner, ParentInner};
 use crate::server::objects::server_object::{Io, NewNamespace};
 
+/// A parent with stateless children keeps empty ones while it has at most this many children. So an
+/// application with a few namespaces does not create one anew for each emit. They take 5 MiB.
+const SPARE_CHILDREN: usize = 256;
+
 /// Keeps a dynamic namespace alive for one socket, from before its middleware runs until the
 /// socket has left. The last guard removes the namespace when it is dropped.
 pub(crate) struct NamespaceGuard {
@@ -95,13 +99,18 @@ impl Io {
         self.add_parent(Rule::when(allows))
     }
 
-    /// Like [`of_when`](Self::of_when). If `allows` cannot decide, the client tries again.
+    /// Like [`of_when`](Self::of_when), for the built-in services. If `allows` cannot decide, the
+    /// client tries again. Clients choose the names, so empty children are removed even without
+    /// `cleanup_empty_child_namespaces`, but for [`SPARE_CHILDREN`].
     pub(crate) fn try_of_when<F, Fut>(&self, allows: F) -> ParentNamespace
     where
         F: Fn(String, Value) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<bool, NoWorker>> + Send + 'static,
     {
-        self.add_parent(Rule::When(Box::new(move |name, auth| Box::pin(allows(name, auth)))))
+        let parent =
+            self.add_parent(Rule::When(Box::new(move |name, auth| Box::pin(allows(name, auth)))));
+        parent.0.has_stateless_children.store(true, Ordering::Relaxed);
+        parent
     }
 
     fn add_parent(&self, rule: Rule) -> ParentNamespace {
@@ -219,8 +228,11 @@ impl Io {
     /// Returns a guard for one more socket, if the namespace is to be removed with its last
     /// socket. The caller must hold the lock of the namespaces.
     fn guard_namespace(&self, namespace: &Arc<NamespaceInner>) -> Option<NamespaceGuard> {
-        let is_removable =
-            self.0.settings.cleanup_empty_child_namespaces && namespace.parent.is_some();
+        let (settings, parent) = (&self.0.settings, namespace.parent.as_ref()?);
+        // With recovery, a namespace knows how far it has delivered. The settings name only a few.
+        let is_removable = settings.cleanup_empty_child_namespaces
+            || (parent.has_stateless_children.load(Ordering::Relaxed)
+                && namespace.adapter.recovery().is_none());
         is_removable.then(|| {
             namespace.guarded_sockets.fetch_add(1, Ordering::AcqRel);
             NamespaceGuard { io: self.clone(), namespace: namespace.clone() }
@@ -229,6 +241,12 @@ impl Io {
 
     /// Removes a dynamic namespace, unless another socket has entered it since the last one left.
     fn remove_child(&self, namespace: &Arc<NamespaceInner>) {
+        let has_room = |parent: &Arc<ParentInner>| parent.children().len() <= SPARE_CHILDREN;
+        if !self.0.settings.cleanup_empty_child_namespaces
+            && namespace.parent.as_ref().is_some_and(has_room)
+        {
+            return;
+        }
         let mut namespaces =
             self.0.namespaces.write().expect("nothing panics while it holds the namespaces");
         let name = namespace.name();

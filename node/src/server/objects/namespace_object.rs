@@ -1,7 +1,7 @@
 //! The data of a namespace, of a parent of dynamic namespaces, and their handlers.
 
 use std::collections::HashMap;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use arc_swap::{ArcSwap, Guard};
@@ -39,7 +39,7 @@ pub(crate) struct NamespaceInner {
     /// Set for dynamic namespaces.
     pub(in crate::server) parent: Option<Arc<ParentInner>>,
     /// The number of sockets of this node that are in a dynamic namespace or are connecting to it.
-    /// Stays 0 without `cleanup_empty_child_namespaces`. Only incremented under the lock of the
+    /// Stays 0 if the namespace is never removed. Only incremented under the lock of the
     /// namespaces, so that no socket can enter while the namespace is being removed.
     pub(in crate::server) guarded_sockets: AtomicUsize,
     /// Set when the hooks for new namespaces have run. Clients wait for this, because a hook may
@@ -83,6 +83,8 @@ pub(crate) struct ParentInner {
     pub(in crate::server) rule: Rule,
     registry: HandlerRegistry,
     mode: Mutex<DeliveryMode>,
+    /// Nothing is lost with an empty child, because the application keeps no state in it.
+    pub(in crate::server) has_stateless_children: AtomicBool,
     /// The children that exist on this node, by name.
     children: Mutex<HashMap<ByteString, Weak<NamespaceInner>>>,
 }
@@ -93,6 +95,7 @@ impl ParentInner {
             rule,
             registry: HandlerRegistry::default(),
             mode: Mutex::default(),
+            has_stateless_children: AtomicBool::new(false),
             children: Mutex::default(),
         }
     }

@@ -232,3 +232,17 @@ async fn data_from_the_middleware_of_a_worker_is_added_to_the_recovered_data() {
         }
     }
 }
+
+#[tokio::test]
+async fn namespaces_of_refused_clients_are_freed_beyond_a_few() {
+    let node = start(|_config| {}).await;
+    let (mut worker, mut client) = (RawWorker::open(&node).await, node.open().await);
+    for number in 0..270 {
+        client.ask(&format!("/n{number}"), "").await;
+        let socket = worker.allow_namespace().await;
+        worker.send([json!(["refuse", socket, {"message": "no"}])]).await;
+        client.expect(&format!(r#"4/n{number},{{"message":"no"}}"#)).await;
+    }
+    let is_freed = || node.io().namespaces().len() == 1 + 256;
+    crate::common::until("freed namespaces", async || is_freed().then_some(())).await;
+}
