@@ -25,11 +25,11 @@ use super::packets::encoder::Encoder;
 use super::postponed_ends::PostponedEnds;
 use super::recovery::RecoveryConfig;
 use crate::errors::ErrorKind;
-use crate::peers::{Broadcast, Inbound, Message, Peers};
+use crate::peers::{Broadcast, Inbound, Message, Peers, ack_with_socket, split_ack};
 use crate::raft::{Raft, Receipt, Status, UnhandledBatches};
 use crate::socketio::Payload;
 use crate::state::open::Change;
-use crate::state::{Namespace, NodeId, State};
+use crate::state::{Namespace, NodeId, SocketId, State};
 
 /// All adapters of this node, and what they share.
 pub struct Cluster {
@@ -117,7 +117,7 @@ impl Cluster {
         let (failed, namespace) = (self.failed.clone(), name.clone());
         self.tasks.spawn(async move {
             if AssertUnwindSafe(delivery).catch_unwind().await.is_err() {
-                error!(%namespace, "a namespace's delivery task panicked");
+                error!(?namespace, "a namespace's delivery task panicked");
                 failed.cancel();
             }
         });
@@ -180,8 +180,14 @@ impl Cluster {
                             .feed(request, |collector| collector.handle_sent(from, sockets));
                     }
                     Message::Ack { request, payload } => {
-                        self.ack_collectors
-                            .feed(request, |collector| collector.handle_answer(from, payload));
+                        self.ack_collectors.feed(request, |collector| {
+                            match payload.map(split_ack) {
+                                Some((socket, payload)) => {
+                                    collector.handle_ack(from, socket, payload)
+                                }
+                                None => collector.handle_answer(from, None),
+                            }
+                        });
                     }
                     Message::Ask { request, namespace, question } => {
                         self.handle_question(from, request, namespace, question);
@@ -280,14 +286,21 @@ impl Cluster {
         if requester.node == me {
             self.ack_collectors.feed(requester.key, |collector| match report {
                 AckReport::Count(sockets) => collector.handle_sent(me, sockets),
-                AckReport::Answer(payload) => collector.handle_answer(me, payload),
+                AckReport::Answer(socket, payload) => {
+                    collector.handle_ack(me, Some(socket), payload)
+                }
+                AckReport::Ended => collector.handle_answer(me, None),
                 AckReport::Dropped => collector.handle_reply(me, None),
             });
             return;
         }
         let message = match report {
             AckReport::Count(sockets) => Message::AckCount { request: requester.key, sockets },
-            AckReport::Answer(payload) => Message::Ack { request: requester.key, payload },
+            AckReport::Answer(socket, payload) => Message::Ack {
+                request: requester.key,
+                payload: Some(ack_with_socket(socket, payload)),
+            },
+            AckReport::Ended => Message::Ack { request: requester.key, payload: None },
             // An empty `Ack` would count as a success. An empty `Answer` counts as missing.
             AckReport::Dropped => Message::Answer { request: requester.key, payload: None },
         };
@@ -309,8 +322,10 @@ pub(super) enum EndUrgency {
 pub(super) enum AckReport {
     /// How many of its sockets got the packet.
     Count(u32),
-    /// The answer of one socket, or `None` if the socket has ended without one.
-    Answer(Option<Payload>),
+    /// The answer of one socket.
+    Answer(SocketId, Payload),
+    /// One socket has ended without an answer.
+    Ended,
     /// The answer of one socket will be missing, because the socket has too many pending acks.
     Dropped,
 }

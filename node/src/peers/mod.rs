@@ -27,6 +27,7 @@ use tracing::{Instrument, info_span};
 
 use self::link::PeerLink;
 pub use self::peer_message::{Broadcast, Inbound, Message, Question};
+pub(crate) use self::peer_message::{ack_with_socket, split_ack};
 pub use self::receiver::Service;
 #[doc(hidden)]
 /// The name of version 0.1.0.

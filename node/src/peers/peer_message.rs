@@ -11,7 +11,8 @@ pub enum Message {
     /// How many sockets of the sender got the packet that has this request key, and are expected
     /// to answer it.
     AckCount { request: u64, sockets: u32 },
-    /// One of these sockets has answered, or (`None`) has ended without an answer.
+    /// One of these sockets has answered, or (`None`) has ended without an answer. Inside a
+    /// process, the JSON of an answer may have `@` and the id of its socket in front of it.
     Ack { request: u64, payload: Option<Payload> },
     /// A question for the receiver's application, or about its sockets. `request` is the sender's
     /// key for the answer. `None` if it wants no answer.
@@ -52,6 +53,26 @@ pub struct Broadcast {
 pub struct Inbound {
     pub from: NodeId,
     pub message: Message,
+}
+
+/// No JSON begins with this.
+const SOCKET_MARK: char = '@';
+
+/// Puts the socket that has answered into the payload of a [`Message::Ack`]. That variant is
+/// released, and can gain no field.
+pub(crate) fn ack_with_socket(socket: SocketId, Payload { json, attachments }: Payload) -> Payload {
+    Payload { json: format!("{SOCKET_MARK}{socket}{json}").into(), attachments }
+}
+
+/// Reverses [`ack_with_socket`]. The ack of a node before 0.1.3 has no socket.
+pub(crate) fn split_ack(Payload { json, attachments }: Payload) -> (Option<SocketId>, Payload) {
+    let parts = json.strip_prefix(SOCKET_MARK).and_then(|rest| rest.split_at_checked(20));
+    match parts {
+        Some((socket, rest)) => {
+            (socket.parse().ok(), Payload { json: json.slice_ref(rest), attachments })
+        }
+        None => (None, Payload { json, attachments }),
+    }
 }
 
 /// The maximum size of a message without its texts and attachments.

@@ -11,7 +11,7 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use tokio::sync::oneshot;
 
-use super::{AckCollector, Answers};
+use super::{AckCollector, Answers, SocketAnswer, SocketAnswers};
 use crate::random;
 use crate::socketio::Payload;
 use crate::state::NodeId;
@@ -27,7 +27,7 @@ pub(in crate::adapter) struct AckCollectors {
 #[derive(Debug)]
 struct OpenCollector {
     collector: AckCollector,
-    done: oneshot::Sender<Answers>,
+    done: oneshot::Sender<SocketAnswers>,
     /// The task that reads the answers as they come, if there is one.
     reader: Option<Waker>,
 }
@@ -89,7 +89,7 @@ impl AckCollectors {
 pub struct AnswersFuture {
     key: u64,
     ack_collectors: Arc<AckCollectors>,
-    answers: oneshot::Receiver<Answers>,
+    answers: oneshot::Receiver<SocketAnswers>,
 }
 
 impl AnswersFuture {
@@ -99,27 +99,42 @@ impl AnswersFuture {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<ControlFlow<Answers, Vec<Payload>>> {
+        self.poll_with_sockets(context).map(|(more, end)| {
+            let answers = more.into_iter().map(|(_socket, answer)| answer).collect();
+            match end {
+                Some(is_complete) => ControlFlow::Break(Answers { answers, is_complete }),
+                None => ControlFlow::Continue(answers),
+            }
+        })
+    }
+
+    /// The same, with the socket of each answer. With the last answers, it also returns
+    /// [`Answers::is_complete`].
+    pub(crate) fn poll_with_sockets(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<(Vec<SocketAnswer>, Option<bool>)> {
         if let Some(open) = self.ack_collectors.lock().get_mut(&self.key) {
             if !open.collector.answers.is_empty() {
-                return Poll::Ready(ControlFlow::Continue(open.collector.take().answers));
+                return Poll::Ready((open.collector.take().answers, None));
             }
             open.reader = Some(context.waker().clone());
         }
-        let last = Pin::new(&mut self.answers).poll(context);
-        last.map(|last| ControlFlow::Break(last.unwrap_or_default()))
+        let last = Pin::new(&mut self.answers).poll(context).map(Result::unwrap_or_default);
+        last.map(|last| (last.answers, Some(last.is_complete)))
     }
 
     /// Waits until all recipients have answered, but not longer than `timeout`. Returns the
     /// answers that have come.
     pub async fn answers(mut self, timeout: Duration) -> Answers {
         if let Ok(answers) = tokio::time::timeout(timeout, &mut self.answers).await {
-            return answers.unwrap_or_default();
+            return answers.unwrap_or_default().into();
         }
         let open = self.ack_collectors.lock().remove(&self.key);
         match open {
-            Some(mut open) => open.collector.take(),
+            Some(mut open) => open.collector.take().into(),
             // `feed` has just removed the collector, and its next step is to send the answers.
-            None => (&mut self.answers).await.unwrap_or_default(),
+            None => (&mut self.answers).await.unwrap_or_default().into(),
         }
     }
 }
@@ -151,7 +166,7 @@ mod tests {
         let open = collectors.lock().remove(&key).unwrap();
         let complete = async {
             tokio::time::sleep(Duration::from_secs(2)).await;
-            open.done.send(Answers { answers: Vec::new(), is_complete: true })
+            open.done.send(SocketAnswers { answers: Vec::new(), is_complete: true })
         };
         let (answers, _) = tokio::join!(future.answers(Duration::from_secs(1)), complete);
         assert!(answers.is_complete);

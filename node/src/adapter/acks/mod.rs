@@ -22,7 +22,7 @@ use std::collections::VecDeque;
 use smallvec::SmallVec;
 
 use crate::socketio::Payload;
-use crate::state::NodeId;
+use crate::state::{NodeId, SocketId};
 
 /// Who waits for an ack: the emitting node, and its key for the emit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +78,22 @@ pub struct Answers {
     pub is_complete: bool,
 }
 
+/// An answer with its socket. That is unknown for a node before 0.1.3, and for a question.
+pub(crate) type SocketAnswer = (Option<SocketId>, Payload);
+
+/// Like [`Answers`], with their sockets.
+#[derive(Debug, Default)]
+pub(super) struct SocketAnswers {
+    answers: Vec<SocketAnswer>,
+    is_complete: bool,
+}
+
+impl From<SocketAnswers> for Answers {
+    fn from(SocketAnswers { answers, is_complete }: SocketAnswers) -> Self {
+        Self { answers: answers.into_iter().map(|(_socket, answer)| answer).collect(), is_complete }
+    }
+}
+
 /// Collects the answers to one emit from all nodes.
 ///
 /// It is complete when every node has reported how many of its sockets got the packet, and that
@@ -85,7 +101,7 @@ pub struct Answers {
 #[derive(Debug)]
 pub(super) struct AckCollector {
     nodes: SmallVec<[NodeAcks; 3]>,
-    answers: Vec<Payload>,
+    answers: Vec<SocketAnswer>,
     /// Whether all nodes that will answer are known. Before that, the collector cannot be
     /// complete.
     asked: bool,
@@ -124,7 +140,13 @@ impl AckCollector {
     /// A socket of `node` has answered, or (`None`) has ended without an answer.
     pub(super) fn handle_answer(&mut self, node: NodeId, answer: Option<Payload>) {
         self.acks_of(node).settled += 1;
-        self.answers.extend(answer);
+        self.answers.extend(answer.map(|answer| (None, answer)));
+    }
+
+    /// This socket of `node` has answered.
+    pub(super) fn handle_ack(&mut self, node: NodeId, socket: Option<SocketId>, answer: Payload) {
+        self.acks_of(node).settled += 1;
+        self.answers.push((socket, answer));
     }
 
     /// A question was sent to `node`, which will give one answer.
@@ -160,8 +182,8 @@ impl AckCollector {
             && self.nodes.iter().all(|acks| acks.sent.is_some_and(|sent| sent <= acks.settled))
     }
 
-    pub(super) fn take(&mut self) -> Answers {
-        Answers {
+    pub(super) fn take(&mut self) -> SocketAnswers {
+        SocketAnswers {
             is_complete: self.is_over() && !self.is_partial,
             answers: std::mem::take(&mut self.answers),
         }
@@ -218,7 +240,10 @@ mod tests {
         assert!(!collector.is_over());
         collector.handle_answer(2, None);
         assert!(collector.is_over());
-        assert_eq!(collector.take(), Answers { answers: vec![payload()], is_complete: true });
+        assert_eq!(
+            Answers::from(collector.take()),
+            Answers { answers: vec![payload()], is_complete: true }
+        );
     }
 
     #[test]
@@ -239,7 +264,10 @@ mod tests {
         assert!(!collector.is_over());
         collector.handle_answer(1, Some(payload()));
         assert!(collector.is_over());
-        assert_eq!(collector.take(), Answers { answers: vec![payload()], is_complete: false });
+        assert_eq!(
+            Answers::from(collector.take()),
+            Answers { answers: vec![payload()], is_complete: false }
+        );
     }
 
     #[test]

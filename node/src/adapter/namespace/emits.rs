@@ -81,7 +81,7 @@ impl Adapter {
     /// Passes a client's ack to the node that waits for it.
     pub fn handle_ack(&self, recipient: &Recipient, id: u64, payload: Payload) {
         if let Some(requester) = recipient.take_pending_ack(id) {
-            self.cluster.report_ack(requester, AckReport::Answer(Some(payload)));
+            self.cluster.report_ack(requester, AckReport::Answer(recipient.id, payload));
         }
     }
 

@@ -322,7 +322,7 @@ impl Adapter {
         metrics::CLIENT_LIMITS.long_room_names.add(1);
         if WARNINGS.admit("room name") {
             let (namespace, bytes, max_bytes) = (&self.name, room.len(), MAX_ROOM_NAME_BYTES);
-            warn!(%namespace, bytes, max_bytes, "join refused, because a room name is too long");
+            warn!(?namespace, bytes, max_bytes, "join refused, because a room name is too long");
         }
         false
     }
@@ -447,7 +447,7 @@ impl Adapter {
         self.local.remove_recipient(recipient);
         self.set_outgoing_listeners(recipient, false);
         for requester in recipient.take_pending_acks() {
-            self.cluster.report_ack(requester, AckReport::Answer(None));
+            self.cluster.report_ack(requester, AckReport::Ended);
         }
     }
 
