@@ -5,6 +5,8 @@ mod access;
 mod cluster_report;
 
 use std::convert::Infallible;
+use std::future::pending;
+use std::io::Cursor;
 use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -17,18 +19,18 @@ use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
-use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
+use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, info};
 
-use crate::net::Acceptor;
+use crate::net::{Admission, GuardedAcceptor, http_server};
 use crate::telemetry::Exporter;
-use access::AccessDenied;
+use crate::transport::skip_proxy_header;
+use access::{AccessDenied, Source};
 
 pub use crate::config::AdminToken;
 pub use cluster_report::{ClusterReport, MemberReport};
@@ -63,11 +65,11 @@ pub struct Admin {
     token: Option<AdminToken>,
 }
 
-/// How many connections may be open. Further ones wait to be accepted.
+/// How many connections may be open. One more closes the oldest, because anybody may connect. Those
+/// that wait for a `/leave` or a `/remove` do not count.
 const MAX_CONNECTIONS: usize = 64;
 
 /// How long a client may take to send a request's head, and again for the body of `/remove`.
-/// Otherwise silent connections could use up [`MAX_CONNECTIONS`].
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the answer to `/leave` may take to be sent, while the node stops.
@@ -124,51 +126,60 @@ impl Admin {
         tasks: TaskTracker,
         shutdown: CancellationToken,
     ) {
-        let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-        let mut acceptor = Acceptor::new(listener, "admin");
-        loop {
-            let permit =
-                permits.clone().acquire_owned().await.expect("the semaphore is never closed");
-            let (stream, address) = tokio::select! {
-                () = shutdown.cancelled() => return,
-                accepted = acceptor.accept() => accepted,
-            };
-            let connection = self.clone().serve_connection(stream, address.ip(), shutdown.clone());
+        let mut acceptor = GuardedAcceptor::new(listener, "admin", MAX_CONNECTIONS);
+        while let Some((stream, address, admission)) =
+            shutdown.run_until_cancelled(acceptor.accept()).await
+        {
+            let (admin, shutdown) = (self.clone(), shutdown.clone());
             tasks.spawn(async move {
-                connection.await;
-                drop(permit);
+                tokio::select! {
+                    biased;
+                    () = admin.serve_connection(stream, address.ip(), &admission, &shutdown) => {}
+                    () = admission.denied(pending()) => {
+                        debug!(%address, "too many connections to the admin port; closed the oldest");
+                    }
+                }
             });
         }
     }
 
     async fn serve_connection(
-        self: Arc<Self>,
-        stream: TcpStream,
-        from: IpAddr,
-        shutdown: CancellationToken,
+        &self,
+        mut stream: TcpStream,
+        address: IpAddr,
+        admission: &Admission,
+        shutdown: &CancellationToken,
     ) {
-        let asked_to_leave = CancellationToken::new();
-        let service = service_fn(|request: Request<Incoming>| {
-            let (admin, asked_to_leave, shutdown) = (&self, &asked_to_leave, &shutdown);
-            async move {
-                let (head, body) = request.into_parts();
-                let is_post_to = |path| head.method == Method::POST && head.uri.path() == path;
-                Ok::<_, Infallible>(match &admin.operations {
-                    Some(operations) if is_post_to("/leave") => {
-                        asked_to_leave.cancel();
-                        admin.leave(&**operations, &head, from, shutdown).await
-                    }
-                    Some(operations) if is_post_to("/remove") => {
-                        admin.remove(&**operations, &head, body, from).await
-                    }
-                    Some(_) | None => admin.answer(&head, from),
-                })
+        // Some balancers put this header before their checks. It gives no right, so anybody may.
+        let skipped = tokio::time::timeout(HEADER_TIMEOUT, skip_proxy_header(&mut stream));
+        let Some(Ok(Ok((is_proxied, first_bytes)))) = shutdown.run_until_cancelled(skipped).await
+        else {
+            return debug!(%address, "admin connection sent no request");
+        };
+        let from = if is_proxied { Source::Proxy } else { Source::Direct(address) };
+        let (reader, writer) = stream.split();
+        let stream = tokio::io::join(Cursor::new(first_bytes).chain(reader), writer);
+        let asked_to_leave = &CancellationToken::new();
+        let service = service_fn(|request: Request<Incoming>| async move {
+            let (head, body) = request.into_parts();
+            let path = head.uri.path();
+            let waits = head.method == Method::POST && matches!(path, "/leave" | "/remove");
+            let Some(operations) = self.operations.as_deref().filter(|_| waits) else {
+                return Ok::<_, Infallible>(self.answer(&head, from));
+            };
+            if let Err(denied) = self.check(&head, from, false) {
+                return Ok(refuse(denied));
             }
+            admission.admit();
+            Ok(if path == "/leave" {
+                asked_to_leave.cancel();
+                self.leave(operations, shutdown).await
+            } else {
+                Self::remove(operations, body).await
+            })
         });
-        let connection = http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(HEADER_TIMEOUT)
-            .serve_connection(TokioIo::new(stream), service);
+        let connection =
+            http_server(HEADER_TIMEOUT).serve_connection(TokioIo::new(stream), service);
         let mut connection = pin!(connection);
         tokio::select! {
             () = shutdown.cancelled() => {
@@ -187,7 +198,7 @@ impl Admin {
     }
 
     /// Answers all requests except `POST /leave` and `POST /remove`, which wait for the cluster.
-    fn answer(&self, head: &Parts, from: IpAddr) -> Response<Full<Bytes>> {
+    fn answer(&self, head: &Parts, from: Source) -> Response<Full<Bytes>> {
         let method = &head.method;
         let reads = method == Method::GET || method == Method::HEAD;
         match head.uri.path() {
@@ -221,7 +232,7 @@ impl Admin {
     fn check(
         &self,
         head: &Parts,
-        from: IpAddr,
+        from: Source,
         is_open_by_default: bool,
     ) -> Result<(), AccessDenied> {
         access::check(self.token.as_ref(), &head.headers, from, is_open_by_default)
@@ -240,13 +251,8 @@ impl Admin {
     async fn leave(
         &self,
         operations: &dyn Operations,
-        head: &Parts,
-        from: IpAddr,
         shutdown: &CancellationToken,
     ) -> Response<Full<Bytes>> {
-        if let Err(denied) = self.check(head, from, false) {
-            return refuse(denied);
-        }
         let left = match operations.leave() {
             Ok(left) => left,
             Err(reason) => return plain(StatusCode::CONFLICT, reason + "\n"),
@@ -265,16 +271,7 @@ impl Admin {
     }
 
     /// Removes the member that the body names.
-    async fn remove(
-        &self,
-        operations: &dyn Operations,
-        head: &Parts,
-        body: Incoming,
-        from: IpAddr,
-    ) -> Response<Full<Bytes>> {
-        if let Err(denied) = self.check(head, from, false) {
-            return refuse(denied);
-        }
+    async fn remove(operations: &dyn Operations, body: Incoming) -> Response<Full<Bytes>> {
         let body = Limited::new(body, MAX_BODY_BYTES).collect();
         let Ok(Ok(body)) = tokio::time::timeout(HEADER_TIMEOUT, body).await else {
             return plain(StatusCode::BAD_REQUEST, "send the name or the id of a node\n");
@@ -290,7 +287,7 @@ impl Admin {
 fn refuse(denied: AccessDenied) -> Response<Full<Bytes>> {
     let status = match denied {
         AccessDenied::NoToken => StatusCode::UNAUTHORIZED,
-        AccessDenied::NotLocal => StatusCode::FORBIDDEN,
+        AccessDenied::NotLocal | AccessDenied::Relayed(_) => StatusCode::FORBIDDEN,
     };
     let mut response = plain(status, format!("{denied}\n"));
     if denied == AccessDenied::NoToken {

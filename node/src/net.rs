@@ -9,6 +9,7 @@ mod frame_cursor;
 mod grpc_server;
 mod http_client;
 mod pending_connections;
+mod port_guards;
 mod progress;
 mod tcp_listener;
 mod tls;
@@ -24,6 +25,7 @@ pub use grpc_server::{Incoming, serve, tcp_incoming};
 #[doc(hidden)]
 pub use http_client::send_request;
 pub(crate) use http_client::send_request_through;
+pub(crate) use port_guards::{Admission, GuardedAcceptor, bearer, http_server, relay_header};
 pub(crate) use progress::Progress;
 #[doc(hidden)]
 pub use tcp_listener::bind_cluster_port;

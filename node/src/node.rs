@@ -176,7 +176,14 @@ impl Node {
 
         let push_port = push.is_some().then(|| {
             let (index, keep_alive) = (&config.session.index, config.listen_options.keep_alive);
-            Arc::new(PushPort::new(&io, full.push.clone(), index, client_tls.clone(), keep_alive))
+            Arc::new(PushPort::new(
+                &io,
+                full.push.clone(),
+                full.has_push_app,
+                index,
+                client_tls.clone(),
+                keep_alive,
+            ))
         });
 
         let node = Self {

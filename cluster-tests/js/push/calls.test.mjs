@@ -60,17 +60,30 @@ test("an emit reaches exactly its target, from any node", async (t) => {
   await until("the volatile emit", () => clients[2].heard.includes("v"));
 });
 
-test("ask returns the acks, with binary data, and says if one is missing", async (t) => {
+test("ask returns the acks with their sockets, users and binary data, and says if one is missing", async (t) => {
   const clients = await crew(t);
   for (const client of clients.slice(0, 2)) client.on("turn", (bytes, ack) => ack(Buffer.from(bytes).reverse()));
   const placeholder = [{ _placeholder: true, num: 0 }];
   const ask = { event: "turn", args: placeholder, attachments: ["AQID"] };
-  const answer = { args: placeholder, attachments: ["AwIB"] };
-  const both = await ok(nodes[2], "ask", { ...ask, to: { rooms: ["user:7"] }, timeout_ms: 30_000 });
-  assert.deepEqual(both, { answers: [answer, answer], complete: true });
+  const byId = (one, other) => (one.id < other.id ? -1 : 1);
+  const answers = clients.slice(0, 2).map(({ id }) => ({ id, user: "7", args: placeholder, attachments: ["AwIB"] }));
+  for (const node of nodes) {
+    const both = await ok(node, "ask", { ...ask, to: { rooms: ["user:7"] }, timeout_ms: 30_000 });
+    assert.deepEqual({ ...both, answers: both.answers.sort(byId) }, { answers: answers.sort(byId), complete: true });
+  }
   const silent = await ok(nodes[0], "ask", { ...ask, to: { rooms: ["user:8"] }, timeout_ms: 50 });
   assert.deepEqual(silent, { answers: [], complete: false });
   assert.deepEqual(await ok(nodes[0], "ask", { ...ask, to: { rooms: ["nobody"] } }), { answers: [], complete: true });
+});
+
+test("ask names the user of a client that answers and leaves", async (t) => {
+  const clients = await crew(t);
+  for (const client of clients) client.on("last word", (ack) => (ack(client.id), client.disconnect()));
+  const users = Object.fromEntries(clients.map(({ id }, at) => [id, ["7", "7", "8"][at]]));
+  await heardBy(nodes[0], clients);
+  const { answers } = await ok(nodes[0], "ask", { to: everyone, event: "last word", timeout_ms: 30_000 });
+  assert.deepEqual(Object.fromEntries(answers.map(({ id, user }) => [id, user])), users);
+  for (const { id, args } of answers) assert.deepEqual(args, [id]);
 });
 
 test("each write of a batch sees the ones before it, and a batch with a bad call has no effect", async (t) => {
@@ -181,12 +194,6 @@ test("no log or metric has a key, a secret or a token", async (t) => {
     const shown = node.output + (await (await fetch(`http://${node.addresses.admin}/metrics`)).text());
     for (const secret of [KEY, narrowKey, SECRET, token.split(".")[0], client.auth.token]) assert.ok(!shown.includes(secret), secret);
   }
-});
-
-test("without keys, programs may call and web pages may not", async (t) => {
-  const [node] = await start(t, 1, { "push.keys": "[]" });
-  assert.equal((await call(node, "emit", note(everyone), { authorization: "" })).status, 200);
-  assert.equal((await call(node, "emit", note(everyone), { origin: "https://example.com" })).status, 401);
 });
 
 test("openapi.json needs no key, and has the indexed keys of the node", async () => {

@@ -2,21 +2,22 @@
 
 use std::net::IpAddr;
 
-use http::header::{AUTHORIZATION, FORWARDED, ORIGIN};
-use http::{HeaderMap, HeaderName};
+use http::HeaderMap;
 
 use crate::config::AdminToken;
+use crate::net::{bearer, relay_header};
 
-/// Headers that browsers and proxies add. Such a request does not come from an operator on this
-/// machine, even if its connection does.
-const PROXY_AND_BROWSER_HEADERS: [HeaderName; 3] =
-    [FORWARDED, ORIGIN, HeaderName::from_static("x-forwarded-for")];
+/// Where a connection comes from.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Source {
+    Direct(IpAddr),
+    /// It began with a header of the PROXY protocol.
+    Proxy,
+}
 
 fn has_token(headers: &HeaderMap, token: &AdminToken) -> bool {
-    let value = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
-    value.and_then(|value| value.split_once(' ')).is_some_and(|(scheme, offered)| {
-        scheme.eq_ignore_ascii_case("bearer") && token.matches(offered.trim())
-    })
+    let offered = bearer(headers).and_then(|offered| str::from_utf8(offered).ok());
+    offered.is_some_and(|offered| token.matches(offered))
 }
 
 /// Why a request may not change anything.
@@ -26,29 +27,42 @@ pub(super) enum AccessDenied {
     NoToken,
     #[error("send this request from the machine of the node, or set admin.token")]
     NotLocal,
+    #[error(
+        "a request with the header {0} comes from a web page or through a proxy, and needs a token; set admin.token"
+    )]
+    Relayed(&'static str),
 }
 
 /// Checks a request that changes something.
 ///
 /// If no token is configured, the request must come from this machine, unless its path
-/// `is_open_by_default`. Only `/drain` is, for compatibility with version 0.1.0.
+/// `is_open_by_default`. Only `/drain` is, for compatibility with version 0.1.0. No path is open
+/// to web pages and proxies.
 pub(super) fn check(
     token: Option<&AdminToken>,
     headers: &HeaderMap,
-    from: IpAddr,
+    from: Source,
     is_open_by_default: bool,
 ) -> Result<(), AccessDenied> {
     if let Some(token) = token {
         return if has_token(headers, token) { Ok(()) } else { Err(AccessDenied::NoToken) };
     }
-    let is_local = from.to_canonical().is_loopback()
-        && !PROXY_AND_BROWSER_HEADERS.iter().any(|name| headers.contains_key(name));
-    if is_open_by_default || is_local { Ok(()) } else { Err(AccessDenied::NotLocal) }
+    match (from, relay_header(headers)) {
+        (_, Some(header)) => Err(AccessDenied::Relayed(header)),
+        (Source::Proxy, None) => Err(AccessDenied::Relayed("PROXY")),
+        (Source::Direct(address), None)
+            if is_open_by_default || address.to_canonical().is_loopback() =>
+        {
+            Ok(())
+        }
+        (Source::Direct(_), None) => Err(AccessDenied::NotLocal),
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use http::HeaderValue;
+    use http::header::{AUTHORIZATION, ORIGIN};
+    use http::{HeaderName, HeaderValue};
 
     use super::*;
 
@@ -58,8 +72,8 @@ mod tests {
         HeaderMap::from_iter([(name, HeaderValue::from_static(value))])
     }
 
-    fn ip(address: &str) -> IpAddr {
-        address.parse().unwrap()
+    fn ip(address: &str) -> Source {
+        Source::Direct(address.parse().unwrap())
     }
 
     #[test]
@@ -94,7 +108,11 @@ mod tests {
             assert_eq!(check(None, &none, ip(address), true), Ok(()), "{address}");
         }
         let page = headers(ORIGIN, "http://example.com");
-        assert_eq!(check(None, &page, ip("127.0.0.1"), false), Err(AccessDenied::NotLocal));
+        for is_open_by_default in [false, true] {
+            let check = |headers, from| check(None, headers, from, is_open_by_default);
+            assert_eq!(check(&page, ip("127.0.0.1")), Err(AccessDenied::Relayed("origin")));
+            assert_eq!(check(&none, Source::Proxy), Err(AccessDenied::Relayed("PROXY")));
+        }
     }
 
     #[test]

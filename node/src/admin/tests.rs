@@ -15,7 +15,7 @@ fn admin(ready: impl Fn() -> Result<(), String> + Send + Sync + 'static) -> Admi
 /// Asks as another machine does.
 fn ask(admin: &Admin, method: Method, path: &str) -> Response<Full<Bytes>> {
     let request = Request::builder().method(method).uri(path).body(()).unwrap();
-    admin.answer(&request.into_parts().0, Ipv4Addr::new(10, 0, 0, 1).into())
+    admin.answer(&request.into_parts().0, Source::Direct(Ipv4Addr::new(10, 0, 0, 1).into()))
 }
 
 #[test]
@@ -127,7 +127,7 @@ impl Operations for TwoNodes {
     }
 
     fn leave(&self) -> Result<BoxFuture<'static, String>, String> {
-        Ok(Box::pin(std::future::pending()))
+        Ok(Box::pin(pending()))
     }
 }
 
@@ -140,6 +140,12 @@ async fn operator_is_told_if_the_node_stops_before_it_has_left() {
     tasks.spawn(admin.clone().serve(listener, tasks.clone(), shutdown.clone()));
     let stop = async {
         admin.drain.cancelled().await;
+        // These displace each other, but not the operator.
+        let mut silent = Vec::new();
+        for _ in 0..=MAX_CONNECTIONS {
+            silent.push(TcpStream::connect(address).await.unwrap());
+        }
+        assert_eq!(silent[0].read(&mut [0]).await.unwrap(), 0);
         shutdown.cancel();
     };
     let (answer, ()) = tokio::join!(send(address, "POST /leave", "", ""), stop);

@@ -49,6 +49,7 @@ pub use embedding::layer::{EngineLayer, EngineService, NotFound};
 pub use embedding::pages::Pages;
 pub(crate) use http::cookie::{cookie_pairs, decode_cookie, write_cookie};
 pub use http::listener::KEEP_ALIVE;
+pub(crate) use http::proxy_protocol::skip_proxy_header;
 pub use shutdown::Pace;
 
 /// The name in version 0.1.0.

@@ -1,6 +1,5 @@
 //! The keys with which workers and callers of push prove who they are.
 
-use http::{HeaderMap, header};
 use sha2::{Digest as _, Sha256};
 
 /// Keys are compared by their hashes, so that the time of a comparison tells nothing about a key.
@@ -25,16 +24,4 @@ pub(super) fn read(configured: &[u8]) -> Result<KeyHash, &'static str> {
     let bytes: Option<Vec<u8>> = digits.chunks(2).map(byte).collect();
     let hash = bytes.and_then(|bytes| bytes.try_into().ok());
     hash.ok_or("sha256: must be followed by 64 hexadecimal digits")
-}
-
-/// The key in the header `Authorization`.
-pub(super) fn offered(headers: &HeaderMap) -> Option<&[u8]> {
-    let (scheme, key) = headers.get(header::AUTHORIZATION)?.as_bytes().split_at_checked(7)?;
-    scheme.eq_ignore_ascii_case(b"Bearer ").then(|| key.trim_ascii())
-}
-
-/// Any web page can make a browser send a request to a loopback address. So a request with an
-/// `Origin` needs a key, even if no key is configured.
-pub(super) fn is_from_browser(headers: &HeaderMap) -> bool {
-    headers.contains_key(header::ORIGIN)
 }

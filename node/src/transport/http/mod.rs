@@ -6,6 +6,6 @@ pub(super) mod compression;
 pub(super) mod cookie;
 pub(super) mod cors;
 pub(super) mod listener;
-mod proxy_protocol;
+pub(super) mod proxy_protocol;
 mod routes;
 pub(super) mod stream;

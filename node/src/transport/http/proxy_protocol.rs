@@ -1,7 +1,7 @@
 //! Reads the header of HAProxy's PROXY protocol, versions 1 and 2, which tells the client's address
 //! before the first byte of HTTP or TLS.
 //!
-//! The node never guesses whether a header is present. A proxy in TCP mode that sends no header
+//! The port for clients never guesses whether a header is present. A proxy in TCP mode that sends no header
 //! passes on one that a client has forged. So the addresses in `listen.proxy_protocol` must send
 //! one, and all others must not. `engine.trust_proxy` cannot be that list: it trusts
 //! `X-Forwarded-For`, which a proxy in TCP mode passes on from the client, too.
@@ -107,6 +107,20 @@ pub(super) async fn read_header(
         stream.shutdown().await?;
         return Err(io::ErrorKind::InvalidData.into());
     }
+}
+
+/// Reads past a header, if the stream has one, for a port that does not use its contents. Returns
+/// whether it had one, and the bytes that were read and are no part of it.
+pub(crate) async fn skip_proxy_header(stream: &mut TcpStream) -> io::Result<(bool, Vec<u8>)> {
+    let mut bytes = Vec::with_capacity(512);
+    while stream.read_buf(&mut bytes).await? > 0 {
+        match parse(&bytes) {
+            Parsed::Header(_, end) => return Ok((true, bytes.split_off(end))),
+            Parsed::Missing | Parsed::Invalid => return Ok((false, bytes)),
+            Parsed::Incomplete => {}
+        }
+    }
+    Err(io::ErrorKind::UnexpectedEof.into())
 }
 
 /// Warns if a header stands where HTTP or TLS must begin. These then refuse the stream.

@@ -91,18 +91,18 @@ impl Call {
         read(json).map(|(to, write)| Self::Write(to, write))
     }
 
-    /// Each target of the call, with the scope that it needs.
-    pub(super) fn targets(&mut self) -> SmallVec<[(Scope, &mut Recipients); 1]> {
-        let scope = |write: &Write| {
-            if matches!(write, Write::Emit { .. }) { Scope::Emit } else { Scope::Manage }
+    /// Each part of the call, with the scope that it needs, and its target if it has one.
+    pub(super) fn targets(&mut self) -> SmallVec<[(Scope, Option<&mut Recipients>); 1]> {
+        let part = |to, write: &Write| match write {
+            Write::Emit { .. } => (Scope::Emit, Some(to)),
+            Write::Revoke(_) => (Scope::Manage, None),
+            _ => (Scope::Manage, Some(to)),
         };
         match self {
-            Self::Write(to, write) => [(scope(write), to)].into(),
-            Self::Batch(writes) => {
-                writes.iter_mut().map(|(to, write)| (scope(write), to)).collect()
-            }
-            Self::Ask { to, .. } => [(Scope::Emit, to)].into(),
-            Self::Sockets { to, .. } => [(Scope::Read, to)].into(),
+            Self::Write(to, write) => [part(to, write)].into(),
+            Self::Batch(writes) => writes.iter_mut().map(|(to, write)| part(to, write)).collect(),
+            Self::Ask { to, .. } => [(Scope::Emit, Some(to))].into(),
+            Self::Sockets { to, .. } => [(Scope::Read, Some(to))].into(),
             Self::Token { .. } => SmallVec::new(),
         }
     }

@@ -7,10 +7,8 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use super::call_error::CallError;
-use crate::apps::services::keys::{self, KeyHash};
+use crate::apps::services::keys;
 use crate::engineio::InvalidSetting;
-use crate::metrics::push_metrics::ErrorCode;
 use crate::server::Secret;
 
 /// A call is one entry of the log, whose size is limited to 16 MiB.
@@ -23,8 +21,8 @@ const LARGEST_BODY_BYTES: usize = 8 << 20;
 pub struct PushConfig {
     /// Without an address, push is off. With port 0, the system chooses a free port.
     pub address: Option<SocketAddr>,
-    /// Without keys, the address must be a loopback address, and every request without an `Origin`
-    /// header may do everything.
+    /// Without keys, the address must be a loopback address, and every request may do everything,
+    /// unless a web page or a proxy has sent it.
     pub keys: Vec<PushKey>,
     pub max_body_bytes: usize,
     /// How many connections of callers may be open.
@@ -39,7 +37,8 @@ pub struct PushKey {
     pub key: Secret,
     /// `None` is all scopes.
     pub scopes: Option<Vec<Scope>>,
-    /// `None` is all namespaces.
+    /// `None` is all namespaces. With a list, calls that would reach into other namespaces through
+    /// a shared session or connection are refused.
     pub namespaces: Option<Vec<String>>,
 }
 
@@ -127,36 +126,5 @@ impl PushConfig {
             "max_connections",
             "must be from 1 to 1000000",
         )
-    }
-}
-
-/// What the callers with one key may do. The default is everything, for a node without keys.
-#[derive(Default)]
-pub(super) struct Permissions {
-    pub(super) hash: KeyHash,
-    scopes: Option<Vec<Scope>>,
-    namespaces: Option<Vec<String>>,
-}
-
-impl Permissions {
-    pub(super) fn of(key: &PushKey) -> Option<Self> {
-        let hash = keys::read(key.key.as_bytes()).ok()?;
-        Some(Self { hash, scopes: key.scopes.clone(), namespaces: key.namespaces.clone() })
-    }
-
-    pub(super) fn check(&self, scope: Scope, namespace: &str) -> Result<(), CallError> {
-        let forbidden = |problem| Err(CallError::new(ErrorCode::Forbidden, problem));
-        if self.scopes.as_ref().is_some_and(|scopes| !scopes.contains(&scope)) {
-            let scope = format!("{scope:?}").to_lowercase();
-            return forbidden(format!("this key lacks the scope {scope}; add it in push.keys"));
-        }
-        let has_it =
-            |names: &Vec<String>| names.iter().any(|name| name == namespace || name == "*");
-        if !self.namespaces.as_ref().is_none_or(has_it) {
-            return forbidden(format!(
-                "this key lacks the namespace {namespace:?}; add it in push.keys"
-            ));
-        }
-        Ok(())
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! - `config`: the section `[push]`
 //! - `call_error`, `fields`, `calls`: read the body of a call. No I/O
+//! - `permissions`: what a key may do
 //! - `writes`, `reads`: carry a call out
 //! - `push_port`: HTTP, keys and limits
 //! - `push_clients`: the application `push`, for a cluster without handlers or workers
@@ -12,6 +13,7 @@ mod call_error;
 mod calls;
 mod config;
 mod fields;
+mod permissions;
 mod push_clients;
 mod push_port;
 mod reads;
@@ -33,7 +35,7 @@ use crate::server::{Io, room_names};
 use crate::state::Target;
 use call_error::CallError;
 use calls::{Call, Recipients};
-use config::Permissions;
+use permissions::{Permissions, Served};
 
 pub use config::{PushConfig, PushKey, Scope};
 pub(crate) use push_clients::serve_clients;
@@ -44,6 +46,7 @@ static WARNINGS: WarningLimit = WarningLimit::new();
 /// Carries out the calls of one node.
 struct Push {
     io: Io,
+    has_push_app: bool,
 }
 
 /// The answer to a call that has succeeded.
@@ -85,12 +88,17 @@ impl Push {
     ) -> Result<Answer, CallError> {
         let (is_batch, mut hint) = (matches!(call, Call::Batch(_)), None);
         for (number, (scope, to)) in call.targets().into_iter().enumerate() {
-            let checked =
-                caller.check(scope, &to.namespace).and_then(|()| self.check(to, &mut hint));
+            let checked = match to {
+                Some(to) => caller
+                    .check(scope, &to.namespace)
+                    .and_then(|()| self.check(to, caller, &mut hint)),
+                None => caller.check_scope(scope),
+            };
             checked.map_err(|error| {
                 if is_batch { error.within(format_args!("calls[{number}]")) } else { error }
             })?;
         }
+        caller.check_reach(&call, self.served())?;
         let answer = match call {
             Call::Write(to, write) => self.write(to, write, once).await,
             // No scope was checked, so it must not even store its idempotency key.
@@ -101,14 +109,20 @@ impl Push {
                 "ask cannot be repeated safely; leave the Idempotency-Key out, or use emit",
             )),
             Call::Ask { to, event, timeout } => self.ask(to, event, timeout).await,
-            Call::Sockets { to, limit, after } => self.sockets(to, limit, after).await,
+            Call::Sockets { to, limit, after } => self.sockets(caller, to, limit, after).await,
             Call::Token { claims, lifetime } => self.token(caller, claims, lifetime),
         }?;
         Ok(hint.into_iter().fold(answer, |answer, hint| answer.with("hint", hint)))
     }
 
     /// Checks a target against this node's namespaces and indexes, and translates its rooms.
-    fn check(&self, to: &mut Recipients, hint: &mut Option<String>) -> Result<(), CallError> {
+    fn check(
+        &self,
+        to: &mut Recipients,
+        caller: &Permissions,
+        hint: &mut Option<String>,
+    ) -> Result<(), CallError> {
+        let gets_hint = !caller.is_limited() || caller.may_see_filtered(to, self.served());
         let name = &*to.namespace;
         if name != "/" && !self.io.has_namespace(name) && self.io.parents().is_empty() {
             let problem = format!("the application has no namespace {name:?}");
@@ -122,7 +136,9 @@ impl Push {
         }
         let Some(filter) = filter else { return Ok(()) };
         let (is_indexed, new_hint) = self.io.cluster().raft().read_state(|state| {
-            (state.session_keys().entry_of(filter).is_some(), state.filter_hint(filter))
+            let within = caller.is_limited().then_some(name);
+            let hint = gets_hint.then(|| state.filter_hint(filter, within)).flatten();
+            (state.session_keys().entry_of(filter).is_some(), hint)
         });
         if rooms.is_empty() && !is_indexed && !to.is_for_everyone {
             let problem = "no key of this filter has an index; add one to the setting session.index, \
@@ -140,6 +156,10 @@ impl Push {
             *hint = new_hint;
         }
         Ok(())
+    }
+
+    fn served(&self) -> Served<'_> {
+        Served { io: &self.io, has_push_app: self.has_push_app }
     }
 
     /// The adapter of a namespace, if this node has one. It may have no client in a dynamic one.

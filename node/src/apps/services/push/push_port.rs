@@ -1,6 +1,5 @@
 //! Serves push over HTTP at `push.address`: connections, keys, and the limits of bodies.
 
-use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -13,14 +12,13 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::{Body as _, Incoming};
-use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
-use tokio::time::timeout;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{sleep, timeout};
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -28,12 +26,15 @@ use tracing::{debug, info, warn};
 
 use super::call_error::CallError;
 use super::calls::Call;
-use super::config::{Permissions, PushConfig};
+use super::config::PushConfig;
+use super::permissions::Permissions;
 use super::{Answer, Push};
 use crate::apps::services::keys;
 use crate::limits::WarningLimit;
 use crate::metrics::push_metrics::{CallName, ErrorCode};
-use crate::net::{Acceptor, BoxedIo, ClientTls};
+use crate::net::{
+    Admission, BoxedIo, ClientTls, GuardedAcceptor, bearer, http_server, relay_header,
+};
 use crate::server::Io;
 
 const OPENAPI: &str = include_str!("openapi.json");
@@ -75,6 +76,7 @@ struct Caller {
     address: SocketAddr,
     /// Set by its first request with a right key.
     permit: OnceLock<OwnedSemaphorePermit>,
+    admission: Arc<Admission>,
 }
 
 fn permissions(config: &PushConfig) -> Vec<Arc<Permissions>> {
@@ -85,6 +87,7 @@ impl PushPort {
     pub(crate) fn new(
         io: &Io,
         config: PushConfig,
+        has_push_app: bool,
         indexed_keys: &[String],
         tls: Option<ClientTls>,
         keep_alive: Duration,
@@ -92,7 +95,7 @@ impl PushPort {
         let keys: Value = indexed_keys.iter().map(|key| json!({"required": [key]})).collect();
         Self {
             description: OPENAPI.replace(INDEXED_KEYS, &keys.to_string()).into(),
-            push: Push { io: io.clone() },
+            push: Push { io: io.clone(), has_push_app },
             keys: ArcSwap::from_pointee(permissions(&config)),
             anybody: Arc::default(),
             permits: Arc::new(Semaphore::new(config.max_connections)),
@@ -123,28 +126,15 @@ impl PushPort {
         if let Ok(address) = listener.local_addr() {
             info!(%address, "push accepts calls");
         }
-        let (port, mut acceptor) = (self, Acceptor::new(listener, "push"));
-        // One sender for each new connection. Dropping it closes the connection, unless that has
-        // shown a key. So silent connections cannot keep callers out.
-        let mut newest = VecDeque::<oneshot::Sender<()>>::new();
-        while let Some((stream, address)) = stop.run_until_cancelled(acceptor.accept()).await {
-            if newest.len() >= port.config.max_connections.max(256) {
-                newest.retain(|connection| !connection.is_closed());
-            }
-            if newest.len() >= port.config.max_connections.max(256) {
-                newest.pop_front();
-            }
-            let (sender, replaced) = oneshot::channel();
-            newest.push_back(sender);
-            let (port, stop) = (port.clone(), stop.clone());
+        let mut acceptor =
+            GuardedAcceptor::new(listener, "push", self.config.max_connections.max(256));
+        while let Some((stream, address, admission)) =
+            stop.run_until_cancelled(acceptor.accept()).await
+        {
+            let (port, stop) = (self.clone(), stop.clone());
             tasks.spawn(async move {
-                let caller = Caller { address, permit: OnceLock::new() };
-                let without_key = async {
-                    let _replaced_or_late = timeout(READ_TIMEOUT, replaced).await;
-                    if caller.permit.get().is_some() {
-                        std::future::pending::<()>().await;
-                    }
-                };
+                let caller = Caller { address, permit: OnceLock::new(), admission };
+                let without_key = caller.admission.denied(sleep(READ_TIMEOUT));
                 tokio::select! {
                     biased;
                     served = port.serve_connection(stream, &caller, &stop) => {
@@ -175,8 +165,8 @@ impl PushPort {
         let service = service_fn(|request| async {
             Ok::<_, Infallible>(self.respond(request, caller).await)
         });
-        let mut builder = http1::Builder::new();
-        builder.timer(TokioTimer::new()).header_read_timeout(self.keep_alive).half_close(true);
+        let mut builder = http_server(self.keep_alive);
+        builder.half_close(true);
         let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
         let served = tokio::select! {
             biased;
@@ -252,10 +242,23 @@ impl PushPort {
 
     fn admit(&self, headers: &HeaderMap, caller: &Caller) -> Result<Arc<Permissions>, CallError> {
         let known = self.keys.load();
-        let permissions = if known.is_empty() && !keys::is_from_browser(headers) {
+        let permissions = if known.is_empty() {
+            if let Some(header) = relay_header(headers) {
+                if WARNINGS.admit("relay") {
+                    warn!(
+                        header,
+                        "push call of a web page or through a proxy refused; set push.keys"
+                    );
+                }
+                let problem = format!(
+                    "a request with the header {header} comes from a web page or through a proxy, \
+                     and needs a key; set push.keys"
+                );
+                return Err(CallError::new(ErrorCode::BadKey, problem));
+            }
             &self.anybody
         } else {
-            let offered = keys::offered(headers).map(keys::hash);
+            let offered = bearer(headers).map(keys::hash);
             known.iter().find(|key| Some(key.hash) == offered).ok_or_else(|| {
                 if WARNINGS.admit("key") {
                     warn!(address = %caller.address, "push call refused, because its key is none of push.keys");
@@ -271,6 +274,7 @@ impl PushPort {
                 )
             })?;
             caller.permit.get_or_init(|| permit);
+            caller.admission.admit();
         }
         Ok(permissions.clone())
     }

@@ -2,7 +2,6 @@
 
 use std::collections::HashSet;
 use std::future::poll_fn;
-use std::ops::ControlFlow;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -11,7 +10,8 @@ use serde_json::{Map, Value, json};
 
 use super::call_error::CallError;
 use super::calls::Recipients;
-use super::config::{Permissions, Scope};
+use super::config::Scope;
+use super::permissions::Permissions;
 use super::{Answer, Push};
 use crate::adapter::{AnswersFuture, EmitFlags};
 use crate::auth::USER_KEY;
@@ -37,10 +37,16 @@ impl Push {
             let adapter =
                 adapter.unwrap_or_else(|| self.io.cluster().adapter_without_sockets(to.namespace));
             self.require_member(!adapter.is_direct(EmitFlags::default()))?;
+            // A socket may have ended when its answer is read.
+            let before = self.io.cluster().view();
+            let user_of = |id| {
+                let now = self.io.cluster().raft().read_state(|state| user_in(state, id));
+                now.or_else(|| user_in(&before, id))
+            };
             let (receipt, future) = adapter.emit_with_ack(target, event, EmitFlags::default());
             receipt.result().await?;
-            is_complete =
-                tokio::time::timeout(timeout, collect(future, &mut answers)).await.unwrap_or(false);
+            let collected = collect(future, user_of, &mut answers);
+            is_complete = tokio::time::timeout(timeout, collected).await.unwrap_or(false);
         }
         let encoded = format!("\"answers\":[{}],", answers.join(","));
         Ok(Answer { encoded, ..Answer::default() }.with("complete", is_complete))
@@ -48,16 +54,18 @@ impl Push {
 
     pub(super) async fn sockets(
         &self,
+        caller: &Permissions,
         to: Recipients,
         limit: usize,
         after: Option<SocketId>,
     ) -> Result<Answer, CallError> {
         self.require_member(true)?;
+        let shows_sessions = caller.has_sessions_of(&to.namespace, self.served());
         let state = self.io.cluster().view();
         // A namespace may have a million sockets, and this thread serves clients.
         let page = tokio::task::spawn_blocking(move || {
             let ids = to.target.map(|target| state.matching(&to.namespace, &target));
-            page(&state, &ids.unwrap_or_default(), limit, after)
+            page(&state, &ids.unwrap_or_default(), limit, after, shows_sessions)
         });
         page.await.map_err(|_cancelled| ErrorKind::Draining.into())
     }
@@ -77,18 +85,25 @@ impl Push {
     }
 }
 
+fn user_in(state: &State, socket: SocketId) -> Option<Value> {
+    state.session(state.socket(socket)?.session())?.value.object.get(USER_KEY).cloned()
+}
+
 /// Adds each answer as a JSON object. Returns whether these are all.
-async fn collect(mut future: AnswersFuture, answers: &mut Vec<String>) -> bool {
+async fn collect(
+    mut future: AnswersFuture,
+    user_of: impl Fn(SocketId) -> Option<Value>,
+    answers: &mut Vec<String>,
+) -> bool {
     let mut bytes = 0;
     loop {
-        let (more, end) = match poll_fn(|context| future.poll_more(context)).await {
-            ControlFlow::Continue(more) => (more, None),
-            ControlFlow::Break(last) => (last.answers, Some(last.is_complete)),
-        };
-        for Payload { json, attachments } in more {
+        let (more, end) = poll_fn(|context| future.poll_with_sockets(context)).await;
+        for (id, Payload { json, attachments }) in more {
+            let (user, id) = (json!(id.and_then(&user_of)), json!(id));
             let attachments: Value =
                 attachments.iter().map(|bytes| STANDARD.encode(bytes)).collect();
-            let answer = format!(r#"{{"args":{json},"attachments":{attachments}}}"#);
+            let answer =
+                format!(r#"{{"id":{id},"user":{user},"args":{json},"attachments":{attachments}}}"#);
             bytes += answer.len();
             if answers.len() == MAX_ANSWERS || bytes > MAX_ANSWER_BYTES {
                 return false;
@@ -101,8 +116,14 @@ async fn collect(mut future: AnswersFuture, answers: &mut Vec<String>) -> bool {
     }
 }
 
-/// `ids` are in the order of their bits.
-fn page(state: &State, ids: &[SocketId], limit: usize, after: Option<SocketId>) -> Answer {
+/// `ids` are in the order of their bits. Without `shows_sessions`, a session has only its user.
+fn page(
+    state: &State,
+    ids: &[SocketId],
+    limit: usize,
+    after: Option<SocketId>,
+    shows_sessions: bool,
+) -> Answer {
     let session =
         |socket: SocketView<'_>| state.session(socket.session()).map(|row| &row.value.object);
     let users = ids.iter().filter_map(|id| session(state.socket(*id)?)?.get(USER_KEY));
@@ -112,7 +133,9 @@ fn page(state: &State, ids: &[SocketId], limit: usize, after: Option<SocketId>) 
     let shown = &rest[..limit.min(rest.len())];
     let row = |socket: SocketView<'_>| {
         let rooms: Vec<_> = socket.rooms().map(name_for_worker).collect();
-        json!({"id": socket.id(), "rooms": rooms, "session": session(socket).cloned().unwrap_or_default()})
+        let mut session = session(socket).cloned().unwrap_or_default();
+        session.retain(|key, _| shows_sessions || key == USER_KEY);
+        json!({"id": socket.id(), "rooms": rooms, "session": session})
     };
     let sockets: Value = shown.iter().filter_map(|id| state.socket(*id)).map(row).collect();
     let next = shown.last().filter(|_| shown.len() < rest.len());

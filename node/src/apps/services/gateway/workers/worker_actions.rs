@@ -96,7 +96,7 @@ impl WorkerAgent {
     fn warn_of_wrong_type(&mut self, filter: &SessionFilter) {
         let raft = self.gateway.io.cluster().raft();
         if self.last_hint.is_none_or(|last| last.elapsed() >= HINT_INTERVAL)
-            && let Some(hint) = raft.read_state(|state| state.filter_hint(filter))
+            && let Some(hint) = raft.read_state(|state| state.filter_hint(filter, None))
         {
             self.last_hint = Some(Instant::now());
             self.warn(Refused::Frame, code::FILTER_TYPE, &hint);

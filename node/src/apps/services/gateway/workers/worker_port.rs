@@ -1,6 +1,5 @@
 //! Accepts workers at `gateway.address`: TLS, the key, and the hello.
 
-use std::collections::VecDeque;
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
@@ -10,7 +9,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use http::{StatusCode, header};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tokio_tungstenite::accept_hdr_async_with_config;
 use tokio_tungstenite::tungstenite::Error;
@@ -26,10 +25,9 @@ use super::metered_stream::MeteredStream;
 use super::worker_stream::{StreamEnd, WorkerStream};
 use crate::apps::services::gateway::protocol::{Hello, VERSION};
 use crate::apps::services::gateway::{Gateway, lock};
-use crate::apps::services::keys;
 use crate::limits::{Rate, RateUsage};
 use crate::metrics::worker_metrics::LINKS_REFUSED;
-use crate::net::{self, BoxedIo};
+use crate::net::{Admission, BoxedIo, GuardedAcceptor, bearer, relay_header};
 use crate::transport::Accept as _;
 
 const PATH: &str = "/v1/workers";
@@ -39,8 +37,7 @@ const MAX_APPLICATION_BYTES: usize = 64;
 /// How long a worker may take from its TCP connection to its hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How many streams may be open without having sent a hello. A further one replaces the oldest, so
-/// that silent streams cannot keep workers out.
+/// How many streams may be open without having sent a hello.
 const MAX_OPENING: usize = 256;
 
 /// The WebSocket library clears this much before each read. Its default is eight times as large.
@@ -50,18 +47,10 @@ impl Gateway {
     pub(crate) async fn accept_workers(self: Arc<Self>, listener: TcpListener) {
         info!(address = %self.node.address, "gateway accepts workers");
         let permits = Arc::new(Semaphore::new(self.config.max_workers.min(Semaphore::MAX_PERMITS)));
-        // One sender for each stream without a hello. Dropping the sender closes its stream.
-        let mut opening = VecDeque::<oneshot::Sender<()>>::new();
         let warnings = Arc::<Mutex<RateUsage>>::default();
-        let mut acceptor = net::Acceptor::new(listener, "workers");
+        let mut acceptor = GuardedAcceptor::new(listener, "workers", MAX_OPENING);
         loop {
-            let (stream, address) = acceptor.accept().await;
-            opening.retain(|stream| !stream.is_closed());
-            if opening.len() == MAX_OPENING {
-                opening.pop_front();
-            }
-            let (sender, replaced) = oneshot::channel();
-            opening.push_back(sender);
+            let (stream, address, admission) = acceptor.accept().await;
             let handshake = WorkerHandshake {
                 gateway: self.clone(),
                 address,
@@ -69,7 +58,7 @@ impl Gateway {
                 permit: None,
                 warnings: warnings.clone(),
             };
-            self.io.cluster().spawn(handshake.serve(stream, replaced));
+            self.io.cluster().spawn(handshake.serve(stream, admission));
         }
     }
 
@@ -102,13 +91,15 @@ struct WorkerHandshake {
 }
 
 impl WorkerHandshake {
-    async fn serve(mut self, stream: TcpStream, replaced: oneshot::Receiver<()>) {
+    async fn serve(mut self, stream: TcpStream, admission: Arc<Admission>) {
         let address = self.address;
         let opened = tokio::select! {
             opened = self.open(stream) => opened,
-            () = tokio::time::sleep(HELLO_TIMEOUT) => return debug!(%address, "worker sent no hello"),
-            _ = replaced => return debug!(%address, "too many streams without a hello"),
+            () = admission.denied(tokio::time::sleep(HELLO_TIMEOUT)) => {
+                return debug!(%address, "worker sent no hello in time");
+            }
         };
+        admission.admit();
         match opened {
             Ok((stream, Some(hello))) if hello.application.len() > MAX_APPLICATION_BYTES => {
                 LINKS_REFUSED.add(1);
@@ -170,9 +161,13 @@ impl WorkerHandshake {
         if request.uri().path() != PATH {
             return Err((StatusCode::NOT_FOUND, "this port is for workers, at /v1/workers"));
         }
-        let needs_key = !config.keys.is_empty() || keys::is_from_browser(headers);
-        if needs_key && !keys::offered(headers).is_some_and(|key| config.has_key(key)) {
-            let reason = "the key is missing, or is none of gateway.keys";
+        let needs_key = !config.keys.is_empty() || relay_header(headers).is_some();
+        if needs_key && !bearer(headers).is_some_and(|key| config.has_key(key)) {
+            let reason = if config.keys.is_empty() {
+                "a request of a web page or through a proxy needs a key; set gateway.keys"
+            } else {
+                "the key is missing, or is none of gateway.keys"
+            };
             self.warn_of_refusal(reason);
             return Err((StatusCode::UNAUTHORIZED, reason));
         }
