@@ -10,7 +10,7 @@ import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { Server } from "@flotilla/socket.io";
 import { differingSettings } from "../node/lib/node-settings.js";
-import { ask, connect, next } from "./lib/clients.mjs";
+import { ask, connect, next, open } from "./lib/clients.mjs";
 import { Cluster, FLOTILLA, path, startCluster, until, within } from "./lib/cluster.mjs";
 import { connected, serve as serveAny } from "./lib/servers.mjs";
 
@@ -191,6 +191,38 @@ test("cors and path of the code work at the application's port", async (t) => {
   for (const transport of ["polling", "websocket"])
     await connected(t, io, io.url, { path: "/live", transports: [transport] });
   await assert.rejects(connect(t, io.url, { path: "/live", extraHeaders: { origin: "http://bad.test" } }));
+});
+
+test("a function in cors also decides at the nodes, on every transport", async (t) => {
+  const check = (origin) => (origin === "http://bad.test" ? new Error("no") : null);
+  const forms = [
+    { origin: (origin, decide) => setImmediate(decide, check(origin), true) },
+    (request, decide) => decide(check(request.headers.origin), { origin: true }),
+  ];
+  for (const cors of forms) {
+    await t.test(typeof cors, async (t) => {
+      const io = await serve(t, { cors });
+      const origins = new Set();
+      io.use(({ handshake }, next) => (origins.add(handshake.headers.origin), next()));
+      for (const transport of ["polling", "websocket"]) {
+        const from = (origin) => ({ transports: [transport], extraHeaders: { origin } });
+        await assert.rejects(connect(t, node.url, from("http://bad.test")), { type: "TransportError" });
+        await connected(t, io, node.url, from("http://good.test"));
+      }
+      assert.ok(origins.has("http://good.test") && !origins.has("http://bad.test"));
+    });
+  }
+});
+
+test("a function in cors decides although the handshake has passed without it", async (t) => {
+  const io = await serve(t);
+  io.engine.opts.cors = { origin: (_origin, decide) => decide(new Error("no")) };
+  const client = open(t, node.url, { extraHeaders: { origin: "http://bad.test" } });
+  const first = new Promise((resolve) => {
+    client.on("connect", () => resolve("a socket"));
+    client.io.on("close", resolve);
+  });
+  assert.equal(await within("the outcome", first), "transport close");
 });
 
 test("options that differ are printed as TOML, and a node with this TOML agrees with them", async (t) => {

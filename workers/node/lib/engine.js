@@ -4,6 +4,7 @@
 const { createHash } = require("node:crypto");
 const { EventEmitter } = require("node:events");
 const { IncomingMessage, ServerResponse } = require("node:http");
+const cors = require("cors");
 
 /** @import { SocketHandle } from "./handle" */
 /**
@@ -84,8 +85,19 @@ class Engine extends EventEmitter {
     this.middlewares.push(middleware);
   }
 
+  /**
+   * The option `cors` as a middleware, if it has a function. That can refuse a page on every transport, by an error.
+   * Other values only choose headers, which the nodes do.
+   * @returns {Middleware[]}
+   */
+  get #originCheck() {
+    /** @type {any} */
+    const options = this.opts.cors;
+    return typeof options === "function" || typeof options?.origin === "function" ? [cors(options)] : [];
+  }
+
   get checksHandshakes() {
-    return Boolean(this.opts.allowRequest) || this.middlewares.length > 0;
+    return Boolean(this.opts.allowRequest) || this.middlewares.length > 0 || this.#originCheck.length > 0;
   }
 
   /**
@@ -97,17 +109,20 @@ class Engine extends EventEmitter {
   async checkHandshake(details, decide) {
     const request = createRequest(details);
     const hasFailed = this.#failedClients.size > 0 && this.#failedClients.delete(clientKey(details));
-    if (hasFailed && (await this.admit(request, details)) !== "admitted") decide("Bad request", false);
+    const outcome = await (hasFailed ? this.admit(request, details) : this.#runMiddlewares(this.#originCheck, request));
+    if (outcome !== "admitted") decide("Bad request", false);
     else if (this.opts.allowRequest) this.opts.allowRequest(request, decide);
     else decide(null, true);
   }
 
   /**
+   * Checks the origin again, because a worker of another version may have allowed the handshake.
    * @param {IncomingMessage} request
    * @param {RequestDetails} details
    */
   async admit(request, details) {
-    const outcome = this.middlewares.length === 0 ? "admitted" : await this.#runMiddlewares(request);
+    const middlewares = [...this.#originCheck, ...this.middlewares];
+    const outcome = middlewares.length === 0 ? "admitted" : await this.#runMiddlewares(middlewares, request);
     if (outcome !== "failed") return outcome;
     const [first] = this.#failedClients.add(clientKey(details));
     if (this.#failedClients.size > MAX_FAILED_CLIENTS) this.#failedClients.delete(first);
@@ -117,14 +132,16 @@ class Engine extends EventEmitter {
   /**
    * A middleware that ends the response refuses the client. An error may have a cause that passes, such as a session
    * store that is down.
+   * @param {Middleware[]} middlewares
    * @param {IncomingMessage} request
    * @returns {Promise<"admitted" | "refused" | "failed">}
    */
-  #runMiddlewares(request) {
+  #runMiddlewares(middlewares, request) {
+    if (middlewares.length === 0) return Promise.resolve("admitted");
     return new Promise((resolve) => {
       const response = new ServerResponse(request);
       Object.assign(response, { end: () => resolve(canPass(response.statusCode) ? "failed" : "refused") });
-      const remaining = [...this.middlewares];
+      const remaining = [...middlewares];
       /** @param {unknown} [error] */
       const next = (error) => {
         const middleware = remaining.shift();

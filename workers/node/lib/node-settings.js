@@ -130,7 +130,7 @@ function normalized(name, value) {
  */
 function assignment(name, value) {
   if (value === FUNCTION)
-    return `# ${name} is a function in the code. List the origins: ${name} = { origin = ["https://example.com"] }`;
+    return `# ${name} is a function in the code, and workers run it for each new connection. For polling, also list the origins: ${name} = { origin = ["https://example.com"] }`;
   if (/(_age|_interval|_timeout)$/.test(name)) return `${name} = "${Math.ceil(value)}ms"`;
   if (Array.isArray(value)) return `${name} = [${value.map((item) => JSON.stringify(item)).join(", ")}]`;
   if (typeof value !== "object") return `${name} = ${JSON.stringify(value)}`;
