@@ -58,6 +58,24 @@ async function standIn(t, answers) {
   return { url, calls };
 }
 
+test("a hint of the node becomes one warning, also from a batch", async (t) => {
+  const [{ seen }] = await listeners(t, [{ floor: 1 }]);
+  const warnings = [];
+  const record = ({ message }) => message.includes('"floor"') && warnings.push(message);
+  process.on("warning", record);
+  t.after(() => process.off("warning", record));
+  const emitter = new Emitter({ url: urls, key });
+  await until("a hint", async () => {
+    await Promise.all(["1", "2"].map((floor) => emitter.session({ floor }).emit("news", "nobody")));
+    return warnings.length > 0;
+  });
+  await emitter.session({ floor: "3" }).emit("news", "nobody");
+  await emitter.emit("news", "end");
+  await until("the last emit", () => seen.includes("end"));
+  assert.equal(warnings.length, 1);
+  assert.match(warnings[0], /Emitter: .*"1" does not match 1/);
+});
+
 const numbers = (count) => Array.from({ length: count }, (_, i) => i + 1);
 
 test("emits, joins, leaves and disconnects keep their order, with rooms, filters and binary data", async (t) => {

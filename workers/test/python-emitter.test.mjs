@@ -47,6 +47,17 @@ emitter.emit("end")`;
     ]);
   });
 
+  await t.test("a hint of the node becomes one warning", async (t) => {
+    const code = `
+from flotilla_worker import Emitter
+emitter = Emitter()
+for team in "7", "8":
+    emitter.emit("nobody", session={"team": team})`;
+    const [status, output] = await runJob(t, code, env);
+    assert.equal(status, 0);
+    assert.match(output, /^the node reports for a call of an Emitter: .*"7" does not match 7.*\n$/);
+  });
+
   await t.test("jobs of python-socketio and Flask-SocketIO change one import", async (t) => {
     const code = `
 import asyncio

@@ -6,7 +6,7 @@ const http = require("node:http");
 const https = require("node:https");
 const { setTimeout: delay } = require("node:timers/promises");
 const { tlsOfEnvironment, variable } = require("./options");
-const { warn } = require("./warnings");
+const { warn, warnOnce } = require("./warnings");
 
 const URL_FIX =
   "Set FLOTILLA_PUSH_URL (or the option url) to the push.address of one or more nodes, such as http://10.0.0.1:7001,http://10.0.0.2:7001";
@@ -60,7 +60,13 @@ async function errorOf({ host }, response) {
   } catch {
     // A proxy or another server has answered.
   }
-  if (status >= 200 && status < 300 && answer) return undefined;
+  if (status >= 200 && status < 300 && answer) {
+    const { hint } = answer;
+    // A job may repeat one mistake for each of its users.
+    if (typeof hint === "string")
+      warnOnce(hint.replace(/-?\d[\d.]*/g, ""), `The node at ${host} reports for a call of an Emitter: ${hint}`);
+    return undefined;
+  }
   const retryAfterMs = Number(headers["retry-after"]) * 1000 || 0;
   if (typeof answer?.error?.code !== "string") {
     const happened = status >= 500 ? "unknown" : "no";

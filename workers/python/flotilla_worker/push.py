@@ -5,13 +5,14 @@ import http.client
 import json
 import os
 import random
+import re
 import threading
 import time
 import uuid
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
-from .settings import ConfigurationError
+from .settings import ConfigurationError, log
 
 URL_FIX = "Set FLOTILLA_PUSH_URL to the push.address of one or more nodes, such as http://10.0.0.1:7001"
 KEY_FIX = "Set FLOTILLA_PUSH_KEY to one of the push.keys of the nodes"
@@ -71,6 +72,7 @@ class PushClient:
         self._timeout = timeout
         self._turn = random.randrange(len(self._nodes))
         self._idle: list[Idle] = []
+        self._hints: set[str] = set()
         self._lock = threading.Lock()
 
     def call(self, name: str, body: str) -> Any:
@@ -101,7 +103,14 @@ class PushClient:
                 time.sleep(pause * random.uniform(0.5, 1))
             else:
                 self._turn = turn
+                self._report(answer.get("hint"))
                 return answer
+
+    def _report(self, hint: object) -> None:
+        # A job may repeat one mistake for each of its users.
+        if isinstance(hint, str) and (kind := re.sub(r"-?\d[\d.]*", "", hint)) not in self._hints:
+            self._hints.add(kind)
+            log.warning("the node reports for a call of an Emitter: %s. This warning is not repeated", hint)
 
     def _attempt(self, node: Node, name: str, body: str, headers: dict[str, str], deadline: float) -> Any:
         connection, happened = self._connection(node), "no"
