@@ -199,9 +199,9 @@ fn log(context: &Context<'_>, error: &ExtractError) {
     let (sid, socket) = (&context.socket.handshake().sid, context.socket.id());
     let error = explain(error);
     if WARNINGS.admit(name) {
-        warn!(event = name, namespace, %socket, error = error.to_string(), "event does not fit its handler");
+        warn!(event = name, namespace, %socket, error, "event does not fit its handler");
     } else {
-        debug!(event = name, namespace, %sid, %socket, error = error.to_string(), "event does not fit its handler");
+        debug!(event = name, namespace, %sid, %socket, error, "event does not fit its handler");
     }
 }
 
