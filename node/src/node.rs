@@ -177,7 +177,14 @@ impl Node {
 
         let push_port = push.is_some().then(|| {
             let (index, keep_alive) = (&config.session.index, config.listen_options.keep_alive);
-            Arc::new(PushPort::new(&io, full.push.clone(), index, client_tls.clone(), keep_alive))
+            Arc::new(PushPort::new(
+                &io,
+                full.push.clone(),
+                full.has_push_app,
+                index,
+                client_tls.clone(),
+                keep_alive,
+            ))
         });
 
         let node = Self {
@@ -320,6 +327,7 @@ impl Node {
             gateway: self.gateway.clone(),
             backbone: self.backbone.clone(),
             io: self.io.clone(),
+            tokens: self.io.tokens().cloned(),
             transport: self.transport.clone(),
             health: self.health.clone(),
             drain_requested: self.drain_requested.clone(),

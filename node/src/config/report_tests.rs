@@ -112,6 +112,32 @@ fn file_of_a_secret_gives_the_same_as_its_variable() {
 }
 
 #[test]
+fn comment_among_keys_is_no_key() {
+    let files = Files::new();
+    for key in ["gateway.keys", "push.keys"] {
+        let (file_key, expected) = (format!("{key}_file"), config(key, "first,sec#ond"));
+        for text in [
+            "#billing-service-key\nfirst\n  #the-shop,and-its-cart\r\nsec#ond",
+            "first # billing, old\nsec#ond,#shop",
+            "first,sec#ond\t#both",
+            "# all keys\n[\n#billing\n'first', # a\n'sec#ond']",
+        ] {
+            assert_eq!(config(&file_key, &files.write("keys", text)), expected, "{text}");
+            assert_eq!(config(key, &format!("#keys\n{text}")), expected, "{text}");
+        }
+        let path = files.write("keys", "#billing-service-key\n");
+        let error = read(&Args::default(), &[(&file_key, &path)]).err().unwrap();
+        assert!(error.contains("has only comments"), "{error}");
+    }
+    assert_eq!(config("gateway.keys", "#one-line\n").base.gateway.keys, ["#one-line".into()]);
+    for key in ["auth.secrets", "cluster.secret", "session.secrets"] {
+        let warnings =
+            report(&[(key, &format!("# for billing, of May\n{SECRET}"))]).warnings().concat();
+        assert!(warnings.contains(&format!(": {key}: has a comment")), "{warnings}");
+    }
+}
+
+#[test]
 fn later_source_decides_between_a_secret_and_its_file() {
     let files = Files::new();
     let path = files.write("secret", "of-the-file");
@@ -156,6 +182,19 @@ fn texts_that_look_like_numbers_stay_as_they_were_typed() {
     report(&[("node.name", "''")]).check().unwrap();
     let error = read(&Files::new().args("admin_ui.username = 1001"), &[]).err().unwrap();
     assert!(error.ends_with("1001 is not a text; put it in quotes"), "{error}");
+}
+
+#[test]
+fn audience_is_a_list_only_in_brackets() {
+    for typed in [r#"["web", "007"]"#, r#"'["web","007"]'"#] {
+        let auth = config("auth.audience", typed).auth;
+        assert_eq!(
+            (auth.audience.unwrap(), auth.more_audiences),
+            ("web".into(), vec!["007".into()])
+        );
+    }
+    let auth = config("auth.audience", "CN=a,O=b").auth;
+    assert_eq!((auth.audience.as_deref(), auth.more_audiences.len()), (Some("CN=a,O=b"), 0));
 }
 
 #[test]
@@ -349,7 +388,9 @@ fn every_field_of_a_section_is_declared() {
         keys.iter().map(|key| format!("{section}{key}")).collect()
     };
     let push = of("push.", fields::<PushConfig>(""));
-    let keys = [fields::<Config>(""), push, of("auth.", fields::<AuthConfig>(""))].concat();
+    let mut auth = [fields::<AuthConfig>(""), fields::<AuthConfig>("claims.")].concat();
+    auth.retain(|key| key != "claims");
+    let keys = [fields::<Config>(""), push, of("auth.", auth)].concat();
     assert!(keys.len() > 90, "{keys:?}");
     for key in keys {
         assert!(setting::find(&key).is_some(), "{key} is not in config/table.rs");

@@ -47,8 +47,8 @@ use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
 use crate::state::open::{Change, Outcome};
 use crate::state::{
-    Backlog, ClaimKey, EmptySpan, FeatureLevel, KeptPacket, LogPosition, MissedDisconnect, NodeId,
-    Pid, Recovered, SocketClaim, SocketId, State, Target,
+    Backlog, ClaimKey, EmptySpan, FeatureLevel, KeptPacket, LogPosition, Login, MissedDisconnect,
+    NodeId, Pid, Recovered, SocketClaim, SocketId, State, Target,
 };
 
 impl Adapter {
@@ -77,6 +77,22 @@ impl Adapter {
     /// Proposes to recover a socket. When the claim is committed, the delivery task queues the
     /// missed packets and the CONNECT, and moves the socket to [`Phase::Connected`].
     pub fn claim(&self, recipient: Arc<Recipient>, claim: &Claim) -> Receipt {
+        self.claim_with(recipient, claim, None)
+    }
+
+    /// Whether the claimed socket exists, and has the `pid` and the binding of the claim.
+    pub(crate) fn fits(&self, claim: &Claim) -> bool {
+        let pid = self.cluster.raft.read_state(|state| Some(state.socket(claim.socket)?.pid()));
+        pid == Some(claim.stored_pid())
+    }
+
+    /// Like [`claim`](Self::claim), for a client that may have a token.
+    pub(crate) fn claim_with(
+        &self,
+        recipient: Arc<Recipient>,
+        claim: &Claim,
+        login: Option<Login>,
+    ) -> Receipt {
         let change = SocketClaim {
             socket: claim.socket,
             pid: claim.stored_pid(),
@@ -91,7 +107,7 @@ impl Adapter {
             Connecting { recipient, pid, offset, partial_packet, kept_data, session: None };
         self.propose_connecting(
             connecting,
-            Change::SocketClaim(Box::new(change)),
+            Login::around(login, Change::SocketClaim(Box::new(change))),
             AcceptTime::AfterCommit,
         )
     }
@@ -393,7 +409,7 @@ impl Adapter {
         let lost = self.local_recipients(&Target::default());
         if !lost.is_empty() {
             let sockets = lost.len();
-            warn!(namespace = %self.name, sockets, "closing sockets: this node was declared dead");
+            warn!(namespace = ?self.name, sockets, "closing sockets: this node was declared dead");
         }
         for recipient in lost {
             self.close_lost(&recipient);
@@ -406,7 +422,7 @@ impl Adapter {
             return;
         }
         let orphaned = self.local.orphaned();
-        info!(namespace = %self.name, sockets = orphaned.len(), "reclaiming orphaned sockets");
+        info!(namespace = ?self.name, sockets = orphaned.len(), "reclaiming orphaned sockets");
         let view = self.view();
         for (recipient, delivered) in orphaned {
             self.propose_reclaim(&view, recipient, delivered);

@@ -7,10 +7,11 @@ pub(super) mod rooms;
 use std::sync::Arc;
 
 use bytestring::ByteString;
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use smallvec::SmallVec;
 
 use super::change::id::{SessionBits, SocketBits, SocketId};
+use super::change::login::UserHash;
 use super::change::{Namespace, Owner};
 use joined_rooms::JoinedRooms;
 use owner_index::OwnerIndex;
@@ -22,6 +23,8 @@ use rooms::{RoomRow, RoomTable};
 pub(super) struct SocketRow {
     pub(super) pid: [u8; 15],
     pub(super) session: SessionBits,
+    /// The user of its token. 0 without a token, or if it connected before feature level 4.
+    pub(super) user: UserHash,
     pub(super) scope: Arc<SocketScope>,
     /// The socket's rooms in the order in which it joined them, without the room named after its
     /// own id.
@@ -36,9 +39,12 @@ pub(super) struct SocketScope {
     pub(super) owner: Owner,
 }
 
-/// The maximum number of rooms of one socket. Every node searches this list at each join, and
-/// clients can often cause joins.
+/// The maximum number of rooms of one socket. Every node stores them, and clients can often cause
+/// joins.
 pub const MAX_ROOMS: usize = 4096;
+
+/// Up to this many rooms, a socket's own list is searched, and not the table of its namespace.
+const FEW_ROOMS: usize = 8;
 
 type Rows = OrdMap<SocketBits, SocketRow>;
 
@@ -46,6 +52,7 @@ type Rows = OrdMap<SocketBits, SocketRow>;
 pub(super) struct SocketTable {
     rows: Rows,
     by_owner: OwnerIndex,
+    by_user: OrdSet<(UserHash, SocketBits)>,
     /// The namespaces that have sockets.
     namespaces: OrdMap<Namespace, Arc<NamespaceRow>>,
 }
@@ -79,7 +86,8 @@ impl SocketTable {
             self.namespaces.get_key_value_mut(namespace).expect("a missing key was inserted above");
         let name = name.clone();
         let scope = Arc::make_mut(row).add_to_scope(name, owner);
-        self.rows.insert(id, SocketRow { pid, session, scope, rooms: JoinedRooms::default() });
+        let rooms = JoinedRooms::default();
+        self.rows.insert(id, SocketRow { pid, session, user: 0, scope, rooms });
         self.by_owner.insert(owner, &id);
         true
     }
@@ -88,6 +96,9 @@ impl SocketTable {
         let row = self.rows.remove(id)?;
         let owner = row.scope.owner;
         self.by_owner.remove(owner, id, &self.rows);
+        if row.user != 0 {
+            self.by_user.remove(&(row.user, *id));
+        }
         let namespace = namespace_mut(&mut self.namespaces, &row.scope);
         for name in row.rooms.iter() {
             namespace.rooms.leave(name, id, owner);
@@ -97,6 +108,20 @@ impl SocketTable {
             self.namespaces.remove(&row.scope.namespace);
         }
         Some(row)
+    }
+
+    /// A socket keeps its first user.
+    pub(super) fn set_user(&mut self, id: &SocketBits, user: UserHash) {
+        if user != 0
+            && let Some(row) = self.rows.get_mut(id).filter(|row| row.user == 0)
+        {
+            row.user = user;
+            self.by_user.insert((user, *id));
+        }
+    }
+
+    pub(super) fn of_user(&self, user: UserHash) -> impl Iterator<Item = SocketBits> {
+        self.by_user.range((user, [0; 15])..=(user, [u8::MAX; 15])).map(|(_, id)| *id)
     }
 
     /// Changes the owner of a socket. The socket stays in its rooms.
@@ -130,10 +155,11 @@ impl SocketTable {
         rooms: &[ByteString],
     ) -> Result<Arc<SocketScope>, RoomChangeError> {
         let row = owned(&mut self.rows, id, owner)?;
-        if !row.can_join(rooms) {
+        let namespace = namespace_mut(&mut self.namespaces, &row.scope);
+        if !row.can_join(id, rooms, namespace) {
             return Err(RoomChangeError::TooManyRooms);
         }
-        row.join(id, rooms, namespace_mut(&mut self.namespaces, &row.scope));
+        row.join(id, rooms, namespace);
         Ok(row.scope.clone())
     }
 
@@ -148,11 +174,18 @@ impl SocketTable {
         let row = owned(&mut self.rows, id, owner)?;
         let namespace = namespace_mut(&mut self.namespaces, &row.scope);
         for name in rooms {
-            if row.rooms.remove(name) {
+            if let Some(shared) = row.joined_name(id, name, namespace).cloned() {
+                row.rooms.remove(&shared);
                 namespace.rooms.leave(name, id, row.scope.owner);
             }
         }
         Ok(row.scope.clone())
+    }
+
+    /// The shared name of a room, if the socket is in it.
+    pub(super) fn joined_name(&self, id: &SocketBits, room: &str) -> Option<&Arc<str>> {
+        let row = self.rows.get(id)?;
+        row.joined_name(id, room, self.namespaces.get(&row.scope.namespace)?)
     }
 
     pub(super) fn get(&self, id: &SocketBits) -> Option<&SocketRow> {
@@ -211,23 +244,34 @@ impl SocketTable {
 
 impl SocketRow {
     /// Whether the socket can join these rooms without exceeding [`MAX_ROOMS`].
-    fn can_join(&self, rooms: &[ByteString]) -> bool {
+    fn can_join(&self, id: &SocketBits, rooms: &[ByteString], namespace: &NamespaceRow) -> bool {
         self.rooms.len() + rooms.len() <= MAX_ROOMS || {
-            let is_new = |name: &&ByteString| !self.is_in(name);
+            let is_new = |name: &&ByteString| self.joined_name(id, name, namespace).is_none();
             self.rooms.len() + rooms.iter().filter(is_new).count() <= MAX_ROOMS
         }
     }
 
     fn join(&mut self, id: &SocketBits, rooms: &[ByteString], namespace: &mut NamespaceRow) {
         for name in rooms {
-            if !is_own_room(id, name) && !self.is_in(name) {
+            if !is_own_room(id, name) && self.joined_name(id, name, namespace).is_none() {
                 self.rooms.push(namespace.rooms.join(name, *id, self.scope.owner));
             }
         }
     }
 
-    fn is_in(&self, name: &str) -> bool {
-        self.rooms.iter().any(|room| **room == *name)
+    /// A client can choose 4,096 long names that begin alike. To compare with each of them takes a
+    /// millisecond.
+    fn joined_name<'a>(
+        &'a self,
+        id: &SocketBits,
+        name: &str,
+        namespace: &'a NamespaceRow,
+    ) -> Option<&'a Arc<str>> {
+        if self.rooms.len() <= FEW_ROOMS {
+            self.rooms.iter().find(|room| ***room == *name)
+        } else {
+            namespace.rooms.name_for_member(name, id)
+        }
     }
 }
 

@@ -5,6 +5,7 @@ mod dead_node_limits;
 mod departures;
 mod ended;
 mod level_three;
+mod logins;
 mod model;
 mod recovery;
 

@@ -34,7 +34,8 @@ pub(super) async fn expire_sessions(shared: &RaftShared) {
 }
 
 /// Removes packets and detached sockets that are older than the recovery window of their
-/// namespace. Also removes departed sockets that no application was told of in time.
+/// namespace. Also removes departed sockets that no application was told of in time, and expired
+/// revocations.
 pub(super) async fn expire_recovery_windows(shared: &RaftShared) {
     let mut ticks = every(INTERVAL);
     loop {
@@ -43,7 +44,8 @@ pub(super) async fn expire_recovery_windows(shared: &RaftShared) {
         let view = shared.view.load();
         // For windows that are older than their keys, as after an upgrade.
         let keys = view.missing_window_keys().filter(|_| view.has_windows());
-        for change in view.departures_to_expire(now_ms).into_iter().chain(keys) {
+        let departures = view.departures_to_expire(now_ms).into_iter();
+        for change in departures.chain(keys).chain(view.revocations_to_expire(now_ms)) {
             // If this is refused, the next tick proposes it again.
             let _ = shared.proposals.enqueue_without_receipt(change);
         }
