@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { startCluster } from "../../../workers/test/lib/cluster.mjs";
 import { pause } from "../lib/pause.mjs";
 import { until, within } from "../lib/until.mjs";
-import { call, note, ok, start } from "../push/push.mjs";
+import { call, note, ok, open, start } from "../push/push.mjs";
 import { LightClient } from "./light-client.mjs";
 import { portOf, range, startWorker, tokenOf } from "./setups.mjs";
 
@@ -38,6 +38,20 @@ test("connects wait while the log is behind, a client that leaves gives up its p
   for (const node of nodes.slice(1)) node.child.kill("SIGCONT");
   assert.deepEqual(await within("the connects", Promise.all(connects)), connects.map(() => true));
   await untilMetric(nodes[0], "flotilla_sessions", connects.length);
+});
+
+test("a token that expires while its client waits gets no final answer", async (t) => {
+  const nodes = await start(t, 3, { "cluster.lease": "2m", "raft.replace_voter_after": "10m", "raft.propose_timeout": "1m" });
+  await Promise.all(nodes.slice(1).map((node) => pause(node.child)));
+  for (const client of crowd(t, PERMITS + 1, (at) => ({ token: tokenOf(`u${at}`) }))) client.connect(portOf(nodes[0]));
+  await untilMetric(nodes[0], "flotilla_waiting_connects", 1);
+  const [expired, tokens] = [Date.now() + 8000, [tokenOf("late", 8)]];
+  const late = open(t, nodes[0].url, (send) => send({ token: tokens.pop() ?? tokenOf("late") }));
+  await untilMetric(nodes[0], "flotilla_waiting_connects", 2);
+  await until("the expiry", () => Date.now() > expired);
+  for (const node of nodes.slice(1)) node.child.kill("SIGCONT");
+  const sockets = async () => (await call(nodes[0], "sockets", { to: { session: { user: "late" } } })).total;
+  await until("a socket", async () => late.connected && (await sockets()) === 1, () => late.refusals);
 });
 
 test("middleware that never answers keeps nobody else out", async (t) => {
@@ -85,14 +99,29 @@ test("a window may be larger than an outbox, and only a client whose packets do 
   for (const client of clients) client.cut();
   await untilMetric(node, "flotilla_detached_sockets", 2);
   const emits = (user, count) => range(count).map((number) => ({ emit: note({ namespace: "/kept", session: { user } }, number) }));
-  await ok(node, "batch", { calls: [...emits("u0", 15), ...emits("u1", 16)] });
+  await ok(node, "batch", { calls: [...emits("u0", 10), ...emits("u1", 16)] });
   await connectAll(clients, node);
-  assert.deepEqual([clients.map((client) => client.recovered), heard], [[true, false], [range(15), []]]);
+  assert.deepEqual([clients.map((client) => client.recovered), heard], [[true, false], [range(10), []]]);
   const metrics = await (await fetch(`http://${node.addresses.admin}/metrics`)).text();
   assert.match(metrics, /^flotilla_recoveries_refused_total\{reason="outbox"\} 1$/m);
   await ok(node, "batch", { calls: emits("u1", 1) });
   await until("a packet for the new socket", () => heard[1].length > 0);
   assert.deepEqual(heard[1], [0]);
+});
+
+test("a client hears of its logout, although it has missed more than its outbox holds", async (t) => {
+  const [node] = await start(t, 1, { "outbox.max_packets": 16 });
+  const [client] = crowd(t, 1, () => ({ namespace: "/kept", token: tokenOf("u") }));
+  const [heard, to] = [[], { namespace: "/kept", session: { user: "u" } }];
+  await connectAll([client], node);
+  client.cut();
+  await untilMetric(node, "flotilla_detached_sockets", 1);
+  await ok(node, "batch", { calls: [...range(30).map((number) => ({ emit: note(to, number) })), { disconnect: { to } }] });
+  client.onEvent = (value) => heard.push(value);
+  await connectAll([client], node);
+  await until("the disconnect", () => !client.connected);
+  assert.equal(client.recovered, false);
+  assert.deepEqual(heard.slice(-3), [27, 28, 29]);
 });
 
 test("the log names the size that a short window needs", async (t) => {

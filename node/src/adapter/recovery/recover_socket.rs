@@ -269,12 +269,13 @@ impl Adapter {
     }
 }
 
-/// The newest packets of a backlog that fit into the socket's outbox together with its CONNECT, and
-/// whether these are all. A kept packet counts for more than its frames.
+/// The newest packets of a backlog that fit into the socket's outbox together with a CONNECT and a
+/// DISCONNECT, and whether these are all. A kept packet counts for more than its frames.
 fn newest_that_fit(backlog: &Backlog, recipient: &Recipient) -> (Vec<Arc<KeptPacket>>, bool) {
     let (mut missed, limits) = (backlog.packets(), recipient.outbox.limits());
-    let mut bytes = 0;
-    let newest = missed.iter().rev().take(limits.max_packets.saturating_sub(1));
+    let queued = recipient.outbox.size();
+    let mut bytes = queued.bytes as u64;
+    let newest = missed.iter().rev().take(limits.max_packets.saturating_sub(queued.packets + 2));
     let fitting = newest.take_while(|packet| {
         bytes += packet.bytes();
         bytes <= limits.max_bytes as u64

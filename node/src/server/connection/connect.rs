@@ -53,15 +53,13 @@ pub(in crate::server) async fn connect(
 ) {
     let io = socket.io();
     let mut turn = io.0.connect_gate.turn(arrival);
-    if !enter(&mut turn, &socket).await {
-        return;
-    }
     let mut login = None;
     if let Some(tokens) = io.tokens().filter(|tokens| tokens.guards(socket.namespace_name())) {
         let needs_session = claim.is_none() || !middleware.is_empty();
         // Boxed, so that a CONNECT without a token does not pay for the size of this future.
-        let logging_in = Box::pin(log_in(&socket, tokens, needs_session));
-        let Some(mut accepted) = turn.aside(logging_in, ready(())).await else { return };
+        let logging_in =
+            Box::pin(log_in(&socket, tokens, needs_session, enter(&mut turn, &socket)));
+        let Some(mut accepted) = logging_in.await else { return };
         if let Some(error) = accepted.failure() {
             return close_unregistered(&socket, error);
         }
@@ -69,6 +67,8 @@ pub(in crate::server) async fn connect(
             accepted.bind(&socket, claim);
         }
         login = Some(accepted);
+    } else if !enter(&mut turn, &socket).await {
+        return;
     }
     let checks =
         async { choose_session(&socket, token).await && run_middleware(&socket, middleware).await };

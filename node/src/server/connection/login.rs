@@ -35,9 +35,24 @@ pub(super) struct Login {
 
 /// Returns `None` if the client was refused. `needs_session` is false for a recovery without
 /// middleware: nothing then reads the session before the socket has its old one.
-pub(super) async fn log_in(socket: &Socket, tokens: &Tokens, needs_session: bool) -> Option<Login> {
+///
+/// The token is checked before the wait for the `gate`. If it expires meanwhile, the connection
+/// closes as at any expiry, and the client is not refused.
+pub(super) async fn log_in(
+    socket: &Socket,
+    tokens: &Tokens,
+    needs_session: bool,
+    gate: impl Future<Output = bool>,
+) -> Option<Login> {
     let turn = socket.shared().after_renewals().await;
-    let grant = tokens.admit(socket.raw_auth(), socket.cluster()).await;
+    let mut grant = tokens.admit(socket.raw_auth(), socket.cluster()).await;
+    if let Ok(grant) = &mut grant {
+        let checked = Instant::now();
+        if !gate.await {
+            return None;
+        }
+        grant.expires_in = grant.expires_in.saturating_sub(checked.elapsed());
+    }
     let login = grant.and_then(|grant| accept(socket, grant, needs_session, turn));
     match &login {
         Ok(_) => TokenOutcome::Accepted.counter().add(1),

@@ -31,6 +31,10 @@ pub(super) const TOKEN_EVENT: &str = "flotilla:token";
 /// The pause before a change with an unknown outcome is proposed again.
 const RETRY: Duration = Duration::from_millis(200);
 
+/// How long a token waits for the CONNECTs before it. Their middleware may never answer, and later
+/// CONNECTs and joins wait for the token.
+const TURN_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Why the old token stays.
 #[derive(Debug, thiserror::Error)]
 enum Failure {
@@ -40,6 +44,8 @@ enum Failure {
     Upgrading,
     #[error("{0}; try again")]
     Unavailable(#[from] ErrorKind),
+    #[error("an earlier CONNECT or token of this connection still waits; try again")]
+    Busy,
 }
 
 impl Failure {
@@ -47,7 +53,7 @@ impl Failure {
         match self {
             Self::Refused(refusal) => refusal.outcome().as_str(),
             Self::Upgrading => "Upgrading",
-            Self::Unavailable(_) => "Unavailable",
+            Self::Unavailable(_) | Self::Busy => "Unavailable",
         }
     }
 }
@@ -102,8 +108,12 @@ impl ConnectionSockets {
 
 impl Renewal {
     async fn answer(self, auth: Option<String>, ack: Ack) {
-        let _turn = self.socket.shared().turn_to_renew().await;
-        let answer = match self.renew(auth.as_deref()).await {
+        let turn = tokio::time::timeout(TURN_TIMEOUT, self.socket.shared().turn_to_renew()).await;
+        let renewed = match &turn {
+            Ok(_) => self.renew(auth.as_deref()).await,
+            Err(_elapsed) => Err(Failure::Busy),
+        };
+        let answer = match renewed {
             Ok(expires_at) => {
                 TokenOutcome::Renewed.counter().add(1);
                 let left = expires_at.saturating_duration_since(Instant::now());
@@ -141,8 +151,14 @@ impl Renewal {
             return Err(Failure::Upgrading);
         }
         new.rights.check_session_size(socket.io().max_session_bytes())?;
+        let sockets: Vec<&Socket> = planned.iter().map(|(socket, _)| *socket).collect();
         let renew = |(socket, token)| self.change_rights(socket, &grant, token);
         let results = futures_util::future::join_all(planned.into_iter().map(renew)).await;
+        if results.iter().any(Result::is_ok) {
+            // The next attempt would no longer find these sockets by their rights.
+            let failed = sockets.into_iter().zip(&results).filter(|(_, result)| result.is_err());
+            failed.for_each(|(socket, _)| start_over(socket, ServerCause::AskedToReconnect));
+        }
         results.into_iter().collect::<Result<(), _>>().map(|()| expires_at)
     }
 

@@ -411,7 +411,7 @@ impl Io {
             edit,
             salt,
             max_bytes,
-            max_total_bytes: limit.for_text_of(bytes),
+            max_total_bytes: limit.for_text_of(self.cluster(), bytes),
         })))
     }
 }

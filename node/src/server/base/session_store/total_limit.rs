@@ -38,7 +38,18 @@ impl TotalLimit {
     }
 
     /// The size of all sessions from which none may grow to a text of this length.
-    pub(crate) fn for_text_of(&self, bytes: usize) -> u64 {
+    pub(crate) fn for_text_of(&self, cluster: &Cluster, bytes: usize) -> u64 {
+        let limit = self.without_dead_nodes(bytes);
+        if cluster.raft().read_state(State::sessions_bytes) < limit {
+            return limit;
+        }
+        let now_ms = cluster.raft().cluster_time_ms();
+        // `reaches` takes no lock.
+        let lost = |state: &State| state.lost_sessions_bytes(now_ms, |node| !cluster.reaches(node));
+        limit.saturating_add(cluster.raft().read_state(lost).min(limit))
+    }
+
+    fn without_dead_nodes(&self, bytes: usize) -> u64 {
         let max_bytes = self.0.load(Ordering::Relaxed);
         if bytes > SMALL_BYTES { max_bytes / 2 } else { max_bytes }
     }
@@ -51,16 +62,14 @@ impl TotalLimit {
         session: Option<SessionId>,
         bytes: usize,
     ) -> Result<(), ErrorKind> {
-        let (max_bytes, limit) = (self.0.load(Ordering::Relaxed), self.for_text_of(bytes));
+        let (max_bytes, limit) = (self.0.load(Ordering::Relaxed), self.without_dead_nodes(bytes));
         let grows = |state: &State| {
             session.and_then(|id| state.session(id)).is_none_or(|row| bytes > row.value.text.len())
         };
-        if cluster.raft().read_state(|state| state.sessions_bytes() < limit || !grows(state)) {
-            return Ok(());
-        }
-        let (view, now_ms) = (cluster.view(), cluster.raft().cluster_time_ms());
-        let lost_bytes = view.lost_sessions_bytes(now_ms, |node| !cluster.reaches(node));
-        if view.sessions_bytes() < limit.saturating_add(lost_bytes.min(limit)) {
+        let raft = cluster.raft();
+        if raft.read_state(|state| state.sessions_bytes() < limit || !grows(state))
+            || raft.read_state(State::sessions_bytes) < self.for_text_of(cluster, bytes)
+        {
             return Ok(());
         }
         CLIENT_LIMITS.all_sessions.add(1);
