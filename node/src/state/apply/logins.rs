@@ -151,7 +151,8 @@ impl State {
         let room = [USER_ROOM, user].concat();
         let has_no_login = |id: &&SocketBits| {
             let row = self.sockets.get(id);
-            row.is_some_and(|row| row.user == 0 && row.rooms.iter().any(|it| **it == *room))
+            self.sockets.user(id) == 0
+                && row.is_some_and(|row| row.rooms.iter().any(|it| **it == *room))
         };
         let sessions = sessions.into_iter().filter(is_users);
         sessions.flat_map(|id| self.sessions.sockets_of(id)).filter(has_no_login).copied().collect()

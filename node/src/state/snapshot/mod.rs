@@ -178,7 +178,7 @@ impl State {
                 pid: Bytes::copy_from_slice(&row.pid),
                 session: Bytes::copy_from_slice(&row.session),
                 home: scopes[&row.scope],
-                user: row.user,
+                user: self.sockets.user(id),
                 rooms: row.rooms.iter().map(|room| room.to_string()).collect(),
             })
             .collect()

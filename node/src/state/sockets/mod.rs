@@ -23,8 +23,6 @@ use rooms::{RoomRow, RoomTable};
 pub(super) struct SocketRow {
     pub(super) pid: [u8; 15],
     pub(super) session: SessionBits,
-    /// The user of its token. 0 without a token, or if it connected before feature level 4.
-    pub(super) user: UserHash,
     pub(super) scope: Arc<SocketScope>,
     /// The socket's rooms in the order in which it joined them, without the room named after its
     /// own id.
@@ -52,6 +50,8 @@ type Rows = OrdMap<SocketBits, SocketRow>;
 pub(super) struct SocketTable {
     rows: Rows,
     by_owner: OwnerIndex,
+    /// Apart from the rows, so that sockets without a token take no memory for it.
+    users: OrdMap<SocketBits, UserHash>,
     by_user: OrdSet<(UserHash, SocketBits)>,
     /// The namespaces that have sockets.
     namespaces: OrdMap<Namespace, Arc<NamespaceRow>>,
@@ -87,7 +87,7 @@ impl SocketTable {
         let name = name.clone();
         let scope = Arc::make_mut(row).add_to_scope(name, owner);
         let rooms = JoinedRooms::default();
-        self.rows.insert(id, SocketRow { pid, session, user: 0, scope, rooms });
+        self.rows.insert(id, SocketRow { pid, session, scope, rooms });
         self.by_owner.insert(owner, &id);
         true
     }
@@ -96,8 +96,8 @@ impl SocketTable {
         let row = self.rows.remove(id)?;
         let owner = row.scope.owner;
         self.by_owner.remove(owner, id, &self.rows);
-        if row.user != 0 {
-            self.by_user.remove(&(row.user, *id));
+        if let Some(user) = self.users.remove(id) {
+            self.by_user.remove(&(user, *id));
         }
         let namespace = namespace_mut(&mut self.namespaces, &row.scope);
         for name in row.rooms.iter() {
@@ -112,12 +112,15 @@ impl SocketTable {
 
     /// A socket keeps its first user.
     pub(super) fn set_user(&mut self, id: &SocketBits, user: UserHash) {
-        if user != 0
-            && let Some(row) = self.rows.get_mut(id).filter(|row| row.user == 0)
-        {
-            row.user = user;
+        if user != 0 && self.rows.contains_key(id) && !self.users.contains_key(id) {
+            self.users.insert(*id, user);
             self.by_user.insert((user, *id));
         }
+    }
+
+    /// The user of the socket's token. 0 without a token, or if it connected before feature level 4.
+    pub(super) fn user(&self, id: &SocketBits) -> UserHash {
+        self.users.get(id).copied().unwrap_or(0)
     }
 
     pub(super) fn of_user(&self, user: UserHash) -> impl Iterator<Item = SocketBits> {
