@@ -5,7 +5,7 @@ import { fork } from "node:child_process";
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { parseArgs } from "node:util";
-import { until } from "../lib/until.mjs";
+import { until, within } from "../lib/until.mjs";
 import { LightClient } from "./light-client.mjs";
 import { portOf, range, startSetup, tokenOf } from "./setups.mjs";
 
@@ -31,7 +31,7 @@ async function watch(nodes, options, hasTokens) {
   const timer = setInterval(() => answers.push(sender.ask(["dm", receiver.id, performance.now()])), 40).unref();
   return async () => {
     clearInterval(timer);
-    const refused = (await Promise.all(answers)).filter(([answer]) => answer?.error).length;
+    const refused = (await within("the acks of the bystander", Promise.all(answers))).filter(([answer]) => answer?.error).length;
     await until("the emits of the bystander", () => waits.length + refused >= answers.length);
     waits.sort((a, b) => a - b);
     return { median: waits[waits.length >> 1], longest: waits.at(-1), refused };

@@ -6,6 +6,7 @@ import { readFileSync, readdirSync, statSync } from "node:fs";
 import { Agent, request } from "node:http";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
+import { within } from "../lib/until.mjs";
 import { KEY } from "../push/push.mjs";
 import { LightClient } from "./light-client.mjs";
 import { greetings, portOf, range, startSetup, tokenOf } from "./setups.mjs";
@@ -32,7 +33,9 @@ function newClient() {
 
 async function ask(client, ...events) {
   counts.events += events.length;
-  if ((await client.ask(...events)).some((answer) => answer?.error)) counts.failures += 1;
+  // A worker sends no ack if an emit of its handler has failed.
+  const answers = await within("an ack", client.ask(...events)).catch((error) => [{ error }]);
+  if (answers.some((answer) => answer?.error)) counts.failures += 1;
 }
 
 async function enter(client) {
@@ -48,7 +51,7 @@ async function replace(at) {
   const closed = client.connected && new Promise((resolve) => (client.onClose = resolve));
   if (way === 0) client.leave();
   else client.cut();
-  await closed;
+  await within("the end of a connection", closed);
   await enter((clients[at] = way === 2 ? client : newClient()));
 }
 
