@@ -7,7 +7,7 @@ from typing import Any, Protocol
 from flotilla_worker.backlog import Backlog
 from flotilla_worker.codec import arguments, encode
 from flotilla_worker.outbox import Outbox
-from flotilla_worker.payload import Payload, encode_frame, frame_with_args, room_name, room_names
+from flotilla_worker.payload import Payload, encode_frame, frame_with_args, room_name, room_names, socket_frame
 from flotilla_worker.session import Filter, checked_filter, filtered, has_sessions, require_sessions
 from flotilla_worker.settings import Nodes
 
@@ -175,7 +175,7 @@ class Bridge:
         return ask
 
     def _send(self, socket: Socket, args: Payload, callback: Callable[..., object] | None) -> None:
-        frame = frame_with_args(("send", socket.number), args, (0, self._ask(callback)))
+        frame = socket_frame("send", socket.number, args, (0, self._ask(callback)))
         if not (self._hold(socket, frame) or self._hold(current.get(), frame)):
             socket.outbox.write(frame)
 

@@ -9,7 +9,7 @@ from socketio.exceptions import ConnectionRefusedError as RefusedError  # type: 
 
 from flotilla_worker.codec import arguments
 from flotilla_worker.outbox import Outbox
-from flotilla_worker.payload import JSON_ERRORS, Frame, frame_with_args
+from flotilla_worker.payload import JSON_ERRORS, Frame, socket_frame
 from flotilla_worker.refusals import NodeWarning, can_pass
 from flotilla_worker.session import has_sessions
 from flotilla_worker.socket import HANDOVER, NEW
@@ -249,7 +249,7 @@ class Dispatcher:
             result = await self._bridge.runner.call(trigger, event, socket.namespace, socket.sid, *args)
             if ack and result is not self._server.not_handled:
                 answer = self._bridge.encode(arguments(result))
-                self.outbox.write(frame_with_args(("ack", socket.number), answer, (ack,)))
+                self.outbox.write(socket_frame("ack", socket.number, answer, (ack,)))
         except Exception:
             log.exception("the handler of %r failed for socket %s", event, socket.sid)
         finally:

@@ -139,6 +139,8 @@ class Socket:
 
     def _pack(self, session: Session, keys_at_connect: frozenset[str]) -> Session:
         """Leaves out what has only come from the cluster's session."""
+        if not session and not keys_at_connect:
+            return {}
         packed = pack(session, keys_at_connect)
         for key, value in self.shared.values.items():
             if key not in self._own_keys and is_same(value, packed.get(key, ABSENT)):
@@ -154,7 +156,7 @@ class Socket:
             data[FLASK_SESSION] = flask
         if self._can_recover:
             data[LAST_CONNECTION] = self.eio_sid
-        text = to_json(data)
+        text = to_json(data) if data else "{}"
         if text != self._saved_data:
             self._saved_data = text
             self.outbox.write(Payload(f'["data",{self.number},{text}]'))

@@ -5,7 +5,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from .outbox import Outbox
-from .payload import JSON_ERRORS, Frame, encode_args, frame_with_args
+from .payload import JSON_ERRORS, Frame, encode_args, socket_frame
 from .questions import Questions
 from .refusals import NodeWarning, can_pass
 from .session import has_sessions
@@ -108,7 +108,7 @@ class Dispatcher:
             result = await self._call(socket, event, args)
             if ack:
                 values = () if result is None else result if isinstance(result, tuple) else (result,)
-                self.outbox.write(frame_with_args(("ack", socket.number), encode_args(values), (ack,)))
+                self.outbox.write(socket_frame("ack", socket.number, encode_args(values), (ack,)))
         except Exception:
             log.exception("the handler of %r failed for socket %s", event, socket.id)
 

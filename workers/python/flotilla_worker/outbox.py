@@ -51,7 +51,7 @@ class Outbox:
         with self._lock:
             frames, self._frames, self._bytes = self._frames, [], 0
         if done:
-            frames.append(encode_frame("done", done))
+            frames.append(Payload(f'["done",{done}]'))
         groups: list[list[Payload]] = []
         size = self.max_bytes
         for frame in frames:

@@ -5,7 +5,7 @@ from types import MappingProxyType
 from typing import Any
 
 from .outbox import Outbox
-from .payload import Frame, encode_args, frame_with_args, room_names, to_json
+from .payload import Frame, encode_args, room_names, socket_frame, to_json
 from .questions import Questions
 from .session import SessionCopy, require_sessions
 
@@ -38,7 +38,7 @@ class Socket:
         self._saved_data = to_json(self.data)
 
     def emit(self, event: str, *args: object) -> None:
-        self._outbox.write(frame_with_args(("send", self.number), encode_args((event, *args)), (0, 0)))
+        self._outbox.write(socket_frame("send", self.number, encode_args((event, *args)), (0, 0)))
 
     async def call(self, event: str, *args: object) -> list[Any]:
         """Emits, and returns the ack's arguments.
@@ -48,7 +48,7 @@ class Socket:
         if not self.connected:
             raise ConnectionError("the socket is not connected")
         with self._questions.open() as (ask, answer):
-            self._outbox.write(frame_with_args(("send", self.number), encode_args((event, *args)), (0, ask)))
+            self._outbox.write(socket_frame("send", self.number, encode_args((event, *args)), (0, ask)))
             return await answer
 
     def join(self, *rooms: object) -> None:
