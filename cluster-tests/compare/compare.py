@@ -28,10 +28,11 @@ SCENARIOS = "idle,connect,echo,echo-200,lone,bcast,bcast-max,burst,binary,room,r
 FAULTS = ("lost", "doubled", "misordered", "split", "refused", "broken")
 CORES = sorted(os.sched_getaffinity(0))
 # The loads that are a scenario of `bench` with another number of clients.
-VARIANTS = {"lone": ("echo", 1), "echo-3": ("echo", 3), "echo-200": ("echo", 200)}
+VARIANTS = {"lone": ("echo", 1), "echo-3": ("echo", 3), "echo-200": ("echo", 200), "rooms-30": ("rooms-max", 30)}
 # V8 compiles a function after thousands of calls, which takes minutes under a paced load. The first of these loads
-# repeats the code that runs once for each read, and the second the code that runs for each emit.
-WARM_UP_LOADS = ("echo-3", "rooms-max")
+# repeats the code that runs once for each read, and the second the code that runs for each emit. With all clients
+# of `rooms-max`, a cold server on a busy machine can exit with a timeout of its Redis client.
+WARM_UP_LOADS = ("echo-3", "rooms-30")
 WARM_UP_SECONDS = 4
 # A server is warm when two runs in a row cost at least this share of the cheapest run before them.
 FLAT_SHARE = 0.95
