@@ -37,6 +37,7 @@ use crate::limits::{ConnectionRates, RateLimits};
 use crate::peers::Tunnels;
 use connection::connection_registry::{Connections, disconnect_fullest};
 use http::cors::Cors;
+use http::stream_pacer::StreamPacer;
 use shutdown::{ACK_WAIT, STEP, ShutdownPhases};
 
 pub use connection_handler::{Accept, Admitted, ConnectionHandler, Denied, Handshake, Refusal};
@@ -83,6 +84,10 @@ pub struct Transport {
     websocket_compression: OnceLock<CompressionConfig>,
     /// Set by [`expect_proxy_protocol`](Self::expect_proxy_protocol).
     proxy_protocol: OnceLock<TrustProxy>,
+    /// For the first bytes of a stream.
+    new_streams: StreamPacer,
+    /// For the first request after a handshake of TLS.
+    secured_streams: StreamPacer,
     tasks: TaskTracker,
     /// Cancelled when the node closes its port for clients.
     stop_accepting: CancellationToken,
@@ -117,6 +122,8 @@ impl Transport {
             connection_rates: OnceLock::new(),
             websocket_compression: OnceLock::new(),
             proxy_protocol: OnceLock::new(),
+            new_streams: StreamPacer::new(),
+            secured_streams: StreamPacer::new(),
             tasks,
             stop_accepting,
         })

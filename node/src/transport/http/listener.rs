@@ -27,7 +27,7 @@ use crate::net::{Acceptor, ClientTls, begins_with_tls};
 use crate::transport::Transport;
 use crate::transport::embedding::layer::Secure;
 use crate::transport::relay::RelayedByNode;
-use crate::{fairness, limits, metrics};
+use crate::{limits, metrics};
 
 /// How long an HTTP connection may be idle by default. This is longer than common load balancers
 /// keep idle connections (60 s). Otherwise the node could close a connection while the balancer
@@ -50,9 +50,6 @@ const NEEDS_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\
 /// reset the stream, and the client could lose the answer.
 const MAX_PLAIN_BYTES: usize = 16 * 1024;
 
-/// After this many new streams, the port lets the tasks of the connected clients run.
-const STREAMS_AT_ONCE: u32 = 32;
-
 impl Transport {
     /// Serves clients until shutdown. Then the open connections end, each in its own task.
     pub async fn serve(self: Arc<Self>, listener: TcpListener) {
@@ -65,14 +62,16 @@ impl Transport {
         listener: TcpListener,
         tls: Option<ClientTls>,
     ) {
+        let transport = Arc::clone(&self);
+        let pacing = async move {
+            tokio::join!(transport.new_streams.run(), transport.secured_streams.run());
+        };
+        self.tasks.spawn(self.stop_accepting.clone().run_until_cancelled_owned(pacing));
         let max_files = limits::max_files_with_clients();
         // Only changes are logged, because thousands of streams may come in a second.
         let mut is_full = false;
         let mut acceptor = Acceptor::new(listener, "clients");
-        for is_last in (1..=STREAMS_AT_ONCE).map(|count| count == STREAMS_AT_ONCE).cycle() {
-            if is_last {
-                fairness::yield_to_all().await;
-            }
+        loop {
             let (stream, address) = tokio::select! {
                 biased;
                 () = self.stop_accepting.cancelled() => break,
@@ -110,15 +109,33 @@ impl Transport {
     ) {
         let transport = Arc::clone(self);
         let is_proxy = self.proxy_protocol.get().is_some_and(|listed| listed.trusts(address.ip()));
-        match tls {
-            _ if is_proxy => self.tasks.spawn(transport.serve_proxy(stream, address, tls.cloned())),
-            Some(tls) => self.tasks.spawn(transport.serve_tls(stream, address, tls.clone())),
-            None => self.tasks.spawn(transport.serve_http(
-                Stream::Tcp(stream),
-                address,
-                StreamSource::Client,
-            )),
+        let tls = tls.cloned();
+        self.tasks.spawn(async move {
+            if !transport.wait_for_turn(&stream).await {
+                return debug!(%address, "stream sent nothing within engine.ping_timeout");
+            }
+            // Boxed, so that a plain stream does not pay for the size of the other futures.
+            match tls {
+                _ if is_proxy => Box::pin(transport.serve_proxy(stream, address, tls)).await,
+                Some(tls) => Box::pin(transport.serve_tls(stream, address, tls)).await,
+                None => {
+                    transport.serve_http(Stream::Tcp(stream), address, StreamSource::Client).await;
+                }
+            }
+        });
+    }
+
+    /// Waits for the first bytes of a stream, and then for its turn. Returns false if none come.
+    async fn wait_for_turn(&self, stream: &TcpStream) -> bool {
+        let turn = async {
+            // The first read reports an error of the stream.
+            let readable = tokio::time::timeout(self.config.ping_timeout, stream.readable()).await;
+            if readable.is_ok() {
+                self.new_streams.wait_unless_connected(stream).await;
+            }
+            readable.is_ok()
         };
+        self.stop_accepting.run_until_cancelled(turn).await.unwrap_or(true)
     }
 
     /// Serves the requests of one stream after its header of the PROXY protocol. From there on, the
@@ -212,6 +229,7 @@ impl Transport {
         let accepted = tokio::time::timeout(self.config.ping_timeout, accepted);
         match phases.until_cut_off(accepted).await {
             Some(Ok(Ok(stream))) => {
+                self.stop_accepting.run_until_cancelled(self.secured_streams.wait()).await;
                 self.serve_http(Stream::tls(stream), address, StreamSource::Client).await
             }
             Some(Ok(Err(error))) => {

@@ -9,3 +9,4 @@ pub(super) mod listener;
 pub(super) mod proxy_protocol;
 mod routes;
 pub(super) mod stream;
+pub(super) mod stream_pacer;
