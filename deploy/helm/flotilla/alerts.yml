@@ -53,6 +53,11 @@ groups:
         for: 1m
         labels: { severity: page }
         annotations: { summary: "no worker is connected to any node. New clients are refused, and events wait" }
+      - alert: FlotillaNoTokenKeys
+        expr: flotilla_jwks_failing == 1 and flotilla_jwks_keys == 0
+        for: 1m
+        labels: { severity: page }
+        annotations: { summary: "{{ $labels.instance }} cannot load auth.jwks, and admits no token of the provider" }
       - alert: FlotillaCertificateExpires
         expr: flotilla_certificate_expiry_timestamp_seconds - time() < 86400
         for: 1m
@@ -101,6 +106,11 @@ groups:
         for: 10m
         labels: { severity: ticket }
         annotations: { summary: "a recovery window covers only {{ $value | humanizePercentage }} of its max_age. Raise its max_bytes" }
+      - alert: FlotillaTokenKeysOld
+        expr: flotilla_jwks_failing == 1 and flotilla_jwks_keys > 0
+        for: 15m
+        labels: { severity: ticket }
+        annotations: { summary: "{{ $labels.instance }} cannot load auth.jwks, and uses the keys that it had" }
       - alert: FlotillaSlowDisk
         expr: histogram_quantile(0.99, rate(flotilla_raft_proposal_duration_seconds_bucket[5m])) > 0.1
         for: 5m
