@@ -212,10 +212,15 @@ impl SessionTable {
         }
     }
 
-    /// The expired sessions that no socket uses.
+    /// The expired sessions that no socket uses, the oldest first.
     pub(super) fn expired(&self, now_ms: u64) -> impl Iterator<Item = (&SessionBits, &Session)> {
-        let lists = [&self.idle.of_connections, &self.idle.kept].into_iter();
-        let expired = lists.flat_map(move |list| list.range(..=(now_ms, [u8::MAX; 15])));
+        let last = (now_ms, [u8::MAX; 15]);
+        let mut one = self.idle.of_connections.range(..=last).peekable();
+        let mut other = self.idle.kept.range(..=last).peekable();
+        let expired = std::iter::from_fn(move || {
+            let older = one.next_if(|row| other.peek().is_none_or(|next| row < next));
+            older.or_else(|| other.next())
+        });
         expired.filter_map(|(_, id)| Some((id, self.rows.get(id)?)))
     }
 
