@@ -62,11 +62,8 @@ impl Transport {
         listener: TcpListener,
         tls: Option<ClientTls>,
     ) {
-        let transport = Arc::clone(&self);
-        let pacing = async move {
-            tokio::join!(transport.new_streams.run(), transport.secured_streams.run());
-        };
-        self.tasks.spawn(self.stop_accepting.clone().run_until_cancelled_owned(pacing));
+        let pacing = futures_util::future::join(self.new_streams.run(), self.secured_streams.run());
+        let mut pacing = std::pin::pin!(pacing);
         let max_files = limits::max_files_with_clients();
         // Only changes are logged, because thousands of streams may come in a second.
         let mut is_full = false;
@@ -75,6 +72,7 @@ impl Transport {
             let (stream, address) = tokio::select! {
                 biased;
                 () = self.stop_accepting.cancelled() => break,
+                ((), ()) = &mut pacing => unreachable!("the pacers never end"),
                 accepted = acceptor.accept() => accepted,
             };
             // The system assigns the lowest free descriptor, which shows how many files are open.
