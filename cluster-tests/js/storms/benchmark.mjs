@@ -12,7 +12,7 @@ import { portOf, range, startSetup, tokenOf } from "./setups.mjs";
 const { values } = parseArgs({
   options: {
     clients: { type: "string", default: "18000" },
-    setups: { type: "string", default: "plain,recovery,tls,workers,workers+recovery+tls" },
+    setups: { type: "string", default: "plain,recovery+tls,workers" },
   },
 });
 const CLIENTS = Number(values.clients);
