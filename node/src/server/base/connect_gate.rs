@@ -84,7 +84,7 @@ pub(in crate::server) struct Turn<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Place {
     Outside,
-    /// It has got a permit as soon as the queue no longer lists it.
+    /// When a permit becomes free, the gate takes the turn out of its queue.
     Queued,
     Inside,
 }

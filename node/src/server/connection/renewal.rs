@@ -155,7 +155,7 @@ impl Renewal {
         let renew = |(socket, token)| self.change_rights(socket, &grant, token);
         let results = futures_util::future::join_all(planned.into_iter().map(renew)).await;
         if results.iter().any(Result::is_ok) {
-            // The next attempt would no longer find these sockets by their rights.
+            // A repeat selects sockets by the new rights, so it would skip those that failed.
             let failed = sockets.into_iter().zip(&results).filter(|(_, result)| result.is_err());
             failed.for_each(|(socket, _)| start_over(socket, ServerCause::AskedToReconnect));
         }
