@@ -1,5 +1,6 @@
 """python-socketio with its clients on a Flotilla cluster: `import flotilla_socketio as socketio`."""
 
+import gc
 import importlib
 import importlib.util
 from typing import Any
@@ -14,6 +15,8 @@ from flotilla_worker import AsyncEmitter, ConfigurationError, Emitter, PushError
 
 from . import settings
 from .async_server import ASGIApp, AsyncServer
+from .base_server import BaseServer
+from .launch import COMMAND, launch
 from .queues import MANAGERS
 from .threaded_server import Server, WSGIApp
 
@@ -35,12 +38,25 @@ def __getattr__(name: str) -> Any:
     return MANAGERS.get(name) or getattr(socketio, name)
 
 
+def _is_plain_server(kind: type) -> bool:
+    return issubclass(kind, socketio.base_server.BaseServer) and not issubclass(kind, BaseServer)
+
+
 def install() -> None:
     """Puts these classes into python-socketio and Flask-SocketIO. Call it before a framework imports them.
 
     Frameworks keep the state of their clients in memory. So the default of FLOTILLA_HANDOVER becomes `reconnect`.
     """
     settings.default_handover = "reconnect"
+    if settings.has_cluster():
+        if any(_is_plain_server(kind) for kind in set(map(type, gc.get_objects()))):
+            settings.log.warning(
+                "install() comes too late for a Socket.IO server that exists already, so that server takes no clients "
+                "of the cluster. Put `%s` before the command that starts the application",
+                COMMAND,
+            )
+        else:
+            launch.expect_server()
     for replacement in (ASGIApp, AsyncServer, Server, WSGIApp, *MANAGERS.values()):
         setattr(socketio, replacement.__name__, replacement)
     if importlib.util.find_spec("flask_socketio"):

@@ -15,13 +15,15 @@ from flotilla_worker.link import Uplink
 from flotilla_worker.payload import target_rooms
 from flotilla_worker.session import Filter
 
-from . import fronts, middleware, process
+from . import fronts, middleware, outermost, process
 from .base_server import BaseServer, prepare
 from .bridge import Bridge
 from .dispatcher import Job
+from .listeners import Listener
 from .proxy import LINK_WAIT, AsyncProxy
 from .sessions import Session
 from .settings import has_cluster
+from .signals import Hold
 
 Message = dict[str, Any]
 
@@ -81,15 +83,38 @@ class AsyncServer(BaseServer, async_server.AsyncServer):  # type: ignore[misc]
         return self._serving is not None and not self._serving.done()
 
     async def start(self) -> None:
-        """Begins to take clients, without waiting for a node. Most web servers call it by themselves."""
+        """Begins to take clients, without waiting for a node. A process that accepts connections calls it by itself."""
+        self._start()
+
+    def _start(self) -> None:
         if self.bridge and not self._serving:
             process.check_alone(self)
             self.bridge.is_started = True
             self.bridge.standby.note_start()
-            self.bridge.replay = self.bridge.replay or process.uvicorn_replay(self)
             self._serving = asyncio.create_task(self._serve(self.bridge), context=contextvars.Context())
+            loop = asyncio.get_running_loop()
+            Hold(
+                lambda: loop.is_closed() or loop.call_soon_threadsafe(self._uplink.stop),
+                lambda: self._is_serving and loop.is_running(),
+            )
+
+    def run_beside(self, listener: Listener) -> None:
+        """Serves as long as the web server, which can also end without a signal."""
+
+        def after_handover(proceed: Callable[[], object]) -> None:
+            if self._serving and self._is_serving and not listener.is_open:
+                self._uplink.stop()
+                self._serving.add_done_callback(lambda _task: proceed())
+            else:
+                proceed()
+
+        self._start()
+        outermost.connect(self)
+        outermost.delay_shutdown(after_handover)
 
     async def _serve(self, bridge: Bridge) -> None:
+        self.has_run = True
+        outermost.connect(self)
         try:
             await self._uplink.serve(bridge.nodes)
         except ConfigurationError as error:
@@ -112,11 +137,7 @@ class AsyncServer(BaseServer, async_server.AsyncServer):  # type: ignore[misc]
             resource = next(resource for resource in app.router.resources() if resource.canonical == path)
             self.bridge.replay = middleware.aiohttp_replay(app, resource)
             app.middlewares.insert(0, fronts.aiohttp_front(self.bridge.standby, resource))
-            process.wrap("aiohttp.web_runner", "BaseSite.start", process.start_async_before)
             app.on_shutdown.insert(0, lambda _app: self.shutdown())
-        elif self.bridge and self.async_mode == "sanic":
-            app.after_server_start(lambda *_: self.start())
-            app.before_server_stop(lambda *_: self.shutdown())
 
     async def _pass_on(self, *args: Any, **options: Any) -> Any:
         """Replaces `handle_request` of python-engineio, which each web server calls."""

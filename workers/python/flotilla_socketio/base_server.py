@@ -5,8 +5,8 @@ from typing import Any
 from flotilla_worker import AsyncEmitter, Emitter
 from flotilla_worker.session import Filter, checked_filter, is_same
 
-from . import process
 from .bridge import Bridge, Runner
+from .launch import launch
 from .proxy import client_url
 from .queues import has_push
 from .sessions import Session
@@ -29,6 +29,8 @@ class BaseServer:
     """Without a cluster, `bridge` is `None` and each call goes to python-socketio."""
 
     bridge: Bridge | None = None
+    # Whether the task that keeps the link has had its first turn.
+    has_run = False
 
     _emitter: Emitter | None = None
 
@@ -73,7 +75,7 @@ class BaseServer:
     def _join_cluster(self, runner: Runner, options: dict[str, Any]) -> Bridge:
         client_url()
         self.bridge = Bridge(self, runner, options)
-        process.register(self)
+        launch.add(self)
         return self.bridge
 
     def transport(self, sid: str, namespace: str | None = None) -> str:

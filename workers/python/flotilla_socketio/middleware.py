@@ -5,6 +5,7 @@ The middleware may refuse the request, and handlers expect what it adds, such as
 
 import asyncio
 import contextvars
+import inspect
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -37,8 +38,15 @@ def find_path(app: Any, server: object, prefix: str = "") -> str | None:
     if isinstance(routes, list):
         mounts = [(getattr(route, "app", None), prefix + getattr(route, "path", "").rstrip("/")) for route in routes]
         return next(filter(None, (find_path(inner, server, path) for inner, path in mounts)), None)
-    inner = getattr(app, "app", None)
+    inner = getattr(app, "app", None) or enclosed_app(app)
     return find_path(inner, server, prefix) if inner and inner is not app else None
+
+
+def enclosed_app(app: Any) -> Any:
+    """Middleware can be a function. One that encloses several applications chooses by a path that nobody can tell."""
+    values = inspect.getclosurevars(app).nonlocals.values() if inspect.isfunction(app) else ()
+    apps = [value for value in values if callable(value) and not inspect.isclass(value)]
+    return apps[0] if len(apps) == 1 else None
 
 
 def asgi_replay(app: Any, server: object, state: Message) -> Replay | None:

@@ -7,7 +7,7 @@ import math
 import os
 import socket
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import urlsplit
 
@@ -80,8 +80,8 @@ class Standby:
     """Any thread may call it."""
 
     def __init__(self, bridge: "Bridge") -> None:
-        # Returns the socket on which the web server listens.
-        self.find_listener: Callable[[], Any] = lambda: None
+        # The address on which the web server listens: a tuple for TCP.
+        self.own_listener: object = None
         # One item for each request that waits for the active worker, or for its answer.
         self.open_requests: list[None] = []
         self._bridge = bridge
@@ -126,10 +126,8 @@ class Standby:
     def _own_address(self) -> Address | None:
         if self._given_address:
             return self._given_address
-        listener = self.find_listener()
-        with contextlib.suppress(OSError):  # The web server has closed it.
-            if listener and isinstance(bound := listener.getsockname(), tuple):
-                return Address(self._link_host if bound[0] in ("0.0.0.0", "::") else bound[0], bound[1], False)
+        if isinstance(bound := self.own_listener, tuple):
+            return Address(self._link_host if bound[0] in ("0.0.0.0", "::") else bound[0], bound[1], False)
         return None
 
     @contextlib.contextmanager

@@ -1,14 +1,9 @@
 """`socketio.Server` with its clients on a cluster: for threads, gevent and eventlet."""
 
 import atexit
-import contextlib
-import os
-import signal
-import sys
 import threading
 import time
 from collections.abc import Callable
-from types import FrameType
 from typing import Any
 
 from socketio import middleware, server  # type: ignore[import-untyped]
@@ -27,6 +22,7 @@ from .environ import Environ
 from .proxy import LINK_WAIT, BlockingProxy
 from .sessions import Session
 from .settings import has_cluster
+from .signals import Hold
 from .threads import Threads, run_blocking
 
 
@@ -34,8 +30,8 @@ class Server(BaseServer, server.Server):  # type: ignore[misc]
     def __init__(self, client_manager: Any = None, logger: Any = False, **options: Any) -> None:
         options.update(client_manager=client_manager)
         super().__init__(logger=logger, **prepare(options))
-        self._starting = threading.Lock()
-        self._signal: int | None = None
+        # A signal handler can call `start` while its thread is in there.
+        self._starting = threading.RLock()
         if not self._open_emitter(client_manager) and has_cluster():
             threads = Threads(self.eio)
             self._proxy = BlockingProxy(self.eio)
@@ -46,7 +42,7 @@ class Server(BaseServer, server.Server):  # type: ignore[misc]
         return self.bridge is not None and self.bridge.is_started and not self.bridge.has_ended
 
     def start(self) -> None:
-        """Begins to take clients, without waiting for a node. Most web servers call it by themselves."""
+        """Begins to take clients, without waiting for a node. A process that accepts connections calls it by itself."""
         if not self.bridge or self.bridge.is_started:
             return
         with self._starting:
@@ -56,27 +52,14 @@ class Server(BaseServer, server.Server):  # type: ignore[misc]
             self.bridge.is_started = True
             self.bridge.standby.note_start()
         atexit.register(self.shutdown)
-        with contextlib.suppress(ValueError):  # Only the main thread can handle signals.
-            self._delay_signal(signal.SIGTERM)
-            self._delay_signal(signal.SIGINT)
+        Hold(self._stop, lambda: self._is_serving and self.has_run)
         self.eio.start_background_task(self._serve, self.bridge)
 
-    def _delay_signal(self, number: int) -> None:
-        """Passes a signal on to the web server after the handover, or at once if it comes a second time."""
-        previous = signal.getsignal(number)
-
-        def handle(_number: int, frame: FrameType | None) -> None:
-            if self._is_serving and self._signal is None:
-                self._signal, self._uplink.is_stopping = number, True
-            elif callable(previous):
-                previous(number, frame)
-            else:
-                sys.exit(0)
-
-        if previous is not signal.SIG_IGN:
-            signal.signal(number, handle)
+    def _stop(self) -> None:
+        self._uplink.is_stopping = True
 
     def _serve(self, bridge: Bridge) -> None:
+        self.has_run = True
         try:
             self._uplink.serve(bridge.nodes)
         except ConfigurationError as error:
@@ -84,13 +67,11 @@ class Server(BaseServer, server.Server):  # type: ignore[misc]
         finally:
             self._proxy.close()
             bridge.has_ended = True
-        if self._signal is not None:
-            os.kill(os.getpid(), self._signal)
 
     def shutdown(self) -> None:
         """Hands the clients over to other workers."""
         if self._is_serving:
-            self._uplink.is_stopping = True
+            self._stop()
             self._wait_until(lambda: not self._is_serving, drain_seconds() + 3 * NODE_WAIT)
         super().shutdown()
 
@@ -196,7 +177,7 @@ class Server(BaseServer, server.Server):  # type: ignore[misc]
 
 
 class WSGIApp(middleware.WSGIApp):  # type: ignore[misc]
-    """Under a web server that `process.py` does not know, the first request starts the worker."""
+    """If `launch.py` has not noticed the web server, the first request starts the worker."""
 
     def __call__(self, environ: Environ, start_response: Callable[..., object]) -> Any:
         if isinstance(self.engineio_app, Server):

@@ -1,0 +1,181 @@
+"""Starts the server of a process when the process begins to accept connections, or says why it has not started.
+
+Clients connect to the nodes, so a worker cannot wait for a request. But WSGI has no event for the start, and many ASGI
+applications get none.
+"""
+
+import asyncio
+import contextlib
+import importlib
+import multiprocessing
+import os
+import sys
+import threading
+import time
+from collections.abc import Iterable
+from typing import Any
+
+from . import listeners, outermost, patching, process, signals
+from .listeners import Listener
+from .settings import log
+
+# Seconds after which a process says why it takes no clients.
+PATIENCE = 5
+# Seconds between two looks at the sockets of native code, until then and later.
+EARLY_INTERVAL, LATE_INTERVAL = 0.05, 0.5
+COMMAND = "python -m flotilla_socketio"
+NO_SERVER = (
+    "this process has FLOTILLA_URL, but has created no Socket.IO server since install(), so it takes no clients. "
+    f"If python-socketio was imported earlier, put `{COMMAND}` before the command that starts the application"
+)
+NOT_LISTENING = (
+    "this process has FLOTILLA_URL, but accepts no connections so far, so it takes no clients. That is right for a job "
+    "or a reloader, and during a slow start. Otherwise call sio.start() when the application is ready"
+)
+NO_ASYNCIO = (
+    "this process accepts connections, but takes no clients of the cluster, because the start-up of its application "
+    "has not ended or no loop of asyncio runs. Call `await sio.start()` in the loop that shall run the handlers"
+)
+NO_GREENLETS = (
+    "this process takes no clients of the cluster, because async_mode is {0!r} but no greenlet gets its turn. "
+    "Use a web server for {0}, or pass async_mode='threading'"
+)
+
+
+class Launch:
+    """One for each process."""
+
+    def __init__(self) -> None:
+        self._reset(is_forked=False)
+        # The addresses of the sockets that are not those of the web server.
+        self._others: set[object] = set()
+
+    def _reset(self, is_forked: bool) -> None:
+        self._is_forked = is_forked
+        self._is_watching = self._is_done = False
+        self._listener: Listener | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
+
+    def expect_server(self) -> None:
+        signals.open_main_thread()
+        uwsgi: Any = sys.modules.get("uwsgi")
+        if hasattr(uwsgi, "worker_id") and uwsgi.worker_id() == 0:
+            self._wait_for_native_fork(uwsgi)
+        else:
+            self._start_watching()
+
+    def add(self, server: Any) -> None:
+        process.register(server)
+        listeners.hook_waits(self._notice)
+        if server.is_asyncio_based():
+            outermost.watch_uvicorn()
+        elif not self._listener:
+            # A WSGI server loads its application before it waits.
+            self._others.update(listener.address for listener in listeners.polled_listeners())
+        self.expect_server()
+
+    def after_fork(self) -> None:
+        was_expecting, had_listener = self._is_watching, self._listener is not None
+        signals.forget_parent()
+        self._reset(is_forked=True)
+        # The child of a web server shares its `epoll`, but serves nobody.
+        if was_expecting and not had_listener:
+            self._start_watching()
+
+    def _wait_for_native_fork(self, uwsgi: Any) -> None:
+        """uWSGI forks without telling Python. A thread that wants the interpreter's lock then blocks the child."""
+        with contextlib.suppress(Exception):  # This module sets the hook, and raises without a master process.
+            importlib.import_module("uwsgidecorators")
+        earlier = getattr(uwsgi, "post_fork_hook", None)
+
+        def hook() -> None:
+            if earlier:
+                earlier()
+            self._start_watching()
+
+        uwsgi.post_fork_hook = hook
+
+    def _start_watching(self) -> None:
+        if not self._is_watching:
+            self._is_watching = True
+            patching.start_thread(self._watch, ())
+
+    def _notice(self, files: Iterable[Any]) -> None:
+        if self._is_done or not process.servers:
+            return
+        for listener in listeners.listeners_among(files):
+            if self._is_done or listener == self._listener or listener.address in self._others:
+                continue
+            if listeners.is_for_application(listener, process.servers):
+                self._listener = listener
+                self._start()
+            else:
+                self._others.add(listener.address)
+
+    def _watch(self) -> None:
+        explain_at, seen = time.monotonic() + PATIENCE, set[object]()
+        while not (self._is_done and explain_at == float("inf")):
+            patching.sleep(LATE_INTERVAL if explain_at == float("inf") else EARLY_INTERVAL)
+            if process.servers and not self._is_done:
+                for listener in listeners.polled_listeners():
+                    if listener.address not in seen and listener.address not in self._others:
+                        seen.add(listener.address)
+                        self._listener = listener
+                if self._listener:
+                    self._start_from_outside()
+            if time.monotonic() > explain_at:
+                explain_at = float("inf")
+                if reason := self._obstacle():
+                    log.warning("%s", reason)
+
+    def _start_from_outside(self) -> None:
+        if self._loop and self._loop.is_running():
+            self._loop.call_soon_threadsafe(self._start)
+        elif process.chosen_server().async_mode == "threading" and threading.get_ident is patching.thread_id:
+            self._start()
+        else:
+            signals.in_main_thread(self._start)
+
+    def _start(self) -> None:
+        """For the thread of the event loop, if there is one. It can be in a signal handler."""
+        if self._is_done or not self._listener:
+            return
+        server = process.chosen_server()
+        if not server.is_asyncio_based():
+            self._is_done = True
+            server.bridge.standby.own_listener = self._listener.address
+            server.start()
+        elif loop := asyncio._get_running_loop():
+            self._loop = loop
+            loop.call_soon_threadsafe(self._start_in_loop, server)
+
+    def _start_in_loop(self, server: Any) -> None:
+        # An application can open a port of its own during its start-up.
+        if not self._is_done and self._listener and not outermost.is_starting_up():
+            self._is_done = True
+            server.bridge.standby.own_listener = self._listener.address
+            server.run_beside(self._listener)
+
+    def _obstacle(self) -> str | None:
+        if started := [server for server in process.servers if server.bridge.is_started]:
+            return None if started[0].has_run else NO_GREENLETS.format(started[0].async_mode)
+        has_listener = any(listener.address not in self._others for listener in listeners.open_listeners())
+        is_child = self._is_forked or multiprocessing.parent_process() is not None
+        # The children of a supervisor speak for themselves. The children of a job need not repeat its words.
+        if (has_listener and has_children() and not self._listener) or (is_child and not has_listener):
+            return None
+        if not process.servers:
+            return NO_SERVER
+        return NO_ASYNCIO if self._listener and process.chosen_server().is_asyncio_based() else NOT_LISTENING
+
+
+def has_children() -> bool:
+    with contextlib.suppress(AttributeError, ChildProcessError):
+        os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        return True
+    return False
+
+
+launch = Launch()
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=launch.after_fork)

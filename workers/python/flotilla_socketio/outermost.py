@@ -1,0 +1,116 @@
+"""Finds the outermost ASGI application of the process, with all its middleware, and its lifespan.
+
+A mounted `ASGIApp` sees neither. But the call for the lifespan lasts as long as the web server, so its task shows both.
+"""
+
+import asyncio
+import gc
+import inspect
+from collections.abc import Callable, Iterator
+from types import FrameType, FunctionType
+from typing import Any, NamedTuple
+
+from .fronts import ASGIFront
+from .middleware import Message, asgi_replay
+from .patching import wrap
+
+NO_MIDDLEWARE = (
+    "the application's HTTP middleware does not run for clients of the cluster, because the path to its ASGIApp is "
+    "unknown. Check clients in `connect`"
+)
+
+_uvicorns: list[Any] = []
+
+
+class Lifespan(NamedTuple):
+    app: Any
+    scope: Message
+    receive: Any
+
+    @classmethod
+    def find(cls) -> "Lifespan | None":
+        """For the running event loop."""
+        calls = (cls._of(frame) for task in asyncio.all_tasks() for frame in frames_of(task))
+        return next(filter(None, calls), None)
+
+    @classmethod
+    def _of(cls, frame: FrameType) -> "Lifespan | None":
+        code = frame.f_code
+        if code.co_argcount not in (3, 4):
+            return None
+        *owner, scope, receive, send = map(frame.f_locals.get, code.co_varnames[: code.co_argcount])
+        if not (type(scope) is dict and scope.get("type") == "lifespan" and callable(receive) and callable(send)):
+            return None
+        apps = owner or [item for item in gc.get_referrers(code) if is_running_in(item, frame)]
+        return cls(apps[0], scope, receive) if apps and callable(apps[0]) else None
+
+    def waiting_task(self) -> asyncio.Task[Any] | None:
+        """The task that waits for the web server's next event. There is none during the start-up."""
+        code: Any = getattr(self.receive, "__code__", None)
+        return next((task for task in asyncio.all_tasks() if code in (f.f_code for f in frames_of(task))), None)
+
+
+def frames_of(task: asyncio.Task[Any]) -> Iterator[FrameType]:
+    """From the outermost coroutine to the one that waits."""
+    coroutine: Any = task.get_coro()
+    while frame := getattr(coroutine, "cr_frame", None):
+        yield frame
+        coroutine = coroutine.cr_await
+
+
+def is_running_in(item: Any, frame: FrameType) -> bool:
+    """The functions that one decorator has made differ only in their closures."""
+    if type(item) is not FunctionType or item.__code__ is not frame.f_code:
+        return False
+    return all(frame.f_locals.get(name) is value for name, value in inspect.getclosurevars(item).nonlocals.items())
+
+
+def watch_uvicorn() -> None:
+    """uvicorn also tells its application if that has no lifespan, and lets a front take its place."""
+
+    def note(startup: Callable[..., Any]) -> Callable[..., Any]:
+        def start(web_server: Any, *args: Any, **options: Any) -> Any:
+            _uvicorns.append(web_server)
+            return startup(web_server, *args, **options)
+
+        return start
+
+    wrap("uvicorn.server", "Server.startup", note)
+
+
+def connect(server: Any) -> None:
+    """Lets handshakes pass the application's middleware, and puts the front before it."""
+    bridge = server.bridge
+    for web in _uvicorns:
+        bridge.replay = bridge.replay or asgi_replay(web.config.loaded_app, server, getattr(web.lifespan, "state", {}))
+        if not isinstance(web.config.loaded_app, ASGIFront):
+            web.config.loaded_app = ASGIFront(web.config.loaded_app, server)
+    if not _uvicorns and (lifespan := Lifespan.find()):
+        bridge.replay = bridge.replay or asgi_replay(lifespan.app, server, lifespan.scope.get("state", {}))
+        # Starlette calls this attribute for each request.
+        if (stack := getattr(lifespan.app, "middleware_stack", None)) and not isinstance(stack, ASGIFront):
+            lifespan.app.middleware_stack = ASGIFront(stack, server)
+    if server.async_mode == "asgi" and not bridge.replay and (_uvicorns or lifespan):
+        bridge.warn_once("middleware", NO_MIDDLEWARE)
+
+
+def is_starting_up() -> bool:
+    lifespan = None if any(web.started for web in _uvicorns) else Lifespan.find()
+    return lifespan is not None and hasattr(lifespan.receive, "__code__") and not lifespan.waiting_task()
+
+
+def delay_shutdown(delay: Callable[[Callable[[], object]], None]) -> None:
+    """Calls `delay` when the web server ends the lifespan, or stops the loop. Its argument lets that go on."""
+    loop: Any = asyncio.get_running_loop()
+    stop_loop = loop.stop
+    loop.stop = lambda: delay(stop_loop)
+    task = lifespan.waiting_task() if (lifespan := Lifespan.find()) else None
+    # asyncio has no public way to step between a future and the task that waits for it.
+    future: Any = getattr(task, "_fut_waiter", None)
+    for wake, context in list(getattr(future, "_callbacks", None) or ()):
+
+        def wake_later(_future: object, wake: Any = wake, context: Any = context) -> None:
+            delay(lambda: loop.call_soon(wake, future, context=context))
+
+        future.remove_done_callback(wake)
+        future.add_done_callback(wake_later)
