@@ -191,8 +191,11 @@ class BlockingLink:
                 raise self._failure or error from None
 
     def _hand_over(self) -> None:
+        began = time.monotonic()
+        while not self._receiver.close_connections(waited := time.monotonic() - began):
+            self._work_until(lambda: False, 0.005)
         self._ask("drain", "drained")
-        waits = handover_waits(self._welcome)
+        waits = handover_waits(self._welcome, waited)
         self._finish_handlers(next(waits))
         self._receiver.prepare_release()
         # Starts the handlers of `disconnect`.

@@ -8,10 +8,12 @@ from typing import TYPE_CHECKING, Any
 from socketio.exceptions import ConnectionRefusedError as RefusedError  # type: ignore[import-untyped]
 
 from flotilla_worker.codec import arguments
+from flotilla_worker.link import RELEASE_WAIT
 from flotilla_worker.outbox import Outbox
 from flotilla_worker.payload import JSON_ERRORS, Frame, socket_frame
 from flotilla_worker.refusals import NodeWarning, can_pass
 from flotilla_worker.session import has_sessions
+from flotilla_worker.settings import drain_seconds
 from flotilla_worker.socket import HANDOVER, NEW
 
 from .environ import is_origin_allowed
@@ -56,6 +58,10 @@ class Dispatcher:
         # By the last frame `lease`.
         self._is_chosen = False
         self._has_let_go = False
+        self._last_event = 0
+        # With the handover `reconnect`: the number of the last event before it, and the connections that it has closed.
+        self._last_early_event: int | None = None
+        self._closed: set[int] = set()
 
     @property
     def is_active(self) -> bool:
@@ -94,7 +100,7 @@ class Dispatcher:
     def _receive_for(self, socket: Socket, frame: Frame) -> None:
         match frame:
             case ["event", _, [event, *args], _, ack, *_] if event not in self._server.reserved_events:
-                job = partial(self._handle, socket, event, args, ack)
+                job = partial(self._handle, socket, event, args, ack, self._count_event(socket))
                 self._bridge.runner.submit(socket.eio_sid, job, not self._server.async_handlers)
             case ["connected", *_]:
                 # The greeting travels with the `done` of this frame. Without both, the next worker greets.
@@ -115,6 +121,11 @@ class Dispatcher:
                     socket.shared.report(session)
                     socket.follow_session(before)
 
+    def _count_event(self, socket: Socket) -> int:
+        self._last_event += 1
+        socket.open_events.add(self._last_event)
+        return self._last_event
+
     def _forget_session_writes(self, refusal: NodeWarning) -> None:
         with self._registry.lock:
             for socket in refusal.unset_sessions(self._sockets):
@@ -134,6 +145,9 @@ class Dispatcher:
     def _add(self, socket: Socket) -> None:
         if socket.is_taken_over and self._bridge.reconnects:
             return self._reconnect(socket)
+        # Without a verdict, a new connection waits for the release, and then goes to the next worker.
+        if self._last_early_event is not None and not socket.siblings:
+            return
         if not self._has_namespace(socket.namespace):
             return socket.send("refuse", {"message": "Unable to connect"})
         # A client can recover its socket before the node of its old connection has reported the end.
@@ -237,9 +251,9 @@ class Dispatcher:
                 log.exception("the data of the refusal of socket %s cannot be sent", socket.sid)
                 socket.send("refuse", {"message": str(refusal.get("message"))})
 
-    async def _handle(self, socket: Socket, event: str, args: list[Any], ack: int) -> None:
+    async def _handle(self, socket: Socket, event: str, args: list[Any], ack: int, number: int) -> None:
         if not socket.is_open:
-            return
+            return socket.open_events.discard(number)
         current.set(socket)
         self._server.logger.info('received event "%s" from %s [%s]', event, socket.sid, socket.namespace)
         self._touched.add(socket)
@@ -254,6 +268,7 @@ class Dispatcher:
             log.exception("the handler of %r failed for socket %s", event, socket.sid)
         finally:
             socket.running_handlers.pop()
+            socket.open_events.discard(number)
         self.touch(socket)
 
     async def _call_back(self, callback: Callable[..., object], args: list[Any]) -> None:
@@ -299,15 +314,39 @@ class Dispatcher:
                 except (*JSON_ERRORS, RuntimeError):
                     log.exception("the session of socket %s cannot be saved", socket.sid)
 
+    def close_connections(self, waited: float) -> bool:
+        """With the handover `reconnect`, closes each connection at a moment when it waits for no handler.
+
+        A client that never pauses waits only for its events from before the handover.
+        """
+        if not self._bridge.reconnects:
+            return True
+        if self._last_early_event is None:
+            self._last_early_event = self._last_event
+        last = self._last_event if waited < RELEASE_WAIT else self._last_early_event
+        sockets = [*self._sockets.values()] if waited < drain_seconds() else []
+        busy = {socket.connection_number for socket in sockets if min(socket.open_events, default=last + 1) <= last}
+        self._close_all_but(busy - self._closed)
+        return busy <= self._closed
+
+    def _close_all_but(self, kept: set[int]) -> None:
+        sockets = [socket for socket in [*self._sockets.values()] if socket.connection_number not in kept]
+        numbers = {socket.connection_number for socket in sockets} - self._closed
+        sockets = [socket for socket in sockets if socket.connection_number in numbers]
+        self._closed |= numbers
+        self._touched.update(sockets)
+        self.save_data()
+        for number in numbers:
+            self.outbox.send("close", number)
+        for socket in sockets:
+            self._submit(socket, self.close, socket, "server disconnect")
+
     def prepare_release(self) -> None:
         self._has_let_go = True
         sockets = list(self._sockets.values())
         self._touched.update(sockets)
         if self._bridge.reconnects:
-            for number in {socket.connection_number for socket in sockets}:
-                self.outbox.send("close", number)
-            for socket in sockets:
-                self._submit(socket, self.close, socket, "server disconnect")
+            self._close_all_but(set())
         elif self._has_placement:
             self.save_data()
             for socket in sockets:

@@ -165,6 +165,9 @@ class Dispatcher:
             except JSON_ERRORS:
                 log.exception("the data of socket %s cannot be saved. Keep only JSON in it", socket.id)
 
+    def close_connections(self, _waited: float) -> bool:
+        return True
+
     def prepare_release(self) -> None:
         self._touched.update(self._sockets.values())
         if self._has_placement:

@@ -98,6 +98,9 @@ class Receiver(Protocol):
     def save_data(self) -> None:
         """Called before each message to the node."""
 
+    def close_connections(self, waited: float, /) -> bool:
+        """Called from the start of a handover until it returns true, with the seconds since then. Events still arrive."""
+
     def prepare_release(self) -> None:
         """Called before the last message whose `data` reaches the next worker. With placement, lets the sockets go."""
 
@@ -185,14 +188,15 @@ async def read_frames(websocket: WatchedConnection) -> list[Frame]:
     return frames
 
 
-def handover_waits(welcome: dict[str, Any]) -> Iterator[float]:
-    """Yields the seconds that handlers get: before `prepare_release`, before `release`, and after it."""
+def handover_waits(welcome: dict[str, Any], waited: float) -> Iterator[float]:
+    """Yields the seconds that handlers still get: before `prepare_release`, before `release`, and after it."""
+    seconds = max(drain_seconds() - waited, min(RELEASE_WAIT, drain_seconds()))
     if not welcome.get("placement"):
-        yield from (min(RELEASE_WAIT, drain_seconds()), 0, drain_seconds() - RELEASE_WAIT)
+        yield from (min(RELEASE_WAIT, seconds), 0, seconds - RELEASE_WAIT)
         return
     # Applications save a document when its last client has gone. The next worker must not load it before that.
-    deadline = time.monotonic() + drain_seconds()
-    yield drain_seconds()
+    deadline = time.monotonic() + seconds
+    yield seconds
     yield max(deadline - time.monotonic(), RELEASE_WAIT)
     yield deadline - time.monotonic()
 
@@ -282,9 +286,12 @@ class Link:
                 await self._websocket.send(message)
 
     async def _hand_over(self) -> None:
+        began = time.monotonic()
+        while not self._receiver.close_connections(waited := time.monotonic() - began):  # noqa: ASYNC110
+            await asyncio.sleep(0.005)
         self._outbox.send("drain")
         await self._websocket.patiently(self._drained.wait())
-        waits = handover_waits(self._welcome)
+        waits = handover_waits(self._welcome, waited)
         await self._finish_handlers(next(waits))
         self._receiver.prepare_release()
         await self._finish_handlers(next(waits))
