@@ -5,11 +5,15 @@ const { readFileSync, realpathSync } = require("node:fs");
 const Module = require("node:module");
 const { dirname, join } = require("node:path");
 const flotilla = require("./index");
+const { expectServer } = require("./lib/idle-process");
+const { replacementFor, warnOfFirstProtocol } = require("./lib/old-versions");
 const { defaults } = require("./lib/options");
 const { handOverBeforeListeners } = require("./lib/shutdown");
 
 /** The main file of Socket.IO 3 and 4, and of Socket.IO 2. Frameworks often have a copy of their own. */
 const MAIN_FILE = /[\\/]node_modules[\\/]socket\.io[\\/](dist|lib)[\\/]index\.js$/;
+/** The main file of Socket.IO 0.9. */
+const OLDEST_MAIN_FILE = /[\\/]node_modules[\\/]socket\.io[\\/]lib[\\/]socket\.io\.js$/;
 
 /** The name in the nearest `package.json` above the main script. */
 function packageName() {
@@ -34,6 +38,7 @@ function packageName() {
 defaults.handover = "reconnect";
 defaults.application = packageName;
 handOverBeforeListeners();
+expectServer();
 
 // The copy that this package builds on is loaded already. For `import`, Node.js has kept its first `exports`.
 const loaded = /** @type {NodeJS.Module} */ (require.cache[require.resolve("socket.io")]);
@@ -45,6 +50,7 @@ loaded.exports = flotilla;
 const prototype = /** @type {any} */ (Module.prototype);
 const { load } = prototype;
 prototype.load = function (file) {
+  if (OLDEST_MAIN_FILE.test(file)) warnOfFirstProtocol(dirname(dirname(file)));
   if (!MAIN_FILE.test(file)) return load.call(this, file);
-  Object.assign(this, { filename: file, exports: flotilla, loaded: true });
+  Object.assign(this, { filename: file, exports: replacementFor(dirname(dirname(file)), flotilla), loaded: true });
 };

@@ -3,6 +3,7 @@
 
 const { ClusterAdapter } = require("./adapter");
 const { identityParser } = require("./engine");
+const { noteServer, noteStart } = require("./idle-process");
 const { addLocalSessions } = require("./local-sessions");
 const { watchNestHandlers } = require("./nestjs");
 const official = require("./official");
@@ -53,6 +54,7 @@ class Server extends official.Server {
     const worker = createWorker(flotilla);
     super({ ...common, ...(worker && clusterOptions(worker)) });
     this.#worker = worker;
+    noteServer(worker !== undefined);
     if (worker) {
       this.#proxy = new ClientProxy(worker);
       worker.server = this;
@@ -120,6 +122,7 @@ class Server extends official.Server {
   }
 
   start() {
+    if (this.#worker) noteStart();
     return this.#worker?.start() ?? Promise.resolve();
   }
 

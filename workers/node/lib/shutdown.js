@@ -1,6 +1,8 @@
 // Hands the clients of all servers in this process over when the process ends.
 "use strict";
 
+const { EventEmitter } = require("node:events");
+
 /** @import { Worker } from "./worker" */
 
 /** pm2 stops a process with SIGINT. */
@@ -9,14 +11,44 @@ const SIGNALS = ["SIGTERM", "SIGINT"];
 /** @type {Set<Worker>} the workers that have started and not ended */
 const workers = new Set();
 
+/** Ends `delayExit`. */
+let allowExit = () => {};
+
 const stopAll = () => Promise.all([...workers].map((worker) => worker.stop()));
 
 /** @param {string} signal */
 async function onSignal(signal) {
+  const isAlone = process.listenerCount(signal) === 0;
+  delayExit();
+  // A supervisor repeats the SIGTERM that its whole group has got. That must not end the process either.
+  if (signal === "SIGTERM")
+    process.nextTick(() => workers.size > 0 && process.prependOnceListener("SIGTERM", onSignal));
   // An application that listens for the signal decides itself when it closes its servers.
-  if (process.listenerCount(signal) > 0) return;
+  if (!isAlone) return;
   await stopAll();
   process.exit();
+}
+
+/**
+ * Launchers and libraries also listen for signals, and end the process without closing a server. So from a signal on,
+ * `process.exit` and a signal of the process to itself start the handover, and take effect after it.
+ */
+function delayExit() {
+  allowExit();
+  const { exit, kill } = process;
+  let isDelaying = true;
+  /** @param {() => unknown} end */
+  const afterHandover = (end) => stopAll().then(end);
+  /** @type {(...args: [code?: number]) => unknown} */
+  const exitLater = (...args) => (isDelaying ? afterHandover(() => exit(...args)) : exit(...args));
+  /** @type {typeof process.kill} */
+  function killLater(pid, signal = "SIGTERM") {
+    if (!isDelaying || pid !== process.pid || !SIGNALS.includes(String(signal))) return kill(pid, signal);
+    afterHandover(() => kill(pid, signal));
+    return true;
+  }
+  Object.assign(process, { exit: exitLater, kill: killLater });
+  allowExit = () => (isDelaying = false);
 }
 
 /** @param {number} code */
@@ -37,8 +69,19 @@ function watchProcess(worker) {
 function unwatchProcess(worker) {
   workers.delete(worker);
   if (workers.size > 0) return;
+  allowExit();
   for (const signal of SIGNALS) process.off(signal, onSignal);
   process.off("exit", onExit);
+}
+
+/**
+ * A launcher hides its own listeners from `process.listeners`. tsx kills a process whose listener does not answer at once.
+ * @param {string} signal
+ */
+function hiddenListeners(signal) {
+  /** @type {Function[]} */
+  const visible = process.listeners(/** @type {NodeJS.Signals} */ (signal));
+  return EventEmitter.prototype.listeners.call(process, signal).filter((listener) => !visible.includes(listener));
 }
 
 /**
@@ -53,6 +96,7 @@ function handOverBeforeListeners() {
   /** @type {(this: unknown, event: string, ...args: unknown[]) => any} */
   function emitAfterHandover(event, ...args) {
     if (!SIGNALS.includes(event) || workers.size === 0) return emit.call(this, event, ...args);
+    for (const listener of hiddenListeners(event)) listener.call(process, event, ...args);
     if (isHolding) return true;
     isHolding = true;
     stopAll().then(() => {

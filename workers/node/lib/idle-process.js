@@ -1,0 +1,62 @@
+// Says why a process that has FLOTILLA_URL has not become a worker some seconds after its start.
+"use strict";
+
+const cluster = /** @type {import("node:cluster").Cluster} */ (/** @type {unknown} */ (require("node:cluster")));
+const { isMainThread } = require("node:worker_threads");
+const { variable } = require("./options");
+const { warn } = require("./warnings");
+
+const PATIENCE_MS = 5000;
+const NO_SERVER =
+  "This process has FLOTILLA_URL, but has created no Socket.IO server so far, so it takes no clients. " +
+  'register cannot reach into a bundle: mark socket.io as external, or import "@flotilla/socket.io" in its place. ' +
+  "If a request creates the server, as in an API route of Next.js, send that request after each start";
+const NOT_CHOSEN =
+  "This process has FLOTILLA_URL, but takes no clients so far, because FLOTILLA_SERVER or { flotilla: false } " +
+  "keeps each of its Socket.IO servers out of the cluster";
+const NOT_STARTED =
+  "A Socket.IO server takes no clients of the cluster so far, because it has no HTTP server that listens. " +
+  "Call io.start() when its handlers are ready. A job that only emits needs @flotilla/socket.io/emitter instead";
+
+/** @type {string | undefined} */
+let reason;
+let hasStarted = false;
+/** @type {NodeJS.Timeout | undefined} */
+let timer;
+
+/** `NODE_OPTIONS` also loads `register` into npm, nodemon and the like, whose children speak for themselves. */
+function isSupervisor() {
+  const resources = process.getActiveResourcesInfo();
+  return resources.includes("ProcessWrap") && (!resources.includes("TCPServerWrap") || hasClusterWorkers());
+}
+
+const hasClusterWorkers = () => Object.keys(cluster.workers ?? {}).length > 0;
+
+/** @param {string} why the reason to give, unless a later call knows more */
+function expectWorker(why) {
+  if (hasStarted) return;
+  if (reason !== NOT_STARTED) reason = why;
+  timer ??= setInterval(() => {
+    if (reason === NO_SERVER && isSupervisor()) return;
+    clearInterval(timer);
+    warn(String(reason));
+  }, PATIENCE_MS).unref();
+}
+
+/** For `register`. */
+function expectServer() {
+  if (isMainThread && variable("FLOTILLA_URL")) expectWorker(NO_SERVER);
+}
+
+/** @param {boolean} usesCluster */
+function noteServer(usesCluster) {
+  if (usesCluster) expectWorker(NOT_STARTED);
+  else if (variable("FLOTILLA_URL")) expectWorker(NOT_CHOSEN);
+}
+
+function noteStart() {
+  hasStarted = true;
+  clearInterval(timer);
+}
+
+module.exports = { expectServer, noteServer, noteStart };
