@@ -41,6 +41,7 @@ PY := cluster-tests/py
 PY_INSTALLED := $(PY)/.venv/installed
 WORKERS_INSTALLED := workers/node_modules/.package-lock.json
 WORKERS_PY_INSTALLED := workers/.venv/installed
+LAUNCHERS_INSTALLED := workers/.venv/launchers/installed
 COMPARE_PY_INSTALLED := cluster-tests/compare/.venv/installed
 WEB := node/web
 WEB_INSTALLED := $(WEB)/node_modules/.package-lock.json
@@ -98,6 +99,13 @@ $(PY_INSTALLED) $(WORKERS_PY_INSTALLED) $(COMPARE_PY_INSTALLED): %/.venv/install
 	@python3 -c 'import ensurepip' 2> /dev/null || $(call debian,python3-venv)
 	python3 -m venv $(@D)
 	$(@D)/bin/pip install --quiet --disable-pip-version-check --requirement $<
+	@touch $@
+
+# Apart from the other packages, because python-socketio and uvicorn choose their defaults by what is installed.
+$(LAUNCHERS_INSTALLED): workers/test/apps/launched/requirements.txt $(WORKERS_PY_INSTALLED)
+	rm -rf $(@D)
+	workers/.venv/bin/pip install --quiet --disable-pip-version-check --no-compile --target $(@D) \
+		--requirement $< --constraint workers/requirements.txt
 	@touch $@
 
 # Installs Debian packages. Without root, prints the command to run and fails.
@@ -298,7 +306,7 @@ workers-check: $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## Format, lints and
 workers-tools:
 	@command -v openssl > /dev/null || $(call debian,openssl)
 
-workers-test: programs workers-tools released-binaries $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) $(CHROMIUM) ## Workers for Node.js and Python on real clusters, under load and with restarts.
+workers-test: programs workers-tools released-binaries $(WORKERS_INSTALLED) $(LAUNCHERS_INSTALLED) $(CHROMIUM) ## Workers for Node.js and Python on real clusters, under load and with restarts.
 	cd workers && FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla npm test --silent
 
 .PHONY: push-tools push-test

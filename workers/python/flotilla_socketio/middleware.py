@@ -5,6 +5,7 @@ The middleware may refuse the request, and handlers expect what it adds, such as
 
 import asyncio
 import contextvars
+import gc
 import inspect
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -29,22 +30,30 @@ async def arrival_of(request: Awaitable[object]) -> Any:
     return arrived[0] if arrived else None
 
 
-def find_path(app: Any, server: object, prefix: str = "") -> str | None:
+def find_path(app: Any, server: object, prefix: str = "", outer: tuple[int, ...] = ()) -> str | None:
     """Follows wrappers and the routes of Starlette to the `ASGIApp` of `server`."""
+    if app is None or id(app) in outer:
+        return None
+    outer = (*outer, id(app))
     if getattr(app, "engineio_server", None) is server:
         own: str = app.engineio_path or "/"
         return own if own.startswith(f"{prefix}/") else prefix + own
     routes = getattr(app, "routes", None)
     if isinstance(routes, list):
         mounts = [(getattr(route, "app", None), prefix + getattr(route, "path", "").rstrip("/")) for route in routes]
-        return next(filter(None, (find_path(inner, server, path) for inner, path in mounts)), None)
-    inner = getattr(app, "app", None) or enclosed_app(app)
-    return find_path(inner, server, prefix) if inner and inner is not app else None
+        # The function of an ordinary route can enclose the whole application.
+        mounts = [mount for mount, route in zip(mounts, routes, strict=True) if not is_endpoint(route)]
+        return next(filter(None, (find_path(inner, server, path, outer) for inner, path in mounts)), None)
+    return find_path(getattr(app, "app", None) or enclosed_app(app), server, prefix, outer)
+
+
+def is_endpoint(route: Any) -> bool:
+    return inspect.isroutine(getattr(route, "endpoint", None))
 
 
 def enclosed_app(app: Any) -> Any:
     """Middleware can be a function. One that encloses several applications chooses by a path that nobody can tell."""
-    values = inspect.getclosurevars(app).nonlocals.values() if inspect.isfunction(app) else ()
+    values = gc.get_referents(*app.__closure__ or ()) if inspect.isfunction(app) else ()
     apps = [value for value in values if callable(value) and not inspect.isclass(value)]
     return apps[0] if len(apps) == 1 else None
 

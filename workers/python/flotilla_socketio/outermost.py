@@ -5,7 +5,6 @@ A mounted `ASGIApp` sees neither. But the call for the lifespan lasts as long as
 
 import asyncio
 import gc
-import inspect
 from collections.abc import Callable, Iterator
 from types import FrameType, FunctionType
 from typing import Any, NamedTuple
@@ -62,7 +61,8 @@ def is_running_in(item: Any, frame: FrameType) -> bool:
     """The functions that one decorator has made differ only in their closures."""
     if type(item) is not FunctionType or item.__code__ is not frame.f_code:
         return False
-    return all(frame.f_locals.get(name) is value for name, value in inspect.getclosurevars(item).nonlocals.items())
+    cells = zip(frame.f_code.co_freevars, item.__closure__ or (), strict=True)
+    return all(frame.f_locals.get(name) is value for name, cell in cells for value in gc.get_referents(cell))
 
 
 def watch_uvicorn() -> None:

@@ -35,8 +35,9 @@ const SETTINGS = {
 export class Process {
   output = "";
 
-  constructor(command, args, env) {
-    this.child = spawn(command, args, { env: { ...ENVIRONMENT, ...env }, stdio: ["ignore", "pipe", "pipe"] });
+  constructor(command, args, env, options) {
+    const stdio = ["ignore", "pipe", "pipe"];
+    this.child = spawn(command, args, { env: { ...ENVIRONMENT, ...env }, stdio, ...options });
     this.pid = this.child.pid;
     for (const stream of [this.child.stdout, this.child.stderr]) stream.on("data", (text) => (this.output += text));
     this.ended = new Promise((resolve) => this.child.on("close", (code, signal) => resolve(code ?? signal)));

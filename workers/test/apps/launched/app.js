@@ -1,0 +1,23 @@
+// An application for each launcher. PACKAGE names its Socket.IO. The handler of "save" ends when its file exists.
+"use strict";
+
+const { existsSync } = require("node:fs");
+const { createServer } = require("node:http");
+const { setTimeout: delay } = require("node:timers/promises");
+
+const { Server } = process.env.PACKAGE ? require(process.env.PACKAGE) : require("socket.io");
+
+if (process.env.LISTENER === "signal-exit") require("signal-exit").onExit(() => {});
+if (process.env.LISTENER === "exit") process.on("SIGTERM", () => process.exit(7));
+
+const http = createServer();
+new Server(http).on("connection", (socket) => {
+  socket.on("who", (ack) => ack([process.pid, null]));
+  socket.on("save", async (file, ack) => {
+    socket.emit("started");
+    while (!existsSync(file)) await delay(10);
+    ack(true);
+  });
+});
+if (!process.env.NEVER_LISTENS) http.listen(0, "127.0.0.1");
+else setInterval(() => {}, 1000);

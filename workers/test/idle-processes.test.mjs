@@ -1,0 +1,146 @@
+// A process that has FLOTILLA_URL becomes a worker only if it serves the application. Otherwise it says why not.
+
+import assert from "node:assert/strict";
+import { mkdirSync, writeFileSync } from "node:fs";
+import { dirname, join } from "node:path";
+import { describe, test } from "node:test";
+import apiClient from "api.io/api.io-client.js";
+import { build } from "esbuild";
+import { ask, connect, next } from "./lib/clients.mjs";
+import { path, startCluster, within } from "./lib/cluster.mjs";
+import { launch } from "./lib/launch.mjs";
+
+const REGISTER = { NODE_OPTIONS: `--require "${path("node/register.js")}"` };
+const workersOf = ({ nodes: [node] }) => node.metric("flotilla_workers");
+const linked = (app, cluster) => app.until("a link", async () => (await workersOf(cluster)) === 1);
+
+function write({ directory }, name, text) {
+  const file = join(directory, name);
+  mkdirSync(dirname(file), { recursive: true });
+  writeFileSync(file, text);
+  return file;
+}
+
+const JOB = `
+import multiprocessing, threading, time, wsgiref.simple_server
+import flotilla_socketio
+sio = flotilla_socketio.Server(async_mode="threading")
+if __name__ == "__main__":
+    metrics = wsgiref.simple_server.make_server("127.0.0.1", 0, wsgiref.simple_server.demo_app)
+    threading.Thread(target=metrics.serve_forever).start()
+    multiprocessing.get_context("forkserver").Process(target=time.sleep, args=[600]).start()`;
+
+const TOO_LATE = `
+import socketio, time
+sio = socketio.AsyncServer()
+import flotilla_socketio
+flotilla_socketio.install()
+time.sleep(600)`;
+
+const EARLY_IMPORT = `
+from socketio import AsyncServer
+import flotilla_socketio, time
+flotilla_socketio.install()
+sio = AsyncServer()
+time.sleep(600)`;
+
+const WRONG_MODE = `
+import flotilla_socketio as socketio, waitress
+waitress.serve(socketio.WSGIApp(socketio.Server(async_mode="gevent")), listen="127.0.0.1:0")`;
+
+const IN_A_THREAD = `
+import threading, time, uvicorn
+import flotilla_socketio as socketio
+sio = socketio.AsyncServer(async_mode="asgi")
+@sio.event
+async def save(sid):
+    await sio.emit("started")
+    while not sio._uplink._is_stopping:
+        await sio.sleep(0.01)
+    return True
+threading.Thread(target=uvicorn.run, args=[socketio.ASGIApp(sio)], kwargs={"port": 0, "lifespan": "off"}).start()
+time.sleep(600)`;
+
+describe("a process with FLOTILLA_URL", { concurrency: 4 }, () => {
+  for (const [what, code, message] of [
+    ["a job with a port for metrics and a fork server", JOB, /accepts no connections.*call sio.start\(\)/],
+    ["install() after the server", TOO_LATE, /too late.*python -m flotilla_socketio/],
+    ["install() after the import of a class", EARLY_IMPORT, /no Socket.IO server.*python -m flotilla_socketio/],
+    ["gevent under a web server with threads", WRONG_MODE, /no greenlet.*async_mode='threading'/],
+  ]) {
+    test(`says why it takes no clients: ${what}`, async (t) => {
+      const cluster = await startCluster(t, 1);
+      await launch(t, ["python", write(cluster, "main.py", code)], {}, cluster).says(message);
+      assert.equal(await workersOf(cluster), 0);
+    });
+  }
+
+  for (const [what, env, message] of [
+    ["no HTTP server listens", { NEVER_LISTENS: "1" }, /Call io.start\(\)/],
+    ["FLOTILLA_SERVER names no server", { FLOTILLA_SERVER: "2" }, /takes no clients.*FLOTILLA_SERVER/],
+  ]) {
+    test(`says why it takes no clients: ${what}`, async (t) => {
+      const cluster = await startCluster(t, 1);
+      await launch(t, "node app.js", { PACKAGE: "@flotilla/socket.io", ...env }, cluster).says(message);
+    });
+  }
+
+  test("says that register cannot reach into a bundle", async (t) => {
+    const cluster = await startCluster(t, 1);
+    const outfile = join(cluster.directory, "bundle.cjs");
+    await build({ entryPoints: [path("test/apps/launched/app.js")], bundle: true, platform: "node", outfile });
+    await launch(t, ["node", outfile], REGISTER, cluster).says(/cannot reach into a bundle/);
+  });
+
+  test("names each copy of Socket.IO that has another major version", async (t) => {
+    const cluster = await startCluster(t, 1);
+    const copies = { "0.9.19": "lib/socket.io.js", "1.7.4": "lib/index.js", "3.1.2": "dist/index.js" };
+    const files = Object.entries(copies).map(([version, main]) => {
+      write(cluster, `${version}/node_modules/socket.io/package.json`, JSON.stringify({ version }));
+      return write(cluster, `${version}/node_modules/socket.io/${main}`, "");
+    });
+    const app = launch(t, ["node", "-e", `${JSON.stringify(files)}.forEach(require)`], REGISTER, cluster);
+    await within("the end", app.ended);
+    assert.match(app.output, /cannot replace Socket.IO 0.9.19.*without the cluster.*docs\/dialects/);
+    assert.match(app.output, /replaced Socket.IO 1.7.4[^]*replaced Socket.IO 3.1.2/);
+  });
+
+  test("serves api.io and its own client, and names the setting for that", async (t) => {
+    const [without, cluster] = await Promise.all([
+      startCluster(t, 1),
+      startCluster(t, 1, { "engine.allow_eio3": true }),
+    ]);
+    await launch(t, "node api.js", REGISTER, without).says(/replaced Socket.IO 2[^]*allow_eio3 = true/);
+    await linked(launch(t, "node api.js", REGISTER, cluster), cluster);
+    const [{ url }] = cluster.nodes;
+    t.after(() => apiClient.disconnect());
+    await within("the definitions", apiClient.connect({ hostname: "127.0.0.1", port: new URL(url).port }));
+    assert.deepEqual(await within("a sum", apiClient.numbers.sum(1, 2)), [3, "ann"]);
+    await assert.rejects(connect(t, url, { extraHeaders: { cookie: "apiio=banned" } }), /banned/);
+  });
+
+  test("hands over at SIGTERM although its web server runs in a thread", async (t) => {
+    const cluster = await startCluster(t, 1);
+    const app = launch(t, ["python", write(cluster, "main.py", IN_A_THREAD)], {}, cluster);
+    await linked(app, cluster);
+    const client = await connect(t, cluster.nodes[0].url);
+    const [saved, exit] = await Promise.all([
+      ask(client, "save"),
+      next(client, "started").then(() => app.stop("SIGTERM")),
+    ]);
+    assert.deepEqual([saved, exit], [true, "SIGTERM"]);
+  });
+
+  test("python -m flotilla_socketio keeps another sitecustomize, and names an unknown command", async (t) => {
+    const cluster = await startCluster(t, 1);
+    write(cluster, "sitecustomize.py", "import os; os.SITE = 'kept'");
+    const env = { PYTHONPATH: `${path("python")}:${cluster.directory}` };
+    const code = "import os, flask_socketio; print(os.SITE, flask_socketio.SocketIO.__module__)";
+    const [known, unknown] = [["-c", code], ["no-such-server"]].map((command) =>
+      launch(t, ["python", "-m", "flotilla_socketio", ...command], env),
+    );
+    assert.deepEqual(await within("the ends", Promise.all([known.ended, unknown.ended])), [0, 1]);
+    assert.equal(known.output, "kept flotilla_socketio.flask\n");
+    assert.match(unknown.output, /no-such-server is no command/);
+  });
+});
