@@ -1,7 +1,7 @@
 //! Negotiates `permessage-deflate` (RFC 7692), and inflates the messages of clients.
 //!
-//! Neither side may refer to an earlier message ("no context takeover"), so a connection keeps no
-//! window. `adapter/packets/deflated_frames.rs` compresses the messages to clients.
+//! Neither side may refer to an earlier message ("no context takeover"). `client_window.rs` serves
+//! the clients that do. `adapter/packets/deflated_frames.rs` compresses the messages to clients.
 
 use std::cell::Cell;
 
@@ -80,24 +80,64 @@ const LAST_BLOCK: [u8; 5] = [1, 0, 0, 0xff, 0xff];
 
 const INVALID: FrameError = FrameError::Protocol("compressed message is invalid");
 
-/// Inflates a complete message. Stops at the first byte beyond `max_bytes`.
-pub(super) fn inflate(content: &[u8], max_bytes: usize) -> Result<Vec<u8>, FrameError> {
+/// How far back DEFLATE can refer.
+pub(super) const WINDOW_BYTES: usize = 32 << 10;
+
+/// The end of `bytes` to which later data can refer.
+pub(super) fn last_window(bytes: &[u8]) -> &[u8] {
+    &bytes[bytes.len().saturating_sub(WINDOW_BYTES)..]
+}
+
+/// Inflates a complete message, which may refer to the `earlier` bytes. Stops at the first byte
+/// beyond `max_bytes`.
+pub(super) fn inflate(
+    content: &[u8],
+    earlier: &[u8],
+    max_bytes: usize,
+) -> Result<Vec<u8>, FrameError> {
     if content.is_empty() {
         return Ok(Vec::new());
     }
     let mut decompressor = DECOMPRESSOR.take().unwrap_or_else(|| Decompress::new(false));
-    let result = inflate_with(&mut decompressor, content, max_bytes);
-    decompressor.reset(false);
+    let result = inflate_with(&mut decompressor, content, earlier, max_bytes);
     DECOMPRESSOR.set(Some(decompressor));
     result
 }
 
+/// Further blocks may follow a last block (RFC 7692, section 7.2.1), but the decompressor ends
+/// there. Each new start copies the window, so the length of the content limits their number.
 fn inflate_with(
     decompressor: &mut Decompress,
     content: &[u8],
+    earlier: &[u8],
     max_bytes: usize,
 ) -> Result<Vec<u8>, FrameError> {
-    let mut message = Vec::new();
+    let max_starts = 16 + content.len() / 256;
+    let mut message: Vec<u8> = Vec::new();
+    let mut rest = content;
+    for _ in 0..max_starts {
+        decompressor.reset(false);
+        for known in [earlier, message.as_slice()] {
+            if !known.is_empty() {
+                decompressor.set_dictionary(last_window(known)).map_err(|_| INVALID)?;
+            }
+        }
+        inflate_to_last_block(decompressor, rest, &mut message, max_bytes)?;
+        rest = rest.get(decompressor.total_in() as usize..).unwrap_or_default();
+        // A client may end with a last block of its own, and one more byte (section 7.2.3.4).
+        if rest.len() <= 1 {
+            return Ok(message);
+        }
+    }
+    Err(FrameError::Protocol("compressed message has too many last blocks"))
+}
+
+fn inflate_to_last_block(
+    decompressor: &mut Decompress,
+    content: &[u8],
+    message: &mut Vec<u8>,
+    max_bytes: usize,
+) -> Result<(), FrameError> {
     for mut input in [content, &Deflate::TAIL, &LAST_BLOCK] {
         while !input.is_empty() || message.len() == message.capacity() {
             if message.len() == message.capacity() {
@@ -105,16 +145,13 @@ fn inflate_with(
                 message.reserve_exact(wanted.min(max_bytes + 1 - message.len()));
             }
             let before = decompressor.total_in();
-            let status = decompressor.decompress_vec(input, &mut message, FlushDecompress::None);
+            let status = decompressor.decompress_vec(input, message, FlushDecompress::None);
             input = &input[(decompressor.total_in() - before) as usize..];
             if message.len() > max_bytes {
                 return Err(FrameError::TooLong);
             }
             if status.map_err(|_| INVALID)? == Status::StreamEnd {
-                // A client may end with a last block of its own, and one more byte (RFC 7692,
-                // section 7.2.3.4).
-                let unread = content.len().saturating_sub(decompressor.total_in() as usize);
-                return if unread <= 1 { Ok(message) } else { Err(INVALID) };
+                return Ok(());
             }
         }
     }
@@ -130,6 +167,11 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    /// Inflates a message that has no earlier one.
+    fn inflate(content: &[u8], max_bytes: usize) -> Result<Vec<u8>, FrameError> {
+        super::inflate(content, &[], max_bytes)
+    }
 
     /// What follows [`ANSWER`], if the node accepts one of the offers.
     fn answer(lines: &[&str]) -> Option<String> {
@@ -202,13 +244,29 @@ mod tests {
         assert_eq!(inflate(b"\xf3\x48\xcd\xc9\xc9\x07\x00more", 100), Err(INVALID));
     }
 
+    /// "Hello" in a last block.
+    const FINISHED_HELLO: &[u8] = b"\xf3\x48\xcd\xc9\xc9\x07\x00";
+
+    #[test]
+    fn block_after_a_last_one_can_refer_to_it() {
+        let content = [FINISHED_HELLO, b"\xf2\x00\x11\x00\x00".as_slice()].concat();
+        assert_eq!(inflate(&content, 10), Ok(b"HelloHello".to_vec()));
+        assert_eq!(inflate(&content, 9), Err(FrameError::TooLong));
+    }
+
+    #[test]
+    fn short_message_has_at_most_16_last_blocks() {
+        assert_eq!(inflate(&FINISHED_HELLO.repeat(16), 100), Ok(b"Hello".repeat(16)));
+        assert!(matches!(inflate(&FINISHED_HELLO.repeat(17), 100), Err(FrameError::Protocol(_))));
+    }
+
     #[test]
     fn inflating_stops_at_the_limit() {
         let content = deflated(&vec![0; 1 << 20]);
         assert_eq!(inflate(&content, 1 << 20).unwrap().len(), 1 << 20);
         assert_eq!(inflate(&content, (1 << 20) - 1), Err(FrameError::TooLong));
         let mut decompressor = Decompress::new(false);
-        assert_eq!(inflate_with(&mut decompressor, &content, 5000), Err(FrameError::TooLong));
+        assert_eq!(inflate_with(&mut decompressor, &content, &[], 5000), Err(FrameError::TooLong));
         assert_eq!(decompressor.total_out(), 5001);
     }
 
@@ -217,6 +275,20 @@ mod tests {
         fn inflating_returns_what_was_deflated(bytes in any::<Vec<u8>>(), times in 0..200usize) {
             let message = bytes.repeat(times);
             prop_assert_eq!(inflate(&deflated(&message), message.len()), Ok(message));
+        }
+
+        #[test]
+        fn blocks_after_last_ones_are_inflated(parts in any::<[Vec<u8>; 3]>(), times in 1..50usize) {
+            let parts = parts.map(|part| part.repeat(times));
+            let mut content: Vec<u8> = Vec::new();
+            for part in &parts[..2] {
+                let mut encoder = DeflateEncoder::new(Vec::new(), Compression::default());
+                encoder.write_all(part).unwrap();
+                content.extend(encoder.finish().unwrap());
+            }
+            content.extend(deflated(&parts[2]));
+            let message = parts.concat();
+            prop_assert_eq!(inflate(&content, message.len()), Ok(message));
         }
 
         #[test]

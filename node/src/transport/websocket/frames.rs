@@ -5,7 +5,7 @@ use std::io::Cursor;
 use tokio_tungstenite::tungstenite::protocol::frame::FrameHeader;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Control, Data, OpCode};
 
-use super::deflate::inflate;
+use super::client_window::ClientWindow;
 
 mod frame_writer;
 mod scratch;
@@ -29,13 +29,19 @@ pub(crate) struct FrameReader {
     /// The buffer from which the last result of [`next`](Self::next) borrows. The next call frees
     /// it.
     lent: Option<Lent>,
-    max_message_bytes: usize,
-    /// The client has agreed on `permessage-deflate`.
-    may_be_deflated: bool,
+    /// A `usize` would make each connection larger.
+    max_message_bytes: u32,
     /// The message that has begun last is compressed.
     is_deflated: bool,
-    /// Counts for [`has_inflated_much`](Self::has_inflated_much), up to its maximum.
-    inflated_bytes: u16,
+    /// Set if the client has agreed on `permessage-deflate`.
+    inflation: Option<Box<Inflation>>,
+}
+
+#[derive(Debug, Default)]
+struct Inflation {
+    window: ClientWindow,
+    /// Counts for [`FrameReader::has_inflated_much`], up to its maximum.
+    bytes: u16,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,16 +95,15 @@ impl FrameReader {
             message: Vec::new(),
             message_kind: None,
             lent: None,
-            max_message_bytes,
-            may_be_deflated,
+            max_message_bytes: max_message_bytes.try_into().unwrap_or(u32::MAX),
             is_deflated: false,
-            inflated_bytes: 0,
+            inflation: may_be_deflated.then(Box::default),
         }
     }
 
     /// How many bytes the next read may take.
     pub(crate) fn read_limit(&self) -> usize {
-        if !self.may_be_deflated {
+        if self.inflation.is_none() {
             return usize::MAX;
         }
         let begun = self.parse_header(&self.partial).ok().flatten();
@@ -107,9 +112,10 @@ impl FrameReader {
 
     /// Whether 64 KiB have been inflated since this function last returned true.
     pub(crate) fn has_inflated_much(&mut self) -> bool {
-        let is_much = self.inflated_bytes == u16::MAX;
+        let Some(inflation) = &mut self.inflation else { return false };
+        let is_much = inflation.bytes == u16::MAX;
         if is_much {
-            self.inflated_bytes = 0;
+            inflation.bytes = 0;
         }
         is_much
     }
@@ -210,7 +216,7 @@ impl FrameReader {
     }
 
     fn check(&self, header: &FrameHeader, len: u64) -> Result<(), FrameError> {
-        if (header.rsv1 && !self.may_be_deflated) || header.rsv2 || header.rsv3 {
+        if (header.rsv1 && self.inflation.is_none()) || header.rsv2 || header.rsv3 {
             return Err(FrameError::Protocol("reserved bit without an extension"));
         }
         if header.rsv1 && !matches!(header.opcode, OpCode::Data(Data::Text | Data::Binary)) {
@@ -234,7 +240,7 @@ impl FrameReader {
                 Err(FrameError::Protocol("new message before the final fragment"))
             }
             OpCode::Data(_) => {
-                let room = self.max_message_bytes - self.message.len();
+                let room = self.max_message_bytes as usize - self.message.len();
                 if len > room as u64 { Err(FrameError::TooLong) } else { Ok(()) }
             }
         }
@@ -280,11 +286,14 @@ impl FrameReader {
     }
 
     fn lend_inflated(&mut self, content: ContentLocation<'_>) -> Result<&[u8], FrameError> {
-        let max_bytes = self.max_message_bytes;
-        self.message = inflate(self.lend(content), max_bytes)?;
+        let max_bytes = self.max_message_bytes as usize;
+        let mut inflation = self.inflation.take().unwrap_or_default();
+        let inflated = inflation.window.inflate(self.lend(content), max_bytes);
+        let inflation = self.inflation.insert(inflation);
+        self.message = inflated?;
         self.partial = Vec::new();
         let len = self.message.len().try_into().unwrap_or(u16::MAX);
-        self.inflated_bytes = self.inflated_bytes.saturating_add(len);
+        inflation.bytes = inflation.bytes.saturating_add(len);
         Ok(self.lend(ContentLocation::Message))
     }
 

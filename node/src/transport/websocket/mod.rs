@@ -1,5 +1,6 @@
 //! WebSockets: the handshake, reading and writing, and the close.
 
+mod client_window;
 pub(super) mod deflate;
 pub(super) mod frames;
 
