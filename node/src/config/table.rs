@@ -286,7 +286,7 @@ settings! {
     /// [Keys of callers](push.md#keys), each as it is, as `sha256:<hex>`, or as a table
     "push.keys" => push.keys, bounds = "at least 16 characters of ASCII, no spaces";
     /// Largest body of a call
-    "push.max_body_bytes" => push.max_body_bytes, bounds = "1 KiB to 8 MiB";
+    "push.max_body_bytes" => push.max_body_bytes, bounds = "1 KiB to 24 MiB";
     /// Connections of callers that have shown a key
     "push.max_connections" => push.max_connections, bounds = "1 to 1000000";
     /// Idempotency keys of the last 5 minutes, in the whole cluster. See

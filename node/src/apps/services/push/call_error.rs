@@ -79,6 +79,10 @@ impl From<ErrorKind> for CallError {
             ErrorKind::QueueFull => {
                 (ErrorCode::Overloaded, "too many changes wait on this node; try again")
             }
+            ErrorKind::ChangeTooLarge => (
+                ErrorCode::TooLarge,
+                "a call may have 16 MiB without base64, and at most raft.max_queued_bytes; split it",
+            ),
             ErrorKind::Timeout => (
                 ErrorCode::Timeout,
                 "the cluster has not answered in time; a repeat is safe only with the same Idempotency-Key",

@@ -19,8 +19,12 @@ use crate::server::check_event;
 use crate::socketio::{Elements, MAX_DEPTH, Payload, ProtocolError};
 use crate::state::{Namespace, SessionEdit, SessionFilter, SocketId, Target};
 
-/// The limit for the rooms of a list, the calls of a batch, and the sockets of a page.
+/// The limit for the calls of a batch, the keys to remove, and the sockets of a page.
 const MAX_ITEMS: usize = 1000;
+/// A socket cannot be in more rooms.
+const MAX_JOINED_ROOMS: usize = 4096;
+/// A caller cannot split a target: a client in rooms of two parts would get the packet twice.
+const MAX_TARGET_ROOMS: usize = 100_000;
 const MAX_FILTER_KEYS: usize = 16;
 /// Official clients close their connection if a packet has more.
 const MAX_ATTACHMENTS: usize = 10;
@@ -236,8 +240,8 @@ fn recipients(to: Field<'_>) -> Result<Recipients, CallError> {
         let [name, within, except, session, everyone] =
             fields(json, ["namespace", "rooms", "except", "session", "everyone"])?;
         let namespace = name.optional(namespace)?.unwrap_or(Namespace::from_static("/"));
-        let (within, filter) = (within.optional(rooms)?, session.optional(filter)?);
-        let (except, is_for_everyone) = (except.optional(rooms)?, everyone.flag()?);
+        let (within, filter) = (within.optional(target_rooms)?, session.optional(filter)?);
+        let (except, is_for_everyone) = (except.optional(target_rooms)?, everyone.flag()?);
         if within.is_none() && filter.is_none() && !is_for_everyone {
             return Err(unclear());
         }
@@ -261,12 +265,19 @@ fn namespace(json: &str) -> Result<Namespace, CallError> {
 }
 
 fn rooms(json: &str) -> Result<Vec<ByteString>, CallError> {
-    list(json, MAX_ITEMS, |json| match text(json)? {
-        name if name.len() > MAX_ROOM_NAME_BYTES => {
-            Err(CallError::bad("may have at most 4096 bytes"))
-        }
-        name => Ok(name.into()),
-    })
+    list(json, MAX_JOINED_ROOMS, room_name)
+}
+
+fn target_rooms(json: &str) -> Result<Vec<ByteString>, CallError> {
+    list(json, MAX_TARGET_ROOMS, room_name)
+}
+
+fn room_name(json: &str) -> Result<ByteString, CallError> {
+    let name = text(json)?;
+    if name.len() > MAX_ROOM_NAME_BYTES {
+        return Err(CallError::bad("may have at most 4096 bytes"));
+    }
+    Ok(name.into())
 }
 
 fn filter(json: &str) -> Result<SessionFilter, CallError> {

@@ -11,8 +11,8 @@ use crate::apps::services::keys;
 use crate::engineio::InvalidSetting;
 use crate::server::Secret;
 
-/// A call is one entry of the log, whose size is limited to 16 MiB.
-const LARGEST_BODY_BYTES: usize = 8 << 20;
+/// A call is one entry of the log, whose size is limited to 16 MiB. Base64 adds a third.
+const LARGEST_BODY_BYTES: usize = 24 << 20;
 
 /// The settings of the HTTP API for backends: the section `[push]`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -64,7 +64,7 @@ impl Default for PushConfig {
         Self {
             address: None,
             keys: Vec::new(),
-            max_body_bytes: 512 << 10,
+            max_body_bytes: LARGEST_BODY_BYTES,
             max_connections: 1024,
             max_keys: 4_000_000,
         }
@@ -128,7 +128,7 @@ impl PushConfig {
         let problem = "needs push.keys unless it is loopback; `flotilla key` makes a key";
         require(is_local || !self.keys.is_empty(), "address", problem)?;
         let is_size = (1024..=LARGEST_BODY_BYTES).contains(&self.max_body_bytes);
-        require(is_size, "max_body_bytes", "must be from 1024 bytes to 8 MiB")?;
+        require(is_size, "max_body_bytes", "must be from 1024 bytes to 24 MiB")?;
         let is_count = (1..=100_000_000).contains(&self.max_keys);
         require(is_count, "max_keys", "must be from 1 to 100000000")?;
         require(

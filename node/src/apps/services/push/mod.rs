@@ -4,11 +4,12 @@
 //! - `call_error`, `fields`, `calls`: read the body of a call. No I/O
 //! - `permissions`: what a key may do
 //! - `writes`, `reads`: carry a call out
-//! - `push_port`: HTTP, keys and limits
+//! - `push_port`, `body_reader`: HTTP, keys and limits
 //! - `push_clients`: the application `push`, for a cluster without handlers or workers
 //!
 //! `openapi.json` describes the calls. A test compares it with the parser.
 
+mod body_reader;
 mod call_error;
 mod calls;
 mod config;

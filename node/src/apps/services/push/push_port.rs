@@ -1,4 +1,4 @@
-//! Serves push over HTTP at `push.address`: connections, keys, and the limits of bodies.
+//! Serves push over HTTP at `push.address`: connections and keys.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -10,7 +10,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
-use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
+use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::{Body as _, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, info, warn};
 
+use super::body_reader::BodyReader;
 use super::call_error::CallError;
 use super::calls::Call;
 use super::config::PushConfig;
@@ -42,7 +43,7 @@ const OPENAPI: &str = include_str!("openapi.json");
 /// Where `openapi.json` lists the keys of which a filter needs one.
 const INDEXED_KEYS: &str = r#"[{"required": ["user"]}]"#;
 
-/// How long a caller may take for its first request with a right key, and for each body.
+/// How long a caller may take for its first request with a right key, and for a refused body.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the calls in progress may take when the node stops. The queue of changes is empty then.
@@ -69,6 +70,7 @@ pub(crate) struct PushPort {
     keep_alive: Duration,
     /// For the connections that have shown a key.
     permits: Arc<Semaphore>,
+    bodies: BodyReader,
 }
 
 /// One connection of a caller.
@@ -99,6 +101,7 @@ impl PushPort {
             keys: ArcSwap::from_pointee(permissions(&config)),
             anybody: Arc::default(),
             permits: Arc::new(Semaphore::new(config.max_connections)),
+            bodies: BodyReader::new(config.max_body_bytes),
             config,
             tls,
             keep_alive,
@@ -233,9 +236,12 @@ impl PushPort {
     ) -> Result<Answer, CallError> {
         let name = call_name(head)?;
         let permissions = &*self.admit(&head.headers, caller)?;
-        let body = self.read_body(body).await?;
+        let (body, permit) = self.bodies.read(body).await?;
         let once = idempotency(&head.headers, permissions, name, &body)?;
-        let answer = self.push.run(Call::parse(name, &body)?, permissions, once).await?;
+        let call = Call::parse(name, &body)?;
+        // From here on, `raft.max_queued_bytes` limits the memory of waiting calls.
+        drop((body, permit));
+        let answer = self.push.run(call, permissions, once).await?;
         name.counter().add(1);
         Ok(answer)
     }
@@ -277,30 +283,6 @@ impl PushPort {
             caller.admission.admit();
         }
         Ok(permissions.clone())
-    }
-
-    async fn read_body(&self, body: &mut Incoming) -> Result<Bytes, CallError> {
-        let max_bytes = self.config.max_body_bytes;
-        let too_large = || {
-            let problem = format!(
-                "the body may have {max_bytes} bytes; split the call, or raise push.max_body_bytes"
-            );
-            CallError::new(ErrorCode::TooLarge, problem)
-        };
-        if body.size_hint().lower() > max_bytes as u64 {
-            return Err(too_large());
-        }
-        match timeout(READ_TIMEOUT, Limited::new(body, max_bytes).collect()).await {
-            Ok(Ok(body)) => Ok(body.to_bytes()),
-            Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
-            Ok(Err(_)) => {
-                Err(CallError::bad("the body has ended early, or its chunks are malformed"))
-            }
-            Err(_elapsed) => Err(CallError::new(
-                ErrorCode::SlowBody,
-                "the body has not come within 10 s; check its Content-Length",
-            )),
-        }
     }
 }
 

@@ -62,7 +62,9 @@ fn compare(all: &Value, name: CallName, body: &Value, pointer: &str, schema: &Va
             }
         }
         let inner = format!("{pointer}/{field}");
-        if let Some(max) = property["maxItems"].as_u64() {
+        // The long lists of a target take time, and all calls share their parser.
+        let is_tried = |max: &u64| *max < 10_000 || matches!(name, CallName::Emit);
+        if let Some(max) = property["maxItems"].as_u64().filter(is_tried) {
             let item =
                 body.pointer(&format!("{inner}/0")).cloned().unwrap_or_else(|| json!("AAAA"));
             let items = |count| json!(vec![&item; count as usize]);
