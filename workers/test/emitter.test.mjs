@@ -104,6 +104,20 @@ test("emits, joins, leaves and disconnects keep their order, with rooms, filters
   assert.ok(bea.client.connected);
 });
 
+test("an emit may be as large as that of a worker, and reaches a client once through many rooms", async (t) => {
+  const [ann, bea] = await listeners(t, [{ shift: 1 }, { shift: 2 }]);
+  const emitter = new Emitter({ url: urls, key, timeout: 120_000 });
+  const [text, picture] = ["я".repeat(400_000), Buffer.alloc(15 * 2 ** 20, 7)];
+  await emitter.session({ shift: 1 }).socketsJoin(numbers(1500));
+  await emitter.to(numbers(20_000)).emit("news", text);
+  await emitter.except(numbers(1500)).emit("news", picture);
+  await assert.rejects(emitter.emit("news", Buffer.alloc(17 * 2 ** 20)), { code: "TooLarge", happened: "no" });
+  await emitter.emit("news", "end");
+  await until("the last emit", () => [ann, bea].every(({ seen }) => seen.at(-1) === "end"));
+  assert.deepEqual([ann.seen.length, bea.seen.length], [2, 2]);
+  assert.ok(ann.seen[0] === text && picture.equals(bea.seen[0]));
+});
+
 test("a bad call fails alone, and emits of a direct namespace arrive", async (t) => {
   const [{ seen }] = await listeners(t, [{}], "/fast");
   const emitter = new Emitter({ url: urls[0], key }).of("fast");

@@ -106,6 +106,28 @@ test("the limit of a message holds for its inflated length", async (t) => {
   assert.equal((await until("the close", () => socket.closed)).code, 1009);
 });
 
+/** Sends a compressed text message of less than 126 bytes, with a mask of zeros. */
+const sendDeflated = (socket, content) => socket.ws._socket.write(Buffer.concat([Buffer.from([0xc1, 0x80 | content.length, 0, 0, 0, 0]), content]));
+const flushed = (text, earlier) => deflateRawSync(text, { finishFlush: constants.Z_SYNC_FLUSH, dictionary: Buffer.from(earlier) }).subarray(0, -4);
+
+test("a client that refers to its earlier messages, as Safari 15 does, is understood", async (t) => {
+  const socket = await openRaw(t);
+  let earlier = "";
+  for (let id = 0; id < 40; id++) {
+    const text = `42${id}["echo","note ${id}"]`;
+    sendDeflated(socket, flushed(text, earlier));
+    earlier += text;
+    assert.deepEqual(await socket.take(1), [`43${id}["note ${id}"]`]);
+  }
+});
+
+test("a message may go on after a last block", async (t) => {
+  const socket = await openRaw(t);
+  const start = '421["echo","so it goes, ';
+  sendDeflated(socket, Buffer.concat([deflateRawSync(start), flushed('so it goes"]', start)]));
+  assert.deepEqual(await socket.take(1), ['431["so it goes, so it goes"]']);
+});
+
 test("a message that would inflate to 500 MiB is refused without that memory", async (t) => {
   const socket = await openRaw(t);
   const mebibyte = deflateRawSync(Buffer.alloc(2 ** 20), { finishFlush: constants.Z_SYNC_FLUSH });

@@ -143,8 +143,8 @@ test("a bad call names its cause, is counted, and reaches nobody", async (t) => 
     ["emit", note({ namespace: "/typo", ...everyone }), {}, 404, "UnknownNamespace", /to\.namespace/],
     ["emit", { event: "note" }, {}, 400, "BadTarget", /^to: /],
     ["emit", '{"to": ', {}, 400, "BadRequest", /invalid JSON/],
-    ["emit", note({ rooms: Array(1001).fill("a") }), {}, 400, "BadRequest", /to\.rooms.*1000/],
-    ["emit", note({ rooms: Array(1e6).fill("a") }), {}, 413, "TooLarge", /push\.max_body_bytes/],
+    ["emit", note({ rooms: Array(100_001).fill("a") }), {}, 400, "BadRequest", /to\.rooms.*100000/],
+    ["emit", note(everyone, "x".repeat(24 * 2 ** 20)), {}, 413, "TooLarge", /push\.max_body_bytes/],
     ["emit", { ...emit, volatile: true }, { "idempotency-key": "v" }, 400, "NotReplicated", /volatile/],
     ["set_session", { to: everyone, set: { a: "x".repeat(70_000) } }, {}, 413, "TooLarge", /session\.max_bytes/],
   ];

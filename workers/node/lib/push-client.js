@@ -14,6 +14,8 @@ const KEY_FIX = "Set FLOTILLA_PUSH_KEY (or the option key) to one of the push.ke
 
 /** A node that works answers within `raft.propose_timeout`. */
 const ATTEMPT_MS = 10_000;
+/** A large call gets more time. Two attempts and `MAX_TIMEOUT_MS` must stay within five minutes. */
+const BYTES_PER_MS = 1500;
 /** The cluster remembers an idempotency key for five minutes. */
 const MAX_TIMEOUT_MS = 240_000;
 const MAX_PAUSE_MS = 1000;
@@ -164,7 +166,8 @@ class PushClient {
     const { base, agent } = this.#nodes[this.#turn % this.#nodes.length];
     const isSecure = base.protocol === "https:";
     const request = (isSecure ? https : http).request(new URL(name, base), { method: "POST", headers, agent });
-    const timer = setTimeout(() => request.destroy(new Error(`no answer in ${ATTEMPT_MS} ms`)), ATTEMPT_MS);
+    const limitMs = ATTEMPT_MS + Math.floor(Buffer.byteLength(body) / BYTES_PER_MS);
+    const timer = setTimeout(() => request.destroy(new Error(`no answer in ${limitMs} ms`)), limitMs);
     let wasConnected = false;
     request.on("socket", (socket) => {
       if (request.reusedSocket) wasConnected = true;

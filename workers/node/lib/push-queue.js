@@ -13,7 +13,7 @@
  */
 
 const MAX_BATCH_CALLS = 1000;
-/** Half of the default of `push.max_body_bytes`. A batch that is too large for a node is split. */
+/** Half of the default of `push.max_body_bytes` in 0.1.2. A batch that is too large for a node is split. */
 const MAX_BATCH_BYTES = 256 * 1024;
 const MAX_WAITING_BYTES = 128 * 1024 * 1024;
 /** How long the queue does without keys and batches after a node has said that the cluster cannot take them yet. */

@@ -21,6 +21,8 @@ REPEATED_STATUSES = (429, 502, 503, 504)
 MAX_TIMEOUT = 240
 # Seconds for one attempt: to connect, and to get the answer.
 CONNECT_WAIT, ANSWER_WAIT = 2, 10
+# A large call gets one more second for so many bytes.
+BYTES_PER_SECOND = 1_500_000
 # A node closes an idle connection at some time. One that is older than this is not used again.
 MAX_IDLE_SECONDS = 2
 
@@ -120,7 +122,7 @@ class PushClient:
                 connection.timeout = min(CONNECT_WAIT, left)
                 connection.connect()
             happened = "unknown"
-            connection.sock.settimeout(min(ANSWER_WAIT, left))
+            connection.sock.settimeout(min(ANSWER_WAIT + len(body) / BYTES_PER_SECOND, left))
             # A node that refuses a call answers before it has read the body.
             with contextlib.suppress(BrokenPipeError, ConnectionResetError):
                 connection.request("POST", f"{node.path}/v1/{name}", body.encode(), headers)
