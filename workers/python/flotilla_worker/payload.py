@@ -2,7 +2,10 @@
 
 import itertools
 import json
+import math
+import numbers
 from collections.abc import Iterable, Sequence
+from decimal import Context, Decimal
 from typing import Any, NamedTuple
 
 Frame = list[Any]
@@ -93,8 +96,26 @@ def replace_placeholders(args: list[Any], attachments: list[Any]) -> None:
 
 
 def room_name(room: object) -> str:
-    """Converts to valid Unicode, because names often come from clients."""
-    return str(room).encode(errors="replace").decode()
+    """Equal values get one name. It is valid Unicode, although names often come from clients."""
+    return str.encode(room if isinstance(room, str) else str(plain(room)), errors="replace").decode()
+
+
+def plain(room: Any) -> object:
+    """The simplest value that equals `room`: its text for a `(str, Enum)`, and `2` for `2.0`."""
+    if isinstance(room, str):
+        return str.__str__(room)
+    if isinstance(room, tuple):
+        return tuple(map(plain, room))
+    if isinstance(room, int):
+        return int(room)
+    # Without this limit, a short text of a client could become a huge integer.
+    if isinstance(room, numbers.Real | Decimal) and math.isfinite(room):
+        for simpler in (int(room), float(room)):  # type: ignore[arg-type]
+            if simpler == room:
+                return simpler
+        if isinstance(room, Decimal):
+            return room.normalize(Context(prec=len(room.as_tuple().digits)))
+    return room
 
 
 def room_names(*rooms: object) -> list[str]:
