@@ -8,7 +8,14 @@ from urllib.parse import unquote, urlsplit
 Environ = dict[str, Any]
 
 
-def environ_of(connection: dict[str, Any]) -> Environ:
+def as_latin1(text: str) -> str:
+    """WSGI has one character for each byte of a request (PEP 3333), and frameworks encode them again."""
+    return text.encode(errors="surrogateescape").decode("latin-1")
+
+
+def environ_of(connection: dict[str, Any], is_asyncio: bool) -> Environ:
+    """python-socketio has the `environ` of WSGI with threads and greenlets. For asyncio, it decodes UTF-8."""
+    text = str if is_asyncio else as_latin1
     url = urlsplit(connection["url"])
     headers = {name: v if isinstance(v, str) else ", ".join(v) for name, v in connection["headers"].items()}
     scheme = "https" if connection["secure"] else "http"
@@ -28,23 +35,32 @@ def environ_of(connection: dict[str, Any]) -> Environ:
         "server": None,
     }
     return {
-        **{"HTTP_" + name.upper().replace("-", "_"): value for name, value in headers.items() if "_" not in name},
+        **{key_of(name): text(value) for name, value in headers.items() if "_" not in name},
         "REQUEST_METHOD": "GET",
         "SCRIPT_NAME": "",
-        "PATH_INFO": unquote(url.path, "latin-1"),
-        "QUERY_STRING": url.query,
-        "RAW_URI": connection["url"],
+        "PATH_INFO": unquote(url.path) if is_asyncio else unquote(as_latin1(url.path), "latin-1"),
+        "QUERY_STRING": text(url.query),
+        "RAW_URI": text(connection["url"]),
         "REMOTE_ADDR": connection["address"],
         "REMOTE_PORT": "0",
         "SERVER_NAME": "flotilla",
         "SERVER_PORT": "0",
         "SERVER_PROTOCOL": "HTTP/1.1",
+        "SERVER_SOFTWARE": "flotilla",
         "wsgi.version": (1, 0),
         "wsgi.url_scheme": scheme,
         "wsgi.input": io.BytesIO(),
         "wsgi.errors": sys.stderr,
+        "wsgi.multithread": not is_asyncio,
+        "wsgi.multiprocess": True,
+        "wsgi.run_once": False,
         "asgi.scope": scope,
     }
+
+
+def key_of(header: str) -> str:
+    key = header.upper().replace("-", "_")
+    return key if key in ("CONTENT_TYPE", "CONTENT_LENGTH") else f"HTTP_{key}"
 
 
 def is_origin_allowed(eio: Any, environ: Environ) -> bool:

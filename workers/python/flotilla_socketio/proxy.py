@@ -2,23 +2,28 @@
 
 import asyncio
 import contextlib
+import re
 from collections.abc import Callable
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlsplit
 
 from websockets.asyncio.client import connect
+from websockets.datastructures import Headers as WebSocketHeaders
 from websockets.exceptions import WebSocketException
 
 from flotilla_worker.link import NODE_WAIT
 
 from .blocking_socket import BlockingWebSocket, open_stream
-from .environ import Environ
+from .environ import Environ, as_latin1
 from .standby import Address, address_in
 
 Headers = list[tuple[str, str]]
 # The proxy sets these headers itself.
 OWN_HEADERS = ("connection", "keep-alive", "upgrade", "te", "transfer-encoding", "expect", "content-length")
 RESPONSE_HEADERS = ("content-type", "content-encoding", "set-cookie", "cache-control", "etag", "retry-after", "vary")
+CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
+# How websockets encodes a header depends on its version.
+HEADER_ENCODING = "latin-1" if b" \xe9" in WebSocketHeaders(probe="\xe9").serialize() else "utf-8"
 LINK_ERRORS = (OSError, WebSocketException)
 # Seconds for which a request waits for a link.
 LINK_WAIT = 5
@@ -58,7 +63,8 @@ class ClientPort(NamedTuple):
         """The application may serve clients at another path than the nodes."""
         file = environ["PATH_INFO"].rpartition("/")[2]
         query = environ.get("RAW_URI", "").partition("?")[2] or environ.get("QUERY_STRING", "")
-        return f"{self.path}/{quote(file) if file.endswith(('.js', '.map')) else ''}?{quote(query, '%&=+/:,;@')}"
+        query = quote(as_sent(query, environ), "%&=+/:,;@", "latin-1", "replace")
+        return f"{self.path}/{quote(file) if file.endswith(('.js', '.map')) else ''}?{query}"
 
     def websocket_url(self, environ: Environ) -> str:
         """Its host becomes the `Host` header. The connection goes to `host` and `port`."""
@@ -76,6 +82,11 @@ def client_url() -> Address | None:
     return address_in("FLOTILLA_CLIENT_URL", "http://10.0.0.1:3001")
 
 
+def as_sent(text: str, environ: Environ) -> str:
+    """One character for each byte of the request. Of the drivers for asyncio, only Tornado's has that form."""
+    return as_latin1(text) if environ.get("wsgi.async") and "tornado.handler" not in environ else text
+
+
 def forwarded_headers(environ: Environ, address: str) -> Headers:
     headers = {key[5:].lower().replace("_", "-"): value for key, value in environ.items() if key.startswith("HTTP_")}
     if environ.get("CONTENT_TYPE"):
@@ -83,15 +94,18 @@ def forwarded_headers(environ: Environ, address: str) -> Headers:
     headers.setdefault("x-forwarded-proto", environ["wsgi.url_scheme"])
     headers["x-forwarded-for"] = ", ".join(filter(None, [headers.get("x-forwarded-for"), address]))
     return [
-        (name, value)
+        (name, as_sent(value, environ))
         for name, value in headers.items()
-        if name not in OWN_HEADERS and not name.startswith("sec-websocket-") and f"{name}{value}".isprintable()
+        if name not in OWN_HEADERS
+        and not name.startswith("sec-websocket-")
+        and not CONTROL_CHARACTER.search(name + value)
     ]
 
 
 def websocket_headers(environ: Environ, address: str) -> Headers:
     headers = forwarded_headers(environ, address)
-    return [(name, value) for name, value in headers if name != "host" and value.isascii()]
+    raw = [(name, value.encode("latin-1", "replace")) for name, value in headers if name != "host"]
+    return [(name, value.decode(HEADER_ENCODING, "replace")) for name, value in raw]
 
 
 def parse_response(raw: bytes) -> Response:

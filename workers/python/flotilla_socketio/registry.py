@@ -27,7 +27,8 @@ class Registry:
     def add(self, socket: Socket) -> None:
         with self.lock:
             if socket.eio_sid not in self._counts:
-                self._server.environ[socket.eio_sid] = environ_of(socket.connection) | self.extra_environ
+                environ = environ_of(socket.connection, self._server.is_asyncio_based())
+                self._server.environ[socket.eio_sid] = environ | self.extra_environ
             self._counts[socket.eio_sid] += 1
             socket.environ = self._server.environ[socket.eio_sid]
             socket.environ["flotilla.recovered"] = socket.is_taken_over
