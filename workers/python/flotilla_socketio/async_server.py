@@ -15,7 +15,7 @@ from flotilla_worker.link import Uplink
 from flotilla_worker.payload import target_rooms
 from flotilla_worker.session import Filter
 
-from . import fronts, middleware, process
+from . import contexts, fronts, middleware, process
 from .base_server import BaseServer, prepare
 from .bridge import Bridge
 from .dispatcher import Job
@@ -38,12 +38,13 @@ class Tasks:
         result = function(*args)
         return await result if inspect.iscoroutine(result) else result
 
-    def submit(self, lane: Hashable, job: Job, is_exclusive: bool) -> None:
+    def submit(self, lane: Hashable, job: Job, is_exclusive: bool, context: contextvars.Context) -> None:
         if is_exclusive or lane in self._locks:
             self._users[lane] += 1
-            self._uplink.spawn(self._run_in_lane(lane, self._locks.setdefault(lane, asyncio.Lock()), job, is_exclusive))
+            lock = self._locks.setdefault(lane, asyncio.Lock())
+            self._uplink.spawn(self._run_in_lane(lane, lock, job, is_exclusive), context)
         else:
-            self._uplink.spawn(job())
+            self._uplink.spawn(job(), context)
 
     async def _run_in_lane(self, lane: Hashable, lock: asyncio.Lock, job: Job, is_exclusive: bool) -> None:
         try:
@@ -123,6 +124,7 @@ class AsyncServer(BaseServer, async_server.AsyncServer):  # type: ignore[misc]
         assert self.bridge
         if (arrivals := middleware.arrivals.get()) is not None:
             arrivals.append(args[0])
+            contexts.note_middleware()
             if self.async_mode == "aiohttp":
                 return self.eio._async["make_response"]("200 OK", [], b"", {})
             return await middleware.answer_asgi_replay(*args)

@@ -7,10 +7,12 @@ from flotilla_worker.session import Filter, checked_filter, is_same
 
 from . import process
 from .bridge import Bridge, Runner
+from .options import option_warnings
 from .proxy import client_url
 from .queues import has_push
 from .sessions import Session
 from .settings import has_cluster, log, session_keys
+from .versions import version_warnings
 
 
 def prepare(options: dict[str, Any]) -> dict[str, Any]:
@@ -72,9 +74,22 @@ class BaseServer:
 
     def _join_cluster(self, runner: Runner, options: dict[str, Any]) -> Bridge:
         client_url()
+        for warning in (*version_warnings(self.async_mode), *option_warnings(options)):  # type: ignore[attr-defined]
+            log.warning("%s", warning)
         self.bridge = Bridge(self, runner, options)
         process.register(self)
         return self.bridge
+
+    def _leave_cluster(self) -> None:
+        """Keeps a unit test in its process, although that has the variables of a worker."""
+        if self.bridge and self.bridge.is_started:
+            raise RuntimeError(
+                "A test client cannot use a server that serves a cluster. Run tests without FLOTILLA_URL"
+            )
+        if self.bridge:
+            log.warning("this server has a test client, so it neither serves nor reaches the clients of the cluster")
+            process.unregister(self)
+        self.bridge = self._emitter = None
 
     def transport(self, sid: str, namespace: str | None = None) -> str:
         if self.bridge:

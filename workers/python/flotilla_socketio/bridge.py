@@ -2,6 +2,7 @@
 
 import itertools
 from collections.abc import Callable, Hashable
+from contextvars import Context, copy_context
 from typing import Any, Protocol
 
 from flotilla_worker.backlog import Backlog
@@ -11,12 +12,14 @@ from flotilla_worker.payload import Payload, encode_frame, frame_with_args, room
 from flotilla_worker.session import Filter, checked_filter, filtered, has_sessions, require_sessions
 from flotilla_worker.settings import Nodes
 
+from .contexts import inherit, running_context
 from .dispatcher import Dispatcher, Job
 from .middleware import Replay
+from .options import node_settings
 from .proxy import ClientPort
 from .registry import Registry
 from .sessions import Session
-from .settings import log, node_settings, reconnects_at_handover, session_keys
+from .settings import log, reconnects_at_handover, session_keys
 from .socket import Socket, current
 from .standby import Standby
 
@@ -24,8 +27,11 @@ from .standby import Standby
 class Runner(Protocol):
     """Runs handlers as tasks, threads or greenlets."""
 
-    def submit(self, lane: Hashable, job: Job, is_exclusive: bool) -> None:
-        """A job starts when the one before it in its lane has ended, or waits and is not exclusive."""
+    def submit(self, lane: Hashable, job: Job, is_exclusive: bool, context: Context) -> None:
+        """A job starts when the one before it in its lane has ended, or waits and is not exclusive.
+
+        It runs in `context`, which only the exclusive jobs of one lane may share.
+        """
 
     async def call(self, function: Callable[..., Any], *args: object) -> Any:
         """Calls code of the application."""
@@ -39,7 +45,9 @@ class Bridge:
         self.reconnects = reconnects_at_handover()
         self.session_keys = session_keys()
         self.registry = Registry(server)
-        self.callbacks: dict[int, Callable[..., object]] = {}
+        # Each connection begins with a copy.
+        self.context = running_context() if server.is_asyncio_based() else Context()
+        self.callbacks: dict[int, tuple[Callable[..., object], Context]] = {}
         self.transports: dict[int, str] = {}
         self.client_port: ClientPort | None = None
         self.open_flask_session: Callable[[Socket], object] | None = None
@@ -51,6 +59,11 @@ class Bridge:
         self._asks = itertools.count(1)
         self._backlog = Backlog(log)
         self._warnings: set[str] = set()
+
+    def add_start_context(self) -> None:
+        """Lets handlers also see the caller's context variables. The caller is the web server, and never a request."""
+        self.context = self.context.copy()
+        self.context.run(inherit, copy_context())
 
     def warn_once(self, subject: str, message: str) -> None:
         if subject not in self._warnings:
@@ -167,15 +180,15 @@ class Bridge:
             else:
                 self._broadcast(namespace, rooms or [], skip, args, callback, None)
 
-    def _ask(self, callback: Callable[..., object] | None) -> int:
+    def _ask(self, callback: Callable[..., object] | None, asked: Socket | None = None) -> int:
         if not callback:
             return 0
         ask = next(self._asks)
-        self.callbacks[ask] = callback
+        self.callbacks[ask] = callback, asked.context if asked else self.context
         return ask
 
     def _send(self, socket: Socket, args: Payload, callback: Callable[..., object] | None) -> None:
-        frame = socket_frame("send", socket.number, args, (0, self._ask(callback)))
+        frame = socket_frame("send", socket.number, args, (0, self._ask(callback, socket)))
         if not (self._hold(socket, frame) or self._hold(current.get(), frame)):
             socket.outbox.write(frame)
 
@@ -218,6 +231,9 @@ class Bridge:
         """`kind` is "join" or "leave"."""
         if not isinstance(room, Hashable) or room is None:
             raise TypeError(f"A room is a string or a number, not {type(room).__name__}")
+        if not isinstance(room, str) and has_no_name(room):
+            message = f"equal objects of {type(room).__name__} are different rooms, because the class has no __str__"
+            self.warn_once(message, message)
         if self._is_muted():
             return
         with self.registry.lock:
@@ -286,3 +302,9 @@ class Bridge:
     def transport(self, sid: object, namespace: str | None) -> str:
         socket = self.socket(sid, namespace)
         return self.transports.get(socket.connection_number) or str(socket.connection["transport"])
+
+
+def has_no_name(room: object) -> bool:
+    """Whether an object can equal another, although its text is its address in memory."""
+    kind: Any = type(room)
+    return kind.__eq__ is not object.__eq__ and (kind.__str__, kind.__repr__) == (object.__str__, object.__repr__)

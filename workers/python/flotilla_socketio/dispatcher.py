@@ -2,19 +2,22 @@
 
 import errno
 from collections.abc import Callable, Coroutine
+from contextvars import Context
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from socketio.exceptions import ConnectionRefusedError as RefusedError  # type: ignore[import-untyped]
 
-from flotilla_worker.codec import arguments
+from flotilla_worker.codec import arguments, decode
 from flotilla_worker.outbox import Outbox
 from flotilla_worker.payload import JSON_ERRORS, Frame, socket_frame
 from flotilla_worker.refusals import NodeWarning, can_pass
 from flotilla_worker.session import has_sessions
 from flotilla_worker.socket import HANDOVER, NEW
 
+from .contexts import inherit, inherit_from_middleware
 from .environ import is_origin_allowed
+from .options import max_attachments
 from .settings import log
 from .socket import Socket, current
 from .standby import ACTIVE_EVENT
@@ -81,9 +84,9 @@ class Dispatcher:
                 self._bridge.transports.pop(number, None)
             case ["namespace", question, name, *_]:
                 self.outbox.send("verdict", question, None if self._has_namespace(name) else "Unable to connect")
-            case ["answer", ask, args, *_] if ask in self._bridge.callbacks:
-                callback = self._bridge.callbacks[ask]
-                self._bridge.runner.submit(object(), partial(self._call_back, callback, args), False)
+            case ["answer", ask, args, count, *_] if ask in self._bridge.callbacks and self._allows(count):
+                callback, context = self._bridge.callbacks[ask]
+                self._bridge.runner.submit(object(), partial(self._call_back, callback, args), False, context.copy())
             case ["answered", ask, *_]:
                 self._bridge.callbacks.pop(ask, None)
             case ["warning", _, *_]:
@@ -93,9 +96,11 @@ class Dispatcher:
 
     def _receive_for(self, socket: Socket, frame: Frame) -> None:
         match frame:
-            case ["event", _, [event, *args], _, ack, *_] if event not in self._server.reserved_events:
-                job = partial(self._handle, socket, event, args, ack)
-                self._bridge.runner.submit(socket.eio_sid, job, not self._server.async_handlers)
+            case ["event", _, [event, *args], count, ack, *_]:
+                if event not in self._server.reserved_events and self._allows(count):
+                    job, is_exclusive = partial(self._handle, socket, event, args, ack), not self._server.async_handlers
+                    context = socket.context if is_exclusive else Context()
+                    self._bridge.runner.submit(socket.eio_sid, job, is_exclusive, context)
             case ["connected", *_]:
                 # The greeting travels with the `done` of this frame. Without both, the next worker greets.
                 with self._registry.lock:
@@ -115,6 +120,13 @@ class Dispatcher:
                     socket.shared.report(session)
                     socket.follow_session(before)
 
+    def _allows(self, attachments: int) -> bool:
+        if not attachments or attachments <= max_attachments(self._server.packet_class):
+            return True
+        options = "allow_binary_packets or max_binary_attachment_count"
+        self._bridge.warn_once("attachments", f"a client's packet with binary data is dropped, because of {options}")
+        return False
+
     def _forget_session_writes(self, refusal: NodeWarning) -> None:
         with self._registry.lock:
             for socket in refusal.unset_sessions(self._sockets):
@@ -124,7 +136,7 @@ class Dispatcher:
 
     def _submit(self, socket: Socket, job: Callable[..., Coroutine[Any, Any, None]], *args: object) -> None:
         """The later handlers of the connection wait for the end of this one, as in python-socketio."""
-        self._bridge.runner.submit(socket.eio_sid, partial(job, *args), True)
+        self._bridge.runner.submit(socket.eio_sid, partial(job, *args), True, socket.context)
 
     def _has_namespace(self, name: str) -> bool:
         server = self._server
@@ -136,9 +148,11 @@ class Dispatcher:
             return self._reconnect(socket)
         if not self._has_namespace(socket.namespace):
             return socket.send("refuse", {"message": "Unable to connect"})
+        socket.context = socket.siblings[0].context if socket.siblings else self._bridge.context.copy()
         # A client can recover its socket before the node of its old connection has reported the end.
         if old := self._registry.get(socket.sid, socket.namespace):
-            self._submit(socket, self.close, old, "transport close")
+            job = partial(self.close, old, "transport close")
+            self._bridge.runner.submit(socket.eio_sid, job, True, old.context.copy())
         self._sockets[socket.number] = socket
         self._connections.setdefault(socket.connection_number, socket.siblings).append(socket)
         if socket.stage == NEW and self._server.always_connect:
@@ -201,10 +215,12 @@ class Dispatcher:
                     raise UnavailableError
                 return {"message": "Connection rejected by server", "data": {"status": status}}
             socket.environ["flotilla.replayed"] = True
+        inherit_from_middleware(socket.environ)
+        [auth] = decode([socket.auth or None], self._server.packet_class.json)
         trigger = partial(self._bridge.runner.call, self._server._trigger_event, "connect", socket.namespace)
         try:
             try:
-                result = await trigger(socket.sid, socket.environ, socket.auth or None)
+                result = await trigger(socket.sid, socket.environ, auth)
             except TypeError as error:
                 # The parameter for `auth` is optional.
                 if socket.auth or not lacks_parameter(error):
@@ -240,12 +256,14 @@ class Dispatcher:
     async def _handle(self, socket: Socket, event: str, args: list[Any], ack: int) -> None:
         if not socket.is_open:
             return
+        if self._server.async_handlers and self._server.is_asyncio_based():
+            inherit(socket.context)
         current.set(socket)
         self._server.logger.info('received event "%s" from %s [%s]', event, socket.sid, socket.namespace)
         self._touched.add(socket)
         socket.running_handlers.append(event)
         try:
-            trigger = self._server._trigger_event
+            trigger, args = self._server._trigger_event, decode(args, self._server.packet_class.json)
             result = await self._bridge.runner.call(trigger, event, socket.namespace, socket.sid, *args)
             if ack and result is not self._server.not_handled:
                 answer = self._bridge.encode(arguments(result))
@@ -257,8 +275,9 @@ class Dispatcher:
         self.touch(socket)
 
     async def _call_back(self, callback: Callable[..., object], args: list[Any]) -> None:
+        current.set(None)
         try:
-            await self._bridge.runner.call(callback, *args)
+            await self._bridge.runner.call(callback, *decode(args, self._server.packet_class.json))
         except Exception:
             log.exception("the callback of an emit failed")
 

@@ -25,6 +25,7 @@ from flotilla_worker.session import Filter
 from . import fronts
 from .environ import Environ
 from .socket import Socket
+from .threaded_server import is_test_request
 
 __all__ = [
     "ConnectionRefusedError",
@@ -72,6 +73,30 @@ def open_session(socket: Socket) -> None:
         environ["saved_session"] = flask_socketio._ManagedSession(cookie_session | copy.deepcopy(socket.shared.values))
 
 
+def mark_test_requests(app: flask.Flask, server: Any) -> None:
+    """Wraps `app.test_client`, because no header could tell its requests from those of the network."""
+    create_client = app.test_client
+
+    def test_client(*args: Any, **options: Any) -> Any:
+        client = create_client(*args, **options)
+        run = client.run_wsgi_app
+
+        def run_as_test(*args: Any, **options: Any) -> Any:
+            # Without `testing`, the application may call its own views in production, and those emit as jobs do.
+            if app.testing and not server._is_serving:
+                server._leave_cluster()
+            token = is_test_request.set(True)
+            try:
+                return run(*args, **options)
+            finally:
+                is_test_request.reset(token)
+
+        client.run_wsgi_app = run_as_test  # type: ignore[method-assign]
+        return client
+
+    app.test_client = test_client  # type: ignore[method-assign]
+
+
 class SocketIO(flask_socketio.SocketIO):  # type: ignore[misc]
     def init_app(self, app: flask.Flask | None, **options: Any) -> None:
         # Flask-SocketIO has no option for the classes of its server and its message queue.
@@ -85,11 +110,12 @@ class SocketIO(flask_socketio.SocketIO):  # type: ignore[misc]
         self.server.bridge.registry.extra_environ["flask.app"] = app
         if self.manage_session:
             self.server.bridge.open_flask_session = open_session
+        mark_test_requests(app, self.server)
         app.before_request(self.server.start)
         inner, own_path = app.wsgi_app, self.sockio_mw.engineio_path
 
         def front(environ: Environ, start_response: Callable[..., Any]) -> Any:
-            answer = fronts.serve_wsgi(self.server, own_path, environ, start_response)
+            answer = fronts.serve_wsgi(self.server, own_path, environ, start_response) if self.server.bridge else None
             return inner(environ, start_response) if answer is None else answer
 
         app.wsgi_app = front  # type: ignore[method-assign]

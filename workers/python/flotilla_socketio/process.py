@@ -83,6 +83,10 @@ def register(server: Any) -> None:
             wrap(module, path, start_before)
 
 
+def unregister(server: Any) -> None:
+    _servers.remove(server)
+
+
 def forget_links() -> None:
     """A forked child has no link. It emits as any other job does, and a signal must end it at once."""
     for server in _servers:
@@ -113,8 +117,7 @@ def listener_of(owner: Any) -> Any:
 
 def start_before(original: Callable[..., Any]) -> Callable[..., Any]:
     def serve(*args: Any, **options: Any) -> Any:
-        server = chosen_server()
-        if not server.is_asyncio_based():
+        if _servers and not (server := chosen_server()).is_asyncio_based():
             server.bridge.standby.find_listener = functools.partial(listener_of, args[0] if args else options["sock"])
             server.start()
         return original(*args, **options)
@@ -128,6 +131,7 @@ def start_async_before(original: Callable[..., Any]) -> Callable[..., Any]:
     async def serve(*args: Any, **options: Any) -> Any:
         server = chosen_server()
         if server.is_asyncio_based():
+            server.bridge.add_start_context()
             server.bridge.standby.find_listener = lambda: listener_of(args[0]._server)
             await server.start()
         return await original(*args, **options)
@@ -158,6 +162,7 @@ def serve_beside(main_loop: Callable[..., Any]) -> Callable[..., Any]:
         if not server.is_asyncio_based():
             server.start()
             return await main_loop(web_server)  # type: ignore[no-any-return]
+        server.bridge.add_start_context()
         web_server.config.loaded_app = ASGIFront(web_server.config.loaded_app, server)
         await server.start()
         try:

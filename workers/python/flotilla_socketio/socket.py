@@ -35,6 +35,8 @@ class Socket:
         self.rooms: dict[str, object] = {}
         self.environ: Environ = {}
         self.siblings = siblings
+        # The context variables of the connection. `Dispatcher` sets them.
+        self.context = contextvars.Context()
         # The cluster has one session for the connection, and python-socketio one for each socket.
         self.shared: SessionCopy = siblings[0].shared if siblings else SessionCopy(rest[0] if rest else {})
         self._shared_keys = shared_keys

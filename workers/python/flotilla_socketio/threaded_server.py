@@ -2,6 +2,7 @@
 
 import atexit
 import contextlib
+import contextvars
 import os
 import signal
 import sys
@@ -24,15 +25,19 @@ from .base_server import BaseServer, prepare
 from .blocking_link import BlockingUplink
 from .bridge import Bridge
 from .environ import Environ
+from .options import parameters
 from .proxy import LINK_WAIT, BlockingProxy
 from .sessions import Session
 from .settings import has_cluster
 from .threads import Threads, run_blocking
 
+# A request of Flask's test client must not make its process a worker.
+is_test_request = contextvars.ContextVar("flotilla_is_test_request", default=False)
+
 
 class Server(BaseServer, server.Server):  # type: ignore[misc]
-    def __init__(self, client_manager: Any = None, logger: Any = False, **options: Any) -> None:
-        options.update(client_manager=client_manager)
+    def __init__(self, client_manager: Any = None, logger: Any = False, *args: Any, **options: Any) -> None:
+        options.update(zip(parameters(server.Server)[2:], args, strict=False), client_manager=client_manager)
         super().__init__(logger=logger, **prepare(options))
         self._starting = threading.Lock()
         self._signal: int | None = None
@@ -47,7 +52,7 @@ class Server(BaseServer, server.Server):  # type: ignore[misc]
 
     def start(self) -> None:
         """Begins to take clients, without waiting for a node. Most web servers call it by themselves."""
-        if not self.bridge or self.bridge.is_started:
+        if not self.bridge or self.bridge.is_started or is_test_request.get():
             return
         with self._starting:
             if self.bridge.is_started:
@@ -98,6 +103,11 @@ class Server(BaseServer, server.Server):  # type: ignore[misc]
         deadline = time.monotonic() + seconds
         while not condition() and time.monotonic() < deadline:
             self.sleep(0.005)
+
+    def _handle_eio_connect(self, eio_sid: str, environ: Environ) -> Any:
+        """Beside a cluster, only the test client of Flask-SocketIO calls this."""
+        self._leave_cluster()
+        return super()._handle_eio_connect(eio_sid, environ)
 
     def handle_request(self, environ: Environ, start_response: Callable[..., object]) -> Any:
         if not (bridge := self.bridge):

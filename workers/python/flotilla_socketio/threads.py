@@ -5,12 +5,12 @@ asyncio and greenlets show this wait. For a thread, the system's view of it does
 """
 
 import contextlib
-import contextvars
 import sys
 import threading
 import time
 from collections import deque
 from collections.abc import Callable, Coroutine, Hashable
+from contextvars import Context
 from typing import Any
 
 from .dispatcher import Job
@@ -69,7 +69,7 @@ class Lane:
 
     def __init__(self, key: Hashable) -> None:
         self.key = key
-        self.jobs = deque[tuple[Job, bool]]()
+        self.jobs = deque[tuple[Job, bool, Context]]()
         self.thread: object | None = None
         self.progress: Progress | None = None
         self.is_exclusive = False
@@ -92,12 +92,12 @@ class Threads:
     async def call(self, function: Callable[..., Any], *args: object) -> Any:
         return function(*args)
 
-    def submit(self, lane: Hashable, job: Job, is_exclusive: bool) -> None:
+    def submit(self, lane: Hashable, job: Job, is_exclusive: bool, context: Context) -> None:
         with self._lock:
             if lane not in self._lanes:
                 self._lanes[lane] = Lane(lane)
                 self._active.add(self._lanes[lane])
-            self._lanes[lane].jobs.append((job, is_exclusive))
+            self._lanes[lane].jobs.append((job, is_exclusive, context))
 
     def run_turn(self) -> None:
         """Starts the submitted jobs, and returns when each of them has ended or waits."""
@@ -171,21 +171,22 @@ class Threads:
             self._settled.set()
 
     def _run(self, lane: Lane, thread: object) -> None:
-        while job := self._take(lane, thread):
+        while taken := self._take(lane, thread):
+            job, context = taken
             try:
-                contextvars.Context().run(run_blocking, job())
+                context.run(run_blocking, job())
             except BaseException:
                 # `sys.exit` and the timeouts of gevent end only their handler.
                 log.exception("a handler has ended its thread")
 
-    def _take(self, lane: Lane, thread: object) -> Job | None:
+    def _take(self, lane: Lane, thread: object) -> tuple[Job, Context] | None:
         with self._lock:
             if lane.thread is thread and lane.jobs:
-                job, lane.is_exclusive = lane.jobs.popleft()
+                job, lane.is_exclusive, context = lane.jobs.popleft()
                 lane.progress, self._has_started_job = Progress(), True
                 # After an exclusive job that has waited, no turn waits for the lane. Its next job must be watched.
                 self._active.add(lane)
-                return job
+                return job, context
             if lane.thread is thread:
                 lane.progress = None
                 self._remove(lane)

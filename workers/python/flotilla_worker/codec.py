@@ -1,10 +1,10 @@
-"""Encodes arguments as python-socketio does, with the JSON module of the application."""
+"""Encodes and decodes arguments as python-socketio does, with the JSON module of the application."""
 
 import json
 from collections.abc import Sequence
 from typing import Any
 
-from .payload import JSON_ERRORS, Binary, Payload, placeholder, to_json
+from .payload import JSON_ERRORS, Binary, Payload, placeholder, replace_placeholders, to_json
 
 DEFAULT_MODULE = "engineio.json"
 
@@ -29,6 +29,18 @@ def encode(args: Sequence[object], module: Any) -> Payload:
     if "NaN" in text or "Infinity" in text:
         text = to_json(json.loads(text, parse_constant=lambda _: None))
     return Payload(text, attachments)
+
+
+def decode(args: list[Any], module: Any) -> Any:
+    """Lets the application's module read the arguments that the standard one has read from a frame."""
+    loads = getattr(module, "loads", json.loads)
+    if loads is json.loads or getattr(module, "__name__", "") == DEFAULT_MODULE:
+        return args
+    attachments: list[bytes] = []
+    decoded = loads(json.dumps(args, default=lambda value: placeholder(value, attachments)))
+    if attachments:
+        replace_placeholders(decoded, attachments)
+    return decoded
 
 
 def detach(value: object, attachments: list[bytes]) -> object:

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import contextvars
 import functools
 import threading
 import time
@@ -122,9 +123,9 @@ class Uplink:
         self._is_stopping = False
         self._exit: SystemExit | None = None
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
+    def spawn(self, work: Coroutine[Any, Any, None], context: contextvars.Context | None = None) -> None:
         """Runs a handler. A handover waits for it."""
-        task = asyncio.create_task(self._run(work))
+        task = asyncio.create_task(self._run(work), context=context)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 

@@ -1,0 +1,145 @@
+"""Says what becomes of each option of python-socketio's servers, and names those that the cluster cannot follow."""
+
+import inspect
+import json
+from typing import Any
+
+from engineio.base_server import BaseServer as EngineServer  # type: ignore[import-untyped]
+from socketio.base_server import BaseServer as SocketServer  # type: ignore[import-untyped]
+from socketio.packet import Packet  # type: ignore[import-untyped]
+
+Options = dict[str, Any]
+
+# These work in the worker, or `option_warnings` names them. The cluster replaces `client_manager`.
+WORKER_OPTIONS = (
+    "allow_binary_packets",
+    "always_connect",
+    "async_handlers",
+    "async_mode",
+    "client_manager",
+    "cors_trust_forwarded_headers",
+    "engineio_logger",
+    "json",
+    "logger",
+    "max_binary_attachment_count",
+    "monitor_clients",
+    "namespaces",
+)
+# Only the nodes can carry these out, with these settings.
+NODE_SETTINGS = {
+    "allow_upgrades": "engine.allow_upgrades",
+    "compression_threshold": "engine.http_compression.threshold_bytes",
+    "cookie": "engine.cookie",
+    "cors_allowed_origins": "engine.cors_origins",
+    "cors_credentials": "engine.cors.credentials",
+    "http_compression": "engine.http_compression",
+    "max_http_buffer_size": "engine.max_payload_bytes",
+    "ping_interval": "engine.ping_interval",
+    "ping_timeout": "engine.ping_timeout",
+    "serializer": "socketio.parser",
+    "transports": "engine.transports",
+}
+# A node closes the connection of a client whose packet has more.
+MAX_ATTACHMENTS = 10
+
+
+def parameters(server_class: Any) -> list[str]:
+    """The names of a constructor's options, in their order."""
+    _self, *others = inspect.signature(server_class.__init__).parameters.values()
+    return [parameter.name for parameter in others if parameter.kind is parameter.POSITIONAL_OR_KEYWORD]
+
+
+def unknown_options() -> set[str]:
+    """The options of the installed versions that this module does not know."""
+    return {*parameters(SocketServer), *parameters(EngineServer)} - {*WORKER_OPTIONS, *NODE_SETTINGS}
+
+
+def option_warnings(options: Options) -> list[str]:
+    """Names the options that neither the worker nor a setting can carry out."""
+    warnings = [f"the option {name} may have no effect on a cluster" for name in sorted(unknown_options() & {*options})]
+    if options.get("engineio_logger"):
+        warnings.append("engineio_logger has nothing to log: the nodes hold the connections. See their log.filter")
+    if options.get("monitor_clients") is False:
+        warnings.append("monitor_clients=False has no effect: the nodes close the connections of silent clients")
+    if (options.get("max_binary_attachment_count") or 0) > MAX_ATTACHMENTS:
+        warnings.append(f"max_binary_attachment_count is too high: the nodes take {MAX_ATTACHMENTS} in a packet")
+    if has_own_format(options.get("serializer")):
+        warnings.append("the encode, decode and hooks of serializer do not run: the nodes write and read the packets")
+    return warnings
+
+
+def msgpack_base(serializer: type) -> type | None:
+    """Finds the class by its name, because its module needs the package `msgpack`."""
+    return next((base for base in serializer.__mro__ if base.__name__ == "MsgPackPacket"), None)
+
+
+def has_own_format(serializer: object) -> bool:
+    """A class that changes only the JSON module has none."""
+    if not isinstance(serializer, type):
+        return False
+    base = msgpack_base(serializer) or Packet
+    names = ("encode", "decode", "dumps_default", "ext_hook")
+    return any(getattr(serializer, name, None) is not getattr(base, name, None) for name in names)
+
+
+def max_attachments(packet_class: Any) -> float:
+    """How many binary values a client's packet may have. Old versions have no limit, and neither has msgpack."""
+    if not packet_class.uses_binary_events:
+        return float("inf")
+    allows_binary = getattr(packet_class, "allow_binary_packets", True)
+    return getattr(packet_class, "max_binary_attachment_count", float("inf")) if allows_binary else 0
+
+
+def node_settings(options: Options, actual: dict[str, Any]) -> list[str]:
+    """Returns a line of TOML for each option that differs from the `actual` settings of a node."""
+    given = {option: options[option] for option in NODE_SETTINGS if options.get(option) is not None}
+    values = {option: compared(option, value, actual) for option, value in given.items()}
+    differing = {option: value for option, (value, has) in values.items() if value != has}
+    if given.get("http_compression") is False:
+        differing.pop("compression_threshold", None)
+    elif "compression_threshold" in differing:
+        differing.pop("http_compression", None)
+    settings = NODE_SETTINGS
+    if not given.get("cors_allowed_origins") or "polling" not in given.get("transports", ["polling"]):
+        differing.pop("cors_credentials", None)
+    elif "cors_credentials" in differing:
+        # `engine.cors` overrides `engine.cors_origins`, and its default is any origin.
+        origins, _ = values["cors_allowed_origins"]
+        differing["cors_allowed_origins"] = True if origins == ["*"] else origins
+        settings = settings | {"cors_allowed_origins": "engine.cors.origin"}
+    return [
+        f"{settings[option]} = {json.dumps(value)}"
+        if isinstance(value, bool if option == "cookie" else str | int | list)
+        else f"# {settings[option]}: like the option {option}"
+        for option, value in differing.items()
+    ]
+
+
+def compared(option: str, value: Any, actual: dict[str, Any]) -> tuple[object, object]:
+    """Returns the value of an option and that of its setting, both in the form of the setting."""
+    has = actual.get(NODE_SETTINGS[option])
+    cors = actual.get("engine.cors") or {}
+    match option:
+        case "ping_interval" | "ping_timeout":
+            return f"{round(1000 * (value[0] if isinstance(value, tuple) else value))}ms", f"{has}ms"
+        case "max_http_buffer_size":
+            return int(value), has
+        case "compression_threshold":
+            return int(value), (actual.get("engine.http_compression") or {}).get("threshold_bytes")
+        case "cookie" if value and not isinstance(value, bool):
+            return value.get("name", "io") if isinstance(value, dict) else value, (has or {}).get("name")
+        case "cookie" | "http_compression" | "allow_upgrades":
+            return bool(value), bool(has)
+        case "transports":
+            return as_list(value), as_list(has or [])
+        case "cors_allowed_origins" if not callable(value):
+            return as_list(value), as_list("*" if cors.get("origin") is True else cors.get("origin", []))
+        case "cors_credentials":
+            return bool(value), bool(cors.get("credentials"))
+        case "serializer" if isinstance(value, type):
+            return "msgpack" if msgpack_base(value) else "default", has
+    return value, has
+
+
+def as_list(value: Any) -> list[str]:
+    return [value] if isinstance(value, str) else sorted(map(str, value))
