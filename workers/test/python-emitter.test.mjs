@@ -80,6 +80,105 @@ SocketIO(flask.Flask("job"), async_mode="threading").emit("end")`;
     ]);
   });
 
+  await t.test(
+    "a job emits long text, pictures, and to many rooms, and each client gets the packet once",
+    async (t) => {
+      const code = `
+import os
+from flotilla_worker import Emitter
+emitter, ann, bob = Emitter(timeout=120), os.environ["ANN"], os.environ["BOB"]
+emitter.emit("text", "я" * 100_000, to=ann)
+emitter.emit("picture", bytes(400_000), to=ann)
+for room in 0, 1499:
+    emitter.enter_room(ann, "/", room)
+emitter.emit("followers", to=[*range(1500), bob])
+emitter.emit("others", skip_sid=[*range(1500)])
+emitter.emit("end")`;
+      assert.deepEqual(await eventsOf(t, code), [
+        [["text", "я".repeat(100_000)], ["picture", Buffer.alloc(400_000)], ["followers"]],
+        [["followers"], ["others"]],
+      ]);
+    },
+  );
+
+  await t.test("each manager of a job reaches the clients, or says that it does not", async (t) => {
+    const code = `
+import asyncio, logging, os
+import socketio as original
+import flotilla_socketio as socketio
+warnings = []
+logging.getLogger("flotilla_socketio").addFilter(lambda record: warnings.append(record.getMessage()))
+
+class Prefixed(socketio.RedisManager):
+    def __init__(self):
+        super().__init__("redis://queue", write_only=True)
+    def emit(self, event, data, **options):
+        super().emit(f"shop:{event}", data, **options)
+    def _publish(self, message):
+        pass
+class Async(socketio.AsyncRedisManager):
+    pass
+class Foreign(original.PubSubManager):
+    def _publish(self, message):
+        pass
+
+Prefixed().enter_room(os.environ["ANN"], "/", "shop")
+Prefixed().emit("paid", 1, room="shop")
+asyncio.run(Async("redis://queue", write_only=True).emit("async", 2, room="shop"))
+socketio.RedisManager("redis://queue").emit("not write-only", 3, room="shop")
+assert not warnings, warnings
+Foreign(write_only=True).emit("lost", 4)
+Prefixed()._publish({})
+assert [text.partition(" that Flotilla")[0] for text in warnings] == ["Foreign publishes to a queue", "Prefixed publishes to a queue"]
+Prefixed().close_room("shop")
+socketio.Emitter().emit("end")`;
+    const events = [
+      ["shop:paid", 1],
+      ["async", 2],
+      ["not write-only", 3],
+    ];
+    assert.deepEqual(await eventsOf(t, code, { FLOTILLA_URL: node.workersUrl }), [events, []]);
+  });
+
+  await t.test("the test clients of Flask stay in their process", async (t) => {
+    const code = `
+import logging
+import flask
+from flotilla_socketio import Emitter
+from flotilla_socketio.flask import SocketIO, join_room
+logging.getLogger("flotilla_socketio").setLevel(logging.ERROR)
+
+def create(is_testing):
+    app = flask.Flask("tests")
+    app.testing = is_testing
+    io = SocketIO(app, async_mode="threading")
+    io.on_event("reset", lambda: (join_room("staff"), io.emit("to staff", to="staff"), io.emit("to all")))
+    app.get("/login", endpoint="login")(lambda: "in")
+    app.get("/news", endpoint="news")(lambda: io.emit("from a view") or "sent")
+    return app, io
+
+app, io = create(False)
+browser = app.test_client()
+assert browser.get("/login").text == "in"
+client = io.test_client(app, flask_test_client=browser)
+client.emit("reset")
+assert browser.get("/news").text == "sent"
+assert [event["name"] for event in client.get_received()] == ["to staff", "to all", "from a view"]
+
+app, io = create(True)
+assert app.test_client().get("/news").text == "sent"
+
+app, io = create(False)
+io.server.start()
+try:
+    io.test_client(app)
+except RuntimeError as error:
+    assert "FLOTILLA_URL" in str(error)
+    Emitter().emit("end")`;
+    const worker = { FLOTILLA_URL: node.workersUrl, FLOTILLA_KEY: cluster.key };
+    assert.deepEqual(await eventsOf(t, code, worker), [[], []]);
+  });
+
   await t.test("errors name their cause and their fix", async (t) => {
     const code = `
 from flotilla_worker import Emitter
@@ -88,7 +187,7 @@ for attempt in (
     lambda: Emitter("ws://node").emit("a"),
     lambda: Emitter().emit("a", session={}),
     lambda: Emitter().disconnect(),
-    lambda: Emitter().emit("a", "x" * 2_000_000),
+    lambda: Emitter().emit("a", "x" * 30_000_000),
 ):
     try:
         attempt()
