@@ -56,6 +56,10 @@ def register(server: Any) -> None:
     servers.append(server)
 
 
+def unregister(server: Any) -> None:
+    servers.remove(server)
+
+
 def forget_links() -> None:
     """A forked child has no link. It emits as any other job does."""
     for server in servers:

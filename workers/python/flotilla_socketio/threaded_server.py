@@ -1,6 +1,7 @@
 """`socketio.Server` with its clients on a cluster: for threads, gevent and eventlet."""
 
 import atexit
+import contextvars
 import threading
 import time
 from collections.abc import Callable
@@ -19,16 +20,20 @@ from .base_server import BaseServer, prepare
 from .blocking_link import BlockingUplink
 from .bridge import Bridge
 from .environ import Environ
+from .options import parameters
 from .proxy import LINK_WAIT, BlockingProxy
 from .sessions import Session
 from .settings import has_cluster
 from .signals import Hold
 from .threads import Threads, run_blocking
 
+# A request of Flask's test client must not make its process a worker.
+is_test_request = contextvars.ContextVar("flotilla_is_test_request", default=False)
+
 
 class Server(BaseServer, server.Server):  # type: ignore[misc]
-    def __init__(self, client_manager: Any = None, logger: Any = False, **options: Any) -> None:
-        options.update(client_manager=client_manager)
+    def __init__(self, client_manager: Any = None, logger: Any = False, *args: Any, **options: Any) -> None:
+        options.update(zip(parameters(server.Server)[2:], args, strict=False), client_manager=client_manager)
         super().__init__(logger=logger, **prepare(options))
         # A signal handler can call `start` while its thread is in there.
         self._starting = threading.RLock()
@@ -43,7 +48,7 @@ class Server(BaseServer, server.Server):  # type: ignore[misc]
 
     def start(self) -> None:
         """Begins to take clients, without waiting for a node. A process that accepts connections calls it by itself."""
-        if not self.bridge or self.bridge.is_started:
+        if not self.bridge or self.bridge.is_started or is_test_request.get():
             return
         with self._starting:
             if self.bridge.is_started:
@@ -79,6 +84,11 @@ class Server(BaseServer, server.Server):  # type: ignore[misc]
         deadline = time.monotonic() + seconds
         while not condition() and time.monotonic() < deadline:
             self.sleep(0.005)
+
+    def _handle_eio_connect(self, eio_sid: str, environ: Environ) -> Any:
+        """Beside a cluster, only the test client of Flask-SocketIO calls this."""
+        self._leave_cluster()
+        return super()._handle_eio_connect(eio_sid, environ)
 
     def handle_request(self, environ: Environ, start_response: Callable[..., object]) -> Any:
         if not (bridge := self.bridge):
