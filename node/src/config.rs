@@ -17,6 +17,7 @@ mod listing;
 mod log_config;
 mod options;
 mod places;
+mod presence_checks;
 mod report;
 mod secrets;
 mod setting;
@@ -41,6 +42,7 @@ use crate::adapter::OutboxLimits;
 pub use crate::adapter::{DeliveryMode, OutboxPolicy, RecoveryConfig};
 pub use crate::apps::admin_ui::{AdminUiConfig, AdminUiMode};
 pub use crate::apps::gateway::{GatewayConfig, Placement};
+pub use crate::apps::presence::PresenceNotify;
 pub use crate::apps::push::{PushConfig, PushKey, Scope};
 pub use crate::auth::{AuthConfig, ClaimNames};
 pub use crate::engineio::{

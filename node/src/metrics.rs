@@ -4,6 +4,7 @@ mod declare;
 mod gauges;
 mod instruments;
 mod node_metrics;
+pub(crate) mod presence_metrics;
 mod process;
 pub(crate) mod push_metrics;
 pub(crate) mod worker_metrics;
@@ -26,7 +27,12 @@ pub use self::{
 
 /// All counters, with their present totals.
 pub fn counters() -> Vec<Sample<u64>> {
-    let parts = [read_counters(), worker_metrics::read_counters(), push_metrics::read_counters()];
+    let parts = [
+        read_counters(),
+        worker_metrics::read_counters(),
+        push_metrics::read_counters(),
+        presence_metrics::read_counters(),
+    ];
     parts.into_iter().flatten().flat_map(Metric::samples).collect()
 }
 

@@ -24,7 +24,7 @@ pub(crate) use grpc_server::incoming_with_tls;
 pub use grpc_server::{Incoming, serve, tcp_incoming};
 #[doc(hidden)]
 pub use http_client::send_request;
-pub(crate) use http_client::send_request_through;
+pub(crate) use http_client::{PooledClient, send_request_through};
 pub(crate) use port_guards::{Admission, GuardedAcceptor, bearer, http_server, relay_header};
 pub(crate) use progress::Progress;
 #[doc(hidden)]

@@ -37,7 +37,7 @@ use crate::net;
 use crate::net::{Certificates, ClientTls, Dialer, NodeTls};
 use crate::raft::{Options, ParcelSettings, Status, Threads};
 use crate::server::{Io, SessionLayer, Settings};
-use crate::state::SessionKeys;
+use crate::state::{PresenceRooms, SessionKeys};
 use crate::telemetry::start_log_of_node;
 use crate::transport::Transport;
 use admin_view::AdminView;
@@ -152,8 +152,10 @@ impl Node {
         // Raft runs now. From here on, an error must stop the node before it is returned.
         let io = Io::new(backbone.cluster.clone(), server_settings(config));
         io.limit_sessions(full.max_session_total_bytes);
+        io.cluster().set_presence_rooms(PresenceRooms::new(&full.presence_rooms));
         let registered = register(&io);
-        built_in_apps::require_tokens(&io, &full);
+        let webhook = built_in_apps::webhook(&full);
+        built_in_apps::require_tokens(&io, &full, webhook.clone());
         built_in_apps::register(&io, config, &addresses);
 
         let OutboxConfig { max_bytes, max_packets, policy, .. } = config.outbox;
@@ -174,6 +176,8 @@ impl Node {
         let gateway = ports.workers.filter(|_| registered.is_ok()).map(|port| {
             built_in_apps::start_gateway(&io, &full, port, &addresses, client_tls.clone())
         });
+
+        built_in_apps::start_presence(&io, &full, webhook, gateway.clone());
 
         let push_port = push.is_some().then(|| {
             let (index, keep_alive) = (&config.session.index, config.listen_options.keep_alive);

@@ -29,7 +29,7 @@ use crate::peers::{Broadcast, Inbound, Message, Peers, ack_with_socket, split_ac
 use crate::raft::{Raft, Receipt, Status, UnhandledBatches};
 use crate::socketio::Payload;
 use crate::state::open::Change;
-use crate::state::{Namespace, NodeId, SocketId, State};
+use crate::state::{Namespace, NodeId, PresenceRooms, SocketId, State};
 
 /// All adapters of this node, and what they share.
 pub struct Cluster {
@@ -38,6 +38,8 @@ pub struct Cluster {
     pub(super) ack_collectors: Arc<AckCollectors>,
     pub(super) questions: Questions,
     pub(super) notice_handler: OnceLock<NoticeHandler>,
+    /// Unset if no room has presence.
+    presence_rooms: OnceLock<PresenceRooms>,
     adapters: RwLock<HashMap<Namespace, Arc<Adapter>, FixedState>>,
     /// Shared by the broadcasts of other nodes that wait for the delivery task of any namespace.
     broadcast_budget: InboundBudget,
@@ -74,6 +76,7 @@ impl Cluster {
             ack_collectors: Arc::default(),
             questions: Questions::default(),
             notice_handler: OnceLock::new(),
+            presence_rooms: OnceLock::new(),
             adapters: RwLock::default(),
             broadcast_budget: InboundBudget::default(),
             postponed_ends: Mutex::default(),
@@ -162,6 +165,22 @@ impl Cluster {
 
     pub fn raft(&self) -> &Raft {
         &self.raft
+    }
+
+    /// Only the first call counts. It must come before the first client.
+    pub(crate) fn set_presence_rooms(&self, rooms: PresenceRooms) {
+        if !rooms.is_empty() {
+            self.presence_rooms.get_or_init(|| rooms);
+        }
+    }
+
+    pub(crate) fn presence_rooms(&self) -> Option<&PresenceRooms> {
+        self.presence_rooms.get()
+    }
+
+    /// Whether the sockets in `room` see the members of a room with presence.
+    pub(crate) fn is_room_of_watchers(&self, room: &str) -> bool {
+        self.presence_rooms().is_some_and(|rooms| rooms.watched_by(room).is_some())
     }
 
     /// Whether `node` is this one, or has an open stream from it.

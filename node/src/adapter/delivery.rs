@@ -229,9 +229,13 @@ fn handle_effect(adapter: &Arc<Adapter>, position: LogPosition, effect: Effect) 
     match effect {
         Effect::SocketUp { socket, rooms, value, .. } => {
             adapter.complete_connect(&socket, &rooms, value);
+            let watched = adapter.watched_rooms(&rooms);
+            return adapter.send_lists(&socket, watched, OutgoingEvents::default());
         }
         Effect::Joined { socket, rooms, .. } => {
-            adapter.local.commit_rooms(&socket, &rooms, RoomAction::Join)
+            adapter.local.commit_rooms(&socket, &rooms, RoomAction::Join);
+            let watched = adapter.watched_rooms(&rooms);
+            return adapter.send_lists(&socket, watched, OutgoingEvents::default());
         }
         Effect::Left { socket, rooms, .. } => {
             adapter.local.commit_rooms(&socket, &rooms, RoomAction::Leave)
@@ -269,7 +273,11 @@ fn handle_effect(adapter: &Arc<Adapter>, position: LogPosition, effect: Effect) 
             adapter.cluster.handle_notice(sender.node, to, &payload)
         }
         Effect::SocketTaken { socket, claim, .. } => adapter.handle_taken(&socket, claim),
-        Effect::SocketRecovered { recovered, .. } => return adapter.complete_recovery(*recovered),
+        Effect::SocketRecovered { recovered, .. } => {
+            let (socket, watched) = (recovered.socket, adapter.watched_rooms(&recovered.rooms));
+            let replayed = adapter.complete_recovery(*recovered);
+            return adapter.send_lists(&socket, watched, replayed);
+        }
         Effect::DisconnectMissed { missed, .. } => return adapter.send_missed_disconnect(*missed),
         // The connection has removed the socket already.
         Effect::SocketGone { .. } => {}

@@ -13,11 +13,9 @@ use super::config::{AuthConfig, LONGEST_LIFETIME, assignment};
 use super::refusal::TokenRefusal;
 use crate::adapter::{MAX_ROOM_NAME_BYTES, PidBinding};
 use crate::state::{
-    MAX_ROOMS, RightHash, USER_KEY, USER_ROOM, UserHash, right_to_join, right_to_room,
-    rights_to_value, user_hash,
+    MAX_ROOMS, MAX_USER_BYTES, RightHash, USER_KEY, USER_ROOM, UserHash, WATCH_ROOM, right_to_join,
+    right_to_room, rights_to_value, user_hash,
 };
-
-pub(crate) const MAX_USER_BYTES: usize = 1024;
 
 /// The year 5138 in seconds, and 1973 in milliseconds.
 const LATEST_EXP: f64 = 1e11;
@@ -176,10 +174,12 @@ fn wrong_type(claim: &str, wanted: &str, key: &str) -> TokenRefusal {
 }
 
 /// The names that the templates of a setting give. The value of a claim, which users can often
-/// choose, makes neither a user's room nor a prefix out of a template that is none.
+/// choose, makes no user's room, room of watchers or prefix out of a template that is none.
 fn filled<'a>(templates: &'a [String], claims: &'a Claims) -> impl Iterator<Item = ByteString> {
     templates.iter().flat_map(|template| {
-        let kind = |name: &str| (name.starts_with(USER_ROOM), name.ends_with('*'));
+        let kind = |name: &str| {
+            (name.starts_with(USER_ROOM), name.starts_with(WATCH_ROOM), name.ends_with('*'))
+        };
         let names = fill(template, claims).into_iter();
         names.filter(move |name| kind(name) == kind(template)).map(ByteString::from)
     })
@@ -254,11 +254,20 @@ impl Rights {
 }
 
 impl MayJoin {
-    /// A prefix never allows the room of a user, or that of a socket.
-    pub(crate) fn allows(&self, room: &str, is_socket: impl Fn() -> bool) -> bool {
+    /// A prefix never allows the room of a user, or that of a socket. It allows a room of watchers
+    /// only if it begins like one.
+    pub(crate) fn allows(
+        &self,
+        room: &str,
+        is_of_watchers: bool,
+        is_socket: impl Fn() -> bool,
+    ) -> bool {
         self.0.iter().any(|allowed| match allowed.strip_suffix('*') {
             Some(prefix) => {
-                room.starts_with(prefix) && !room.starts_with(USER_ROOM) && !is_socket()
+                room.starts_with(prefix)
+                    && !room.starts_with(USER_ROOM)
+                    && (!is_of_watchers || prefix.starts_with(WATCH_ROOM))
+                    && !is_socket()
             }
             None => **allowed == *room,
         })

@@ -41,7 +41,7 @@ use key_set::KeySet;
 
 pub(crate) use crate::state::USER_KEY;
 pub use config::{AuthConfig, ClaimNames};
-pub(crate) use grant::{Grant, MAX_USER_BYTES, MayJoin, Rights};
+pub(crate) use grant::{Grant, MayJoin, Rights};
 pub(crate) use jwks::KeysStatus;
 pub(crate) use refusal::TokenRefusal;
 pub use secret::Secret;

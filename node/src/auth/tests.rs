@@ -215,8 +215,8 @@ fn retry_after_is_seconds_or_a_date_and_has_a_limit() {
 fn prefix_allows_no_room_of_a_user_or_a_socket() {
     let may_join = MayJoin(vec!["*".into(), "user:boss".into()]);
     let rooms = ["news", "user:ann", "user:boss"];
-    assert_eq!(rooms.map(|room| may_join.allows(room, || false)), [true, false, true]);
-    assert!(!may_join.allows("news", || true));
+    assert_eq!(rooms.map(|room| may_join.allows(room, false, || false)), [true, false, true]);
+    assert!(!may_join.allows("news", false, || true));
 }
 
 #[test]

@@ -1,14 +1,18 @@
 //! Declares all settings, in the order of the manual. `config/setting.rs` explains a declaration.
 
+use std::time::Duration;
+
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::full_config::Reread;
 use super::setting::{Setting, settings};
 use super::values::{ReadResult, SettingValue, assign, assign_texts, listed_texts};
-use super::{App, AuthConfig, CompressionConfig, Config, Placement, PushConfig, TrustProxy};
+use super::{
+    App, AuthConfig, CompressionConfig, Config, Placement, PresenceNotify, PushConfig, TrustProxy,
+};
 use crate::raft::DEFAULT_PARCEL_BYTES;
-use crate::server::DEFAULT_TOTAL_BYTES;
+use crate::server::{DEFAULT_TOTAL_BYTES, Secret};
 
 settings! {
     /// [Built-in applications](#built-in-applications) to run
@@ -338,6 +342,36 @@ settings! {
     "auth.claims.rooms" => auth.claims.rooms;
     /// The claim that has the rooms that the client may join. `""` is none
     "auth.claims.may_join" => auth.claims.may_join;
+
+    /// Rooms with [presence](presence.md), in all namespaces: names, and prefixes that end in `*`
+    "presence.rooms" => presence_rooms: Vec<String> = Vec::new();
+    /// Session keys that watchers and `members` show as `info`
+    "presence.keys" => presence_keys: Vec<String> = Vec::new();
+    /// How long a user stays a member after a socket has ended
+    "presence.grace" => presence_grace: Duration = Duration::from_secs(10),
+        bounds = "up to `1h`",
+        is_valid = |config| config.presence_grace.as_secs_f64() <= 3600.0;
+    /// Who hears `joined` and `left`: `webhook` or `application`
+    "presence.notify" => presence_notify: Option<PresenceNotify> = None, default = "nobody";
+
+    /// The backend's address for [presence and the events of clients](presence.md)
+    "webhook.url" => webhook_url: Option<String> = None,
+        listed = |config| config.webhook_url.as_deref().map(without_credentials).into();
+    /// Secrets of Standard Webhooks. Each one signs every request
+    "webhook.secrets" => webhook_secrets: Vec<Secret> = Vec::new(),
+        bounds = "`whsec_` and at least 24 bytes in base64";
+    /// Events of clients that go to the backend
+    "webhook.events" => webhook_events: Vec<String> = Vec::new(),
+        bounds = "needs the application `push`";
+    /// Time for the backend's answer, with the wait for earlier events. Also for a handler of
+    /// presence
+    "webhook.timeout" => webhook_timeout: Duration = Duration::from_secs(10),
+        bounds = "`100ms` to `10m`",
+        is_valid = |config| (100..=600_000).contains(&config.webhook_timeout.as_millis());
+    /// Requests for events of clients that this node has open at once
+    "webhook.max_requests" => webhook_max_requests: usize = 32,
+        bounds = "1 to 10000",
+        is_valid = |config| (1..=10_000).contains(&config.webhook_max_requests);
 }
 
 /// Reads `apps`. An application that [`App`] does not have gets a field of its own.

@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 use super::{
     AdminToken, AdminUiMode, App, ClusterSecret, ClusterTls, CompressionConfig, CookieConfig,
     CorsConfig, DeliveryMode, Durability, ListenTls, LogFormat, NamespaceConfig, OutboxPolicy,
-    ParserChoice, Placement, PushKey, RecoveryConfig, SameSite, Scheduling, TransportKind,
-    TrustProxy,
+    ParserChoice, Placement, PresenceNotify, PushKey, RecoveryConfig, SameSite, Scheduling,
+    TransportKind, TrustProxy,
 };
 use crate::engineio::switch;
 use crate::server::{Secret, SessionSource};
@@ -119,8 +119,8 @@ listed!(BTreeMap<String, NamespaceConfig> => |namespaces| Value::from_iter(
     namespaces.iter().map(|(name, namespace)| (name, fields!(namespace => delivery recovery)))
 ));
 listed!(App => |app| words(app, '-'));
-listed!(AdminUiMode, DeliveryMode, Durability, LogFormat, OutboxPolicy, ParserChoice, Scheduling,
-    SessionSource => |variant| words(variant, '_'));
+listed!(AdminUiMode, DeliveryMode, Durability, LogFormat, OutboxPolicy, ParserChoice,
+    PresenceNotify, Scheduling, SessionSource => |variant| words(variant, '_'));
 listed!(Placement => |placement| match placement {
     Placement::Query(name) => format!("query:{name}"),
     Placement::Cookie(name) => format!("cookie:{name}"),

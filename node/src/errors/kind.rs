@@ -60,6 +60,10 @@ error_kinds! {
     SessionOver: "the session is over",
     /// The function of `Session::update` panicked when it ran again.
     Panicked: "the change of the session panicked",
+    /// `members` got a room that `presence.rooms` lacks, no room, or more than rooms.
+    BadTarget: "members takes only rooms, and the setting presence.rooms must have them",
+    /// The call needs a higher feature level, which the cluster gets when all nodes are upgraded.
+    Upgrading: "the call needs a newer version on all nodes",
 }
 
 impl ErrorKind {

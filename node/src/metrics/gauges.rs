@@ -86,6 +86,12 @@ declare_gauges! {
         "flotilla_jwks_failing" { is_jwks_failing: bool }
         /// Users whose older tokens are revoked.
         "flotilla_revocations" { revocations: u64 }
+        /// Members of rooms with presence, in the whole cluster. A user counts once for each room.
+        "flotilla_presence_members" { presence_members: u64 }
+        /// Events of presence that the backend has not confirmed.
+        "flotilla_presence_queue_events" { presence_queue_events: u64 }
+        /// How long the oldest of these events has waited.
+        "flotilla_presence_queue_age_seconds" { presence_queue_age_seconds: u64 }
     }
 }
 

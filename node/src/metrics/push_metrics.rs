@@ -19,6 +19,7 @@ declare_counters! {
             Token = "token",
             Revoke = "revoke",
             Reconnect = "reconnect",
+            Members = "members",
         }
     }
     /// Calls of push that have failed.

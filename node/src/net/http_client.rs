@@ -1,7 +1,8 @@
-//! Sends single HTTP requests, with TLS if the URL asks for it, and through a proxy if there is one.
+//! Sends HTTP requests, with TLS if the URL asks for it, and through a proxy if there is one.
 
 use std::error::Error;
 use std::sync::Arc;
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -10,12 +11,13 @@ use http::{HeaderValue, Request, Response, Uri, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::rt::Executor as _;
-use hyper_rustls::HttpsConnectorBuilder;
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::Tunnel;
-use hyper_util::rt::TokioExecutor;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
 use percent_encoding::percent_decode_str;
+use tokio::sync::OnceCell;
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use tower::ServiceExt as _;
@@ -23,6 +25,10 @@ use tower::ServiceExt as _;
 use super::tls::{FileError, PemFile};
 
 const AUTHORITIES_VARIABLE: &str = "SSL_CERT_FILE";
+
+/// A request is lost if its server closes the idle connection at that moment. Common servers wait
+/// for two seconds or longer.
+const MAX_IDLE: Duration = Duration::from_secs(1);
 
 type Sent = Result<Response<Incoming>, Box<dyn Error + Send + Sync>>;
 
@@ -49,11 +55,7 @@ pub(crate) async fn send_request_through(
         };
     }
     // This reads files.
-    let authorities = tokio::task::spawn_blocking(authorities).await??;
-    let tls = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(authorities)
-        .with_no_client_auth();
+    let tls = tls_config(tokio::task::spawn_blocking(authorities).await??)?;
     let tls = HttpsConnectorBuilder::new().with_tls_config(tls).https_only().enable_http1();
     let Some(proxy) = proxy else { return Ok(client.build(tls.build()).request(request).await?) };
     let mut tunnel = Tunnel::new(proxy.clone(), HttpConnector::new());
@@ -61,6 +63,41 @@ pub(crate) async fn send_request_through(
         tunnel = tunnel.with_auth(credentials);
     }
     Ok(client.build(tls.wrap_connector(tunnel)).request(request).await?)
+}
+
+/// Keeps its connections for the next requests. All requests must go to one server.
+#[derive(Default)]
+pub(crate) struct PooledClient(OnceCell<Client<HttpsConnector<HttpConnector>, Full<Bytes>>>);
+
+impl PooledClient {
+    /// Like [`send_request`]. A name and a password in the URL become the header `Authorization`.
+    pub(crate) async fn send(&self, mut request: Request<Full<Bytes>>) -> Sent {
+        let has_tls = request.uri().scheme_str() == Some("https");
+        let client = self.0.get_or_try_init(|| async move {
+            let roots = match has_tls {
+                true => tokio::task::spawn_blocking(authorities).await??,
+                false => RootCertStore::empty(),
+            };
+            let mut tcp = HttpConnector::new();
+            tcp.enforce_http(false);
+            tcp.set_nodelay(true);
+            let tls = HttpsConnectorBuilder::new().with_tls_config(tls_config(roots)?);
+            let mut client = Client::builder(TokioExecutor::new());
+            client.pool_timer(TokioTimer::new()).pool_idle_timeout(MAX_IDLE);
+            let connector = tls.https_or_http().enable_http1().wrap_connector(tcp);
+            Ok::<_, Box<dyn Error + Send + Sync>>(client.build(connector))
+        });
+        let client = client.await?;
+        let authorization = credentials(request.uri());
+        request.headers_mut().extend(authorization.map(|it| (header::AUTHORIZATION, it)));
+        Ok(client.request(request).await?)
+    }
+}
+
+fn tls_config(authorities: RootCertStore) -> Result<ClientConfig, tokio_rustls::rustls::Error> {
+    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let builder = builder.with_safe_default_protocol_versions()?;
+    Ok(builder.with_root_certificates(authorities).with_no_client_auth())
 }
 
 /// Sends a request without TLS to a proxy. Most proxies open tunnels only to port 443.
@@ -76,9 +113,9 @@ async fn forward(proxy: Uri, mut request: Request<Full<Bytes>>) -> Sent {
     Ok(sender.send_request(request).await?)
 }
 
-/// The header `Proxy-Authorization` for the name and the password in a URL.
-fn credentials(proxy: &Uri) -> Option<HeaderValue> {
-    let (user, _) = proxy.authority()?.as_str().rsplit_once('@')?;
+/// The value of an authorization header for the name and the password in a URL.
+fn credentials(url: &Uri) -> Option<HeaderValue> {
+    let (user, _) = url.authority()?.as_str().rsplit_once('@')?;
     let encoded = STANDARD.encode(percent_decode_str(user).collect::<Vec<_>>());
     format!("Basic {encoded}").parse().ok()
 }

@@ -51,6 +51,9 @@ impl AdminView {
         let (outboxes, largest_bytes) = self.transport.outbox_sizes();
         let windows = view.window_stats();
         let keys = self.keys_status();
+        let queue = &view.presence().queue;
+        let waited_ms =
+            queue.iter().next().map(|(_, it)| raft.now_ms().saturating_sub(it.queued_ms));
         NodeGauges {
             connections: self.transport.connection_count() as u64,
             outbox_bytes: outboxes.bytes as u64,
@@ -85,6 +88,9 @@ impl AdminView {
             jwks_keys: keys.usable as u64,
             is_jwks_failing: keys.failure.is_some(),
             revocations: view.revocations_len() as u64,
+            presence_members: view.presence().roster.len() as u64,
+            presence_queue_events: queue.len() as u64,
+            presence_queue_age_seconds: waited_ms.unwrap_or(0) / 1000,
             ..self.gateway.as_deref().map(Gateway::gauges).unwrap_or_default()
         }
     }

@@ -9,6 +9,8 @@ use tracing::warn;
 use super::ports::{Addresses, Port};
 use super::start_error::StartError;
 use crate::apps::gateway::{Gateway, NodeDetails};
+use crate::apps::presence::{self, PresenceNotify, PresenceSettings};
+use crate::apps::webhook::Webhook;
 use crate::apps::{admin_ui, api, conformance, push, relay};
 use crate::auth::Tokens;
 use crate::config::{App, CompressionConfig, Config, FullConfig, ParserChoice};
@@ -37,7 +39,7 @@ pub(super) fn register(io: &Io, config: &Config, addresses: &Addresses) {
 }
 
 /// Makes the namespaces of `auth.namespaces` ask for a token. The application `push` serves them.
-pub(super) fn require_tokens(io: &Io, config: &FullConfig) {
+pub(super) fn require_tokens(io: &Io, config: &FullConfig, webhook: Option<Arc<Webhook>>) {
     if !config.auth.is_on() {
         return;
     }
@@ -47,9 +49,37 @@ pub(super) fn require_tokens(io: &Io, config: &FullConfig) {
     let tokens = Arc::new(Tokens::new(config.auth.clone(), config.base.apps.contains(&App::Admin)));
     io.require_tokens(tokens.clone());
     if config.has_push_app {
-        push::serve_clients(io, &tokens);
+        let (names, limits) =
+            (&config.webhook_events, (config.webhook_timeout, config.webhook_max_requests));
+        let events = webhook.map(|it| push::ClientEvents::new(io, it, names, limits, &config.push));
+        push::serve_clients(io, &tokens, events.map(Arc::new).as_ref());
     }
     io.cluster().spawn(async move { tokens.keep_keys().await });
+}
+
+pub(super) fn webhook(config: &FullConfig) -> Option<Arc<Webhook>> {
+    Webhook::new(config.webhook_url.as_deref()?, &config.webhook_secrets).map(Arc::new)
+}
+
+pub(super) fn start_presence(
+    io: &Io,
+    config: &FullConfig,
+    webhook: Option<Arc<Webhook>>,
+    gateway: Option<Arc<Gateway>>,
+) {
+    if io.presence_hook().is_some() && config.presence_notify != Some(PresenceNotify::Application) {
+        warn!("the hook for presence is not called; set presence.notify to application");
+    }
+    let settings = PresenceSettings {
+        rooms: io.cluster().presence_rooms().cloned().unwrap_or_default(),
+        keys: config.presence_keys.as_slice().into(),
+        grace: config.presence_grace,
+        notify: config.presence_notify,
+        timeout: config.webhook_timeout,
+        webhook,
+        gateway,
+    };
+    presence::start(io, settings);
 }
 
 /// Returns the server that gets new connections: Socket.IO, unless `engine-echo` replaces it.
@@ -91,7 +121,7 @@ pub(super) fn pages(config: &Config) -> Result<Pages, StartError> {
 /// Starts the gateway, which accepts workers at `port`.
 pub(super) fn start_gateway(
     io: &Io,
-    FullConfig { base: config, placement, websocket_compression, .. }: &FullConfig,
+    FullConfig { base: config, placement, websocket_compression, presence_notify, .. }: &FullConfig,
     port: Port,
     addresses: &Addresses,
     tls: Option<ClientTls>,
@@ -104,6 +134,7 @@ pub(super) fn start_gateway(
         tls,
         lease: config.cluster.lease,
         placement: placement.clone(),
+        notifies_workers: *presence_notify == Some(PresenceNotify::Application),
         settings: settings_for_workers(config, *websocket_compression),
     };
     let gateway = Gateway::start(io, config.gateway.clone(), details);

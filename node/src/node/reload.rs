@@ -108,6 +108,7 @@ impl Reloadable {
             ("listen.tls", new.base.listen_options.tls == old.base.listen_options.tls),
             ("auth.secrets", new.auth.secrets == old.auth.secrets),
             ("auth.jwks", new.auth.jwks == old.auth.jwks),
+            ("webhook.secrets", new.webhook_secrets == old.webhook_secrets),
             ("session.secrets", new.base.session.secrets == old.base.session.secrets),
             ("admin.token", new.base.admin_options.token == old.base.admin_options.token),
             ("admin_ui.password", new.base.admin_ui.password == old.base.admin_ui.password),

@@ -84,6 +84,7 @@ pub use base::gone_socket::GoneSocket;
 pub use base::handshake_details::HandshakeDetails;
 pub use base::listeners::ListenerId;
 pub(crate) use base::parent_rule::NoWorker;
+pub use base::presence::{PresenceEvent, PresenceEventKind, RoomMember};
 #[doc(hidden)]
 pub use base::server_settings::Settings;
 pub use base::session_store::config::{Secret, SessionConfig, SessionCookieConfig, SessionSource};
@@ -92,6 +93,7 @@ pub(crate) use base::session_store::total_limit::DEFAULT_TOTAL_BYTES;
 pub use broadcast::ack_emit::{AckEmit, AckError};
 pub use broadcast::into_rooms::IntoRooms;
 pub(crate) use broadcast::into_rooms::without_duplicates;
+pub(crate) use broadcast::members::MemberLists;
 pub use broadcast::operator::Operator;
 pub(crate) use broadcast::operator::check_event;
 pub use broadcast::receipts::{Agreed, EmitError};

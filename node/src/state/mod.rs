@@ -7,7 +7,7 @@
 //!
 //! 1. `change`: the changes that nodes propose, their outcomes, and the feature levels
 //! 2. `nodes`, `sockets`, `sessions`, `once_keys`, `revocations`, `workers`: the tables
-//! 3. `recovery`: detached sockets, and the packets that they miss
+//! 3. `recovery`: detached sockets, and the packets that they miss. `presence`: the users in rooms
 //! 4. `lookup`: read access, and the sockets that a target matches
 //! 5. `apply`: applies a proposal to the tables, and returns its effects
 //! 6. `snapshot`: the state as bytes and as JSON
@@ -18,6 +18,7 @@ mod lookup;
 mod nodes;
 mod once_keys;
 pub(crate) mod open;
+mod presence;
 mod recovery;
 mod revocations;
 mod sessions;
@@ -38,11 +39,14 @@ pub(crate) use change::level_three::{Once, SessionEdit, SessionMerge, WorkerStep
 pub(crate) use change::log_position::EmptySpan;
 pub use change::log_position::LogPosition;
 pub(crate) use change::login::{
-    Revoke, RightHash, USER_KEY, USER_ROOM, UserHash, right_to_join, right_to_room,
+    MAX_USER_BYTES, Revoke, RightHash, USER_KEY, USER_ROOM, UserHash, right_to_join, right_to_room,
     rights_to_value, user_hash,
 };
 pub(crate) use change::notice::AddressedNotice;
 pub(crate) use change::outcome::ClaimRefusal;
+pub(crate) use change::presence::{
+    Audience, MemberKey, NO_AUDIENCE, PresenceRooms, PresenceStep, RoomKey, WATCH_ROOM,
+};
 pub use change::session_value::SessionValue;
 pub(crate) use change::target::FIELD_HEADER_BYTES;
 pub use change::target::{FilterError, SessionFilter, Target};
@@ -54,6 +58,9 @@ pub use change::{
 pub use lookup::SocketView;
 pub use lookup::select::NodeIds;
 pub use nodes::{Node, NodeStatus};
+pub(crate) use presence::queue::{EventQueue, MAX_BATCH_EVENTS, MemberChange, QueuedEvent};
+pub(crate) use presence::roster::{Member, Roster, iso_time};
+pub(crate) use presence::tracker::{PresenceRules, Tracker, TrackerTime};
 pub(crate) use recovery::ShortWindow;
 pub use recovery::WindowStats;
 pub use recovery::claim_backlog::Backlog;
@@ -84,6 +91,7 @@ use imbl::OrdMap;
 
 use nodes::{EndedIncarnation, NodeTable};
 use once_keys::OnceKeys;
+use presence::Presence;
 use recovery::departures::Departures;
 use recovery::packets::RecoveryWindow;
 use recovery::value_rooms::WindowKeys;
@@ -117,6 +125,7 @@ pub struct State {
     once_keys: OnceKeys,
     revocations: Revocations,
     workers: WorkerTable,
+    presence: Presence,
     applied: AppliedCounts,
 }
 

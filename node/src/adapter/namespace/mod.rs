@@ -3,10 +3,12 @@
 //! - `sockets`: proposes new sockets, joins and leaves, and the ends of sockets.
 //! - `emits`: sends a packet through the log or directly, and queues the ack of a handler behind it.
 //! - `fan_out`: puts a packet into the outboxes of this node.
+//! - `watchers`: sends the list of a room's members to a new watcher.
 
 pub(super) mod emits;
 pub(super) mod fan_out;
 pub(super) mod sockets;
+mod watchers;
 
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -74,6 +76,7 @@ pub struct Adapter {
     pub(super) projections: ArcSwap<Vec<Arc<Projection>>>,
     /// Called in the delivery task with each local socket whose session has changed.
     pub(super) session_listener: OnceLock<Box<dyn Fn(SocketId) + Send + Sync>>,
+    last_list: watchers::LastList,
     pub(super) is_retired: AtomicBool,
     pub(super) inbound: mpsc::Sender<InboundBroadcast>,
     pub(super) unhandled: UnhandledBatches,
@@ -106,6 +109,7 @@ impl Adapter {
             sockets_with_listeners: AtomicUsize::new(0),
             projections: ArcSwap::default(),
             session_listener: OnceLock::new(),
+            last_list: watchers::LastList::default(),
             is_retired: AtomicBool::new(false),
             inbound,
             unhandled,

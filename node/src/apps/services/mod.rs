@@ -5,6 +5,8 @@ pub mod admin_ui;
 pub mod conformance;
 pub mod gateway;
 mod keys;
+pub(crate) mod presence;
 #[doc(hidden)]
 pub mod push;
 pub mod relay;
+pub(crate) mod webhook;

@@ -2,6 +2,7 @@
 
 pub(super) mod ack_emit;
 pub(super) mod into_rooms;
+pub(super) mod members;
 pub(super) mod operator;
 pub(super) mod receipts;
 pub(super) mod remote_sockets;

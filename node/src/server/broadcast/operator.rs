@@ -9,12 +9,14 @@ use serde::Serialize;
 
 use super::ack_emit::AckEmit;
 use super::into_rooms::{IntoRooms, without_duplicates};
+use super::members::MemberLists;
 use super::receipts::Agreed;
 use super::remote_sockets::RemoteSocket;
 use crate::adapter::{Adapter, EmitFlags};
 use crate::errors::ErrorKind;
 use crate::raft::Receipt;
 use crate::server::base::error::Error;
+use crate::server::base::presence::RoomMember;
 use crate::socketio::{Payload, to_payload};
 use crate::state::{FeatureLevel, Rooms, SessionFilter, SocketId, SocketView, Target};
 
@@ -226,6 +228,21 @@ impl Operator {
     /// [`fetch_sockets`](Self::fetch_sockets).
     pub fn all_sockets(&self) -> Vec<SocketId> {
         self.select(|id, _row| id)
+    }
+
+    /// Returns the users in the selected rooms, on all nodes, sorted by room and user.
+    ///
+    /// The setting `presence.rooms` must have the rooms. Members are users and not sockets, so an
+    /// operator with an exclusion, a filter or [`local`](Self::local) fails with `BadTarget`. Reads
+    /// this node's copy of the state, so this call does not wait. A change shows after about 250 ms.
+    /// Needs feature level 4.
+    pub fn members(&self) -> Result<Vec<RoomMember>, Error> {
+        let Target { rooms, except, filter } = &self.target;
+        let is_narrowed = !except.is_empty() || filter.is_some() || self.invalid.is_some();
+        if rooms.is_empty() || is_narrowed || self.flags.local {
+            return Err(ErrorKind::BadTarget.into());
+        }
+        Ok(MemberLists::read(self.adapter.cluster(), self.adapter.name(), rooms)?.to_values())
     }
 
     /// Calls `read` for each selected socket.

@@ -236,7 +236,9 @@ fn changes(socket: &Socket, old: &Rights, new: &Rights) -> Result<Vec<Change>, E
     let mut left = old.rooms_beyond(new);
     if old.may_join != new.may_join {
         let granted: HashSet<_> = new.rooms.iter().map(|room| &**room).collect();
-        let allows = |rights: &Rights, room: &str| rights.may_join.allows(room, || false);
+        let allows = |rights: &Rights, room: &str| {
+            rights.may_join.allows(room, socket.cluster().is_room_of_watchers(room), || false)
+        };
         let is_lost =
             |room: &str| allows(old, room) && !allows(new, room) && !granted.contains(room);
         let joined = socket.adapter().local_rooms_of(socket.id());

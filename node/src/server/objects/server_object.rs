@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use bytestring::ByteString;
 
 use super::handler_call::BoxMiddleware;
@@ -14,6 +14,7 @@ use crate::auth::Tokens;
 use crate::limits::Rate;
 use crate::server::base::connect_gate::ConnectGate;
 use crate::server::base::gone_socket::DepartedHook;
+use crate::server::base::presence::{PresenceEvent, PresenceHook};
 use crate::server::base::server_settings::Settings;
 use crate::server::base::session_store::pending_writes::PendingWrites;
 use crate::server::base::session_store::sessions::Sessions;
@@ -52,6 +53,7 @@ pub(in crate::server) struct IoInner {
     pub(in crate::server) transport: OnceLock<Weak<transport::Transport>>,
     pub(in crate::server) is_closed: AtomicBool,
     pub(in crate::server) socket_gone: Mutex<Option<Arc<DepartedHook>>>,
+    presence_hook: ArcSwapOption<PresenceHook>,
 }
 
 pub(in crate::server) type NewNamespace = Arc<dyn Fn(NamespaceHandle) + Send + Sync>;
@@ -80,6 +82,7 @@ impl Io {
             transport: OnceLock::new(),
             is_closed: AtomicBool::new(false),
             socket_gone: Mutex::default(),
+            presence_hook: ArcSwapOption::empty(),
         }))
     }
 
@@ -99,6 +102,25 @@ impl Io {
     /// errors (`io.engine` in Socket.IO).
     pub fn engine(&self) -> &Engine {
         &self.0.engine
+    }
+
+    /// Registers the hook that hears which users have joined and left the rooms with presence. It
+    /// needs the setting `presence.notify = "application"`.
+    ///
+    /// Register it on every node. The leader calls it with one batch at a time, in order. It repeats
+    /// a batch until the hook returns `Ok` within `webhook.timeout`. So store the last `seq` together
+    /// with the changes, and skip the events up to it. A later hook replaces this one.
+    pub fn on_presence<F, Fut>(&self, hook: F)
+    where
+        F: Fn(Vec<PresenceEvent>) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<(), Box<dyn std::error::Error + Send + Sync>>> + Send + 'static,
+    {
+        let hook: PresenceHook = Arc::new(move |events| Box::pin(hook(events)));
+        self.0.presence_hook.store(Some(Arc::new(hook)));
+    }
+
+    pub(crate) fn presence_hook(&self) -> Option<PresenceHook> {
+        self.0.presence_hook.load().as_deref().cloned()
     }
 
     /// Whether clients of Engine.IO 3 can connect.

@@ -129,6 +129,8 @@ impl State {
             | Change::PlaceBucket(_)
             | Change::Ticket(_)
             | Change::WindowKeys(_)
+            | Change::PresenceStep(_)
+            | Change::PresenceTold { .. }
             | Change::EmptySpans { .. } => {}
         }
     }

@@ -16,7 +16,9 @@ use super::State;
 use super::change::feature_level::FeatureLevel;
 use super::change::log_position::LogPosition;
 use super::change::outcome::Outcome;
-use super::change::{Change, ChangeContext, Incarnation, NodeId, NodeUp, Owner, Proposal};
+use super::change::presence::{PresenceStep, WATCH_ROOM};
+use super::change::target::Target;
+use super::change::{Change, ChangeContext, Incarnation, NodeId, NodeUp, Owner, Packet, Proposal};
 use super::nodes::NodeStatus;
 use super::workers::Moment;
 use effect::{Effect, Effects};
@@ -232,7 +234,35 @@ impl State {
             Change::ReconnectMatching { namespace, target } => {
                 self.reconnect_matching(&namespace, &target, effects)
             }
+            Change::PresenceStep(step) => self.presence_step(context, *step, effects),
+            Change::PresenceTold { end } => {
+                self.presence.queue.confirm(end);
+                Outcome::Applied
+            }
         }
+    }
+
+    /// The packets for watchers are not kept for recovery: a recovered socket gets a new list.
+    fn presence_step(
+        &mut self,
+        context: ChangeContext,
+        step: PresenceStep,
+        effects: &mut Effects,
+    ) -> Outcome {
+        for (room, delta) in self.presence.apply_step(step, context.stamp_ms) {
+            let watchers = [WATCH_ROOM, &*room.name].concat();
+            if self.sockets.room(&room.namespace, &watchers).is_some() {
+                let packet = Packet {
+                    namespace: (*room.namespace).into(),
+                    target: Target { rooms: [watchers.into()].into(), ..Target::default() },
+                    payload: self.presence.roster.packet_for(&room, &delta),
+                    ack: None,
+                    uncompressed: false,
+                };
+                effects.push(Effect::Packet(Box::new(packet), context.owner));
+            }
+        }
+        Outcome::Applied
     }
 
     /// Begins the next epoch of the workers.

@@ -71,6 +71,8 @@ change_kinds! {
     Revoke: "revoke", FOURTH;
     RevocationsExpired: "revocations_expired", FOURTH;
     ReconnectMatching: "reconnect_matching", FOURTH;
+    PresenceStep: "presence_step", FOURTH;
+    PresenceTold: "presence_told", FOURTH;
 }
 
 impl Change {

@@ -35,7 +35,7 @@ impl FeatureLevel {
     /// Adds the changes from `WindowKeys` on, and snapshots of format 7. A recovery window keeps
     /// the disconnects that clients may have missed. Placement keys have epochs. The state knows
     /// the user and the rights of a socket with a token. An idempotency key brings its limit, and
-    /// `WindowExpired` removes less at once.
+    /// `WindowExpired` removes less at once. The state has the roster and the queue of presence.
     pub(crate) const FOURTH: Self = Self(4);
 
     /// The highest level that this version supports.

@@ -7,6 +7,8 @@ use sha2::{Digest as _, Sha256};
 /// The key of the session that has the user of a token.
 pub(crate) const USER_KEY: &str = "user";
 
+pub(crate) const MAX_USER_BYTES: usize = 1024;
+
 /// Each user has a room with this prefix.
 pub(crate) const USER_ROOM: &str = "user:";
 

@@ -8,6 +8,7 @@ pub(super) mod log_position;
 pub(super) mod login;
 pub(super) mod notice;
 pub(super) mod outcome;
+pub(super) mod presence;
 pub(super) mod session_value;
 pub(super) mod target;
 pub(super) mod ticket;
@@ -22,6 +23,7 @@ use level_three::{Once, SessionMerge, WorkerStep};
 use log_position::{EmptySpan, LogPosition};
 use login::{Revoke, RightHash, UserHash};
 use notice::AddressedNotice;
+use presence::PresenceStep;
 use target::Target;
 use ticket::Ticket;
 
@@ -199,6 +201,11 @@ pub(crate) enum Change {
     ReconnectMatching {
         namespace: Namespace,
         target: Box<Target>,
+    },
+    PresenceStep(Box<PresenceStep>),
+    /// The backend has confirmed the events of presence with numbers below `end`.
+    PresenceTold {
+        end: u64,
     },
 }
 

@@ -10,6 +10,7 @@ use super::change::id::{Pid, SessionId, SocketBits, SocketId};
 use super::change::login::{RightHash, UserHash};
 use super::change::{Change, Incarnation, Namespace, NodeId, Owner};
 use super::nodes::Node;
+use super::presence::Presence;
 use super::sessions::Session;
 use super::sessions::key_index::SessionKeys;
 use super::sockets::SocketRow;
@@ -211,6 +212,10 @@ impl State {
     /// What the last token of a recoverable socket grants.
     pub(crate) fn rights_of(&self, socket: SocketId) -> Option<&[RightHash]> {
         self.history(&socket.to_bits()).map(|history| &*history.rights)
+    }
+
+    pub(crate) fn presence(&self) -> &Presence {
+        &self.presence
     }
 
     /// The worker that serves a placement key, if the key has one now.

@@ -331,6 +331,10 @@ impl SessionTable {
         self.sockets.range((*id, [0; 15])..=(*id, [u8::MAX; 15])).map(|(_session, socket)| socket)
     }
 
+    pub(super) fn rows(&self) -> &OrdMap<SessionBits, Session> {
+        &self.rows
+    }
+
     pub(super) fn iter(&self) -> impl Iterator<Item = (&SessionBits, &Session)> {
         self.rows.iter()
     }

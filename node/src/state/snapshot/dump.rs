@@ -20,6 +20,8 @@ impl State {
             "ended_sockets": self.sockets.count(|owner| self.is_ended(owner)),
             "idempotency_keys": self.once_keys.iter().len(),
             "revocations": self.revocations_len(),
+            "presence_members": self.presence.roster.len(),
+            "presence_events": self.presence.queue.len(),
             "workers": self.workers.rows.len(),
             "applied_changes": self.dump_applied(),
         })

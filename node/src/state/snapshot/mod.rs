@@ -7,6 +7,7 @@ pub(super) mod kept_departures;
 pub(super) mod kept_packets;
 mod level_three;
 mod long_lists;
+mod presence;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,8 +37,8 @@ const FORMAT: u32 = FORMAT_OF_LEVEL[FORMAT_OF_LEVEL.len() - 1];
 
 /// The oldest format that this version reads. Format 2 added recovery, 3 sessions that outlive
 /// their sockets, 4 departed sockets, 5 the feature level and ended incarnations, 6 idempotency
-/// keys and workers, and 7 value rooms, empty spans, kept disconnects, epochs, logins and
-/// revocations.
+/// keys and workers, and 7 value rooms, empty spans, kept disconnects, epochs, logins,
+/// revocations and presence.
 const OLDEST_FORMAT: u32 = 1;
 
 /// The bytes are not a snapshot, or this version cannot read it.
@@ -81,6 +82,7 @@ impl State {
         let tail = proto::Snapshot {
             window_keys: self.encode_window_keys(),
             revocations: self.encode_revocations(),
+            presence: presence::encode_presence(&self.presence),
             ..self.encode_level_three()
         };
         self.encode_with_long_lists([head, middle, tail])
@@ -142,6 +144,8 @@ impl State {
         for (session, socket) in uses {
             state.sessions.restore_use(session, socket);
         }
+        let stored = snapshot.presence.unwrap_or_default();
+        state.presence = presence::decode_presence(stored).map_err(DecodeError::Invalid)?;
         state.restore_window_keys(snapshot.window_keys);
         for window in snapshot.windows {
             state.restore_window(window)?;

@@ -195,6 +195,10 @@ impl SocketTable {
         self.rows.get(id)
     }
 
+    pub(super) fn rows(&self) -> &Rows {
+        &self.rows
+    }
+
     pub(super) fn iter(&self) -> impl Iterator<Item = (&SocketBits, &SocketRow)> {
         self.rows.iter()
     }

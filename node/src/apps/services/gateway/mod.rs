@@ -93,6 +93,8 @@ pub(crate) struct NodeDetails {
     /// The setting `cluster.lease`.
     pub(crate) lease: Duration,
     pub(crate) placement: Option<Placement>,
+    /// Whether `presence.notify` is `application`.
+    pub(crate) notifies_workers: bool,
     /// The settings that workers compare with their own options.
     pub(crate) settings: Value,
 }

@@ -18,6 +18,7 @@ pub fn start(io: &Io, lease: Duration, placement: Option<Placement>) -> impl Fn(
         tls: None,
         lease,
         placement,
+        notifies_workers: false,
         settings: serde_json::Value::Null,
     };
     let gateway = Gateway::start(io, config, node);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD_PAD_INDIFFERENT;
+use base64::engine::general_purpose::{STANDARD_PAD_INDIFFERENT, URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use bytestring::ByteString;
 use serde_json::{Map, Value};
@@ -13,11 +13,11 @@ use super::call_error::CallError;
 use super::config::Scope;
 use super::fields::{Field, fields, list, object, text};
 use crate::adapter::MAX_ROOM_NAME_BYTES;
-use crate::auth::{MAX_USER_BYTES, USER_KEY};
+use crate::auth::USER_KEY;
 use crate::metrics::push_metrics::{CallName, ErrorCode};
 use crate::server::check_event;
 use crate::socketio::{Elements, MAX_DEPTH, Payload, ProtocolError};
-use crate::state::{Namespace, SessionEdit, SessionFilter, SocketId, Target};
+use crate::state::{MAX_USER_BYTES, Namespace, SessionEdit, SessionFilter, SocketId, Target};
 
 /// The limit for the rooms of a list, the calls of a batch, and the sockets of a page.
 const MAX_ITEMS: usize = 1000;
@@ -38,6 +38,7 @@ pub(super) enum Call {
     Batch(Vec<(Recipients, Write)>),
     Ask { to: Recipients, event: Payload, timeout: Duration },
     Sockets { to: Recipients, limit: usize, after: Option<SocketId> },
+    Members { to: Recipients, limit: usize, after: Option<LastMember> },
     Token { claims: Map<String, Value>, lifetime: Duration },
 }
 
@@ -66,6 +67,23 @@ pub(super) struct Recipients {
     /// `None` is nobody: the list of rooms is empty. A [`Target`] without rooms is everybody.
     pub(super) target: Option<Target>,
     pub(super) is_for_everyone: bool,
+    /// Otherwise `namespace` is the default.
+    pub(super) names_namespace: bool,
+}
+
+/// The room and the user with which a page of members has ended.
+#[derive(Debug)]
+pub(super) struct LastMember(pub(super) String, pub(super) String);
+
+impl LastMember {
+    pub(super) fn encode(room: &str, user: &str) -> String {
+        URL_SAFE_NO_PAD.encode(Value::from([room, user]).to_string())
+    }
+
+    fn decode(text: &str) -> Option<Self> {
+        let (room, user) = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(text).ok()?).ok()?;
+        Some(Self(room, user))
+    }
 }
 
 type ReadWrite = fn(&str) -> Result<(Recipients, Write), CallError>;
@@ -85,6 +103,7 @@ impl Call {
             CallName::Revoke => revoke,
             CallName::Ask => return ask(json),
             CallName::Sockets => return sockets(json),
+            CallName::Members => return members(json),
             CallName::Batch => return batch(json),
             CallName::Token => return token(json),
         };
@@ -102,7 +121,7 @@ impl Call {
             Self::Write(to, write) => [part(to, write)].into(),
             Self::Batch(writes) => writes.iter_mut().map(|(to, write)| part(to, write)).collect(),
             Self::Ask { to, .. } => [(Scope::Emit, Some(to))].into(),
-            Self::Sockets { to, .. } => [(Scope::Read, Some(to))].into(),
+            Self::Sockets { to, .. } | Self::Members { to, .. } => [(Scope::Read, Some(to))].into(),
             Self::Token { .. } => SmallVec::new(),
         }
     }
@@ -141,7 +160,8 @@ fn reconnect(json: &str) -> Result<(Recipients, Write), CallError> {
 fn revoke(json: &str) -> Result<(Recipients, Write), CallError> {
     let [sub] = fields(json, ["sub"])?;
     let namespace = Namespace::from_static("/");
-    let nobody = Recipients { namespace, target: None, is_for_everyone: false };
+    let nobody =
+        Recipients { namespace, target: None, is_for_everyone: false, names_namespace: false };
     Ok((nobody, Write::Revoke(sub.required(user)?.into())))
 }
 
@@ -191,7 +211,36 @@ fn sockets(json: &str) -> Result<Call, CallError> {
     })
 }
 
+fn members(json: &str) -> Result<Call, CallError> {
+    let [to, limit, after] = fields(json, ["to", "limit", "after"])?;
+    let read = |json| {
+        let [name, within] = fields(json, ["namespace", "rooms"])?;
+        let (name, rooms) = (name.optional(namespace)?, within.required(rooms)?.into());
+        Ok(Recipients {
+            names_namespace: name.is_some(),
+            namespace: name.unwrap_or(Namespace::from_static("/")),
+            target: Some(Target { rooms, ..Target::default() }),
+            is_for_everyone: false,
+        })
+    };
+    let last = |json| {
+        let problem = "must be the `next` of the previous page";
+        LastMember::decode(&text(json)?).ok_or_else(|| CallError::bad(problem))
+    };
+    Ok(Call::Members {
+        to: to.required(read)?,
+        limit: limit.number(0, MAX_ITEMS as u32)?.map_or(MAX_ITEMS, |limit| limit as usize),
+        after: after.optional(last)?,
+    })
+}
+
 fn batch(json: &str) -> Result<Call, CallError> {
+    let [calls] = fields(json, ["calls"])?;
+    calls.required(writes).map(Call::Batch)
+}
+
+/// Reads the list of the calls of a batch.
+pub(super) fn writes(json: &str) -> Result<Vec<(Recipients, Write)>, CallError> {
     let one = |json| {
         let names = ["emit", "join", "leave", "disconnect", "set_session", "reconnect", "revoke"];
         let calls = fields(json, names)?;
@@ -206,8 +255,7 @@ fn batch(json: &str) -> Result<Call, CallError> {
             _ => Err(CallError::bad("must have exactly one call, as in {\"emit\": {…}}")),
         }
     };
-    let [calls] = fields(json, ["calls"])?;
-    calls.required(|json| list(json, MAX_ITEMS, one)).map(Call::Batch)
+    list(json, MAX_ITEMS, one)
 }
 
 fn token(json: &str) -> Result<Call, CallError> {
@@ -235,7 +283,9 @@ fn recipients(to: Field<'_>) -> Result<Recipients, CallError> {
     let read = |json| {
         let [name, within, except, session, everyone] =
             fields(json, ["namespace", "rooms", "except", "session", "everyone"])?;
-        let namespace = name.optional(namespace)?.unwrap_or(Namespace::from_static("/"));
+        let name = name.optional(namespace)?;
+        let (names_namespace, namespace) =
+            (name.is_some(), name.unwrap_or(Namespace::from_static("/")));
         let (within, filter) = (within.optional(rooms)?, session.optional(filter)?);
         let (except, is_for_everyone) = (except.optional(rooms)?, everyone.flag()?);
         if within.is_none() && filter.is_none() && !is_for_everyone {
@@ -245,7 +295,8 @@ fn recipients(to: Field<'_>) -> Result<Recipients, CallError> {
         let mut target =
             Target { rooms: within.unwrap_or_default().into(), filter, ..Target::default() };
         target.exclude(except.unwrap_or_default());
-        Ok(Recipients { namespace, target: (!is_for_nobody).then_some(target), is_for_everyone })
+        let target = (!is_for_nobody).then_some(target);
+        Ok(Recipients { namespace, target, is_for_everyone, names_namespace })
     };
     to.optional(read)?.ok_or_else(|| unclear().within("to"))
 }
@@ -286,6 +337,22 @@ fn payload(
     attachments: Field<'_>,
 ) -> Result<Payload, CallError> {
     let name = event.required(text)?;
+    let payload =
+        with_arguments(args, attachments, |args, bytes| Payload::event(&name, args, bytes))?;
+    check_event(&payload)
+        .map_err(|_| event.error("is reserved by Socket.IO; choose another name"))?;
+    Ok(payload)
+}
+
+pub(super) fn ack_payload(args: Field<'_>, attachments: Field<'_>) -> Result<Payload, CallError> {
+    with_arguments(args, attachments, Payload::ack)
+}
+
+fn with_arguments(
+    args: Field<'_>,
+    attachments: Field<'_>,
+    make: impl FnOnce(&str, Vec<Bytes>) -> Payload,
+) -> Result<Payload, CallError> {
     let arguments = args.optional(|json| match json.starts_with('[') {
         true => Ok(Elements::of(json).text()),
         false => Err(CallError::bad("must be the list of arguments; put a single one into [ ]")),
@@ -296,8 +363,8 @@ fn payload(
     };
     let attachments = attachments.optional(|json| list(json, MAX_ATTACHMENTS, binary))?;
     let Payload { json, attachments } =
-        Payload::event(&name, arguments.unwrap_or_default(), attachments.unwrap_or_default());
-    let payload = Payload::parse(json, attachments).map_err(|error| match error {
+        make(arguments.unwrap_or_default(), attachments.unwrap_or_default());
+    Payload::parse(json, attachments).map_err(|error| match error {
         ProtocolError::PayloadTooDeep => {
             args.error(format!("may be nested at most {MAX_DEPTH} levels deep"))
         }
@@ -305,8 +372,5 @@ fn payload(
             "each {\"_placeholder\": true, \"num\": N} must name one of the attachments, from 0",
         ),
         error => args.error(error.to_string()),
-    })?;
-    check_event(&payload)
-        .map_err(|_| event.error("is reserved by Socket.IO; choose another name"))?;
-    Ok(payload)
+    })
 }

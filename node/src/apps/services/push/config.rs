@@ -53,7 +53,7 @@ pub enum Scope {
     Emit,
     /// `join`, `leave`, `disconnect`, `reconnect`, `set_session` and `revoke`.
     Manage,
-    /// `sockets`.
+    /// `sockets` and `members`.
     Read,
     /// `token`.
     Token,

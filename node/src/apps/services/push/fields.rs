@@ -92,6 +92,10 @@ pub(super) fn text(json: &str) -> Result<String, CallError> {
 }
 
 impl<'a> Field<'a> {
+    pub(super) fn new(name: &'static str, json: Option<&'a str>) -> Self {
+        Self { name, json: json.filter(|json| *json != "null") }
+    }
+
     pub(super) fn error(self, problem: impl Into<String>) -> CallError {
         CallError::bad(problem).within(self.name)
     }

@@ -6,11 +6,13 @@
 //! - `writes`, `reads`: carry a call out
 //! - `push_port`: HTTP, keys and limits
 //! - `push_clients`: the application `push`, for a cluster without handlers or workers
+//! - `client_events`: passes the events of its clients to the webhook
 //!
 //! `openapi.json` describes the calls. A test compares it with the parser.
 
 mod call_error;
 mod calls;
+mod client_events;
 mod config;
 mod fields;
 mod permissions;
@@ -37,6 +39,7 @@ use call_error::CallError;
 use calls::{Call, Recipients};
 use permissions::{Permissions, Served};
 
+pub(crate) use client_events::ClientEvents;
 pub use config::{PushConfig, PushKey, Scope};
 pub(crate) use push_clients::serve_clients;
 pub(crate) use push_port::PushPort;
@@ -112,6 +115,7 @@ impl Push {
             )),
             Call::Ask { to, event, timeout } => self.ask(to, event, timeout).await,
             Call::Sockets { to, limit, after } => self.sockets(caller, to, limit, after).await,
+            Call::Members { to, limit, after } => self.members(&to, limit, after.as_ref()),
             Call::Token { claims, lifetime } => self.token(caller, claims, lifetime),
         }?;
         Ok(hint.into_iter().fold(answer, |answer, hint| answer.with("hint", hint)))

@@ -98,7 +98,8 @@ impl Permissions {
                 checked.map_err(|error| error.within(format_args!("calls[{at}]")))
             }),
             Call::Ask { to, .. } | Call::Sockets { to, .. } => self.check_filter(to, served),
-            Call::Token { .. } => Ok(()),
+            // The keys of `info` are meant for clients.
+            Call::Members { .. } | Call::Token { .. } => Ok(()),
         }
     }
 

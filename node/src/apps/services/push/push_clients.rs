@@ -1,15 +1,25 @@
 //! The built-in application `push`: serves the namespaces of `auth.namespaces` without handlers or
-//! workers. Clients only listen, and join the rooms that their token allows.
+//! workers. Clients listen, join the rooms that their token allows, and may talk to the webhook.
 
 use std::future::ready;
 use std::sync::Arc;
 
 use serde_json::json;
 
+use super::ClientEvents;
 use crate::auth::{MayJoin, Tokens};
-use crate::server::{Ack, Agreed, ConnectError, Data, ExtractError, Io, Socket};
+use crate::server::{Ack, Agreed, Args, ConnectError, Data, EventName, ExtractError, Io, Socket};
 
-pub(crate) fn serve_clients(io: &Io, tokens: &Arc<Tokens>) {
+pub(crate) fn serve_clients(io: &Io, tokens: &Arc<Tokens>, events: Option<&Arc<ClientEvents>>) {
+    let forwarded = || {
+        events.into_iter().flat_map(|events| events.names.iter().map(move |name| (name, events)))
+    };
+    let forward = |events: &Arc<ClientEvents>| {
+        let events = events.clone();
+        move |socket: Socket, name: EventName, args: Args, ack: Ack| {
+            events.clone().handle(socket, name, args, ack)
+        }
+    };
     let join = async |socket: Socket, room: Result<Data<String>, ExtractError>, ack: Ack| {
         let join = |room| socket.join(room);
         socket.with_may_join(|may_join| change_room(&socket, may_join, room, ack, join)).await;
@@ -21,7 +31,11 @@ pub(crate) fn serve_clients(io: &Io, tokens: &Arc<Tokens>) {
     let named =
         tokens.namespaces().iter().map(String::as_str).filter(|name| !matches!(*name, "*" | "/"));
     for name in named.chain(["/"]) {
-        io.of(name).on("join", join).on("leave", leave);
+        let namespace = io.of(name);
+        namespace.on("join", join).on("leave", leave);
+        for (event, events) in forwarded() {
+            namespace.on(event, forward(events));
+        }
     }
     // A server always has `/`, but here it must not be open to everybody.
     if !tokens.guards("/") {
@@ -31,6 +45,9 @@ pub(crate) fn serve_clients(io: &Io, tokens: &Arc<Tokens>) {
         let tokens = tokens.clone();
         let parent = io.try_of_when(move |name, _auth| ready(Ok(tokens.guards(&name))));
         parent.on("join", join).on("leave", leave);
+        for (event, events) in forwarded() {
+            parent.on(event, forward(events));
+        }
     }
 }
 
@@ -52,7 +69,7 @@ fn change_room(
     let raft = socket.cluster().raft();
     let is_socket =
         || room.parse().is_ok_and(|id| raft.read_state(|state| state.socket(id).is_some()));
-    if !may_join.allows(&room, is_socket) {
+    if !may_join.allows(&room, socket.cluster().is_room_of_watchers(&room), is_socket) {
         return refuse(
             ack,
             "Forbidden",

@@ -1,4 +1,4 @@
-//! Carries out the calls that answer with data: `ask`, `sockets` and `token`.
+//! Carries out the calls that answer with data: `ask`, `sockets`, `members` and `token`.
 
 use std::collections::HashSet;
 use std::future::poll_fn;
@@ -9,13 +9,16 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value, json};
 
 use super::call_error::CallError;
-use super::calls::Recipients;
+use super::calls::{LastMember, Recipients};
 use super::config::Scope;
 use super::permissions::Permissions;
 use super::{Answer, Push};
 use crate::adapter::{AnswersFuture, EmitFlags};
 use crate::auth::USER_KEY;
 use crate::errors::ErrorKind;
+use crate::limits::shorten;
+use crate::metrics::push_metrics::ErrorCode;
+use crate::server::MemberLists;
 use crate::server::room_names::name_for_worker;
 use crate::socketio::Payload;
 use crate::state::{SocketId, SocketView, State};
@@ -68,6 +71,40 @@ impl Push {
             page(&state, &ids.unwrap_or_default(), limit, after, shows_sessions)
         });
         page.await.map_err(|_cancelled| ErrorKind::Draining.into())
+    }
+
+    pub(super) fn members(
+        &self,
+        to: &Recipients,
+        limit: usize,
+        after: Option<&LastMember>,
+    ) -> Result<Answer, CallError> {
+        let stored = to.target.iter().flat_map(|target| &target.rooms);
+        let rooms: Vec<_> = stored.map(|room| name_for_worker(room).into()).collect();
+        let cluster = self.io.cluster();
+        let lists =
+            MemberLists::read(cluster, &to.namespace, &rooms).map_err(|error| match error {
+                ErrorKind::BadTarget => {
+                    let has =
+                        |room: &str| cluster.presence_rooms().is_some_and(|all| all.has(room));
+                    let room =
+                        rooms.iter().find(|room| !has(room)).map_or("", |room| shorten(room));
+                    let problem =
+                        format!("{room:?} has no presence; see the setting presence.rooms");
+                    CallError::new(ErrorCode::BadTarget, problem).within("to.rooms")
+                }
+                ErrorKind::Upgrading => {
+                    let problem = "members needs feature level 4; upgrade all nodes";
+                    CallError::new(ErrorCode::Upgrading, problem)
+                }
+                error => error.into(),
+            })?;
+        let mut rest = lists.after(after.map(|LastMember(room, user)| (&**room, &**user)));
+        let shown: Vec<_> = rest.by_ref().take(limit).collect();
+        let last = shown.last().filter(|_| rest.next().is_some());
+        let next = last.map(|(room, user, _)| LastMember::encode(room, user));
+        let encoded = format!("\"members\":{},", MemberLists::to_json(shown.into_iter()));
+        Ok(Answer { encoded, ..Answer::default() }.with("total", lists.total()).with("next", next))
     }
 
     pub(super) fn token(

@@ -1,4 +1,4 @@
-//! The namespace of the demo page: the relay's events with recovery, teams, the state of the
+//! The namespace of the demo page: the relay's events with recovery, users, teams, the state of the
 //! nodes, and a ticker that shows whether a client misses anything.
 
 use std::net::SocketAddr;
@@ -11,6 +11,7 @@ use crate::adapter::RecoveryConfig;
 use crate::raft::Status;
 use crate::random;
 use crate::server::{Ack, Data, EmitError, Io, NamespaceHandle, Socket};
+use crate::state::USER_KEY;
 
 const NAMESPACE: &str = "/relay-demo";
 
@@ -43,6 +44,10 @@ pub(crate) fn register(io: &Io, listen: SocketAddr) {
     namespace
         .on("team", async |socket: Socket, team: Parsed<String>, ack: Ack| match team {
             Ok(Data(team)) => answer_session(socket.session().set("team", team), ack).await,
+            Err(error) => refuse(ack, &error),
+        })
+        .on("user", async |socket: Socket, user: Parsed<String>, ack: Ack| match user {
+            Ok(Data(user)) => answer_session(socket.session().set(USER_KEY, user), ack).await,
             Err(error) => refuse(ack, &error),
         })
         .on("nodes", async |io: Io, ack: Ack| reply(ack, &(members(&io),)));

@@ -7,6 +7,7 @@ use proto::change::Kind;
 use proto::worker_change::Step;
 
 use super::WireError;
+use super::presence::{step_from_wire, step_to_wire};
 use crate::socketio::Payload;
 use crate::state::open::Change;
 use crate::state::{
@@ -172,6 +173,8 @@ pub(super) fn change_to_wire(change: &Change) -> proto::Change {
                 target: Some(target_to_wire(target)),
             })
         }
+        Change::PresenceStep(step) => Kind::PresenceStep(step_to_wire(step)),
+        Change::PresenceTold { end } => Kind::PresenceTold(proto::PresenceTold { end: *end }),
     };
     proto::Change { kind: Some(kind) }
 }
@@ -307,6 +310,8 @@ pub(super) fn change_from_wire(change: proto::Change) -> Result<Change, WireErro
             namespace: text(reconnect.namespace)?,
             target: Box::new(target(reconnect.target)?),
         },
+        Kind::PresenceStep(step) => Change::PresenceStep(Box::new(step_from_wire(&step))),
+        Kind::PresenceTold(proto::PresenceTold { end }) => Change::PresenceTold { end },
     })
 }
 
@@ -492,6 +497,15 @@ pub(super) mod tests {
                 keep_ms: u64::MAX - 1,
             })),
             Change::RevocationsExpired,
+            Change::PresenceStep(Box::new(crate::state::PresenceStep {
+                expected: u64::MAX,
+                version: 1,
+                audience: 2,
+                set: vec![(crate::state::RoomKey::new("/", "a").member("ü"), "{}".into())],
+                remove: vec![(crate::state::RoomKey::new("/ü", "b").member("7"), u64::MAX)],
+                counts: vec![crate::state::RoomKey::new("/", "c")],
+            })),
+            Change::PresenceTold { end: u64::MAX },
             Change::ReconnectMatching {
                 namespace: namespace.clone(),
                 target: target.clone().into(),

@@ -15,6 +15,9 @@ const TERMS_BYTES: usize = 24;
 /// The maximum size of an empty span.
 const SPAN_BYTES: usize = 36;
 
+/// The maximum size of an item of a step of presence, without its texts.
+const PRESENCE_ITEM_BYTES: usize = 5 * FIELD_HEADER_BYTES + 11;
+
 /// An upper bound of the bytes that a change adds to a proposal. It must never be too low: an
 /// entry that does not fit into a message stops replication.
 pub(crate) fn max_change_wire_bytes(change: &Change) -> usize {
@@ -39,6 +42,7 @@ fn variable_bytes(change: &Change) -> usize {
         | Change::DropEndedSockets { .. }
         | Change::Once(_)
         | Change::RevocationsExpired
+        | Change::PresenceTold { .. }
         | Change::Worker { step: WorkerStep::Draining | WorkerStep::Gone { .. }, .. }
         | Change::PlaceBucket(_) => 0,
         Change::NodeUp(up) => text(&up.name) + text(&up.address) + text(&up.version),
@@ -81,6 +85,12 @@ fn variable_bytes(change: &Change) -> usize {
                 + login.changes.iter().map(max_change_wire_bytes).sum::<usize>()
         }
         Change::Revoke(revoke) => text(&revoke.user),
+        Change::PresenceStep(step) => {
+            let set = step.set.iter().map(|(key, info)| key.bytes() + info.len());
+            let remove = step.remove.iter().map(|(key, _)| key.bytes());
+            let items = set.chain(remove).chain(step.counts.iter().map(|room| room.bytes()));
+            items.map(|bytes| bytes + PRESENCE_ITEM_BYTES).sum()
+        }
     }
 }
 
@@ -150,6 +160,12 @@ mod tests {
             Change::WindowKeys(keys) => *keys = vec![text; 64],
             Change::Login(login) => fill(&mut login.changes[0], text, to),
             Change::Revoke(revoke) => revoke.user = text,
+            Change::PresenceStep(step) => {
+                let key = crate::state::RoomKey::new(&text, &text).member(&text);
+                step.set = vec![(key.clone(), (*text).into()); 100];
+                step.counts = vec![key.room.clone(); 100];
+                step.remove = vec![(key, u64::MAX); 100];
+            }
             Change::NodeDraining
             | Change::NodeDown { .. }
             | Change::SocketGone { .. }
@@ -164,6 +180,7 @@ mod tests {
             | Change::Worker { .. }
             | Change::EmptySpans { .. }
             | Change::RevocationsExpired
+            | Change::PresenceTold { .. }
             | Change::PlaceBucket(_) => {}
         }
     }

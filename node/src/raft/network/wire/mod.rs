@@ -3,6 +3,7 @@
 mod change;
 mod change_size;
 mod entry;
+mod presence;
 mod proposal;
 
 pub(crate) use change::{

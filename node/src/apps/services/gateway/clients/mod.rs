@@ -9,6 +9,7 @@
 //! `router_workers.rs` has its methods for workers. The other files call it for the gateway.
 
 mod placing;
+mod presence_workers;
 mod remote_workers;
 mod router_workers;
 mod routing;
@@ -65,6 +66,9 @@ pub(super) struct Router {
     by_sid: FastMap<(ByteString, Option<u64>), ConnectionNumber>,
     /// Whether actions of any worker have ever failed. Otherwise an ack needs no check.
     has_failures: bool,
+    /// The worker that has confirmed the last batch of presence events.
+    presence_worker: Option<WorkerId>,
+    last_asked_for_presence: Option<WorkerId>,
     /// The newest socket with each id.
     by_id: FastMap<SocketId, SocketNumber>,
     /// During a recovery, two sockets have the same id. Their claims differ.
@@ -110,6 +114,8 @@ struct Worker {
     queue: WorkerQueue,
     /// Whether the worker wants to check each handshake: `allow_request` in its hello.
     checks_requests: bool,
+    /// Whether the worker knows the frame `presence`.
+    takes_presence: bool,
     /// Where the answer to each open question goes, by the number of the question.
     questions: FastMap<u64, oneshot::Sender<ByteString>>,
     /// Wakes the task that sends the items.
@@ -139,6 +145,8 @@ impl Router {
             unplaced: BTreeSet::new(),
             placement_due: Arc::default(),
             has_failures: false,
+            presence_worker: None,
+            last_asked_for_presence: None,
             by_sid: FastMap::default(),
             by_id: FastMap::default(),
             by_claim: FastMap::default(),

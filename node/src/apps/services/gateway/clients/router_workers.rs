@@ -241,6 +241,7 @@ impl Router {
             // The agent carries these out.
             WorkerCommand::Selected(..)
             | WorkerCommand::Fetch(..)
+            | WorkerCommand::Members { .. }
             | WorkerCommand::ServerEmit { .. } => {}
         }
     }
@@ -614,6 +615,7 @@ fn write_question(frames: &mut Frames, number: u64, question: &WorkerQuestion) {
         WorkerQuestion::Namespace(text) => {
             frames.push("namespace", format_args!("{number},{text}"))
         }
+        WorkerQuestion::Presence(text) => frames.push("presence", format_args!("{number},{text}")),
         WorkerQuestion::ServerEvent(text) => {
             frames.push("server_event", format_args!("{text},{number}"))
         }

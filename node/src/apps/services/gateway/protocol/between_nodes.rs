@@ -39,6 +39,8 @@ pub(crate) enum NoticeContent {
     Offer {
         incarnation: Incarnation,
         checks_requests: bool,
+        #[serde(default)]
+        takes_presence: bool,
     },
     /// From a router: the text has `count` frames for the worker.
     Frames {

@@ -29,6 +29,9 @@ pub(crate) struct Hello {
     /// Whether the worker lets its sockets go when its lease ends.
     #[serde(default)]
     pub(crate) lease: bool,
+    /// Whether the worker answers the frame `presence`.
+    #[serde(default)]
+    pub(crate) presence: bool,
 }
 
 #[derive(Debug)]
@@ -46,6 +49,11 @@ pub(crate) enum WorkerCommand {
     Selected(Selection, SocketAction),
     /// With the number that the worker has given to this question: its `ask`.
     Fetch(Selection, u64),
+    Members {
+        namespace: String,
+        rooms: Vec<ByteString>,
+        ask: u64,
+    },
     ServerEmit {
         namespace: String,
         args: ByteString,
@@ -165,6 +173,11 @@ impl CommandParser<'_> {
             "server_emit" => WorkerCommand::ServerEmit {
                 namespace: self.value()?,
                 args: self.text("[")?,
+                ask: self.number()?,
+            },
+            "members" => WorkerCommand::Members {
+                namespace: self.value()?,
+                rooms: self.value()?,
                 ask: self.number()?,
             },
             "drain" => WorkerCommand::Drain,

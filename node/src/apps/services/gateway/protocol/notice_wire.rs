@@ -51,8 +51,8 @@ impl Notice {
 
 fn content_to_wire(content: &NoticeContent) -> Content {
     match *content {
-        NoticeContent::Offer { incarnation, checks_requests } => {
-            Content::Offer(proto::Offer { incarnation, checks_requests })
+        NoticeContent::Offer { incarnation, checks_requests, takes_presence } => {
+            Content::Offer(proto::Offer { incarnation, checks_requests, takes_presence })
         }
         NoticeContent::Frames { number, count, ref updates } => {
             let updates = updates.iter().map(update_to_wire).collect();
@@ -69,8 +69,8 @@ fn content_to_wire(content: &NoticeContent) -> Content {
 
 fn content_from_wire(content: Content) -> Option<NoticeContent> {
     Some(match content {
-        Content::Offer(proto::Offer { incarnation, checks_requests }) => {
-            NoticeContent::Offer { incarnation, checks_requests }
+        Content::Offer(proto::Offer { incarnation, checks_requests, takes_presence }) => {
+            NoticeContent::Offer { incarnation, checks_requests, takes_presence }
         }
         Content::Frames(proto::Frames { number, count, updates }) => {
             let updates = updates.into_iter().map(update_from_wire).collect::<Option<_>>()?;
@@ -156,7 +156,7 @@ mod tests {
             AgentUpdate::Released,
         ];
         for content in [
-            NoticeContent::Offer { incarnation: 7, checks_requests: true },
+            NoticeContent::Offer { incarnation: 7, checks_requests: true, takes_presence: true },
             NoticeContent::Frames { number: 1, count: 2, updates },
             NoticeContent::Replies {
                 number: 3,

@@ -58,6 +58,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
     }
     (agent.worker, inputs.router) =
         gateway.router().add_worker(agent.id, OWN_SLOT, agent.hello.allow_request);
+    gateway.router().set_takes_presence(agent.worker, agent.hello.presence);
     lock(&gateway.agents).insert(agent.id, notice_sender);
     info!(worker = agent.hello.name, "worker has connected");
     agent.welcome();
@@ -86,7 +87,8 @@ impl WorkerAgent {
             "timeout_ms": config.worker_timeout.as_millis() as u64,
             "max_message_bytes": config.max_message_bytes,
             "max_data_bytes": config.max_data_bytes,
-            "features": ["sessions"],
+            "features": ["sessions", "presence"],
+            "presence": node.notifies_workers,
             "placement": node.placement.as_ref().map(Placement::kind),
             "settings": node.settings,
         });

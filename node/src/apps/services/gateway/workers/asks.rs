@@ -1,4 +1,4 @@
-//! Answers the questions of a worker: acks of clients, `fetch`, and `server_emit`.
+//! Answers the questions of a worker: acks of clients, `fetch`, `members`, and `server_emit`.
 //!
 //! An *ask* is the number that the worker has given to its question, or 0 if it wants no answer.
 
@@ -6,6 +6,7 @@ use std::future::poll_fn;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
+use bytestring::ByteString;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
@@ -17,7 +18,7 @@ use super::pending_changes::{ActionTarget, Confirmation, OpenAsk};
 use super::warnings::{Refused, code};
 use crate::apps::services::gateway::clients::WorkerQuestion;
 use crate::apps::services::gateway::protocol::{Frames, Json, Selection, names_for_worker};
-use crate::server::{RemoteSocket, SocketDetails};
+use crate::server::{MemberLists, RemoteSocket, SocketDetails};
 use crate::socketio::Payload;
 use crate::state::{SessionValue, State};
 
@@ -79,6 +80,25 @@ impl WorkerAgent {
             let sockets: Value =
                 fetched.sockets.into_iter().filter_map(|socket| describe(&state, socket)).collect();
             Some(Frames::one("sockets", format_args!("{ask},{sockets},{}", fetched.is_complete)))
+        });
+    }
+
+    /// The one argument of the answer is the list.
+    pub(super) fn members(&mut self, namespace: &str, rooms: &[ByteString], ask: u64) {
+        let lists = match MemberLists::read(self.gateway.io.cluster(), namespace, rooms) {
+            Ok(lists) => lists,
+            Err(error) => {
+                self.warn(Refused::Ask(ask), error.as_str(), &error.to_string());
+                return self.queue(None, answered(ask, false));
+            }
+        };
+        self.spawn_ask(ask, Duration::MAX, answered(ask, false), async move {
+            // A room may have a million members, and this thread serves clients.
+            let list = tokio::task::spawn_blocking(move || MemberLists::to_json(lists.after(None)));
+            let list = list.await.ok()?;
+            let mut frames = Frames::one("answer", format_args!("{ask},[{list}],0"));
+            frames.append(answered(ask, true));
+            Some(frames)
         });
     }
 

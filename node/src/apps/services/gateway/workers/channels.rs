@@ -241,7 +241,9 @@ impl WorkerAgent {
                 NoticeContent::Heartbeat
             } else {
                 let incarnation = self.outage.incarnation;
-                NoticeContent::Offer { incarnation, checks_requests: self.hello.allow_request }
+                let (checks_requests, takes_presence) =
+                    (self.hello.allow_request, self.hello.presence);
+                NoticeContent::Offer { incarnation, checks_requests, takes_presence }
             };
             self.gateway.notify(channel.node, channel.id, channel.frames.received(), content);
             let is_late =

@@ -114,6 +114,9 @@ impl WorkerAgent {
                 let confirmed = self.confirm_replies();
                 self.pending.push(None, PendingStep::Fetch(selection, ask, confirmed));
             }
+            Some(WorkerCommand::Members { namespace, rooms, ask }) => {
+                self.members(&namespace, &rooms, ask)
+            }
             Some(WorkerCommand::ServerEmit { namespace, args, ask }) => {
                 self.server_emit(&namespace, &args, ask)
             }

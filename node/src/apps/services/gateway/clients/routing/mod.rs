@@ -69,6 +69,7 @@ pub(crate) enum WorkerQuestion {
     Request(ByteString),
     Namespace(ByteString),
     ServerEvent(ByteString),
+    Presence(ByteString),
 }
 
 impl Item {
@@ -84,6 +85,7 @@ impl Item {
             Self::Question { question, .. } => {
                 let (WorkerQuestion::Request(text)
                 | WorkerQuestion::Namespace(text)
+                | WorkerQuestion::Presence(text)
                 | WorkerQuestion::ServerEvent(text)) = question;
                 text.len()
             }

@@ -1,0 +1,58 @@
+//! Passes a batch of presence events to the handler of one worker.
+
+use bytestring::ByteString;
+use tokio::sync::oneshot;
+
+use super::{Router, WorkerId, WorkerQuestion};
+use crate::apps::services::gateway::placement::SINGLE_KEY;
+use crate::apps::services::gateway::{Gateway, Placement};
+use crate::apps::services::webhook::failure_log::Failure;
+use crate::limits::shorten;
+
+impl Gateway {
+    /// `events` is a JSON array. Resolves when the handler has returned.
+    pub(crate) async fn send_presence(&self, events: ByteString) -> Result<(), Failure> {
+        // A standby has not got the application's state.
+        let active = (self.node.placement == Some(Placement::Single))
+            .then(|| self.io.cluster().raft().read_state(|state| state.place_of(SINGLE_KEY)));
+        let (sender, answer) = oneshot::channel();
+        let chosen = self.router().take_presence_worker(active.flatten().map(|place| place.agent));
+        let problem = "no worker is connected, or their packages are too old for presence";
+        let worker = chosen.ok_or_else(|| Failure::new("handler", problem))?;
+        self.router().ask(worker, WorkerQuestion::Presence(events), Some(sender));
+        let lost = |_| Failure::new("connection", "its worker has left, or is overloaded");
+        match serde_json::from_str::<Option<String>>(&answer.await.map_err(lost)?) {
+            Ok(None) => {
+                self.router().presence_worker = Some(worker);
+                Ok(())
+            }
+            Ok(Some(error)) => Err(Failure::new("error", shorten(&error))),
+            Err(_) => Err(Failure::new("error", "its worker has sent an invalid verdict")),
+        }
+    }
+}
+
+impl Router {
+    pub(crate) fn set_takes_presence(&mut self, id: WorkerId, takes_presence: bool) {
+        if let Some(worker) = self.workers.get_mut(&id) {
+            worker.takes_presence = takes_presence;
+        }
+    }
+
+    /// Chooses the worker of `agent`, or else the one that has confirmed the last batch. After a
+    /// failure it chooses the next worker, so that a broken one does not block the queue.
+    fn take_presence_worker(&mut self, agent: Option<u64>) -> Option<WorkerId> {
+        let able = || {
+            let workers = self.workers.iter();
+            workers.filter(|(_, worker)| worker.takes_presence && !worker.queue.is_draining())
+        };
+        let chosen = able()
+            .find(|(_, worker)| Some(worker.agent) == agent)
+            .or_else(|| able().find(|(id, _)| Some(**id) == self.presence_worker))
+            .or_else(|| able().find(|(id, _)| Some(**id) > self.last_asked_for_presence))
+            .or_else(|| able().next())
+            .map(|(id, _)| *id);
+        (self.presence_worker, self.last_asked_for_presence) = (None, chosen);
+        chosen
+    }
+}

@@ -1,0 +1,147 @@
+//! The webhook: sends signed requests to the backend, as Standard Webhooks describes them.
+//!
+//! `presence/notifier.rs` sends the events of presence with it, and `push/client_events.rs` those
+//! of clients. `failure_log` reports the failures of both.
+
+pub(super) mod failure_log;
+
+use std::error::Error;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, STANDARD_PAD_INDIFFERENT};
+use bytes::Bytes;
+use hmac::{Hmac, Mac as _};
+use http::{Request, Response, StatusCode, Uri, header};
+use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
+use hyper::body::Incoming;
+use sha2::Sha256;
+
+use crate::net::PooledClient;
+use crate::server::Secret;
+use crate::state::iso_time;
+use failure_log::Failure;
+
+/// The least that Standard Webhooks allows.
+const MIN_KEY_BYTES: usize = 24;
+
+pub(crate) struct Webhook {
+    url: Uri,
+    keys: Vec<Vec<u8>>,
+    client: PooledClient,
+}
+
+/// `None` unless `text` is a URL of HTTP or HTTPS.
+pub(crate) fn read_url(text: &str) -> Option<Uri> {
+    let url: Uri = text.trim().parse().ok()?;
+    let (host, authority) = (url.host()?, url.authority()?.as_str());
+    let has_valid_port = url.port().is_some() || authority.ends_with(host);
+    let is_http = matches!(url.scheme_str(), Some("http" | "https"));
+    (is_http && !host.is_empty() && has_valid_port).then_some(url)
+}
+
+/// The bytes with which a secret signs. The libraries of Standard Webhooks decode it like this.
+pub(crate) fn read_key(secret: &Secret) -> Option<Vec<u8>> {
+    let text = secret.as_bytes().trim_ascii();
+    let key = STANDARD_PAD_INDIFFERENT.decode(text.strip_prefix(b"whsec_").unwrap_or(text));
+    key.ok().filter(|key| key.len() >= MIN_KEY_BYTES)
+}
+
+impl Webhook {
+    /// `None` if the URL is invalid. The check of the settings has refused that, and invalid keys.
+    pub(crate) fn new(url: &str, secrets: &[Secret]) -> Option<Self> {
+        let keys = secrets.iter().filter_map(read_key).collect();
+        Some(Self { url: read_url(url)?, keys, client: PooledClient::default() })
+    }
+
+    /// The host and the port, for log lines. The rest of the URL may be secret.
+    pub(super) fn host(&self) -> String {
+        let port = self.url.port().map(|port| format!(":{port}")).unwrap_or_default();
+        format!("{}{port}", self.url.host().unwrap_or_default())
+    }
+
+    /// Sends `data`, which is JSON. Follows no redirect. The caller sets the timeout.
+    pub(super) async fn send(
+        &self,
+        id: &str,
+        kind: &str,
+        data: &str,
+    ) -> Result<Response<Incoming>, Failure> {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let time = iso_time(now.as_millis() as u64).to_string();
+        let body = format!(r#"{{"type":"{kind}","timestamp":"{time}","data":{data}}}"#);
+        let request = Request::post(&self.url)
+            .header(header::CONTENT_TYPE, "application/json")
+            .header(header::USER_AGENT, concat!("flotilla/", env!("CARGO_PKG_VERSION")))
+            .header("webhook-id", id)
+            .header("webhook-timestamp", now.as_secs())
+            .header("webhook-signature", self.signatures(id, now.as_secs(), &body))
+            .body(Full::from(body))
+            .expect("the URL is checked, and the headers are ASCII");
+        self.client.send(request).await.map_err(|error| unreachable_backend(&*error))
+    }
+
+    fn signatures(&self, id: &str, seconds: u64, body: &str) -> String {
+        let sign = |key: &Vec<u8>| {
+            let mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes keys of any length");
+            let mac = mac.chain_update(format!("{id}.{seconds}.")).chain_update(body);
+            format!("v1,{}", STANDARD.encode(mac.finalize().into_bytes()))
+        };
+        self.keys.iter().map(sign).collect::<Vec<_>>().join(" ")
+    }
+}
+
+pub(super) async fn read_body(body: Incoming, max_bytes: usize) -> Result<Bytes, Failure> {
+    match Limited::new(body, max_bytes).collect().await {
+        Ok(body) => Ok(body.to_bytes()),
+        Err(error) if error.is::<LengthLimitError>() => {
+            Err(Failure::new("size", format!("its answer has more than {max_bytes} bytes")))
+        }
+        Err(error) => Err(unreachable_backend(&*error)),
+    }
+}
+
+/// For a status that is no success.
+pub(super) fn wrong_status(status: StatusCode) -> Failure {
+    let (kind, advice) = match status.as_u16() {
+        300..=399 => ("redirect", "; nodes follow no redirect, so put its target into webhook.url"),
+        401 | 403 => ("access", "; check that it has one of webhook.secrets"),
+        404 | 405 => ("path", "; check that webhook.url takes POST"),
+        _ => ("status", ""),
+    };
+    Failure::new(kind, format!("it answers {status}{advice}"))
+}
+
+fn unreachable_backend(error: &(dyn Error + 'static)) -> Failure {
+    let causes = std::iter::successors(Some(error), |&error| error.source());
+    let causes: Vec<_> = causes.map(ToString::to_string).collect();
+    Failure::new("connection", format!("the request has failed: {}", causes.join(": ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_secret_signs_with_its_decoded_bytes() {
+        let secrets = ["whsec_".to_owned() + &"A".repeat(32), "/".repeat(32)].map(Secret::from);
+        let webhook = Webhook::new("http://127.0.0.1:1/", &secrets).unwrap();
+        // From `openssl dgst -sha256 -mac HMAC -macopt hexkey:…`.
+        assert_eq!(
+            webhook.signatures("id", 7, "{}"),
+            "v1,l0TznKaXg65rFcc2f8tKNurTI7ivkLvsJfKDiA7U9xU= v1,Cuym1aLUDtIVEL0tWUFp7VkxlbE/PpPNYhwWw65uaoo="
+        );
+    }
+
+    #[test]
+    fn only_urls_of_http_and_long_keys_are_read() {
+        for url in ["shop.example/x", "/x", "ftp://shop.example", "http://", "http://a:port/"] {
+            assert_eq!(read_url(url), None, "{url}");
+        }
+        for url in ["https://shop.example", "http://[::1]:80/x?y", "http://a:b@c/\n"] {
+            assert!(read_url(url).is_some(), "{url}");
+        }
+        assert_eq!(read_key(&"whsec_c2hvcnQ=".into()), None);
+        assert_eq!(read_key(&"a passphrase that is long enough, but no base64".into()), None);
+    }
+}

@@ -1,0 +1,92 @@
+//! Checks the sections `[presence]` and `[webhook]`.
+
+use super::PresenceNotify;
+use super::setting_checks::{SettingProblem, require};
+use super::table::FullConfig;
+use crate::apps::webhook::{read_key, read_url};
+use crate::server::check_event;
+use crate::socketio::Payload;
+use crate::state::WATCH_ROOM;
+
+pub(super) fn check_presence(config: &FullConfig) -> Result<(), SettingProblem> {
+    let FullConfig { presence_rooms: rooms, presence_keys: keys, presence_notify: notify, .. } =
+        config;
+    for room in rooms {
+        let problem = format!("{room:?} must be a name, or a prefix with one * at its end");
+        let is_pattern = !room.is_empty() && !room.strip_suffix('*').unwrap_or(room).contains('*');
+        require(is_pattern, "presence.rooms", &problem)?;
+        let problem = format!("{room:?} is a room of watchers; write it without {WATCH_ROOM}");
+        require(!room.starts_with(WATCH_ROOM), "presence.rooms", &problem)?;
+    }
+    let problem = "needs presence.rooms, such as [\"user:*\"]";
+    require(!rooms.is_empty() || notify.is_none(), "presence.notify", problem)?;
+    require(!rooms.is_empty() || keys.is_empty(), "presence.keys", problem)?;
+    let problem =
+        "application needs workers or a hook in Rust; with apps = [\"push\"], use webhook";
+    let is_for_application = *notify == Some(PresenceNotify::Application);
+    require(!is_for_application || !config.has_push_app, "presence.notify", problem)?;
+    check_webhook(config)
+}
+
+fn check_webhook(config: &FullConfig) -> Result<(), SettingProblem> {
+    let FullConfig { webhook_url: url, webhook_secrets: secrets, webhook_events: events, .. } =
+        config;
+    let is_notified = config.presence_notify == Some(PresenceNotify::Webhook);
+    let Some(url) = url else {
+        require(!is_notified, "presence.notify", "webhook needs webhook.url")?;
+        return require(events.is_empty(), "webhook.events", "needs webhook.url");
+    };
+    let problem = "must be a URL such as https://shop.example/flotilla";
+    require(read_url(url).is_some(), "webhook.url", problem)?;
+    let problem = "would get no request; set presence.notify = \"webhook\", or webhook.events";
+    require(is_notified || !events.is_empty(), "webhook.url", problem)?;
+    let are_keys = !secrets.is_empty() && secrets.iter().all(|it| read_key(it).is_some());
+    let problem = "needs a secret, and each must be whsec_ and at least 24 bytes in base64; \
+                   `echo whsec_$(openssl rand -base64 32)` makes one";
+    require(are_keys, "webhook.secrets", problem)?;
+    let problem = "needs apps = [\"push\"]; an application hears its clients itself";
+    require(events.is_empty() || config.has_push_app, "webhook.events", problem)?;
+    for name in events {
+        let is_reserved = check_event(&Payload::event(name, "", Vec::new())).is_err();
+        let is_own = ["join", "leave"].contains(&&**name) || name.starts_with("flotilla:");
+        let problem = format!("{name:?} is an event of Socket.IO or of the node; use another name");
+        require(!is_reserved && !is_own, "webhook.events", &problem)?;
+        let problem = format!("{name:?} must be the whole name of an event, without *");
+        require(!name.contains('*'), "webhook.events", &problem)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::{Args, FullConfig};
+
+    fn refusal(settings: &str) -> String {
+        let args = Args { set: settings.split(' ').map(Into::into).collect(), ..Args::default() };
+        FullConfig::from_sources(&args, []).map_or_else(|error| error.to_string(), |_| "ok".into())
+    }
+
+    #[test]
+    fn settings_that_cannot_work_name_their_fix() {
+        let secret = format!("webhook.secrets=whsec_{}", "A".repeat(32));
+        let hook = format!("webhook.url=http://127.0.0.1:1 {secret}");
+        let push = format!("apps=push auth.namespaces=/ auth.secrets={}", "s".repeat(32));
+        let notified = "presence.rooms=user:*,lobby presence.notify=webhook";
+        for (settings, expected) in [
+            (format!("{notified} {hook}"), "ok"),
+            (format!("{push} {hook} webhook.events=say"), "ok"),
+            ("presence.rooms=a:*:b".into(), "one * at its end"),
+            ("presence.rooms=presence:a".into(), "write it without presence:"),
+            ("presence.notify=application".into(), "needs presence.rooms"),
+            (notified.into(), "needs webhook.url"),
+            (format!("{notified} webhook.url=shop.example {secret}"), "must be a URL"),
+            (format!("{notified} webhook.url=http://a webhook.secrets=short"), "openssl rand"),
+            (hook.clone(), "would get no request"),
+            (format!("{hook} webhook.events=say"), "needs apps"),
+            (format!("{push} {hook} webhook.events=join"), "use another name"),
+            (format!("{push} {hook} webhook.events=*"), "without *"),
+        ] {
+            assert!(refusal(&settings).contains(expected), "{settings}: {}", refusal(&settings));
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Presence: which users are in which rooms, as the cluster has announced it.
+//!
+//! A join does no work for presence. The leader compares the sockets with the *roster* a few times
+//! a second, and proposes the differences as steps.
+//!
+//! - `roster`: the announced members, and the packets for their watchers
+//! - `queue`: the events that the backend has not confirmed
+//! - `tracker`: the leader's comparison. It is not part of the replicated state
+
+pub(super) mod queue;
+pub(super) mod roster;
+pub(super) mod tracker;
+
+use std::collections::BTreeMap;
+
+use super::change::presence::{Audience, NO_AUDIENCE, PresenceStep, RoomKey};
+use queue::{EventQueue, MemberChange};
+use roster::{Member, RoomDelta, Roster};
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Presence {
+    /// That of the last step.
+    pub(crate) version: u64,
+    pub(crate) audience: Audience,
+    /// How often the audience has changed.
+    pub(in crate::state) resets: u64,
+    pub(crate) roster: Roster,
+    pub(crate) queue: EventQueue,
+}
+
+impl Presence {
+    /// Returns the rooms whose watchers get a packet, each with what has changed in it.
+    pub(in crate::state) fn apply_step(
+        &mut self,
+        step: PresenceStep,
+        stamp_ms: u64,
+    ) -> BTreeMap<RoomKey, RoomDelta> {
+        let mut deltas = BTreeMap::<RoomKey, RoomDelta>::new();
+        if step.expected != self.version {
+            return deltas;
+        }
+        self.version = step.version;
+        if step.audience != self.audience {
+            (self.audience, self.resets) = (step.audience, self.resets + 1);
+            self.queue.restart(stamp_ms, step.audience != NO_AUDIENCE);
+        }
+        let (resets, is_heard) = (self.resets, self.audience != NO_AUDIENCE);
+        for (key, info) in step.set {
+            let known = self.roster.get(&key);
+            let is_changed = known.is_none_or(|member| member.info != info);
+            let since_ms = known.map_or(stamp_ms, |member| member.since_ms);
+            if is_heard && known.is_none_or(|member| member.resets != resets) {
+                self.queue.add(MemberChange::Joined, &key, since_ms, stamp_ms);
+            }
+            self.roster.insert(key.clone(), Member { info, since_ms, resets });
+            if is_changed {
+                deltas.entry(key.room).or_default().joined.push(key.user);
+            }
+        }
+        for (key, gone_ms) in step.remove {
+            let Some(member) = self.roster.remove(&key) else { continue };
+            if is_heard && member.resets == resets {
+                self.queue.add(MemberChange::Left, &key, gone_ms.max(member.since_ms), stamp_ms);
+            }
+            deltas.entry(key.room).or_default().left.push(key.user);
+        }
+        for room in step.counts {
+            deltas.entry(room).or_default().is_count_due = true;
+        }
+        deltas.retain(|room, delta| self.roster.finish_room(room, delta));
+        deltas
+    }
+}

@@ -1,0 +1,362 @@
+//! The leader's comparison of the sockets with the roster.
+//!
+//! The tracker counts the connected sockets of each member. It finds their changes as differences
+//! between two clones of the tables, which cost as much as the rows that have changed. A new leader
+//! compares with empty tables. Grace periods exist only here, so a new leader starts them again.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
+use serde_json::{Map, Value};
+
+use super::Presence;
+use crate::state::State;
+use crate::state::change::Owner;
+use crate::state::change::id::{SessionBits, SocketBits};
+use crate::state::change::login::{MAX_USER_BYTES, USER_KEY};
+use crate::state::change::presence::{
+    Audience, MemberKey, NO_AUDIENCE, PresenceRooms, PresenceStep, RoomKey,
+};
+use crate::state::sessions::{Session, SessionTable};
+use crate::state::sockets::SocketRow;
+
+/// A longer `info` becomes `null`.
+const MAX_INFO_BYTES: usize = 1024;
+
+/// How often the watchers of a large room get its count, at most.
+const COUNT_INTERVAL_MS: u64 = 5000;
+
+/// A step ends with a room from half of these limits on, and inside of a room at the limits.
+const MAX_STEP_ITEMS: usize = 1000;
+const MAX_STEP_BYTES: usize = 512 << 10;
+
+/// Further differences wait for the next comparison.
+const MAX_STEPS: usize = 50;
+
+/// The settings of the leader.
+#[derive(Clone, Debug)]
+pub(crate) struct PresenceRules {
+    pub(crate) rooms: PresenceRooms,
+    pub(crate) keys: Arc<[String]>,
+    pub(crate) grace_ms: u64,
+    /// Gives the name that applications have for a stored room.
+    pub(crate) name_of: fn(&str) -> &str,
+}
+
+/// The tables that a comparison reads. Without the rest of the state, because each row that changes
+/// while a clone exists must be copied.
+pub(crate) struct PresenceInput {
+    sockets: OrdMap<SocketBits, SocketRow>,
+    sessions: SessionTable,
+    presence: Presence,
+}
+
+/// The time of a comparison.
+#[derive(Clone, Copy)]
+pub(crate) struct TrackerTime {
+    /// From a clock that never jumps.
+    pub(crate) steady_ms: u64,
+    pub(crate) cluster_ms: u64,
+}
+
+#[derive(Default)]
+struct Rows {
+    sockets: OrdMap<SocketBits, SocketRow>,
+    sessions: OrdMap<SessionBits, Session>,
+}
+
+/// What one connected socket with a user adds to presence.
+struct Share<'a> {
+    namespace: &'a str,
+    user: Arc<str>,
+    info: Arc<str>,
+    rooms: BTreeSet<&'a str>,
+}
+
+struct Tracked {
+    sockets: u32,
+    info: Arc<str>,
+    grace_end_ms: u64,
+    /// When a socket last went, in the cluster's time.
+    gone_ms: u64,
+}
+
+pub(crate) struct Tracker {
+    rules: PresenceRules,
+    /// The tables at the last comparison.
+    seen: Rows,
+    members: HashMap<MemberKey, Tracked>,
+    /// The members that may differ from the roster. One stays until it is found equal, so a step
+    /// that fails is made again.
+    unsure: BTreeSet<MemberKey>,
+    /// The ends of grace periods, in their order.
+    graces: VecDeque<(u64, MemberKey)>,
+    /// When the watchers of each large room get its changed count.
+    counts_due: BTreeMap<RoomKey, u64>,
+    /// The version of the roster that `unsure` refers to.
+    known_version: Option<u64>,
+    last_version: u64,
+}
+
+impl State {
+    pub(crate) fn presence_input(&self) -> PresenceInput {
+        PresenceInput {
+            sockets: self.sockets.rows().clone(),
+            sessions: self.sessions.clone(),
+            presence: self.presence.clone(),
+        }
+    }
+}
+
+impl Tracker {
+    /// `random` makes the versions of its steps unique.
+    pub(crate) fn new(rules: PresenceRules, random: u64) -> Self {
+        Self {
+            rules,
+            seen: Rows::default(),
+            members: HashMap::new(),
+            unsure: BTreeSet::new(),
+            graces: VecDeque::new(),
+            counts_due: BTreeMap::new(),
+            known_version: None,
+            last_version: random,
+        }
+    }
+
+    /// Returns the steps to propose, one after the other.
+    pub(crate) fn compare(
+        &mut self,
+        input: &PresenceInput,
+        audience: Audience,
+        now: TrackerTime,
+    ) -> Vec<PresenceStep> {
+        let presence = &input.presence;
+        self.count_sockets(input, now);
+        if self.known_version.replace(presence.version) != Some(presence.version) {
+            self.doubt_all(presence, now);
+        }
+        while self.graces.front().is_some_and(|(end_ms, _)| *end_ms <= now.steady_ms) {
+            self.unsure.extend(self.graces.pop_front().map(|(_, key)| key));
+        }
+        let mut steps = StepList::default();
+        if presence.audience == audience {
+            self.add_differences(presence, now, &mut steps);
+            self.add_counts(presence, now, &mut steps);
+        } else {
+            // This step only resets. The next comparison sets all members again.
+            self.known_version = None;
+            steps.steps.push(PresenceStep::default());
+        }
+        let mut expected = presence.version;
+        for step in &mut steps.steps {
+            self.last_version = self.last_version.wrapping_add(1);
+            (step.expected, step.version, step.audience) = (expected, self.last_version, audience);
+            expected = step.version;
+        }
+        steps.steps
+    }
+
+    /// The next step of the last comparison is applied, and has given the roster this version.
+    /// Any other change of the version makes the tracker compare all members.
+    pub(crate) fn handle_applied(&mut self, version: u64) {
+        self.known_version = self.known_version.and(Some(version));
+    }
+
+    fn count_sockets(&mut self, input: &PresenceInput, now: TrackerTime) {
+        let new = Rows { sockets: input.sockets.clone(), sessions: input.sessions.rows().clone() };
+        let old = std::mem::take(&mut self.seen);
+        let mut changed: Vec<SocketBits> = old.sockets.diff(&new.sockets).map(key_of).collect();
+        for session in old.sessions.diff(&new.sessions).map(key_of) {
+            changed.extend(input.sessions.sockets_of(&session));
+        }
+        changed.sort_unstable();
+        changed.dedup();
+        for id in changed {
+            let (before, after) = (old.share(&id, &self.rules), new.share(&id, &self.rules));
+            let has_ended = new.connected(&id).is_none();
+            let is_same_user =
+                before.as_ref().zip(after.as_ref()).is_some_and(|(a, b)| a.user == b.user);
+            if let Some(before) = &before {
+                let kept = after.as_ref().filter(|_| is_same_user).map(|after| &after.rooms);
+                let left = before.rooms.iter().filter(|it| kept.is_none_or(|k| !k.contains(*it)));
+                left.for_each(|room| self.remove_socket(before.key(room), has_ended, now));
+            }
+            let Some(after) = after else { continue };
+            let before = before.filter(|_| is_same_user);
+            for room in &after.rooms {
+                let known = before.as_ref().filter(|before| before.rooms.contains(room));
+                if known.is_none_or(|before| before.info != after.info) {
+                    self.set_socket(after.key(room), &after.info, known.is_none(), &input.presence);
+                }
+            }
+        }
+        self.seen = new;
+    }
+
+    fn set_socket(&mut self, key: MemberKey, info: &Arc<str>, is_new: bool, presence: &Presence) {
+        // A new leader does not know which tab has changed last. It keeps what was announced, if
+        // any tab has that.
+        let is_first_scan = self.known_version.is_none();
+        let member = self.members.entry(key.clone()).or_insert_with(|| Tracked::new(info, 0));
+        let is_announced = || presence.roster.get(&key).is_some_and(|it| it.info == member.info);
+        if !(is_first_scan && is_announced()) {
+            member.info = info.clone();
+        }
+        member.sockets += u32::from(is_new);
+        self.unsure.insert(key);
+    }
+
+    fn remove_socket(&mut self, key: MemberKey, has_ended: bool, now: TrackerTime) {
+        let Some(member) = self.members.get_mut(&key) else { return };
+        (member.sockets, member.gone_ms) = (member.sockets - 1, now.cluster_ms);
+        if has_ended {
+            member.grace_end_ms = now.steady_ms + self.rules.grace_ms;
+            self.graces.push_back((member.grace_end_ms, key));
+        } else {
+            self.unsure.insert(key);
+        }
+    }
+
+    /// An announced member without a socket may have just lost it, so it gets a grace period.
+    fn doubt_all(&mut self, presence: &Presence, now: TrackerTime) {
+        for (key, announced) in presence.roster.iter() {
+            if !self.members.contains_key(key) {
+                let mut member = Tracked::new(&announced.info, now.cluster_ms);
+                if self.rules.rooms.has(&key.room.name) {
+                    member.grace_end_ms = now.steady_ms + self.rules.grace_ms;
+                    self.graces.push_back((member.grace_end_ms, key.clone()));
+                }
+                self.members.insert(key.clone(), member);
+            }
+        }
+        self.unsure = self.members.keys().cloned().collect();
+    }
+
+    fn add_differences(&mut self, presence: &Presence, now: TrackerTime, steps: &mut StepList) {
+        let mut equal = Vec::new();
+        for key in &self.unsure {
+            if steps.steps.len() >= MAX_STEPS {
+                break;
+            }
+            let Some(member) = self.members.get(key) else {
+                equal.push(key.clone());
+                continue;
+            };
+            let is_member = member.sockets > 0 || now.steady_ms < member.grace_end_ms;
+            let announced = presence.roster.get(key);
+            let is_current = announced.is_some_and(|it| {
+                it.info == member.info
+                    && (it.resets == presence.resets || presence.audience == NO_AUDIENCE)
+            });
+            if is_member && !is_current {
+                let step = steps.next(&key.room, key.bytes() + member.info.len());
+                step.set.push((key.clone(), member.info.clone()));
+            } else if !is_member && announced.is_some() {
+                steps.next(&key.room, key.bytes()).remove.push((key.clone(), member.gone_ms));
+            } else {
+                if !is_member {
+                    self.members.remove(key);
+                }
+                equal.push(key.clone());
+            }
+        }
+        for key in &equal {
+            self.unsure.remove(key);
+        }
+    }
+
+    fn add_counts(&mut self, presence: &Presence, now: TrackerTime, steps: &mut StepList) {
+        let known = std::mem::take(&mut self.counts_due);
+        for (room, _) in presence.roster.large_rooms().filter(|(_, is_stale)| *is_stale) {
+            let due_ms = known.get(room).copied().unwrap_or(now.steady_ms + COUNT_INTERVAL_MS);
+            if due_ms <= now.steady_ms {
+                steps.next(room, room.bytes()).counts.push(room.clone());
+            } else {
+                self.counts_due.insert(room.clone(), due_ms);
+            }
+        }
+    }
+}
+
+impl Tracked {
+    fn new(info: &Arc<str>, gone_ms: u64) -> Self {
+        Self { sockets: 0, info: info.clone(), grace_end_ms: 0, gone_ms }
+    }
+}
+
+impl Share<'_> {
+    fn key(&self, room: &str) -> MemberKey {
+        MemberKey { room: RoomKey::new(self.namespace, room), user: self.user.clone() }
+    }
+}
+
+impl Rows {
+    /// The sockets of a dead node count until the leader has removed their rows, a moment later.
+    fn connected(&self, id: &SocketBits) -> Option<&SocketRow> {
+        self.sockets.get(id).filter(|row| row.scope.owner != Owner::NOBODY)
+    }
+
+    fn share(&self, id: &SocketBits, rules: &PresenceRules) -> Option<Share<'_>> {
+        let row = self.connected(id)?;
+        let rooms = row.rooms.iter().map(|room| (rules.name_of)(room));
+        let rooms: BTreeSet<&str> = rooms.filter(|room| rules.rooms.has(room)).collect();
+        if rooms.is_empty() {
+            return None;
+        }
+        let session = &self.sessions.get(&row.session)?.value.object;
+        let (user, info) = (user_of(session)?, info_of(session, &rules.keys));
+        Some(Share { namespace: &row.scope.namespace, user, info, rooms })
+    }
+}
+
+/// A whole number becomes a text, as in a token.
+fn user_of(session: &Map<String, Value>) -> Option<Arc<str>> {
+    match session.get(USER_KEY)? {
+        Value::String(user) if (1..=MAX_USER_BYTES).contains(&user.len()) => Some((**user).into()),
+        Value::Number(user) if !user.is_f64() => Some(user.to_string().into()),
+        _ => None,
+    }
+}
+
+fn info_of(session: &Map<String, Value>, keys: &[String]) -> Arc<str> {
+    let shown: BTreeMap<_, _> = keys.iter().filter_map(|key| session.get_key_value(key)).collect();
+    let text = serde_json::to_string(&shown).expect("a session is JSON");
+    if text.len() > MAX_INFO_BYTES { "null".into() } else { text.into() }
+}
+
+fn key_of<K: Copy, V>(item: DiffItem<'_, '_, K, V>) -> K {
+    match item {
+        DiffItem::Add(key, _) | DiffItem::Update { new: (key, _), .. } => *key,
+        DiffItem::Remove(key, _) => *key,
+    }
+}
+
+/// Divides changes into steps. The changes of a small room stay together, so that its watchers get
+/// one packet.
+#[derive(Default)]
+struct StepList {
+    steps: Vec<PresenceStep>,
+    /// The items of the last step, their size, and the room of the last one.
+    items: usize,
+    bytes: usize,
+    room: Option<RoomKey>,
+}
+
+impl StepList {
+    /// The step for the next item.
+    fn next(&mut self, room: &RoomKey, bytes: usize) -> &mut PresenceStep {
+        let is_same_room = self.room.replace(room.clone()).is_some_and(|last| last == *room);
+        let divisor = if is_same_room { 1 } else { 2 };
+        if self.steps.is_empty()
+            || self.items >= MAX_STEP_ITEMS / divisor
+            || self.bytes >= MAX_STEP_BYTES / divisor
+        {
+            self.steps.push(PresenceStep::default());
+            (self.items, self.bytes) = (0, 0);
+        }
+        (self.items, self.bytes) = (self.items + 1, self.bytes + bytes);
+        self.steps.last_mut().expect("a step was added above")
+    }
+}
