@@ -22,13 +22,14 @@ SUITES ?=
 SINCE ?= HEAD
 # `make unit-test`, `cluster-test` and `released-test` run only the tests whose names contain this.
 ONLY ?=
-# Options of `make bench`, `make bench-growth`, `make bench-storm`, `make compare` and `make fuzz-test`.
+# Options of `make bench`, `make bench-growth`, `make bench-storm`, `make bench-presence`, `make compare` and `make fuzz-test`.
 BENCH_ARGS ?=
 GROWTH_ARGS ?=
 STORM_ARGS ?=
+PRESENCE_ARGS ?=
 COMPARE_ARGS ?=
 FUZZ_SECONDS ?=
-# Options of `make comeback-test`: see cluster-tests/README.md. `make soak` takes MINUTES too.
+# Options of `make comeback-test`: see cluster-tests/README.md. `make soak` and `make presence-test` take MINUTES too.
 SETUP ?=
 SEED ?=
 FAULTS ?=
@@ -329,6 +330,10 @@ packages-test: programs packages-tools deploy-tools $(JS_INSTALLED) $(WORKERS_PY
 parcels-test: programs released-binaries $(JS_INSTALLED) $(WORKERS_INSTALLED) ## Packets that travel beside the log, on five and six nodes, also with kills.
 	FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla npm --prefix $(JS) run --silent parcels
 
+.PHONY: presence-test
+presence-test: programs released-binaries $(JS_INSTALLED) ## Presence and the webhook through kills and failing backends; MINUTES=10 runs longer.
+	FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla node --test --test-reporter=spec --test-concurrency=2 $(JS)/presence/*.test.mjs
+
 .PHONY: storms-test
 storms-test: programs $(JS_INSTALLED) $(WORKERS_INSTALLED) ## Many clients at once, and the limits that the clients of a dead node meet.
 	FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla node --test --test-reporter=spec --test-timeout=900000 $(JS)/storms/*.test.mjs
@@ -382,6 +387,10 @@ bench-storm: build workers-tools $(JS_INSTALLED) $(WORKERS_INSTALLED) ## What ot
 
 soak: build $(JS_INSTALLED) $(WORKERS_INSTALLED) ## An hour of connects, tokens, sessions, keys and workers; fails unless memory, files and disk are flat. MINUTES=60
 	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) MINUTES=$(MINUTES) node $(JS)/storms/soak.mjs
+
+.PHONY: bench-presence
+bench-presence: build $(JS_INSTALLED) ## What presence adds to connects and joins, and what 100,000 members cost the leader.
+	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/presence/benchmark.mjs $(PRESENCE_ARGS)
 
 .PHONY: bench-growth
 bench-growth: build ## What one emit costs each kind of node, on 3 to 15 nodes, with and without parcels. GROWTH_ARGS="--nodes 5,9"

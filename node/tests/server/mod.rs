@@ -11,6 +11,7 @@ mod dynamic;
 mod handlers;
 mod listeners;
 mod main_namespace;
+mod presence;
 mod recovery;
 mod refusals;
 mod remote;

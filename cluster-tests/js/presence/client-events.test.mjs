@@ -1,0 +1,101 @@
+// The events of clients at the webhook: acks, calls, order, and backends that misbehave.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { until, within } from "../lib/until.mjs";
+import { note } from "../push/push.mjs";
+import { range, startSite, untilList } from "./site.mjs";
+
+const EVENTS = { "webhook.events": "say" };
+const answer = (response, body) => response.end(JSON.stringify(body));
+
+test("the answer is the ack, its calls come first, and it decides who enters a room", async (t) => {
+  const site = await startSite(t, 1, { ...EVENTS, "auth.namespaces": "*", "namespaces./fast.delivery": "direct" });
+  const requests = [];
+  site.backend.onEvent = (data, response) => {
+    const [to, [room]] = [{ rooms: [data.socket] }, data.args];
+    requests.push(data);
+    if (room === "doc:2") return response.writeHead(403).end("no");
+    const calls = [{ join: { to, rooms: [room, `presence:${room}`] } }, { emit: note({ rooms: [room] }, "welcome") }];
+    answer(response, { ack: [data.args[1]], attachments: data.attachments, calls });
+  };
+  for (const namespace of ["", "/kept", "/fast", "/invented"]) {
+    const client = await site.connect(site.nodes[0], "7", { session: { name: "Ann" } }, { namespace });
+    assert.deepEqual(await client.emitWithAck("say", "doc:1", Buffer.from("ü")), Buffer.from("ü"));
+    assert.deepEqual(client.heard, ["welcome"]);
+    const [args, session] = [["doc:1", { _placeholder: true, num: 0 }], { user: "7", name: "Ann" }];
+    assert.deepEqual(requests.at(-1), { namespace: namespace || "/", socket: client.id, session, event: "say", args, attachments: ["w7w="] });
+    await untilList(client, "doc:1", ["7"]);
+    client.emit("unnamed", 1);
+    assert.deepEqual(await client.emitWithAck("say", "doc:2", "\ud83d"), { error: { code: "Refused", status: 403 } });
+    assert.deepEqual(requests.at(-1).args, ["doc:2", "\ufffd"]);
+  }
+  assert.equal(requests.length, 8);
+});
+
+test("a socket has one request at a time, in order, and a hanging one holds up no other socket", async (t) => {
+  const site = await startSite(t, 1, { ...EVENTS, "webhook.timeout": "2m" });
+  const [slow, other] = await Promise.all(["slow", "other"].map((user) => site.connect(site.nodes[0], user)));
+  const [heard, held] = [[], []];
+  site.backend.onEvent = ({ session, args: [value] }, response) => {
+    if (session.user === "slow") heard.push(value);
+    if (value === 0) held.push(response);
+    else answer(response, { ack: [value] });
+  };
+  for (const number of range(300)) slow.emit("say", number);
+  await until("the first request", () => held.length === 1);
+  assert.equal(await within("the other ack", other.emitWithAck("say", "quick")), "quick");
+  assert.deepEqual(heard, [0]);
+  slow.close();
+  held[0].end();
+  await until("the events of a client that has left", () => heard.length === 300);
+  assert.deepEqual(heard, range(300));
+});
+
+test("a backend that misbehaves gives no ack, and is named once for each change", async (t) => {
+  const site = await startSite(t, 1, { ...EVENTS, "webhook.timeout": "3s" });
+  const [node] = site.nodes;
+  const [client, acks] = [await site.connect(node, "7"), []];
+  const ways = {
+    "webhook.timeout": () => {},
+    "follow no redirect": (response) => response.writeHead(307, { location: site.backend.url }).end(),
+    "answers 429": (response) => response.writeHead(429).end(),
+    "request has failed": (response) => response.destroy(),
+    "must be empty or a JSON object": (response) => response.end("<b>Warning</b>\nforged line"),
+    "more than \\d+ bytes": (response) => response.end(Buffer.alloc(20 << 20, " ")),
+    "namespace of the event": (response) => answer(response, { calls: [{ emit: note({ namespace: "/kept", everyone: true }, 1) }] }),
+    "calls have failed": (response) => answer(response, { calls: [{ emit: note({ session: { team: 1 } }, 1) }] }),
+  };
+  site.backend.onEvent = ({ args: [way] }, response) => (ways[way] ?? (() => response.end("OK")))(response);
+  const failed = async () => Number(/events_total\{outcome="failed"\} (\d+)/.exec(await (await fetch(`http://${node.addresses.admin}/metrics`)).text())[1]);
+  const lines = (pattern) => node.output.split("\n").filter((line) => new RegExp(pattern).test(line)).length;
+  for (const [at, way] of Object.keys(ways).entries()) {
+    for (const count of [1, 2]) {
+      client.emit("say", way, () => acks.push(way));
+      await until(way, async () => (await failed()) === 2 * at + count);
+    }
+    assert.equal(await client.emitWithAck("say", "well"), undefined);
+    await until("the line of the recovery", () => lines("answers events of clients again") === at + 1, () => node.output);
+    assert.equal(lines(`WARN.*${way}`), 1, node.output);
+  }
+  assert.deepEqual([acks, lines("^forged")], [[], 0]);
+});
+
+test("with retries, 1,000 events arrive through a kill of their node and a failing backend, each ack behind its calls", async (t) => {
+  const site = await startSite(t, 3, { ...EVENTS, "cluster.lease": "5s" });
+  const [doomed, arrived, early] = [await site.leader(), new Set(), []];
+  let killed;
+  site.backend.onEvent = ({ socket, args: [value] }, response) => {
+    if (!arrived.has(value) && arrived.add(value).size === 300) killed = site.stop(doomed, "SIGKILL");
+    if (Math.random() < 0.005) response.destroy();
+    else answer(response, { ack: [value], calls: [{ emit: note({ rooms: [socket] }, value) }] });
+  };
+  const clients = await Promise.all(range(10).map((at) => site.connect(doomed, `u${at}`, {}, { retries: 100, ackTimeout: 2000 })));
+  const say = (client, value) => new Promise((resolve) => client.emit("say", value, (error, ack) => {
+    if (!client.heard.includes(value)) early.push(value);
+    resolve(error ?? ack);
+  }));
+  const acks = await within("all acks", Promise.all(range(1000).map((value) => say(clients[value % 10], value))), () => arrived.size, 180_000);
+  await killed;
+  assert.deepEqual([acks, arrived.size, early], [range(1000), 1000, []]);
+});

@@ -1,0 +1,165 @@
+// A cluster with presence, a backend that keeps a table as the manual says, and clients that keep lists.
+
+import assert from "node:assert/strict";
+import { createHmac, randomBytes } from "node:crypto";
+import { once } from "node:events";
+import { rmSync } from "node:fs";
+import { createServer } from "node:http";
+import { join } from "node:path";
+import { text } from "node:stream/consumers";
+import { isDeepStrictEqual } from "node:util";
+import { Webhook } from "standardwebhooks";
+import { Cluster } from "../../../workers/test/lib/cluster.mjs";
+import { until } from "../lib/until.mjs";
+import { SECRET, SETTINGS, ok, open } from "../push/push.mjs";
+
+export const WEBHOOK_SECRET = `whsec_${randomBytes(32).toString("base64")}`;
+export const range = (length) => Array.from({ length }, (_, number) => number);
+
+export function tokenOf(sub, claims = {}) {
+  const parts = [{ alg: "HS256" }, { sub, exp: Math.floor(Date.now() / 1000) + 3600, ...claims }];
+  const signed = parts.map((part) => Buffer.from(JSON.stringify(part)).toString("base64url")).join(".");
+  return `${signed}.${createHmac("sha256", SECRET).update(signed).digest("base64url")}`;
+}
+
+export class Backend {
+  /** Each member as `room user`. */
+  table = new Set();
+  /** The events that it has applied. */
+  events = [];
+  /** Whatever broke the promises of the node. */
+  faults = [];
+  /** May answer in place of the backend, before or after it has applied a batch. Returns true then. */
+  before = () => false;
+  after = () => false;
+  onEvent = (_data, response) => response.end();
+
+  async start(hooks, secret = WEBHOOK_SECRET) {
+    this.server = createServer((request, response) => this.#handle(request, response, secret).catch((error) => {
+      // A node that is killed leaves a request unfinished.
+      if (error.code !== "ECONNRESET") this.faults.push(error.message);
+      response.destroy();
+    }));
+    await once(this.server.listen(0, "127.0.0.1"), "listening");
+    this.url = `http://127.0.0.1:${this.server.address().port}/flotilla`;
+    hooks.after(() => this.server.close().closeAllConnections());
+    return this;
+  }
+
+  async #handle(request, response, secret) {
+    const body = await text(request);
+    const { type, data } = new Webhook(secret).verify(body, request.headers);
+    if (this.before(response)) return;
+    if (type === "event") return this.onEvent(data, response);
+    assert.ok(data.length <= 500 && Buffer.byteLength(body) <= 65_536, "the size of a batch");
+    for (const event of data) if (event.seq > (this.events.at(-1)?.seq ?? 0)) this.#apply(event);
+    if (!this.after(response)) response.end();
+  }
+
+  #apply(event) {
+    this.events.push(event);
+    const key = `${event.room} ${event.user}`;
+    if (event.type === "reset") return this.table.clear();
+    if (this.table.has(key) === (event.type === "joined")) this.faults.push(`${event.type} twice for ${key}`);
+    this.table[event.type === "joined" ? "add" : "delete"](key);
+  }
+
+  /** The types of the events of one room. */
+  heard = (room) => this.events.filter((event) => event.room === room).map((event) => event.type);
+
+  async untilTable(keys, patience) {
+    const wanted = new Set(keys);
+    const beyond = (a, b) => [...a].filter((key) => !b.has(key));
+    const isEqual = () => this.table.size === wanted.size && beyond(this.table, wanted).length === 0;
+    const state = () => ({ ghosts: beyond(this.table, wanted), missing: beyond(wanted, this.table), faults: this.faults });
+    await until("the backend's table", isEqual, state, patience);
+    assert.deepEqual(this.faults, []);
+  }
+}
+
+export class Site {
+  /** The nodes that run. */
+  nodes = [];
+
+  /** `programs` has the program of each node, where that is not the current one. */
+  async start(t, count, settings = {}, programs = []) {
+    [this.t, this.cluster, this.backend] = [t, new Cluster(programs), await new Backend().start(t)];
+    t.after(() => this.cluster.stop());
+    const webhook = { "presence.notify": "webhook", "webhook.url": this.backend.url, "webhook.secrets": WEBHOOK_SECRET };
+    const presence = { "presence.rooms": "user:*,doc:*", "presence.keys": "name", "presence.grace": "4s" };
+    this.settings = { ...SETTINGS, ...presence, ...webhook, ...settings };
+    for (const at of range(count)) this.nodes.push(await this.cluster.addNode(programs[at] ? SETTINGS : this.settings));
+    await this.cluster.start(count);
+    if (programs.length === 0) await until("the reset", () => this.backend.events.length > 0, () => this.nodes[0].output);
+    return this;
+  }
+
+  async leader() {
+    const leads = async (node) => ((await node.metric("flotilla_raft_is_leader")) === 1 ? node : undefined);
+    return until("a leader", async () => (await Promise.all(this.nodes.map(leads))).find(Boolean));
+  }
+
+  async stop(node, signal) {
+    this.nodes = this.nodes.filter((other) => other !== node);
+    await node.stop(signal);
+  }
+
+  directoryOf = (node) => join(this.cluster.directory, node.addresses.name);
+
+  /** Starts a stopped node again, with its data. */
+  async resume(node, more = {}) {
+    rmSync(join(this.directoryOf(node), "addresses.json"), { force: true });
+    const { name, cluster } = node.addresses;
+    const seeds = [node, ...this.nodes].map((other) => other.addresses.cluster).join();
+    const same = { "node.name": name, data_dir: this.directoryOf(node), "cluster.address": cluster, "cluster.seeds": seeds };
+    this.nodes.push(await this.cluster.addNode({ ...this.settings, ...same, ...more }));
+    return this.nodes.at(-1);
+  }
+
+  /** An official client that reconnects to any node. `lists` has a `Map` of members for each room that it watches, or `null`. */
+  open(node, sub, claims, { namespace = "", ...options } = {}) {
+    const client = open(this.t, node.url + namespace, { token: tokenOf(sub, claims) }, { reconnectionDelayMax: 500, timeout: 3000, ...options });
+    client.io.on("reconnect_attempt", () => (client.io.uri = this.nodes[Math.floor(Math.random() * this.nodes.length)]?.url ?? node.url));
+    Object.assign(client, { user: sub, lists: {}, packets: [] });
+    return client.on("presence", (packet) => {
+      const { room, members, joined = [], left = [] } = packet;
+      client.packets.push(packet);
+      if (members !== undefined) client.lists[room] = members && new Map();
+      for (const member of members ?? joined) client.lists[room]?.set(member.user, member.info);
+      for (const user of left) client.lists[room]?.delete(user);
+    });
+  }
+
+  async connect(...args) {
+    const client = this.open(...args);
+    await until("a connection", () => client.connected, () => client.refusals);
+    return client;
+  }
+
+  /** All members of these rooms, each as `room user`, read in small pages. */
+  async members(node, rooms, namespace = "/") {
+    const keys = [];
+    for (let after = null; ; ) {
+      const page = await ok(node, "members", { to: { namespace, rooms }, limit: 70, after });
+      keys.push(...page.members.map(({ room, user }) => `${room} ${user}`));
+      if (!(after = page.next)) return keys;
+    }
+  }
+
+  /** Resolves when the backend has the events of all that was committed before. */
+  async settle() {
+    const [user, [node]] = [randomBytes(6).toString("hex"), this.nodes];
+    const client = await this.connect(node, user);
+    await until("the mark", () => this.backend.table.has(`user:${user} ${user}`));
+    await ok(node, "leave", { to: { rooms: [client.id] }, rooms: [`user:${user}`] });
+    await until("the end of the mark", () => !this.backend.table.has(`user:${user} ${user}`));
+    client.close();
+  }
+}
+
+export const startSite = (...args) => new Site().start(...args);
+
+export function untilList(client, room, users) {
+  const listed = () => client.lists[room] && [...client.lists[room].keys()].sort();
+  return until(`the list of ${room}`, () => isDeepStrictEqual(listed(), [...users].sort()), () => ({ listed: listed(), users }));
+}

@@ -1,0 +1,234 @@
+//! Tests presence: the leader's comparison together with the roster, the queue and the packets.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use super::*;
+use crate::random::Sequence;
+use crate::state::presence::queue::MAX_EVENTS;
+
+const GRACE_MS: u64 = 10_000;
+
+/// A log with a leader, and a backend that stores one number.
+struct Site {
+    log: Log,
+    tracker: Tracker,
+    audience: Audience,
+    now_ms: u64,
+    /// The arguments of the packets for watchers.
+    packets: Vec<Value>,
+    table: BTreeSet<MemberKey>,
+    last_seq: u64,
+}
+
+fn tracker(random: u64) -> Tracker {
+    let rooms = PresenceRooms::new(&["doc:*".to_owned()]);
+    let keys = ["name".to_owned()].into();
+    Tracker::new(PresenceRules { rooms, keys, grace_ms: GRACE_MS, name_of: |room| room }, random)
+}
+
+impl Site {
+    fn new() -> Self {
+        let (log, packets, table) = (Log::at(FeatureLevel::FOURTH), Vec::new(), BTreeSet::new());
+        let mut site =
+            Self { log, tracker: tracker(0), audience: 1, now_ms: 0, packets, table, last_seq: 0 };
+        site.log.propose(1, socket_up(255, "/", &["presence:doc:1"]));
+        site.tick(0);
+        site
+    }
+
+    fn enter(&mut self, node: NodeId, n: u8, session: &Value, rooms: &[&str]) {
+        self.log.propose(node, socket_up(n, "/", rooms));
+        self.log.propose(node, put(n, self.log.revision(n), &session.to_string()));
+    }
+
+    fn compare(&mut self, after_ms: u64) -> Vec<PresenceStep> {
+        self.now_ms += after_ms;
+        let now = TrackerTime { steady_ms: self.now_ms, cluster_ms: self.now_ms };
+        self.tracker.compare(&self.log.state.presence_input(), self.audience, now)
+    }
+
+    /// Also applies the step to a copy from a snapshot.
+    fn apply(&mut self, step: PresenceStep) {
+        let change = Change::PresenceStep(Box::new(step));
+        for effect in self.log.propose_all(1, self.now_ms, vec![change]).remove(0).effects {
+            let Effect::Packet(packet, _) = effect else { panic!("{effect:?}") };
+            self.packets.push(serde_json::from_str(packet.payload.args().text()).unwrap());
+        }
+    }
+
+    /// Returns the users of `doc:1` afterwards.
+    fn tick(&mut self, after_ms: u64) -> Vec<String> {
+        for step in self.compare(after_ms) {
+            let version = step.version;
+            self.apply(step);
+            self.tracker.handle_applied(version);
+        }
+        let room = RoomKey::new("/", "doc:1");
+        let members = self.log.state.presence().roster.members_of(&room, None);
+        members.map(|(user, _)| user.to_owned()).collect()
+    }
+
+    /// Gives the backend one batch. Returns the change that confirms it.
+    fn send(&mut self) -> Option<Change> {
+        let batch = self.log.state.presence().queue.iter().take(MAX_BATCH_EVENTS);
+        let mut end = None;
+        for (seq, event) in batch {
+            end = Some(seq + 1);
+            match &event.change {
+                _ if seq <= self.last_seq => continue,
+                Some((MemberChange::Joined, key)) => assert!(self.table.insert(key.clone())),
+                Some((MemberChange::Left, key)) => assert!(self.table.remove(key)),
+                None => self.table.clear(),
+            }
+            self.last_seq = seq;
+        }
+        end.map(|end| Change::PresenceTold { end })
+    }
+
+    fn assert_exact_table(&mut self) {
+        while let Some(told) = self.send() {
+            self.log.propose(1, told);
+        }
+        let roster = self.log.state.presence().roster.iter().map(|(key, _)| key.clone());
+        assert_eq!(self.table, roster.collect());
+    }
+}
+
+#[test]
+fn leave_counts_at_once_and_an_end_after_the_grace_period() {
+    let mut site = Site::new();
+    for (n, user) in [(1, json!("a")), (2, json!(7)), (3, json!("7")), (4, json!(null))] {
+        site.enter(2, n, &json!({"user": user}), &["doc:1", "other"]);
+    }
+    assert_eq!(site.tick(250), ["7", "a"]);
+    site.log.propose_all(2, 0, vec![leave(1, &["doc:1"]), gone(2), leave(3, &["doc:1"])]);
+    assert_eq!(site.tick(250), ["7"]);
+    assert_eq!(site.tick(GRACE_MS - 1), ["7"]);
+    assert!(site.tick(1).is_empty());
+    let (_, left) = site.log.state.presence().queue.iter().last().unwrap();
+    assert_eq!(left.at_ms, 500, "when the last socket went");
+    assert_eq!(site.log.state.presence().roster.len(), 0);
+}
+
+#[test]
+fn new_leader_starts_the_grace_period_again_and_keeps_the_info() {
+    let mut site = Site::new();
+    site.enter(2, 1, &json!({"user": "a"}), &["doc:1"]);
+    for (n, name) in [(3, "first"), (2, "last")] {
+        site.enter(3, n, &json!({"user": "b", "name": name, "secret": 1}), &["doc:1"]);
+        site.tick(250);
+    }
+    assert_eq!(site.packets.pop().unwrap()["joined"][0]["info"], json!({"name": "last"}));
+    site.packets.clear();
+    site.log.declare_down(1, 2, 0);
+    site.log.propose(1, Change::DropEndedSockets { max_dropped: 10 });
+    site.tick(250);
+    site.tracker = tracker(1 << 32);
+    site.tick(GRACE_MS - 1);
+    assert_eq!((site.tick(GRACE_MS - 1).len(), site.packets.len()), (2, 0));
+    assert_eq!(site.tick(1), ["b"]);
+}
+
+#[test]
+fn watchers_of_a_large_room_get_a_count_every_five_seconds_and_the_list_at_half() {
+    let mut site = Site::new();
+    for n in 0..240 {
+        site.enter(2, n, &json!({"user": n}), &["doc:1"]);
+        if n >= 199 {
+            site.tick(250);
+        }
+    }
+    site.tick(5000);
+    let counts = site.packets.iter().filter(|packet| packet.get("members") == Some(&Value::Null));
+    assert_eq!(counts.map(|packet| &packet["count"]).collect::<Vec<_>>(), [201, 222, 240]);
+    assert_eq!(site.packets.len(), 4);
+    site.log.propose_all(2, 0, (101..240).map(|n| leave(n, &["doc:1"])).collect());
+    site.tick(250);
+    assert_eq!(site.packets.len(), 4);
+    site.log.propose(2, leave(100, &["doc:1"]));
+    site.tick(250);
+    assert_eq!(site.packets[4]["members"].as_array().unwrap().len(), 100);
+}
+
+#[test]
+fn full_queue_cancels_events_but_none_that_the_backend_may_have() {
+    let mut site = Site::new();
+    let keys: Vec<_> = (0..700).map(|n| RoomKey::new("/", "a").member(&n.to_string())).collect();
+    let flip = |site: &mut Site, keys: &[MemberKey], joins: bool| {
+        let expected = site.log.state.presence().version;
+        let mut step = PresenceStep { expected, audience: 1, ..PresenceStep::default() };
+        if joins {
+            step.set = keys.iter().map(|key| (key.clone(), "{}".into())).collect();
+        } else {
+            step.remove = keys.iter().map(|key| (key.clone(), 0)).collect();
+        }
+        site.log.propose(1, Change::PresenceStep(Box::new(step)));
+    };
+    flip(&mut site, &keys, true);
+    // The confirmation of this batch is lost.
+    site.send();
+    for round in 0..601 {
+        flip(&mut site, &keys[500..], round % 2 == 1);
+    }
+    flip(&mut site, &keys[..500], false);
+    let queue = &site.log.state.presence().queue;
+    assert!(queue.cancelled > 0 && queue.len() <= MAX_EVENTS + keys.len(), "{}", queue.len());
+    site.assert_exact_table();
+}
+
+#[test]
+fn roster_backend_and_watcher_become_exact_after_late_steps_new_leaders_and_resets() {
+    for seed in 1..=30 {
+        let (mut site, mut random) = (Site::new(), Sequence::new(seed));
+        let (mut tabs, mut late) = (BTreeMap::<u8, (u64, bool)>::new(), Vec::new());
+        for round in 1..150 {
+            let (n, user) = (random.below(12) as u8, random.below(6));
+            match (tabs.get_mut(&n), random.below(3)) {
+                (None, _) => {
+                    site.enter(2, n, &json!({"user": user}), &["doc:1"]);
+                    tabs.insert(n, (user, true));
+                }
+                (Some(_), 0) => {
+                    site.log.propose(2, gone(n));
+                    tabs.remove(&n);
+                }
+                (Some((known, _)), 1) => {
+                    let session = json!({"user": user, "name": round}).to_string();
+                    site.log.propose(2, put(n, site.log.revision(n), &session));
+                    *known = user;
+                }
+                (Some((_, is_in)), _) => {
+                    *is_in = !*is_in;
+                    site.log.propose(2, (if *is_in { join } else { leave })(n, &["doc:1"]));
+                }
+            }
+            match random.below(20) {
+                0 => site.tracker = tracker(round << 32),
+                1 => site.audience = 1 + random.below(2),
+                2..=5 => late.extend(site.compare(2000)),
+                6..=9 if !late.is_empty() => site.apply(late.remove(0)),
+                10..=11 => drop(site.send()),
+                12..=13 => site.send().into_iter().for_each(|told| drop(site.log.propose(1, told))),
+                _ => drop(site.tick(2000)),
+            }
+        }
+        late.into_iter().for_each(|step| site.apply(step));
+        let users = [0, 0, GRACE_MS].map(|after_ms| site.tick(after_ms));
+        let present = tabs.values().filter(|(_, is_in)| *is_in).map(|(user, _)| user.to_string());
+        let present: BTreeSet<_> = present.collect();
+        assert_eq!(users[2], Vec::from_iter(present.clone()), "seed {seed}");
+        site.assert_exact_table();
+        let mut listed = BTreeSet::new();
+        for packet in &site.packets {
+            let text = |user: &Value| user.as_str().unwrap().to_owned();
+            listed.extend(packet["joined"].as_array().unwrap().iter().map(|it| text(&it["user"])));
+            for user in packet["left"].as_array().unwrap() {
+                assert!(listed.remove(&text(user)));
+            }
+            assert_eq!(packet["count"], listed.len());
+        }
+        assert_eq!(listed, present, "seed {seed}");
+    }
+}
