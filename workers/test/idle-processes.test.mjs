@@ -12,7 +12,7 @@ import { launch } from "./lib/launch.mjs";
 
 const REGISTER = { NODE_OPTIONS: `--require "${path("node/register.js")}"` };
 const workersOf = ({ nodes: [node] }) => node.metric("flotilla_workers");
-const linked = (app, cluster) => app.until("a link", async () => (await workersOf(cluster)) === 1);
+const linked = (app, cluster) => app.untilStarted("a link", async () => (await workersOf(cluster)) === 1);
 
 function write({ directory }, name, text) {
   const file = join(directory, name);
@@ -22,13 +22,17 @@ function write({ directory }, name, text) {
 }
 
 const JOB = `
-import multiprocessing, threading, time, wsgiref.simple_server
+import multiprocessing, socket, threading, time, wsgiref.simple_server
 import flotilla_socketio
 sio = flotilla_socketio.Server(async_mode="threading")
+def forward_sensor():
+    sio.emit("value", socket.create_server(("127.0.0.1", 0)).accept()[0].recv(100))
 if __name__ == "__main__":
     metrics = wsgiref.simple_server.make_server("127.0.0.1", 0, wsgiref.simple_server.demo_app)
-    threading.Thread(target=metrics.serve_forever).start()
-    multiprocessing.get_context("forkserver").Process(target=time.sleep, args=[600]).start()`;
+    multiprocessing.get_context("forkserver").Process(target=time.sleep, args=[600]).start()
+    multiprocessing.Process(target=forward_sensor).start()
+    threading.Thread(target=forward_sensor).start()
+    metrics.serve_forever()`;
 
 const TOO_LATE = `
 import socketio, time
@@ -63,7 +67,7 @@ time.sleep(600)`;
 
 describe("a process with FLOTILLA_URL", { concurrency: 4 }, () => {
   for (const [what, code, message] of [
-    ["a job with a port for metrics and a fork server", JOB, /accepts no connections.*call sio.start\(\)/],
+    ["a job with ports of its own", JOB, /accepts no connections.*call sio.start\(\)/],
     ["install() after the server", TOO_LATE, /too late.*python -m flotilla_socketio/],
     ["install() after the import of a class", EARLY_IMPORT, /no Socket.IO server.*python -m flotilla_socketio/],
     ["gevent under a web server with threads", WRONG_MODE, /no greenlet.*async_mode='threading'/],

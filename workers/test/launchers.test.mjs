@@ -56,9 +56,7 @@ async function talk(t, url, env) {
 }
 
 async function control(t, command, env) {
-  const app = launch(t, command, env);
-  const client = await talk(t, await app.url(), env);
-  client.close();
+  await talk(t, await launch(t, command, env).url(), env);
 }
 
 async function serve(t, command, env) {
@@ -66,7 +64,7 @@ async function serve(t, command, env) {
   const [node] = cluster.nodes;
   const app = launch(t, command, { FLOTILLA_WORKER_DRAIN_TIMEOUT: "40000", ...env }, cluster);
   const processes = Number(/--workers (\d)/.exec(command)?.[1] ?? 1);
-  await app.until("the links", async () => (await node.metric("flotilla_workers")) >= processes);
+  await app.untilStarted("the links", async () => (await node.metric("flotilla_workers")) >= processes);
   const client = await talk(t, node.url, env);
 
   // A second client of the same worker shows when the handover has begun.

@@ -106,7 +106,7 @@ class Launch:
         for listener in listeners.listeners_among(files):
             if self._is_done or listener == self._listener or listener.address in self._others:
                 continue
-            if listeners.is_for_application(listener, process.servers):
+            if outermost.is_in_uvicorn() or listeners.is_for_application(listener, process.servers):
                 self._listener = listener
                 self._start()
             else:
@@ -118,7 +118,8 @@ class Launch:
             patching.sleep(LATE_INTERVAL if explain_at == float("inf") else EARLY_INTERVAL)
             if process.servers and not self._is_done:
                 for listener in listeners.polled_listeners():
-                    if listener.address not in seen and listener.address not in self._others:
+                    # A module can open a port of its own before it has registered its handlers.
+                    if listener.address not in seen | self._others and not listeners.is_importing():
                         seen.add(listener.address)
                         self._listener = listener
                 if self._listener:
@@ -138,7 +139,7 @@ class Launch:
 
     def _start(self) -> None:
         """For the thread of the event loop, if there is one. It can be in a signal handler."""
-        if self._is_done or not self._listener:
+        if self._is_done or not self._listener or not process.servers:
             return
         server = process.chosen_server()
         if not server.is_asyncio_based():

@@ -9,6 +9,7 @@ import _socket
 import asyncio
 import contextlib
 import gc
+import logging
 import os
 import re
 import selectors
@@ -16,13 +17,26 @@ import sys
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from types import FrameType, FunctionType, ModuleType
+from multiprocessing.process import BaseProcess
+from types import CoroutineType, FrameType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from .patching import wrap
 
-# Limits the time that `stack_leads_to` takes in a large application.
+# Limits the time that `is_for_application` takes in a large application.
 MAX_OBJECTS = 100_000
+# These refer to all that a process does, and not to what a web server serves.
+LEAD_ANYWHERE = (
+    ModuleType,
+    FrameType,
+    CoroutineType,
+    threading.Thread,
+    BaseProcess,
+    logging.Logger,
+    asyncio.AbstractEventLoop,
+    asyncio.Future,
+    asyncio.Handle,
+)
 
 
 class Listener(NamedTuple):
@@ -120,39 +134,48 @@ def hook_waits(notice: Callable[[Iterable[Any]], None]) -> None:
         wrap("eventlet.greenio.base", "GreenSocket.accept", before(lambda listener: [listener]))
 
 
-def is_for_application(listener: Listener, servers: list[Any]) -> bool:
-    """For the thread that waits. Jobs and supervisors listen too: for metrics, debuggers and their own children."""
-    is_tcp, is_main = isinstance(listener.address, tuple), threading.current_thread() is threading.main_thread()
-    if is_tcp and is_main:
-        return True
-    # The socket that controls a supervisor leads to the application that the supervisor has loaded.
-    is_control = not is_tcp and not is_main and asyncio._get_running_loop() is not None
-    return not is_control and stack_leads_to(servers)
+def is_importing() -> bool:
+    """Whether any thread is in the middle of a module, apart from the main script."""
+    frames = (frame for top in sys._current_frames().values() for frame in callers(top))
+    return any(frame.f_code.co_name == "<module>" and frame.f_globals.get("__name__") != "__main__" for frame in frames)
 
 
-def stack_leads_to(targets: list[Any]) -> bool:
-    """Whether the variables of the calling functions refer to one of `targets`, by any chain of objects."""
-    queue = deque[object]()
-    frame: FrameType | None = sys._getframe()
+def callers(frame: FrameType | None) -> Iterator[FrameType]:
     while frame:
+        yield frame
+        frame = frame.f_back
+
+
+def is_for_application(listener: Listener, servers: list[Any]) -> bool:
+    """For the thread that waits. Jobs and supervisors listen too: for metrics, debuggers and their own children.
+
+    A web server differs from them in that its variables lead to the application, and so to one of `servers`.
+    """
+    is_main = threading.current_thread() is threading.main_thread()
+    # The socket that controls a supervisor leads to the application that the supervisor has loaded.
+    if not isinstance(listener.address, tuple) and not is_main and asyncio._get_running_loop():
+        return False
+    queue = deque[object]()
+    for frame in callers(sys._getframe()):
         if frame.f_code.co_name != "<module>" and frame.f_globals.get("__package__") != __package__:
             queue.extend(frame.f_locals.values())
-        frame = frame.f_back
-    wanted, seen = set(map(id, targets)), dict[int, object]()
+    wanted, seen = set(map(id, servers)), dict[int, object]()
     while queue and len(seen) < MAX_OBJECTS:
         if id(item := queue.popleft()) in wanted:
             return True
         if id(item) not in seen and gc.is_tracked(item):
             seen[id(item)] = item
             queue.extend(referents(item))
-    return False
+    return bool(queue) and is_main
 
 
 def referents(item: Any) -> Iterator[object]:
-    """Leaves out modules and classes, through which everything refers to everything."""
     if type(item) is FunctionType:
         if item.__globals__.get("__package__") != __package__:
             yield item.__closure__
             yield from (item.__globals__.get(name) for name in item.__code__.co_names)
-    elif not issubclass(type(item), ModuleType | type | FrameType):
+    elif issubclass(type(item), type):
+        # A class that a function has made can enclose the server, as the handler for Tornado does.
+        yield from (vars(base) for base in item.__mro__ if "<locals>" in base.__qualname__)
+    elif not issubclass(type(item), LEAD_ANYWHERE):
         yield from gc.get_referents(item)

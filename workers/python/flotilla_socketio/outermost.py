@@ -78,6 +78,10 @@ def watch_uvicorn() -> None:
     wrap("uvicorn.server", "Server.startup", note)
 
 
+def is_in_uvicorn() -> bool:
+    return bool(_uvicorns)
+
+
 def connect(server: Any) -> None:
     """Lets handshakes pass the application's middleware, and puts the front before it."""
     bridge = server.bridge

@@ -1,9 +1,11 @@
 // Runs the applications of `apps/launched` as a shell would, with all the processes that their launchers start.
 
 import { readFileSync, readdirSync, readlinkSync } from "node:fs";
+import { setTimeout as delay } from "node:timers/promises";
 import { Process, path } from "./cluster.mjs";
 
 const LAUNCHERS = path(".venv/launchers");
+const PROBE_INTERVAL_MS = 100;
 const TCP_LISTEN = "0A";
 
 function attempt(read, fallback) {
@@ -24,7 +26,7 @@ class Launched extends Process {
 
   /** The application's own port. The system chooses it, and not every launcher prints it. */
   url() {
-    return this.until("an open port", () => {
+    return this.untilStarted("an open port", () => {
       const descriptors = this.group.flatMap((pid) =>
         attempt(() => readdirSync(`/proc/${pid}/fd`), []).map((fd) => `/proc/${pid}/fd/${fd}`),
       );
@@ -35,6 +37,11 @@ class Launched extends Process {
         .find((row) => row[3] === TCP_LISTEN && files.includes(`socket:[${row[9]}]`));
       return own && `http://127.0.0.1:${parseInt(own[1].split(":")[1], 16)}`;
     });
+  }
+
+  /** Like `until`, but leaves the cores to the processes that start. */
+  untilStarted(what, probe) {
+    return this.until(what, () => delay(PROBE_INTERVAL_MS).then(probe));
   }
 
   signalGroup(signal) {
@@ -53,6 +60,8 @@ export function launch(t, line, env, cluster) {
     PATH: [path(".venv/bin"), `${LAUNCHERS}/bin`, path("node_modules/.bin"), process.env.PATH].join(":"),
     PYTHONPATH: `${path("python")}:${LAUNCHERS}`,
     PYTHONUNBUFFERED: "1",
+    // The launchers are installed without bytecode, because the tests import only a small part of them.
+    PYTHONDONTWRITEBYTECODE: "",
     ...(cluster && { FLOTILLA_URL: cluster.nodes[0].workersUrl, FLOTILLA_KEY: cluster.key }),
     ...env,
   };
