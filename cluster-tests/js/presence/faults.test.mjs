@@ -16,6 +16,7 @@ test("of 200 users of a killed leader, only the 100 who do not return have left,
   const [{ backend }, leader] = [site, await site.leader()];
   const clients = range(200).map((at) => site.open(leader, `u${at}`));
   await backend.untilTable(keysOf(clients));
+  assert.equal(await leader.metric("flotilla_sockets"), clients.length);
   const [before, returning] = [backend.events.length, clients.slice(100)];
   for (const client of clients.slice(0, 100)) client.io.reconnection(false);
   await site.stop(leader, "SIGKILL");

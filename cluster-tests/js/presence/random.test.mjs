@@ -15,7 +15,7 @@ for (const namespace of ["/", "/kept"]) {
   test(`${namespace}: afterwards the backend, members and all watchers equal the clients' own record`, async (t) => {
     const site = await startSite(t, 3, { "cluster.lease": "4s", "presence.grace": "1s", "raft.durability": "os", "webhook.timeout": "1s" });
     const { backend } = site;
-    const options = { namespace: namespace === "/" ? "" : namespace };
+    const options = { namespace: namespace === "/" ? "" : namespace, timeout: 3000 };
     const claims = { may_join: ["doc:*"], rooms: ROOMS.map((room) => `presence:${room}`) };
     /** One call at a time brings a client's rooms to those that it wants. */
     async function sync(tab) {

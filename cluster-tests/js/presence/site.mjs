@@ -118,7 +118,7 @@ export class Site {
 
   /** An official client that reconnects to any node. `lists` has a `Map` of members for each room that it watches, or `null`. */
   open(node, sub, claims, { namespace = "", ...options } = {}) {
-    const client = open(this.t, node.url + namespace, { token: tokenOf(sub, claims) }, { reconnectionDelayMax: 500, timeout: 3000, ...options });
+    const client = open(this.t, node.url + namespace, { token: tokenOf(sub, claims) }, { reconnectionDelayMax: 500, ...options });
     client.io.on("reconnect_attempt", () => (client.io.uri = this.nodes[Math.floor(Math.random() * this.nodes.length)]?.url ?? node.url));
     Object.assign(client, { user: sub, lists: {}, packets: [] });
     return client.on("presence", (packet) => {
