@@ -22,6 +22,7 @@ use super::node_messages::inbound_budget::{InboundBudget, report_dropped};
 use super::node_messages::questions::Questions;
 use super::packets::emit_flags::DeliveryMode;
 use super::packets::encoder::Encoder;
+use super::packets::list_cache::ListCache;
 use super::postponed_ends::PostponedEnds;
 use super::recovery::RecoveryConfig;
 use crate::errors::ErrorKind;
@@ -40,6 +41,7 @@ pub struct Cluster {
     pub(super) notice_handler: OnceLock<NoticeHandler>,
     /// Unset if no room has presence.
     presence_rooms: OnceLock<PresenceRooms>,
+    pub(super) member_lists: ListCache,
     adapters: RwLock<HashMap<Namespace, Arc<Adapter>, FixedState>>,
     /// Shared by the broadcasts of other nodes that wait for the delivery task of any namespace.
     broadcast_budget: InboundBudget,
@@ -77,6 +79,7 @@ impl Cluster {
             questions: Questions::default(),
             notice_handler: OnceLock::new(),
             presence_rooms: OnceLock::new(),
+            member_lists: ListCache::default(),
             adapters: RwLock::default(),
             broadcast_budget: InboundBudget::default(),
             postponed_ends: Mutex::default(),

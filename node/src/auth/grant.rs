@@ -178,7 +178,8 @@ fn wrong_type(claim: &str, wanted: &str, key: &str) -> TokenRefusal {
 fn filled<'a>(templates: &'a [String], claims: &'a Claims) -> impl Iterator<Item = ByteString> {
     templates.iter().flat_map(|template| {
         let kind = |name: &str| {
-            (name.starts_with(USER_ROOM), name.starts_with(WATCH_ROOM), name.ends_with('*'))
+            let watched = name.strip_prefix(WATCH_ROOM);
+            (watched.unwrap_or(name).starts_with(USER_ROOM), watched.is_some(), name.ends_with('*'))
         };
         let names = fill(template, claims).into_iter();
         names.filter(move |name| kind(name) == kind(template)).map(ByteString::from)

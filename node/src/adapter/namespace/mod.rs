@@ -76,7 +76,6 @@ pub struct Adapter {
     pub(super) projections: ArcSwap<Vec<Arc<Projection>>>,
     /// Called in the delivery task with each local socket whose session has changed.
     pub(super) session_listener: OnceLock<Box<dyn Fn(SocketId) + Send + Sync>>,
-    last_list: watchers::LastList,
     pub(super) is_retired: AtomicBool,
     pub(super) inbound: mpsc::Sender<InboundBroadcast>,
     pub(super) unhandled: UnhandledBatches,
@@ -109,7 +108,6 @@ impl Adapter {
             sockets_with_listeners: AtomicUsize::new(0),
             projections: ArcSwap::default(),
             session_listener: OnceLock::new(),
-            last_list: watchers::LastList::default(),
             is_retired: AtomicBool::new(false),
             inbound,
             unhandled,

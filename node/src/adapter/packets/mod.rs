@@ -6,5 +6,6 @@ pub(super) mod emit_flags;
 pub(super) mod encoded;
 pub(super) mod encoder;
 pub(super) mod engineio3_frames;
+pub(super) mod list_cache;
 pub(super) mod outbox;
 pub(super) mod projection;

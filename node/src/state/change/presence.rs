@@ -75,13 +75,14 @@ impl PresenceRooms {
         self.0.is_empty()
     }
 
-    /// A room of watchers never has members itself.
+    /// A room of watchers never has members itself. Nor has a name with NUL: PostgreSQL refuses it,
+    /// so its event would block the backend's queue.
     pub(crate) fn has(&self, room: &str) -> bool {
         let matches = |pattern: &String| match pattern.strip_suffix('*') {
             Some(prefix) => room.starts_with(prefix),
             None => pattern == room,
         };
-        self.0.iter().any(matches) && !room.starts_with(WATCH_ROOM)
+        self.0.iter().any(matches) && !room.starts_with(WATCH_ROOM) && !room.contains('\0')
     }
 
     /// The room whose members the sockets in `room` watch.

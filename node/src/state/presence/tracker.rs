@@ -4,7 +4,7 @@
 //! between two clones of the tables, which cost as much as the rows that have changed. A new leader
 //! compares with empty tables. Grace periods exist only here, so a new leader starts them again.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -91,13 +91,16 @@ pub(crate) struct Tracker {
     /// The members that may differ from the roster. One stays until it is found equal, so a step
     /// that fails is made again.
     unsure: BTreeSet<MemberKey>,
-    /// The ends of grace periods, in their order.
-    graces: VecDeque<(u64, MemberKey)>,
+    /// The ends of grace periods, one for each member.
+    graces: BTreeSet<(u64, MemberKey)>,
     /// When the watchers of each large room get its changed count.
     counts_due: BTreeMap<RoomKey, u64>,
     /// The version of the roster that `unsure` refers to.
     known_version: Option<u64>,
     last_version: u64,
+    has_scanned: bool,
+    /// Whether any step of this tracker was applied.
+    has_stepped: bool,
 }
 
 impl State {
@@ -118,10 +121,12 @@ impl Tracker {
             seen: Rows::default(),
             members: HashMap::new(),
             unsure: BTreeSet::new(),
-            graces: VecDeque::new(),
+            graces: BTreeSet::new(),
             counts_due: BTreeMap::new(),
             known_version: None,
             last_version: random,
+            has_scanned: false,
+            has_stepped: false,
         }
     }
 
@@ -137,8 +142,8 @@ impl Tracker {
         if self.known_version.replace(presence.version) != Some(presence.version) {
             self.doubt_all(presence, now);
         }
-        while self.graces.front().is_some_and(|(end_ms, _)| *end_ms <= now.steady_ms) {
-            self.unsure.extend(self.graces.pop_front().map(|(_, key)| key));
+        while self.graces.first().is_some_and(|(end_ms, _)| *end_ms <= now.steady_ms) {
+            self.unsure.extend(self.graces.pop_first().map(|(_, key)| key));
         }
         let mut steps = StepList::default();
         if presence.audience == audience {
@@ -147,6 +152,10 @@ impl Tracker {
         } else {
             // This step only resets. The next comparison sets all members again.
             self.known_version = None;
+            steps.steps.push(PresenceStep::default());
+        }
+        // A new version makes the steps of former leaders void. They may end a grace period early.
+        if !self.has_stepped && steps.steps.is_empty() {
             steps.steps.push(PresenceStep::default());
         }
         let mut expected = presence.version;
@@ -162,6 +171,7 @@ impl Tracker {
     /// Any other change of the version makes the tracker compare all members.
     pub(crate) fn handle_applied(&mut self, version: u64) {
         self.known_version = self.known_version.and(Some(version));
+        self.has_stepped = true;
     }
 
     fn count_sockets(&mut self, input: &PresenceInput, now: TrackerTime) {
@@ -192,16 +202,15 @@ impl Tracker {
                 }
             }
         }
-        self.seen = new;
+        (self.seen, self.has_scanned) = (new, true);
     }
 
     fn set_socket(&mut self, key: MemberKey, info: &Arc<str>, is_new: bool, presence: &Presence) {
         // A new leader does not know which tab has changed last. It keeps what was announced, if
         // any tab has that.
-        let is_first_scan = self.known_version.is_none();
         let member = self.members.entry(key.clone()).or_insert_with(|| Tracked::new(info, 0));
         let is_announced = || presence.roster.get(&key).is_some_and(|it| it.info == member.info);
-        if !(is_first_scan && is_announced()) {
+        if self.has_scanned || !is_announced() {
             member.info = info.clone();
         }
         member.sockets += u32::from(is_new);
@@ -212,8 +221,9 @@ impl Tracker {
         let Some(member) = self.members.get_mut(&key) else { return };
         (member.sockets, member.gone_ms) = (member.sockets - 1, now.cluster_ms);
         if has_ended {
+            self.graces.remove(&(member.grace_end_ms, key.clone()));
             member.grace_end_ms = now.steady_ms + self.rules.grace_ms;
-            self.graces.push_back((member.grace_end_ms, key));
+            self.graces.insert((member.grace_end_ms, key));
         } else {
             self.unsure.insert(key);
         }
@@ -226,7 +236,7 @@ impl Tracker {
                 let mut member = Tracked::new(&announced.info, now.cluster_ms);
                 if self.rules.rooms.has(&key.room.name) {
                     member.grace_end_ms = now.steady_ms + self.rules.grace_ms;
-                    self.graces.push_back((member.grace_end_ms, key.clone()));
+                    self.graces.insert((member.grace_end_ms, key.clone()));
                 }
                 self.members.insert(key.clone(), member);
             }
@@ -307,7 +317,10 @@ impl Rows {
         }
         let session = &self.sessions.get(&row.session)?.value.object;
         let (user, info) = (user_of(session)?, info_of(session, &rules.keys));
-        Some(Share { namespace: &row.scope.namespace, user, info, rooms })
+        let namespace = &*row.scope.namespace;
+        // As for rooms: see `PresenceRooms::has`.
+        let has_nul = user.contains('\0') || namespace.contains('\0');
+        (!has_nul).then_some(Share { namespace, user, info, rooms })
     }
 }
 

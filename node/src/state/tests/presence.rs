@@ -99,10 +99,13 @@ impl Site {
 #[test]
 fn leave_counts_at_once_and_an_end_after_the_grace_period() {
     let mut site = Site::new();
-    for (n, user) in [(1, json!("a")), (2, json!(7)), (3, json!("7")), (4, json!(null))] {
-        site.enter(2, n, &json!({"user": user}), &["doc:1", "other"]);
+    for (n, user) in
+        [(1, json!("a")), (2, json!(7)), (3, json!("7")), (4, json!(null)), (5, json!("\0"))]
+    {
+        site.enter(2, n, &json!({"user": user}), &["doc:1", "other", "doc:\0"]);
     }
     assert_eq!(site.tick(250), ["7", "a"]);
+    assert_eq!(site.log.state.presence().roster.len(), 2);
     site.log.propose_all(2, 0, vec![leave(1, &["doc:1"]), gone(2), leave(3, &["doc:1"])]);
     assert_eq!(site.tick(250), ["7"]);
     assert_eq!(site.tick(GRACE_MS - 1), ["7"]);
@@ -129,6 +132,21 @@ fn new_leader_starts_the_grace_period_again_and_keeps_the_info() {
     site.tick(GRACE_MS - 1);
     assert_eq!((site.tick(GRACE_MS - 1).len(), site.packets.len()), (2, 0));
     assert_eq!(site.tick(1), ["b"]);
+}
+
+#[test]
+fn step_of_a_former_leader_does_not_remove_a_user_who_has_returned() {
+    let mut site = Site::new();
+    site.enter(2, 1, &json!({"user": "a"}), &["doc:1"]);
+    site.tick(250);
+    site.log.propose(2, gone(1));
+    site.tick(250);
+    let late = site.compare(GRACE_MS).remove(0);
+    site.enter(3, 2, &json!({"user": "a"}), &["doc:1"]);
+    site.tracker = tracker(1 << 32);
+    site.tick(0);
+    site.apply(late);
+    assert_eq!(site.log.state.presence().roster.len(), 1);
 }
 
 #[test]

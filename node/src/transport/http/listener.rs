@@ -23,6 +23,7 @@ use tracing::{debug, warn};
 use super::body::RequestBody;
 use super::proxy_protocol::{ProxiedClient, read_header, warn_of_unexpected_header};
 use super::stream::{HttpStream, Stream, StreamSource};
+use super::stream_pacer::first_bytes;
 use crate::net::{Acceptor, ClientTls, begins_with_tls};
 use crate::transport::Transport;
 use crate::transport::embedding::layer::Secure;
@@ -126,8 +127,8 @@ impl Transport {
     /// Waits for the first bytes of a stream, and then for its turn. Returns false if none come.
     async fn wait_for_turn(&self, stream: &TcpStream) -> bool {
         let turn = async {
-            // The first read reports an error of the stream.
-            let readable = tokio::time::timeout(self.config.ping_timeout, stream.readable()).await;
+            let readable =
+                tokio::time::timeout(self.config.ping_timeout, first_bytes(stream)).await;
             if readable.is_ok() {
                 self.new_streams.wait_unless_connected(stream).await;
             }

@@ -55,6 +55,15 @@ impl StreamPacer {
     }
 }
 
+/// Resolves when a stream has bytes, or has ended. Only then it may take its turn: in a storm,
+/// thousands of clients connect first, and then send their requests together.
+///
+/// `TcpStream::readable` cannot tell, because tokio assumes that an accepted stream is readable.
+pub(super) async fn first_bytes(stream: &TcpStream) {
+    // The first read reports an error of the stream.
+    let _ = stream.peek(&mut [0]).await;
+}
+
 fn names_connection(request: &[u8]) -> bool {
     request.windows(5).any(|part| matches!(part, b"?sid=" | b"&sid="))
 }
@@ -63,6 +72,8 @@ fn names_connection(request: &[u8]) -> bool {
 mod tests {
     use futures_util::FutureExt as _;
     use futures_util::future::join_all;
+    use tokio::io::AsyncWriteExt as _;
+    use tokio::net::TcpListener;
 
     use super::*;
 
@@ -75,6 +86,16 @@ mod tests {
             () = pacer.run() => unreachable!(),
             begun = join_all((0..1000).map(|_| pacer.wait())) => assert_eq!(begun.len(), 1000),
         }
+    }
+
+    #[tokio::test]
+    async fn accepted_stream_waits_until_its_client_has_sent_something() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (stream, _) = listener.accept().await.unwrap();
+        assert!(first_bytes(&stream).now_or_never().is_none());
+        client.write_all(b"G").await.unwrap();
+        first_bytes(&stream).await;
     }
 
     #[test]

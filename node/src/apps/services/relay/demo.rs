@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::{Parsed, answer_session, refuse, reply, serve};
+use super::{ErrorAck, Parsed, answer_session, refuse, reply, serve};
 use crate::adapter::RecoveryConfig;
 use crate::raft::Status;
 use crate::random;
@@ -47,6 +47,10 @@ pub(crate) fn register(io: &Io, listen: SocketAddr) {
             Err(error) => refuse(ack, &error),
         })
         .on("user", async |socket: Socket, user: Parsed<String>, ack: Ack| match user {
+            Ok(_) if socket.io().tokens().is_some_and(|tokens| tokens.guards(NAMESPACE)) => {
+                let message = "the token says who the user is".to_owned();
+                reply(ack, &ErrorAck { error: "Forbidden", message });
+            }
             Ok(Data(user)) => answer_session(socket.session().set(USER_KEY, user), ack).await,
             Err(error) => refuse(ack, &error),
         })

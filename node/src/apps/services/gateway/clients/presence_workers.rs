@@ -17,7 +17,7 @@ impl Gateway {
             .then(|| self.io.cluster().raft().read_state(|state| state.place_of(SINGLE_KEY)));
         let (sender, answer) = oneshot::channel();
         let chosen = self.router().take_presence_worker(active.flatten().map(|place| place.agent));
-        let problem = "no worker is connected, or their packages are too old for presence";
+        let problem = "no worker can take them: none is active, or their packages are too old";
         let worker = chosen.ok_or_else(|| Failure::new("handler", problem))?;
         self.router().ask(worker, WorkerQuestion::Presence(events), Some(sender));
         let lost = |_| Failure::new("connection", "its worker has left, or is overloaded");
@@ -39,16 +39,16 @@ impl Router {
         }
     }
 
-    /// Chooses the worker of `agent`, or else the one that has confirmed the last batch. After a
-    /// failure it chooses the next worker, so that a broken one does not block the queue.
+    /// Chooses the worker that has confirmed the last batch. After a failure it chooses the next
+    /// one, so that a broken worker does not block the queue. `agent` allows only its worker.
     fn take_presence_worker(&mut self, agent: Option<u64>) -> Option<WorkerId> {
         let able = || {
             let workers = self.workers.iter();
+            let workers = workers.filter(move |(_, it)| agent.is_none_or(|only| it.agent == only));
             workers.filter(|(_, worker)| worker.takes_presence && !worker.queue.is_draining())
         };
         let chosen = able()
-            .find(|(_, worker)| Some(worker.agent) == agent)
-            .or_else(|| able().find(|(id, _)| Some(**id) == self.presence_worker))
+            .find(|(id, _)| Some(**id) == self.presence_worker)
             .or_else(|| able().find(|(id, _)| Some(**id) > self.last_asked_for_presence))
             .or_else(|| able().next())
             .map(|(id, _)| *id);
