@@ -52,7 +52,7 @@ HAPROXY ?= /usr/sbin/haproxy
 export HAPROXY
 
 FLOTILLA := target/release/flotilla
-CLUSTER = target/$(PROFILE)/cluster --nodes $(NODES) --port $(PORT) --config deploy/local.toml --dir target/$@ \
+CLUSTER = target/$(PROFILE)/cluster --nodes $(NODES) --port $(PORT) --dir target/$@ \
 	--restart-after $(RESTART) $(if $(filter quick,$(PROFILE)),--slow-build)
 
 # The suites run the test build, which has debug assertions. They run copies, because other builds replace the programs
@@ -139,7 +139,8 @@ local-build: web-if-possible
 	@$(LOCAL_BUILD) --bin flotilla
 
 cluster: local-build ## Starts a local cluster with the demo until Ctrl-C; NODES=3 PORT=3001 DELIVERY=replicated RESTART=8 PROFILE=quick.
-	@exec $(CLUSTER) --flotilla target/$(PROFILE)/flotilla --delivery $(DELIVERY) --admin-ui --push
+	@cat deploy/local.toml deploy/demo.toml > target/demo.toml
+	@exec $(CLUSTER) --config target/demo.toml --flotilla target/$(PROFILE)/flotilla --delivery $(DELIVERY) --admin-ui --push
 
 run: local-build ## Starts one node in the foreground, with deploy/single.toml.
 	@exec target/$(PROFILE)/flotilla --config deploy/single.toml --data-dir target/single
@@ -303,9 +304,10 @@ workers-test: programs workers-tools released-binaries $(WORKERS_INSTALLED) $(WO
 
 .PHONY: push-tools push-test
 push-tools:
-	@hash php go curl openssl 2> /dev/null || $(call debian,php-cli golang-go curl openssl)
+	@hash php go curl openssl 2> /dev/null && php -r 'exit(extension_loaded("pdo_sqlite") ? 0 : 1);' || \
+		$(call debian,php-cli php-sqlite3 golang-go curl openssl)
 
-push-test: programs push-tools $(JS_INSTALLED) $(CHROMIUM) ## The HTTP API and tokens on real clusters, and the programs in docs/push.md.
+push-test: programs push-tools $(JS_INSTALLED) $(CHROMIUM) ## The HTTP API and tokens on real clusters, and the programs in docs/push.md and docs/presence.md.
 	FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla npm --prefix $(JS) run --silent push
 
 .PHONY: packages-tools shellcheck-tools packages-check packages-test
@@ -342,7 +344,7 @@ example-node: local-build $(WORKERS_INSTALLED) ## Runs a Node.js chat as two pro
 
 example-%: web-if-possible ## Runs an example of node/examples on three nodes until Ctrl-C: make example-routes.
 	@$(LOCAL_BUILD) --example $*
-	@FLOTILLA_APPS='[]' exec $(CLUSTER) --flotilla target/$(PROFILE)/examples/$*
+	@FLOTILLA_APPS='[]' exec $(CLUSTER) --config deploy/local.toml --flotilla target/$(PROFILE)/examples/$*
 
 # Fuzzing uses no sanitizer: there is no unsafe code to check, and the stable compiler is then enough. The fuzzer writes
 # new inputs to the first corpus folder, outside the sources. The second folder holds selected inputs.

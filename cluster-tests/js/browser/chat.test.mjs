@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
 import { connect, unique } from "../lib/client.mjs";
-import { message, say, visit } from "../lib/demo-page.mjs";
+import { message, say, showsOnline, visit } from "../lib/demo-page.mjs";
 import { three } from "../lib/nodes.mjs";
 import { openBrowser } from "../lib/pages.mjs";
 
@@ -79,6 +79,24 @@ describe("demo page", () => {
     });
     const page = await visit(context, three[0].url, { name: "Ann" });
     await page.locator("#ticker", { hasText: "missed 1, doubled 1" }).waitFor();
+  });
+
+  test("on nodes without presence, the page names the setting", async (t) => {
+    const page = await enter(t, three[0], "Ann", unique("room"));
+    await page.locator("#no-presence", { hasText: "presence.rooms=demo:online" }).waitFor();
+  });
+
+  test("of a large room the page shows the count, until the list returns", async (t) => {
+    const context = await open(t);
+    const sockets = await intercept(context, (text) => [text]);
+    const page = await visit(context, three[0].url, { name: "Ann", room: unique("room") });
+    const send = (packet) => sockets.at(-1).send(`42/relay-demo,${JSON.stringify(["presence", { room: "demo:online", ...packet }])}`);
+    send({ count: 201, members: null });
+    send({ count: 201, joined: [{ user: "Bob" }], left: [] });
+    await page.locator("#presence", { hasText: "Online 201" }).locator("#counted").waitFor();
+    assert.equal(await page.locator("#online li").count(), 0);
+    send({ count: 1, members: [{ user: "Cat" }] });
+    await showsOnline(page, ["Cat"]);
   });
 
   test("a page whose socket was ended enters its room again with a new one", async (t) => {

@@ -3,13 +3,13 @@
 import assert from "node:assert/strict";
 import { execSync, spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { describe, test } from "node:test";
 import { fileURLToPath } from "node:url";
-import { message, say, visit } from "../lib/demo-page.mjs";
+import { message, say, showsOnline, visit } from "../lib/demo-page.mjs";
 import { openBrowser } from "../lib/pages.mjs";
 import { until } from "../lib/until.mjs";
 
@@ -35,11 +35,17 @@ async function firstPort() {
   }
 }
 
-async function startDemo(t, ...flags) {
+const startDemo = (t, ...flags) => startDemoWith(t, {}, ...flags);
+
+/** `variables` override the settings of the nodes. */
+async function startDemoWith(t, variables, ...flags) {
   const directory = mkdtempSync(join(tmpdir(), "flotilla-demo-"));
   const port = IS_SCREENSHOT ? 3001 : await firstPort();
-  const args = ["--dir", directory, "--port", port, "--config", path("deploy/local.toml"), "--admin-ui", ...flags];
-  const runner = spawn(join(PROGRAMS, "cluster"), args.map(String), { stdio: ["ignore", "pipe", "pipe"] });
+  const config = join(directory, "demo.toml");
+  writeFileSync(config, ["local", "demo"].map((name) => readFileSync(path(`deploy/${name}.toml`), "utf8")).join(""));
+  const args = ["--dir", directory, "--port", port, "--config", config, "--admin-ui", ...flags];
+  const env = { ...process.env, ...variables };
+  const runner = spawn(join(PROGRAMS, "cluster"), args.map(String), { env, stdio: ["ignore", "pipe", "pipe"] });
   const ended = once(runner, "close");
   t.after(async () => {
     runner.kill("SIGINT");
@@ -88,10 +94,12 @@ describe("the demo", () => {
 
   for (const role of ["follower", "leader"]) {
     test(`a page goes on with its socket when its node, a ${role}, is killed and stays dead`, async (t) => {
-      const demo = await startDemo(t, ...WITH_CLIENT);
+      // No slow machine outlasts this grace period.
+      const demo = await startDemoWith(t, { FLOTILLA_PRESENCE__GRACE: "1h" }, ...WITH_CLIENT);
       const [, address] = await demo.printed(/Open +(\S+)/);
       const first = await visit(await open(t), address, { name: "First", room: "elsewhere" });
       const doomed = await first.locator(`.tile.${role}`).first().getAttribute("data-node");
+      await showsOnline(first, ["First"]);
       await first.close();
       const [own, second, third] = demo.nodes().sort((a, b) => (b.id === doomed) - (a.id === doomed));
       const context = await open(t);
@@ -101,6 +109,9 @@ describe("the demo", () => {
       const dan = await visit(context, third.url, { name: "Dan", room: "harbour", team: "blue" });
       const eve = await visit(context, second.url, { name: "Eve", room: "deck", team: "red" });
       const pages = [ann, bob, cat, dan, eve];
+      for (const page of pages) await showsOnline(page, ["Ann", "Bob", "Cat", "Dan", "Eve", "First"]);
+      const changes = () => bob.locator("#events li", { hasText: /is (on|off)line/ }).count();
+      const changesBefore = await changes();
 
       /** Returns the names of the pages that show a message. A later one to everybody marks its place in the order. */
       async function recipients(text) {
@@ -148,9 +159,41 @@ describe("the demo", () => {
       assert.deepEqual(await recipients("Team red, meet on deck."), ["Ann", "Cat", "Eve"]);
       assert.deepEqual(await recipients("This is only for you."), ["Ann", "Dan"]);
       await demo.printed(new RegExp(`${doomed} stays down`));
+
+      // Neither the kill nor a reload changes who is online. A new name does, and marks the end.
+      await cat.reload();
+      await cat.locator("li.note", { hasText: "You are Cat" }).waitFor();
+      await eve.fill("#name", "Eva");
+      await eve.click("#who button");
+      for (const page of pages) await showsOnline(page, ["Ann", "Bob", "Cat", "Dan", "Eva", "First"]);
+      assert.equal(await changes(), changesBefore + 2);
       assert.deepEqual(pages.flatMap((page) => page.errors), []);
     });
   }
+
+  test("users who die with their node go offline, and names are text", async (t) => {
+    const demo = await startDemoWith(t, { FLOTILLA_PRESENCE__GRACE: "1s" }, ...WITH_CLIENT);
+    const [context, [first, second]] = [await open(t), demo.nodes()];
+    const markup = "<img src=x onerror=\"document.title=1\">";
+    const ann = await visit(context, first.url, { name: "Ann" });
+    const other = await visit(context, second.url, { name: markup });
+    await showsOnline(ann, [markup, "Ann"]);
+
+    const debug = await context.newCDPSession(other);
+    await debug.send("Debugger.enable");
+    await debug.send("Debugger.pause");
+    demo.signal(second.id, "SIGKILL");
+    await showsOnline(ann, ["Ann"]);
+    await ann.locator("#events li", { hasText: `${markup} is offline.` }).first().waitFor();
+    await debug.send("Debugger.disable");
+    for (const page of [ann, other]) await showsOnline(page, [markup, "Ann"]);
+    assert.equal(await ann.locator("img").count(), 0);
+    assert.equal(await ann.locator("#no-presence").isVisible(), false);
+
+    await other.close();
+    await showsOnline(ann, ["Ann"]);
+    assert.deepEqual([...ann.errors, ...other.errors], []);
+  });
 
   if (IS_SCREENSHOT) {
     test("the picture of the README shows a page after the death of its node", async (t) => {
@@ -170,6 +213,7 @@ describe("the demo", () => {
       await say(cat, "red", "Meet me on deck.");
       await say(bob, "user", "Only you get this one.", "Ann");
       await missedNothing(ann);
+      await showsOnline(ann, ["Ann", "Bob", "Cat"]);
       await ann.screenshot({ path: path("docs/demo.png") });
     });
   }

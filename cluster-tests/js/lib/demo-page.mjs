@@ -1,5 +1,8 @@
 // What a user does on the demo page.
 
+import { isDeepStrictEqual } from "node:util";
+import { until } from "./until.mjs";
+
 /** Opens the page and waits until the user is in the room. Errors of its script are kept in `page.errors`. */
 export async function visit(context, url, { name, room = "lobby", team = "red" }) {
   const page = Object.assign(await context.newPage(), { name, errors: [] });
@@ -20,4 +23,10 @@ export async function say(page, to, text, user) {
 
 export function message(page, text) {
   return page.locator("#messages li:not(.note)", { hasText: text });
+}
+
+/** Waits until the page has a current list with exactly these users, and shows their number. */
+export function showsOnline(page, names) {
+  const shown = () => page.locator("#count, #online:not(.stale) li").allTextContents();
+  return until(`${page.name} to show ${names}`, async () => isDeepStrictEqual(await shown(), [String(names.length), ...names]), shown);
 }

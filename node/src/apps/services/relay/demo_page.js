@@ -5,12 +5,15 @@
  * @typedef {{name: string, up: boolean, leader: boolean, own: boolean}} Member
  * @typedef {{from: string, text: string, node: string, to?: string, id?: string}} Message
  * @typedef {{name: string, room: string, team: string}} Identity
+ * @typedef {{room: string, count: number, members?: {user: string}[] | null, joined?: {user: string}[], left?: string[]}} Presence
  */
 
 (() => {
   "use strict";
 
   const NAMESPACE = "/relay-demo";
+  /** Every page is in this room. The setting `presence.rooms` must have it. */
+  const ONLINE_ROOM = "demo:online";
   /** A node that does not answer for this long has failed, even if its connection is still open. */
   const SILENCE_MS = 3000;
   const ASK_NODES_EVERY_MS = 400;
@@ -71,6 +74,7 @@
     });
     socket.on("disconnect", (reason) => {
       lostAt ??= performance.now();
+      $("online").classList.add("stale");
       showMembers(members.map((member) => (member.own ? { ...member, up: false, leader: false, own: false } : member)));
       tryNextNode(0);
       // The page's own address may be a load balancer, so it comes first, unless the page has just given up on it.
@@ -81,6 +85,7 @@
       else tryNextNode(300);
     });
     socket.on("tick", countTick);
+    socket.on("presence", showOnline);
     socket.on("msg", (data) => {
       // Any client can send any data to a room. Show only messages with the fields that this page sends.
       const { from, text, node, to = "" } = Object(data);
@@ -91,7 +96,7 @@
   /** For a program that serves this page with the relay's events alone. */
   function becomePlainChat() {
     hasDemo = false;
-    for (const part of [$("cluster"), ...document.querySelectorAll(".teams")]) part.toggleAttribute("hidden", true);
+    for (const part of [$("cluster"), $("presence"), ...document.querySelectorAll(".teams")]) part.toggleAttribute("hidden", true);
     socket = socket.io.socket("/");
     listen();
     socket.connect();
@@ -208,6 +213,42 @@
     while ($("ticks").children.length > SHOWN_TICKS) $("ticks").firstElementChild?.remove();
   }
 
+  // Who is online.
+
+  /** The names of the users. `undefined` before the first list, and while the cluster sends only their number. */
+  let online = /** @type {Set<string> | undefined} */ (undefined);
+
+  /** @param {string} name */
+  async function goOnline(name) {
+    await Promise.all([ask("user", name), ask("join", ONLINE_ROOM), ask("join", `presence:${ONLINE_ROOM}`)]);
+    // With presence, the list comes before the ack of a later emit.
+    await ask("dm", socket.id, null);
+    if ($("count").textContent === "") explainOnline("no-presence");
+  }
+
+  /** @param {Presence} packet */
+  function showOnline({ room, count, members: list, joined: added = [], left = [] }) {
+    if (room !== ONLINE_ROOM) return;
+    const before = online;
+    const names = new Set(list === undefined ? before : list?.map(({ user }) => user));
+    for (const { user } of added) names.add(user);
+    for (const user of left) names.delete(user);
+    online = list === null || (!list && !before) ? undefined : names;
+    if (before && online) {
+      for (const name of names) if (!before.has(name)) report(`${name} is online.`);
+      for (const name of before) if (!names.has(name)) report(`${name} is offline.`);
+    }
+    $("count").textContent = String(count);
+    $("online").classList.remove("stale");
+    $("online").replaceChildren(...[...(online ?? [])].sort((a, b) => a.localeCompare(b)).map((name) => element("li", "", name)));
+    explainOnline(online ? "listed" : "counted");
+  }
+
+  /** @param {"listed" | "counted" | "no-presence"} shown */
+  function explainOnline(shown) {
+    for (const line of $("presence").querySelectorAll("p")) line.hidden = line.id !== shown;
+  }
+
   // The chat.
 
   /** What the cluster knows about this user. */
@@ -219,7 +260,7 @@
     const [name, room, team] = ["name", "room", "team"].map((id) => $(id).value.trim());
     try {
       if (joined && joined.room !== room) await ask("leave", joined.room);
-      await Promise.all([ask("login", name), hasDemo && ask("team", team), ask("join", room)]);
+      await Promise.all([ask("login", name), hasDemo && ask("team", team), ask("join", room), hasDemo && goOnline(name)]);
       joined = { name, room, team };
       sessionStorage.setItem("name", name);
       sessionStorage.setItem("team", team);
