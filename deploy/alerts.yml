@@ -58,6 +58,13 @@ groups:
         for: 1m
         labels: { severity: page }
         annotations: { summary: "{{ $labels.instance }} cannot load auth.jwks, and admits no token of the provider" }
+      - alert: FlotillaWebhookFails
+        expr: |
+          sum by (cluster, namespace, job) (rate(flotilla_webhook_events_total{outcome="failed"}[5m]))
+            / sum by (cluster, namespace, job) (rate(flotilla_webhook_events_total[5m])) > 0.1
+        for: 5m
+        labels: { severity: page }
+        annotations: { summary: "the backend fails at {{ $value | humanizePercentage }} of the events of clients. These get no ack" }
       - alert: FlotillaCertificateExpires
         expr: flotilla_certificate_expiry_timestamp_seconds - time() < 86400
         for: 1m
@@ -106,6 +113,12 @@ groups:
         for: 10m
         labels: { severity: ticket }
         annotations: { summary: "a recovery window covers only {{ $value | humanizePercentage }} of its max_age. Raise its max_bytes" }
+      - alert: FlotillaPresenceBacklog
+        # The leader's value, because a node that is cut off keeps an old copy of the queue.
+        expr: max by (cluster, namespace, job) (flotilla_presence_queue_age_seconds and flotilla_raft_is_leader == 1) > 60
+        for: 3m
+        labels: { severity: ticket }
+        annotations: { summary: "the backend is {{ $value | humanizeDuration }} behind the events of presence. Its list of users is old" }
       - alert: FlotillaTokenKeysOld
         expr: flotilla_jwks_failing == 1 and flotilla_jwks_keys > 0
         for: 15m

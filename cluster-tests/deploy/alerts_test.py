@@ -205,6 +205,18 @@ class Alerts(unittest.TestCase):
         self.check_one_node({**failing, "flotilla_jwks_keys": steady(0)}, {0: "", 2: "NoTokenKeys", 20: "NoTokenKeys"})
         self.check_one_node({**failing, "flotilla_jwks_keys": steady(2)}, {14: "", 16: "TokenKeysOld"})
 
+    def test_backend_falls_behind_presence_and_catches_up(self):
+        age = "flotilla_presence_queue_age_seconds"
+        behind = then(0, *growing(60)[:10], 0)
+        self.check(change(healthy(), {age: behind}), {4: "", 6: "PresenceBacklog", 10: ""})
+        self.check_one_node({age: behind}, {6: ""})
+
+    def test_backend_fails_at_many_events_of_clients(self):
+        answered, failed = (f'flotilla_webhook_events_total{{outcome="{outcome}"}}' for outcome in ("answered", "failed"))
+        self.check(change(healthy(), {answered: growing(100), failed: then(0, *growing(100))}), {4: "", 8: "WebhookFails"})
+        self.check(change(healthy(), {answered: growing(100), failed: growing(1)}), {20: ""})
+        self.check(change(healthy(), {answered: steady(0), failed: steady(0)}), {20: ""})
+
     def test_two_nodes_have_one_name(self):
         self.check_one_node({"flotilla_namesakes": then(0, 1)}, {4: "", 6: "Namesakes"})
 

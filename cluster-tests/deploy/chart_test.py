@@ -39,7 +39,7 @@ EVERYTHING = POD_VALUES | {
     "tls": {"clients": {"secretName": "clients", "privateCa": True}},
 }
 
-OWN_SECRET = {"mine": dict.fromkeys(["cluster-secret", "gateway-key", "push-key", "auth-secret"], "m" * 32)}
+OWN_SECRET = {"mine": dict.fromkeys(["cluster-secret", "gateway-key", "push-key", "auth-secret", "webhook-secret"], "m" * 32)}
 
 
 def node(objects, secrets=None, **fields):
@@ -61,9 +61,28 @@ class Chart(unittest.TestCase):
 
     def test_values_of_the_guide_work(self):
         blocks = re.findall(r"```yaml\n(.*?)```", (ROOT / "docs/kubernetes.md").read_text(), re.DOTALL)
+        # The values for presence are an alternative to workers.
+        blocks = [block for block in blocks if "presence" not in block]
         objects = rendered(yaml.safe_load("".join(blocks)), "--set=existingSecret=mine")
         self.assertLessEqual({"Deployment flotilla-workers", "Ingress flotilla", "PrometheusRule flotilla"}, set(objects))
         check_settings(self, *node(objects, OWN_SECRET))
+
+    def test_values_of_the_guide_switch_presence_and_the_webhook_on(self):
+        (block,) = re.findall(r"```yaml\n([^`]*presence[^`]*)```", (ROOT / "docs/kubernetes.md").read_text())
+        environment, arguments = node(rendered(yaml.safe_load(block), "--set=existingSecret=mine"), OWN_SECRET)
+        self.assertEqual(environment["FLOTILLA_PRESENCE__ROOMS"], '["user:*"]')
+        self.assertEqual(environment["FLOTILLA_WEBHOOK__SECRETS"], OWN_SECRET["mine"]["webhook-secret"])
+        check_settings(self, environment, arguments)
+
+    def test_nodes_sign_with_all_secrets_of_the_webhook_and_the_backend_gets_the_first(self):
+        secrets = [f"whsec_{letter * 32}" for letter in "ab"]
+        settings = {"presence": {"rooms": ["*"], "notify": "webhook"}, "webhook": {"url": "http://shop", "secrets": secrets}}
+        objects = rendered({"settings": settings})
+        self.assertNotIn("whsec_", yaml.safe_dump([each for each in objects.values() if each["kind"] != "Secret"]))
+        self.assertEqual(contents(objects.values())["flotilla-keys"]["webhook-secret"], secrets[0])
+        environment, _ = node(objects)
+        self.assertEqual(yaml.safe_load(environment["FLOTILLA_WEBHOOK__SECRETS"]), secrets)
+        check_settings(self, environment)
 
     def test_nodes_run_no_application_unasked(self):
         self.assertNotIn("FLOTILLA_APPS", node(rendered())[0])

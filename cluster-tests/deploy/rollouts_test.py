@@ -9,7 +9,7 @@ import socketio
 
 from chart_test import EVERYTHING
 from control_plane import ControlPlane
-from deployment import CHART, HelmError, helm, new_secret, pod_environment, released_chart, until
+from deployment import CHART, HelmError, check_settings, helm, new_secret, pod_environment, released_chart, until
 from kubelet import Kubelet
 
 # No balancer needs time here, and no node may be declared dead when the machine stalls.
@@ -75,6 +75,16 @@ class Rollouts(unittest.TestCase):
 
     def create_secret(self, name, content):
         plane.call("POST", f"{self.kubelet.path}/secrets", {"metadata": {"name": name}, "stringData": content})
+
+    def test_secret_of_the_webhook_is_generated_once(self):
+        values = {"settings": {"presence": {"rooms": ["user:*"], "notify": "webhook"}, "webhook": {"url": "http://shop"}}}
+        self.assertIn("{.data.webhook-secret}", self.upgrade(values))
+        secret = self.kubelet.secrets()["flotilla-keys"]["webhook-secret"]
+        self.assertRegex(secret, r"^whsec_\w{48}$")
+        self.upgrade(values)
+        self.assertEqual(self.variable("WEBHOOK__SECRETS"), secret)
+        names = ("PRESENCE__ROOMS", "PRESENCE__NOTIFY", "WEBHOOK__URL", "WEBHOOK__SECRETS")
+        check_settings(self, {f"FLOTILLA_{name}": self.variable(name) for name in names})
 
     def test_one_command_gives_a_closed_cluster_whose_secret_can_change(self):
         values = {"workers": {"enabled": True, "replicas": 1, "image": {"repository": "chat"}}, "push": {"enabled": True}}

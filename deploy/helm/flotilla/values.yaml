@@ -16,8 +16,10 @@ voters: 3
 
 # Settings of docs/settings.md, nested or with dots in their keys. The chart itself sets node.name and the addresses.
 # It writes secret settings, such as session.secrets, into a Secret.
-#   apps: push      for clients that listen to your backend
+#   apps: push      for a backend that uses HTTP
 #   apps: gateway   for workers that you deploy yourself
+#   presence: {rooms: ["user:*"], notify: webhook}      for who is online: docs/kubernetes.md#presence
+#   webhook: {url: "http://shop/flotilla"}              the chart generates its secret
 settings:
   # Until all load balancers know that the node is stopping.
   drain_delay: 5s

@@ -20,11 +20,13 @@ content of the chart's Secrets.
   {{- $isNew := and (not $plan.installed) (or $plan.secrets.canRead (.Values.workers).enabled (hasKey $plan.ports "push")) }}
   {{- $hasTokens := and (regexMatch `[/*]` (get $settings "auth.namespaces")) (not (hasKey $settings "auth.jwks")) }}
   {{- $hasSessions := and (regexMatch `\w` (get $settings "session.sources")) (ne (lower (get $settings "session.require_signed")) "false") }}
+  {{- $hasWebhook := or (get $settings "webhook.url") (has "FLOTILLA_WEBHOOK__URL" $plan.extraVariables) }}
   {{- $secrets := list
     (dict "setting" "admin.token" "key" "admin-token" "isForNodes" true "isNeeded" (and $isNew $plan.secrets.canRead (not $existing)))
     (dict "setting" "gateway.keys" "key" "gateway-key" "isForCallers" true "isNeeded" (hasKey $plan.ports "gateway"))
     (dict "setting" "push.keys" "key" "push-key" "isForCallers" true "isNeeded" (hasKey $plan.ports "push"))
     (dict "setting" "auth.secrets" "key" "auth-secret" "isNeeded" $hasTokens)
+    (dict "setting" "webhook.secrets" "key" "webhook-secret" "isForCallers" true "isNeeded" $hasWebhook "prefix" "whsec_")
     (dict "setting" "session.secrets" "key" "session-secret" "isNeeded" $hasSessions)
     (dict "setting" "admin_ui.password" "key" "admin-ui-password" "isNeeded" (has "admin" $plan.apps)) }}
   {{- if not (hasKey $settings "cluster.tls.key") }}
@@ -80,7 +82,7 @@ content of the chart's Secrets.
   {{- $mayBeOwn := or $isOwn .root.Values.existingSecret }}
   {{- if and (not $value) (not $mayBeOwn) (or .isNeeded .isForNodes) }}
     {{- $value = get $secrets.before (print $key "-next") | default (get $secrets.before $key) | b64dec }}
-    {{- if and (not $value) .isNeeded $secrets.canRead }}{{ $value = randAlphaNum 48 }}{{ end }}
+    {{- if and (not $value) .isNeeded $secrets.canRead }}{{ $value = print (.prefix | default "") (randAlphaNum 48) }}{{ end }}
   {{- end }}
 
   {{- $ownRef := dict "name" $secrets.ownName "key" $key }}
