@@ -212,7 +212,7 @@ describe("the guide to presence", () => {
     // This client never asks, so only `joined` can bring its message.
     await send("9", "at joined");
     const mails = [];
-    openClient(t, node.url, { token: await tokenFor(node, { sub: 9 }) }).on("mail", (list) => mails.push(...list));
+    openClient(t, node.url, { token: await tokenFor(node, { sub: 9 }) }).on("mail", (got) => mails.push(got));
     await until("the stored message", () => mails.length > 0);
     assert.deepEqual(mails[0], { id: 1, text: "at joined" });
 
