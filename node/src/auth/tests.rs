@@ -110,14 +110,16 @@ fn claims_are_found_by_their_name_first_and_then_by_their_path() {
 #[test]
 fn values_of_claims_become_rooms_but_no_users_room_and_no_prefix() {
     let settings = json!({
-        "rooms": ["all", "{groups}", "{org}/{roles}", "x:{absent}"],
+        "rooms": ["all", "{groups}", "{org}/{roles}", "x:{absent}", "presence:{groups}"],
         "may_join": ["doc:{org}:*", "own:{groups}"],
     });
-    let claims =
-        json!({"org": 5, "groups": ["a", "user:8", "b*", null], "roles": {"r": 1, "s": 2}});
+    let claims = json!({"org": 5, "groups": ["a", "user:8", "b*", "presence:user:8", null], "roles": {"r": 1, "s": 2}});
     let rights = grant_by(&settings, claims).unwrap().rights;
-    assert_eq!(rights.rooms, ["user:ann", "all", "a", "5/r", "5/s"]);
-    assert_eq!(rights.may_join.0, ["doc:5:*", "own:a", "own:user:8"]);
+    assert_eq!(
+        rights.rooms,
+        ["user:ann", "all", "a", "5/r", "5/s", "presence:a", "presence:presence:user:8"]
+    );
+    assert_eq!(rights.may_join.0, ["doc:5:*", "own:a", "own:user:8", "own:presence:user:8"]);
     let many = json!({"groups": (0..500).collect::<Vec<_>>()});
     let refusal = grant_by(&json!({"rooms": ["{groups}{groups}{groups}"]}), many).unwrap_err();
     assert!(refusal.to_string().contains("4096 names"), "{refusal}");
