@@ -46,8 +46,8 @@ const NODE = [
 ];
 
 /** The part that the official server passes too. Resolves to a connected client. */
-async function talk(t, url, env) {
-  const client = open(t, url, { transports: ["polling"], reconnection: true, reconnectionDelay: 50 });
+async function talk(t, url, env, transport = "websocket") {
+  const client = open(t, url, { transports: [transport], reconnection: true, reconnectionDelay: 50 });
   const refusal = new Promise((_, reject) => client.on("connect_error", (error) => client.active || reject(error)));
   const [, user] = await Promise.race([ask(client, "who"), refusal]);
   assert.equal(user, env.KIND === "mounted" ? "ann" : null);
@@ -56,7 +56,8 @@ async function talk(t, url, env) {
 }
 
 async function control(t, command, env) {
-  await talk(t, await launch(t, command, env).url(), env);
+  // Not every WSGI server has WebSockets. Polling needs a single process.
+  await talk(t, await launch(t, command, env).url(), env, command.includes("--workers") ? "websocket" : "polling");
 }
 
 async function serve(t, command, env) {
