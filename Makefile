@@ -84,7 +84,7 @@ help: ## Lists these commands.
 	@$(call help_group,\nMeasure,$(HELP_MEASURE),none)
 	@$(call help_group,\nOther,.*,$(HELP_USE)|$(HELP_DEVELOP)|$(HELP_MEASURE)|.*-test|reference)
 
-setup: web $(JS_INSTALLED) $(PY_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) $(CHROMIUM) $(HAPROXY) ## Installs what the tests need: npm and Python packages, Chromium, HAProxy.
+setup: web $(JS_INSTALLED) $(PY_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) $(LAUNCHERS_INSTALLED) $(CHROMIUM) $(HAPROXY) ## Installs what the tests need: npm and Python packages, Chromium, HAProxy.
 
 web: $(WEB_INSTALLED)
 

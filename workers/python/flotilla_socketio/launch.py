@@ -25,8 +25,8 @@ PATIENCE = 5
 EARLY_INTERVAL, LATE_INTERVAL = 0.05, 0.5
 COMMAND = "python -m flotilla_socketio"
 NO_SERVER = (
-    "this process has FLOTILLA_URL, but has created no Socket.IO server since install(), so it takes no clients. "
-    f"If python-socketio was imported earlier, put `{COMMAND}` before the command that starts the application"
+    "this process has FLOTILLA_URL, but has created no Socket.IO server for the cluster so far. That is right during a "
+    f"slow start. If python-socketio was imported before install(), put `{COMMAND}` before the command instead"
 )
 NOT_LISTENING = (
     "this process has FLOTILLA_URL, but accepts no connections so far, so it takes no clients. That is right for a job "
@@ -114,9 +114,9 @@ class Launch:
 
     def _watch(self) -> None:
         explain_at, seen = time.monotonic() + PATIENCE, set[object]()
-        while not (self._is_done and explain_at == float("inf")):
+        while not self._is_done:
             patching.sleep(LATE_INTERVAL if explain_at == float("inf") else EARLY_INTERVAL)
-            if process.servers and not self._is_done:
+            if process.servers:
                 for listener in listeners.polled_listeners():
                     # A module can open a port of its own before it has registered its handlers.
                     if listener.address not in seen | self._others and not listeners.is_importing():
@@ -128,6 +128,10 @@ class Launch:
                 explain_at = float("inf")
                 if reason := self._obstacle():
                     log.warning("%s", reason)
+        patching.sleep(PATIENCE)
+        for server in process.servers:
+            if server.bridge.is_started and not server.has_run and server.async_mode != "threading":
+                log.warning("%s", NO_GREENLETS.format(server.async_mode))
 
     def _start_from_outside(self) -> None:
         if self._loop and self._loop.is_running():
@@ -158,8 +162,8 @@ class Launch:
             server.run_beside(self._listener)
 
     def _obstacle(self) -> str | None:
-        if started := [server for server in process.servers if server.bridge.is_started]:
-            return None if started[0].has_run else NO_GREENLETS.format(started[0].async_mode)
+        if self._is_done or any(server.bridge.is_started for server in process.servers):
+            return None
         has_listener = any(listener.address not in self._others for listener in listeners.open_listeners())
         is_child = self._is_forked or multiprocessing.parent_process() is not None
         # The children of a supervisor speak for themselves. The children of a job need not repeat its words.
