@@ -61,6 +61,8 @@ fn server(io: &Io, name: &str, mode: DeliveryMode, id: SessionId) -> Done {
     io.of_pattern("^/chat/[^/]+$")?;
     io.namespaces();
     io.to("room");
+    io.to("doc:7").members();
+    io.on_presence(async |_events| Ok(()));
     io.session(id);
     io.engine().allow_origin(|_origin| true);
     Ok(())

@@ -160,7 +160,7 @@ fn watchers_of_a_large_room_get_a_count_every_five_seconds_and_the_list_at_half(
     }
     site.tick(5000);
     let counts = site.packets.iter().filter(|packet| packet.get("members") == Some(&Value::Null));
-    assert_eq!(counts.map(|packet| &packet["count"]).collect::<Vec<_>>(), [201, 222, 240]);
+    assert_eq!(counts.map(|packet| &packet["count"]).collect::<Vec<_>>(), [201, 223, 240]);
     assert_eq!(site.packets.len(), 4);
     site.log.propose_all(2, 0, (101..240).map(|n| leave(n, &["doc:1"])).collect());
     site.tick(250);

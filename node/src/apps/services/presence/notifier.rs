@@ -75,6 +75,10 @@ impl PresenceTasks {
             };
             if let Err(failure) = sent.unwrap_or_else(|_elapsed| Err(Failure::timeout())) {
                 PRESENCE_BATCHES.failed.add(1);
+                // The first worker that connects gets the events at once.
+                if failure.has_reached_nobody() {
+                    pause = FIRST_PAUSE;
+                }
                 if log.handle_failure(&failure, Instant::now()) {
                     let problem = failure.problem;
                     warn!(backend, problem, "backend does not take events of presence; they wait");
@@ -121,7 +125,7 @@ impl PresenceTasks {
         }
         let Some(gateway) = &self.settings.gateway else {
             let problem = "this node has neither a hook (Io::on_presence) nor the gateway";
-            return Err(Failure::new("handler", problem));
+            return Err(Failure::no_handler(problem));
         };
         gateway.send_presence(batch.json.into()).await
     }

@@ -69,12 +69,11 @@ fn change_room(
     let raft = socket.cluster().raft();
     let is_socket =
         || room.parse().is_ok_and(|id| raft.read_state(|state| state.socket(id).is_some()));
-    if !may_join.allows(&room, socket.cluster().is_room_of_watchers(&room), is_socket) {
-        return refuse(
-            ack,
-            "Forbidden",
-            "the may_join of the token does not have this room".to_owned(),
-        );
+    let is_of_watchers = socket.cluster().is_room_of_watchers(&room);
+    if !may_join.allows(&room, is_of_watchers, is_socket) {
+        let hint = if is_of_watchers { "; a prefix for it must begin with presence:" } else { "" };
+        let message = format!("the may_join of the token does not have this room{hint}");
+        return refuse(ack, "Forbidden", message);
     }
     change(room).then(move |changed| match changed {
         Ok(()) => ack.send(()).expect("nothing is JSON"),

@@ -9,6 +9,8 @@ use tokio::time::Instant;
 const MAX_LINES: u32 = 20;
 const PERIOD: Duration = Duration::from_secs(60);
 
+const NO_HANDLER: &str = "handler";
+
 /// Why the backend has not taken a request.
 #[derive(Debug)]
 pub(crate) struct Failure {
@@ -20,6 +22,15 @@ pub(crate) struct Failure {
 impl Failure {
     pub(crate) fn new(kind: &'static str, problem: impl Into<String>) -> Self {
         Self { kind, problem: problem.into() }
+    }
+
+    /// Nothing was sent, because nobody could take it.
+    pub(crate) fn no_handler(problem: &str) -> Self {
+        Self::new(NO_HANDLER, problem)
+    }
+
+    pub(crate) fn has_reached_nobody(&self) -> bool {
+        self.kind == NO_HANDLER
     }
 
     pub(crate) fn timeout() -> Self {

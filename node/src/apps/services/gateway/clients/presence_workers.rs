@@ -18,7 +18,7 @@ impl Gateway {
         let (sender, answer) = oneshot::channel();
         let chosen = self.router().take_presence_worker(active.flatten().map(|place| place.agent));
         let problem = "no worker can take them: none is active, or their packages are too old";
-        let worker = chosen.ok_or_else(|| Failure::new("handler", problem))?;
+        let worker = chosen.ok_or_else(|| Failure::no_handler(problem))?;
         self.router().ask(worker, WorkerQuestion::Presence(events), Some(sender));
         let lost = |_| Failure::new("connection", "its worker has left, or is overloaded");
         match serde_json::from_str::<Option<String>>(&answer.await.map_err(lost)?) {
