@@ -33,6 +33,30 @@ export interface Session {
   [key: string]: any;
 }
 
+/** A user in a room with presence. */
+export interface RoomMember {
+  room: string;
+  user: string;
+  /** The session keys that `presence.keys` names, or `null` if they exceed 1 KiB. */
+  info: Partial<Session> | null;
+  /** RFC 3339. */
+  since: string;
+}
+
+/** A change of the members. Ignore the types that later versions add. */
+export interface PresenceEvent {
+  /** Grows from each event to the next, with gaps. */
+  seq: number;
+  /** After `reset`, forget all members. A `joined` for each present one follows. */
+  type: "joined" | "left" | "reset";
+  /** This field and the next two are empty in a `reset`. */
+  namespace: string;
+  room: string;
+  user: string;
+  /** RFC 3339. For `left`: when the last socket went, before the grace period. */
+  at: string;
+}
+
 // The classes keep the types of Socket.IO, so that they fit wherever a library or `socket.nsp.server` names those.
 declare module "socket.io" {
   interface ServerOptions {
@@ -59,6 +83,12 @@ declare module "socket.io" {
   interface BroadcastOperator<EmitEvents, SocketData> {
     /** Only the sockets whose session has each key of the filter, with a strictly equal value. */
     session(filter: Partial<Session>): this;
+
+    /**
+     * The users in these rooms, on all nodes, sorted by room and user. A failure has a `code`. That is `BadTarget` for a
+     * room outside `presence.rooms`, for no room, and after `socket.to`, `except`, `session` or `local`.
+     */
+    members(): Promise<RoomMember[]>;
   }
 
   interface Namespace {
@@ -69,6 +99,13 @@ declare module "socket.io" {
   interface Server {
     /** Only the sockets whose session has each key of the filter, with a strictly equal value. */
     session(filter: Partial<Session>): ReturnType<this["to"]>;
+
+    /**
+     * Registers the handler that hears who has joined and left the rooms with presence, and replaces an earlier one. It
+     * needs `presence.notify = "application"` on the nodes. The cluster repeats a batch until the handler resolves within
+     * `webhook.timeout`. So store the last `seq` together with the changes, and skip the events up to it.
+     */
+    onPresence(handler: (events: PresenceEvent[]) => unknown): this;
 
     /**
      * Begins to take clients, and resolves when the first link stands. Rejects if the nodes refuse the worker.

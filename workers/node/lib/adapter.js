@@ -3,6 +3,7 @@
 
 const { Adapter } = require("socket.io-adapter");
 const { flagBits, wholeMilliseconds } = require("./handle");
+const { readMembers } = require("./members");
 const { encode } = require("./payload");
 const { exceededLimit, roomNames } = require("./rooms");
 const { takeNotes } = require("./saved-data");
@@ -186,6 +187,14 @@ class ClusterAdapter extends Adapter {
     const target = /** @type {string} */ (this.#target("fetch", options));
     const rows = await this.#worker.fetches.fetch(target, options.flags?.timeout);
     return rows?.map((row) => this.nsp.sockets.get(row.id) ?? remoteDetails(row)) ?? super.fetchSockets(options);
+  }
+
+  /**
+   * @param {Set<string>} rooms
+   * @param {number} [timeoutMs]
+   */
+  readMembers(rooms, timeoutMs) {
+    return readMembers(this.#worker, this.nsp.name, rooms, timeoutMs);
   }
 
   /** @param {Set<string>} rooms */

@@ -82,7 +82,8 @@ class Dispatcher {
     this.url = url;
     this.questions = worker.questions;
     const { name, application } = worker.options;
-    const hello = { version: 1, name, application, allow_request: worker.engine.checksHandshakes, lease: true };
+    const allow_request = worker.engine.checksHandshakes;
+    const hello = { version: 1, name, application, allow_request, lease: true, presence: true };
     /** @type {Link} */
     this.link = new Link(url, worker.options, hello, this);
   }
@@ -129,9 +130,10 @@ class Dispatcher {
       this.questions.end(ask, isComplete);
     },
     server_event: (frame) => this.#serverEvent(frame),
+    presence: ([, q, events]) => this.#worker.presence.receive({ dispatcher: this, q, events }),
     warning: ([, message, code, ask, s]) => {
       warn(`The node at ${this.url.host} reports: ${explained(message)}`, code);
-      this.questions.end(ask, false, code);
+      this.questions.end(ask, false, code, message);
       this.handles.get(s)?.session.refused();
     },
     stopping: () => this.handOver(),

@@ -8,7 +8,7 @@ const { WebSocketClient } = require("./websocket");
 
 /**
  * @typedef {{ heartbeat_ms: number, timeout_ms: number, max_message_bytes: number, max_data_bytes: number }} Limits
- * @typedef {Limits & { port: number, tls: boolean, path: string, settings?: Record<string, unknown>, features?: string[], placement?: string | null }} Welcome
+ * @typedef {Limits & { port: number, tls: boolean, path: string, settings?: Record<string, unknown>, features?: string[], placement?: string | null, presence?: boolean }} Welcome
  * @typedef {import("./websocket").Failure} Failure
  * @typedef {{ receive(frame: any[]): void, saveData(): void }} Receiver
  */

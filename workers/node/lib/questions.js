@@ -1,7 +1,7 @@
 // The questions of this worker that wait for answers from the cluster.
 "use strict";
 
-/** @typedef {{ answer(values: any[]): void, end?(isComplete: boolean, code?: string): void }} Question */
+/** @typedef {{ answer(values: any[]): void, end?(isComplete: boolean, code?: string, reason?: string): void }} Question */
 
 /** Ends a question that no node answers. A node that works ends it earlier. */
 const ATTEMPT_MS = 30_000;
@@ -44,12 +44,13 @@ class Questions {
    * @param {number} ask
    * @param {boolean} isComplete
    * @param {string} [code] why the node has refused the question
+   * @param {string} [reason] the same as a sentence
    */
-  end(ask, isComplete, code) {
+  end(ask, isComplete, code, reason) {
     const question = this.#open.get(ask);
     this.#open.delete(ask);
     clearTimeout(question?.timer);
-    question?.end?.(isComplete, code);
+    question?.end?.(isComplete, code, reason);
   }
 
   abandonAll() {

@@ -86,6 +86,14 @@ class Server extends official.Server {
     return this.sockets.session(filter);
   }
 
+  /** @param {import("./presence").Handler} handler */
+  onPresence(handler) {
+    if (typeof handler !== "function") throw new TypeError("onPresence takes a function");
+    if (this.#worker) this.#worker.presence.setHandler(handler);
+    else warn("The handler of onPresence gets no events, because this server runs without a cluster");
+    return this;
+  }
+
   /**
    * Called by `attach` and `listen`.
    * @param {import("node:http").Server} httpServer

@@ -11,6 +11,7 @@ const { frameBytes } = require("./link");
 const { differingSettings } = require("./node-settings");
 const { KEY_FIX, SESSIONS_FIX, URL_FIX, WORKERS_PATH } = require("./options");
 const { NO_ATTACHMENTS } = require("./payload");
+const { Presence } = require("./presence");
 const { Questions } = require("./questions");
 const { ServerEvents } = require("./server-events");
 const { unwatchProcess, watchProcess, workers } = require("./shutdown");
@@ -58,6 +59,7 @@ function wouldMixClients(one, other) {
 class Worker {
   engine = new Engine();
   questions = new Questions();
+  presence = new Presence();
   /** @type {Fetches} */
   fetches = new Fetches(this);
   /** @type {ServerEvents} */
@@ -209,6 +211,7 @@ class Worker {
       );
     for (const [frame, attachments] of known) this.write(frame, attachments);
     this.fetches.retry();
+    this.presence.linked(welcome);
     this.standby.linked(welcome);
     this.#events.emit("linked");
   }

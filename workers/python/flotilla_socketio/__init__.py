@@ -10,7 +10,16 @@ except ModuleNotFoundError as error:
     error.add_note("flotilla_socketio needs python-socketio. Install flotilla-worker with its extra [socketio]")
     raise
 
-from flotilla_worker import AsyncEmitter, ConfigurationError, Emitter, PushError, worker_name
+from flotilla_worker import (
+    AsyncEmitter,
+    ClusterError,
+    ConfigurationError,
+    Emitter,
+    PresenceEvent,
+    PushError,
+    RoomMember,
+    worker_name,
+)
 
 from . import settings
 from .async_server import ASGIApp, AsyncServer
@@ -21,9 +30,12 @@ __all__ = [
     "ASGIApp",
     "AsyncEmitter",
     "AsyncServer",
+    "ClusterError",
     "ConfigurationError",
     "Emitter",
+    "PresenceEvent",
     "PushError",
+    "RoomMember",
     "Server",
     "WSGIApp",
     "install",

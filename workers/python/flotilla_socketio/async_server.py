@@ -19,6 +19,7 @@ from . import fronts, middleware, process
 from .base_server import BaseServer, prepare
 from .bridge import Bridge
 from .dispatcher import Job
+from .presence import AsyncPresence
 from .proxy import LINK_WAIT, AsyncProxy
 from .sessions import Session
 from .settings import has_cluster
@@ -57,7 +58,7 @@ class Tasks:
         await job()
 
 
-class AsyncServer(BaseServer, async_server.AsyncServer):  # type: ignore[misc]
+class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type: ignore[misc]
     def __init__(
         self,
         client_manager: Any = None,

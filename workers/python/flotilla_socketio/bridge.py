@@ -6,8 +6,10 @@ from typing import Any, Protocol
 
 from flotilla_worker.backlog import Backlog
 from flotilla_worker.codec import arguments, encode
+from flotilla_worker.members import Members
 from flotilla_worker.outbox import Outbox
 from flotilla_worker.payload import Payload, encode_frame, frame_with_args, room_name, room_names, socket_frame
+from flotilla_worker.presence import Presence
 from flotilla_worker.session import Filter, checked_filter, filtered, has_sessions, require_sessions
 from flotilla_worker.settings import Nodes
 
@@ -46,6 +48,8 @@ class Bridge:
         self.replay: Replay | None = None
         self.is_started = self.has_ended = False
         self.standby = Standby(self)
+        self.presence = Presence(log, can_await=server.is_asyncio_based())
+        self.members = Members(lambda: self.is_started and not self.has_ended)
         self._options = options
         self._dispatcher: Dispatcher | None = None
         self._asks = itertools.count(1)
@@ -67,6 +71,8 @@ class Bridge:
             self.standby.note_link(welcome, local_host)
             self.client_port = ClientPort.of(url, welcome)
             self._backlog.move_to(outbox)
+        self.presence.note_link(welcome)
+        self.members.note_link(welcome, outbox)
         log.info("linked to the node %s", welcome["node"])
         return dispatcher
 
@@ -75,6 +81,7 @@ class Bridge:
             self._dispatcher = self.client_port = None
             self.callbacks.clear()
             self.transports.clear()
+        self.members.note_end_of_link()
 
     @property
     def is_full(self) -> bool:
@@ -223,7 +230,9 @@ class Bridge:
         with self.registry.lock:
             if session is None and (socket := self._local(sid, namespace)):
                 (self.registry.enter if kind == "join" else self.registry.leave)(socket, room)
-                socket.send(kind, [room_name(room)])
+                # A `leave` of the `disconnect` handler could overtake the socket's end, and skip the grace period.
+                if kind == "join" or socket.is_open or socket.is_connecting:
+                    socket.send(kind, [room_name(room)])
             else:
                 self._select(f"sockets_{kind}", sid, namespace, session, [room_name(room)])
 

@@ -8,8 +8,10 @@ from typing import TYPE_CHECKING, Any
 from socketio.exceptions import ConnectionRefusedError as RefusedError  # type: ignore[import-untyped]
 
 from flotilla_worker.codec import arguments
+from flotilla_worker.members import FIRST_ASK
 from flotilla_worker.outbox import Outbox
 from flotilla_worker.payload import JSON_ERRORS, Frame, socket_frame
+from flotilla_worker.presence import Batch
 from flotilla_worker.refusals import NodeWarning, can_pass
 from flotilla_worker.session import has_sessions
 from flotilla_worker.socket import HANDOVER, NEW
@@ -75,6 +77,11 @@ class Dispatcher:
                 self._is_chosen = is_active is True
             case ["server_event", _, [event, *_], question, *_] if event == ACTIVE_EVENT and question:
                 self.outbox.send("server_answer", question, [self._bridge.standby.answer()])
+            case ["presence", question, events, *_]:
+                if self._bridge.presence.receive(Batch(self.outbox, question, events)):
+                    self._bridge.runner.submit(object(), self._bridge.presence.run, False)
+            case ["answer" | "answered", ask, *_] | ["warning", _, _, ask, *_] if ask >= FIRST_ASK:
+                self._bridge.members.receive(ask, frame)
             case ["upgraded", number, transport, *_]:
                 self._bridge.transports[number] = transport
             case ["closed", number, *_]:

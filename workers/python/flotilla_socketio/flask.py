@@ -20,6 +20,8 @@ from flask_socketio import emit as original_emit
 from flask_socketio import send as original_send
 
 import flotilla_socketio
+from flotilla_worker.members import RoomMember
+from flotilla_worker.presence import P, PresenceEvent, PresenceHandler, check_handler
 from flotilla_worker.session import Filter
 
 from . import fronts
@@ -73,6 +75,9 @@ def open_session(socket: Socket) -> None:
 
 
 class SocketIO(flask_socketio.SocketIO):  # type: ignore[misc]
+    _presence_handler: PresenceHandler | None = None
+    _flask_app: flask.Flask | None = None
+
     def init_app(self, app: flask.Flask | None, **options: Any) -> None:
         # Flask-SocketIO has no option for the classes of its server and its message queue.
         original, flask_socketio.socketio = flask_socketio.socketio, flotilla_socketio
@@ -80,6 +85,8 @@ class SocketIO(flask_socketio.SocketIO):  # type: ignore[misc]
             super().init_app(app, **options)
         finally:
             flask_socketio.socketio = original
+        self._flask_app = app
+        self._register_presence()
         if app is None or not self.server.bridge:
             return
         self.server.bridge.registry.extra_environ["flask.app"] = app
@@ -93,6 +100,29 @@ class SocketIO(flask_socketio.SocketIO):  # type: ignore[misc]
             return inner(environ, start_response) if answer is None else answer
 
         app.wsgi_app = front  # type: ignore[method-assign]
+
+    def on_presence(self, handler: P) -> P:
+        """See `Server.on_presence`. The function runs in the application's context. This works before `init_app`."""
+        check_handler(handler, can_await=False)
+        self._presence_handler = handler
+        self._register_presence()
+        return handler
+
+    def _register_presence(self) -> None:
+        if not ((app := self._flask_app) and (handler := self._presence_handler)):
+            return
+
+        def handle(events: list[PresenceEvent]) -> object:
+            with app.app_context():
+                return handler(events)
+
+        self.server.on_presence(handle)
+
+    def members(
+        self, to: Any = None, room: Any = None, namespace: str | None = None, **options: Any
+    ) -> list[RoomMember]:
+        """See `Server.members`. As for `emit` of this class, the default is the main namespace."""
+        return self.server.members(to, room, namespace, **options)  # type: ignore[no-any-return]
 
     def epoch(self, sid: str, namespace: str | None = None) -> int | None:
         """See `Server.epoch`."""

@@ -24,13 +24,14 @@ from .base_server import BaseServer, prepare
 from .blocking_link import BlockingUplink
 from .bridge import Bridge
 from .environ import Environ
+from .presence import BlockingPresence
 from .proxy import LINK_WAIT, BlockingProxy
 from .sessions import Session
 from .settings import has_cluster
 from .threads import Threads, run_blocking
 
 
-class Server(BaseServer, server.Server):  # type: ignore[misc]
+class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
     def __init__(self, client_manager: Any = None, logger: Any = False, **options: Any) -> None:
         options.update(client_manager=client_manager)
         super().__init__(logger=logger, **prepare(options))

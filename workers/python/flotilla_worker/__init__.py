@@ -2,6 +2,8 @@
 
 from .dispatcher import RefusedError
 from .emitter import AsyncEmitter, Emitter
+from .members import RoomMember
+from .presence import PresenceEvent
 from .push import PushError
 from .refusals import ClusterError
 from .settings import ConfigurationError, worker_name
@@ -13,8 +15,10 @@ __all__ = [
     "ClusterError",
     "ConfigurationError",
     "Emitter",
+    "PresenceEvent",
     "PushError",
     "RefusedError",
+    "RoomMember",
     "Socket",
     "Worker",
     "worker_name",

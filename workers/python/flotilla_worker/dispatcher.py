@@ -4,8 +4,10 @@ import inspect
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+from .members import FIRST_ASK, Members
 from .outbox import Outbox
 from .payload import JSON_ERRORS, Frame, encode_args, socket_frame
+from .presence import Batch, Presence
 from .questions import Questions
 from .refusals import NodeWarning, can_pass
 from .session import has_sessions
@@ -35,6 +37,8 @@ class Dispatcher:
         handlers: dict[str, dict[str, Handler]],
         spawn: Callable[[Coroutine[None, None, None]], None],
         on_end: Callable[[], None],
+        presence: Presence,
+        members: Members,
     ) -> None:
         self.outbox = outbox
         self.has_sessions = has_sessions(welcome)
@@ -43,6 +47,9 @@ class Dispatcher:
         self._handlers = handlers
         self._spawn = spawn
         self._on_end = on_end
+        self._presence, self._members = presence, members
+        presence.note_link(welcome)
+        members.note_link(welcome, outbox)
         self._sockets: dict[int, Socket] = {}
         self._touched: set[Socket] = set()
         # The ids of connected sockets that a handler has refused once, the oldest first.
@@ -59,6 +66,11 @@ class Dispatcher:
                 self._spawn(self._admit(socket, connection, stage))
             case ["namespace", question, name, *_]:
                 self.outbox.send("verdict", question, None if name in self._handlers else "Invalid namespace")
+            case ["presence", question, events, *_]:
+                if self._presence.receive(Batch(self.outbox, question, events)):
+                    self._spawn(self._presence.run())
+            case ["answer" | "answered", ask, *_] | ["warning", _, _, ask, *_] if ask >= FIRST_ASK:
+                self._members.receive(ask, frame)
             case ["answer", ask, args, *_]:
                 self.questions.answer(ask, args)
             case ["answered", ask, *_]:
@@ -153,6 +165,7 @@ class Dispatcher:
 
     def _disconnect(self, socket: Socket, reason: str) -> None:
         del self._sockets[socket.number]
+        socket.has_ended = True
         if socket.connected:
             socket.connected = False
             self._spawn(self._handle(socket, "disconnect", [reason]))
@@ -179,6 +192,7 @@ class Dispatcher:
         """If the link broke, the clients of its node count as disconnected."""
         self._on_end()
         self.questions.abandon()
+        self._members.note_end_of_link()
         for socket in list(self._sockets.values()):
             lives_on = is_released or socket.connection["remote"]
             if lives_on and not self._has_placement:

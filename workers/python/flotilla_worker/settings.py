@@ -73,7 +73,8 @@ class Nodes:
 
     def hello(self) -> str:
         application = os.environ.get("FLOTILLA_APPLICATION", "")
-        return to_json({"version": 1, "name": worker_name(), "application": application, "lease": True})
+        abilities = {"lease": True, "presence": True}
+        return to_json({"version": 1, "name": worker_name(), "application": application, **abilities})
 
     def linked(self) -> None:
         self._failures, self._was_linked = 0, True

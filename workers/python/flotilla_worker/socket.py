@@ -23,7 +23,7 @@ class Socket:
         self.id: str = sid
         self.namespace: str = namespace
         self.recovered: bool = stage == RECOVERED
-        self.connected = False
+        self.connected = self.has_ended = False
         self.auth: dict[str, Any] = auth or {}
         self.connection: dict[str, Any] = connection
         # Grows with each move of this client's placement key. A database can refuse late writes by it.
@@ -59,7 +59,9 @@ class Socket:
 
     def leave(self, *rooms: object) -> None:
         names = room_names(*rooms)
-        self._outbox.send("leave", self.number, names)
+        # After a handover, the socket lives on. A `leave` would end its user's membership, without a grace period.
+        if not self.has_ended:
+            self._outbox.send("leave", self.number, names)
         self.rooms.difference_update(names)
 
     @property

@@ -10,8 +10,10 @@ from .backlog import Backlog
 from .dispatcher import Dispatcher, Handler
 from .fetches import Fetches, Rows
 from .link import Uplink
+from .members import Members, RoomMember, member_rooms, wait_with_asyncio
 from .outbox import Outbox
 from .payload import Payload, encode_args, encode_frame, frame_with_args, room_names
+from .presence import P, Presence, check_handler
 from .session import Filter, filtered, require_sessions
 from .settings import Nodes, log
 
@@ -31,6 +33,7 @@ class Worker:
         self._fetches = Fetches(self.linked)
         self._is_serving = False
         self._backlog = Backlog(log)
+        self._presence, self._members = Presence(log, can_await=True), Members(lambda: self._is_serving)
         # Keeps the frames of other threads behind the backlog.
         self._lock = threading.Lock()
 
@@ -42,6 +45,16 @@ class Worker:
             return handler
 
         return register
+
+    def on_presence(self, handler: P) -> P:
+        """Registers the function that gets lists of events: who has joined and left the rooms with presence.
+
+        It needs `presence.notify = "application"` on the nodes. The cluster repeats a list until the function returns
+        within `webhook.timeout`. So store the last `seq` together with the changes, and skip the events up to it.
+        """
+        check_handler(handler, can_await=True)
+        self._presence.set_handler(handler)
+        return handler
 
     def emit(
         self,
@@ -116,6 +129,17 @@ class Worker:
 
         return await self._fetches.fetch(attempt)
 
+    async def members(
+        self, to: Rooms | None = None, *, namespace: str = "/", skip: Rooms = (), session: Filter | None = None
+    ) -> list[RoomMember]:
+        """Returns the users in one room or several, on all nodes, sorted by room and user.
+
+        Raises `ClusterError`. Its code is "BadTarget" for a room outside `presence.rooms`, for no room, and for `skip`
+        and `session`, which select sockets and not users.
+        """
+        rooms = member_rooms(to, namespace, bool(room_names(skip)) or session is not None)
+        return await self._members.read(namespace, rooms, wait_with_asyncio) if rooms else []
+
     def _select(
         self, kind: str, namespace: str, to: Rooms | None, skip: Rooms, session: Filter | None, last: object
     ) -> bool:
@@ -159,7 +183,9 @@ class Worker:
             self._fetches.end()
 
     def _open(self, _url: str, _local_host: str, welcome: dict[str, Any], outbox: Outbox) -> Dispatcher:
-        dispatcher = Dispatcher(outbox, welcome, self._handlers, self._uplink.spawn, self.linked.clear)
+        dispatcher = Dispatcher(
+            outbox, welcome, self._handlers, self._uplink.spawn, self.linked.clear, self._presence, self._members
+        )
         with self._lock:
             self._backlog.move_to(outbox)
             self._dispatcher = dispatcher

@@ -1,6 +1,6 @@
 // An application in TypeScript. `package.test.mjs` compiles it as CommonJS and as an ES module.
 
-import { Server, Socket, type ServerOptions } from "@flotilla/socket.io";
+import { Server, Socket, type PresenceEvent, type RoomMember, type ServerOptions } from "@flotilla/socket.io";
 import type { Emitter } from "@flotilla/socket.io/emitter";
 import type { Server as OfficialServer } from "socket.io";
 
@@ -43,6 +43,20 @@ export async function useSessions(
   await emitter.session({ team: 7 }).emit("news", 7);
   const [{ session }] = await news.of("/").session({ team: 7 }).fetchSockets();
   return session?.team satisfies number | undefined;
+}
+
+/** Only compiled. */
+export async function usePresence(store: (event: PresenceEvent) => Promise<void>) {
+  io.onPresence(async (events) => {
+    for (const event of events) if (event.type !== "reset" && event.seq > 0) await store(event);
+    // @ts-expect-error: a handler gets a list
+    void events.user;
+  });
+  const [{ user, info }]: RoomMember[] = await io.of("/shop").in(["doc:7", "doc:8"]).members();
+  void (info?.team satisfies number | undefined);
+  // @ts-expect-error: `info` can be null
+  void info.team;
+  return user satisfies string;
 }
 
 io.start().then(() => console.log("ready"));

@@ -24,20 +24,23 @@ export async function scriptedNode(t, options) {
   port.on("connection", (ws) => {
     const frames = [];
     const send = (...list) => ws.send(JSON.stringify([0, ...list]));
-    ws.once("message", () =>
+    ws.once("message", (hello) => {
+      link.hello = JSON.parse(hello);
       ws.on("message", (text) => {
         for (const frame of JSON.parse(text).slice(1)) {
+          link.isReleased ||= frame[0] === "release";
           if (frame[0] === "drain") send(["drained"]);
           else if (frame[0] === "release") send(["released"]);
           else frames.push(frame);
         }
-      }),
-    );
+      });
+    });
     const take = async (kind) => {
       await until(`the frame ${kind}`, () => frames.some(([first]) => first === kind));
       return frames.splice(0, frames.findIndex(([first]) => first === kind) + 1).at(-1);
     };
-    links.push({ ws, frames, send, take });
+    const link = { ws, frames, send, take, hello: undefined, isReleased: false };
+    links.push(link);
   });
   return {
     workersUrl: `ws://127.0.0.1:${port.address().port}`,
