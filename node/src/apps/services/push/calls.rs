@@ -19,8 +19,12 @@ use crate::server::check_event;
 use crate::socketio::{Elements, MAX_DEPTH, Payload, ProtocolError};
 use crate::state::{MAX_USER_BYTES, Namespace, SessionEdit, SessionFilter, SocketId, Target};
 
-/// The limit for the rooms of a list, the calls of a batch, and the sockets of a page.
+/// The limit for the calls of a batch, the keys to remove, the rooms of `members`, and a page.
 const MAX_ITEMS: usize = 1000;
+/// A socket cannot be in more rooms.
+const MAX_JOINED_ROOMS: usize = 4096;
+/// A caller cannot split a target: a client in rooms of two parts would get the packet twice.
+const MAX_TARGET_ROOMS: usize = 100_000;
 const MAX_FILTER_KEYS: usize = 16;
 /// Official clients close their connection if a packet has more.
 const MAX_ATTACHMENTS: usize = 10;
@@ -215,7 +219,8 @@ fn members(json: &str) -> Result<Call, CallError> {
     let [to, limit, after] = fields(json, ["to", "limit", "after"])?;
     let read = |json| {
         let [name, within] = fields(json, ["namespace", "rooms"])?;
-        let (name, rooms) = (name.optional(namespace)?, within.required(rooms)?.into());
+        let name = name.optional(namespace)?;
+        let rooms = within.required(|json| list(json, MAX_ITEMS, room_name))?.into();
         Ok(Recipients {
             names_namespace: name.is_some(),
             namespace: name.unwrap_or(Namespace::from_static("/")),
@@ -286,8 +291,8 @@ fn recipients(to: Field<'_>) -> Result<Recipients, CallError> {
         let name = name.optional(namespace)?;
         let (names_namespace, namespace) =
             (name.is_some(), name.unwrap_or(Namespace::from_static("/")));
-        let (within, filter) = (within.optional(rooms)?, session.optional(filter)?);
-        let (except, is_for_everyone) = (except.optional(rooms)?, everyone.flag()?);
+        let (within, filter) = (within.optional(target_rooms)?, session.optional(filter)?);
+        let (except, is_for_everyone) = (except.optional(target_rooms)?, everyone.flag()?);
         if within.is_none() && filter.is_none() && !is_for_everyone {
             return Err(unclear());
         }
@@ -312,12 +317,19 @@ fn namespace(json: &str) -> Result<Namespace, CallError> {
 }
 
 fn rooms(json: &str) -> Result<Vec<ByteString>, CallError> {
-    list(json, MAX_ITEMS, |json| match text(json)? {
-        name if name.len() > MAX_ROOM_NAME_BYTES => {
-            Err(CallError::bad("may have at most 4096 bytes"))
-        }
-        name => Ok(name.into()),
-    })
+    list(json, MAX_JOINED_ROOMS, room_name)
+}
+
+fn target_rooms(json: &str) -> Result<Vec<ByteString>, CallError> {
+    list(json, MAX_TARGET_ROOMS, room_name)
+}
+
+fn room_name(json: &str) -> Result<ByteString, CallError> {
+    let name = text(json)?;
+    if name.len() > MAX_ROOM_NAME_BYTES {
+        return Err(CallError::bad("may have at most 4096 bytes"));
+    }
+    Ok(name.into())
 }
 
 fn filter(json: &str) -> Result<SessionFilter, CallError> {

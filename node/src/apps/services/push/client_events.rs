@@ -32,13 +32,15 @@ use crate::server::{Ack, Args, EventName, Io, Socket};
 use crate::socketio::{Payload, to_well_formed};
 use crate::state::{Namespace, SocketId};
 
+/// Each open request may hold this much memory.
+const MAX_ANSWER_BYTES: usize = 2 << 20;
+
 pub(crate) struct ClientEvents {
     push: Push,
     webhook: Arc<Webhook>,
     /// The setting `webhook.events`.
     pub(super) names: Vec<String>,
     timeout: Duration,
-    max_answer_bytes: usize,
     requests: Semaphore,
     /// How long the last request took that got an answer.
     last_duration_ms: AtomicU64,
@@ -73,7 +75,6 @@ impl ClientEvents {
             webhook,
             names,
             timeout,
-            max_answer_bytes: config.max_body_bytes,
             requests: Semaphore::new(max_requests),
             last_duration_ms: AtomicU64::new(0),
             log: Mutex::default(),
@@ -140,7 +141,7 @@ impl ClientEvents {
             return Err(wrong_status(status));
         }
         let answer = if is_success {
-            let body = read_body(body, self.max_answer_bytes).await?;
+            let body = read_body(body, MAX_ANSWER_BYTES).await?;
             read_answer(&body, socket.namespace_name()).map_err(|error| {
                 Failure::new("answer", format!("its answer is invalid: {error}"))
             })?

@@ -4,12 +4,13 @@
 //! - `call_error`, `fields`, `calls`: read the body of a call. No I/O
 //! - `permissions`: what a key may do
 //! - `writes`, `reads`: carry a call out
-//! - `push_port`: HTTP, keys and limits
+//! - `push_port`, `body_reader`: HTTP, keys and limits
 //! - `push_clients`: the application `push`, for a cluster without handlers or workers
 //! - `client_events`: passes the events of its clients to the webhook
 //!
 //! `openapi.json` describes the calls. A test compares it with the parser.
 
+mod body_reader;
 mod call_error;
 mod calls;
 mod client_events;
