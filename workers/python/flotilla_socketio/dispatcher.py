@@ -2,21 +2,26 @@
 
 import errno
 from collections.abc import Callable, Coroutine
+from contextvars import Context
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from socketio.exceptions import ConnectionRefusedError as RefusedError  # type: ignore[import-untyped]
 
-from flotilla_worker.codec import arguments
+from flotilla_worker.codec import arguments, decode
+from flotilla_worker.link import RELEASE_WAIT
 from flotilla_worker.members import FIRST_ASK
 from flotilla_worker.outbox import Outbox
 from flotilla_worker.payload import JSON_ERRORS, Frame, socket_frame
 from flotilla_worker.presence import Batch
 from flotilla_worker.refusals import NodeWarning, can_pass
 from flotilla_worker.session import has_sessions
+from flotilla_worker.settings import drain_seconds
 from flotilla_worker.socket import HANDOVER, NEW
 
+from .contexts import inherit, inherit_from_middleware
 from .environ import is_origin_allowed
+from .options import max_attachments
 from .settings import log
 from .socket import Socket, current
 from .standby import ACTIVE_EVENT
@@ -58,6 +63,10 @@ class Dispatcher:
         # By the last frame `lease`.
         self._is_chosen = False
         self._has_let_go = False
+        self._last_event = 0
+        # With the handover `reconnect`: the number of the last event before it, and the connections that it has closed.
+        self._last_early_event: int | None = None
+        self._closed: set[int] = set()
 
     @property
     def is_active(self) -> bool:
@@ -79,7 +88,7 @@ class Dispatcher:
                 self.outbox.send("server_answer", question, [self._bridge.standby.answer()])
             case ["presence", question, events, *_]:
                 if self._bridge.presence.receive(Batch(self.outbox, question, events)):
-                    self._bridge.runner.submit(object(), self._bridge.presence.run, False)
+                    self._bridge.runner.submit(object(), self._bridge.presence.run, False, self._bridge.context.copy())
             case ["answer" | "answered", ask, *_] | ["warning", _, _, ask, *_] if ask >= FIRST_ASK:
                 self._bridge.members.receive(ask, frame)
             case ["upgraded", number, transport, *_]:
@@ -88,9 +97,9 @@ class Dispatcher:
                 self._bridge.transports.pop(number, None)
             case ["namespace", question, name, *_]:
                 self.outbox.send("verdict", question, None if self._has_namespace(name) else "Unable to connect")
-            case ["answer", ask, args, *_] if ask in self._bridge.callbacks:
-                callback = self._bridge.callbacks[ask]
-                self._bridge.runner.submit(object(), partial(self._call_back, callback, args), False)
+            case ["answer", ask, args, count, *_] if ask in self._bridge.callbacks and self._allows(count):
+                callback, context = self._bridge.callbacks[ask]
+                self._bridge.runner.submit(object(), partial(self._call_back, callback, args), False, context.copy())
             case ["answered", ask, *_]:
                 self._bridge.callbacks.pop(ask, None)
             case ["warning", _, *_]:
@@ -100,9 +109,12 @@ class Dispatcher:
 
     def _receive_for(self, socket: Socket, frame: Frame) -> None:
         match frame:
-            case ["event", _, [event, *args], _, ack, *_] if event not in self._server.reserved_events:
-                job = partial(self._handle, socket, event, args, ack)
-                self._bridge.runner.submit(socket.eio_sid, job, not self._server.async_handlers)
+            case ["event", _, [event, *args], count, ack, *_]:
+                if event not in self._server.reserved_events and self._allows(count):
+                    job = partial(self._handle, socket, event, args, ack, self._count_event(socket))
+                    is_exclusive = not self._server.async_handlers
+                    context = socket.context if is_exclusive else Context()
+                    self._bridge.runner.submit(socket.eio_sid, job, is_exclusive, context)
             case ["connected", *_]:
                 # The greeting travels with the `done` of this frame. Without both, the next worker greets.
                 with self._registry.lock:
@@ -122,6 +134,18 @@ class Dispatcher:
                     socket.shared.report(session)
                     socket.follow_session(before)
 
+    def _count_event(self, socket: Socket) -> int:
+        self._last_event += 1
+        socket.open_events.add(self._last_event)
+        return self._last_event
+
+    def _allows(self, attachments: int) -> bool:
+        if not attachments or attachments <= max_attachments(self._server.packet_class):
+            return True
+        options = "allow_binary_packets or max_binary_attachment_count"
+        self._bridge.warn_once("attachments", f"a client's packet with binary data is dropped, because of {options}")
+        return False
+
     def _forget_session_writes(self, refusal: NodeWarning) -> None:
         with self._registry.lock:
             for socket in refusal.unset_sessions(self._sockets):
@@ -131,7 +155,7 @@ class Dispatcher:
 
     def _submit(self, socket: Socket, job: Callable[..., Coroutine[Any, Any, None]], *args: object) -> None:
         """The later handlers of the connection wait for the end of this one, as in python-socketio."""
-        self._bridge.runner.submit(socket.eio_sid, partial(job, *args), True)
+        self._bridge.runner.submit(socket.eio_sid, partial(job, *args), True, socket.context)
 
     def _has_namespace(self, name: str) -> bool:
         server = self._server
@@ -141,11 +165,16 @@ class Dispatcher:
     def _add(self, socket: Socket) -> None:
         if socket.is_taken_over and self._bridge.reconnects:
             return self._reconnect(socket)
+        # Without a verdict, a new connection waits for the release, and then goes to the next worker.
+        if self._last_early_event is not None and not socket.siblings:
+            return
         if not self._has_namespace(socket.namespace):
             return socket.send("refuse", {"message": "Unable to connect"})
+        socket.context = socket.siblings[0].context if socket.siblings else self._bridge.context.copy()
         # A client can recover its socket before the node of its old connection has reported the end.
         if old := self._registry.get(socket.sid, socket.namespace):
-            self._submit(socket, self.close, old, "transport close")
+            job = partial(self.close, old, "transport close")
+            self._bridge.runner.submit(socket.eio_sid, job, True, old.context.copy())
         self._sockets[socket.number] = socket
         self._connections.setdefault(socket.connection_number, socket.siblings).append(socket)
         if socket.stage == NEW and self._server.always_connect:
@@ -208,10 +237,12 @@ class Dispatcher:
                     raise UnavailableError
                 return {"message": "Connection rejected by server", "data": {"status": status}}
             socket.environ["flotilla.replayed"] = True
+        inherit_from_middleware(socket.environ)
+        [auth] = decode([socket.auth or None], self._server.packet_class.json)
         trigger = partial(self._bridge.runner.call, self._server._trigger_event, "connect", socket.namespace)
         try:
             try:
-                result = await trigger(socket.sid, socket.environ, socket.auth or None)
+                result = await trigger(socket.sid, socket.environ, auth)
             except TypeError as error:
                 # The parameter for `auth` is optional.
                 if socket.auth or not lacks_parameter(error):
@@ -244,15 +275,17 @@ class Dispatcher:
                 log.exception("the data of the refusal of socket %s cannot be sent", socket.sid)
                 socket.send("refuse", {"message": str(refusal.get("message"))})
 
-    async def _handle(self, socket: Socket, event: str, args: list[Any], ack: int) -> None:
+    async def _handle(self, socket: Socket, event: str, args: list[Any], ack: int, number: int) -> None:
         if not socket.is_open:
-            return
+            return socket.open_events.discard(number)
+        if self._server.async_handlers and self._server.is_asyncio_based():
+            inherit(socket.context)
         current.set(socket)
         self._server.logger.info('received event "%s" from %s [%s]', event, socket.sid, socket.namespace)
         self._touched.add(socket)
         socket.running_handlers.append(event)
         try:
-            trigger = self._server._trigger_event
+            trigger, args = self._server._trigger_event, decode(args, self._server.packet_class.json)
             result = await self._bridge.runner.call(trigger, event, socket.namespace, socket.sid, *args)
             if ack and result is not self._server.not_handled:
                 answer = self._bridge.encode(arguments(result))
@@ -261,11 +294,13 @@ class Dispatcher:
             log.exception("the handler of %r failed for socket %s", event, socket.sid)
         finally:
             socket.running_handlers.pop()
+            socket.open_events.discard(number)
         self.touch(socket)
 
     async def _call_back(self, callback: Callable[..., object], args: list[Any]) -> None:
+        current.set(None)
         try:
-            await self._bridge.runner.call(callback, *args)
+            await self._bridge.runner.call(callback, *decode(args, self._server.packet_class.json))
         except Exception:
             log.exception("the callback of an emit failed")
 
@@ -306,15 +341,39 @@ class Dispatcher:
                 except (*JSON_ERRORS, RuntimeError):
                     log.exception("the session of socket %s cannot be saved", socket.sid)
 
+    def close_connections(self, waited: float) -> bool:
+        """With the handover `reconnect`, closes each connection at a moment when it waits for no handler.
+
+        A client that never pauses waits only for its events from before the handover.
+        """
+        if not self._bridge.reconnects:
+            return True
+        if self._last_early_event is None:
+            self._last_early_event = self._last_event
+        last = self._last_event if waited < RELEASE_WAIT else self._last_early_event
+        sockets = [*self._sockets.values()] if waited < drain_seconds() else []
+        busy = {socket.connection_number for socket in sockets if min(socket.open_events, default=last + 1) <= last}
+        self._close_all_but(busy - self._closed)
+        return busy <= self._closed
+
+    def _close_all_but(self, kept: set[int]) -> None:
+        sockets = [socket for socket in [*self._sockets.values()] if socket.connection_number not in kept]
+        numbers = {socket.connection_number for socket in sockets} - self._closed
+        sockets = [socket for socket in sockets if socket.connection_number in numbers]
+        self._closed |= numbers
+        self._touched.update(sockets)
+        self.save_data()
+        for number in numbers:
+            self.outbox.send("close", number)
+        for socket in sockets:
+            self._submit(socket, self.close, socket, "server disconnect")
+
     def prepare_release(self) -> None:
         self._has_let_go = True
         sockets = list(self._sockets.values())
         self._touched.update(sockets)
         if self._bridge.reconnects:
-            for number in {socket.connection_number for socket in sockets}:
-                self.outbox.send("close", number)
-            for socket in sockets:
-                self._submit(socket, self.close, socket, "server disconnect")
+            self._close_all_but(set())
         elif self._has_placement:
             self.save_data()
             for socket in sockets:

@@ -35,6 +35,8 @@ class Socket:
         self.rooms: dict[str, object] = {}
         self.environ: Environ = {}
         self.siblings = siblings
+        # The context variables of the connection. `Dispatcher` sets them.
+        self.context = contextvars.Context()
         # The cluster has one session for the connection, and python-socketio one for each socket.
         self.shared: SessionCopy = siblings[0].shared if siblings else SessionCopy(rest[0] if rest else {})
         self._shared_keys = shared_keys
@@ -60,6 +62,8 @@ class Socket:
         self.is_handed_over = False
         # One item for each running handler of an event. Threads can share a list, but not a counter.
         self.running_handlers: list[str] = []
+        # The numbers of its events whose handlers have not ended, or not even begun.
+        self.open_events: set[int] = set()
 
     def send(self, kind: str, *elements: object) -> None:
         self.outbox.send(kind, self.number, *elements)
