@@ -100,7 +100,7 @@ class Receiver(Protocol):
         """Called before each message to the node."""
 
     def close_connections(self, waited: float, /) -> bool:
-        """Called from the start of a handover until it returns true, with the seconds since then. Events still arrive."""
+        """Called from the start of a handover until it returns true, with the seconds since then. Events go on."""
 
     def prepare_release(self) -> None:
         """Called before the last message whose `data` reaches the next worker. With placement, lets the sockets go."""
