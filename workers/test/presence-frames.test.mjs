@@ -126,7 +126,7 @@ async function withFrames(t, server) {
   });
 }
 
-describe("the frames of presence", { concurrency: 2 }, () => {
+describe("the frames of presence", () => {
   for (const server of SERVERS) test(server, (t) => withFrames(t, server));
 });
 

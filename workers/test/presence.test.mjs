@@ -121,7 +121,8 @@ async function withKill(t, server, killsLeader) {
     return cluster.nodes[leads.indexOf(Number(killsLeader))];
   });
   const staying = cluster.nodes.find((node) => node !== dying);
-  const [lost, survivor] = await Promise.all([dying, staying].map((node) => startApp(cluster, server, [node])));
+  const lost = await startApp(cluster, server, [dying]);
+  const survivor = await startApp(cluster, server, [staying]);
   await untilNewestLevel(cluster);
   const users = Array.from({ length: 20 }, (_, index) => `u${index + 10}`);
   await Promise.all(users.map((user) => connect(t, dying.url, { auth: { user } })));
@@ -144,8 +145,9 @@ async function withKill(t, server, killsLeader) {
   assert.deepEqual(await online(), ["stayer"]);
 }
 
-// These tests mostly wait: for the leader's next comparison, and for a lease.
-describe("presence", { concurrency: 3 }, () => {
+// These tests mostly wait: for the leader's next comparison, and for a lease. But many Python
+// processes that start at once are too slow on a busy machine.
+describe("presence", { concurrency: 2 }, () => {
   test("Node.js: the leader is killed with its worker, and another worker hears each user leave once", (t) =>
     withKill(t, "Node.js", true));
   test("asyncio: a follower is killed with its worker, and another worker hears each user leave once", (t) =>
