@@ -3,6 +3,7 @@
 
 const { ClusterAdapter } = require("./adapter");
 const { identityParser } = require("./engine");
+const { noteServer, noteStart } = require("./idle-process");
 const { addLocalSessions } = require("./local-sessions");
 const { watchNestHandlers } = require("./nestjs");
 const official = require("./official");
@@ -53,6 +54,7 @@ class Server extends official.Server {
     const worker = createWorker(flotilla);
     super({ ...common, ...(worker && clusterOptions(worker)) });
     this.#worker = worker;
+    noteServer(worker !== undefined);
     if (worker) {
       this.#proxy = new ClientProxy(worker);
       worker.server = this;
@@ -84,6 +86,14 @@ class Server extends official.Server {
   /** @param {unknown} filter */
   session(filter) {
     return this.sockets.session(filter);
+  }
+
+  /** @param {import("./presence").Handler} handler */
+  onPresence(handler) {
+    if (typeof handler !== "function") throw new TypeError("onPresence takes a function");
+    if (this.#worker) this.#worker.presence.setHandler(handler);
+    else warn("The handler of onPresence gets no events, because this server runs without a cluster");
+    return this;
   }
 
   /**
@@ -120,6 +130,7 @@ class Server extends official.Server {
   }
 
   start() {
+    if (this.#worker) noteStart();
     return this.#worker?.start() ?? Promise.resolve();
   }
 

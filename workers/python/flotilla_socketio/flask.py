@@ -20,11 +20,14 @@ from flask_socketio import emit as original_emit
 from flask_socketio import send as original_send
 
 import flotilla_socketio
+from flotilla_worker.members import RoomMember
+from flotilla_worker.presence import P, PresenceEvent, PresenceHandler, check_handler
 from flotilla_worker.session import Filter
 
 from . import fronts
 from .environ import Environ
 from .socket import Socket
+from .threaded_server import is_test_request
 
 __all__ = [
     "ConnectionRefusedError",
@@ -72,7 +75,34 @@ def open_session(socket: Socket) -> None:
         environ["saved_session"] = flask_socketio._ManagedSession(cookie_session | copy.deepcopy(socket.shared.values))
 
 
+def mark_test_requests(app: flask.Flask, server: Any) -> None:
+    """Wraps `app.test_client`, because no header could tell its requests from those of the network."""
+    create_client = app.test_client
+
+    def test_client(*args: Any, **options: Any) -> Any:
+        client = create_client(*args, **options)
+        run = client.run_wsgi_app
+
+        def run_as_test(*args: Any, **options: Any) -> Any:
+            # Without `testing`, the application may call its own views in production, and those emit as jobs do.
+            if app.testing and not server._is_serving:
+                server._leave_cluster()
+            token = is_test_request.set(True)
+            try:
+                return run(*args, **options)
+            finally:
+                is_test_request.reset(token)
+
+        client.run_wsgi_app = run_as_test  # type: ignore[method-assign]
+        return client
+
+    app.test_client = test_client  # type: ignore[method-assign]
+
+
 class SocketIO(flask_socketio.SocketIO):  # type: ignore[misc]
+    _presence_handler: PresenceHandler | None = None
+    _flask_app: flask.Flask | None = None
+
     def init_app(self, app: flask.Flask | None, **options: Any) -> None:
         # Flask-SocketIO has no option for the classes of its server and its message queue.
         original, flask_socketio.socketio = flask_socketio.socketio, flotilla_socketio
@@ -80,19 +110,45 @@ class SocketIO(flask_socketio.SocketIO):  # type: ignore[misc]
             super().init_app(app, **options)
         finally:
             flask_socketio.socketio = original
+        self._flask_app = app
+        self._register_presence()
         if app is None or not self.server.bridge:
             return
         self.server.bridge.registry.extra_environ["flask.app"] = app
         if self.manage_session:
             self.server.bridge.open_flask_session = open_session
+        mark_test_requests(app, self.server)
         app.before_request(self.server.start)
         inner, own_path = app.wsgi_app, self.sockio_mw.engineio_path
 
         def front(environ: Environ, start_response: Callable[..., Any]) -> Any:
-            answer = fronts.serve_wsgi(self.server, own_path, environ, start_response)
+            answer = fronts.serve_wsgi(self.server, own_path, environ, start_response) if self.server.bridge else None
             return inner(environ, start_response) if answer is None else answer
 
         app.wsgi_app = front  # type: ignore[method-assign]
+
+    def on_presence(self, handler: P) -> P:
+        """See `Server.on_presence`. The function runs in the application's context. This works before `init_app`."""
+        check_handler(handler, can_await=False)
+        self._presence_handler = handler
+        self._register_presence()
+        return handler
+
+    def _register_presence(self) -> None:
+        if not ((app := self._flask_app) and (handler := self._presence_handler)):
+            return
+
+        def handle(events: list[PresenceEvent]) -> object:
+            with app.app_context():
+                return handler(events)
+
+        self.server.on_presence(handle)
+
+    def members(
+        self, to: Any = None, room: Any = None, namespace: str | None = None, **options: Any
+    ) -> list[RoomMember]:
+        """See `Server.members`. As for `emit` of this class, the default is the main namespace."""
+        return self.server.members(to, room, namespace, **options)  # type: ignore[no-any-return]
 
     def epoch(self, sid: str, namespace: str | None = None) -> int | None:
         """See `Server.epoch`."""
