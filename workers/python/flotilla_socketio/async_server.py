@@ -20,6 +20,7 @@ from .base_server import BaseServer, prepare
 from .bridge import Bridge
 from .dispatcher import Job
 from .listeners import Listener
+from .presence import AsyncPresence
 from .proxy import LINK_WAIT, AsyncProxy
 from .sessions import Session
 from .settings import has_cluster
@@ -60,7 +61,7 @@ class Tasks:
         await job()
 
 
-class AsyncServer(BaseServer, async_server.AsyncServer):  # type: ignore[misc]
+class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type: ignore[misc]
     def __init__(
         self,
         client_manager: Any = None,

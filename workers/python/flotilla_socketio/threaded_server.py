@@ -21,6 +21,7 @@ from .blocking_link import BlockingUplink
 from .bridge import Bridge
 from .environ import Environ
 from .options import parameters
+from .presence import BlockingPresence
 from .proxy import LINK_WAIT, BlockingProxy
 from .sessions import Session
 from .settings import has_cluster
@@ -31,7 +32,7 @@ from .threads import Threads, run_blocking
 is_test_request = contextvars.ContextVar("flotilla_is_test_request", default=False)
 
 
-class Server(BaseServer, server.Server):  # type: ignore[misc]
+class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
     def __init__(self, client_manager: Any = None, logger: Any = False, *args: Any, **options: Any) -> None:
         options.update(zip(parameters(server.Server)[2:], args, strict=False), client_manager=client_manager)
         super().__init__(logger=logger, **prepare(options))
