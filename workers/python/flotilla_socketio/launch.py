@@ -117,9 +117,9 @@ class Launch:
         while not self._is_done:
             patching.sleep(LATE_INTERVAL if explain_at == float("inf") else EARLY_INTERVAL)
             if process.servers:
-                for listener in listeners.polled_listeners():
-                    # A module can open a port of its own before it has registered its handlers.
-                    if listener.address not in seen | self._others and not listeners.is_importing():
+                # A module can open a port of its own before it has registered its handlers.
+                for listener in [] if listeners.is_importing() else listeners.polled_listeners():
+                    if listener.address not in seen | self._others:
                         seen.add(listener.address)
                         self._listener = listener
                 if self._listener:
