@@ -38,7 +38,7 @@ const PYTHON = [
 /** The name in the manual, the command, how the application gets the package, and further variables. */
 const NODE = [
   ["node", "node app.js", REGISTER, { LISTENER: "exit" }],
-  ["node", "node app.js", IMPORT, { LISTENER: "exit" }],
+  ["node", "node app.js", IMPORT, { LISTENER: "launcher" }],
   ["tsx", "tsx app.js", REGISTER],
   ["tsx", "tsx app.js", IMPORT],
   ["signal-exit", "node app.js", REGISTER, { LISTENER: "signal-exit" }],
@@ -92,7 +92,7 @@ async function serve(t, command, env) {
   assert.equal(await saved.catch((error) => `${error.message}\n${app.output}`), true);
   await within("the end of all processes", app.ended, () => app.output);
   assert.doesNotMatch(app.output, /Traceback|Exception ignored/);
-  if (env.LISTENER) assert.equal(await app.ended, env.LISTENER === "exit" ? 7 : "SIGTERM");
+  if (env.LISTENER) assert.equal(await app.ended, env.LISTENER === "signal-exit" ? "SIGTERM" : 7);
 }
 
 describe("a worker links without a request, answers, and loses no ack at SIGTERM", { concurrency: 2 }, () => {
@@ -109,6 +109,16 @@ describe("a worker links without a request, answers, and loses no ack at SIGTERM
       await t.test("on Flotilla", (t) => serve(t, command, { ...way, ...env }));
     });
   }
+});
+
+test("with the import, the application's own exit takes effect at once, and a warning names the fix", async (t) => {
+  const cluster = await startCluster(t, 1);
+  const app = launch(t, "node app.js", { ...IMPORT, LISTENER: "exit" }, cluster);
+  await app.untilStarted("the link", async () => (await cluster.nodes[0].metric("flotilla_workers")) === 1);
+  process.kill(app.pid, "SIGTERM");
+  assert.equal(await within("the end of the process", app.ended), 7);
+  assert.match(app.output, /without a handover.*io\.close/);
+  assert.doesNotMatch(app.output, /behind the exit/);
 });
 
 test("the manual names exactly these launchers", () => {

@@ -11,6 +11,10 @@ const SIGNALS = ["SIGTERM", "SIGINT"];
 /** @type {Set<Worker>} the workers that have started and not ended */
 const workers = new Set();
 
+const EARLY_EXIT =
+  "process.exit() has ended this worker without a handover, so running handlers lose their acks. " +
+  "Call `await io.close()` before it, or start the application with `register`";
+
 /** Ends `delayExit`. */
 let allowExit = () => {};
 
@@ -31,7 +35,8 @@ async function onSignal(signal) {
 
 /**
  * Launchers and libraries also listen for signals, and end the process without closing a server. So from a signal on,
- * `process.exit` and a signal of the process to itself start the handover, and take effect after it.
+ * their `process.exit` and a signal of the process to itself start the handover, and take effect after it.
+ * The application's own `process.exit` is not delayed, because the code behind it must not run.
  */
 function delayExit() {
   allowExit();
@@ -40,7 +45,12 @@ function delayExit() {
   /** @param {() => unknown} end */
   const afterHandover = (end) => stopAll().then(end);
   /** @type {(...args: [code?: number]) => unknown} */
-  const exitLater = (...args) => (isDelaying ? afterHandover(() => exit(...args)) : exit(...args));
+  function exitLater(...args) {
+    if (isDelaying && isCalledByDependency(exitLater)) return afterHandover(() => exit(...args));
+    // `process.emitWarning` would come too late.
+    if (isDelaying) console.error(`FlotillaWarning: ${EARLY_EXIT}`);
+    return exit(...args);
+  }
   /** @type {typeof process.kill} */
   function killLater(pid, signal = "SIGTERM") {
     if (!isDelaying || pid !== process.pid || !SIGNALS.includes(String(signal))) return kill(pid, signal);
@@ -49,6 +59,13 @@ function delayExit() {
   }
   Object.assign(process, { exit: exitLater, kill: killLater });
   allowExit = () => (isDelaying = false);
+}
+
+/** @param {Function} running */
+function isCalledByDependency(running) {
+  const trace = { stack: "" };
+  Error.captureStackTrace(trace, running);
+  return /[\\/]node_modules[\\/]/.test(String(trace.stack).split("\n")[1] ?? "");
 }
 
 /** @param {number} code */

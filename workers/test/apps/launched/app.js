@@ -4,11 +4,21 @@
 const { existsSync } = require("node:fs");
 const { createServer } = require("node:http");
 const { setTimeout: delay } = require("node:timers/promises");
+const { runInThisContext } = require("node:vm");
 
 const { Server } = process.env.PACKAGE ? require(process.env.PACKAGE) : require("socket.io");
 
 if (process.env.LISTENER === "signal-exit") require("signal-exit").onExit(() => {});
-if (process.env.LISTENER === "exit") process.on("SIGTERM", () => process.exit(7));
+if (process.env.LISTENER === "exit") {
+  process.on("SIGTERM", () => {
+    process.exit(7);
+    console.log("behind the exit");
+  });
+}
+// As the server of Next.js does.
+if (process.env.LISTENER === "launcher") {
+  runInThisContext('process.on("SIGTERM", () => process.exit(7))', { filename: "/node_modules/launcher/index.js" });
+}
 
 const http = createServer();
 new Server(http).on("connection", (socket) => {
