@@ -45,10 +45,11 @@ test("install() reaches a framework that imports the libraries itself, and keeps
 import flotilla_socketio
 flotilla_socketio.install()
 import flask, flask_socketio, socketio, werkzeug.serving
-public, internal = flask_socketio.SocketIO(flask.Flask("app"), async_mode="threading"), socketio.Server(async_mode="threading")
+app = flask.Flask("app")
+public, internal = flask_socketio.SocketIO(app, async_mode="threading"), socketio.Server(async_mode="threading")
 public.on_event("say", print)
 internal.on("delete", print)
-werkzeug.serving.make_server("127.0.0.1", 0, None).serve_forever()`;
+werkzeug.serving.make_server("127.0.0.1", 0, app).serve_forever()`;
   const cluster = await startCluster(t, 1);
   const [exit, output] = await runJob(t, code, { FLOTILLA_URL: cluster.nodes[0].workersUrl });
   assert.equal(exit, 3, output);

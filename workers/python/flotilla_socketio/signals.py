@@ -25,8 +25,9 @@ HELD = (signal.SIGTERM, signal.SIGINT)
 IS_POSIX = os.name == "posix"
 # Seconds between two looks at the handlers, and at a running handover.
 CHECK_INTERVAL, HANDOVER_INTERVAL = 0.1, 0.005
-# A web server can set up its signals just after it has begun to listen. So `Hold` takes them again after these seconds.
-RETAKE_AFTER = 1
+# A web server can set up its signals just after it has begun to listen, and uvloop takes the wakeup descriptor at each
+# of its starts. So `Hold` takes them again after each of these pauses, in seconds.
+RETAKE_PAUSES = (0.01, 0.01, 0.02, 0.02, 0.04, 0.1, 0.1, 0.3, 0.4)
 NO_HANDLER = (
     "SIGTERM will end this process without a handover, because only the main thread can handle signals. "
     "Import flotilla_socketio and create the server in the main thread, or call sio.shutdown() in a handler of your own"
@@ -162,17 +163,16 @@ class Hold:
             self._stop()
 
     def _keep(self) -> None:
-        retake_at = time.monotonic() + RETAKE_AFTER
+        pauses = list(RETAKE_PAUSES)
         while self._received is None and not self._is_removed:
-            patching.sleep(CHECK_INTERVAL)
+            patching.sleep(pauses[0] if pauses else CHECK_INTERVAL)
             if not self._is_serving():
                 continue
-            is_due = time.monotonic() > retake_at
-            if is_due or any(map(self._lacks, HELD)):
+            if pauses or any(map(self._lacks, HELD)):
                 in_main_thread(self._take)
-            if is_due and _main_thread is None and signal.getsignal(HELD[0]) is signal.SIG_DFL:
+            if len(pauses) == 1 and _main_thread is None and signal.getsignal(HELD[0]) is signal.SIG_DFL:
                 log.warning(NO_HANDLER)
-            retake_at = float("inf") if is_due else retake_at
+            pauses = pauses[1:]
         deadline = time.monotonic() + drain_seconds() + 3 * NODE_WAIT
         while self._is_serving() and not self._is_removed and time.monotonic() < deadline:
             patching.sleep(HANDOVER_INTERVAL)

@@ -90,7 +90,8 @@ elif KIND == "sanic":
     app.before_server_stop(close_database)
     async_server("sanic").attach(app)
     if __name__ == "__main__":
-        app.run(sock=socket.create_server(("127.0.0.1", 0)))
+        # Sanic's supervisor can crash if a signal comes while it reads the states of its children.
+        app.run(sock=socket.create_server(("127.0.0.1", 0)), single_process=True)
 elif KIND == "tornado":
     import tornado.web
 
