@@ -26,7 +26,7 @@ async fn hook_gets_each_batch_until_it_succeeds_and_members_has_the_users() {
             socket.session().set("name", "Ann").await.unwrap();
             socket.session().set("user", user).await.unwrap();
             socket.join("doc:7").await.unwrap();
-            ack.send(&()).unwrap();
+            ack.send("ok").unwrap();
         });
         let notes = notes.clone();
         io.on_presence(move |events| {
