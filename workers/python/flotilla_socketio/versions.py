@@ -13,6 +13,7 @@ RANGES = {
     "engineio": ("python-engineio", "4.8", "4.17"),
     "flask_socketio": ("flask-socketio", "5.3", "5.8"),
     "socketio": ("python-socketio", "5.11", "5.21"),
+    "uvicorn": ("uvicorn", "0.23", "0.59"),
     "websockets": ("websockets", "15", "18"),
 }
 
