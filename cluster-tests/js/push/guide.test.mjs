@@ -20,19 +20,19 @@ describe("the guide to push", () => {
     const cwd = mkdtempSync(join(tmpdir(), "flotilla-guide-"));
     const file = (name, text) => (writeFileSync(join(cwd, name), text), join(cwd, name));
     const ports = ["listen", "admin", "push"].flatMap((port) => ["--set", `${port}.address=127.0.0.1:0`]);
-    const node = new Process(FLOTILLA, ["--config", file("push.toml", blocks("toml")[0]), "--data-dir", cwd, ...ports], {
+    const [, ...dev] = blocks("sh")[0].trim().split(" ");
+    const node = new Process(FLOTILLA, [...dev, "--data-dir", join(cwd, ".flotilla"), ...ports], {
       FLOTILLA_SOCKETIO__CLIENT_DIR: path("../node/web/node_modules/socket.io-client/dist"),
     });
     t.after(() => node.stop("SIGKILL").then(() => rmSync(cwd, { recursive: true })));
-    await node.until("the addresses", () => existsSync(join(cwd, "addresses.json")));
-    const { listen, admin, push } = JSON.parse(readFileSync(join(cwd, "addresses.json"), "utf8"));
-    await node.until("level 3", async () => (await (await fetch(`http://${admin}/status`)).json()).feature_level >= 3);
+    await node.until("the message that it is ready", () => node.output.includes("ready for development"));
+    const { listen, push } = JSON.parse(readFileSync(join(cwd, ".flotilla/addresses.json"), "utf8"));
     const block = (language, at = 0) => blocks(language)[at].replaceAll("127.0.0.1:7001", push).replaceAll("127.0.0.1:3001", listen);
     const env = { ...process.env, PATH: `${dirname(FLOTILLA)}:${process.env.PATH}`, FLOTILLA_PUSH_KEY: "none", FLOTILLA_PUSH_URL: push };
     const run = async (command, ...args) => (await promisify(execFile)(command, args, { cwd, env })).stdout.trim();
 
     file("index.html", block("html"));
-    const [context, address] = [await open(t), await run("bash", "-c", block("sh"))];
+    const [context, address] = [await open(t), await run("bash", "-c", block("sh", 1))];
     const shows = (page, text) => page.locator("#log", { hasText: text }).waitFor();
     async function visit(url) {
       const page = await context.newPage();
@@ -41,18 +41,19 @@ describe("the guide to push", () => {
       return page;
     }
     const page = await visit(address);
-    assert.equal(await run("bash", "-c", block("sh", 1)), "{}");
-    assert.equal(await run("bash", "-c", block("sh", 1)), '{"repeated":true}');
+    assert.equal(await run("bash", "-c", block("sh", 2)), "{}");
+    assert.equal(await run("bash", "-c", block("sh", 2)), '{"repeated":true}');
     const tokens = [
       await run("php", file("push.php", block("php"))),
       await run("go", "run", file("push.go", block("go"))),
       await run("python3", file("push.py", block("python"))),
     ];
-    await run("bash", "-c", block("sh", 2));
+    await run("bash", "-c", block("sh", 3));
     await shows(page, "order 85");
     assert.equal(await page.textContent("#log"), `connected\n${[81, 82, 83, 84, 85].map((order) => `order ${order} is paid\n`).join("")}`);
     for (const token of tokens) await visit(address.replace(/#.*/, `#${token}`));
 
-    for (const text of blocks("toml").slice(1)) await run(FLOTILLA, "--check-config", "--config", file("more.toml", text));
+    assert.match(await run(FLOTILLA, "token", "check", tokens[0]), /user:7/);
+    for (const text of blocks("toml")) await run(FLOTILLA, "--check-config", "--config", file("more.toml", text));
   });
 });

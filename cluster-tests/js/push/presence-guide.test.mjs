@@ -1,4 +1,4 @@
-// docs/presence.md, as a newcomer follows it, but on three nodes. Only the ports and the timeouts differ.
+// docs/presence.md, as a newcomer follows it, with `flotilla dev` and on three nodes. Only the ports and the timeouts differ.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -21,6 +21,11 @@ function blocks(page, language) {
 }
 
 const [SETTINGS] = blocks("presence", "toml");
+/** The page's commands carry no key. */
+const PRODUCTION = blocks("push", "toml")[0].replace(/^keys = .*$/m, "");
+const [START_NODE, START_BACKEND, PRINT_PAGES, ASK_FOR_FRIENDS] = blocks("presence", "sh");
+const [BACKEND, ONLINE, MAIL] = blocks("presence", "php");
+const [PUSH] = /^.*?^}\n/ms.exec(blocks("push", "php")[0]);
 const [SECRET] = /whsec_\w+/.exec(SETTINGS);
 const OTHER_SECRET = `whsec_${"A".repeat(32)}`;
 
@@ -50,18 +55,37 @@ class Folder {
     });
   }
 
-  async startNodes(settings) {
+  async #chooseBackendAddress() {
     this.backend = await freeAddress();
     this.#addresses.set("127.0.0.1:8000", this.backend).set('"127.0.0.1", 8000', `"127.0.0.1", ${this.backend.split(":")[1]}`);
-    const config = this.write("presence.toml", SETTINGS);
+  }
+
+  /** @param {string[]} args */
+  #startNode(args) {
+    const env = { FLOTILLA_SOCKETIO__CLIENT_DIR: path("../node/web/node_modules/socket.io-client/dist") };
+    const node = new Process(FLOTILLA, args, env, { cwd: this.cwd });
+    this.#processes.push(node);
+    return node;
+  }
+
+  async startDevNode() {
+    await this.#chooseBackendAddress();
+    this.write("presence.toml", SETTINGS);
+    const ports = ["listen", "admin", "push"].map((port) => `--set=${port}.address=127.0.0.1:0`);
+    const node = this.#startNode([...START_NODE.trim().split(" ").slice(1), ...ports]);
+    await node.until("the message that it is ready", () => node.output.includes("ready for development"));
+    const { listen, push } = JSON.parse(readFileSync(join(this.cwd, ".flotilla/addresses.json"), "utf8"));
+    this.#addresses.set("127.0.0.1:3001", listen).set("127.0.0.1:7001", push);
+  }
+
+  async startNodes(settings) {
+    await this.#chooseBackendAddress();
+    const config = this.write("presence.toml", PRODUCTION + SETTINGS);
     for (const name of ["n1", "n2", "n3"]) {
       const ports = Object.fromEntries(["listen", "admin", "push", "cluster"].map((port) => [`${port}.address`, "127.0.0.1:0"]));
       const seeds = this.nodes.length > 0 && { "cluster.seeds": this.nodes[0].addresses.cluster };
       const all = { ...ports, ...seeds, ...CALM, ...settings, "node.name": name, data_dir: join(this.cwd, name) };
-      const node = new Process(FLOTILLA, ["--config", config, ...Object.entries(all).map(([key, value]) => `--set=${key}=${value}`)], {
-        FLOTILLA_SOCKETIO__CLIENT_DIR: path("../node/web/node_modules/socket.io-client/dist"),
-      });
-      this.#processes.push(node);
+      const node = this.#startNode(["--config", config, ...Object.entries(all).map(([key, value]) => `--set=${key}=${value}`)]);
       const file = join(all.data_dir, "addresses.json");
       await node.until("the addresses", () => existsSync(file));
       const addresses = JSON.parse(readFileSync(file, "utf8"));
@@ -87,7 +111,7 @@ class Folder {
 
   /** Runs the page's commands for PHP, or the same with another last line. */
   async startBackend(command) {
-    const [exported, php] = blocks("presence", "sh")[0].trim().split("\n");
+    const [exported, php] = START_BACKEND.trim().split("\n");
     const backend = new Process("bash", ["-c", this.#local(`cd ${this.cwd}; ${exported}; exec ${command ?? php}`)]);
     this.#processes.push(backend);
     await backend.until("the backend's port", () => this.post([], { secret: OTHER_SECRET }).catch(() => false));
@@ -112,7 +136,7 @@ class Folder {
 
   /** The addresses of the pages of Ann and Bob. */
   async pages() {
-    return (await this.run("bash", "-c", blocks("presence", "sh")[1])).split("\n");
+    return (await this.run("bash", "-c", PRINT_PAGES)).split("\n");
   }
 }
 
@@ -142,6 +166,22 @@ async function visit(context, url) {
 describe("the guide to presence", () => {
   const open = openBrowser();
 
+  test("with flotilla dev, pages, PHP and the webhook show who is online", async (t) => {
+    const folder = new Folder(t);
+    await folder.startDevNode();
+    folder.write("index.html", blocks("presence", "html")[0]);
+    folder.write("backend.php", BACKEND);
+    folder.write("push.php", PUSH);
+    folder.write("online.php", ONLINE);
+    await folder.startBackend();
+
+    const context = await open(t);
+    const pages = await Promise.all((await folder.pages()).map((address) => visit(context, address)));
+    for (const page of pages) await shows(page, "#online", /^2 online: Ann, Bob$/);
+    assert.equal(await folder.run("php", "online.php"), "Ann\nBob");
+    await until("both users in both of their rooms", async () => (await inDatabase(folder)).length === 4);
+  });
+
   for (const { language, file, members, build, command } of BACKENDS) {
     test(`leads to a list of users, a chat and an exact table, with the backend in ${language}`, async (t) => {
       const folder = new Folder(t);
@@ -167,7 +207,7 @@ describe("the guide to presence", () => {
       assert.equal(await ann.textContent("#log"), "Ann: <b>Grüße</b>\n(sent)\n");
       await shows(bob, "#log", "Ann: <b>Grüße</b>");
       await hasUsers(7, 8);
-      const friends = JSON.parse(await folder.run("bash", "-c", blocks("presence", "sh")[2]));
+      const friends = JSON.parse(await folder.run("bash", "-c", ASK_FOR_FRIENDS));
       assert.deepEqual(friends.members.map(({ user, info }) => [user, info]), [["7", { name: "Ann" }], ["8", { name: "Bob" }]]);
 
       await backend.stop("SIGKILL");
@@ -192,18 +232,17 @@ describe("the guide to presence", () => {
   test("a message waits for a user who is offline, and for one in the grace period", async (t) => {
     const folder = new Folder(t);
     await folder.startNodes({ "presence.grace": "1h", "webhook.events": "say,inbox,read" });
-    const [original, mail] = blocks("presence", "php");
-    let patched = original;
+    let patched = BACKEND;
     for (const hunk of blocks("presence", "diff")[0].split(" …\n")) {
       const lines = hunk.replace(/^./gm, "");
       const [anchor] = /.*\n/.exec(lines);
-      assert.ok(original.includes(anchor), anchor);
+      assert.ok(BACKEND.includes(anchor), anchor);
       patched = patched.replace(anchor, () => lines);
     }
     folder.write("backend.php", patched);
-    folder.write("mail.php", mail);
-    folder.write("push.php", /^.*?^}\n/ms.exec(blocks("push", "php")[0])[0]);
-    folder.write("send.php", `${/^.*?^}\n/ms.exec(original)[0]}require 'mail.php';\nsend_mail($argv[1], $argv[2]);\n`);
+    folder.write("mail.php", MAIL);
+    folder.write("push.php", PUSH);
+    folder.write("send.php", `${/^.*?^}\n/ms.exec(BACKEND)[0]}require 'mail.php';\nsend_mail($argv[1], $argv[2]);\n`);
     folder.write("index.html", `${blocks("presence", "html")[0]}<script>${blocks("presence", "js")[0]}</script>`);
     await folder.startBackend();
     const send = (user, text) => folder.run("php", "send.php", user, text);
