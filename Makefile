@@ -12,7 +12,9 @@ PORT ?= 3001
 DELIVERY ?= replicated
 # The seconds until a killed node is started again; 0 leaves it dead.
 RESTART ?= 8
-# The build that `make cluster`, `make run` and the examples run: `quick` compiles fast, `release` runs fast.
+# Flags for `make dev`.
+DEV_ARGS ?=
+# The build that `make dev`, `make cluster`, `make run` and the examples run: `quick` compiles fast, `release` runs fast.
 PROFILE ?= quick
 # Options of `make test`: the parts to run, if not all; 1 skips those that have passed on this tree; how many suites run at once.
 PARTS ?=
@@ -66,14 +68,14 @@ TEST_CLUSTER = $(call NODES_OF,flotilla) --delivery $(DELIVERY)
 # Long timeouts for suites that test no node failures, so that no node is declared dead when the machine stalls briefly.
 CALM := FLOTILLA_CLUSTER__LEASE=20s FLOTILLA_RAFT__PROPOSE_TIMEOUT=20s
 
-.PHONY: help setup web build cluster run dist check format quick test test-build programs unit-test part-test doc-test started-test \
+.PHONY: help setup web build dev cluster run dist check format quick test test-build programs unit-test part-test doc-test started-test \
 	cluster-test client-test differential-test matrix-test balancer-test browser-test dialects-test \
 	sim-test fuzz-test fuzz-build bench reference
 
 # Prints a heading, and the commands whose names match a pattern but not a second one.
 help_group = awk -F ':.*\#\# ' 'BEGIN { print "$(1)" } /^[a-z-]+%?:.*\#\# / { sub("%", "NAME", $$1); sub(":.*", "", $$1); \
 	if ($$1 ~ /^($(2))$$/ && $$1 !~ /^($(3))$$/) printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
-HELP_USE := cluster|run|example-.*|build|dist
+HELP_USE := dev|cluster|run|example-.*|build|dist
 HELP_DEVELOP := setup|check|quick|test|part-test
 HELP_MEASURE := bench.*|compare|soak
 
@@ -150,6 +152,9 @@ local-build: web-if-possible
 cluster: local-build ## Starts a local cluster with the demo until Ctrl-C; NODES=3 PORT=3001 DELIVERY=replicated RESTART=8 PROFILE=quick.
 	@cat deploy/local.toml deploy/demo.toml > target/demo.toml
 	@exec $(CLUSTER) --config target/demo.toml --flotilla target/$(PROFILE)/flotilla --delivery $(DELIVERY) --admin-ui --push
+
+dev: local-build ## Starts a node for development, with workers, push, tokens and the admin UI; DEV_ARGS=--no-workers.
+	@exec target/$(PROFILE)/flotilla dev $(DEV_ARGS)
 
 run: local-build ## Starts one node in the foreground, with deploy/single.toml.
 	@exec target/$(PROFILE)/flotilla --config deploy/single.toml --data-dir target/single
