@@ -134,9 +134,29 @@ WEB_IF_NPM := $(if $(shell command -v npm),$(WEB_INSTALLED))
 build: $(WEB_IF_NPM) ## Builds the node and the tools, optimised.
 	@$(BUILD) --release --bin flotilla --bin bench --bin cluster
 
-dist: $(WEB_IF_NPM) ## Packs the node for other machines: .deb, .tar.gz, the npm package and their checksums in target/dist.
+dist: $(WEB_IF_NPM) ## Packs the node for other machines: .deb, .tar.gz, packages for npm and pip, and their checksums in target/dist.
 	@$(BUILD) --release --bin flotilla
 	deploy/dist.sh $(FLOTILLA)
+
+.PHONY: release versions audit
+release: versions web build site $(WORKERS_PY_INSTALLED) ## Builds all that a release publishes, in target/publish.
+	@export PATH="$(CURDIR)/workers/.venv/bin:$$PATH:$(CURDIR)/target/helm/bin:$(CURDIR)/target/release-tools/bin"; \
+		$(call conda,helm,kubernetes-helm,release-tools); \
+		rm -rf target/publish && deploy/release.py $(FLOTILLA) target/site target/publish
+
+versions:
+	deploy/release.py --versions
+
+# Installs the package $(2) of conda-forge into target/$(3), if the command $(1) is missing and micromamba is not.
+conda = command -v $(1) > /dev/null || ! command -v micromamba > /dev/null || \
+	micromamba create --quiet --yes --prefix $(CURDIR)/target/$(3) --channel conda-forge $(2)
+
+audit: export PATH := $(PATH):$(CURDIR)/target/cargo-audit/bin:$(CURDIR)/target/pip-audit/bin
+audit: ## Checks the dependencies for known advisories, and fails if it cannot. Only some: ONLY="rust npm python"
+	@$(call conda,cargo-audit,cargo-audit,cargo-audit)
+	@command -v pip-audit > /dev/null || { python3 -m venv target/pip-audit && \
+		target/pip-audit/bin/pip install --quiet --disable-pip-version-check 'pip-audit>=2.10,<3'; }
+	deploy/audit.py $(ONLY)
 
 # The quick build leaves out jemalloc, and all of cluster-tests but the runner.
 LOCAL_BUILD = $(BUILD) --profile $(PROFILE) $(if $(filter quick,$(PROFILE)),--no-default-features) --bin cluster
@@ -331,15 +351,24 @@ packages-tools:
 shellcheck-tools:
 	@command -v shellcheck > /dev/null || $(call debian,shellcheck)
 
-packages-check: shellcheck-tools $(WORKERS_PY_INSTALLED) ## The licences of the dependencies, and lints and types of the scripts that pack.
+packages-check: shellcheck-tools $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## The licences of the dependencies, and lints and types of the scripts that pack.
 	deploy/notices.py > /dev/null
 	cd workers && .venv/bin/ruff check --config ruff.toml ../deploy && .venv/bin/ruff format --check --config ruff.toml ../deploy
 	cd workers && .venv/bin/mypy --strict ../deploy/*.py
-	shellcheck deploy/dist.sh cluster-tests/{released,runner}/*.sh node/fuzz/*.sh .ci/run $(JS)/packages/*.sh $(JS)/packages/stand-ins/*/*
+	cd workers && node_modules/.bin/eslint --config eslint.config.mjs --stdin --stdin-filename flotilla.js < ../deploy/npm/flotilla.js
+	cd workers && node_modules/.bin/tsc --noEmit --strict --allowJs --checkJs --module node16 --types node ../deploy/npm/flotilla.js
+	deploy/release.py --versions
+	shellcheck $(JS)/images/*.sh deploy/dist.sh cluster-tests/{released,runner}/*.sh node/fuzz/*.sh .ci/run $(JS)/packages/*.sh $(JS)/packages/stand-ins/*/*
 
 packages-test: programs packages-tools deploy-tools $(JS_INSTALLED) $(WORKERS_PY_INSTALLED) $(HAPROXY) ## The packages, and docs/production.md on three network namespaces.
-	rm -rf target/$@ && deploy/dist.sh $(PROGRAMS)/flotilla target/$@
+	rm -rf target/$@ && PATH="$(CURDIR)/workers/.venv/bin:$$PATH" deploy/dist.sh $(PROGRAMS)/flotilla target/$@
 	FLOTILLA_DIST=$(CURDIR)/target/$@ node --test --test-reporter=spec --test-concurrency=1 --test-timeout=900000 $(JS)/packages/*.test.mjs
+
+.PHONY: images-test
+images-test: $(JS_INSTALLED) ## Builds both Dockerfiles with buildah, from stand-ins for their base images, and runs them. Not part of make test.
+	@hash buildah mmdebstrap pgrep 2> /dev/null || $(call debian,buildah mmdebstrap procps)
+	$(JS)/images/build.sh target/images
+	FLOTILLA_IMAGES=$(CURDIR)/target/images node --test --test-reporter=spec $(JS)/images/images.test.mjs
 
 .PHONY: parcels-test
 parcels-test: programs released-binaries $(JS_INSTALLED) $(WORKERS_INSTALLED) ## Packets that travel beside the log, on five and six nodes, also with kills.
