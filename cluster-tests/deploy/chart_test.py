@@ -10,7 +10,7 @@ import kubernetes_validate
 import yaml
 
 from deployment import CHART, DEPLOY, FLOTILLA, ROOT, HelmError, check_settings, contents, documents, helm, new_secret, pod
-from deployment import pod_environment, released_chart, rendered
+from deployment import parent_chart, pod_environment, released_chart, rendered
 
 POD_VALUES = {
     "extraEnv": [{"name": "TZ", "value": "UTC"}],
@@ -198,6 +198,9 @@ class Chart(unittest.TestCase):
             ({"replica": 5}, "replica"),
             ({"image": {"tags": "1"}}, "tags"),
             ({"replicas": -1}, "replicas"),
+            ({"nameOverride": "Chat"}, "nameOverride"),
+            ({"fullnameOverride": "1chat"}, "fullnameOverride"),
+            ({"nameOverride": "n" * 44}, "shorter fullnameOverride"),
             ({"workers": {"enabled": True}}, "workers.image.repository"),
             ({"workers": WORKERS, "settings": {"apps": "relay"}}, "settings.apps"),
             ({"workers": WORKERS, "settings": {"gateway.keys": "sha256:00"}}, "FLOTILLA_KEY"),
@@ -207,6 +210,34 @@ class Chart(unittest.TestCase):
         ]:
             with self.subTest(name), self.assertRaisesRegex(HelmError, name):
                 rendered(values)
+
+    def test_overridden_name_acts_as_the_name_of_the_release(self):
+        values = EVERYTHING | {"serviceMonitor": {"enabled": True}, "prometheusRule": {"enabled": True}}
+        wanted = helm("template", "shop-chat", CHART, values=values)
+        for names in ({"nameOverride": "chat"}, {"fullnameOverride": "shop-chat", "nameOverride": "other"}):
+            self.assertEqual(helm("template", "shop", CHART, values=values | names), wanted)
+
+    def test_parent_chart_contains_two_clusters_that_select_only_their_own_pods(self):
+        chart = parent_chart(self.enterContext(tempfile.TemporaryDirectory()), "chat", "news")
+        values = {"global": {"region": "north"}, "chat": EVERYTHING | {"nameOverride": "chat"}, "news": {"fullnameOverride": "news"}}
+        objects = rendered(values, chart=chart)
+        self.assertEqual(objects.pop("Service flotilla")["metadata"]["annotations"], {"nodes": "flotilla-chat"})
+        alone = rendered(values["chat"]) | rendered(values["news"])
+        for name in ("StatefulSet flotilla-chat", "StatefulSet news"):
+            del objects[name]["metadata"]["annotations"]
+        self.assertEqual(objects, alone)
+        self.assertNotEqual(*(objects[f"Service {name}-nodes"]["spec"]["selector"] for name in ("flotilla-chat", "news")))
+
+        values["news"]["enabled"] = False
+        self.assertEqual([name for name in rendered(values, chart=chart) if "news" in name], [])
+        values["news"] = {"replica": 5}
+        with self.assertRaisesRegex(HelmError, "replica"):
+            rendered(values, chart=chart)
+
+    def test_subchart_keeps_the_names_of_0_1_2(self):
+        chart = parent_chart(self.enterContext(tempfile.TemporaryDirectory()), "chat")
+        released = released_chart("0.1.2", self.enterContext(tempfile.TemporaryDirectory()))
+        self.assertLessEqual(set(rendered(EVERYTHING, chart=released)), set(rendered({"chat": EVERYTHING}, chart=chart)))
 
     def test_values_of_0_1_1_give_the_same_settings_and_immutable_fields(self):
         chart = released_chart("0.1.1", self.enterContext(tempfile.TemporaryDirectory()))

@@ -128,6 +128,20 @@ def released_chart(version, directory):
     return directory
 
 
+def parent_chart(directory, *aliases):
+    """Writes a chart that contains ours once for each alias, and a Service with the bare name of the release."""
+    parent = Path(directory)
+    shutil.copytree(CHART, parent / "charts/flotilla", dirs_exist_ok=True)
+    dependencies = [{"name": "flotilla", "version": "*", "alias": alias, "condition": f"{alias}.enabled"} for alias in aliases]
+    (parent / "Chart.yaml").write_text(yaml.safe_dump({"apiVersion": "v2", "name": "shop", "version": "9.0.0", "dependencies": dependencies}))
+    (parent / "templates").mkdir(exist_ok=True)
+    (parent / "templates/service.yaml").write_text(
+        "apiVersion: v1\nkind: Service\nspec: {ports: [{port: 80}]}\nmetadata:\n  name: {{ .Release.Name }}\n"
+        f'  annotations: {{nodes: {{{{ include "flotilla.fullname" .Subcharts.{aliases[0]} }}}} }}\n'
+    )
+    return parent
+
+
 def until(what, probe, patience=120):
     """Waits for a true result of `probe`, and returns it."""
     give_up = time.monotonic() + patience

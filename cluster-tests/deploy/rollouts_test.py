@@ -9,7 +9,7 @@ import socketio
 
 from chart_test import EVERYTHING
 from control_plane import ControlPlane
-from deployment import CHART, HelmError, check_settings, helm, new_secret, pod_environment, released_chart, until
+from deployment import CHART, HelmError, check_settings, helm, new_secret, parent_chart, pod_environment, released_chart, until
 from kubelet import Kubelet
 
 # No balancer needs time here, and no node may be declared dead when the machine stalls.
@@ -194,6 +194,25 @@ class Rollouts(unittest.TestCase):
         ]:
             with self.subTest(reason), self.assertRaisesRegex(HelmError, reason):
                 self.upgrade(values)
+
+    def test_installed_cluster_is_not_renamed(self):
+        self.upgrade({})
+        with self.assertRaisesRegex(HelmError, "Set fullnameOverride=flotilla,"):
+            self.upgrade({"nameOverride": "chat"})
+        self.upgrade({"nameOverride": "chat", "fullnameOverride": "flotilla"})
+
+    def test_subchart_keeps_its_secrets_when_a_second_one_is_added(self):
+        directory = self.enterContext(tempfile.TemporaryDirectory())
+        values = {"chat": {"nameOverride": "chat", "push": {"enabled": True}}, "news": {"fullnameOverride": "news"}}
+        self.upgrade(values, chart=parent_chart(directory, "chat"))
+        before = self.kubelet.secrets()
+        self.upgrade(values, chart=parent_chart(directory, "chat", "news"))
+        after = self.kubelet.secrets()
+        for name in ("flotilla-chat", "flotilla-chat-keys"):
+            self.assertEqual(after[name], before[name])
+        self.assertNotEqual(after["news"]["cluster-secret"], after["flotilla-chat"]["cluster-secret"])
+        with self.assertRaisesRegex(HelmError, "Set fullnameOverride=news,"):
+            self.upgrade(values | {"news": {"nameOverride": "news"}}, chart=directory)
 
     def test_api_server_accepts_all_values(self):
         self.upgrade(EVERYTHING)

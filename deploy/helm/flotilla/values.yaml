@@ -1,5 +1,12 @@
 # Values of the chart. docs/kubernetes.md says how to install it.
 
+# The names of all objects begin with the name of the release, which suits a chart that is installed alone. In a parent
+# chart, set one of these two before the first installation. An installed cluster cannot be renamed.
+# The names begin with RELEASE-nameOverride.
+nameOverride: ""
+# The names begin with this.
+fullnameOverride: ""
+
 image:
   # The name of your own image, such as registry.example.com/flotilla.
   repository: flotilla

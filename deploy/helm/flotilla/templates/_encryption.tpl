@@ -62,7 +62,7 @@ upgrade after the rollout removes the step.
         {{- $both = $running }}
       {{- else if $isShared }}
       {{- else if $isHalfway }}
-        {{- fail (print "the last change of the secret has not reached all nodes. Wait for: kubectl rollout status statefulset/" .Release.Name) }}
+        {{- fail (print "the last change of the secret has not reached all nodes. Wait for: kubectl rollout status statefulset/" (include "flotilla.fullname" .)) }}
       {{- else if $canAdd }}
         {{- $both = append $wanted (first $running) }}
       {{- else }}

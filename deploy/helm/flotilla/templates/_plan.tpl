@@ -11,6 +11,7 @@ does not have may be missing, and a path to it needs parentheses: (.Values.push)
     {{- $plan := dict "settings" (dict) "flags" (list) "refs" (dict) "callerRefs" (dict) "written" (dict) "extraVariables" $extra }}
     {{- $_ := set . "plan" $plan }}
     {{- include "flotilla.readInstalled" . }}
+    {{- include "flotilla.checkName" . }}
     {{- include "flotilla.planSettings" . }}
     {{- include "flotilla.checkScaling" . }}
     {{- include "flotilla.planSecrets" . }}
@@ -20,7 +21,7 @@ does not have may be missing, and a path to it needs parentheses: (.Values.push)
 {{/* Sets `.plan.installed` to what runs now. It is empty before the installation, and for `helm template`. */}}
 {{- define "flotilla.readInstalled" }}
   {{- $installed := dict }}
-  {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+  {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "flotilla.fullname" .) }}
     {{- $variables := dict }}
     {{- range .spec.template.spec.containers }}
       {{- if eq .name "flotilla" }}
@@ -32,6 +33,20 @@ does not have may be missing, and a path to it needs parentheses: (.Values.push)
     {{- $installed = dict "replicas" (int .spec.replicas) "variables" $variables "isRolledOut" $isRolledOut }}
   {{- end }}
   {{- $_ := set .plan "installed" $installed }}
+{{- end }}
+
+{{/* Under another name, the nodes would get empty volumes and new secrets, and Helm would delete the old secrets. */}}
+{{- define "flotilla.checkName" }}
+  {{- if not .plan.installed }}
+    {{- range get (lookup "apps/v1" "StatefulSet" .Release.Namespace "") "items" | default list }}
+      {{- $hasNodes := eq (dig "metadata" "labels" "app.kubernetes.io/name" "" .) "flotilla" }}
+      {{- $isOfRelease := eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" .) $.Release.Name }}
+      {{- $isOfAlias := eq (dig "metadata" "annotations" "flotilla/chart" "flotilla" .) $.Chart.Name }}
+      {{- if and $hasNodes $isOfRelease $isOfAlias }}
+        {{- fail (printf "a new name would replace the cluster %s with an empty one. Set fullnameOverride=%s, or install another release" .metadata.name .metadata.name) }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
 {{- end }}
 
 {{/* Kubernetes stops all surplus pods at once. A voter that finds no learner for its vote stays a voter. */}}

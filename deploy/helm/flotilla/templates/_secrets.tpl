@@ -55,10 +55,10 @@ content of the chart's Secrets.
 
 {{/* Sets `.plan.secrets`: the operator's own Secret, and what the chart has written before. */}}
 {{- define "flotilla.readSecrets" }}
-  {{- $name := .Release.Name }}
+  {{- $name := include "flotilla.fullname" . }}
   {{- $namespace := .Release.Namespace }}
   {{- $first := lookup "v1" "Secret" $namespace $name }}
-  {{- $isByHand := and $first (ne (dig "metadata" "annotations" "meta.helm.sh/release-name" "" $first) $name) }}
+  {{- $isByHand := and $first (ne (dig "metadata" "annotations" "meta.helm.sh/release-name" "" $first) .Release.Name) }}
   {{- $isNameFree := not (or $isByHand (eq (toString .Values.existingSecret) $name)) }}
   {{- $ownName := .Values.existingSecret | default $name }}
   {{- $own := dict }}
@@ -88,8 +88,8 @@ content of the chart's Secrets.
   {{- $ownRef := dict "name" $secrets.ownName "key" $key }}
   {{- if $value }}
     {{- /* Backends may read the second Secret. It has no secret of the nodes, unless the first name is taken. */}}
-    {{- $name := print .root.Release.Name "-keys" }}
-    {{- if and .isForNodes $secrets.isNameFree }}{{ $name = .root.Release.Name }}{{ end }}
+    {{- $name := print (include "flotilla.fullname" .root) "-keys" }}
+    {{- if and .isForNodes $secrets.isNameFree }}{{ $name = include "flotilla.fullname" .root }}{{ end }}
     {{- $content := get $plan.written $name | default dict }}
     {{- $_ := set $plan.written $name $content }}
     {{- if .isForCallers }}

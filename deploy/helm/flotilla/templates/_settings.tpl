@@ -21,7 +21,7 @@
     "admin.address" (print $any ":4001")
     "cluster.address" (print $any ":5001")
     "cluster.advertise" "$(POD_IP):5001"
-    "cluster.seeds" (print .Release.Name "-nodes:5001")
+    "cluster.seeds" (print (include "flotilla.fullname" .) "-nodes:5001")
     "cluster.bootstrap_expect" (min (int .Values.voters) (int .Values.replicas | default .Values.voters) | toString) }}
   {{- if has "gateway" $apps }}
     {{- $_ := set $own "gateway.address" (print $any ":6001") }}

@@ -2,7 +2,7 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "flotilla.fullname" . }}
   labels:
     {{- include "flotilla.labels" . | nindent 4 }}
 spec:

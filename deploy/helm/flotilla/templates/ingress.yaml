@@ -5,7 +5,7 @@
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "flotilla.fullname" . }}
   labels:
     {{- include "flotilla.labels" . | nindent 4 }}
   {{- with $ingress.annotations }}
@@ -29,7 +29,7 @@ spec:
             pathType: {{ $ingress.pathType | default "Prefix" }}
             backend:
               service:
-                name: {{ .Release.Name }}
+                name: {{ include "flotilla.fullname" . }}
                 port:
                   name: clients
           {{- if and (.Values.workers).enabled .Values.workers.port }}
@@ -37,7 +37,7 @@ spec:
             pathType: Prefix
             backend:
               service:
-                name: {{ .Release.Name }}-workers
+                name: {{ include "flotilla.fullname" . }}-workers
                 port:
                   name: http
           {{- end }}

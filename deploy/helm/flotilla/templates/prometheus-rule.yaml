@@ -3,7 +3,7 @@
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "flotilla.fullname" . }}
   labels:
     {{- merge (dict) $labels (include "flotilla.labels" . | fromYaml) | toYaml | nindent 4 }}
 spec:

@@ -2,7 +2,7 @@
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "flotilla.fullname" . }}
   labels:
     {{- merge (dict) (.Values.serviceMonitor.labels | default dict) (include "flotilla.labels" . | fromYaml) | toYaml | nindent 4 }}
 spec:

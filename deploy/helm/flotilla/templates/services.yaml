@@ -4,7 +4,7 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "flotilla.fullname" . }}
   labels:
     {{- include "flotilla.labels" . | nindent 4 }}
   {{- with $service.annotations }}
@@ -24,7 +24,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}-nodes
+  name: {{ include "flotilla.fullname" . }}-nodes
   labels:
     {{- include "flotilla.labels" . | nindent 4 }}
     app.kubernetes.io/component: nodes
@@ -48,7 +48,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ $.Release.Name }}-{{ $name }}
+  name: {{ include "flotilla.fullname" $ }}-{{ $name }}
   labels:
     {{- include "flotilla.labels" $ | nindent 4 }}
 spec:

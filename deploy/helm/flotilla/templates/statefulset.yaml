@@ -3,12 +3,17 @@
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "flotilla.fullname" . }}
   labels:
     {{- include "flotilla.labels" . | nindent 4 }}
+  {{- if ne .Chart.Name "flotilla" }}
+  annotations:
+    # The alias in a parent chart. It tells a renamed cluster from a further one.
+    flotilla/chart: {{ .Chart.Name | quote }}
+  {{- end }}
 spec:
   replicas: {{ .Values.replicas }}
-  serviceName: {{ .Release.Name }}-nodes
+  serviceName: {{ include "flotilla.fullname" . }}-nodes
   # The first node becomes ready only when the others run, too. Updates still restart one node after the other.
   podManagementPolicy: Parallel
   selector:

@@ -5,9 +5,9 @@
 {{- $image := required "workers.image.repository: name the image of your application" ($workers.image).repository }}
 {{- with $workers.image.tag }}{{ $image = print $image ":" (include "flotilla.text" .) }}{{ end }}
 {{- $s := ternary "s" "" (hasKey $plan.settings "listen.tls.key") }}
-{{- $env := list (dict "name" "FLOTILLA_URL" "value" (printf "ws%s://%s-gateway:%s" $s .Release.Name $plan.ports.gateway)) }}
+{{- $env := list (dict "name" "FLOTILLA_URL" "value" (printf "ws%s://%s-gateway:%s" $s (include "flotilla.fullname" .) $plan.ports.gateway)) }}
 {{- with $plan.ports.push }}
-  {{- $env = append $env (dict "name" "FLOTILLA_PUSH_URL" "value" (printf "http%s://%s-push:%s" $s $.Release.Name .)) }}
+  {{- $env = append $env (dict "name" "FLOTILLA_PUSH_URL" "value" (printf "http%s://%s-push:%s" $s (include "flotilla.fullname" $) .)) }}
 {{- end }}
 {{- $keys := dict }}
 {{- range $name, $key := dict "FLOTILLA_KEY" "gateway-key" "FLOTILLA_PUSH_KEY" "push-key" }}
@@ -31,7 +31,7 @@
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  name: {{ .Release.Name }}-workers
+  name: {{ include "flotilla.fullname" . }}-workers
   labels:
     {{- include "flotilla.workerLabels" . | nindent 4 }}
 spec:
@@ -83,7 +83,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}-workers
+  name: {{ include "flotilla.fullname" . }}-workers
   labels:
     {{- include "flotilla.workerLabels" . | nindent 4 }}
 spec:
