@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Packs a built node for machines without a checkout: a .tar.gz, a .deb for Debian and Ubuntu, the npm package, and SHA256SUMS.
+# Packs a built node for machines without a checkout: a .tar.gz, a .deb for Debian and Ubuntu, packages for npm and pip, and SHA256SUMS.
 #   deploy/dist.sh [PROGRAM [DIRECTORY]]     by default target/release/flotilla and target/dist
-# DEBFULLNAME and DEBEMAIL name the maintainer of the .deb.
+# DEBFULLNAME and DEBEMAIL name the maintainer of the .deb. SYSTEM_ONLY=1 leaves out the packages for npm and pip.
 set -euo pipefail
 umask 022
 root=$(cd "$(dirname "$0")/.." && pwd)
@@ -140,10 +140,22 @@ fi
 packed+=("$deb")
 
 cd "$dist"
-if command -v npm > /dev/null; then
-    packed+=("$(npm pack --silent "$root/workers/node")")
-else
-    echo "there is no npm, so the package for Node.js is left out" >&2
+if [ -z "${SYSTEM_ONLY:-}" ]; then
+    "$root/deploy/pack_node.py" "$folder" . "$version" "$machine" "$glibc" > "$work/names"
+    mapfile -t -O ${#packed[@]} packed < "$work/names"
+
+    # The packages for workers.
+    if command -v npm > /dev/null; then
+        packed+=("$(npm pack --silent "$root/workers/node")")
+    else
+        echo "there is no npm, so the package for Node.js is left out" >&2
+    fi
+    if python3 -m pip wheel --quiet --disable-pip-version-check --no-deps --wheel-dir "$work/wheel" "$root/workers/python"; then
+        packed+=("$(basename "$work"/wheel/*.whl)")
+        mv "$work"/wheel/*.whl .
+    else
+        echo "pip cannot build the package for Python, so it is left out. It needs python3-pip, and hatchling from PyPI" >&2
+    fi
 fi
 sha256sum "${packed[@]}" > SHA256SUMS
 du -h "${packed[@]/#/$dist/}"

@@ -33,7 +33,8 @@ async fn pack(directory: &Path, packer: &str) -> PathBuf {
     let flotilla = Cluster::builder(1).prepare().unwrap().command("n1").remove(0);
     let flotilla = Path::new(&flotilla).canonicalize().unwrap();
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/dist.sh");
-    shell(directory, &format!("DPKG_DEB={packer} '{script}' '{}' dist", flotilla.display())).await;
+    let variables = format!("SYSTEM_ONLY=1 DPKG_DEB={packer}");
+    shell(directory, &format!("{variables} '{script}' '{}' dist", flotilla.display())).await;
     directory.join("dist")
 }
 

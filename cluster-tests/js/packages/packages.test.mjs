@@ -18,7 +18,7 @@ const filesIn = (folder, ending) => readdirSync(folder, { recursive: true }).fil
 before(() => {
   shell(`mkdir archive deb npm
     tar -xzf "$DIST"/*.tar.gz -C archive --strip-components=1
-    tar -xzf "$DIST"/*.tgz -C npm --strip-components=1
+    tar -xzf "$DIST"/flotilla-socket.io-*.tgz -C npm --strip-components=1
     dpkg-deb --extract "$DIST"/*.deb deb`);
 });
 after(() => rmSync(work, { recursive: true }));
@@ -34,8 +34,7 @@ test("lintian finds no error", () => {
 });
 
 test("the archive, the .deb, the npm package and the wheel carry our licence", () => {
-  shell(`"$ROOT"/workers/.venv/bin/pip wheel --quiet --disable-pip-version-check --no-deps "$ROOT"/workers/python
-    python3 -m zipfile --extract ./*.whl wheel`);
+  shell('python3 -m zipfile --extract "$DIST"/flotilla_worker-*.whl wheel');
   for (const name of ["archive", "npm", "wheel"]) {
     assert.deepEqual(filesIn(join(work, name), "LICENSE").map((file) => read(file)), [read(ROOT, "LICENSE")], name);
   }
