@@ -8,89 +8,94 @@ pub const RAFT_ROLES: [&str; 4] = ["leader", "follower", "candidate", "learner"]
 declare_gauges! {
     #[derive(Debug, Default)]
     pub(crate) struct NodeGauges {
-        /// Connections of this node.
+        /// Engine.IO connections of this node.
         "flotilla_connections" { connections: u64 }
-        /// Bytes queued for clients. A broadcast counts once for each recipient.
+        /// Bytes in all outboxes. A broadcast counts for each recipient.
         "flotilla_outbox_bytes" { outbox_bytes: u64 }
-        /// Packets that wait for clients.
+        /// Packets in all outboxes.
         "flotilla_outbox_packets" { outbox_packets: u64 }
         /// Bytes in the fullest outbox.
         "flotilla_outbox_largest_bytes" { outbox_largest_bytes: u64 }
-        /// Sockets of this node, in all namespaces.
+        /// Socket.IO sockets of this node. A connection has one in each of its namespaces.
         "flotilla_sockets" { sockets: u64 }
         /// CONNECTs that wait for their turn, because many clients connect at once.
         "flotilla_waiting_connects" { waiting_connects: u64 }
-        /// Rooms with members, on any node.
+        /// Rooms with sockets. Cluster-wide.
         "flotilla_rooms" { rooms: u64 }
-        /// Sessions that were written, of all nodes.
+        /// Sessions that have been written. Cluster-wide.
         "flotilla_sessions" { sessions: u64 }
         /// Raft's term.
         "flotilla_raft_term" { raft_term: u64 }
         /// 1 on the leader, 0 elsewhere.
         "flotilla_raft_is_leader" { raft_is_leader: bool }
-        /// 1 for the node's current raft role, 0 for the other roles.
+        /// 1 for the role of this node, 0 for the others: `leader`, `follower`, `candidate`,
+        /// `learner`.
         "flotilla_raft_role" by role { raft_role: Option<&'static str> }
-        /// The last log index known to be committed.
+        /// Last log entry that this node knows as committed. A node that gets no entries does not
+        /// know of new ones, so compare it with the other nodes.
         "flotilla_raft_commit_index" { raft_commit_index: u64 }
-        /// The last log index that was applied.
+        /// Last log entry that this node has applied.
         "flotilla_raft_applied_index" { raft_applied_index: u64 }
-        /// The feature level that the cluster has agreed on.
+        /// The agreed feature level. Cluster-wide.
         "flotilla_feature_level" { feature_level: u64 }
         /// The newest feature level that this node agrees to.
         "flotilla_known_feature_level" { known_feature_level: u64 }
         /// How far this machine's clock is from the cluster's time.
         "flotilla_clock_difference_seconds" { clock_difference_seconds: u64 }
-        /// Other live nodes with this node's name.
+        /// Other live nodes with the same `node.name`. After a node was replaced, this is 1 for the
+        /// time of `cluster.lease`.
         "flotilla_namesakes" { namesakes: u64 }
-        /// Peers with an open stream.
+        /// Other nodes that this node is connected to.
         "flotilla_peers_up" { peers_up: u64 }
-        /// Bytes queued for peers.
+        /// Bytes that wait to be sent to other nodes.
         "flotilla_peer_queue_bytes" { peer_queue_bytes: u64 }
         /// Client streams that this node passes on to their connections' owners.
         "flotilla_relays_to_owners" { relays_to_owners: u64 }
         /// Client streams of this node's connections that other nodes pass on.
         "flotilla_relays_from_nodes" { relays_from_nodes: u64 }
-        /// Sockets whose clients are away and may come back, of all nodes.
+        /// Sockets whose clients are disconnected and may come back. Cluster-wide.
         "flotilla_detached_sockets" { detached_sockets: u64 }
-        /// Packets kept for clients that come back.
+        /// Packets kept for clients that come back. Cluster-wide.
         "flotilla_recovery_window_packets" { window_packets: u64 }
-        /// Size of the packets kept for recovery, as counted against recovery.max_bytes.
+        /// Size of the kept packets, as `recovery.max_bytes` counts it. Cluster-wide.
         "flotilla_recovery_window_bytes" { window_bytes: u64 }
-        /// Bytes of socket.data kept for detached sockets, on all nodes.
+        /// Bytes of `socket.data` kept for clients that come back. Cluster-wide.
         "flotilla_detached_data_bytes" { detached_data_bytes: u64 }
         /// Workers with a link to this node.
         "flotilla_workers" { workers: u64 }
         /// Workers of other nodes that this node can use.
         "flotilla_remote_workers" { remote_workers: u64 }
-        /// Sockets of this node that workers serve.
+        /// Sockets of this node that workers serve, including ended ones whose end no worker has
+        /// handled yet.
         "flotilla_worker_sockets" { worker_sockets: u64 }
         /// Frames that workers have not handled yet.
         "flotilla_worker_pending_frames" { worker_pending_frames: u64 }
-        /// Connections without a worker.
+        /// Connections without a worker, also while many connect at once.
         "flotilla_worker_waiting_connections" { worker_waiting_connections: u64 }
         /// Connections that are not read, because too much waits for a worker.
         "flotilla_worker_paused_connections" { worker_paused_connections: u64 }
-        /// Members of the cluster, whether they run or not.
+        /// Members, whether they run or not: `voter`, `learner`. Cluster-wide.
         "flotilla_members" by role { members: Rows<f64> }
         /// Members that the cluster has declared dead, or that this node cannot reach.
         "flotilla_members_down" by role { members_down: Rows<f64> }
         /// 1 if this node passes its clients to workers, else 0.
         "flotilla_gateway_enabled" { has_gateway: bool }
-        /// The share of its max_age that a recovery window covers, for the worst namespace.
+        /// Share of `max_age` that the kept packets cover, in the worst namespace. It is 1 unless
+        /// the window is nearly at `max_bytes`. Cluster-wide.
         "flotilla_recovery_window_coverage_ratio" { window_coverage: f64 }
         /// Size of the parcels that this node has sent or keeps.
         "flotilla_parcel_store_bytes" { parcel_store_bytes: f64 }
-        /// Keys of auth.jwks that this node can use.
+        /// Keys of `auth.jwks` that this node can use.
         "flotilla_jwks_keys" { jwks_keys: u64 }
-        /// 1 if the last attempt to load auth.jwks has failed, else 0.
+        /// 1 if the last attempt to load `auth.jwks` has failed, else 0.
         "flotilla_jwks_failing" { is_jwks_failing: bool }
-        /// Users whose older tokens are revoked.
+        /// Users whose older tokens are revoked. Cluster-wide.
         "flotilla_revocations" { revocations: u64 }
-        /// Members of rooms with presence, in the whole cluster. A user counts once for each room.
+        /// Members of rooms with presence. A user counts once for each room. Cluster-wide.
         "flotilla_presence_members" { presence_members: u64 }
-        /// Events of presence that the backend has not confirmed.
+        /// Events of presence that the backend has not confirmed. Cluster-wide.
         "flotilla_presence_queue_events" { presence_queue_events: u64 }
-        /// How long the oldest of these events has waited.
+        /// How long the oldest unconfirmed event of presence has waited. Cluster-wide.
         "flotilla_presence_queue_age_seconds" { presence_queue_age_seconds: u64 }
     }
 }

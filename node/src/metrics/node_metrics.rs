@@ -14,11 +14,14 @@ declare_counters! {
     "flotilla_received_bytes_total" { pub static RECEIVED_BYTES; }
     /// Bytes written to clients: WebSocket frames and answers to polls.
     "flotilla_sent_bytes_total" { pub static SENT_BYTES; }
-    /// Packets encoded into frames: one for each packet, whatever the number of recipients.
+    /// Packets that this node encoded. A packet is encoded once for all its recipients.
     "flotilla_encodes_total" { pub static ENCODES; }
-    /// Packets queued to clients.
+    /// Packets added to the outbox of a client.
     "flotilla_deliveries_total" { pub static DELIVERIES; }
-    /// Packets and messages that were dropped.
+    /// Packets that were not delivered: `volatile` (the client could not take it at that moment, or
+    /// its node was not reachable), `outbox_full` (a volatile packet did not fit), `slow_consumer`
+    /// (its client was disconnected because it read too slowly), `peer_refused` (another node could
+    /// not take it), `inbound_full` (too much from other nodes was waiting on this one).
     "flotilla_drops_total" by reason {
         /// Volatile packets that the client could not take at once, or whose peer was unreachable.
         pub static DROPS_VOLATILE = "volatile";
@@ -32,7 +35,8 @@ declare_counters! {
         pub static DROPS_INBOUND_FULL = "inbound_full";
     }
 
-    /// Packets that travel beside the log, in parcels.
+    /// Packets in parcels: `sent`, `unkept` (no keeper took them, so they went through the log),
+    /// `fetched`, `lost` (no node could give them).
     "flotilla_parcel_packets_total" by event {
         pub(crate) static PARCEL_PACKETS_SENT = "sent";
         /// No keeper confirmed their parcel, or a store was full. They went through the log.
@@ -44,9 +48,14 @@ declare_counters! {
 
     // Clients that left, failed or were refused.
 
-    /// Connections that ended.
+    /// Connections that ended. The reason has underscores, as in `transport_close`.
     "flotilla_connections_closed_total" by reason { from CONNECTIONS_CLOSED.totals() }
-    /// Protocol errors of clients in HTTP, Engine.IO and Socket.IO.
+    /// Errors of clients: `http` (no HTTP, or a failed TLS handshake); `unknown_transport`,
+    /// `unknown_sid`, `bad_handshake_method`, `bad_request`, `forbidden`, `unsupported_version`
+    /// (the codes 0 to 5 of Engine.IO); `overlap` (a second GET or POST while one is open);
+    /// `too_long` (beyond `engine.max_payload_bytes`); `packet`, `frame` (no valid packet of
+    /// Engine.IO, or frame of WebSocket); `slow_request`; and errors of Socket.IO, such as
+    /// `connect_timeout` or `too_many_namespaces`.
     "flotilla_protocol_errors_total" by kind {
         pub static PROTOCOL_ERRORS: ProtocolErrors {
             /// Bytes that are not an HTTP request.
@@ -76,11 +85,13 @@ declare_counters! {
             slow_request,
         } and SOCKETIO_ERRORS.totals()
     }
-    /// Handshakes that were answered 503, so that a load balancer tries another node.
+    /// Handshakes answered with 503, so that a load balancer tries another node: `draining`,
+    /// `no_quorum`.
     "flotilla_handshakes_refused_total" by reason {
         pub static HANDSHAKES_REFUSED: HandshakesRefused { draining, no_quorum }
     }
-    /// Clients that were not let into a namespace.
+    /// Clients refused by a namespace: `invalid_namespace` (it does not exist), `middleware`,
+    /// `session` (missing or invalid), `unavailable` (no agreement in time).
     "flotilla_connects_refused_total" by reason {
         pub static CONNECTS_REFUSED: ConnectsRefused {
             /// The namespace does not exist.
@@ -94,9 +105,10 @@ declare_counters! {
             unavailable,
         }
     }
-    /// Streams of clients that were closed because too many files are open.
+    /// Client streams closed because the node has too many open files.
     "flotilla_client_streams_refused_total" { pub static STREAMS_REFUSED; }
-    /// Connections and events that were refused because they came too fast.
+    /// Connections and events refused by a setting of `limits`: `connection_rate`, `address_rate`,
+    /// `event_rate`.
     "flotilla_rate_limited_total" by limit {
         pub static RATE_LIMITED: RateLimited {
             connections = "connection_rate",
@@ -104,7 +116,9 @@ declare_counters! {
             events = "event_rate",
         }
     }
-    /// Times that a client reached a limit that protects the other clients.
+    /// Times that a client reached a limit that protects the others: `handlers_paused`,
+    /// `handlers_refused` (too many handlers wait), `room_name` (too long), `session_bytes`,
+    /// `session_total_bytes`.
     "flotilla_client_limits_total" by reason {
         pub(crate) static CLIENT_LIMITS: ClientLimits {
             pauses = "handlers_paused",
@@ -128,7 +142,8 @@ declare_counters! {
 
     // Consensus.
 
-    /// Changes refused because there was no quorum or the proposal queue was full.
+    /// Changes that will never be committed: no quorum, or too many were waiting. `Draining`, a
+    /// change that is too large, and changes before the first lease of a node do not count.
     "flotilla_raft_changes_refused_total" { pub static PROPOSALS_REFUSED; }
     /// Proposals sent again after an attempt with an unknown result. Each is applied once.
     "flotilla_raft_proposals_repeated_total" { pub static PROPOSALS_REPEATED; }
@@ -139,13 +154,15 @@ declare_counters! {
 
     // Links between nodes.
 
-    /// Messages written to the streams to peers.
+    /// Messages to other nodes.
     "flotilla_peer_messages_sent_total" { pub static PEER_MESSAGES_SENT; }
-    /// Messages read from the streams of peers.
+    /// Messages from other nodes.
     "flotilla_peer_messages_received_total" { pub static PEER_MESSAGES_RECEIVED; }
-    /// Bytes written to the streams to peers.
+    /// Bytes of the messages to other nodes.
     "flotilla_peer_sent_bytes_total" { pub static PEER_SENT_BYTES; }
-    /// Connections to the cluster port refused at the TLS handshake or HTTP/2 preface.
+    /// Connections to the port for nodes that did not come from a node: `garbage` (no HTTP/2),
+    /// `silent` (nothing sent for 5 s), `unauthenticated` (no encryption, or another secret or
+    /// certificate).
     "flotilla_node_connections_refused_total" by reason {
         pub static NODE_CONNECTIONS_REFUSED: NodeConnectionsRefused {
             /// The connection sent something other than HTTP/2.
@@ -160,7 +177,7 @@ declare_counters! {
 
     // Relayed requests.
 
-    /// Requests that were relayed to another node, and answered by it.
+    /// Requests that this node relayed and the owner answered: `poll`, `post`, `upgrade`.
     "flotilla_relayed_requests_total" by kind {
         pub static RELAYED_REQUESTS: RelayedRequests {
             poll,
@@ -169,7 +186,8 @@ declare_counters! {
             upgrade,
         }
     }
-    /// Requests for another node's connection that it did not answer.
+    /// Requests without an answer from the owner: `unknown_owner` (the node is gone),
+    /// `unreachable`, `lost` (the node failed during the request).
     "flotilla_relay_failures_total" by reason {
         pub static RELAY_FAILURES: RelayFailures {
             /// The node that the sid names is not a live member.
@@ -180,7 +198,7 @@ declare_counters! {
             lost,
         }
     }
-    /// Bytes between clients and other nodes that this node has passed on.
+    /// Relayed bytes: `to_owner`, `to_client`.
     "flotilla_relayed_bytes_total" by direction {
         pub static RELAYED_TO_OWNER_BYTES = "to_owner";
         pub static RELAYED_TO_CLIENT_BYTES = "to_client";
@@ -188,7 +206,8 @@ declare_counters! {
 
     // Recovery. The released struct `Recoveries` holds the counters of three metrics.
 
-    /// Attempts to recover a socket.
+    /// Attempts to recover a socket: `recovered`, `refused` (the client got a new socket),
+    /// `renewed` (the client stayed connected while its node was cut off).
     "flotilla_recoveries_total" by outcome {
         from vec![
             ("recovered", RECOVERIES.recovered.total()),
@@ -196,7 +215,11 @@ declare_counters! {
             ("refused", RECOVERIES.refused.total()),
         ]
     }
-    /// Recoveries that were refused.
+    /// Why a client got a new socket: `unknown_socket` (it has ended, as after `max_age`),
+    /// `other_claims` (a token with fewer rights, or a wrong `pid`), `disconnected` (by the
+    /// application), `evicted` (a packet for it is gone: raise `max_bytes`), `unindexed_filter`
+    /// (add the filter's key to `session.index`), `history` (too many changes of rooms or session),
+    /// `outbox` (the missed packets exceed `outbox.max_bytes` or `max_packets`).
     "flotilla_recoveries_refused_total" by reason {
         /// Why a client has not got its socket back.
         enum RecoveryRefusal {
@@ -211,16 +234,17 @@ declare_counters! {
     }
     /// Packets sent to clients that came back, because they had missed them.
     "flotilla_replayed_packets_total" { from vec![("", RECOVERIES.replayed.total())] }
-    /// Sockets whose clients went away, and whose data was too large to be kept for them.
+    /// Sockets whose `socket.data` was not kept because it was longer than 16 KiB.
     "flotilla_socket_data_left_out_total" { from vec![("", RECOVERIES.data_left_out.total())] }
 }
 
 declare_histograms! {
     pub fn histograms;
 
-    /// From a packet's encoding until it has been written to a client.
+    /// Time from the encoding of a packet on this node until it is written to a client.
     "flotilla_delivery_delay_seconds" { pub static DELIVERY_DELAY; }
-    /// From the encoding of a batch of changes until it is known to be agreed.
+    /// Time from the proposal of a batch to its commit. A single node proposes no packets, except
+    /// in namespaces with recovery.
     "flotilla_raft_proposal_duration_seconds" { pub static PROPOSAL_DURATION; }
 }
 

@@ -39,7 +39,8 @@ pub(super) fn read() -> Vec<Metric<f64>> {
             "flotilla_build_info" by version => vec![(env!("CARGO_PKG_VERSION"), 1.0)]
         },
         metric! {
-            /// When a certificate that is in use expires, in seconds since 1970.
+            /// When the first certificate of a chain in use expires, in seconds since 1970:
+            /// `listen.tls.certificate`, `cluster.tls.certificate`.
             "flotilla_certificate_expiry_timestamp_seconds" by setting
                 => lock_expiries().iter().map(|(setting, at)| (*setting, *at as f64)).collect()
         },
@@ -64,7 +65,8 @@ pub(super) fn read() -> Vec<Metric<f64>> {
             "process_threads" => row(number_after(&status, "Threads:"))
         },
         metric! {
-            /// Open files of the process, including sockets.
+            /// Open files of the process, including sockets. Before Linux 6.2, counting them is
+            /// slow, so the count is missing once more than 16,384 files were open.
             "process_open_fds" => row(open_files(&status))
         },
         metric! {

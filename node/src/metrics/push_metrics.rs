@@ -4,7 +4,7 @@ use super::declare::declare_counters;
 use super::instruments::Counter;
 
 declare_counters! {
-    /// Calls of push that have succeeded.
+    /// Calls that have succeeded, by their name, such as `emit`. A batch counts once.
     "flotilla_push_calls_total" by call {
         /// The calls of push, by their paths.
         enum CallName {
@@ -22,7 +22,7 @@ declare_counters! {
             Members = "members",
         }
     }
-    /// Calls of push that have failed.
+    /// Calls that have failed, by the code of the error.
     "flotilla_push_errors_total" by code {
         /// The `code` of a call that has failed.
         enum ErrorCode {
@@ -46,11 +46,13 @@ declare_counters! {
             Timeout = "Timeout",
         }
     }
-    /// Calls that had happened already, by their idempotency key.
+    /// Calls that changed nothing, because their `Idempotency-Key` was known.
     "flotilla_push_repeats_total" { pub(crate) static REPEATS; }
     /// Calls whose session filter had a number for a text, or the reverse.
     "flotilla_push_filter_hints_total" { pub(crate) static FILTER_HINTS; }
-    /// Tokens that clients have shown, in a CONNECT or later.
+    /// Tokens that clients have shown: `Accepted`, `Renewed` on a connection, or the code of the
+    /// refusal. With these the client tries again: `NoKeys` (the JWKS cannot be loaded),
+    /// `UnknownKey` (it lacks the key so far), `TooEarly` (`nbf`).
     "flotilla_tokens_total" by outcome {
         /// What has become of a token. For a refusal, this is the code that the client gets.
         enum TokenOutcome {
@@ -68,7 +70,7 @@ declare_counters! {
     }
     /// Connections that were closed because their token expired.
     "flotilla_token_expiries_total" { pub(crate) static TOKEN_EXPIRIES; }
-    /// Attempts to load the keys of auth.jwks.
+    /// Attempts to load `auth.jwks`: `loaded`, `failed`.
     "flotilla_jwks_loads_total" by outcome {
         pub(crate) static JWKS_LOADS: JwksLoads { loaded, failed }
     }

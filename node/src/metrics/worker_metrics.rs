@@ -4,16 +4,17 @@ use super::declare::{declare_counters, declare_histograms};
 use super::instruments::{Counter, Delays};
 
 declare_counters! {
-    /// Connections taken from their worker.
+    /// Connections taken from their worker: `released` (it stopped in order), `lost`.
     "flotilla_worker_moves_total" by reason {
         pub(crate) static MOVES_RELEASED = "released";
         pub(crate) static MOVES_LOST = "lost";
     }
-    /// Workers that were refused.
+    /// Workers that were refused: wrong key, path, version or TLS, too many, or the node is not
+    /// ready.
     "flotilla_worker_links_refused_total" { pub(crate) static LINKS_REFUSED; }
     /// Clients that were told to try again, because no worker took them in time.
     "flotilla_worker_clients_turned_away_total" { pub(crate) static CLIENTS_TURNED_AWAY; }
-    /// Frames of workers that were invalid, or could not be carried out.
+    /// Frames of workers that were invalid or could not be carried out. The worker gets a warning.
     "flotilla_worker_frames_refused_total" { pub(crate) static FRAMES_REFUSED; }
     /// Acks of workers that were not sent, because emits or joins before them had failed.
     "flotilla_worker_acks_withheld_total" { pub(crate) static ACKS_WITHHELD; }
@@ -22,6 +23,6 @@ declare_counters! {
 declare_histograms! {
     pub(crate) fn histograms;
 
-    /// From reading an event until its worker has handled it.
+    /// Time from reading an event until its worker reports it as done.
     "flotilla_worker_delay_seconds" { pub(crate) static DELAY; }
 }
