@@ -2,7 +2,8 @@
 //! starts no node in place of a command.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
@@ -31,11 +32,12 @@ impl Drop for Running {
 }
 
 impl Running {
-    fn read_until(&mut self, text: &str) {
+    fn read_until(&mut self, text: &str) -> String {
         let mut log = String::new();
         while !log.contains(text) {
             assert_ne!(self.log.read_line(&mut log).unwrap(), 0, "no {text:?} in\n{log}");
         }
+        log
     }
 
     fn signal(&self, signal: Signal) {
@@ -150,6 +152,45 @@ fn key_from_an_own_flag_counts_and_outlasts_a_reload() {
     node.signal(Signal::HUP);
     node.read_until("reload has ended");
     assert!(program.gives_token_for(&own_key) && !program.gives_token_for(KEY));
+}
+
+#[test]
+fn each_form_of_program_runs_for_development_with_its_own_handlers_in_place_of_workers() {
+    for form in ["main", "run", "flags"] {
+        let program = Program::new(form, "data_dir = 'data'\npush.address = '127.0.0.1:0'");
+        let mut command = program.command(&["dev", "--config", "node.toml"]);
+        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let printed = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+        let _node = Running { log: BufReader::new(child.stderr.take().unwrap()), child };
+        let variable = printed.into_iter().find(|line| line.starts_with("export ")).unwrap();
+        assert_eq!(
+            variable,
+            format!("export FLOTILLA_PUSH_URL=http://{}", program.address("push"))
+        );
+        assert!(program.gives_token_for("any"), "{form}");
+    }
+}
+
+#[test]
+fn settings_of_express_io_minify_the_client_and_limit_the_log() {
+    let program = Program::new("express.io", "socketio.client_dir = '.'");
+    fs::write(program.path("socket.io.js"), "// Socket.IO v4.8.4 in full").unwrap();
+    fs::write(program.path("socket.io.min.js"), "// minified").unwrap();
+    let mut node = program.start(&[]);
+    assert!(!node.read_until("shown line").contains("hidden line"));
+    while !program.path("data/addresses.json").exists() {
+        assert!(node.child.try_wait().unwrap().is_none());
+        std::thread::yield_now();
+    }
+    let get = |headers: &str| {
+        let mut stream = TcpStream::connect(program.address("listen")).unwrap();
+        write!(stream, "GET /socket.io/socket.io.js HTTP/1.0\r\n{headers}\r\n").unwrap();
+        let mut answer = Vec::new();
+        stream.read_to_end(&mut answer).unwrap();
+        String::from_utf8_lossy(&answer).into_owned()
+    };
+    assert!(get("").ends_with("// minified"));
+    assert!(get("Accept-Encoding: gzip\r\n").contains("content-encoding: gzip"));
 }
 
 #[test]

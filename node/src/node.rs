@@ -6,6 +6,7 @@ mod admin_view;
 mod built_in_apps;
 mod drain;
 mod drain_schedule;
+mod greeting;
 mod health;
 mod operations;
 mod ports;
@@ -229,6 +230,7 @@ impl Node {
         }
         node.serve_clients(ports.clients, client_tls);
         node.serve_admin(ports.admin, has_client_port);
+        node.greet_developer();
         Ok(node)
     }
 

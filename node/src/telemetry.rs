@@ -1,5 +1,7 @@
 //! Starts the log, and exports the metrics for Prometheus.
 
+#[cfg(test)]
+mod manual_tests;
 mod text_fields;
 
 use std::fmt::{self, Write as _};
@@ -8,11 +10,13 @@ use std::sync::OnceLock;
 use metrics::{Key, Label, Metadata, Recorder};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 use tokio::runtime::Handle;
-use tracing::Subscriber;
-use tracing_subscriber::EnvFilter;
+use tracing::{Event, Subscriber};
 use tracing_subscriber::filter::ParseError;
 use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::layer::{Context, SubscriberExt as _};
+use tracing_subscriber::{EnvFilter, Layer};
 
+use crate::apps::routes::most_detailed_log_level;
 use crate::config::{LogConfig, LogFormat};
 use crate::errors::write_with_causes;
 use crate::interim_log;
@@ -81,9 +85,22 @@ where
     let builder = builder.log_internal_errors(false);
     Ok(match config.format {
         // Colours help only in a terminal, and a log is mostly read from a file.
-        LogFormat::Text => Box::new(builder.with_ansi(false).fmt_fields(TextFields).finish()),
-        LogFormat::Json => Box::new(builder.json().flatten_event(true).finish()),
+        LogFormat::Text => Box::new(
+            builder.with_ansi(false).fmt_fields(TextFields).finish().with(ApplicationLevel),
+        ),
+        LogFormat::Json => {
+            Box::new(builder.json().flatten_event(true).finish().with(ApplicationLevel))
+        }
     })
+}
+
+/// Follows the setting `log level` of the routes dialect.
+struct ApplicationLevel;
+
+impl<S: Subscriber> Layer<S> for ApplicationLevel {
+    fn event_enabled(&self, event: &Event<'_>, _context: Context<'_, S>) -> bool {
+        *event.metadata().level() <= most_detailed_log_level()
+    }
 }
 
 /// Renders all metrics in the text format of Prometheus.

@@ -1,6 +1,8 @@
 // The client for web pages that each node serves beside the client of Socket.IO, run as a page runs it.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer } from "node:net";
 import { test } from "node:test";
 import vm from "node:vm";
 import { io } from "socket.io-client";
@@ -8,11 +10,16 @@ import { openLine } from "../lib/line.mjs";
 import { three } from "../lib/nodes.mjs";
 import { until } from "../lib/until.mjs";
 
-async function connectPage(t, node) {
+async function loadPage(node) {
   const response = await fetch(`${node.url}/socket.io/api.io.js`);
   assert.equal(response.status, 200);
   const page = vm.createContext({ io, console });
   vm.runInContext(await response.text(), page);
+  return page;
+}
+
+async function connectPage(t, node) {
+  const page = await loadPage(node);
   const { hostname, port } = new URL(node.url);
   const statuses = [];
   await page.apiIo.connect({ hostname, port }, (status) => statuses.push(status));
@@ -50,4 +57,20 @@ test("a page has its subscriptions again after a reconnect", async (t) => {
   assert.deepEqual(api.statuses, ["connect", "disconnect", "reconnect"]);
   await api.myApi.send("after");
   assert.deepEqual(received, ["before", "after"]);
+});
+
+test("a page gets the status timeout from a server that does not answer, but not from a refusal", async (t) => {
+  const silent = createServer((stream) => stream.unref().on("error", () => {})).listen(0, "127.0.0.1");
+  t.after(() => silent.close());
+  await once(silent, "listening");
+  const { apiIo } = await loadPage(three[0]);
+  t.after(() => apiIo.disconnect());
+  for (const [config, expected] of [
+    [{ port: silent.address().port, options: { timeout: 1, reconnection: false } }, ["error", "timeout"]],
+    [{ port: new URL(three[0].url).port, namespace: "/nowhere" }, ["error"]],
+  ]) {
+    const statuses = [];
+    await assert.rejects(apiIo.connect({ hostname: "127.0.0.1", ...config }, (status) => statuses.push(status)));
+    assert.deepEqual(statuses, expected);
+  }
 });

@@ -36,4 +36,16 @@ describe("the page", () => {
     assert.deepEqual(definitions.myApi.sum, { type: "function", value: ["a", "b"] });
     assert.deepEqual(errors, []);
   });
+
+  test("a module imports the client, and needs no other script", async (t) => {
+    const { one, errors } = await open(t);
+    await one.goto(`${three[0].url}/api.io/definitions.json`);
+    const content = `
+      import apiIo from "/socket.io/api.io.esm.js";
+      await apiIo.connect();
+      document.body.textContent = [await apiIo.myApi.sum(1, 2), typeof window.io, typeof window.apiIo].join();`;
+    await one.addScriptTag({ type: "module", content });
+    await one.getByText("3,undefined,undefined").waitFor();
+    assert.deepEqual(errors, []);
+  });
 });

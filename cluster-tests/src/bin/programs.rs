@@ -5,6 +5,7 @@ use std::process::{ExitCode, Termination as _};
 
 use clap::Parser as _;
 use flotilla::Program;
+use flotilla::apps::routes::{NotHere, Routes};
 use flotilla::config::Args as NodeArgs;
 use flotilla::prelude::*;
 
@@ -23,9 +24,21 @@ fn main() -> ExitCode {
         Some("main") => program.main(|_io| {}),
         Some("run") => program.run(serve),
         Some("flags") => with_flags(program).report(),
+        Some("express.io") => flotilla::main(configure_as_express_io),
         Some("failing") => flotilla::main(|_io| Err::<(), _>("the database is away")),
         form => released(form == Some("released-check")).report(),
     }
+}
+
+/// The calls in the README of express.io.
+fn configure_as_express_io(io: &Io) -> Result<(), NotHere> {
+    let app = Routes::new(io);
+    app.enable("browser client minification")?
+        .enable("browser client gzip")?
+        .set("log level", 1)?;
+    tracing::info!("hidden line");
+    tracing::warn!("shown line");
+    Ok(())
 }
 
 async fn serve(config: FullConfig) -> Result<(), Failure> {

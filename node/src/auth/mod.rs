@@ -101,6 +101,12 @@ impl Tokens {
         self.config.namespaces.iter().any(is_named)
     }
 
+    /// Whether a CONNECT with this `auth` must pass [`admit`](Self::admit).
+    pub(crate) fn checks(&self, namespace: &str, auth: Option<&str>) -> bool {
+        let is_spared = || self.config.is_optional && token_in(auth) == Err(TokenRefusal::Missing);
+        self.guards(namespace) && !is_spared()
+    }
+
     /// Verifies the token in the `auth` of a CONNECT. Also refuses it if this node knows of its
     /// revocation.
     pub(crate) async fn admit(
@@ -108,7 +114,13 @@ impl Tokens {
         auth: Option<&str>,
         cluster: &Cluster,
     ) -> Result<Grant, TokenRefusal> {
-        let grant = self.verify(&token_in(auth)?).await?;
+        let grant = self.verify(&token_in(auth)?).await.map_err(|refusal| match refusal {
+            TokenRefusal::Bad(problem) if self.config.is_optional => TokenRefusal::bad(format!(
+                "{problem}. If your application checks its own tokens, start flotilla dev with \
+                 --no-tokens"
+            )),
+            refusal => refusal,
+        })?;
         if cluster.raft().read_state(|state| state.is_revoked(grant.user, grant.issued_ms)) {
             return Err(TokenRefusal::Revoked);
         }

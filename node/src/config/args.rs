@@ -18,7 +18,10 @@ Settings have four sources; a later one overrides an earlier one:
 A secret can stand in a file of its own: cluster.secret_file sets cluster.secret.
 
 Examples:
-  A node on its own, to try things out:
+  A node for development, with workers, push, tokens and the admin UI:
+    flotilla dev
+
+  A node on its own with the demo page:
     flotilla --apps relay
 
   One of three, on three machines:

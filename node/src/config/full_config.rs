@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use super::development::check_development;
 use super::presence_checks::check_presence;
 use super::setting_checks::{SettingProblem, require};
 use super::table::{FullConfig, SETTINGS};
@@ -47,6 +48,7 @@ impl FullConfig {
 
     pub(super) fn find_invalid_setting(&self) -> Result<(), SettingProblem> {
         let Self { base, push, auth, .. } = self;
+        check_development(self)?;
         base.find_invalid_setting()?;
         for (section, checked) in [("push", push.check()), ("auth", auth.check())] {
             checked.or_else(|error| {

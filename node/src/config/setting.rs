@@ -90,12 +90,14 @@ macro_rules! settings {
             )?)*
             /// Set if a [`Program`](crate::Program) has read the settings.
             pub(crate) reread: Option<Reread>,
+            /// Set for the command `dev`.
+            pub(crate) development: Option<super::Development>,
         }
 
         impl From<Config> for FullConfig {
             fn from(base: Config) -> Self {
                 let (push, auth) = Default::default();
-                Self { base, has_push_app: false, push, auth, reread: None, $($($field: $default,)?)* }
+                Self { base, has_push_app: false, push, auth, reread: None, development: None, $($($field: $default,)?)* }
             }
         }
 

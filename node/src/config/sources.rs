@@ -75,6 +75,16 @@ pub(super) fn merge(
     environment: impl IntoIterator<Item = (String, String)>,
     reader: Reader,
 ) -> Result<SettingsReport, ConfigError> {
+    merge_with(args, environment, Vec::new(), reader)
+}
+
+/// Like [`merge`], with `presets` as the last source.
+pub(super) fn merge_with(
+    args: &Args,
+    environment: impl IntoIterator<Item = (String, String)>,
+    presets: Vec<Override>,
+    reader: Reader,
+) -> Result<SettingsReport, ConfigError> {
     let mut warnings = Vec::new();
     let file = args.config.as_deref().map(SettingsFile::read).transpose()?;
     let mut figment = Figment::new();
@@ -83,7 +93,8 @@ pub(super) fn merge(
         warnings.extend(file.warning());
     }
     let mut places = Places::new(file);
-    for set in variables::read(environment, &mut warnings).into_iter().chain(from_flags(args)?) {
+    let variables = variables::read(environment, &mut warnings);
+    for set in variables.into_iter().chain(from_flags(args)?).chain(presets) {
         figment = figment.merge((set.key.as_str(), spelling::value_of(&set.key, &set.text)));
         places.add(set);
     }

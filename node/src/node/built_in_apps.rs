@@ -111,9 +111,12 @@ pub(super) fn pages(config: &Config) -> Result<Pages, StartError> {
             Some(dir) => pages.with_client_bundle(path, dir),
             None => pages.with_built_in_client(path),
         };
-        let api_client = format!("{}/api.io.js", path.trim_end_matches('/'));
+        let at = |name| format!("{}/{name}", path.trim_end_matches('/'));
         let script = "application/javascript; charset=utf-8";
-        pages = served.map_err(StartError::Pages)?.with_page(&api_client, script, api::PAGE_CLIENT);
+        pages = served
+            .map_err(StartError::Pages)?
+            .with_page(&at("api.io.js"), script, api::PAGE_CLIENT)
+            .with_page(&at("api.io.esm.js"), script, api::page_client_module());
     }
     Ok(pages)
 }

@@ -9,13 +9,15 @@ use tokio::runtime::Builder;
 use super::admin_commands::{self, Configure};
 use super::terminal::{Failure, print_warnings, program_name, random_digits};
 use super::{manual, push_command, token_command};
-use crate::config::{Args, AskedNode, Command, SettingsReport};
+use crate::config::{Args, AskedNode, Command, ConfigError, DevFlags, SettingsReport};
 use crate::raft;
 
 // The commands that the closed enum `Command` lacks. A doc comment would become the program's help
 // text.
 #[derive(Subcommand)]
 enum ProgramCommand {
+    /// Run a node for development on this machine, with workers, push, tokens and the admin UI
+    Dev(DevFlags),
     /// Stop a running node, and take it out of its cluster for good
     Leave {
         #[command(flatten)]
@@ -48,13 +50,35 @@ pub(super) fn command_line(add_flags: fn(clap::Command) -> clap::Command) -> cla
     ProgramCommand::augment_subcommands(node)
         .about(about)
         .display_name(program_name())
+        .mut_subcommand("dev", |dev| dev.args(flags.clone()))
         .mut_subcommand("settings", with_settings)
         .mut_subcommand("token", |token| token.mut_subcommand("check", with_settings))
 }
 
+/// The flags of a node: those of the command `dev`, or else those of the program.
+pub(super) fn node_flags(matches: &ArgMatches) -> &ArgMatches {
+    matches.subcommand_matches("dev").unwrap_or(matches)
+}
+
 /// Whether the command line asks for something else than a node.
 pub(super) fn is_asked(matches: &ArgMatches) -> bool {
-    matches.subcommand().is_some() || matches.get_flag("check_config")
+    let flags = node_flags(matches);
+    flags.subcommand().is_some() || flags.get_flag("check_config")
+}
+
+/// Returns a function that reads the settings of the node that the command line describes.
+pub(super) fn settings_reader(
+    matches: &ArgMatches,
+) -> Result<impl Fn() -> Result<SettingsReport, ConfigError> + use<>, clap::Error> {
+    let args = Args::from_arg_matches(node_flags(matches))?;
+    let mut dev = matches.subcommand_matches("dev").map(DevFlags::from_arg_matches).transpose()?;
+    if let Some(dev) = &mut dev {
+        dev.is_plain_node = program_name() == "flotilla";
+    }
+    Ok(move || match dev {
+        Some(dev) => SettingsReport::read_for_dev(&args, dev),
+        None => SettingsReport::read(&args),
+    })
 }
 
 pub(super) fn run(
@@ -66,14 +90,23 @@ pub(super) fn run(
         Ok(SettingsReport::read(&Args::from_arg_matches(flags)?)?.changed_by(configure))
     };
     match matches.subcommand() {
-        None => check_config(&read(matches)?),
+        None | Some(("dev", _)) => {
+            check_config(&settings_reader(matches)?()?.changed_by(configure))
+        }
         Some((name, flags)) if ProgramCommand::has_subcommand(name) => {
             match ProgramCommand::from_arg_matches(matches)? {
+                ProgramCommand::Dev(_) => unreachable!("the first arm has this command"),
                 ProgramCommand::Leave { node } => admin_commands::leave(&node, configure),
                 ProgramCommand::Push(call) => push_command::push(call),
                 ProgramCommand::Token(command) => {
                     let (_, flags) = flags.subcommand().expect("clap has found this command");
-                    token_command::run(command, read(flags)?)
+                    let mut settings = read(flags)?;
+                    if settings.has_only_tokens_of_dev() {
+                        let args = Args::from_arg_matches(flags)?;
+                        let dev = DevFlags::of_plain_node();
+                        settings = SettingsReport::read_for_dev(&args, dev)?.changed_by(configure);
+                    }
+                    token_command::run(command, settings)
                 }
                 ProgramCommand::Key => push_command::key(),
                 ProgramCommand::Settings => settings(&read(flags)?),

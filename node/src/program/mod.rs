@@ -12,10 +12,10 @@ use std::fmt;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use clap::FromArgMatches as _;
+use clap::ArgMatches;
 use tokio::runtime::Builder;
 
-use crate::config::{Args, ConfigError, FullConfig, Reread, SettingsReport};
+use crate::config::{ConfigError, FullConfig, Reread};
 use crate::limits::raise_open_files;
 use crate::node::{Node, Signals};
 use crate::scheduling::schedule;
@@ -164,8 +164,8 @@ impl Program {
             ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         } else {
             let parsed = || -> Result<_, Failure> {
-                let flags = Flags::from_arg_matches(&matches)?;
-                Ok((self.prepare(Args::from_arg_matches(&matches)?)?, flags))
+                let flags = Flags::from_arg_matches(commands::node_flags(&matches))?;
+                Ok((self.prepare(&matches)?, flags))
             };
             match parsed() {
                 Ok(parsed) => return parsed,
@@ -176,10 +176,9 @@ impl Program {
     }
 
     /// Reads the settings, and prepares the process for a node.
-    fn prepare(self, args: Args) -> Result<FullConfig, Failure> {
-        let read = move || -> Result<_, ConfigError> {
-            Ok(SettingsReport::read(&args)?.changed_by(&*self.configure))
-        };
+    fn prepare(self, matches: &ArgMatches) -> Result<FullConfig, Failure> {
+        let read = commands::settings_reader(matches)?;
+        let read = move || -> Result<_, ConfigError> { Ok(read()?.changed_by(&*self.configure)) };
         let settings = read()?;
         // A warning may name the cause of the error, and no log will start.
         settings.check().inspect_err(|_| print_warnings(&settings.warnings()))?;

@@ -29,7 +29,9 @@ pub(super) fn run(command: TokenCommand, settings: SettingsReport) -> Result<(),
     print_warnings(&settings.warnings());
     let config = settings.into_checked()?;
     if !config.auth.is_on() {
-        return Err("these settings have no [auth]; name the file of a node with --config".into());
+        let problem = "these settings have no [auth]; name the file of a node with --config, or \
+                       run this in the folder of flotilla dev";
+        return Err(problem.into());
     }
     if token == "-" {
         token.clear();

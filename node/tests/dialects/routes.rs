@@ -477,6 +477,22 @@ async fn request_knows_the_handshake_and_the_application() {
 }
 
 #[tokio::test]
+async fn route_reaches_other_namespaces_through_the_server_object() {
+    let (node, routes) = start_routes(|app| {
+        app.route("tell", async |req: Request| {
+            req.routes().io().of("/other").emit("told", 7).await.unwrap()
+        })
+        .unwrap();
+    })
+    .await;
+    routes.io().of("/other");
+    let (mut listener, mut teller) = (node.open().await, node.connect().await);
+    listener.connect("/other", "").await;
+    teller.send(r#"2["tell"]"#).await;
+    listener.expect(r#"2["told",7]"#).await;
+}
+
+#[tokio::test]
 async fn requests_of_one_socket_start_in_order_and_run_concurrently() {
     // Both routes must run at the same time to pass this barrier.
     let both = Arc::new(Barrier::new(2));

@@ -9,6 +9,7 @@
 //! stays connected instead: the node proposes it again five times a second until the cluster
 //! commits it. Until then, the socket cannot join rooms.
 
+use std::fmt::Display;
 use std::future::ready;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -54,7 +55,8 @@ pub(in crate::server) async fn connect(
     let io = socket.io();
     let mut turn = io.0.connect_gate.turn(arrival);
     let mut login = None;
-    if let Some(tokens) = io.tokens().filter(|tokens| tokens.guards(socket.namespace_name())) {
+    let tokens = io.tokens().filter(|it| it.checks(socket.namespace_name(), socket.raw_auth()));
+    if let Some(tokens) = tokens {
         let needs_session = claim.is_none() || !middleware.is_empty();
         // Boxed, so that a CONNECT without a token does not pay for the size of this future.
         let logging_in =
@@ -312,6 +314,7 @@ impl Socket {
 fn reject(socket: &Socket, error: &ConnectError) {
     // The phase changes before the answer is sent, because the client may connect again at once.
     if socket.recipient().advance(Phase::Rejected) {
+        log_refusal(&socket.handshake().sid, socket.namespace_name(), error);
         let outbox = &socket.recipient().outbox;
         let json = match outbox.revision() {
             Revision::V4 => error.to_json(),
@@ -319,6 +322,11 @@ fn reject(socket: &Socket, error: &ConnectError) {
         };
         outbox.push_and_nudge(connect_error(&socket.io(), socket.namespace_name(), json));
     }
+}
+
+/// The error's data stays out of the log, because middleware may put anything there.
+pub(super) fn log_refusal(sid: &impl Display, namespace: &str, error: &ConnectError) {
+    debug!(target: DISCONNECTS_TARGET, %sid, namespace, error = %error.message, "client refused");
 }
 
 /// Encodes a CONNECT_ERROR packet with the payload `json`.

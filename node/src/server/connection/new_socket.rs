@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use bytestring::ByteString;
-use tracing::debug;
 
-use super::connect::connect_error;
+use super::connect::{connect_error, log_refusal};
 use super::phase_steps::Handled;
 use super::{ConnectionSockets, SocketEntry, connect};
 use crate::adapter::{Claim, Recipient};
@@ -98,7 +97,6 @@ impl ConnectionSockets {
     /// Refuses a CONNECT that exceeds a limit. `max` is the limit of namespaces.
     fn refuse_excess(&mut self, name: &str, error: ProtocolError, max: &str) {
         metrics::protocol_error(error.as_str());
-        debug!(sid = %self.shared.handshake.sid, %error, "CONNECT refused");
         let message = match error {
             ProtocolError::TooManyNamespaces => format!("{error}: a connection can be in {max}"),
             error => error.to_string(),
@@ -107,6 +105,7 @@ impl ConnectionSockets {
     }
 
     fn refuse(&mut self, name: &str, error: &ConnectError) {
+        log_refusal(&self.shared.handshake.sid, name, error);
         self.outbox.push_own(connect_error(&self.io, name, error.to_json()));
         self.core.handle_rejected(name);
     }

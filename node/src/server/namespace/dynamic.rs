@@ -83,7 +83,7 @@ impl ParentSearch {
         let found = Arc::new(OnceLock::new());
         let (parents, result) = (io.parents(), found.clone());
         let (wanted_name, client_auth) = (name.clone(), auth.clone());
-        let tokens = io.tokens().filter(|tokens| tokens.guards(&name)).cloned();
+        let tokens = io.tokens().filter(|tokens| tokens.checks(&name, auth.as_deref())).cloned();
         let cluster = io.cluster().clone();
         let search = async move {
             // A client without a valid token must not create a namespace, which takes memory.

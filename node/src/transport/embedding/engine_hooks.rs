@@ -35,6 +35,7 @@ pub struct Engine {
 #[derive(Clone, Default)]
 pub(crate) struct EngineHooks {
     pub(crate) allow_origin: Option<Arc<AllowOrigin>>,
+    pub(crate) minifies_client: bool,
     middleware: Vec<Arc<Middleware>>,
     allow_request: Option<Arc<AllowRequest>>,
     pub(crate) check_handshake: Option<Arc<CheckHandshake>>,
@@ -252,6 +253,11 @@ impl Engine {
     /// the rate limits, and returns extensions for the handshake. It does not see the final `sid`.
     pub(crate) fn check_handshake(&self, check: Arc<CheckHandshake>) {
         self.register(|hooks| hooks.check_handshake = Some(check.clone()));
+    }
+
+    /// Serves the minified client also to pages that ask for `socket.io.js`.
+    pub(crate) fn minify_client(&self, is_on: bool) {
+        self.register(|hooks| hooks.minifies_client = is_on);
     }
 
     fn register(&self, register: impl Fn(&mut EngineHooks)) -> &Self {

@@ -57,9 +57,11 @@ impl Transport {
         let is_below_prefix = self.serves(path);
         // The official server serves the client's bundle for any method.
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
-        let page = self.pages.respond(path, request.headers());
-        let page = page.filter(|_| is_read || is_below_prefix);
         let hooks = self.engine.hooks();
+        let minified = path.strip_suffix("/socket.io.js").filter(|_| hooks.minifies_client);
+        let minified = minified.map(|folder| format!("{folder}/socket.io.min.js"));
+        let page = self.pages.respond(minified.as_deref().unwrap_or(path), request.headers());
+        let page = page.filter(|_| is_read || is_below_prefix);
         if !is_below_prefix {
             let answer = if page.is_none() && is_read { hooks.answer(&request) } else { None };
             return match answer {

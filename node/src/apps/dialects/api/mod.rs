@@ -135,6 +135,14 @@ pub struct Api(Arc<ApiState>);
 /// which the page has to load first.
 pub const PAGE_CLIENT: &str = include_str!("page_client.js");
 
+/// [`PAGE_CLIENT`] as an ES module, which imports the client of Socket.IO by itself.
+pub(crate) fn page_client_module() -> String {
+    format!(
+        "import {{ io }} from \"./socket.io.esm.min.js\";\nconst scope = {{ io }};\n\
+         ((globalThis) => {{\n{PAGE_CLIENT}}})(scope);\nexport default scope.apiIo;\n"
+    )
+}
+
 struct ApiState {
     namespace: NamespaceHandle,
     definitions: ArcSwap<Definitions>,

@@ -31,7 +31,8 @@
     /**
      * Resolves when the exports are there. Without a hostname, connects to the server of the page.
      * `options` are those of Socket.IO's `io()`. `onStatus` gets `connect`, `reconnect`,
-     * `disconnect`, or `error` with a message.
+     * `disconnect`, or `error` with a message. As in api.io, `timeout` follows the `error` of an
+     * attempt to connect that took too long.
      * @param {{hostname?: string, port?: number, secure?: boolean, namespace?: string, options?: object}} config
      * @param {(status: string, message?: string) => void} onStatus
      * @returns {Promise<void>}
@@ -61,6 +62,8 @@
       return new Promise((resolve, reject) => {
         socket.on("connect_error", (error) => {
           onStatus("error", error.message);
+          // The socket is not active after a refusal, which may have any message.
+          if (socket.active && error.message === "timeout") onStatus("timeout", error.message);
           reject(error);
         });
         socket.on("ready", (exports) => {

@@ -60,6 +60,7 @@ pub use request::Request;
 pub use route_error::{InvalidRoute, RouteError};
 pub use router::{Group, IntoRoutes, Outcome};
 pub use settings::NotHere;
+pub(crate) use settings::most_detailed_log_level;
 pub use verbs::{Receipt, RequestIo, Room};
 
 /// The routes of one namespace: express.io's `app.io`. Cheap to clone.
@@ -171,11 +172,12 @@ impl Routes {
 
 /// Settings of the application on this node.
 ///
-/// The settings of Socket.IO 0.9 cannot be changed here, because a node reads its settings only
-/// when it starts. [`set`](Routes::set) refuses them, and the error says what to use instead.
+/// Of the settings of Socket.IO 0.9, `browser client minification` and `log level` take effect, and
+/// `browser client gzip` and `browser client etag` are always on. A node reads all others only when
+/// it starts. [`set`](Routes::set) refuses them, and the error says what to use instead.
 impl Routes {
     pub fn set(&self, key: &str, value: impl Into<Value>) -> Result<&Self, NotHere> {
-        self.state.values.set(key, value.into()).map(|()| self)
+        self.state.values.set(key, value.into(), self.io.engine()).map(|()| self)
     }
 
     pub fn get(&self, key: &str) -> Option<Value> {

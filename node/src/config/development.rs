@@ -1,0 +1,151 @@
+//! The settings of the command `dev`: presets for the keys that no source sets.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write as _};
+use std::net::SocketAddr;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use super::places::{Override, Source};
+use super::setting_checks::{SettingProblem, require};
+use super::sources::{Reader, merge_with};
+use super::{Args, AuthConfig, ConfigError, FullConfig, SettingsReport, variables};
+use crate::random;
+
+const DATA_DIR: &str = ".flotilla";
+const TOKEN_SECRET: &str = "token-secret";
+const ADMIN_PASSWORD: &str = "admin-password";
+const PLACE: &str = "the command dev";
+
+/// Also says why a request or a client was refused, and why a connection has ended.
+const LOG_FILTER: &str =
+    "info,openraft=error,flotilla::disconnects=debug,flotilla::transport::http::answer=debug";
+
+// A doc comment would become the command's help text.
+#[derive(Clone, Copy, Debug, Default, clap::Args)]
+pub(crate) struct DevFlags {
+    /// Serve the clients without workers, for a backend that only pushes. Each needs a token
+    #[arg(id = "flotilla::no_workers", long = "no-workers")]
+    no_workers: bool,
+
+    /// Check no tokens, for an application that has its own in auth.token
+    #[arg(id = "flotilla::no_tokens", long = "no-tokens", conflicts_with = "flotilla::no_workers")]
+    no_tokens: bool,
+
+    /// Whether the program has no handlers of its own, so that workers can serve its clients.
+    #[arg(skip)]
+    pub(crate) is_plain_node: bool,
+}
+
+impl DevFlags {
+    pub(crate) fn of_plain_node() -> Self {
+        Self { is_plain_node: true, ..Self::default() }
+    }
+}
+
+/// What a node of the command `dev` may tell its developer. Secrets of other sources stay secret.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Development {
+    pub(crate) token_secret_file: Option<PathBuf>,
+    pub(crate) shows_password: bool,
+}
+
+impl SettingsReport {
+    /// Like [`read`](Self::read), with the presets. Creates the secrets at the first call.
+    pub(crate) fn read_for_dev(args: &Args, flags: DevFlags) -> Result<Self, ConfigError> {
+        let own = Self::read(args)?;
+        let lacks = |key: &str| !own.given.contains(key);
+        let dir = own.dev_dir();
+        create_secrets(&dir).map_err(|error| {
+            let problem = format!("cannot write the secrets into {}: {error}", dir.display());
+            own.places.error(SettingProblem { key: "data_dir".to_owned(), problem })
+        })?;
+        let path = |name| dir.join(name).display().to_string();
+        let has_tokens = !flags.no_tokens && !own.config.base.session.is_on();
+        let development = Development {
+            token_secret_file: (has_tokens && lacks("auth.secrets"))
+                .then(|| dir.join(TOKEN_SECRET)),
+            shows_password: lacks("admin_ui.password"),
+        };
+        let apps = if flags.is_plain_node { "gateway,admin" } else { "admin" };
+        let presets = [
+            (lacks("data_dir"), "data_dir", DATA_DIR.to_owned()),
+            (lacks("apps"), "apps", apps.to_owned()),
+            (flags.no_workers, "apps", "push,admin".to_owned()),
+            // No other node has to take the clients, so Ctrl-C need not spread them over time.
+            (lacks("drain_rate"), "drain_rate", "1000000".to_owned()),
+            (lacks("push.address"), "push.address", "127.0.0.1:7001".to_owned()),
+            (lacks("presence.rooms"), "presence.rooms", "user:*".to_owned()),
+            (lacks("log.filter"), "log.filter", LOG_FILTER.to_owned()),
+            (development.shows_password, "admin_ui.password_file", path(ADMIN_PASSWORD)),
+            (has_tokens && lacks("auth.namespaces"), "auth.namespaces", "*".to_owned()),
+            (development.token_secret_file.is_some(), "auth.secrets_file", path(TOKEN_SECRET)),
+        ];
+        let presets = presets.into_iter().filter(|(applies, ..)| *applies);
+        let presets = presets.map(|(_, key, text)| Override {
+            key: key.to_owned(),
+            text,
+            place: PLACE.to_owned(),
+            source: Source::Flag,
+        });
+        let mut settings =
+            merge_with(args, variables::of_process()?, presets.collect(), Reader::Node)?;
+        let config = &mut settings.config;
+        if flags.no_tokens {
+            config.auth = AuthConfig::default();
+        }
+        config.auth.is_optional = has_tokens && lacks("auth.namespaces") && !config.has_push_app;
+        config.development = Some(development);
+        Ok(settings)
+    }
+
+    /// Whether these settings have no tokens, but the command `dev` has run with them.
+    pub(crate) fn has_only_tokens_of_dev(&self) -> bool {
+        !self.config.auth.is_on() && self.dev_dir().join(TOKEN_SECRET).exists()
+    }
+
+    fn dev_dir(&self) -> PathBuf {
+        let is_given = self.given.contains("data_dir");
+        if is_given { self.config.base.data_dir.clone() } else { DATA_DIR.into() }
+    }
+}
+
+/// The secrets are random, because any web page can reach a port on loopback.
+fn create_secrets(dir: &Path) -> io::Result<()> {
+    if !dir.exists() {
+        fs::create_dir_all(dir)?;
+        fs::write(dir.join(".gitignore"), "*\n")?;
+    }
+    for (name, length) in [(TOKEN_SECRET, 32), (ADMIN_PASSWORD, 8)] {
+        let mut bytes = vec![0; length];
+        random::fill(&mut bytes);
+        let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        match OpenOptions::new().write(true).create_new(true).mode(0o600).open(dir.join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            opened => opened?.write_all(digits.as_bytes())?,
+        }
+    }
+    Ok(())
+}
+
+/// A node for development has no keys, and may admit clients without a token.
+pub(super) fn check_development(config: &FullConfig) -> Result<(), SettingProblem> {
+    if config.development.is_none() {
+        return Ok(());
+    }
+    let base = &config.base;
+    let addresses: [(&str, Option<SocketAddr>); 5] = [
+        ("listen.address", Some(base.listen.address)),
+        ("admin.address", Some(base.admin.address)),
+        ("gateway.address", Some(base.gateway.address)),
+        ("push.address", config.push.address),
+        ("cluster.address", base.cluster.address.parse().ok()),
+    ];
+    let problem = "must be a loopback address such as 127.0.0.1, because a node for development \
+                   is not protected; start the node without dev to serve other machines";
+    for (key, address) in addresses {
+        require(address.is_some_and(|it| it.ip().to_canonical().is_loopback()), key, problem)?;
+    }
+    let problem = "must be empty, because a node for development joins no cluster";
+    require(base.cluster.seeds.is_empty(), "cluster.seeds", problem)
+}

@@ -1,0 +1,129 @@
+// The command `flotilla dev`, used by what it prints.
+
+import assert from "node:assert/strict";
+import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { test } from "node:test";
+import { ask, connect, next } from "./lib/clients.mjs";
+import { FLOTILLA, Process, until, within } from "./lib/cluster.mjs";
+import { pair, serve } from "./lib/servers.mjs";
+
+const ANY_PORTS = Object.fromEntries(
+  ["LISTEN", "ADMIN", "GATEWAY", "PUSH"].map((section) => [`FLOTILLA_${section}__ADDRESS`, "127.0.0.1:0"]),
+);
+
+function folder(t) {
+  const cwd = mkdtempSync(join(tmpdir(), "flotilla dev "));
+  t.after(() => rmSync(cwd, { recursive: true, force: true, maxRetries: 10 }));
+  return cwd;
+}
+
+async function run(cwd, args, env) {
+  const command = new Process(FLOTILLA, args, { ...ANY_PORTS, ...env }, { cwd });
+  return { code: await within("the end of a command", command.ended), output: command.output };
+}
+
+async function dev(t, cwd, ...flags) {
+  const node = new Process(FLOTILLA, ["dev", ...flags], ANY_PORTS, { cwd });
+  t.after(() => node.stop("SIGKILL"));
+  await node.until("the greeting", () => /^export FLOTILLA_PUSH_URL=.*\n/m.test(node.output));
+  const printed = (pattern) => pattern.exec(node.output)?.[1];
+  const push = async (call, body) => {
+    const request = { method: "POST", body: JSON.stringify(body) };
+    return (await fetch(`${printed(/^export FLOTILLA_PUSH_URL=(.*)/m)}/v1/${call}`, request)).json();
+  };
+  const workersUrl = printed(/^export FLOTILLA_URL=(.*)/m);
+  return Object.assign(node, { url: printed(/Clients +(\S+)/), password: printed(/password (\w+)/), workersUrl, push });
+}
+
+const refusal = (t, url, auth) => connect(t, url, { auth }).then(assert.fail, (error) => error);
+
+test("a worker serves clients with and without a token, and push reaches them", async (t) => {
+  const node = await dev(t, folder(t));
+  const io = await serve(t, {}, { node });
+  const { token } = await node.push("token", { sub: "7" });
+  for (const name of ["/", "/shop"]) {
+    const [, guest] = await pair(t, io.of(name), node.url + name);
+    const [client, user] = await pair(t, io.of(name), node.url + name, { auth: { token } });
+    assert.deepEqual([guest.session, user.session], [undefined, { user: "7" }]);
+    const paid = next(client, "paid");
+    await node.push("emit", { to: { namespace: name, session: { user: "7" } }, event: "paid", args: [81] });
+    assert.equal(await paid, 81);
+  }
+  await until("a member", async () => (await node.push("members", { to: { rooms: ["user:7"] } })).total === 1);
+});
+
+test("a wrong token is refused, and the client, the log and token check say why", async (t) => {
+  const cwd = folder(t);
+  const node = await dev(t, cwd);
+  await serve(t, {}, { node });
+  const { token } = await node.push("token", { sub: "7" });
+  const forged = `${token.slice(0, token.lastIndexOf("."))}.${"A".repeat(43)}`;
+  for (const name of ["/", "/shop"]) {
+    const { message, data } = await refusal(t, node.url + name, { token: forged });
+    assert.deepEqual(data, { code: "BadToken" });
+    assert.match(message, /signature.*--no-tokens/);
+    const line = new RegExp(`client refused.* namespace="?${name}"? .*signature`);
+    await node.until("the refusal in the log", () => line.test(node.output));
+  }
+  assert.match((await run(cwd, ["token", "check", forged])).output, /BadToken.*signature/);
+  assert.match((await run(cwd, ["token", "check", token])).output, /user: +"7"/);
+});
+
+test("with --no-tokens, the application checks its own", async (t) => {
+  const node = await dev(t, folder(t), "--no-tokens");
+  const io = await serve(t, {}, { node });
+  const [, socket] = await pair(t, io, node.url, { auth: { token: "its own" } });
+  assert.equal(socket.handshake.auth.token, "its own");
+});
+
+test("with --no-workers, clients need a token, which outlasts a restart", async (t) => {
+  const cwd = folder(t);
+  const first = await dev(t, cwd, "--no-workers");
+  assert.equal(first.workersUrl, undefined);
+  assert.deepEqual((await refusal(t, first.url, {})).data, { code: "NoToken" });
+  const { token } = await first.push("token", { sub: "7", may_join: ["news"] });
+  await connect(t, first.url, { auth: { token } });
+  assert.equal(await first.stop("SIGINT"), 0, first.output);
+  const second = await dev(t, cwd, "--no-workers");
+  assert.equal(await ask(await connect(t, second.url, { auth: { token } }), "join", "news"), undefined);
+  assert.doesNotMatch(first.output + second.output, /WARN(?!.*page for admins)/);
+});
+
+test("the admin UI takes the printed password, and the secrets are new in each folder and private", async (t) => {
+  const folders = [folder(t), folder(t)];
+  const [node, other] = await Promise.all(folders.map((cwd) => dev(t, cwd)));
+  await connect(t, `${node.url}/admin`, { auth: { username: "admin", password: node.password } });
+  await refusal(t, `${node.url}/admin`, { username: "admin", password: other.password });
+  const secrets = folders.map((cwd) => join(cwd, ".flotilla/token-secret"));
+  assert.notEqual(...secrets.map((file) => readFileSync(file, "utf8")));
+  assert.equal(statSync(secrets[0]).mode & 0o777, 0o600);
+  assert.equal(readFileSync(join(folders[0], ".flotilla/.gitignore"), "utf8"), "*\n");
+});
+
+test("a file overrides the presets, and its secrets are not printed", async (t) => {
+  const cwd = folder(t);
+  const secret = "a-secret-of-the-developer-0123456789";
+  writeFileSync(
+    join(cwd, "my.toml"),
+    `auth = { namespaces = ["/"], secrets = ["${secret}"] }\nadmin_ui.password = "${secret}"`,
+  );
+  const node = await dev(t, cwd, "--config", "my.toml");
+  assert.deepEqual((await refusal(t, node.url, {})).data, { code: "NoToken" });
+  const { token } = await node.push("token", { sub: "7" });
+  assert.equal((await run(cwd, ["token", "check", "--config", "my.toml", token])).code, 0);
+  assert.equal((await run(cwd, ["token", "check", token])).code, 1);
+  assert.ok(!node.output.includes(secret), node.output);
+});
+
+test("no port is opened beyond loopback, and no cluster is joined", async (t) => {
+  const cwd = folder(t);
+  const wrong = ["listen", "admin", "gateway", "push", "cluster"].map((section) => [`${section}.address`, "0.0.0.0:0"]);
+  for (const [key, value] of [...wrong, ["cluster.seeds", "127.0.0.1:1"]]) {
+    const { code, output } = await run(cwd, ["dev", "--check-config", "--set", `${key}=${value}`]);
+    assert.ok(code === 2 && output.includes(`${key}: must be`) && output.includes("for development"), output);
+  }
+  const { code, output } = await run(cwd, ["dev"], { FLOTILLA_ADMIN__ADDRESS: "0.0.0.0:0" });
+  assert.ok(code === 2 && output.includes("FLOTILLA_ADMIN__ADDRESS"), output);
+});
