@@ -75,7 +75,7 @@ CALM := FLOTILLA_CLUSTER__LEASE=20s FLOTILLA_RAFT__PROPOSE_TIMEOUT=20s
 # Prints a heading, and the commands whose names match a pattern but not a second one.
 help_group = awk -F ':.*\#\# ' 'BEGIN { print "$(1)" } /^[a-z-]+%?:.*\#\# / { sub("%", "NAME", $$1); sub(":.*", "", $$1); \
 	if ($$1 ~ /^($(2))$$/ && $$1 !~ /^($(3))$$/) printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
-HELP_USE := dev|cluster|run|example-.*|build|dist
+HELP_USE := dev|cluster|run|example-.*|build|site|dist
 HELP_DEVELOP := setup|check|quick|test|part-test
 HELP_MEASURE := bench.*|compare|soak
 
@@ -186,8 +186,8 @@ format:
 
 .PHONY: js-check
 js-check: $(WORKERS_INSTALLED)
-	workers/node_modules/.bin/eslint --config workers/eslint.config.mjs --max-warnings 0 $(JS) cluster-tests/compare cluster-tests/released node/src
-	cd workers && node_modules/.bin/tsc --project tsconfig.page.json
+	workers/node_modules/.bin/eslint --config workers/eslint.config.mjs --max-warnings 0 $(JS) cluster-tests/compare cluster-tests/released node/src deploy/site
+	cd workers && node_modules/.bin/tsc --project tsconfig.page.json && node_modules/.bin/tsc --project ../deploy/site
 
 # The summary repeats the variables that change what the parts test.
 VARIANT := $(strip $(foreach name,NODES DELIVERY ONLY FUZZ_SECONDS SETUP SEED FAULTS MINUTES,$(if $(filter-out file,$(origin $(name))),$(name)="$($(name))")))
@@ -354,11 +354,11 @@ shellcheck-tools:
 packages-check: shellcheck-tools $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## The licences of the dependencies, and lints and types of the scripts that pack.
 	deploy/notices.py > /dev/null
 	cd workers && .venv/bin/ruff check --config ruff.toml ../deploy && .venv/bin/ruff format --check --config ruff.toml ../deploy
-	cd workers && .venv/bin/mypy --strict ../deploy/*.py
+	cd workers && .venv/bin/mypy --strict ../deploy/*.py ../deploy/site/*.py
 	cd workers && node_modules/.bin/eslint --config eslint.config.mjs --stdin --stdin-filename flotilla.js < ../deploy/npm/flotilla.js
 	cd workers && node_modules/.bin/tsc --noEmit --strict --allowJs --checkJs --module node16 --types node ../deploy/npm/flotilla.js
 	deploy/release.py --versions
-	shellcheck $(JS)/images/*.sh deploy/dist.sh cluster-tests/{released,runner}/*.sh node/fuzz/*.sh .ci/run $(JS)/packages/*.sh $(JS)/packages/stand-ins/*/*
+	shellcheck $(JS)/images/*.sh deploy/dist.sh cluster-tests/{released,runner}/*.sh deploy/site/*.sh node/fuzz/*.sh .ci/run $(JS)/packages/*.sh $(JS)/packages/stand-ins/*/*
 
 packages-test: programs packages-tools deploy-tools $(JS_INSTALLED) $(WORKERS_PY_INSTALLED) $(HAPROXY) ## The packages, and docs/production.md on three network namespaces.
 	rm -rf target/$@ && PATH="$(CURDIR)/workers/.venv/bin:$$PATH" deploy/dist.sh $(PROGRAMS)/flotilla target/$@
@@ -369,6 +369,28 @@ images-test: $(JS_INSTALLED) ## Builds both Dockerfiles with buildah, from stand
 	@hash buildah mmdebstrap pgrep 2> /dev/null || $(call debian,buildah mmdebstrap procps)
 	$(JS)/images/build.sh target/images
 	FLOTILLA_IMAGES=$(CURDIR)/target/images node --test --test-reporter=spec $(JS)/images/images.test.mjs
+
+# Debian has no package of mdBook. The files in deploy/site depend on the markup of this version.
+MDBOOK_VERSION := 0.5.2
+MDBOOK_ROOT := target/mdbook-$(MDBOOK_VERSION)
+MDBOOK := $(MDBOOK_ROOT)/bin/mdbook
+
+$(MDBOOK):
+	if command -v micromamba > /dev/null; \
+	then micromamba create --quiet --yes --prefix $(CURDIR)/$(MDBOOK_ROOT) --channel conda-forge mdbook=$(MDBOOK_VERSION); \
+	else cargo install --locked --root $(MDBOOK_ROOT) mdbook@$(MDBOOK_VERSION); fi
+
+# Runs no tests. The script takes the place of rustdoc, and so can use the dependencies that the tests have built.
+.PHONY: rustdoc site site-test
+rustdoc:
+	@rm -rf target/$@
+	RUSTDOC=$(CURDIR)/deploy/site/rustdoc.sh RUSTDOC_OUTPUT=$(CURDIR)/target/$@ $(TEST) --doc
+
+site: $(MDBOOK) rustdoc ## Builds the manual as a site with search, with rustdoc and the reference of the HTTP API, in target/site.
+	MDBOOK=$(MDBOOK) deploy/site/build.py target/rustdoc target/$@
+
+site-test: site $(JS_INSTALLED) $(CHROMIUM) ## The links of the site and of rustdoc; its search, and its width on a phone, in Chromium.
+	node --test --test-reporter=spec --test-concurrency=1 --test-timeout=900000 $(JS)/site/*.test.mjs
 
 .PHONY: parcels-test
 parcels-test: programs released-binaries $(JS_INSTALLED) $(WORKERS_INSTALLED) ## Packets that travel beside the log, on five and six nodes, also with kills.

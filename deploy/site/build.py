@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Builds the site: the manual by mdBook, the reference of the HTTP API, and a copy of rustdoc's output.
 
-build.py RUSTDOC_DIRECTORY SITE_DIRECTORY
+[MDBOOK=PROGRAM] build.py RUSTDOC_DIRECTORY SITE_DIRECTORY
 """
 
 import os
@@ -116,7 +116,7 @@ def run_mdbook(book: Path, site: Path) -> None:
     """A warning is an error: mdBook warns of text that it takes for HTML, and that readers would not see."""
     for name in "book.toml", "site.css", "site.js":
         shutil.copyfile(HERE / name, book / name)
-    command = ["mdbook", "build", str(book), "--dest-dir", str(site)]
+    command = [os.environ.get("MDBOOK", "mdbook"), "build", str(book), "--dest-dir", str(site)]
     result = subprocess.run(command, env={**os.environ, "MDBOOK_LOG": "warn"}, stderr=subprocess.PIPE, text=True)
     if result.returncode != 0 or result.stderr:
         raise SystemExit(f"mdbook: {result.stderr}")
