@@ -127,6 +127,8 @@ def copy_rustdoc(rustdoc: Path, site: Path) -> None:
     for page in (site / "rustdoc").rglob("*.html"):
         link = BACK_TO_MANUAL.format(os.path.relpath(site / "docs/server-api/index.html", page.parent))
         page.write_text(page.read_text(encoding="utf-8").replace("</body>", f"{link}</body>"), encoding="utf-8")
+    # rustdoc's pages for help and settings link to this file.
+    (site / "rustdoc/index.html").write_text('<meta http-equiv="refresh" content="0; url=flotilla/index.html">\n')
 
 
 def build(rustdoc: Path, site: Path) -> None:

@@ -17,7 +17,9 @@ const PAGES = new Map(
   FILES.filter((file) => file.endsWith(".html")).map((file) => {
     const html = read(file).replace(/(<script[^>]*>).*?<\/script>/gs, "$1");
     const ids = new Set([...html.matchAll(/<[^<>]*? id="?([^" >]+)/g)].map(([, id]) => id));
-    const links = [...html.matchAll(/<(\w+)(?: [^<>]*?)? (?:href|src)="([^"]*)"/g)].map(([, tag, link]) => ({ tag, link }));
+    // rustdoc copies the comments of other crates into this list, with links that work only there.
+    const own = html.replace(/<div id="blanket-implementations-list">.*<\/main>/s, "");
+    const links = [...own.matchAll(/<(\w+)(?: [^<>]*?)? (?:href|src)="([^"]*)"/g)].map(([, tag, link]) => ({ tag, link }));
     return [file, { ids, links }];
   }),
 );
@@ -27,7 +29,8 @@ test("each link leads to a file and an anchor of the site, in whatever folder th
   const broken = [];
   let checked = 0;
   for (const [file, { links }] of PAGES) {
-    for (const { link } of links.filter(({ link }) => !/^[a-z]+:/.test(link))) {
+    // rustdoc names a file in `trait.impl` for each trait, but writes it only if the trait has implementors.
+    for (const { link } of links.filter(({ link }) => !/^[a-z]+:|\/trait\.impl\//.test(link))) {
       const url = new URL(link, BASE + file);
       const target = url.href.startsWith(BASE) ? decodeURIComponent(url.pathname.slice("/folder/".length)) : "";
       const ids = PAGES.get(target)?.ids;
@@ -38,7 +41,7 @@ test("each link leads to a file and an anchor of the site, in whatever folder th
       checked += 1;
     }
   }
-  assert.deepEqual([...new Set(broken)], []);
+  assert.equal(broken.length, 0, [...new Set(broken)].join("\n"));
   assert.ok(checked > 1000, `only ${checked} links were found`);
 });
 
