@@ -153,7 +153,7 @@ test("a lock file from another platform installs there without the program, and 
 
 test("npm and pip install the licence and the notices, and know which glibc the program needs", () => {
   const site = shell("echo venv/lib/python*/site-packages/flotilla_node-*.dist-info").trim();
-  const notices = shell('tar -xzOf "$DIST"/*.tar.gz --wildcards "*/THIRD-PARTY-NOTICES"');
+  const notices = shell('tar -xzOf "$DIST"/flotilla-*.tar.gz --wildcards "*/THIRD-PARTY-NOTICES"');
   for (const folder of [`app/node_modules/${PROGRAM_PACKAGE}`, `${site}/licenses`]) {
     assert.equal(read(work, folder, "LICENSE"), read(ROOT, "LICENSE"));
     assert.equal(read(work, folder, "THIRD-PARTY-NOTICES"), notices);
