@@ -7,6 +7,7 @@ import { cpSync, existsSync, mkdirSync, mkdtempSync, readFileSync, readdirSync, 
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { after, before, test } from "node:test";
+import { setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { connect } from "../lib/client.mjs";
 import { until, within } from "../lib/until.mjs";
@@ -104,7 +105,9 @@ test("through the launcher, SIGHUP does not stop a node, SIGTERM drains it, and 
   assert.ok(await node.isReady());
   node.child.kill("SIGTERM");
   await until("the drain", async () => !(await node.isReady()));
-  await until("the end of the drain", () => !node.child.kill("SIGINT"));
+  // The launcher has passed SIGTERM on by now. For half a second, it takes each further signal for a copy of that one.
+  await setTimeout(600);
+  node.child.kill("SIGINT");
   assert.equal(await node.ended(), 1);
   assert.match(node.output, /stopped before it had drained/);
 });
