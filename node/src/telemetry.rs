@@ -268,7 +268,7 @@ mod tests {
         assert!(value("flotilla_events_refused_total") >= 5.0);
         assert!(text.contains("# TYPE flotilla_drops_total counter"), "{text}");
         assert!(text.contains("flotilla_drops_total{reason=\"slow_consumer\"} "), "{text}");
-        assert!(text.contains("# HELP flotilla_rooms Rooms with members, on any node."));
+        assert!(text.contains("# HELP flotilla_rooms Rooms with sockets. Cluster-wide."));
     }
 
     #[test]

@@ -82,6 +82,7 @@ test("with --no-workers, clients need a token, which outlasts a restart", async 
   const cwd = folder(t);
   const first = await dev(t, cwd, "--no-workers");
   assert.equal(first.workersUrl, undefined);
+  assert.equal((await first.push("members", { to: { rooms: ["user:7"] } })).total, 0);
   assert.deepEqual((await refusal(t, first.url, {})).data, { code: "NoToken" });
   const { token } = await first.push("token", { sub: "7", may_join: ["news"] });
   await connect(t, first.url, { auth: { token } });

@@ -2,14 +2,14 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
-use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use super::full_config::Development;
 use super::places::{Override, Source};
-use super::setting_checks::{SettingProblem, require};
+use super::setting_checks::SettingProblem;
 use super::sources::{Reader, merge_with};
-use super::{Args, AuthConfig, ConfigError, FullConfig, SettingsReport, variables};
+use super::{Args, AuthConfig, ConfigError, SettingsReport, variables};
 use crate::random;
 
 const DATA_DIR: &str = ".flotilla";
@@ -41,13 +41,6 @@ impl DevFlags {
     pub(crate) fn of_plain_node() -> Self {
         Self { is_plain_node: true, ..Self::default() }
     }
-}
-
-/// What a node of the command `dev` may tell its developer. Secrets of other sources stay secret.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Development {
-    pub(crate) token_secret_file: Option<PathBuf>,
-    pub(crate) shows_password: bool,
 }
 
 impl SettingsReport {
@@ -126,26 +119,4 @@ fn create_secrets(dir: &Path) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-/// A node for development has no keys, and may admit clients without a token.
-pub(super) fn check_development(config: &FullConfig) -> Result<(), SettingProblem> {
-    if config.development.is_none() {
-        return Ok(());
-    }
-    let base = &config.base;
-    let addresses: [(&str, Option<SocketAddr>); 5] = [
-        ("listen.address", Some(base.listen.address)),
-        ("admin.address", Some(base.admin.address)),
-        ("gateway.address", Some(base.gateway.address)),
-        ("push.address", config.push.address),
-        ("cluster.address", base.cluster.address.parse().ok()),
-    ];
-    let problem = "must be a loopback address such as 127.0.0.1, because a node for development \
-                   is not protected; start the node without dev to serve other machines";
-    for (key, address) in addresses {
-        require(address.is_some_and(|it| it.ip().to_canonical().is_loopback()), key, problem)?;
-    }
-    let problem = "must be empty, because a node for development joins no cluster";
-    require(base.cluster.seeds.is_empty(), "cluster.seeds", problem)
 }

@@ -1,9 +1,10 @@
 //! What [`FullConfig`] has beyond its declarations, such as the rules that span settings.
 
 use std::fmt;
+use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::development::check_development;
 use super::presence_checks::check_presence;
 use super::setting_checks::{SettingProblem, require};
 use super::table::{FullConfig, SETTINGS};
@@ -26,6 +27,13 @@ impl fmt::Debug for Reread {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Reread")
     }
+}
+
+/// What a node of the command `dev` may tell its developer. Secrets of other sources stay secret.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Development {
+    pub(crate) token_secret_file: Option<PathBuf>,
+    pub(crate) shows_password: bool,
 }
 
 impl From<Arc<Config>> for FullConfig {
@@ -79,4 +87,26 @@ impl FullConfig {
             require((setting.is_valid)(self), setting.key, &format!("must be {}", setting.bounds))
         })
     }
+}
+
+/// A node for development has no keys, and may admit clients without a token.
+fn check_development(config: &FullConfig) -> Result<(), SettingProblem> {
+    if config.development.is_none() {
+        return Ok(());
+    }
+    let base = &config.base;
+    let addresses: [(&str, Option<SocketAddr>); 5] = [
+        ("listen.address", Some(base.listen.address)),
+        ("admin.address", Some(base.admin.address)),
+        ("gateway.address", Some(base.gateway.address)),
+        ("push.address", config.push.address),
+        ("cluster.address", base.cluster.address.parse().ok()),
+    ];
+    let problem = "must be a loopback address such as 127.0.0.1, because a node for development \
+                   is not protected; start the node without dev to serve other machines";
+    for (key, address) in addresses {
+        require(address.is_some_and(|it| it.ip().to_canonical().is_loopback()), key, problem)?;
+    }
+    let problem = "must be empty, because a node for development joins no cluster";
+    require(base.cluster.seeds.is_empty(), "cluster.seeds", problem)
 }

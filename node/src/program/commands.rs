@@ -50,7 +50,10 @@ pub(super) fn command_line(add_flags: fn(clap::Command) -> clap::Command) -> cla
     ProgramCommand::augment_subcommands(node)
         .about(about)
         .display_name(program_name())
-        .mut_subcommand("dev", |dev| dev.args(flags.clone()))
+        .mut_subcommand("dev", |dev| {
+            let help = "Where the node keeps its data and secrets [default: .flotilla]";
+            dev.args(flags.clone()).mut_arg("data_dir", |flag| flag.help(help))
+        })
         .mut_subcommand("settings", with_settings)
         .mut_subcommand("token", |token| token.mut_subcommand("check", with_settings))
 }

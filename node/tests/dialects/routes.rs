@@ -489,7 +489,7 @@ async fn route_reaches_other_namespaces_through_the_server_object() {
     let (mut listener, mut teller) = (node.open().await, node.connect().await);
     listener.connect("/other", "").await;
     teller.send(r#"2["tell"]"#).await;
-    listener.expect(r#"2["told",7]"#).await;
+    listener.expect(r#"2/other,["told",7]"#).await;
 }
 
 #[tokio::test]
