@@ -4,4 +4,12 @@
 const { Namespace, Socket } = require("./lib/official");
 const { Server } = require("./lib/server");
 
-module.exports = Object.assign((target, options) => new Server(target, options), { Server, Namespace, Socket });
+/**
+ * No arrow function, because Socket.IO 1 and 2 also allow `new` here.
+ * @param {ConstructorParameters<typeof Server>} args
+ */
+function createServer(...args) {
+  return new Server(...args);
+}
+
+module.exports = Object.assign(createServer, { Server, Namespace, Socket });

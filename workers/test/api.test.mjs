@@ -1,12 +1,16 @@
 // The API of Socket.IO across three nodes.
 
 import assert from "node:assert/strict";
+import { createRequire } from "node:module";
 import { after, before, test } from "node:test";
 import express from "express";
 import session from "express-session";
+import Koa from "koa";
 import { ask, connect, next, open } from "./lib/clients.mjs";
 import { Cluster, until } from "./lib/cluster.mjs";
 import { pair, serve as serveAny } from "./lib/servers.mjs";
+
+const socketIo = createRequire(import.meta.url)("@flotilla/socket.io");
 
 const cluster = new Cluster();
 const { nodes } = cluster;
@@ -180,6 +184,28 @@ test("express-session finds the session of the page, and a middleware that answe
     assert.equal(socket.request.session.user, "ann");
     await assert.rejects(connect(t, url), /Bad request/);
   }
+});
+
+test("the function of the package makes a server, with or without new, also beside Koa", async (t) => {
+  const koa = new Koa().use((context) => (context.body = "a page"));
+  const flotilla = { url: nodes[0].workersUrl, key: cluster.key, application: "", handover: "reconnect" };
+  for (const make of [(...args) => socketIo(...args), (...args) => new socketIo(...args)]) {
+    const http = koa.listen(0, "127.0.0.1");
+    const io = make(http, { flotilla });
+    t.after(() => io.close());
+    await Promise.all([next(http, "listening"), io.start()]);
+    const url = `http://127.0.0.1:${http.address().port}`;
+    assert.equal(await (await fetch(url)).text(), "a page");
+    for (const target of [url, nodes[2].url]) await pair(t, io, target);
+    await io.close();
+  }
+});
+
+test("path, serveClient and adapter return their values", async (t) => {
+  const io = await serve(t, { serveClient: false });
+  assert.deepEqual([io.path(), io.serveClient()], ["/socket.io", false]);
+  const namespace = io.of("/");
+  assert.equal(new (io.adapter())(namespace).constructor, namespace.adapter.constructor);
 });
 
 test("allowRequest decides on every node", async (t) => {
