@@ -18,8 +18,8 @@ STYLE = """
 BLUE, LIGHT_BLUE, GREY, GRID, INK = "#0b6e8f", "#7fc0d6", "#98a4af", "#e4e8ec", "#1b2733"
 REFERENCE = "3 socketioxide, Redis"
 SERVERS = {
-    "3 Flotilla, replicated": ("Flotilla, replicated", BLUE),
-    "3 Flotilla, direct": ("Flotilla, direct", LIGHT_BLUE),
+    "3 Flotilla, fsync": ("Flotilla, fsync", BLUE),
+    "3 Flotilla, replicated": ("Flotilla, os", LIGHT_BLUE),
     "3 Node, Redis": ("Socket.IO for Node.js, Redis", GREY),
 }
 LEADER_COSTS = {"leader_sent_bytes": "bytes sent", "leader_cpu_micros": "CPU time in µs"}
@@ -88,7 +88,7 @@ def comparison(reports: dict[str, dict[str, list[dict[str, Any]]]]) -> str:
             y, (left, right) = top + row * place + 6 + bar * number, sorted((x_of(1), x_of(ratio)))
             chart.box(left, y, right - left, bar - 2, SERVERS[name][1])
             x, anchor = (left - 5, "end") if ratio < 1 else (right + 5, "start")
-            chart.text(x, y + 10, f"{ratio:.1f}" if ratio < 3 else f"{ratio:.0f}", anchor)
+            chart.text(x, y + 10, f"{ratio:.1f}" if ratio < 10 else f"{ratio:.0f}", anchor)
     chart.box(x_of(1), top, 1, bottom - top, INK)
     return chart.svg(bottom + 32)
 

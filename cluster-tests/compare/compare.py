@@ -1,8 +1,8 @@
 """Measures Flotilla beside socketioxide, the official server and python-socketio, without and with Redis.
 
 `bench` puts the same load on one small application for each server. The runs alternate, so that other work on the
-machine affects all servers alike. The table shows medians, and includes the CPU time of Redis. Processes of Node.js
-are warmed up first, and serve all rounds of a load. The other servers start anew for each round.
+machine affects all servers alike. The table shows medians, and includes the CPU time of Redis. Each server is warmed
+up until its cost is flat. Processes of Node.js serve all rounds of a load, and the others start anew for each round.
 """
 
 import argparse
@@ -17,7 +17,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from nodes import environment, free_port, start_nodes, wait_for_page
@@ -33,7 +33,8 @@ VARIANTS = {"lone": ("echo", 1), "echo-3": ("echo", 3), "echo-200": ("echo", 200
 # repeats the code that runs once for each read, and the second the code that runs for each emit. With all clients
 # of `rooms-max`, a cold server on a busy machine can exit with a timeout of its Redis client.
 WARM_UP_LOADS = ("echo-3", "rooms-30")
-WARM_UP_SECONDS = 4
+NODE_WARM_UP_SECONDS = 4
+WARM_UP_SECONDS = 0.8
 # A server is warm when two runs in a row cost at least this share of the cheapest run before them.
 FLAT_SHARE = 0.95
 MAX_WARM_UP_RUNS = 10
@@ -41,6 +42,19 @@ MAX_WARM_UP_RUNS = 10
 # drop the compiled code that depends on them.
 STAY_WARM = ("--no-memory-reducer", "--no-flush-bytecode", "--retain-maps-for-n-gc=1000000")
 DIRECT = ["--namespace", "/relay-direct", "--direct"]
+# What docs/performance.md shows: the loads of each column.
+MAIN_LOADS = "idle,connect,echo,lone,bcast,bcast-max,burst,binary,room,rooms-max,dm,join"
+MANUAL = {
+    "3 Flotilla, replicated": MAIN_LOADS,
+    "3 Flotilla, fsync": MAIN_LOADS,
+    "3 socketioxide, Redis": MAIN_LOADS,
+    "3 Node, Redis": MAIN_LOADS,
+    "3 Flotilla, direct": "room,dm",
+    "3 Flotilla, no gathering": "room,dm",
+    "3 Flotilla, Node workers": "echo,lone,bcast-max,dm",
+    "3 Python, Redis": "echo",
+    "3 Flotilla, Python workers": "echo",
+}
 
 
 def wait_for(port, process):
@@ -66,38 +80,43 @@ def started(command, port, env):
 class Contestant:
     """One column of the table: a number of servers of one kind."""
 
-    def __init__(self, name, nodes, command=None, namespace=(), binary: str | None = None):
+    def __init__(self, name, nodes, command=None, namespace=(), binary: str | None = None, settings: tuple = ()):
         self.name, self.nodes, self.command, self.namespace = name, nodes, command, namespace
-        self.binary = binary
+        self.binary, self.settings = binary, settings
 
     def baseline(self, options: argparse.Namespace) -> "Contestant | None":
         """The same column for the other version, if this is one of Flotilla."""
         if self.command or not options.baseline:
             return None
-        return Contestant(f"{self.name} (baseline)", self.nodes, namespace=self.namespace, binary=options.baseline)
+        name = f"{self.name} (baseline)"
+        return Contestant(name, self.nodes, None, self.namespace, options.baseline, self.settings)
 
     def prepare(self, running: contextlib.ExitStack, scenario: str, options: argparse.Namespace) -> Callable[[], dict]:
         """Returns a function that measures one round."""
-        # `idle` measures the growth of new processes.
+        # Node.js takes too long to warm up for each round. Idle nodes would disturb the others with their heartbeats.
         if self.command is not official or scenario == "idle":
             return lambda: self.measure_anew(scenario, options)
         servers = self.servers(running, options)
-        self.warm_up(servers, scenario, options)
+        for load in WARM_UP_LOADS:
+            self.measure(servers, load, NODE_WARM_UP_SECONDS, options)
+        self.warm_up(servers, scenario, NODE_WARM_UP_SECONDS, options)
         return lambda: self.measure(servers, scenario, options.seconds, options)
 
     def measure_anew(self, scenario: str, options: argparse.Namespace) -> dict:
         with contextlib.ExitStack() as running:
-            return self.measure(self.servers(running, options), scenario, options.seconds, options)
+            servers = self.servers(running, options)
+            # `idle` measures the growth of new processes.
+            if scenario != "idle":
+                self.warm_up([*servers, "--warm-up", "0.2"], scenario, WARM_UP_SECONDS, options)
+            return self.measure(servers, scenario, options.seconds, options)
 
-    def warm_up(self, servers: list[str], scenario: str, options: argparse.Namespace) -> None:
-        for load in WARM_UP_LOADS:
-            self.measure(servers, load, WARM_UP_SECONDS, options)
+    def warm_up(self, servers: list[str], scenario: str, seconds: float, options: argparse.Namespace) -> None:
         costs: list[float] = []
         while len(costs) < 3 or min(costs[-2:]) < FLAT_SHARE * min(costs[:-2]):
             if len(costs) == MAX_WARM_UP_RUNS:
                 print(f"{self.name}: the cost of {scenario} still falls: {costs}", file=sys.stderr)
                 return
-            costs.append(cost(self.measure(servers, scenario, WARM_UP_SECONDS, options)))
+            costs.append(cost(self.measure(servers, scenario, seconds, options)))
 
     def measure(self, servers: list[str], scenario: str, seconds: float, options: argparse.Namespace) -> dict:
         with tempfile.NamedTemporaryFile(suffix=".json") as report:
@@ -115,7 +134,7 @@ class Contestant:
 
     def servers(self, running, options):
         if self.command is None:
-            nodes = start_nodes(running, self.binary or options.flotilla, self.nodes, ["apps=relay"])
+            nodes = start_nodes(running, self.binary or options.flotilla, self.nodes, ["apps=relay", *self.settings])
             return [*measured([node.url for node in nodes], [node.pid for node in nodes]), *self.namespace]
         env, pids, urls = environment(), [], []
         if self.name.endswith("Redis"):
@@ -185,6 +204,8 @@ CONTESTANTS = [
     Contestant("3 Flotilla, direct", 3, namespace=DIRECT),
     Contestant("3 socketioxide, Redis", 3, socketioxide),
     Contestant("3 Flotilla, replicated", 3),
+    Contestant("3 Flotilla, fsync", 3, settings=("raft.durability=fsync",)),
+    Contestant("3 Flotilla, no gathering", 3, settings=("raft.gather_interval=0s",)),
     Contestant("3 Node, Redis", 3, official),
     Gateway("3 Flotilla, Node workers", 3, official),
     Contestant("3 Python, Redis", 3, python),
@@ -192,18 +213,21 @@ CONTESTANTS = [
 ]
 
 
-def latency(row: dict) -> float:
-    return row["latency_micros"]["p50"]
-
-
 def cost(row: dict) -> float:
     return row.get("server_cpu_micros_each") or row.get("server_kib_each") or 0
 
 
-def cell(figure, rows):
-    each = [figure(row) for row in rows]
-    median = statistics.median(each)
-    text = f"{median:.3g}" if median < 100 else f"{median:.0f}"
+def median(figures: Iterable[float]) -> str:
+    middle = statistics.median(figures)
+    return f"{middle:.3g}" if middle < 100 else f"{middle:.0f}"
+
+
+def cell(rows: list[dict]) -> str:
+    if not rows:
+        return ""
+    text = median(cost(row) for row in rows)
+    if all("latency_micros" in row for row in rows):
+        text += " · " + " / ".join(median(row["latency_micros"][at] / 1000 for row in rows) for at in ("p50", "p99"))
     faults = {fault: sum(row.get(fault) or 0 for row in rows) for fault in FAULTS}
     return text + "".join(f" ({count} {fault})" for fault, count in faults.items() if count)
 
@@ -216,32 +240,33 @@ def main():
     parser.add_argument("--baseline-workers", type=Path, help="the folder workers/ of another version")
     parser.add_argument("--json", type=Path, help="a file for the reports of all rounds")
     parser.add_argument("--socketioxide", default="target/compare/release/compare")
-    parser.add_argument("--scenario", default=SCENARIOS, help="names, with commas between them")
+    parser.add_argument("--scenario", help="names, with commas between them")
+    parser.add_argument("--manual", action="store_true", help="only the figures of docs/performance.md")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=3)
     parser.add_argument("--only", default="", help="a regular expression for the names of the columns")
     parser.add_argument("--pin", action="store_true", help="servers on one core, the load generator on another")
     options = parser.parse_args()
     contestants = [c for c in CONTESTANTS if re.search(options.only, c.name)]
+    contestants = [c for c in contestants if c.name in MANUAL or not options.manual]
     contestants = [column for c in contestants for column in (c, c.baseline(options)) if column]
     if options.pin:
         os.sched_setaffinity(0, CORES[:1])
-    print("| µs of server CPU each (idle: KiB, lone: µs until the ack) |", " | ".join(c.name for c in contestants), "|")
+    print("Each cell: µs of server CPU each (idle: KiB) · latency in ms, median / 99th percentile\n")
+    print("| Load |", " | ".join(c.name for c in contestants), "|")
     print("| --- |", " --- |" * len(contestants))
     reports = {}
-    for scenario in options.scenario.split(","):
+    for scenario in (options.scenario or (MAIN_LOADS if options.manual else SCENARIOS)).split(","):
+        loads = {c: MANUAL[c.name.removesuffix(" (baseline)")] if options.manual else scenario for c in contestants}
+        chosen = [c for c in contestants if scenario in loads[c].split(",")]
         rows = {contestant: [] for contestant in contestants}
         with contextlib.ExitStack() as running:
-            measure = {contestant: contestant.prepare(running, scenario, options) for contestant in contestants}
+            measure = {contestant: contestant.prepare(running, scenario, options) for contestant in chosen}
             for turn in range(options.rounds):
-                for contestant in contestants if turn % 2 == 0 else contestants[::-1]:
+                for contestant in chosen if turn % 2 == 0 else chosen[::-1]:
                     rows[contestant].append(measure[contestant]())
-        figures = {f"`{scenario}`": latency if scenario == "lone" else cost}
-        if scenario == "dm":
-            figures["`dm`, median latency in µs"] = latency
-        for name, figure in figures.items():
-            print(f"| {name} |", " | ".join(cell(figure, rows[c]) for c in contestants), "|", flush=True)
-        reports[scenario] = {c.name: rows[c] for c in contestants}
+        print(f"| `{scenario}` |", " | ".join(cell(rows[c]) for c in contestants), "|", flush=True)
+        reports[scenario] = {c.name: rows[c] for c in chosen}
         if options.json:
             options.json.write_text(json.dumps(reports))
 
