@@ -224,7 +224,7 @@ class Chart(unittest.TestCase):
         self.assertEqual(objects.pop("Service flotilla")["metadata"]["annotations"], {"nodes": "flotilla-chat"})
         alone = rendered(values["chat"]) | rendered(values["news"])
         for name in ("StatefulSet flotilla-chat", "StatefulSet news"):
-            del objects[name]["metadata"]["annotations"]
+            del objects[name]["metadata"]["annotations"], alone[name]["metadata"]["annotations"]
         self.assertEqual(objects, alone)
         self.assertNotEqual(*(objects[f"Service {name}-nodes"]["spec"]["selector"] for name in ("flotilla-chat", "news")))
 

@@ -128,10 +128,10 @@ def released_chart(version, directory):
     return directory
 
 
-def parent_chart(directory, *aliases):
+def parent_chart(directory, *aliases, chart=CHART):
     """Writes a chart that contains ours once for each alias, and a Service with the bare name of the release."""
     parent = Path(directory)
-    shutil.copytree(CHART, parent / "charts/flotilla", dirs_exist_ok=True)
+    shutil.copytree(chart, parent / "charts/flotilla", dirs_exist_ok=True)
     dependencies = [{"name": "flotilla", "version": "*", "alias": alias, "condition": f"{alias}.enabled"} for alias in aliases]
     (parent / "Chart.yaml").write_text(yaml.safe_dump({"apiVersion": "v2", "name": "shop", "version": "9.0.0", "dependencies": dependencies}))
     (parent / "templates").mkdir(exist_ok=True)

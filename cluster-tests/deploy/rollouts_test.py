@@ -201,6 +201,17 @@ class Rollouts(unittest.TestCase):
             self.upgrade({"nameOverride": "chat"})
         self.upgrade({"nameOverride": "chat", "fullnameOverride": "flotilla"})
 
+    def test_subchart_of_0_1_2_is_not_renamed(self):
+        released, old, new = (self.enterContext(tempfile.TemporaryDirectory()) for _ in range(3))
+        parents = [parent_chart(old, "chat", chart=released_chart("0.1.2", released)), parent_chart(new, "chat")]
+        for parent in parents:
+            # It would have the name of the cluster's own Service.
+            (parent / "templates/service.yaml").unlink()
+        self.upgrade({}, chart=parents[0])
+        with self.assertRaisesRegex(HelmError, "Set fullnameOverride=flotilla,"):
+            self.upgrade({"chat": {"nameOverride": "chat"}}, chart=parents[1])
+        self.upgrade({}, chart=parents[1])
+
     def test_subchart_keeps_its_secrets_when_a_second_one_is_added(self):
         directory = self.enterContext(tempfile.TemporaryDirectory())
         values = {"chat": {"nameOverride": "chat", "push": {"enabled": True}}, "news": {"fullnameOverride": "news"}}

@@ -155,18 +155,16 @@ fn key_from_an_own_flag_counts_and_outlasts_a_reload() {
 }
 
 #[test]
-fn each_form_of_program_runs_for_development_with_its_own_handlers_in_place_of_workers() {
-    for form in ["main", "run", "flags"] {
-        let program = Program::new(form, "data_dir = 'data'\npush.address = '127.0.0.1:0'");
+fn each_form_of_program_runs_for_development_and_takes_workers_unless_it_has_handlers() {
+    for (form, has_workers) in [("main", true), ("run", true), ("flags", true), ("chat", false)] {
+        let ports = "push.address = '127.0.0.1:0'\ngateway.address = '127.0.0.1:0'";
+        let program = Program::new(form, &format!("data_dir = 'data'\n{ports}"));
         let mut command = program.command(&["dev", "--config", "node.toml"]);
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let printed = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
         let _node = Running { log: BufReader::new(child.stderr.take().unwrap()), child };
         let variable = printed.into_iter().find(|line| line.starts_with("export ")).unwrap();
-        assert_eq!(
-            variable,
-            format!("export FLOTILLA_PUSH_URL=http://{}", program.address("push"))
-        );
+        assert_eq!(variable.starts_with("export FLOTILLA_URL="), has_workers, "{form}");
         assert!(program.gives_token_for("any"), "{form}");
     }
 }

@@ -155,6 +155,8 @@ impl Node {
         io.limit_sessions(full.max_session_total_bytes);
         io.cluster().set_presence_rooms(PresenceRooms::new(&full.presence_rooms));
         let registered = register(&io);
+        let is_gateway_preset = full.development.as_ref().is_some_and(|it| it.has_preset_apps);
+        let takes_workers = registered.is_ok() && !(is_gateway_preset && io.has_application());
         let webhook = built_in_apps::webhook(&full);
         built_in_apps::require_tokens(&io, &full, webhook.clone());
         built_in_apps::register(&io, config, &addresses);
@@ -174,7 +176,7 @@ impl Node {
         }
         transport.expect_proxy_protocol(full.proxy_protocol.clone());
         io.set_transport(&transport);
-        let gateway = ports.workers.filter(|_| registered.is_ok()).map(|port| {
+        let gateway = ports.workers.filter(|_| takes_workers).map(|port| {
             built_in_apps::start_gateway(&io, &full, port, &addresses, client_tls.clone())
         });
 

@@ -54,6 +54,16 @@ test("a worker serves clients with and without a token, and push reaches them", 
   await until("a member", async () => (await node.push("members", { to: { rooms: ["user:7"] } })).total === 1);
 });
 
+test("a socket without a token has no user, also beside one with a token on its connection", async (t) => {
+  const node = await dev(t, folder(t));
+  const io = await serve(t, {}, { node });
+  const [client] = await pair(t, io, node.url, { auth: await node.push("token", { sub: "7" }) });
+  const arrived = next(io.of("/shop"), "connection");
+  const guest = client.io.socket("/shop");
+  t.after(() => guest.close());
+  assert.equal((await arrived).session, undefined);
+});
+
 test("a wrong token is refused, and the client, the log and token check say why", async (t) => {
   const cwd = folder(t);
   const node = await dev(t, cwd);
@@ -97,7 +107,7 @@ test("the admin UI takes the printed password, and the secrets are new in each f
   const [node, other] = await Promise.all(folders.map((cwd) => dev(t, cwd)));
   await connect(t, `${node.url}/admin`, { auth: { username: "admin", password: node.password } });
   await refusal(t, `${node.url}/admin`, { username: "admin", password: other.password });
-  const secrets = folders.map((cwd) => join(cwd, ".flotilla/token-secret"));
+  const secrets = folders.map((cwd) => join(cwd, ".flotilla/secrets/token-secret"));
   assert.notEqual(...secrets.map((file) => readFileSync(file, "utf8")));
   assert.equal(statSync(secrets[0]).mode & 0o777, 0o600);
   assert.equal(readFileSync(join(folders[0], ".flotilla/.gitignore"), "utf8"), "*\n");
@@ -116,6 +126,21 @@ test("a file overrides the presets, and its secrets are not printed", async (t) 
   assert.equal((await run(cwd, ["token", "check", "--config", "my.toml", token])).code, 0);
   assert.equal((await run(cwd, ["token", "check", token])).code, 1);
   assert.ok(!node.output.includes(secret), node.output);
+});
+
+test("apps of the developer stay, unless they contradict --no-workers", async (t) => {
+  const cwd = folder(t);
+  assert.equal((await dev(t, cwd, "--no-workers", "--apps", "push")).password, undefined);
+  const { code, output } = await run(cwd, ["dev", "--no-workers", "--apps", "gateway"]);
+  assert.ok(code === 2 && output.includes("must have push for --no-workers"), output);
+});
+
+test("token check finds the secret beside a file that only names namespaces", async (t) => {
+  const cwd = folder(t);
+  writeFileSync(join(cwd, "my.toml"), 'data_dir = "."\nauth.namespaces = ["/"]');
+  const { token } = await (await dev(t, cwd, "--config", "my.toml")).push("token", { sub: "7" });
+  assert.equal((await run(cwd, ["token", "check", "--config", "my.toml", token])).code, 0);
+  assert.equal(readFileSync(join(cwd, "secrets/.gitignore"), "utf8"), "*\n");
 });
 
 test("no port is opened beyond loopback, and no cluster is joined", async (t) => {

@@ -60,8 +60,13 @@ test("a page has its subscriptions again after a reconnect", async (t) => {
 });
 
 test("a page gets the status timeout from a server that does not answer, but not from a refusal", async (t) => {
-  const silent = createServer((stream) => stream.unref().on("error", () => {})).listen(0, "127.0.0.1");
-  t.after(() => silent.close());
+  const streams = [];
+  const silent = createServer((stream) => streams.push(stream.on("error", () => {}))).listen(0, "127.0.0.1");
+  t.after(() => {
+    silent.close();
+    // The client leaves a request open that has timed out, and this process would never end.
+    for (const stream of streams) stream.destroy();
+  });
   await once(silent, "listening");
   const { apiIo } = await loadPage(three[0]);
   t.after(() => apiIo.disconnect());

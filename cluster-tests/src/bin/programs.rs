@@ -22,6 +22,9 @@ fn main() -> ExitCode {
     let program = Program::new().configure(|it| it.base.node.name = "named-in-code".to_owned());
     match std::env::var_os("FORM").unwrap_or_default().to_str() {
         Some("main") => program.main(|_io| {}),
+        Some("chat") => program.main(|io| {
+            io.of("/").on("ping", async |ack: Ack| ack.send("pong"));
+        }),
         Some("run") => program.run(serve),
         Some("flags") => with_flags(program).report(),
         Some("express.io") => flotilla::main(configure_as_express_io),

@@ -54,9 +54,6 @@ pub struct AuthConfig {
     #[serde(with = "humantime_serde")]
     pub max_lifetime: Option<Duration>,
     pub claims: ClaimNames,
-    /// For the command `dev`: a client without a token passes, and has no user.
-    #[serde(skip)]
-    pub(crate) is_optional: bool,
 }
 
 /// Where a token has what the node reads: the section `[auth.claims]`. A name may be a path with
@@ -92,7 +89,6 @@ impl Default for AuthConfig {
             max_token_bytes: 16 << 10,
             max_lifetime: None,
             claims: ClaimNames::default(),
-            is_optional: false,
         }
     }
 }

@@ -56,6 +56,8 @@ const REVOCATION_MARGIN: Duration = Duration::from_secs(60);
 pub(crate) struct Tokens {
     config: AuthConfig,
     has_admin_ui: bool,
+    /// For the command `dev`: a client without a token passes, and has no user.
+    are_optional: bool,
     secrets: KeySet,
     jwks: Option<Jwks>,
 }
@@ -69,7 +71,12 @@ impl Tokens {
             jwks: Jwks::new(&config),
             config,
             has_admin_ui,
+            are_optional: false,
         }
+    }
+
+    pub(crate) fn optional(self, are_optional: bool) -> Self {
+        Self { are_optional, ..self }
     }
 
     /// Loads the JWKS, now and whenever it is due.
@@ -103,7 +110,7 @@ impl Tokens {
 
     /// Whether a CONNECT with this `auth` must pass [`admit`](Self::admit).
     pub(crate) fn checks(&self, namespace: &str, auth: Option<&str>) -> bool {
-        let is_spared = || self.config.is_optional && token_in(auth) == Err(TokenRefusal::Missing);
+        let is_spared = || self.are_optional && token_in(auth) == Err(TokenRefusal::Missing);
         self.guards(namespace) && !is_spared()
     }
 
@@ -115,7 +122,7 @@ impl Tokens {
         cluster: &Cluster,
     ) -> Result<Grant, TokenRefusal> {
         let grant = self.verify(&token_in(auth)?).await.map_err(|refusal| match refusal {
-            TokenRefusal::Bad(problem) if self.config.is_optional => TokenRefusal::bad(format!(
+            TokenRefusal::Bad(problem) if self.are_optional => TokenRefusal::bad(format!(
                 "{problem}. If your application checks its own tokens, start flotilla dev with \
                  --no-tokens"
             )),

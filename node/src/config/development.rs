@@ -13,6 +13,7 @@ use super::{Args, AuthConfig, ConfigError, SettingsReport, variables};
 use crate::random;
 
 const DATA_DIR: &str = ".flotilla";
+const SECRETS_DIR: &str = "secrets";
 const TOKEN_SECRET: &str = "token-secret";
 const ADMIN_PASSWORD: &str = "admin-password";
 const PLACE: &str = "the command dev";
@@ -31,16 +32,6 @@ pub(crate) struct DevFlags {
     /// Check no tokens, for an application that has its own in auth.token
     #[arg(id = "flotilla::no_tokens", long = "no-tokens", conflicts_with = "flotilla::no_workers")]
     no_tokens: bool,
-
-    /// Whether the program has no handlers of its own, so that workers can serve its clients.
-    #[arg(skip)]
-    pub(crate) is_plain_node: bool,
-}
-
-impl DevFlags {
-    pub(crate) fn of_plain_node() -> Self {
-        Self { is_plain_node: true, ..Self::default() }
-    }
 }
 
 impl SettingsReport {
@@ -48,8 +39,13 @@ impl SettingsReport {
     pub(crate) fn read_for_dev(args: &Args, flags: DevFlags) -> Result<Self, ConfigError> {
         let own = Self::read(args)?;
         let lacks = |key: &str| !own.given.contains(key);
-        let dir = own.dev_dir();
-        create_secrets(&dir).map_err(|error| {
+        if flags.no_workers && !lacks("apps") && !own.config.has_push_app {
+            let problem = "must have push for --no-workers; remove one of the two".to_owned();
+            return Err(own.places.error(SettingProblem { key: "apps".to_owned(), problem }));
+        }
+        let dir = own.dev_dir().join(SECRETS_DIR);
+        let created = create_ignored(&own.dev_dir()).and_then(|()| create_secrets(&dir));
+        created.map_err(|error| {
             let problem = format!("cannot write the secrets into {}: {error}", dir.display());
             own.places.error(SettingProblem { key: "data_dir".to_owned(), problem })
         })?;
@@ -59,19 +55,20 @@ impl SettingsReport {
             token_secret_file: (has_tokens && lacks("auth.secrets"))
                 .then(|| dir.join(TOKEN_SECRET)),
             shows_password: lacks("admin_ui.password"),
+            has_preset_apps: lacks("apps"),
+            has_preset_namespaces: has_tokens && lacks("auth.namespaces"),
         };
-        let apps = if flags.is_plain_node { "gateway,admin" } else { "admin" };
+        let apps = if flags.no_workers { "push,admin" } else { "gateway,admin" };
         let presets = [
             (lacks("data_dir"), "data_dir", DATA_DIR.to_owned()),
             (lacks("apps"), "apps", apps.to_owned()),
-            (flags.no_workers, "apps", "push,admin".to_owned()),
             // No other node has to take the clients, so Ctrl-C need not spread them over time.
             (lacks("drain_rate"), "drain_rate", "1000000".to_owned()),
             (lacks("push.address"), "push.address", "127.0.0.1:7001".to_owned()),
             (lacks("presence.rooms"), "presence.rooms", "user:*".to_owned()),
             (lacks("log.filter"), "log.filter", LOG_FILTER.to_owned()),
             (development.shows_password, "admin_ui.password_file", path(ADMIN_PASSWORD)),
-            (has_tokens && lacks("auth.namespaces"), "auth.namespaces", "*".to_owned()),
+            (development.has_preset_namespaces, "auth.namespaces", "*".to_owned()),
             (development.token_secret_file.is_some(), "auth.secrets_file", path(TOKEN_SECRET)),
         ];
         let presets = presets.into_iter().filter(|(applies, ..)| *applies);
@@ -87,14 +84,14 @@ impl SettingsReport {
         if flags.no_tokens {
             config.auth = AuthConfig::default();
         }
-        config.auth.is_optional = has_tokens && lacks("auth.namespaces") && !config.has_push_app;
         config.development = Some(development);
         Ok(settings)
     }
 
-    /// Whether these settings have no tokens, but the command `dev` has run with them.
-    pub(crate) fn has_only_tokens_of_dev(&self) -> bool {
-        !self.config.auth.is_on() && self.dev_dir().join(TOKEN_SECRET).exists()
+    /// Whether these settings can verify no token, but the command `dev` has run with them.
+    pub(crate) fn has_only_secret_of_dev(&self) -> bool {
+        let has_keys = !self.config.auth.secrets.is_empty() || self.config.auth.jwks.is_some();
+        !has_keys && self.dev_dir().join(SECRETS_DIR).join(TOKEN_SECRET).exists()
     }
 
     fn dev_dir(&self) -> PathBuf {
@@ -103,12 +100,18 @@ impl SettingsReport {
     }
 }
 
+/// Creates a folder that Git ignores, unless the folder is there.
+fn create_ignored(dir: &Path) -> io::Result<()> {
+    if dir.exists() {
+        return Ok(());
+    }
+    fs::create_dir_all(dir)?;
+    fs::write(dir.join(".gitignore"), "*\n")
+}
+
 /// The secrets are random, because any web page can reach a port on loopback.
 fn create_secrets(dir: &Path) -> io::Result<()> {
-    if !dir.exists() {
-        fs::create_dir_all(dir)?;
-        fs::write(dir.join(".gitignore"), "*\n")?;
-    }
+    create_ignored(dir)?;
     for (name, length) in [(TOKEN_SECRET, 32), (ADMIN_PASSWORD, 8)] {
         let mut bytes = vec![0; length];
         random::fill(&mut bytes);

@@ -29,11 +29,14 @@ impl fmt::Debug for Reread {
     }
 }
 
-/// What a node of the command `dev` may tell its developer. Secrets of other sources stay secret.
+/// Which presets of the command `dev` are in effect. Its greeting shows no secret of another source.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Development {
     pub(crate) token_secret_file: Option<PathBuf>,
     pub(crate) shows_password: bool,
+    /// Whether no source has set `apps`. The gateway then gives way to the program's own handlers.
+    pub(crate) has_preset_apps: bool,
+    pub(crate) has_preset_namespaces: bool,
 }
 
 impl From<Arc<Config>> for FullConfig {
@@ -52,6 +55,13 @@ impl FullConfig {
     /// Refuses settings that cannot work, like [`Config::check`].
     pub fn check(&self) -> Result<(), ConfigError> {
         self.find_invalid_setting().map_err(SettingProblem::set_by_application)
+    }
+
+    /// Only a node for development admits clients without a token, and only if nobody asked for one.
+    pub(crate) fn are_tokens_optional(&self) -> bool {
+        self.development.as_ref().is_some_and(|it| it.has_preset_namespaces)
+            && self.auth.namespaces == ["*"]
+            && !self.has_push_app
     }
 
     pub(super) fn find_invalid_setting(&self) -> Result<(), SettingProblem> {

@@ -46,7 +46,8 @@ pub(super) fn require_tokens(io: &Io, config: &FullConfig, webhook: Option<Arc<W
     for (key, problem) in config.auth.warnings() {
         warn!(problem = %format_args!("{key}: {problem}"), "a setting is probably a mistake");
     }
-    let tokens = Arc::new(Tokens::new(config.auth.clone(), config.base.apps.contains(&App::Admin)));
+    let tokens = Tokens::new(config.auth.clone(), config.base.apps.contains(&App::Admin));
+    let tokens = Arc::new(tokens.optional(config.are_tokens_optional()));
     io.require_tokens(tokens.clone());
     if config.has_push_app {
         let (names, limits) =

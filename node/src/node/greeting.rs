@@ -40,7 +40,7 @@ impl Node {
             let login = format!("user {}, password {password}", base.admin_ui.username);
             rows.push(("Admin UI", format!("{url}/admin  ({login})")));
         }
-        let tokens = match (config.auth.is_on(), config.auth.is_optional) {
+        let tokens = match (config.auth.is_on(), config.are_tokens_optional()) {
             (false, _) => "off",
             (true, true) => "optional. If your application checks its own, add --no-tokens",
             (true, false) => "required",

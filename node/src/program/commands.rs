@@ -74,10 +74,7 @@ pub(super) fn settings_reader(
     matches: &ArgMatches,
 ) -> Result<impl Fn() -> Result<SettingsReport, ConfigError> + use<>, clap::Error> {
     let args = Args::from_arg_matches(node_flags(matches))?;
-    let mut dev = matches.subcommand_matches("dev").map(DevFlags::from_arg_matches).transpose()?;
-    if let Some(dev) = &mut dev {
-        dev.is_plain_node = program_name() == "flotilla";
-    }
+    let dev = matches.subcommand_matches("dev").map(DevFlags::from_arg_matches).transpose()?;
     Ok(move || match dev {
         Some(dev) => SettingsReport::read_for_dev(&args, dev),
         None => SettingsReport::read(&args),
@@ -104,9 +101,9 @@ pub(super) fn run(
                 ProgramCommand::Token(command) => {
                     let (_, flags) = flags.subcommand().expect("clap has found this command");
                     let mut settings = read(flags)?;
-                    if settings.has_only_tokens_of_dev() {
+                    if settings.has_only_secret_of_dev() {
                         let args = Args::from_arg_matches(flags)?;
-                        let dev = DevFlags::of_plain_node();
+                        let dev = DevFlags::default();
                         settings = SettingsReport::read_for_dev(&args, dev)?.changed_by(configure);
                     }
                     token_command::run(command, settings)

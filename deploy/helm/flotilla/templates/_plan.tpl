@@ -41,7 +41,8 @@ does not have may be missing, and a path to it needs parentheses: (.Values.push)
     {{- range get (lookup "apps/v1" "StatefulSet" .Release.Namespace "") "items" | default list }}
       {{- $hasNodes := eq (dig "metadata" "labels" "app.kubernetes.io/name" "" .) "flotilla" }}
       {{- $isOfRelease := eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" .) $.Release.Name }}
-      {{- $isOfAlias := eq (dig "metadata" "annotations" "flotilla/chart" "flotilla" .) $.Chart.Name }}
+      {{- /* Up to 0.1.2, the chart wrote no alias, and a release had only one cluster. */}}
+      {{- $isOfAlias := eq (dig "metadata" "annotations" "flotilla/chart" $.Chart.Name .) $.Chart.Name }}
       {{- if and $hasNodes $isOfRelease $isOfAlias }}
         {{- fail (printf "a new name would replace the cluster %s with an empty one. Set fullnameOverride=%s, or install another release" .metadata.name .metadata.name) }}
       {{- end }}

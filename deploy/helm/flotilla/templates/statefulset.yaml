@@ -6,11 +6,9 @@ metadata:
   name: {{ include "flotilla.fullname" . }}
   labels:
     {{- include "flotilla.labels" . | nindent 4 }}
-  {{- if ne .Chart.Name "flotilla" }}
   annotations:
     # The alias in a parent chart. It tells a renamed cluster from a further one.
     flotilla/chart: {{ .Chart.Name | quote }}
-  {{- end }}
 spec:
   replicas: {{ .Values.replicas }}
   serviceName: {{ include "flotilla.fullname" . }}-nodes

@@ -158,7 +158,7 @@ impl ConnectionSockets {
         if !is_skipped {
             middleware.extend_from_slice(&namespace.handlers().middleware);
         }
-        let is_apart = self.io.is_open_beside_tokens(namespace.name());
+        let is_apart = self.io.is_open_beside_tokens(namespace.name(), auth.as_deref());
         let session = if is_apart { SessionId::random() } else { self.session };
         let socket = Socket::new(
             recipient,

@@ -145,10 +145,14 @@ impl Io {
         self.0.sessions.as_ref()
     }
 
-    /// Whether other namespaces need a token, and this one does not. Its sockets then get sessions
-    /// of their own. Otherwise a client could recover one, and keep the claims of an old token.
-    pub(in crate::server) fn is_open_beside_tokens(&self, namespace: &str) -> bool {
-        self.tokens().is_some_and(|tokens| !tokens.guards(namespace))
+    /// Whether other sockets need a token, and this one does not. It then gets a session of its
+    /// own. Otherwise a client could recover one, and keep the claims of an old token.
+    pub(in crate::server) fn is_open_beside_tokens(
+        &self,
+        namespace: &str,
+        auth: Option<&str>,
+    ) -> bool {
+        self.tokens().is_some_and(|tokens| !tokens.checks(namespace, auth))
     }
 
     /// Makes the namespaces that `tokens` guards ask for a token. Only the first call counts.
