@@ -104,6 +104,8 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
+  annotations:
+    flotilla/chart: flotilla
 spec:
   replicas: 3
   serviceName: flotilla-nodes
