@@ -71,9 +71,6 @@ fn check_leave(members: &[MemberReport], me: NodeId) -> Result<(), &'static str>
     if others().next().is_none() {
         return Err("it knows no other member. To stop it, run flotilla drain");
     }
-    if !members.iter().any(|member| member.role == LEADER) {
-        return Err("it knows no leader. If it is gone for good, run flotilla remove elsewhere");
-    }
     if others().any(|member| member.version == "0.1.0" && member.state != DOWN) {
         return Err("a member has version 0.1.0, which cannot do this; upgrade it first");
     }
@@ -86,7 +83,10 @@ fn check_leave(members: &[MemberReport], me: NodeId) -> Result<(), &'static str>
     let for_others = learners.min(voters().filter(drains).count());
     let for_me = usize::from(votes && learners > for_others);
     if (voters().filter(stays).count() + for_others + for_me) * 2 <= voters().count() + for_me {
-        return Err(if others().all(|other| stays(&other) || drains(&other)) {
+        // With a quorum, a missing leader is no reason: the election ends, and the drain waits for it.
+        return Err(if !members.iter().any(|member| member.role == LEADER) {
+            "it knows no leader. If it is gone for good, run flotilla remove elsewhere"
+        } else if others().all(|other| stays(&other) || drains(&other)) {
             "the others would have no quorum, because some of them are stopping. Wait for these"
         } else {
             "the others would have no quorum. First start or remove the missing members"
@@ -302,6 +302,16 @@ mod tests {
         let others = [leaving_voter, leaving_voter, leaving_learner, learner, learner, learner];
         assert!(may_leave(&others), "four of seven leave at once");
         assert!(!may_leave(&others[..4]));
+    }
+
+    #[test]
+    fn member_may_leave_during_an_election_but_not_when_it_is_cut_off() {
+        let without_leader = |others: &str| {
+            let voter = |id, state| member("n", id, "voter", state);
+            check_leave(&[voter(1, "alive"), voter(2, others), voter(3, others)], 1)
+        };
+        assert_eq!(without_leader("alive"), Ok(()));
+        assert!(without_leader(UNREACHABLE).unwrap_err().starts_with("it knows no leader"));
     }
 
     #[test]
