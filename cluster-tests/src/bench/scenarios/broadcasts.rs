@@ -40,17 +40,23 @@ pub(super) async fn closed_loop(plan: &Plan) -> io::Result<Row> {
     .await
 }
 
-/// A burst has no steady state: it is measured from its first message to its last delivery.
+/// A burst has no steady state: it is measured from its first message to its last delivery. It is
+/// repeated if it cost the servers less than the kernel can count.
 pub(super) async fn burst(plan: &Plan) -> io::Result<Row> {
     let fleet = connect(plan).await?;
     fleet.agree().await;
     let start = Snapshot::take(plan, 0)?;
-    for turn in 0..BURST {
-        broadcast(&fleet, turn % plan.urls.len());
-    }
-    let quiet_since = fleet.settle().await;
-    let counts = fleet.inbox.counts();
-    let end = Snapshot::take(plan, counts.delivered)?.dated(quiet_since);
+    let (counts, end) = loop {
+        for turn in 0..BURST {
+            broadcast(&fleet, turn % plan.urls.len());
+        }
+        let quiet_since = fleet.settle().await;
+        let counts = fleet.inbox.counts();
+        let end = Snapshot::take(plan, counts.delivered)?.dated(quiet_since);
+        if counts.lost() > 0 || !start.is_too_close_to(&end) {
+            break (counts, end);
+        }
+    };
     let row = start.until(&end, Row::new("burst", fleet.links.len()));
     let row = row.latency(&fleet.inbox.latencies()).counts(counts, plan.one_order);
     fleet.close().await;

@@ -13,6 +13,12 @@ use crate::bench::{Plan, Row, usage};
 /// A closed loop gives up on its messages if none reaches all its recipients within this time.
 const GIVE_UP: Duration = Duration::from_secs(2);
 
+/// The kernel counts CPU time in steps of 10 ms, so less than this is mostly a rounding error.
+const LEAST_CPU_TIME: Duration = Duration::from_millis(50);
+
+/// Servers that need longer to use [`LEAST_CPU_TIME`] are not the ones under load.
+const LONGEST_WAIT_FOR_CPU_TIME: Duration = Duration::from_secs(10);
+
 /// The CPU time and the number of deliveries up to a point in time.
 pub(super) struct Snapshot {
     at: Instant,
@@ -35,6 +41,12 @@ impl Snapshot {
     /// Backdates the snapshot. Assumes no CPU use and no deliveries since `at`.
     pub(super) fn dated(self, at: Instant) -> Self {
         Self { at, ..self }
+    }
+
+    /// Whether the load must go on after `end`, before the CPU time of the servers can be told.
+    pub(super) fn is_too_close_to(&self, end: &Self) -> bool {
+        end.servers.zip(self.servers).is_some_and(|(end, start)| end - start < LEAST_CPU_TIME)
+            && end.at - self.at < LONGEST_WAIT_FOR_CPU_TIME
     }
 
     /// Writes the CPU time and deliveries between `self` and `end` into `row`.
