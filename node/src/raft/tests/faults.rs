@@ -13,7 +13,7 @@ use super::harness::{
 use super::links::Links;
 use crate::raft::proposals::leader_client::{KnownLeader, LeaderClient, Propose};
 use crate::raft::{ProposeError, Status};
-use crate::state::{NodeStatus, Outcome, SocketId};
+use crate::state::{FeatureLevel, NodeStatus, Outcome, SocketId, open};
 
 async fn start_linked(links: &Links, machines: &mut Machines) -> Vec<TestNode> {
     let mut nodes = Vec::new();
@@ -229,13 +229,23 @@ async fn draining_leader_does_not_transfer_leadership_to_a_dead_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_whose_consensus_has_ended_reports_it_and_drains_at_once() {
     let mut machines = Machines::new(1, 1).await;
-    machines.tune = |options| options.raft.propose_timeout = TEST_TIMEOUT * 2;
+    machines.tune = |options| {
+        options.raft.propose_timeout = TEST_TIMEOUT * 2;
+        // A node whose lease has ended refuses the change with `NoQuorum`.
+        options.cluster.lease = Duration::from_secs(600);
+    };
     let node = machines.start_all().await.remove(0);
+    // The change would wait behind any other proposal, such as this one.
+    node.view("the level is raised", |view| view.feature_level() > FeatureLevel::FIRST).await;
+    let (proposals, any) = (node.raft.proposals(), open::Change::NodeDraining);
+    eventually("nothing is in flight", || proposals.is_idle_and_accepts(&any)).await;
     node.raft.shared.consensus.shutdown().await.unwrap();
     let reason = tokio::time::timeout(TEST_TIMEOUT, node.raft.failed()).await.unwrap();
     assert!(!reason.is_empty());
     eventually("nobody leads", || node.raft.leader().is_none()).await;
-    let open = node.raft.proposals().propose(packet("in vain"));
+    let open = proposals.propose(packet("in vain"));
+    // A change that is still queued at the end gets `Draining` instead.
+    eventually("the change is in flight", || proposals.queued().0 == 0).await;
     tokio::time::timeout(TEST_TIMEOUT, node.raft.drain()).await.unwrap();
     node.kill().await;
     assert_eq!(open.await, Err(ProposeError::Timeout));
