@@ -8,6 +8,7 @@ import argparse
 import contextlib
 import hashlib
 import os
+import re
 import shlex
 import signal
 import subprocess
@@ -20,6 +21,10 @@ from fnmatch import fnmatch
 from pathlib import Path
 
 LOGS = Path("target/parts")
+# Where the runners of Rust, Node.js, pytest and unittest begin to tell of the tests that have failed.
+FAILURES = re.compile(r"^(failures:|✖ failing tests:|=+ FAILURES =+)$|^(FAIL|ERROR): \w+ \(", re.MULTILINE)
+EXCERPT_LINES = 15
+EXCERPT_WIDTH = 200
 
 
 @dataclass
@@ -35,6 +40,13 @@ class Part:
     @property
     def log(self) -> Path:
         return LOGS / f"{self.name}.log"
+
+    def excerpt(self) -> list[str]:
+        """The lines of the log that name the first failed test and its reason, or else the last ones."""
+        text = self.log.read_text(errors="replace")
+        found = FAILURES.search(text)
+        lines = [line[:EXCERPT_WIDTH] for line in text[found.start() if found else 0 :].split("\n") if line.strip()]
+        return lines[:EXCERPT_LINES] if found else lines[-EXCERPT_LINES:]
 
     @property
     def stamp(self) -> Path:
@@ -158,6 +170,7 @@ class Run:
         for name in self.failed:
             command = " ".join(["make", name, *map(shlex.quote, shlex.split(self.variant))])
             print(f"FAILED: {name}. Its output is in {self.parts[name].log}. Repeat it with: {command}")
+            print(*(f"    {line}" for line in self.parts[name].excerpt()), sep="\n")
         for part in not_run:
             causes = sorted(with_needs(self.parts, part.needs).intersection(self.failed))
             print(f"NOT RUN: {part.name}" + (f", which needs {' and '.join(causes)}" if causes else ""))

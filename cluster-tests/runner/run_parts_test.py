@@ -20,7 +20,7 @@ note = @echo $@ >> target/ran
 wait_for = timeout 60 sh -c 'until grep -qx $(1) target/ran; do sleep 0.01; done'
 build: ; $(note)
 good: build ; $(note)
-bad: build ; $(note); echo the reason; test -e target/repaired
+bad: build ; $(note); cat target/said; test -e target/repaired
 after-bad: bad ; $(note)
 left: ; $(note); $(call wait_for,right); echo left-ends >> target/ran
 right: ; $(note); $(call wait_for,left); echo right-ends >> target/ran
@@ -48,6 +48,7 @@ class Runner(unittest.TestCase):
         self.environment = {"PATH": os.environ["PATH"]}
         for name, text in {"Makefile": MAKEFILE, "parts.toml": TABLE, ".gitignore": "target", "target/ran": ""}.items():
             self.write(name, text)
+        self.write("target/said", "the reason\n")
         commit = "git init -q && git add . && git -c user.name=test -c user.email=test@example.com commit -qm first"
         subprocess.run(commit, shell=True, cwd=self.root, env=self.environment, check=True, capture_output=True)
 
@@ -71,8 +72,22 @@ class Runner(unittest.TestCase):
 
     def test_failure_stops_only_what_needs_it_and_is_named_with_its_command(self) -> None:
         self.assertEqual(self.run_parts("good", "after-bad", "--variant=NODES=5"), (1, ["build", "bad", "good"]))
-        self.assertIn("the reason", self.output)
-        self.assertRegex(self.output, r"(?m)^FAILED: bad\..*: make bad NODES=5\nNOT RUN: after-bad, which needs bad$")
+        failed = r"FAILED: bad\..*: make bad NODES=5\n    the reason\n    make: .*"
+        self.assertRegex(self.output, rf"(?m)^{failed}\nNOT RUN: after-bad, which needs bad$")
+
+    def test_summary_names_the_failed_test_amid_a_long_log(self) -> None:
+        noise = "noise\n" * 100
+        for report in (
+            "failures:\n\n---- the_test stdout ----",
+            "✖ failing tests:\n\ntest at the_test.mjs:3:1",
+            "===== FAILURES =====\n___ the_test ___",
+            "FAIL: the_test (__main__.Runner.the_test)",
+        ):
+            self.write("target/said", f"{noise}{report}\n{noise}")
+            self.run_parts("bad")
+            summary = self.output.partition("\nFAILED: bad")[2]
+            self.assertIn("the_test", summary)
+            self.assertLess(summary.count("noise"), 20)
 
     def test_parts_run_side_by_side_as_far_as_there_are_slots(self) -> None:
         status, ran = self.run_parts("left", "right", "alone")
