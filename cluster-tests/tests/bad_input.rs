@@ -57,10 +57,14 @@ async fn silent_connections_to_the_grpc_port_keep_no_node_out() {
         let end = tokio::time::timeout(wait::PATIENCE, stream.read_to_end(&mut answer)).await;
         end.expect("the node closes such a connection").ok();
     }
+    // A node counts a connection after it has closed it.
     for id in &others {
-        let metrics = cluster.metrics(id).await.unwrap();
-        let refused = metrics.sum("flotilla_node_connections_refused_total");
-        assert!(refused >= SILENT as f64, "{id}: {refused}");
+        wait::until(&format!("{id} to count each silent connection"), async || {
+            let metrics = cluster.metrics(id).await.unwrap();
+            let refused = metrics.sum("flotilla_node_connections_refused_total");
+            wait::holds(refused >= SILENT as f64, refused)
+        })
+        .await;
     }
 }
 

@@ -37,12 +37,8 @@ async fn what_clients_do_and_nodes_agree_on_is_shown() {
 
     ann.confirm("bcast", &[json!("hello")]).await.unwrap();
     traffic::last_word(&ann, &[&ann, &bob]).await;
-    let after = metrics_when(&cluster, &follower, |now| {
-        now.sum("flotilla_raft_applied_index") == now.sum("flotilla_raft_commit_index")
-            && now.growth(&before, "flotilla_raft_applied_index") >= 3.0
-    })
-    .await;
-    for (name, least) in [
+    let least_growths = [
+        ("flotilla_raft_applied_index", 3.0),
         // The broadcasts of `bcast` and `last_word`, and the packets sent in response.
         ("flotilla_packets_received_total", 2.0),
         ("flotilla_packets_sent_total", 3.0),
@@ -52,9 +48,13 @@ async fn what_clients_do_and_nodes_agree_on_is_shown() {
         ("flotilla_deliveries_total", 2.0),
         ("flotilla_raft_proposal_duration_seconds_count", 1.0),
         ("flotilla_delivery_delay_seconds_count", 2.0),
-    ] {
-        assert!(after.growth(&before, name) >= least, "{name}: {}", after.growth(&before, name));
-    }
+    ];
+    // A client can have a packet before the node has counted it.
+    let after = metrics_when(&cluster, &follower, |now| {
+        now.sum("flotilla_raft_applied_index") == now.sum("flotilla_raft_commit_index")
+            && least_growths.iter().all(|(name, least)| now.growth(&before, name) >= *least)
+    })
+    .await;
     assert!(after.sum("flotilla_delivery_delay_seconds_sum") > 0.0);
 
     // A direct packet to another node's socket is a message to that node.

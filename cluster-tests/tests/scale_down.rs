@@ -1,8 +1,8 @@
 //! Tests that a cluster keeps its quorum when several voters stop at once, and learners stay.
 
 use cluster_tests::cluster::{Cluster, DRAIN_PATIENCE};
-use cluster_tests::properties;
 use cluster_tests::traffic::{self, Talker, heard};
+use cluster_tests::{properties, wait};
 
 #[tokio::test]
 async fn five_nodes_become_three_when_the_leader_and_another_voter_stop() {
@@ -36,8 +36,12 @@ async fn shrink_to_three(stopping: usize) {
     cluster.take_ended();
     ann.progress(20).await;
     for id in cluster.running() {
-        let learner = r#"flotilla_raft_role{role="learner"}"#;
-        assert_eq!(cluster.metrics(&id).await.unwrap().value(learner), 0.0, "{}", cluster.logs());
+        wait::until(&format!("{id} to know that it votes"), async || {
+            let metrics = cluster.metrics(&id).await.unwrap();
+            let is_learner = metrics.value(r#"flotilla_raft_role{role="learner"}"#) != 0.0;
+            wait::holds(!is_learner, cluster.logs())
+        })
+        .await;
     }
     let (ann, sent) = ann.stop().await;
     traffic::last_word(&ann, &[&ann, &bob]).await;
