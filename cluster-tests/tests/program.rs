@@ -40,8 +40,20 @@ impl Running {
         log
     }
 
-    fn signal(&self, signal: Signal) {
+    /// A program that starts its node itself takes signals only when it calls `run`. Its node can
+    /// answer before that.
+    fn signal(&mut self, signal: Signal) {
+        while !self.catches(signal) {
+            assert!(self.child.try_wait().unwrap().is_none());
+            std::thread::yield_now();
+        }
         kill_process(Pid::from_child(&self.child), signal).unwrap();
+    }
+
+    fn catches(&self, signal: Signal) -> bool {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
+        let mask = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap();
+        u64::from_str_radix(mask.trim(), 16).unwrap() & (1 << (signal.as_raw() - 1)) != 0
     }
 }
 
@@ -125,7 +137,6 @@ fn each_form_of_program_has_push_and_tokens_takes_new_keys_and_drains() {
         let program = Program::new(form, &with_push(KEY));
         let mut node = program.start(&[]);
         node.read_until("node is up");
-        // The node answers once it runs, and then it has its signals.
         let (code, status) = program.run(&["status", "--admin", &program.address("admin")]);
         assert!(code == 0 && status.contains("named-in-code has 0 clients"), "{status}");
         let has_token = |key: &str| program.gives_token_for(key);
