@@ -35,6 +35,10 @@ async fn cut_off_a_leader(durability: &str) {
     })
     .await;
 
+    // Such a proposal would reach the new leader after the partition, and end healthy nodes.
+    let log = std::fs::read_to_string(cluster.log(&leader)).unwrap();
+    assert!(!log.contains("declaring a node dead"), "{log}");
+
     cluster.links().heal();
     cluster.wait_all_ready().await;
     ann.progress(20).await;

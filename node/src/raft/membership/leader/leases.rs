@@ -134,8 +134,8 @@ impl Leases {
         let paused = self.checked_at.is_some_and(|at| now > at + self.lease / 2);
         self.checked_at = Some(now);
         if paused {
-            // This process was paused, and could not receive renewals: the machine was frozen, or
-            // all of its CPUs were busy.
+            // This leader could not renew leases: the machine was frozen, all of its CPUs were
+            // busy, or it had no quorum.
             for row in self.rows.values_mut().filter(|row| row.down_proposed.is_none()) {
                 row.until = now + self.lease;
             }

@@ -121,6 +121,7 @@ async fn expire_leases(shared: &RaftShared) {
 }
 
 fn expired_leases(shared: &RaftShared, now: Instant) -> Vec<Owner> {
+    let has_quorum = shared.leads_with_quorum();
     let mut leases = shared.leader_state.leases();
     // A leader that is not registered itself cannot propose yet. The leases of the other nodes
     // start when it can.
@@ -132,6 +133,11 @@ fn expired_leases(shared: &RaftShared, now: Instant) -> Vec<Owner> {
         } else {
             leases.stop_leading();
         }
+    }
+    // Without a quorum, this node grants no leases, and the others may have a new leader. Its
+    // proposal would reach that leader later, and end nodes that are alive.
+    if !has_quorum {
+        return Vec::new();
     }
     let view = shared.view.load();
     let alive = view
