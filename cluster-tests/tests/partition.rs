@@ -35,7 +35,7 @@ async fn cut_off_a_leader(durability: &str) {
     })
     .await;
 
-    // Such a proposal would reach the new leader after the partition, and end healthy nodes.
+    // If it declared the others dead, the new leader would commit that after the partition.
     let log = std::fs::read_to_string(cluster.log(&leader)).unwrap();
     assert!(!log.contains("declaring a node dead"), "{log}");
 
