@@ -9,10 +9,16 @@ case " $* " in
 *" --crate-name flotilla "* | *" --crate-name flotilla_proto "* | *" --crate-name simulat"*)
   set -- "$@" -C opt-level=1 -C debug-assertions=on
   # One unit of code takes a third less CPU time than many. On two cores, other parts of `make test` use the second one.
-  case "$(nproc) $* " in
+  case "$(nproc 2> /dev/null || getconf _NPROCESSORS_ONLN) $* " in
   *" incremental="*) ;;
   [12]" "*) set -- "$@" -C codegen-units=1 ;;
   esac
   ;;
 esac
-exec clippy-driver "$@" -D warnings
+
+# Each version of Rust has other lints. They are errors with the version that CI uses, and warnings with all others.
+LINTED_RUST=1.95
+case "$("$1" --version)" in
+"rustc $LINTED_RUST."*) exec clippy-driver "$@" -D warnings ;;
+*) exec clippy-driver "$@" --cap-lints warn ;;
+esac
