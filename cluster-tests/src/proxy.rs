@@ -5,6 +5,7 @@
 //! thus has a link for each direction of dialling, and each of these can be cut, held or muted.
 //! All links together can also get a delay and a limited rate.
 
+#[cfg(target_os = "linux")]
 mod dialler;
 
 use std::collections::HashMap;
@@ -199,10 +200,16 @@ impl Table {
     }
 
     // A process that is not a node (such as the test) gets the empty name, which no fault affects.
+    #[cfg(target_os = "linux")]
     fn dialler(&self, near: SocketAddr, far: SocketAddr) -> String {
         let processes = self.processes.lock().expect("no panic under this lock").clone();
         let owner = dialler::owner(near, far, processes.keys().copied());
         owner.and_then(|pid| processes.get(&pid).cloned()).unwrap_or_default()
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    fn dialler(&self, _near: SocketAddr, _far: SocketAddr) -> String {
+        panic!("tests with faults between nodes need Linux, to find the process of a connection")
     }
 }
 
