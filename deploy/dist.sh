@@ -2,6 +2,7 @@
 # Packs a built node for machines without a checkout: a .tar.gz, a .deb for Debian and Ubuntu, packages for npm and pip, and SHA256SUMS.
 #   deploy/dist.sh [PROGRAM [DIRECTORY]]     by default target/release/flotilla and target/dist
 # DEBFULLNAME and DEBEMAIL name the maintainer of the .deb. SYSTEM_ONLY=1 leaves out the packages for npm and pip.
+# This script is also for macOS, which has bash 3.2 and the tools of BSD. It packs no .deb there.
 set -euo pipefail
 umask 022
 root=$(cd "$(dirname "$0")/.." && pwd)
@@ -17,19 +18,28 @@ trap 'rm -rf "$work"' EXIT
 version=$("$program" --version)
 version=${version#* }
 machine=$(uname -m)
-# The newest version of the C library whose functions the program uses. A build for musl has none.
-glibc=$(LC_ALL=C grep -aoE 'GLIBC_2\.[0-9]+' "$program" | sort -uV | tail -n 1) || true
-glibc=${glibc#GLIBC_}
-
-# Packs the content of a directory as files of root: pack DIRECTORY ARCHIVE ENTRY...
-pack() {
-    tar --owner=root:0 --group=root:0 --sort=name -C "$1" -czf "$2" "${@:3}"
-}
+case $(uname -s) in
+    Linux)
+        system=Linux name=flotilla-$version-linux-$machine
+        tar=(tar --owner=root:0 --group=root:0 --sort=name)
+        checksum=(sha256sum)
+        # The newest version of the C library whose functions the program uses. A build for musl has none.
+        glibc=$(LC_ALL=C grep -aoE 'GLIBC_2\.[0-9]+' "$program" | sort -uV | tail -n 1) || true
+        glibc=${glibc#GLIBC_}
+        ;;
+    Darwin)
+        system=macOS name=flotilla-$version-macos-$machine glibc=
+        # Without this variable, the archive gets a further file for the attributes of each file.
+        tar=(env COPYFILE_DISABLE=1 bsdtar --uid 0 --gid 0 --no-xattrs)
+        checksum=(shasum -a 256)
+        ;;
+    *) echo "the node can be packed on Linux and macOS, not on $(uname -s)" >&2; exit 1 ;;
+esac
 
 # The archive.
-name=flotilla-$version-linux-$machine
 folder=$work/$name
-install -D -m 755 --strip "$program" "$folder/flotilla"
+mkdir "$folder"
+install -s -m 755 "$program" "$folder/flotilla"
 "$root/deploy/notices.py" > "$folder/THIRD-PARTY-NOTICES"
 "$root/deploy/copy_docs.py" "$folder" LICENSE SECURITY.md CHANGELOG.md docs \
     deploy/{single.toml,node.toml,flotilla.service,alerts.yml,grafana,prometheus,helm,kubernetes}
@@ -43,7 +53,7 @@ mkdir -p "$share"/{man/man1,bash-completion/completions,zsh/site-functions,fish/
 cat > "$folder/README.md" <<END
 # Flotilla $version
 
-For Linux on $machine${glibc:+, with glibc $glibc or newer}. Start a single node, and open its demo page, <http://127.0.0.1:3001/>:
+For $system on $machine${glibc:+, with glibc $glibc or newer}. Start a single node, and open its demo page, <http://127.0.0.1:3001/>:
 
     ./flotilla --config deploy/single.toml
 
@@ -51,98 +61,18 @@ For Linux on $machine${glibc:+, with glibc $glibc or newer}. Start a single node
 
 Flotilla is under the [Apache License 2.0](LICENSE). The program contains [works of others](THIRD-PARTY-NOTICES).
 END
-pack "$work" "$dist/$name.tar.gz" "$name"
+"${tar[@]}" -czf "$dist/$name.tar.gz" -C "$work" "$name"
 packed=("$name.tar.gz")
 
-# The .deb.
-case $machine in
-    x86_64) architecture=amd64 ;;
-    aarch64) architecture=arm64 ;;
-    *) architecture=$(dpkg --print-architecture) ;;
-esac
-# Debian requires an address. Mail to the domain `invalid` reaches nobody.
-maintainer="${DEBFULLNAME:-Flotilla maintainers} <${DEBEMAIL:-not-set@flotilla.invalid}>"
-package=$work/package
-unit=$package/usr/lib/systemd/system/flotilla.service
-doc=$package/usr/share/doc/flotilla
-install -D -m 755 "$folder/flotilla" "$package/usr/bin/flotilla"
-install -D -m 644 "$root/deploy/node.toml" "$package/etc/flotilla.toml"
-install -D -m 644 "$root/deploy/flotilla.service" "$unit"
-sed -i 's|^ExecStart=/usr/local/bin/|ExecStart=/usr/bin/|' "$unit"
-cp -R "$share" "$package/usr/"
-mv "$package"/usr/share/zsh/{site-functions,vendor-completions}
-# Minimal systems do not install /usr/share/doc, so these two are not only there.
-install -D -m 644 -t "$package/usr/share/flotilla" "$root/deploy/alerts.yml" "$folder/THIRD-PARTY-NOTICES"
-samples=()
-for sample in single.toml node.toml alerts.yml grafana prometheus helm kubernetes; do samples+=("deploy/$sample=$sample"); done
-"$root/deploy/copy_docs.py" "$doc" docs=. SECURITY.md CHANGELOG.md "${samples[@]}"
-cat > "$doc/copyright" <<END
-Copyright $(date -u -r "$program" +%Y) the authors of Flotilla
-
-Flotilla is licensed under the Apache License, Version 2.0. Its text is in
-/usr/share/common-licenses/Apache-2.0.
-
-The program contains works of others. Their copyright notices, their licences
-and the places of their source code are in
-/usr/share/flotilla/THIRD-PARTY-NOTICES.
-END
-gzip -9n > "$doc/changelog.gz" <<END
-flotilla ($version) unstable; urgency=medium
-
-  * Version $version. CHANGELOG.md in this directory lists the changes.
-
- -- $maintainer  $(date -uR -r "$program")
-END
-size=$(du -sk "$package" | cut -f 1)
-
-mkdir "$package/DEBIAN"
-echo /etc/flotilla.toml > "$package/DEBIAN/conffiles"
-(cd "$package" && find usr -type f -print0 | sort -z | xargs -0 md5sum > DEBIAN/md5sums)
-cat > "$package/DEBIAN/control" <<END
-Package: flotilla
-Version: $version
-Architecture: $architecture
-Maintainer: $maintainer
-Depends: libc6${glibc:+ (>= $glibc)}, libgcc-s1
-Recommends: ca-certificates
-Section: net
-Priority: optional
-Installed-Size: $size
-Description: clustered Socket.IO server
- Clients connect to any node. Rooms, sessions and broadcasts span all nodes.
-END
-# Writes a script that dpkg calls, and that runs a command of systemd for one action: on_action SCRIPT ACTION COMMAND
-on_action() {
-    install -m 755 /dev/stdin "$package/DEBIAN/$1" <<END
-#!/bin/sh
-set -e
-if [ "\$1" = $2 ] && [ -z "\$DPKG_ROOT" ] && [ -d /run/systemd/system ]; then
-    $3
+if [ "$system" = Linux ]; then
+    deb=$("$root/deploy/pack_deb.sh" "$program" "$folder" "$dist" "$version" "$machine" "$glibc")
+    packed+=("$deb")
 fi
-END
-}
-# Nothing starts or restarts the node by itself, because the nodes of a cluster must restart one at a time.
-on_action postinst configure 'systemctl --system daemon-reload || true'
-on_action prerm remove 'systemctl disable --now flotilla.service'
-on_action postrm remove 'systemctl --system daemon-reload || true'
-
-deb=flotilla_${version}_$architecture.deb
-dpkg_deb=${DPKG_DEB:-dpkg-deb}
-if command -v "$dpkg_deb" > /dev/null; then
-    "$dpkg_deb" --root-owner-group -Zgzip -z6 --build "$package" "$dist/$deb" > /dev/null
-else
-    echo 2.0 > "$work/debian-binary"
-    pack "$package/DEBIAN" "$work/control.tar.gz" .
-    pack "$package" "$work/data.tar.gz" --exclude=./DEBIAN .
-    rm -f "$dist/$deb"
-    ar rc "$dist/$deb" "$work/debian-binary" "$work/control.tar.gz" "$work/data.tar.gz"
-fi
-packed+=("$deb")
 
 cd "$dist"
 if [ -z "${SYSTEM_ONLY:-}" ]; then
-    "$root/deploy/pack_node.py" "$folder" . "$version" "$machine" "$glibc" > "$work/names"
-    mapfile -t -O ${#packed[@]} packed < "$work/names"
+    "$root/deploy/pack_node.py" "$folder" . "$version" "$machine" "$glibc" "$system" > "$work/names"
+    while read -r file; do packed+=("$file"); done < "$work/names"
 
     # The packages for workers.
     if command -v npm > /dev/null; then
@@ -157,5 +87,5 @@ if [ -z "${SYSTEM_ONLY:-}" ]; then
         echo "pip cannot build the package for Python, so it is left out. It needs python3-pip, and hatchling from PyPI" >&2
     fi
 fi
-sha256sum "${packed[@]}" > SHA256SUMS
+"${checksum[@]}" "${packed[@]}" > SHA256SUMS
 du -h "${packed[@]/#/$dist/}"

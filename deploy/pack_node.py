@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
 """Packs the program for npm and for pip, and prints the names of the files. dist.sh calls this.
 
-pack_node.py FOLDER DIRECTORY VERSION MACHINE [GLIBC]
+pack_node.py FOLDER DIRECTORY VERSION MACHINE [GLIBC [Linux|macOS]]
 
 FOLDER has the program, LICENSE and THIRD-PARTY-NOTICES. GLIBC is the oldest version that the program runs with.
-NPM_PLATFORMS, such as "linux-x64 linux-arm64", names all platforms of a release that several machines build.
+NPM_PLATFORMS, such as "linux-x64 darwin-arm64", names all platforms of a release that several machines build.
 """
 
 import base64
@@ -21,7 +21,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 NPM_NAME = "@flotilla/node"
-NPM_PROCESSORS = {"x86_64": "x64", "aarch64": "arm64"}
+NPM_PROCESSORS = {"x86_64": "x64", "aarch64": "arm64", "arm64": "arm64"}
+NPM_SYSTEMS = {"Linux": "linux", "macOS": "darwin"}
 SUMMARY = "The program of Flotilla, a clustered Socket.IO server"
 LICENCES = ("LICENSE", "THIRD-PARTY-NOTICES")
 # npm gives all files this time, so that the same content has the same checksum.
@@ -36,8 +37,9 @@ class Build:
     folder: Path
     version: str
     machine: str
-    # Empty for a static program.
+    # Empty for a static program, and on macOS.
     glibc: str = ""
+    system: str = "Linux"
 
     def read(self, name: str) -> bytes:
         return (self.folder / name).read_bytes()
@@ -49,7 +51,7 @@ def mode(path: str) -> int:
 
 def readme(name: str, usage: str) -> str:
     return (
-        f"# {name}\n\n{SUMMARY}, for Linux. {usage}\n\n"
+        f"# {name}\n\n{SUMMARY}. {usage}\n\n"
         "Flotilla is under the Apache License 2.0. The program contains works of others, which the file\n"
         "THIRD-PARTY-NOTICES in its package lists.\n"
     )
@@ -72,8 +74,8 @@ def pack_for_npm(directory: Path, build: Build, name: str, fields: dict[str, obj
 
 def npm_packages(directory: Path, build: Build) -> list[Path]:
     """The launcher, and the package with the program. npm installs only the one that fits the machine."""
-    processor = NPM_PROCESSORS[build.machine]
-    name = f"{NPM_NAME}-linux-{processor}"
+    system, processor = NPM_SYSTEMS[build.system], NPM_PROCESSORS[build.machine]
+    name = f"{NPM_NAME}-{system}-{processor}"
     # npm asks the registry for each of these that it lacks, so the launcher names none that does not exist.
     names = sorted({name, *(f"{NPM_NAME}-{platform}" for platform in os.environ.get("NPM_PLATFORMS", "").split())})
     launcher: dict[str, object] = {
@@ -87,7 +89,7 @@ def npm_packages(directory: Path, build: Build) -> list[Path]:
         "README.md": readme(NPM_NAME, "After the installation, `npx flotilla --help` lists its commands.").encode(),
     }
     # Yarn must unpack the package, or the program cannot be started.
-    program: dict[str, object] = {"os": ["linux"], "cpu": [processor], "preferUnplugged": True}
+    program: dict[str, object] = {"os": [system], "cpu": [processor], "preferUnplugged": True}
     if build.glibc:
         program |= {"libc": ["glibc"], "minimumGlibc": build.glibc}
     program_files = {file: build.read(file) for file in ("flotilla", *LICENCES)}
@@ -100,7 +102,12 @@ def npm_packages(directory: Path, build: Build) -> list[Path]:
 
 def wheel(directory: Path, build: Build) -> Path:
     """A wheel without Python code. pip copies its script, the program, to the other commands of the environment."""
-    systems = [f"manylinux_{build.glibc.replace('.', '_')}"] if build.glibc else ["manylinux_2_17", "musllinux_1_1"]
+    if build.system == "macOS":
+        systems = ["macosx_11_0"]
+    elif build.glibc:
+        systems = [f"manylinux_{build.glibc.replace('.', '_')}"]
+    else:
+        systems = ["manylinux_2_17", "musllinux_1_1"]
     platforms = [f"{system}_{build.machine}" for system in systems]
     name = f"flotilla_node-{build.version}"
     metadata = [

@@ -43,7 +43,7 @@ function findProgram() {
       const advice = process.platform === "win32" ? "Run the node in WSL 2 or in a container." : OTHER_WAYS;
       fail(`${launcher.name} has no program for ${platform}, only for ${platforms.join(" and ")}. ${advice}`);
     }
-    if (!glibc) fail(noGlibc);
+    if (process.platform === "linux" && !glibc) fail(noGlibc);
     fail(
       `the package ${name} ${launcher.version} with the program is not installed. Install it beside ${launcher.name}. ` +
         "npm leaves it out with --omit=optional, and if package-lock.json or node_modules is from another platform.",

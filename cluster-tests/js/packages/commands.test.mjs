@@ -146,6 +146,21 @@ test("the launcher says why it has no program to run", () => {
   }
 });
 
+test("npm and pip accept the packages for macOS, and the launcher asks for no glibc there", () => {
+  mkdirSync(join(work, "mac"));
+  writeFileSync(join(work, "mac/flotilla"), "#!/bin/sh\necho started");
+  writeFileSync(join(work, "mac/mac.js"), `process.report.getReport = () => ({ header: {} });
+    Object.defineProperties(process, { platform: { value: "darwin" }, arch: { value: "arm64" } });`);
+  shell(`cd mac && touch LICENSE THIRD-PARTY-NOTICES && echo {} > package.json
+    "$ROOT"/workers/.venv/bin/python "$ROOT"/deploy/pack_node.py . . 1.0.0 arm64 "" macOS
+    "$ROOT"/workers/.venv/bin/pip install --quiet --no-index --no-deps --platform macosx_14_0_arm64 --target pip ./*.whl
+    npm install --os=darwin --cpu=arm64 --save-optional ./*.tgz`);
+  const launch = "node --require ./mac/mac.js mac/node_modules/.bin/flotilla";
+  assert.equal(shell(`mac/pip/bin/flotilla && ${launch}`), "started\nstarted\n");
+  rmSync(join(work, "mac/node_modules/@flotilla/node-darwin-arm64"), { recursive: true });
+  assert.match(shell(`! ${launch} 2>&1`), /node-darwin-arm64 1.0.0 with the program is not installed/);
+});
+
 test("a lock file from another platform installs there without the program, and here with it", () => {
   mkdirSync(join(work, "shared"));
   for (const name of readdirSync(DIST).filter((name) => name.startsWith("flotilla-node-"))) symlinkSync(join(DIST, name), join(work, "shared", name));
