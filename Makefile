@@ -20,6 +20,11 @@ PROFILE ?= quick
 PARTS ?=
 SKIP_PASSED ?=
 SUITES ?=
+# 2/4 runs the second quarter of the parts. 0 lifts their deadlines, as the options for long runs do.
+SHARD ?=
+DEADLINES ?= $(if $(MINUTES)$(FAULTS)$(FUZZ_SECONDS),0,1)
+# The targets of Rust that `make cross-types` checks.
+SYSTEMS ?= aarch64-apple-darwin aarch64-unknown-linux-gnu
 # `make quick` names the suites for the changes since this commit.
 SINCE ?= HEAD
 # `make unit-test`, `cluster-test` and `released-test` run only the tests whose names contain this.
@@ -76,7 +81,7 @@ CALM := FLOTILLA_CLUSTER__LEASE=20s FLOTILLA_RAFT__PROPOSE_TIMEOUT=20s
 help_group = awk -F ':.*\#\# ' 'BEGIN { print "$(1)" } /^[a-z-]+%?:.*\#\# / { sub("%", "NAME", $$1); sub(":.*", "", $$1); \
 	if ($$1 ~ /^($(2))$$/ && $$1 !~ /^($(3))$$/) printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 HELP_USE := dev|cluster|run|example-.*|build|site|dist
-HELP_DEVELOP := setup|check|quick|test|part-test
+HELP_DEVELOP := setup|types|check|quick|test|part-test
 HELP_MEASURE := bench.*|compare|soak
 
 help: ## Lists these commands.
@@ -181,6 +186,26 @@ run: local-build ## Starts one node in the foreground, with deploy/single.toml.
 
 check: format js-check workers-check packages-check programs test-build ## Format and lints; a warning is an error.
 
+.PHONY: types cross-types smoke workflow-lint
+types: ## Only checks the types of the Rust workspace, with its tests and examples.
+	cargo check --locked --workspace --all-targets
+
+# Cargo skips the build script of a C library that has settings. So the check needs no C compiler for the other system.
+C_LIBRARIES = jemalloc ring_core_$(shell grep -A 1 '^name = "ring"' Cargo.lock | tail -n 1 | cut -d '"' -f 2 | tr . _)_
+
+cross-types: ## The same for macOS and Linux on Arm. Needs Rust's standard library for each of SYSTEMS.
+	cargo check --locked --workspace --all-targets \
+		$(foreach system,$(SYSTEMS),--target $(system) $(C_LIBRARIES:%=--config 'target.$(system).%.rustc-cfg=[]'))
+
+smoke: local-build $(JS_INSTALLED) ## Tests rooms on the nodes of make cluster. Unlike make test, it does not need Linux.
+	$(CALM) target/$(PROFILE)/cluster --config deploy/local.toml --flotilla target/$(PROFILE)/flotilla --dir target/$@ \
+		--exec node --test --test-reporter=spec --test-timeout=900000 $(JS)/client/rooms.test.mjs
+
+workflow-lint: export PATH := $(PATH):$(CURDIR)/target/actionlint/bin
+workflow-lint: ## Checks the workflow for GitHub Actions. Needs actionlint, or micromamba to install it.
+	@$(call conda,actionlint,actionlint,actionlint)
+	actionlint
+
 format:
 	cargo fmt --all --check
 
@@ -191,7 +216,9 @@ js-check: $(WORKERS_INSTALLED)
 
 # The summary repeats the variables that change what the parts test.
 VARIANT := $(strip $(foreach name,NODES DELIVERY ONLY FUZZ_SECONDS SETUP SEED FAULTS MINUTES,$(if $(filter-out file,$(origin $(name))),$(name)="$($(name))")))
-RUN_PARTS = cluster-tests/runner/run_parts.py --variant '$(VARIANT)' $(if $(SUITES),--suites $(SUITES)) $(if $(filter 1,$(SKIP_PASSED)),--skip-passed)
+NEEDS_PYTHON := python3 -c 'import sys; sys.version_info < (3, 11) and sys.exit("the tests need Python 3.11 or newer as python3")'
+RUN_PARTS = $(NEEDS_PYTHON) && exec cluster-tests/runner/run_parts.py --variant '$(VARIANT)' $(if $(SUITES),--suites $(SUITES)) $(if $(filter 1,$(SKIP_PASSED)),--skip-passed) \
+	$(if $(SHARD),--shard $(SHARD)) $(if $(filter 0,$(DEADLINES)),--no-deadlines)
 
 quick: ## The check before a commit. It ends by naming the further suites that the changes need; SINCE=HEAD.
 	@$(RUN_PARTS) --advise '$(SINCE)' format unit-test doc-test differential-test
@@ -227,14 +254,21 @@ programs: web ## Builds the programs that the suites run.
 	$(CARGO) build --locked --workspace --bins --examples --test stories --message-format=json-render-diagnostics > $(PROGRAMS).json
 	@$(call link_programs,$(PROGRAMS).json,$(PROGRAMS))
 
+CORES := $$(nproc 2> /dev/null || getconf _NPROCESSORS_ONLN)
+# Sets the shell's variable `seed` to SEED or to a random number, and prints it.
+DRAW_SEED = seed=$(or $(SEED),$$((RANDOM * 32768 + RANDOM + 1))) && echo "SEED=$$seed repeats the random inputs of make $@"
+
 # Most tests spend most of their time waiting, so three threads per core halve the run time.
-SIDE_BY_SIDE := --test-threads=$$((3 * $$(nproc)))
+SIDE_BY_SIDE := --test-threads=$$((3 * $(CORES)))
 
 unit-test: ## The node's own tests: cores, properties, one node at its public API.
-	$(TEST) --lib --test node --test whole_process -- $(SIDE_BY_SIDE) $(ONLY)
+	$(DRAW_SEED) && PROPTEST_RNG_SEED=$$seed $(TEST) --lib --test node --test whole_process -- $(SIDE_BY_SIDE) $(ONLY)
 
-part-test: ## The unit tests of one part of the node, after a change to it: make part-test PART=raft
-	$(TEST) --lib -- $(SIDE_BY_SIDE) $(PART)::
+# Compiles the node once, without optimisation and lints. The first run also compiles the dependencies whose features
+# differ from those of the whole workspace.
+part-test: ## The fast loop: the unit tests of one part of the node, PART=raft, or by name, ONLY=dropped_poll.
+	$(DRAW_SEED) && PROPTEST_RNG_SEED=$$seed cargo test --locked --package flotilla --lib --no-default-features --features planted-bugs \
+		-- $(SIDE_BY_SIDE) $(or $(ONLY),$(PART)::)
 
 doc-test: ## The code blocks of the documentation.
 	$(TEST) --doc
@@ -358,7 +392,7 @@ packages-check: shellcheck-tools $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ##
 	cd workers && node_modules/.bin/eslint --config eslint.config.mjs --stdin --stdin-filename flotilla.js < ../deploy/npm/flotilla.js
 	cd workers && node_modules/.bin/tsc --noEmit --strict --allowJs --checkJs --module node16 --types node ../deploy/npm/flotilla.js
 	deploy/release.py --versions
-	shellcheck $(JS)/images/*.sh deploy/dist.sh cluster-tests/{released,runner}/*.sh deploy/site/*.sh node/fuzz/*.sh .ci/run $(JS)/packages/*.sh $(JS)/packages/stand-ins/*/*
+	shellcheck $(JS)/images/*.sh deploy/*.sh cluster-tests/{released,runner}/*.sh deploy/site/*.sh node/fuzz/*.sh .ci/run $(JS)/packages/*.sh $(JS)/packages/stand-ins/*/*
 
 packages-test: programs packages-tools deploy-tools $(JS_INSTALLED) $(WORKERS_PY_INSTALLED) $(HAPROXY) ## The packages, and docs/production.md on three network namespaces.
 	rm -rf target/$@ && PATH="$(CURDIR)/workers/.venv/bin:$$PATH" deploy/dist.sh $(PROGRAMS)/flotilla target/$@
@@ -433,9 +467,9 @@ fuzz-build:
 fuzz_limit = $(if $(FUZZ_SECONDS),-max_total_time=$(FUZZ_SECONDS),-runs=$(or $(patsubst $(1)=%,%,$(filter $(1)=%,$(FUZZ_RUNS))),100000))
 
 fuzz-test: fuzz-build ## Each fuzz target, of the codecs and of queries, as many at once as there are cores; FUZZ_SECONDS=600 runs longer.
-	@printf '%s\n' $(foreach name,$(FUZZ_TARGETS),$(name) $(call fuzz_limit,$(name))) | xargs -P "$$(nproc)" -n 2 bash -c \
+	@$(DRAW_SEED) && export seed && printf '%s\n' $(foreach name,$(FUZZ_TARGETS),$(name) $(call fuzz_limit,$(name))) | xargs -P "$$(nproc)" -n 2 bash -c \
 		'found=target/fuzz-corpus/$$0; mkdir -p $$found; \
-		$(FUZZERS)/fuzz_$$0 $$found node/fuzz/corpus/$$0 -artifact_prefix=$$found- $$1 -verbosity=0 -print_final_stats=1 > $$found.log 2>&1; \
+		$(FUZZERS)/fuzz_$$0 $$found node/fuzz/corpus/$$0 -artifact_prefix=$$found- $$1 -seed=$$seed -verbosity=0 -print_final_stats=1 > $$found.log 2>&1; \
 		status=$$?; echo "fuzzing $$0 with $$1"; [ $$status = 0 ] && grep ^stat:: $$found.log || cat $$found.log; exit $$status'
 
 GROWTH = { command -v ss > /dev/null || $(call debian,iproute2); } && \

@@ -23,6 +23,12 @@ from pathlib import Path
 LOGS = Path("target/parts")
 # Where the runners of Rust, Node.js, pytest and unittest begin to tell of the tests that have failed.
 FAILURES = re.compile(r"^(failures:|✖ failing tests:|=+ FAILURES =+)$|^(FAIL|ERROR): \w+ \(", re.MULTILINE)
+# How Node.js, unittest and Rust report a skipped test.
+SKIPPED_TEST = re.compile(r"^\s*\N{SMALL HYPHEN-MINUS} |(^|\.\.\. )skipped ['\"]|^test .* \.\.\. ignored")
+# Tests that a filter leaves out, those that another test runs, and code in the docs that is no test.
+NOT_MISSING = re.compile(r"(test name does not match pattern|` runs it|\(line \d+\) \.\.\. ignored)$")
+SEED = re.compile(r"SEED=\[?\d")
+POLL_SECONDS = 0.05
 EXCERPT_LINES = 15
 EXCERPT_WIDTH = 200
 
@@ -35,7 +41,12 @@ class Part:
     needs: list[str] = field(default_factory=list)
     takes: dict[str, int] = field(default_factory=dict)
     background: bool = False
+    minutes: float | None = None
     paths: list[str] = field(default_factory=list)
+
+    @property
+    def deadline_minutes(self) -> float:
+        return self.minutes or (120 if self.background else 30)
 
     @property
     def log(self) -> Path:
@@ -48,6 +59,13 @@ class Part:
         lines = [line[:EXCERPT_WIDTH] for line in text[found.start() if found else 0 :].split("\n") if line.strip()]
         return lines[:EXCERPT_LINES] if found else lines[-EXCERPT_LINES:]
 
+    def lines_with(self, pattern: re.Pattern[str]) -> list[str]:
+        lines = self.log.read_text(errors="replace").split("\n")
+        return list(dict.fromkeys(line.strip() for line in lines if pattern.search(line)))
+
+    def skipped_tests(self) -> list[str]:
+        return [line for line in self.lines_with(SKIPPED_TEST) if not NOT_MISSING.search(line)]
+
     @property
     def stamp(self) -> Path:
         """Has the digest of the tree on which the part has passed."""
@@ -59,6 +77,25 @@ class Running:
     part: Part
     process: subprocess.Popen[bytes]
     started: float
+
+
+def descendants(root: int) -> list[int]:
+    """The processes below `root`. Empty on a system without /proc."""
+    parents = {}
+    for folder in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError, IndexError):
+            parents[int(folder.name)] = int((folder / "stat").read_bytes().rpartition(b") ")[2].split()[1])
+    found = [root]
+    for pid in found:
+        found += [child for child, parent in parents.items() if parent == pid]
+    return found[1:]
+
+
+def kill_part(leader: int) -> None:
+    """Kills the process group of a part. Also kills its nodes and workers, which have groups of their own."""
+    for target in (-leader, *descendants(leader)):
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(target, signal.SIGKILL)
 
 
 def git(*arguments: str) -> list[str]:
@@ -89,16 +126,31 @@ def with_needs(parts: dict[str, Part], names: list[str]) -> set[str]:
     return set(names).union(*(with_needs(parts, parts[name].needs) for name in names))
 
 
+def shard(parts: dict[str, Part], names: list[str], number: int, count: int) -> list[str]:
+    """Distributes the parts in turn, except those that run anyway because another part needs them."""
+    needed = with_needs(parts, [need for name in names for need in parts[name].needs])
+    return [name for name in names if name not in needed][number - 1 :: count]
+
+
+def parse_shard(text: str) -> tuple[int, int]:
+    found = re.fullmatch(r"(\d+)/(\d+)", text)
+    if not found or not 1 <= int(found[1]) <= int(found[2]):
+        raise argparse.ArgumentTypeError(f"{text} is no shard. Write 2/4 for the second of four")
+    return int(found[1]), int(found[2])
+
+
 class Run:
-    def __init__(self, parts: dict[str, Part], slots: dict[str, int], variant: str) -> None:
+    def __init__(self, parts: dict[str, Part], slots: dict[str, int], variant: str, has_deadlines: bool) -> None:
         self.parts = parts
         self.slots = slots
         self.variant = variant
+        self.has_deadlines = has_deadlines
         self.tree = tree_digest(variant)
         self.started = time.monotonic()
         self.running: dict[int, Running] = {}
         self.passed: list[str] = []
         self.failed: list[str] = []
+        self.timed_out: list[str] = []
         self.skipped: list[str] = []
         self.times: list[str] = []
         self.cpu_seconds = 0.0
@@ -130,8 +182,20 @@ class Run:
             process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, process_group=0)
         self.running[process.pid] = Running(part, process, time.monotonic())
 
+    def kill_overdue(self) -> None:
+        for pid, each in self.running.items():
+            is_overdue = time.monotonic() - each.started > 60 * each.part.deadline_minutes
+            if self.has_deadlines and is_overdue and each.part.name not in self.timed_out:
+                self.timed_out.append(each.part.name)
+                kill_part(pid)
+                with each.part.log.open("a") as log:
+                    print(f"\nkilled at the deadline of {each.part.deadline_minutes} minutes", file=log)
+
     def wait_for_one(self) -> None:
-        pid, status, usage = os.wait4(-1, 0)
+        while (waited := os.wait4(-1, os.WNOHANG))[0] == 0:
+            self.kill_overdue()
+            time.sleep(POLL_SECONDS)
+        pid, status, usage = waited
         ended = self.running.pop(pid)
         ended.process.returncode = os.waitstatus_to_exitcode(status)
         part, seconds, cpu = ended.part, time.monotonic() - ended.started, usage.ru_utime + usage.ru_stime
@@ -141,7 +205,7 @@ class Run:
         print(f"\n== {part.name} has {'passed' if status == 0 else 'FAILED'} after {seconds:.0f} s")
         print(part.log.read_text(errors="replace"), flush=True)
         # If a file has changed meanwhile, it is unknown which tree was tested.
-        if status == 0 and self.tree and self.tree == tree_digest(self.variant):
+        if status == 0 and not part.skipped_tests() and self.tree and self.tree == tree_digest(self.variant):
             part.stamp.write_text(self.tree)
 
     def run(self, waiting: list[Part]) -> None:
@@ -167,10 +231,18 @@ class Run:
         print(f"{time.monotonic() - self.started:6.0f} s  {self.cpu_seconds:6.0f} s  {'':8}  in all")
         if self.skipped:
             print(f"SKIPPED, passed on this tree before: {' '.join(self.skipped)}")
+        for name in self.passed + self.failed:
+            for line in self.parts[name].skipped_tests():
+                print(f"SKIPPED in {name}: {line}")
+        for name in self.timed_out:
+            minutes = self.parts[name].deadline_minutes
+            print(f"TIMED OUT: {name} was killed after {minutes} minutes. On a very slow machine, set DEADLINES=0")
         for name in self.failed:
             command = " ".join(["make", name, *map(shlex.quote, shlex.split(self.variant))])
             print(f"FAILED: {name}. Its output is in {self.parts[name].log}. Repeat it with: {command}")
-            print(*(f"    {line}" for line in self.parts[name].excerpt()), sep="\n")
+            excerpt = self.parts[name].excerpt()
+            seeds = [line[:EXCERPT_WIDTH] for line in self.parts[name].lines_with(SEED) if line not in excerpt]
+            print(*(f"    {line}" for line in excerpt + seeds[:EXCERPT_LINES]), sep="\n")
         for part in not_run:
             causes = sorted(with_needs(self.parts, part.needs).intersection(self.failed))
             print(f"NOT RUN: {part.name}" + (f", which needs {' and '.join(causes)}" if causes else ""))
@@ -193,6 +265,8 @@ def main() -> int:
     parser.add_argument("--table", type=Path, default=Path(__file__).with_name("parts.toml"))
     parser.add_argument("--suites", type=int, help="how many suites may run at once")
     parser.add_argument("--skip-passed", action="store_true", help="skips what has passed on this tree, but not in CI")
+    parser.add_argument("--shard", type=parse_shard, help="2/4 runs the second quarter of the parts")
+    parser.add_argument("--no-deadlines", action="store_true", help="lets each part run as long as it takes")
     parser.add_argument("--variant", default="", help="the variables of make that change what the parts test")
     parser.add_argument("--advise", metavar="COMMIT", help="names the further parts that the changes since then need")
     options = parser.parse_args()
@@ -204,8 +278,11 @@ def main() -> int:
     slots = table["slots"] | ({"suite": options.suites} if options.suites else {})
 
     LOGS.mkdir(parents=True, exist_ok=True)
-    run = Run(parts, slots, options.variant)
-    waiting = run.choose(options.parts or list(parts), options.skip_passed and not os.environ.get("CI"))
+    run = Run(parts, slots, options.variant, has_deadlines=not options.no_deadlines)
+    wanted = options.parts or list(parts)
+    if options.shard:
+        wanted = shard(parts, wanted, *options.shard)
+    waiting = run.choose(wanted, options.skip_passed and not os.environ.get("CI"))
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
     try:

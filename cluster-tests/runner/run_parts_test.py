@@ -13,9 +13,10 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
+WORKFLOW = ROOT / ".github/workflows/ci.yml"
 
 MAKEFILE = """
-.PHONY: build good bad after-bad left right alone endless
+.PHONY: build good bad after-bad left right alone endless stuck brief
 note = @echo $@ >> target/ran
 wait_for = timeout 60 sh -c 'until grep -qx $(1) target/ran; do sleep 0.01; done'
 build: ; $(note)
@@ -26,6 +27,8 @@ left: ; $(note); $(call wait_for,right); echo left-ends >> target/ran
 right: ; $(note); $(call wait_for,left); echo right-ends >> target/ran
 alone: ; $(note)
 endless: ; $(note); sleep 600
+stuck: ; @trap '' TERM; setsid flock target/lock sleep 600 & sleep 600
+brief: ; @sleep 0.3
 """
 
 TABLE = """
@@ -39,6 +42,8 @@ left = { takes = { suite = 1 }, paths = ["src/*"] }
 right = { takes = { suite = 1 }, paths = ["other/*"] }
 alone = { takes = { suite = 99 } }
 endless = {}
+stuck = { minutes = 0.02, takes = { suite = 2 } }
+brief = { minutes = 0.0001 }
 """
 
 
@@ -134,6 +139,34 @@ class Runner(unittest.TestCase):
         self.assertIn("FAILED: endless", runner.communicate(timeout=60)[0])
         self.assertEqual(runner.returncode, 1)
 
+    def test_deadline_kills_a_part_with_its_other_process_groups(self) -> None:
+        self.assertEqual(self.run_parts("stuck", "good"), (1, ["build", "good"]))
+        self.assertRegex(self.output, r"TIMED OUT: stuck was killed after 0.02 minutes.*\nFAILED: stuck")
+        subprocess.run(["flock", "--wait=60", "target/lock", "true"], cwd=self.root, check=True)
+        self.assertEqual(self.run_parts("brief", "--no-deadlines")[0], 0)
+
+    def test_summary_names_skipped_tests_and_their_part_runs_again(self) -> None:
+        self.write("target/a.mjs", 'import test from "node:test"; test("a", { skip: "needs root" }); test("b");')
+        self.write("target/b.py", 'from unittest import *\n@skip("needs helm")\nclass B(TestCase): test_b = id\nmain()')
+        self.write("target/said", "test c ... ignored, needs time\ntest d ... ignored, `log_of` runs it\n")
+        runners = f"(node --test --test-reporter=spec a.mjs && {sys.executable} b.py -v) >> said 2>&1"
+        subprocess.run(runners, shell=True, cwd=self.root / "target", env=self.environment, check=True)
+        self.write("target/repaired")
+        for _ in range(2):
+            self.assertEqual(self.run_parts("bad", "--skip-passed"), (0, ["build", "bad"]))
+            self.assertEqual(re.findall(r"(?m)^SKIPPED in bad: .* (\w+)'?$", self.output), ["time", "root", "helm"])
+
+    def test_summary_has_the_seed_of_a_failed_part(self) -> None:
+        self.write("target/said", "SEED=81 repeats this\n" + "noise\n" * 100)
+        self.run_parts("bad")
+        self.assertIn("SEED=81", self.output.partition("\nFAILED: bad")[2])
+
+    def test_shards_together_run_each_part_and_repeat_only_what_others_need(self) -> None:
+        self.write("target/repaired")
+        ran = [self.run_parts("build", "bad", "after-bad", "good", f"--shard={number}/2") for number in (1, 2)]
+        self.assertEqual(ran, [(0, ["build", "bad", "after-bad"]), (0, ["build", "good"])])
+        self.assertEqual(self.run_parts("good", "--shard=3/2"), (2, []))
+
 
 class Table(unittest.TestCase):
     def setUp(self) -> None:
@@ -161,6 +194,37 @@ class Table(unittest.TestCase):
         for name, part in self.parts.items():
             for pattern in part.get("paths", []):
                 self.assertTrue(any(fnmatch(file, pattern) for file in files), f"{name}: {pattern}")
+
+    def test_workflow_calls_existing_targets_and_all_shards(self) -> None:
+        workflow = WORKFLOW.read_text()
+        self.assertLessEqual(set(re.findall(r"\bmake ([a-z-]+)", workflow)), set(self.rules))
+        shards = re.findall(r"shard: \[(.*)\]", workflow)[0].split(", ")
+        self.assertEqual(shards, [f"{number + 1}/{len(shards)}" for number in range(len(shards))])
+
+
+class Versions(unittest.TestCase):
+    def setUp(self) -> None:
+        self.oldest = re.findall(r"Rust (1\.\d+)", (ROOT / "README.md").read_text())[0]
+        self.linted = re.findall(r"LINTED_RUST=(\S+)", (HERE / "compile.sh").read_text())[0]
+
+    def test_rust_of_the_readme_builds_the_tests(self) -> None:
+        for name in ("Cargo.toml", "cluster-tests/rust-client/Cargo.toml"):
+            self.assertIn(f'rust-version = "{self.oldest}"', (ROOT / name).read_text(), name)
+
+    def test_workflow_uses_the_oldest_rust_and_that_of_the_lints(self) -> None:
+        self.assertEqual(set(re.findall(r"rust:(1\.\d+)", WORKFLOW.read_text())), {self.oldest, self.linted})
+
+    def test_lints_are_errors_with_one_version_only(self) -> None:
+        tools = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        for name in ("rustc", "rustdoc", "clippy-driver"):
+            (tools / name).write_text(f'#!/bin/sh\necho {name} "$VERSION.0" "$@"\n')
+            (tools / name).chmod(0o755)
+        variables = {"PATH": f"{tools}:{os.environ['PATH']}", "CARGO_PKG_VERSION": "1", "RUSTDOC_OUTPUT": "."}
+        for script in (HERE / "compile.sh", ROOT / "deploy/site/rustdoc.sh"):
+            for version, flags in {self.linted: "-D warnings", "1.200": "--cap-lints warn"}.items():
+                command = [str(script), "rustc", "--crate-name", "flotilla"]
+                said = subprocess.check_output(command, env=variables | {"VERSION": version}, text=True)
+                self.assertTrue(said.endswith(f" {flags}\n"), said)
 
 
 if __name__ == "__main__":

@@ -15,4 +15,8 @@ while (($#)); do
   *) arguments+=("$1") && shift ;;
   esac
 done
-exec rustdoc "${arguments[@]}" --crate-version "$CARGO_PKG_VERSION" --out-dir "$RUSTDOC_OUTPUT" -D warnings
+
+# As in compile.sh, lints are errors with one version of Rust only.
+linted=$(sed -n 's/^LINTED_RUST=//p' "$(dirname "$0")/../../cluster-tests/runner/compile.sh")
+if [[ $(rustdoc --version) == "rustdoc $linted."* ]]; then lints=(-D warnings); else lints=(--cap-lints warn); fi
+exec rustdoc "${arguments[@]}" --crate-version "$CARGO_PKG_VERSION" --out-dir "$RUSTDOC_OUTPUT" "${lints[@]}"

@@ -1,0 +1,161 @@
+# Calls the targets of the Makefile. CONTRIBUTING.md describes the jobs.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    - cron: "23 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+defaults:
+  run:
+    shell: bash
+
+env:
+  CARGO_INCREMENTAL: "0"
+  CARGO_PROFILE_DEV_DEBUG: "0"
+  NO_COLOR: "1"
+
+jobs:
+  test:
+    name: test ${{ matrix.shard }}, ${{ matrix.tools.name }}
+    strategy:
+      fail-fast: false
+      matrix:
+        # The runner divides parts.toml, so a new part needs no change here.
+        shard: [1/4, 2/4, 3/4, 4/4]
+        tools:
+          - { name: with lints, image: "rust:1.95-bookworm", packages: nodejs=20 python=3.11 }
+          - { name: oldest, image: "rust:1.90-bookworm", packages: nodejs=20 python=3.11 }
+          - { name: newest, image: "rust:bookworm", packages: nodejs python }
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    # The tests install packages of Debian, and create network namespaces.
+    container:
+      image: ${{ matrix.tools.image }}
+      options: --init --privileged --shm-size 1g
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # The tests build the releases from the history.
+          fetch-depth: 0
+      - uses: ./.github/actions/tools
+        with:
+          packages: ${{ matrix.tools.packages }}
+      - run: make test SHARD=${{ matrix.shard }} 2>&1 | tee test.log
+      - name: No test was skipped for a missing tool or permission
+        run: if grep -E '^SKIPPED in (deploy|packages)-test' test.log; then exit 1; fi
+      - name: Summary
+        if: ${{ !cancelled() }}
+        run: sed -n '/^== parts ==$/,$s/^/    /p' test.log >> "$GITHUB_STEP_SUMMARY"
+      - uses: actions/upload-artifact@v6
+        if: always()
+        with:
+          name: logs-test-${{ strategy.job-index }}
+          path: |
+            target/parts/*.log
+            target/*-test/**/*.log
+            target/fuzz-corpus/*-crash-*
+
+  check:
+    strategy:
+      fail-fast: false
+      matrix:
+        command: [make audit, make images-test, make workflow-lint]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    container:
+      image: rust:1.95-bookworm
+      options: --init --privileged
+    steps:
+      - uses: actions/checkout@v5
+      - uses: ./.github/actions/tools
+      - run: ${{ matrix.command }}
+
+  # Unlike images-test, this uses Docker and the real base images.
+  docker:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+      - run: docker build --file deploy/Dockerfile --tag flotilla .
+      - run: docker run --rm flotilla --version
+      - run: docker build --file workers/example/Dockerfile .
+
+  packages:
+    name: packages, ${{ matrix.platform }}
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          # The program needs the glibc of its build, and that of Debian 12 is older than the runner's.
+          - { platform: linux-x64, runner: ubuntu-24.04, image: "rust:1.95-bookworm" }
+          - { platform: linux-arm64, runner: ubuntu-24.04-arm, image: "rust:1.95-bookworm" }
+          - { platform: darwin-x64, runner: macos-15-intel, image: "" }
+          - { platform: darwin-arm64, runner: macos-15, image: "" }
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 120
+    container: ${{ matrix.image }}
+    env:
+      NPM_PLATFORMS: linux-x64 linux-arm64 darwin-x64 darwin-arm64
+      MACOSX_DEPLOYMENT_TARGET: "11.0"
+    steps:
+      - uses: actions/checkout@v5
+      # The runners with macOS have Rust, Node.js and Python.
+      - uses: ./.github/actions/tools
+        if: runner.os == 'Linux'
+      - run: make types
+      - run: make smoke
+      - run: make dist
+      - name: The commands from npm and pip start
+        run: |
+          cd "$(mktemp -d)"
+          npm install --offline --prefix . "$GITHUB_WORKSPACE"/target/dist/flotilla-node-*.tgz
+          node_modules/.bin/flotilla --version
+          python3 -m venv venv
+          venv/bin/pip install --no-index "$GITHUB_WORKSPACE"/target/dist/flotilla_node-*.whl
+          venv/bin/flotilla --version
+      - uses: actions/upload-artifact@v6
+        with:
+          name: packages-${{ matrix.platform }}
+          path: target/dist
+
+  long:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    strategy:
+      fail-fast: false
+      matrix:
+        command:
+          - make comeback-test MINUTES=30
+          - make presence-test MINUTES=10
+          - FLOTILLA_FAULTS=500 make cluster-test ONLY="faults::"
+          - make fuzz-test FUZZ_SECONDS=600
+          - make soak
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    container:
+      image: rust:1.95-bookworm
+      options: --init --privileged --shm-size 1g
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+      - uses: ./.github/actions/tools
+      - run: make setup tools
+      - run: ${{ matrix.command }}
+      - uses: actions/upload-artifact@v6
+        if: always()
+        with:
+          name: logs-long-${{ strategy.job-index }}
+          path: |
+            target/*-test/**/*.log
+            target/fuzz-corpus/*-crash-*
