@@ -9,6 +9,7 @@ import { build } from "esbuild";
 import { ask, connect, next } from "./lib/clients.mjs";
 import { path, startCluster, within } from "./lib/cluster.mjs";
 import { launch } from "./lib/launch.mjs";
+import { scriptedNode } from "./lib/scripted.mjs";
 
 const REGISTER = { NODE_OPTIONS: `--require "${path("node/register.js")}"` };
 const workersOf = ({ nodes: [node] }) => node.metric("flotilla_workers");
@@ -33,6 +34,37 @@ if __name__ == "__main__":
     multiprocessing.Process(target=forward_sensor).start()
     threading.Thread(target=forward_sensor).start()
     metrics.serve_forever()`;
+
+// Each port leads to the server or to the application, but serves neither. Native code waits in `epoll`, as gRPC does.
+const JOB_WITH_APPLICATION = `
+import asyncio, flask, select, socket, threading, wsgiref.simple_server
+from flotilla_socketio.flask import SocketIO
+async def main(app):
+    sio = SocketIO(app, async_mode="threading")
+    sio.on_event("say", print)
+    def gauge(environ, start_response):
+        return [b"%d" % len(sio.server.manager.rooms)]
+    threading.Thread(target=wsgiref.simple_server.make_server("127.0.0.1", 0, gauge).serve_forever).start()
+    native, port = select.epoll(), socket.create_server(("127.0.0.1", 0))
+    native.register(port)
+    await asyncio.start_server(lambda reader, writer: sio.emit(app.name), "127.0.0.1", 0)
+    await asyncio.Event().wait()
+asyncio.run(main(flask.Flask("app")))`;
+
+const WITHOUT_HANDLERS = `
+import flotilla_socketio, uvicorn
+sio = flotilla_socketio.AsyncServer(async_mode="asgi")
+async def api(scope, receive, send):
+    await sio.emit("called")
+uvicorn.run(api, port=0, lifespan="off")`;
+
+const WITH_HANDLER = `
+import flotilla_socketio as socketio, time, waitress, wsgiref.simple_server
+sio = socketio.Server(async_mode="threading")
+sio.on("say", print)
+`;
+const WSGIREF = `wsgiref.simple_server.make_server("127.0.0.1", 0, socketio.WSGIApp(sio)).serve_forever()`;
+const WITHOUT_PATH = `waitress.serve(lambda *_: sio.emit("called"), listen="127.0.0.1:0")`;
 
 const TOO_LATE = `
 import socketio, time
@@ -65,9 +97,11 @@ async def save(sid):
 threading.Thread(target=uvicorn.run, args=[socketio.ASGIApp(sio)], kwargs={"port": 0, "lifespan": "off"}).start()
 time.sleep(600)`;
 
-describe("a process with FLOTILLA_URL", { concurrency: 4 }, () => {
+describe("a process with FLOTILLA_URL", { concurrency: 6 }, () => {
   for (const [what, code, message] of [
     ["a job with ports of its own", JOB, /accepts no connections.*call sio.start\(\)/],
+    ["a job that has built the application", JOB_WITH_APPLICATION, /accepts no connections/],
+    ["a web server that only emits", WITHOUT_HANDLERS, /accepts no connections/],
     ["install() after the server", TOO_LATE, /too late.*python -m flotilla_socketio/],
     ["install() after the import of a class", EARLY_IMPORT, /no Socket.IO server.*python -m flotilla_socketio/],
     ["gevent under a web server with threads", WRONG_MODE, /no greenlet.*async_mode='threading'/],
@@ -86,6 +120,37 @@ describe("a process with FLOTILLA_URL", { concurrency: 4 }, () => {
     test(`says why it takes no clients: ${what}`, async (t) => {
       const cluster = await startCluster(t, 1);
       await launch(t, "node app.js", { PACKAGE: "@flotilla/socket.io", ...env }, cluster).says(message);
+    });
+  }
+
+  const python = (code) => ["python", "-c", WITH_HANDLER + code];
+  const node = (code) => ["node", "-e", `const io = new (require("@flotilla/socket.io").Server)(); ${code}`];
+
+  for (const [command, FLOTILLA_ROLE, reason] of [
+    [python("time.sleep(600)"), "worker", "FLOTILLA_ROLE is worker"],
+    [node(""), "worker", "FLOTILLA_ROLE is worker"],
+    [python(WSGIREF), "", "socketserver serves its application"],
+    [python(WITHOUT_PATH), "", "waitress serves its application"],
+  ]) {
+    test(`${command[0]} becomes a worker, because ${reason}`, async (t) => {
+      const scripted = await scriptedNode(t);
+      const app = launch(t, command, { FLOTILLA_URL: scripted.workersUrl, FLOTILLA_ROLE });
+      await app.says(new RegExp(`becomes a worker, because ${reason}`));
+      await scripted.link();
+    });
+  }
+
+  for (const [command, advice] of [
+    [python(`sio.start(); sio.emit("news")`), /FLOTILLA_PUSH_URL/],
+    [node(`io.start().then(() => io.emit("news"))`), /socket.io\/emitter/],
+  ]) {
+    test(`${command[0]} never starts with the role job, and refuses an unknown role`, async (t) => {
+      const FLOTILLA_URL = (await scriptedNode(t)).workersUrl;
+      const [job, unknown] = ["job", "web"].map((role) => launch(t, command, { FLOTILLA_URL, FLOTILLA_ROLE: role }));
+      assert.deepEqual(await within("the ends", Promise.all([job.ended, unknown.ended])), [0, 1]);
+      assert.match(job.output, advice);
+      assert.doesNotMatch(job.output, /becomes a worker/);
+      assert.match(unknown.output, /FLOTILLA_ROLE is .web.. Set it to worker or job/);
     });
   }
 

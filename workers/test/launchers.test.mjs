@@ -91,6 +91,7 @@ async function serve(t, command, env) {
   writeFileSync(join(directory, "proceed"), "");
   assert.equal(await saved.catch((error) => `${error.message}\n${app.output}`), true);
   await within("the end of all processes", app.ended, () => app.output);
+  assert.match(app.output, /becomes a worker, because/);
   assert.doesNotMatch(app.output, /Traceback|Exception ignored/);
   if (env.LISTENER) assert.equal(await app.ended, env.LISTENER === "signal-exit" ? "SIGTERM" : 7);
 }

@@ -11,6 +11,7 @@ import { ask, connect, next, open } from "./lib/clients.mjs";
 import { Cluster, path, startCluster, until, within } from "./lib/cluster.mjs";
 import { WELCOME, scriptedNode } from "./lib/scripted.mjs";
 import { serve } from "./lib/servers.mjs";
+import { runJob } from "./python/push.mjs";
 import { startServer } from "./python/servers.mjs";
 
 const RECONNECTING = { reconnection: true, reconnectionDelay: 10, reconnectionDelayMax: 50 };
@@ -193,6 +194,11 @@ test("a client gets connect_error while a middleware of the engine fails, and co
     fault = undefined;
     await next(client, "connect");
   }
+});
+
+test("Python tells a failed login from a failed server", async (t) => {
+  const code = `import runpy; runpy.run_path(${JSON.stringify(path("test/python/failures.py"))})`;
+  assert.deepEqual(await runJob(t, code), [0, ""]);
 });
 
 test("Python workers let a client return after a failure that can pass, and refuse it after a lasting one", async (t) => {

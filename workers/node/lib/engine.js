@@ -77,6 +77,8 @@ class Engine extends EventEmitter {
   middlewares = [];
   /** @type {import("engine.io").ServerOptions & { path?: string }} */
   opts = {};
+  /** Whether a middleware that fails refuses the client, as in 0.1.2. */
+  isFailureFinal = false;
   /** @type {Set<string>} the clients for which a middleware has failed, by `clientKey` */
   #failedClients = new Set();
 
@@ -124,6 +126,7 @@ class Engine extends EventEmitter {
     const middlewares = [...this.#originCheck, ...this.middlewares];
     const outcome = middlewares.length === 0 ? "admitted" : await this.#runMiddlewares(middlewares, request);
     if (outcome !== "failed") return outcome;
+    if (this.isFailureFinal) return "refused";
     const [first] = this.#failedClients.add(clientKey(details));
     if (this.#failedClients.size > MAX_FAILED_CLIENTS) this.#failedClients.delete(first);
     return outcome;

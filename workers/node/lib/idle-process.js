@@ -1,9 +1,9 @@
-// Says why a process that has FLOTILLA_URL has not become a worker some seconds after its start.
+// Says why a process that has FLOTILLA_URL becomes a worker, or why it is none some seconds after its start.
 "use strict";
 
 const cluster = /** @type {import("node:cluster").Cluster} */ (/** @type {unknown} */ (require("node:cluster")));
 const { isMainThread } = require("node:worker_threads");
-const { variable } = require("./options");
+const { role, variable } = require("./options");
 const { warn } = require("./warnings");
 
 const PATIENCE_MS = 5000;
@@ -23,6 +23,8 @@ let reason;
 let hasStarted = false;
 /** @type {NodeJS.Timeout | undefined} */
 let timer;
+/** @type {NodeJS.Timeout | undefined} */
+let forcedStart;
 
 /** `NODE_OPTIONS` also loads `register` into npm, nodemon and the like, whose children speak for themselves. */
 function isSupervisor() {
@@ -34,7 +36,7 @@ const hasClusterWorkers = () => Object.keys(cluster.workers ?? {}).length > 0;
 
 /** @param {string} why the reason to give, unless a later call knows more */
 function expectWorker(why) {
-  if (hasStarted) return;
+  if (role() === "job" || hasStarted || forcedStart) return;
   if (reason !== NOT_STARTED) reason = why;
   timer ??= setInterval(() => {
     if (reason === NO_SERVER && isSupervisor()) return;
@@ -48,13 +50,24 @@ function expectServer() {
   if (isMainThread && variable("FLOTILLA_URL")) expectWorker(NO_SERVER);
 }
 
-/** @param {boolean} usesCluster */
-function noteServer(usesCluster) {
-  if (usesCluster) expectWorker(NOT_STARTED);
+/** @param {((why: string) => unknown) | undefined} start nothing for a server that does not use the cluster */
+function noteServer(start) {
+  if (start && role() === "worker") {
+    // The application gets this time to add its middleware. The timer also keeps the process alive.
+    forcedStart ??= setTimeout(
+      () => hasStarted || hasClusterWorkers() || start("FLOTILLA_ROLE is worker"),
+      PATIENCE_MS,
+    );
+    clearInterval(timer);
+  } else if (start) expectWorker(NOT_STARTED);
   else if (variable("FLOTILLA_URL")) expectWorker(NOT_CHOSEN);
 }
 
-function noteStart() {
+/** @param {string} why */
+function noteStart(why) {
+  if (!hasStarted)
+    process.stderr.write(`Flotilla: this process becomes a worker, because ${why}. FLOTILLA_ROLE=job prevents that\n`);
+  clearTimeout(forcedStart);
   hasStarted = true;
   clearInterval(timer);
 }

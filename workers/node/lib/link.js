@@ -2,13 +2,14 @@
 "use strict";
 
 const { Lease } = require("./lease");
+const { actsLike012 } = require("./options");
 const { NO_ATTACHMENTS, decode } = require("./payload");
 const { warn } = require("./warnings");
 const { WebSocketClient } = require("./websocket");
 
 /**
  * @typedef {{ heartbeat_ms: number, timeout_ms: number, max_message_bytes: number, max_data_bytes: number }} Limits
- * @typedef {Limits & { port: number, tls: boolean, path: string, settings?: Record<string, unknown>, features?: string[], placement?: string | null, presence?: boolean }} Welcome
+ * @typedef {Limits & { port: number, tls: boolean, path: string, settings?: Record<string, unknown>, features?: string[], placement?: string | null, presence?: boolean, compatibility?: string | null }} Welcome
  * @typedef {import("./websocket").Failure} Failure
  * @typedef {{ receive(frame: any[]): void, saveData(): void }} Receiver
  */
@@ -113,7 +114,8 @@ class Link {
   }
 
   /** @param {Welcome} welcome */
-  configure({ heartbeat_ms, timeout_ms, max_message_bytes }) {
+  configure({ heartbeat_ms, timeout_ms, max_message_bytes, compatibility }) {
+    if (actsLike012({ compatibility })) this.#lease.cancel();
     this.#maxBytes = max_message_bytes - ENVELOPE_BYTES;
     clearTimeout(this.timer);
     let partialReads = 0;

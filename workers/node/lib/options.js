@@ -57,6 +57,27 @@ function isChosenServer() {
   return !chosen || Number(chosen) === createdServers;
 }
 
+/** Nothing if the process decides by its HTTP server. */
+function role() {
+  const value = variable("FLOTILLA_ROLE");
+  if (value && value !== "worker" && value !== "job")
+    throw new Error(`FLOTILLA_ROLE is "${value}". Set it to worker or job, or remove it`);
+  return value;
+}
+
+/**
+ * The worker's own variable outranks the setting `compatibility` of its node.
+ * @param {{ compatibility?: string | null }} welcome
+ */
+function actsLike012({ compatibility }) {
+  const version = variable("FLOTILLA_COMPATIBILITY") ?? compatibility;
+  if (!version) return false;
+  if (!/^\d+\.\d+\.\d+$/.test(version))
+    throw new Error(`FLOTILLA_COMPATIBILITY is "${version}". Set it to a version such as 0.1.2`);
+  const [major, minor, patch] = version.split(".").map(Number);
+  return major === 0 && (minor === 0 || (minor === 1 && patch <= 2));
+}
+
 /** @param {import("../index").FlotillaOptions} options */
 function readOptions(options) {
   const {
@@ -96,6 +117,7 @@ function readOptions(options) {
     throw new Error("Set FLOTILLA_WORKER_URL (or the option flotilla.workerUrl) to a URL such as http://10.0.0.1:3000");
   if (!Array.isArray(localPaths) || !localPaths.every((path) => String(path).startsWith("/")))
     throw new Error("Set FLOTILLA_LOCAL_PATHS (or the option flotilla.localPaths) to paths such as /healthz,/metrics");
+  actsLike012({}); // Refuses a wrong value at the start.
   const hasUrl = String(url) !== "" || process.env.NODE_ENV === "production";
   return {
     /** Empty if there is no cluster, outside of production. */
@@ -120,9 +142,11 @@ module.exports = {
   SESSIONS_FIX,
   URL_FIX,
   WORKERS_PATH,
+  actsLike012,
   defaults,
   isChosenServer,
   readOptions,
+  role,
   tlsOfEnvironment,
   variable,
 };

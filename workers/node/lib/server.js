@@ -7,7 +7,7 @@ const { noteServer, noteStart } = require("./idle-process");
 const { addLocalSessions } = require("./local-sessions");
 const { watchNestHandlers } = require("./nestjs");
 const official = require("./official");
-const { isChosenServer, readOptions } = require("./options");
+const { isChosenServer, readOptions, role } = require("./options");
 const { ClientProxy } = require("./proxy");
 const { filteringAdapters } = require("./session-api");
 const { warn } = require("./warnings");
@@ -54,7 +54,7 @@ class Server extends official.Server {
     const worker = createWorker(flotilla);
     super({ ...common, ...(worker && clusterOptions(worker)) });
     this.#worker = worker;
-    noteServer(worker !== undefined);
+    noteServer(worker && ((why) => worker.isStopped || this.#start(why)));
     if (worker) {
       this.#proxy = new ClientProxy(worker);
       worker.server = this;
@@ -116,9 +116,10 @@ class Server extends official.Server {
     if (this.serveClient()) this.attachServe(httpServer);
     // No client may arrive before the application listens: its middleware may still be missing.
     // A refusal is an unhandled rejection, and ends the process as a port in use does.
-    httpServer.on("listening", () => this.start());
+    const start = () => this.#start("the HTTP server of Socket.IO listens");
+    httpServer.on("listening", start);
     httpServer.on("close", () => worker.stop());
-    if (httpServer.listening) this.start();
+    if (httpServer.listening) start();
   }
 
   /** @param {unknown[]} args */
@@ -130,8 +131,14 @@ class Server extends official.Server {
   }
 
   start() {
-    if (this.#worker) noteStart();
-    return this.#worker?.start() ?? Promise.resolve();
+    return this.#start("it has called io.start()");
+  }
+
+  /** @param {string} why */
+  #start(why) {
+    if (!this.#worker || role() === "job") return Promise.resolve();
+    noteStart(why);
+    return this.#worker.start();
   }
 
   /** @param {(error?: Error) => void} [callback] */

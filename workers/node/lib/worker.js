@@ -9,14 +9,14 @@ const { Engine } = require("./engine");
 const { Fetches } = require("./fetches");
 const { frameBytes } = require("./link");
 const { differingSettings } = require("./node-settings");
-const { KEY_FIX, SESSIONS_FIX, URL_FIX, WORKERS_PATH } = require("./options");
+const { KEY_FIX, SESSIONS_FIX, URL_FIX, WORKERS_PATH, actsLike012, role } = require("./options");
 const { NO_ATTACHMENTS } = require("./payload");
 const { Presence } = require("./presence");
 const { Questions } = require("./questions");
 const { ServerEvents } = require("./server-events");
 const { unwatchProcess, watchProcess, workers } = require("./shutdown");
 const { Standby } = require("./standby");
-const { warn } = require("./warnings");
+const { warn, warnOnce } = require("./warnings");
 
 const MAX_BACKLOG_BYTES = 16 * 1024 * 1024;
 const MAX_REDIAL_MS = 1000;
@@ -24,6 +24,8 @@ const MAX_REDIAL_MS = 1000;
 const LINK_WAIT_MS = 5000;
 /** The close code for a cluster that runs another application. All its nodes would say the same. */
 const OTHER_APPLICATION = 4409;
+const JOB_EMITS =
+  "A broadcast reaches nobody, because FLOTILLA_ROLE is job. A job emits with @flotilla/socket.io/emitter";
 const TWO_SERVERS =
   "This process has two Socket.IO servers for one cluster, and each would get clients of the other. " +
   "Set FLOTILLA_SERVER to 1 or 2, to choose one for the cluster by the order of creation, or pass { flotilla: false } to the other. " +
@@ -202,6 +204,7 @@ class Worker {
     const node = new URL(this.options.clientUrl || `${tls ? "https" : "http"}://${url.hostname}:${port}`);
     this.#clientAddress = { node, path: path.replace(/\/$/, "") };
     this.#compareSettings(url, welcome);
+    this.engine.isFailureFinal = actsLike012(welcome);
     this.#backlogBytes = 0;
     const backlog = this.#backlog.splice(0);
     const known = backlog.filter(([frame]) => this.#dispatcher?.hasSessions || !frame.startsWith('["where"'));
@@ -252,6 +255,10 @@ class Worker {
   write(frame, attachments = NO_ATTACHMENTS) {
     const { link } = this;
     if (link) return link.write(frame, attachments);
+    if (role() === "job") {
+      warnOnce("job", JOB_EMITS);
+      return false;
+    }
     if (this.#backlogBytes > MAX_BACKLOG_BYTES) return false;
     this.#backlog.push([frame, attachments]);
     this.#backlogBytes += frameBytes(frame, attachments);

@@ -23,7 +23,7 @@ from .listeners import Listener
 from .presence import AsyncPresence
 from .proxy import LINK_WAIT, AsyncProxy
 from .sessions import Session
-from .settings import has_cluster
+from .settings import has_cluster, role
 from .signals import Hold
 
 Message = dict[str, Any]
@@ -86,25 +86,25 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
 
     async def start(self) -> None:
         """Begins to take clients, without waiting for a node. A process that accepts connections calls it by itself."""
-        self._start()
+        self._start("it has called start()")
 
-    def _start(self) -> None:
-        if self.bridge and not self._serving:
+    def _start(self, reason: str) -> None:
+        if self.bridge and not self._serving and role() != "job":
             process.check_alone(self)
             self.bridge.is_started = True
             self.bridge.standby.note_start()
-            self._serving = asyncio.create_task(self._serve(self.bridge), context=contextvars.Context())
+            self._serving = asyncio.create_task(self._serve(self.bridge, reason), context=contextvars.Context())
             loop = asyncio.get_running_loop()
             Hold(
                 lambda: loop.is_closed() or loop.call_soon_threadsafe(self._uplink.stop),
                 lambda: self._is_serving and loop.is_running(),
             )
 
-    def run_beside(self, listener: Listener) -> None:
+    def run_beside(self, listener: Listener | None, reason: str) -> None:
         """Serves as long as the web server, which can also end without a signal."""
 
         def after_handover(proceed: Callable[[], object]) -> None:
-            if self._serving and self._is_serving and not listener.is_open:
+            if self._serving and self._is_serving and listener and not listener.is_open:
                 self._uplink.stop()
                 self._serving.add_done_callback(lambda _task: proceed())
             else:
@@ -112,12 +112,13 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
 
         assert self.bridge
         self.bridge.add_start_context()
-        self._start()
+        self._start(reason)
         outermost.connect(self)
         outermost.delay_shutdown(after_handover)
 
-    async def _serve(self, bridge: Bridge) -> None:
+    async def _serve(self, bridge: Bridge, reason: str) -> None:
         self.has_run = True
+        process.announce(reason)
         outermost.connect(self)
         try:
             await self._uplink.serve(bridge.nodes)
@@ -152,7 +153,7 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
             if self.async_mode == "aiohttp":
                 return self.eio._async["make_response"]("200 OK", [], b"", {})
             return await middleware.answer_asgi_replay(*args)
-        await self.start()
+        self._start("it has received a request for Socket.IO")
         environ = self.eio._async["translate_request"](*args, **options)
         if inspect.isawaitable(environ):
             environ = await environ
@@ -275,7 +276,7 @@ class ASGIApp(asgi.ASGIApp):  # type: ignore[misc]
 
         async def send_event(event: Message) -> None:
             if event["type"] == "lifespan.startup.complete":
-                await server.start()
+                server._start("a web server has started its ASGIApp")
             await send(event)
 
         if getattr(server, "bridge", None):

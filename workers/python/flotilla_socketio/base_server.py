@@ -91,7 +91,7 @@ class BaseServer:
             )
         if self.bridge:
             log.warning("this server has a test client, so it neither serves nor reaches the clients of the cluster")
-            process.unregister(self)
+            process.servers.remove(self)
         self.bridge = self._emitter = None
 
     def transport(self, sid: str, namespace: str | None = None) -> str:

@@ -9,14 +9,15 @@ from typing import TYPE_CHECKING, Any
 from socketio.exceptions import ConnectionRefusedError as RefusedError  # type: ignore[import-untyped]
 
 from flotilla_worker.codec import arguments, decode
+from flotilla_worker.failures import advice, is_temporary_status, should_retry
 from flotilla_worker.link import RELEASE_WAIT
 from flotilla_worker.members import FIRST_ASK
 from flotilla_worker.outbox import Outbox
 from flotilla_worker.payload import JSON_ERRORS, Frame, socket_frame
 from flotilla_worker.presence import Batch
-from flotilla_worker.refusals import NodeWarning, can_pass
+from flotilla_worker.refusals import NodeWarning
 from flotilla_worker.session import has_sessions
-from flotilla_worker.settings import drain_seconds
+from flotilla_worker.settings import acts_like_0_1_2, drain_seconds
 from flotilla_worker.socket import HANDOVER, NEW
 
 from .contexts import inherit, inherit_from_middleware
@@ -59,7 +60,8 @@ class Dispatcher:
         self._sockets: dict[int, Socket] = {}
         self._connections: dict[int, list[Socket]] = {}
         self._touched: set[Socket] = set()
-        self._has_placement = bool(welcome.get("placement"))
+        self._acts_like_0_1_2 = acts_like_0_1_2(welcome)
+        self._reports_handover = bool(welcome.get("placement")) and not self._acts_like_0_1_2
         # By the last frame `lease`.
         self._is_chosen = False
         self._has_let_go = False
@@ -73,6 +75,10 @@ class Dispatcher:
         """With the placement "single". A socket can come before the lease that says so."""
         return not self._has_let_go and (self._is_chosen or bool(self._sockets))
 
+    @property
+    def _decoder(self) -> Any:
+        return None if self._acts_like_0_1_2 else self._server.packet_class.json
+
     def receive(self, frame: Frame) -> None:
         match frame:
             case ["event" | "connected" | "disconnected" | "room" | "rooms" | "session", number, *_]:
@@ -84,6 +90,9 @@ class Dispatcher:
                     self._add(Socket(self.outbox, frame, keys, self._connections.get(connection, [])))
             case ["lease", _, is_active, *_]:
                 self._is_chosen = is_active is True
+                self._bridge.standby.note_lease()
+            case ["workers", count, *_]:
+                self._bridge.standby.note_workers(count)
             case ["server_event", _, [event, *_], question, *_] if event == ACTIVE_EVENT and question:
                 self.outbox.send("server_answer", question, [self._bridge.standby.answer()])
             case ["presence", question, events, *_]:
@@ -210,9 +219,10 @@ class Dispatcher:
                 self._bridge.open_flask_session(socket)
             refusal = await self._connect(socket)
         except Exception as error:
+            refusal, should_return = {"message": "Internal error"}, not self._acts_like_0_1_2 and should_retry(error)
             if not isinstance(error, UnavailableError):
-                log.exception("the handler of 'connect' failed for socket %s", socket.sid)
-            refusal, should_return = {"message": "Internal error"}, can_pass(error)
+                outcome = advice(should_return, "socketio.exceptions.ConnectionRefusedError")
+                log.exception("the handler of 'connect' failed for socket %s. %s", socket.sid, outcome)
         with self._registry.lock:
             socket.is_connecting = False
             if socket.has_ended:
@@ -233,12 +243,12 @@ class Dispatcher:
         if self._bridge.replay and not socket.environ.get("flotilla.replayed"):
             if status := await self._bridge.replay(socket.environ):
                 self._bridge.warn_once(f"status {status}", f"HTTP middleware has answered a handshake with {status}")
-                if status >= 500 or status in (408, 429):
+                if is_temporary_status(status) and not self._acts_like_0_1_2:
                     raise UnavailableError
                 return {"message": "Connection rejected by server", "data": {"status": status}}
             socket.environ["flotilla.replayed"] = True
         inherit_from_middleware(socket.environ)
-        [auth] = decode([socket.auth or None], self._server.packet_class.json)
+        [auth] = decode([socket.auth or None], self._decoder)
         trigger = partial(self._bridge.runner.call, self._server._trigger_event, "connect", socket.namespace)
         try:
             try:
@@ -252,7 +262,7 @@ class Dispatcher:
             return dict(error.error_args)
         except ConnectionRefusedError as error:
             # With this number, it comes from a server that the handler needs, and is no refusal of the client.
-            if error.errno == errno.ECONNREFUSED:
+            if error.errno == errno.ECONNREFUSED and not self._acts_like_0_1_2:
                 raise
             return {"message": "Connection refused by server"}
         return dict(RefusedError().error_args) if result is False else None
@@ -285,7 +295,7 @@ class Dispatcher:
         self._touched.add(socket)
         socket.running_handlers.append(event)
         try:
-            trigger, args = self._server._trigger_event, decode(args, self._server.packet_class.json)
+            trigger, args = self._server._trigger_event, decode(args, self._decoder)
             result = await self._bridge.runner.call(trigger, event, socket.namespace, socket.sid, *args)
             if ack and result is not self._server.not_handled:
                 answer = self._bridge.encode(arguments(result))
@@ -300,7 +310,7 @@ class Dispatcher:
     async def _call_back(self, callback: Callable[..., object], args: list[Any]) -> None:
         current.set(None)
         try:
-            await self._bridge.runner.call(callback, *decode(args, self._server.packet_class.json))
+            await self._bridge.runner.call(callback, *decode(args, self._decoder))
         except Exception:
             log.exception("the callback of an emit failed")
 
@@ -374,14 +384,14 @@ class Dispatcher:
         self._touched.update(sockets)
         if self._bridge.reconnects:
             self._close_all_but(set())
-        elif self._has_placement:
+        elif self._reports_handover:
             self.save_data()
             for socket in sockets:
                 self._hand_over(socket)
 
     def _hand_over(self, socket: Socket) -> None:
         """With placement, the application must learn that its copy of the client's document is no longer valid."""
-        if socket.is_open and self._has_placement:
+        if socket.is_open and self._reports_handover:
             socket.is_handed_over = True
             self._submit(socket, self.close, socket, HANDOVER)
         elif not socket.is_handed_over:
@@ -393,6 +403,7 @@ class Dispatcher:
     def end(self, is_released: bool) -> None:
         """If the link broke, the clients of its node count as disconnected. The others live on in another worker."""
         self._bridge.unlink()
+        self._bridge.standby.note_end_of_link()
         for socket in list(self._sockets.values()):
             lives_on = not self._bridge.reconnects and (is_released or socket.connection["remote"])
             if lives_on:

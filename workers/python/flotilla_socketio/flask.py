@@ -118,7 +118,7 @@ class SocketIO(flask_socketio.SocketIO):  # type: ignore[misc]
         if self.manage_session:
             self.server.bridge.open_flask_session = open_session
         mark_test_requests(app, self.server)
-        app.before_request(self.server.start)
+        app.before_request(self.server._start)
         inner, own_path = app.wsgi_app, self.sockio_mw.engineio_path
 
         def front(environ: Environ, start_response: Callable[..., Any]) -> Any:

@@ -15,9 +15,9 @@ import time
 from collections.abc import Iterable
 from typing import Any
 
-from . import listeners, outermost, patching, process, signals
+from . import listeners, outermost, patching, process, signals, web_servers
 from .listeners import Listener
-from .settings import log
+from .settings import log, role
 
 # Seconds after which a process says why it takes no clients.
 PATIENCE = 5
@@ -29,11 +29,12 @@ NO_SERVER = (
     f"slow start. If python-socketio was imported before install(), put `{COMMAND}` before the command instead"
 )
 NOT_LISTENING = (
-    "this process has FLOTILLA_URL, but accepts no connections so far, so it takes no clients. That is right for a job "
-    "or a reloader, and during a slow start. Otherwise call sio.start() when the application is ready"
+    "this process has FLOTILLA_URL, but accepts no connections for Socket.IO so far, so it takes no clients. That is "
+    "right for a job or a reloader, and during a slow start. Otherwise call sio.start() when the application is ready, "
+    "or set FLOTILLA_ROLE=worker"
 )
 NO_ASYNCIO = (
-    "this process accepts connections, but takes no clients of the cluster, because the start-up of its application "
+    "this process should be a worker, but takes no clients of the cluster, because the start-up of its application "
     "has not ended or no loop of asyncio runs. Call `await sio.start()` in the loop that shall run the handlers"
 )
 NO_GREENLETS = (
@@ -53,10 +54,14 @@ class Launch:
     def _reset(self, is_forked: bool) -> None:
         self._is_forked = is_forked
         self._is_watching = self._is_done = False
+        # Why the process is a worker. Empty until that is known.
+        self._reason = ""
         self._listener: Listener | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
 
     def expect_server(self) -> None:
+        if role() == "job":
+            return
         signals.open_main_thread()
         uwsgi: Any = sys.modules.get("uwsgi")
         if hasattr(uwsgi, "worker_id") and uwsgi.worker_id() == 0:
@@ -65,7 +70,9 @@ class Launch:
             self._start_watching()
 
     def add(self, server: Any) -> None:
-        process.register(server)
+        process.servers.append(server)
+        if role() == "job":
+            return log.info("this process takes no clients, because FLOTILLA_ROLE is job")
         listeners.hook_waits(self._notice)
         if server.is_asyncio_based():
             outermost.watch_uvicorn()
@@ -75,11 +82,11 @@ class Launch:
         self.expect_server()
 
     def after_fork(self) -> None:
-        was_expecting, had_listener = self._is_watching, self._listener is not None
+        was_expecting, was_worker = self._is_watching, bool(self._reason)
         signals.forget_parent()
         self._reset(is_forked=True)
         # The child of a web server shares its `epoll`, but serves nobody.
-        if was_expecting and not had_listener:
+        if was_expecting and not was_worker:
             self._start_watching()
 
     def _wait_for_native_fork(self, uwsgi: Any) -> None:
@@ -100,38 +107,53 @@ class Launch:
             self._is_watching = True
             patching.start_thread(self._watch, ())
 
-    def _notice(self, files: Iterable[Any]) -> None:
+    def _notice(self, files: Iterable[Any], owner: object) -> None:
         if self._is_done or not process.servers:
             return
         for listener in listeners.listeners_among(files):
             if self._is_done or listener == self._listener or listener.address in self._others:
                 continue
-            if outermost.is_in_uvicorn() or listeners.is_for_application(listener, process.servers):
-                self._listener = listener
+            if not is_control_socket(listener) and self._choose(listener, web_servers.of_caller(owner)):
                 self._start()
             else:
                 self._others.add(listener.address)
+
+    def _choose(self, listener: Listener, web_server: str | None) -> bool:
+        if web_server:
+            self._listener, self._reason = listener, f"{web_server} serves its application at {listener.address}"
+        return bool(web_server)
 
     def _watch(self) -> None:
         explain_at, seen = time.monotonic() + PATIENCE, set[object]()
         while not self._is_done:
             patching.sleep(LATE_INTERVAL if explain_at == float("inf") else EARLY_INTERVAL)
-            if process.servers:
-                # A module can open a port of its own before it has registered its handlers.
-                for listener in [] if listeners.is_importing() else listeners.polled_listeners():
-                    if listener.address not in seen | self._others:
-                        seen.add(listener.address)
-                        self._listener = listener
-                if self._listener:
-                    self._start_from_outside()
+            # A module can open a port of its own before it has registered its handlers.
+            if process.servers and not web_servers.is_importing():
+                for listener in listeners.polled_listeners():
+                    # A server that a request has created can get its handlers later.
+                    if (
+                        listener.address not in self._others
+                        and (state := (listener, process.has_handlers())) not in seen
+                    ):
+                        seen.add(state)
+                        self._choose(listener, web_servers.of_process())
+                if explain_at == float("inf") and self._is_forced():
+                    self._reason, explain_at = "FLOTILLA_ROLE is worker", time.monotonic() + PATIENCE
+            if process.servers and self._reason:
+                self._start_from_outside()
             if time.monotonic() > explain_at:
                 explain_at = float("inf")
-                if reason := self._obstacle():
+                if (reason := self._obstacle()) and not self._is_forced():
                     log.warning("%s", reason)
         patching.sleep(PATIENCE)
         for server in process.servers:
             if server.bridge.is_started and not server.has_run and server.async_mode != "threading":
                 log.warning("%s", NO_GREENLETS.format(server.async_mode))
+
+    def _is_forced(self) -> bool:
+        """A script with neither handlers nor a port is still loading, and would admit clients without a login."""
+        is_wanted = role() == "worker" and not self._reason and self._obstacle() == NOT_LISTENING
+        return is_wanted and (process.has_handlers() or bool(listeners.open_listeners()))
 
     def _start_from_outside(self) -> None:
         if self._loop and self._loop.is_running():
@@ -143,23 +165,22 @@ class Launch:
 
     def _start(self) -> None:
         """For the thread of the event loop, if there is one. It can be in a signal handler."""
-        if self._is_done or not self._listener or not process.servers:
+        if self._is_done or not self._reason or not process.servers:
             return
         server = process.chosen_server()
+        server.bridge.standby.own_listener = self._listener and self._listener.address
         if not server.is_asyncio_based():
             self._is_done = True
-            server.bridge.standby.own_listener = self._listener.address
-            server.start()
+            server._start(self._reason)
         elif loop := asyncio._get_running_loop():
             self._loop = loop
             loop.call_soon_threadsafe(self._start_in_loop, server)
 
     def _start_in_loop(self, server: Any) -> None:
         # An application can open a port of its own during its start-up.
-        if not self._is_done and self._listener and not outermost.is_starting_up():
+        if not self._is_done and not outermost.is_starting_up():
             self._is_done = True
-            server.bridge.standby.own_listener = self._listener.address
-            server.run_beside(self._listener)
+            server.run_beside(self._listener, self._reason)
 
     def _obstacle(self) -> str | None:
         if self._is_done or any(server.bridge.is_started for server in process.servers):
@@ -171,7 +192,14 @@ class Launch:
             return None
         if not process.servers:
             return NO_SERVER
-        return NO_ASYNCIO if self._listener and process.chosen_server().is_asyncio_based() else NOT_LISTENING
+        return NO_ASYNCIO if self._reason and process.chosen_server().is_asyncio_based() else NOT_LISTENING
+
+
+def is_control_socket(listener: Listener) -> bool:
+    """The Unix socket that controls a supervisor leads to the application that the supervisor has loaded."""
+    if isinstance(listener.address, tuple) or outermost.is_in_uvicorn():
+        return False
+    return threading.current_thread() is not threading.main_thread() and bool(asyncio._get_running_loop())
 
 
 def has_children() -> bool:

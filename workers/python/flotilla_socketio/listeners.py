@@ -6,37 +6,15 @@ whose sockets Linux lists.
 """
 
 import _socket
-import asyncio
 import contextlib
-import gc
-import logging
 import os
 import re
 import selectors
 import sys
-import threading
-from collections import deque
-from collections.abc import Callable, Iterable, Iterator
-from multiprocessing.process import BaseProcess
-from types import CoroutineType, FrameType, FunctionType, ModuleType
+from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
 from .patching import wrap
-
-# Limits the time that `is_for_application` takes in a large application.
-MAX_OBJECTS = 100_000
-# These refer to all that a process does, and not to what a web server serves.
-LEAD_ANYWHERE = (
-    ModuleType,
-    FrameType,
-    CoroutineType,
-    threading.Thread,
-    BaseProcess,
-    logging.Logger,
-    asyncio.AbstractEventLoop,
-    asyncio.Future,
-    asyncio.Handle,
-)
 
 
 class Listener(NamedTuple):
@@ -97,13 +75,13 @@ def polled_listeners() -> list[Listener]:
     return listeners_among(map(int, descriptors))
 
 
-def hook_waits(notice: Callable[[Iterable[Any]], None]) -> None:
-    """`notice` gets the files for which a thread is about to wait, in that thread."""
+def hook_waits(notice: Callable[[Iterable[Any], object], None]) -> None:
+    """`notice` gets the files for which a thread is about to wait, in that thread, and their owner if it is known."""
 
-    def before(files_of: Callable[..., Iterable[Any]]) -> Callable[[Any], Callable[..., Any]]:
+    def before(files_of: Callable[..., Iterable[Any]], is_owner: bool = False) -> Callable[[Any], Callable[..., Any]]:
         def wrapper(original: Callable[..., Any]) -> Callable[..., Any]:
             def wait(*args: Any, **options: Any) -> Any:
-                notice(files_of(*args, **options))
+                notice(files_of(*args, **options), args[0] if is_owner else None)
                 return original(*args, **options)
 
             return wait
@@ -113,7 +91,7 @@ def hook_waits(notice: Callable[[Iterable[Any]], None]) -> None:
     def after_creation(original: Callable[..., Any]) -> Callable[..., Any]:
         async def create_server(*args: Any, **options: Any) -> Any:
             created = await original(*args, **options)
-            notice(created.sockets if created.is_serving() else ())
+            notice(created.sockets if created.is_serving() else (), (args, options))
             return created
 
         return create_server
@@ -129,53 +107,7 @@ def hook_waits(notice: Callable[[Iterable[Any]], None]) -> None:
     wrap("uvloop", "Loop.create_server", after_creation)
     wrap("uvloop", "Loop.create_unix_server", after_creation)
     if "gevent" in sys.modules:
-        wrap("gevent.baseserver", "BaseServer.start_accepting", before(lambda web: [getattr(web, "socket", None)]))
+        hook = before(lambda web: [getattr(web, "socket", None)], is_owner=True)
+        wrap("gevent.baseserver", "BaseServer.start_accepting", hook)
     if "eventlet" in sys.modules:
         wrap("eventlet.greenio.base", "GreenSocket.accept", before(lambda listener: [listener]))
-
-
-def is_importing() -> bool:
-    """Whether any thread is in the middle of a module, apart from the main script."""
-    frames = (frame for top in sys._current_frames().values() for frame in callers(top))
-    return any(frame.f_code.co_name == "<module>" and frame.f_globals.get("__name__") != "__main__" for frame in frames)
-
-
-def callers(frame: FrameType | None) -> Iterator[FrameType]:
-    while frame:
-        yield frame
-        frame = frame.f_back
-
-
-def is_for_application(listener: Listener, servers: list[Any]) -> bool:
-    """For the thread that waits. Jobs and supervisors listen too: for metrics, debuggers and their own children.
-
-    A web server differs from them in that its variables lead to the application, and so to one of `servers`.
-    """
-    is_main = threading.current_thread() is threading.main_thread()
-    # The socket that controls a supervisor leads to the application that the supervisor has loaded.
-    if not isinstance(listener.address, tuple) and not is_main and asyncio._get_running_loop():
-        return False
-    queue = deque[object]()
-    for frame in callers(sys._getframe()):
-        if frame.f_code.co_name != "<module>" and frame.f_globals.get("__package__") != __package__:
-            queue.extend(frame.f_locals.values())
-    wanted, seen = set(map(id, servers)), dict[int, object]()
-    while queue and len(seen) < MAX_OBJECTS:
-        if id(item := queue.popleft()) in wanted:
-            return True
-        if id(item) not in seen and gc.is_tracked(item):
-            seen[id(item)] = item
-            queue.extend(referents(item))
-    return bool(queue) and is_main
-
-
-def referents(item: Any) -> Iterator[object]:
-    if type(item) is FunctionType:
-        if item.__globals__.get("__package__") != __package__:
-            yield item.__closure__
-            yield from (item.__globals__.get(name) for name in item.__code__.co_names)
-    elif issubclass(type(item), type):
-        # A class that a function has made can enclose the server, as the handler for Tornado does.
-        yield from (vars(base) for base in item.__mro__ if "<locals>" in base.__qualname__)
-    elif not issubclass(type(item), LEAD_ANYWHERE):
-        yield from gc.get_referents(item)

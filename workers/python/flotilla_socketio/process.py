@@ -37,6 +37,16 @@ def handlers_of(server: Any) -> frozenset[tuple[str, str, str]]:
     return frozenset((key[0], key[1], getattr(inspect.unwrap(handler), "__qualname__", "")) for key, handler in named)
 
 
+def has_handlers() -> bool:
+    return any(server.handlers or server.namespace_handlers or server.bridge.presence.has_handler for server in servers)
+
+
+def announce(reason: str) -> None:
+    """Python hides the level `INFO` by default."""
+    level = logging.INFO if log.isEnabledFor(logging.INFO) else logging.WARNING
+    log.log(level, "this process becomes a worker, because %s. FLOTILLA_ROLE=job prevents that", reason)
+
+
 def check_alone(server: Any) -> None:
     if any(other is not server and other.bridge.is_started for other in servers):
         raise ConfigurationError(TWO_SERVERS)
@@ -50,14 +60,6 @@ def chosen_server() -> Any:
     if not all(handlers_of(server) <= handlers_of(candidates[-1]) for server in candidates):
         fail(ConfigurationError(TWO_SERVERS))
     return candidates[-1]
-
-
-def register(server: Any) -> None:
-    servers.append(server)
-
-
-def unregister(server: Any) -> None:
-    servers.remove(server)
 
 
 def forget_links() -> None:

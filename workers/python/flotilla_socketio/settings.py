@@ -15,6 +15,14 @@ def has_cluster() -> bool:
     return bool(os.environ.get("FLOTILLA_URL"))
 
 
+def role() -> str:
+    """Empty if the process decides by its web server."""
+    value = os.environ.get("FLOTILLA_ROLE", "").strip()
+    if value not in ("", "worker", "job"):
+        raise ConfigurationError(f"FLOTILLA_ROLE is {value!r}. Set it to worker or job, or remove it")
+    return value
+
+
 def session_keys() -> frozenset[str]:
     """The keys of the application's sessions that the cluster gets, so that filters can select by them."""
     return frozenset(key.strip() for key in os.environ.get("FLOTILLA_SESSION_KEYS", "").split(",")) - {""}

@@ -24,7 +24,7 @@ from .options import parameters
 from .presence import BlockingPresence
 from .proxy import LINK_WAIT, BlockingProxy
 from .sessions import Session
-from .settings import has_cluster
+from .settings import has_cluster, role
 from .signals import Hold
 from .threads import Threads, run_blocking
 
@@ -49,7 +49,10 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
 
     def start(self) -> None:
         """Begins to take clients, without waiting for a node. A process that accepts connections calls it by itself."""
-        if not self.bridge or self.bridge.is_started or is_test_request.get():
+        self._start("it has called start()")
+
+    def _start(self, reason: str = "its application has received a request") -> None:
+        if not self.bridge or self.bridge.is_started or is_test_request.get() or role() == "job":
             return
         with self._starting:
             if self.bridge.is_started:
@@ -59,13 +62,14 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
             self.bridge.standby.note_start()
         atexit.register(self.shutdown)
         Hold(self._stop, lambda: self._is_serving and self.has_run)
-        self.eio.start_background_task(self._serve, self.bridge)
+        self.eio.start_background_task(self._serve, self.bridge, reason)
 
     def _stop(self) -> None:
         self._uplink.is_stopping = True
 
-    def _serve(self, bridge: Bridge) -> None:
+    def _serve(self, bridge: Bridge, reason: str) -> None:
         self.has_run = True
+        process.announce(reason)
         try:
             self._uplink.serve(bridge.nodes)
         except ConfigurationError as error:
@@ -94,7 +98,7 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
     def handle_request(self, environ: Environ, start_response: Callable[..., object]) -> Any:
         if not (bridge := self.bridge):
             return super().handle_request(environ, start_response)
-        self.start()
+        self._start()
         self._wait_until(lambda: bridge.client_port or not self._is_serving, LINK_WAIT)
         return self._proxy.forward(bridge.client_port, environ, start_response)
 
@@ -192,7 +196,7 @@ class WSGIApp(middleware.WSGIApp):  # type: ignore[misc]
 
     def __call__(self, environ: Environ, start_response: Callable[..., object]) -> Any:
         if isinstance(self.engineio_app, Server):
-            self.engineio_app.start()
+            self.engineio_app._start()
             if self.engineio_app.bridge:
                 answer = fronts.serve_wsgi(self.engineio_app, self.engineio_path, environ, start_response)
                 if answer is not None:

@@ -4,14 +4,15 @@ import inspect
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+from .failures import advice, should_retry
 from .members import FIRST_ASK, Members
 from .outbox import Outbox
 from .payload import JSON_ERRORS, Frame, encode_args, socket_frame
 from .presence import Batch, Presence
 from .questions import Questions
-from .refusals import NodeWarning, can_pass
+from .refusals import NodeWarning
 from .session import has_sessions
-from .settings import log
+from .settings import acts_like_0_1_2, log
 from .socket import HANDOVER, NEW, Socket
 
 Handler = Callable[..., object]
@@ -42,7 +43,8 @@ class Dispatcher:
     ) -> None:
         self.outbox = outbox
         self.has_sessions = has_sessions(welcome)
-        self._has_placement = bool(welcome.get("placement"))
+        self._acts_like_0_1_2 = acts_like_0_1_2(welcome)
+        self._reports_handover = bool(welcome.get("placement")) and not self._acts_like_0_1_2
         self.questions = Questions()
         self._handlers = handlers
         self._spawn = spawn
@@ -139,9 +141,11 @@ class Dispatcher:
 
     def _turn_away(self, socket: Socket, connection: int, stage: int, error: Exception) -> None:
         """A client connects again after its connection has closed, but not after a refusal."""
+        should_return = False
         if not isinstance(error, RefusedError):
-            log.error("the handler of 'connect' failed for socket %s", socket.id, exc_info=error)
-        should_return = not isinstance(error, RefusedError) and can_pass(error)
+            should_return = not self._acts_like_0_1_2 and should_retry(error)
+            outcome = advice(should_return, "RefusedError")
+            log.error("the handler of 'connect' failed for socket %s. %s", socket.id, outcome, exc_info=error)
         # The credentials are as old as the connection. A client that recovers the socket brings fresh ones.
         if stage != NEW and socket.id not in self._sent_back:
             should_return, self._sent_back[socket.id] = True, None
@@ -183,7 +187,7 @@ class Dispatcher:
 
     def prepare_release(self) -> None:
         self._touched.update(self._sockets.values())
-        if self._has_placement:
+        if self._reports_handover:
             self.save_data()
             for socket in list(self._sockets.values()):
                 self._disconnect(socket, HANDOVER)
@@ -198,6 +202,6 @@ class Dispatcher:
         self._members.note_end_of_link()
         for socket in list(self._sockets.values()):
             lives_on = is_released or socket.connection["remote"]
-            if lives_on and not self._has_placement:
+            if lives_on and not self._reports_handover:
                 socket.connected = False
             self._disconnect(socket, HANDOVER if lives_on else "transport close")

@@ -4,6 +4,7 @@ import math
 import time
 
 from .payload import Frame
+from .settings import acts_like_0_1_2
 
 # The next renewal can wait behind a large message. Its bytes may pause this long: the keys stay for a second more.
 TRANSFER_PAUSE = 0.75
@@ -16,14 +17,14 @@ class Lease:
         self.ends_at = math.inf
         # Counts the reads that have completed neither a message nor a ping.
         self.partial_reads = 0
-        self._is_released = False
+        self._is_cancelled = False
 
     def note_frames(self, frames: list[Frame]) -> None:
         for frame in frames:
-            if frame[0] == "lease" and not self._is_released:
+            if frame[0] == "lease" and not self._is_cancelled:
                 self.ends_at = time.monotonic() + frame[1] / 1000
-            elif frame[0] == "released":
-                self.ends_at, self._is_released = math.inf, True
+            elif frame[0] == "released" or (frame[0] == "welcome" and acts_like_0_1_2(frame[1])):
+                self.ends_at, self._is_cancelled = math.inf, True
 
     def note_partial_read(self) -> None:
         self.partial_reads += 1

@@ -59,6 +59,10 @@ class Presence:
         self._is_running = self._has_warned = False
         self._lock = threading.Lock()
 
+    @property
+    def has_handler(self) -> bool:
+        return self._handler is not None
+
     def set_handler(self, handler: PresenceHandler) -> None:
         self._handler = handler
         self._check_node()

@@ -1,4 +1,4 @@
-"""Refusals and their causes: those of a node, in the frame `warning`, and those of a `connect` handler that fails."""
+"""The refusals of a node, in the frame `warning`."""
 
 from collections.abc import Mapping
 from typing import NamedTuple, TypeVar
@@ -7,17 +7,8 @@ from .payload import Frame
 
 Socket = TypeVar("Socket")
 
-# Errors of the code, or of what a client has sent. Another attempt of that client would raise them again.
-LASTING_ERRORS = (ArithmeticError, AssertionError, AttributeError, LookupError, NameError, TypeError, ValueError)
 # The code of a call that names the wrong rooms.
 BAD_TARGET = "BadTarget"
-
-
-def can_pass(error: Exception) -> bool:
-    """Each driver has classes of its own for a database that is down, so an unknown error counts as one that passes."""
-    if isinstance(error, ClusterError):
-        return error.code != BAD_TARGET
-    return not isinstance(error, LASTING_ERRORS)
 
 
 class ClusterError(ConnectionError):

@@ -1,0 +1,66 @@
+"""Prints each error of a `connect` handler that gets the wrong outcome."""
+
+import errno
+import http.client
+import sqlite3
+from types import SimpleNamespace
+from urllib.error import HTTPError, URLError
+
+from itsdangerous import SignatureExpired
+from starlette.exceptions import HTTPException
+from werkzeug.exceptions import ServiceUnavailable, Unauthorized
+
+from flotilla_worker import ClusterError
+from flotilla_worker.failures import should_retry
+
+
+def like(module, *names, **attributes):
+    """An error of a library that is not installed. `names` begins with the base class."""
+    kind = Exception
+    for name in names:
+        kind = type(name, (kind,), {"__module__": module, **attributes})
+    return kind()
+
+
+def during(cause, error):
+    error.__context__ = cause
+    return error
+
+
+BAD_TOKEN = like("jwt.exceptions", "PyJWTError", "InvalidTokenError", "DecodeError")
+REFUSED = [
+    BAD_TOKEN,
+    SignatureExpired("old"),
+    Unauthorized(),
+    HTTPException(403),
+    HTTPError("", 401, "", {}, None),
+    PermissionError("guests only read"),
+    KeyError("user"),
+    ClusterError("", "BadTarget"),
+    like("shop.models", "ObjectDoesNotExist", "DoesNotExist"),
+    like("sqlalchemy.exc", "InvalidRequestError", "NoResultFound"),
+    like("httpx", "HTTPStatusError", response=SimpleNamespace(status_code=401)),
+    during(BAD_TOKEN, RuntimeError()),
+    during(FileNotFoundError(), ValueError()),
+    ExceptionGroup("", [KeyError()]),
+]
+RETRIED = [
+    RuntimeError(),
+    ServiceUnavailable(),
+    HTTPException(429),
+    URLError("no route"),
+    http.client.IncompleteRead(b""),
+    sqlite3.OperationalError(),
+    PermissionError(errno.EACCES, "a file"),
+    ClusterError("", "NoQuorum"),
+    like("jwt.exceptions", "PyJWTError", "PyJWKClientConnectionError"),
+    like("asyncpg.exceptions", "PostgresError", "InvalidPasswordError"),
+    like("shop", "AuthError", "AuthServiceUnavailable"),
+    during(ConnectionResetError(), Unauthorized()),
+    during(KeyError(), RuntimeError()),
+    ExceptionGroup("", [KeyError(), TimeoutError()]),
+]
+
+for error in REFUSED + RETRIED:
+    if should_retry(error) != (error in RETRIED):
+        print(repr(error))
