@@ -31,7 +31,9 @@ def unpack(commit: str) -> None:
     folder = package_of(commit).parent
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
-    archive = git("archive", commit, "docs", "node/examples", "node/tests", "node/fuzz/src", "node/src/apps")
+    archive = git(
+        "archive", commit, "README.md", "docs", "node/examples", "node/tests", "node/fuzz/src", "node/src/apps"
+    )
     subprocess.run(["tar", "-xC", folder], input=archive, check=True)
 
 
@@ -43,7 +45,8 @@ def write_library(commit: str, package: Path) -> None:
 
 
 def write_docs(commit: str, package: Path) -> None:
-    pages = git("grep", "-hoP", r'doc = include_str!\("[./]*\K(docs/[^"]*)', commit, "--", "node/src").decode().split()
+    included = r'doc = include_str!\("(\.\./)+\K(docs/[^"]*|README.md)'
+    pages = git("grep", "-hoP", included, commit, "--", "node/src").decode().split()
     lines = [f'#[doc = include_str!("../{page}")] pub mod {re.sub("[/.-]", "_", page)} {{}}' for page in pages]
     (package / "docs.rs").write_text("\n".join(lines))
 
@@ -57,6 +60,12 @@ def join_tests(tests: Path) -> None:
         text = re.sub(r'(?m)^#\[path = "\.\./common.*\n', "", path.read_text())
         path.write_text(re.sub(r"(?m)^mod (common|support);", r"use crate::\1;", text))
     (tests / "main.rs").write_text("".join(f"mod {path.stem};\n" for path in sorted(tests.iterdir())))
+
+
+def write_example_tests(tests: Path) -> None:
+    """A program with only the tests of the examples. It takes a fraction of the time to build."""
+    [examples] = tests.rglob("examples.rs")
+    (tests / "only_examples.rs").write_text(f'mod common;\n#[path = "{examples}"] mod examples;\n')
 
 
 def passes(commit: str, program: str, *arguments: str) -> bool:
@@ -74,14 +83,14 @@ def passes(commit: str, program: str, *arguments: str) -> bool:
     return done.returncode == 0
 
 
-def programs_of_tests(package: Path) -> dict[str, str]:
-    """The first file of each program, and its name."""
-    programs = {
-        "tests/main.rs": "./run-node",
-        "tests/whole_process.rs": "./run-whole-process",
-        "tests/whole_process/main.rs": "./run-whole-process",
-    }
-    return {source: program for source, program in programs.items() if (package / source).exists()}
+def programs_of_tests(package: Path) -> list[str]:
+    """The first file of each program."""
+    sources = ["tests/main.rs", "tests/whole_process.rs", "tests/whole_process/main.rs"]
+    return [source for source in sources if (package / source).exists()]
+
+
+def compiles(commit: str, source: str, program: str) -> bool:
+    return passes(commit, "rustc", "--test", "-Cstrip=debuginfo", source, "-o", program)
 
 
 def build(commit: str) -> bool:
@@ -97,17 +106,22 @@ def build(commit: str) -> bool:
     write_docs(commit, package)
     if not (package / "tests/main.rs").exists():
         join_tests(package / "tests")
+    write_example_tests(package / "tests")
     results = [passes(commit, "rustc", "--crate-type=lib", "examples.rs")]
-    for source, program in programs_of_tests(package).items():
-        results.append(passes(commit, "rustc", "--test", "-Cstrip=debuginfo", source, "-o", program))
+    # The other tests run only on request, so they need no machine code here.
+    results += [passes(commit, "rustc", "--test", "--emit=metadata", source) for source in programs_of_tests(package)]
+    results.append(compiles(commit, "tests/only_examples.rs", "./run-examples"))
     if all(results):
         stamp.write_text(state)
     return all(results)
 
 
 def run(commit: str) -> bool:
-    filters = sys.argv[2:] or ["examples::"]
-    results = [passes(commit, program, *filters) for program in programs_of_tests(package_of(commit)).values()]
+    if filters := sys.argv[2:]:
+        sources = programs_of_tests(package_of(commit))
+        results = [compiles(commit, source, "./run") and passes(commit, "./run", *filters) for source in sources]
+    else:
+        results = [passes(commit, "./run-examples")]
     return passes(commit, "rustdoc", "--test", "docs.rs") and all(results)
 
 

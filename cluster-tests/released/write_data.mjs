@@ -1,47 +1,106 @@
-// Lets the program of a release write `data` and `state.json` into the release's folder: node write_data.mjs COMMIT
+// Lets the program of the newest release write `data` and `state.json` into its folder: node write_data.mjs COMMIT
 
+import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
+import { randomBytes } from "node:crypto";
 import { once } from "node:events";
-import { existsSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { existsSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { createServer } from "node:http";
 import { createRequire } from "node:module";
 import { fileURLToPath } from "node:url";
 import { until } from "../js/lib/until.mjs";
 
 const { io } = createRequire(new URL("../js/", import.meta.url))("socket.io-client");
+const { Server } = createRequire(new URL("../../workers/", import.meta.url))("@flotilla/socket.io");
 const path = (/** @type {string} */ relative) => fileURLToPath(new URL(relative, import.meta.url));
 const commit = process.argv[2];
 const program = execFileSync(path("binary.sh"), [commit], { encoding: "utf8" }).trim();
 const data = path(`${commit}/data`);
+const namespace = "/recoverable";
 rmSync(data, { recursive: true, force: true });
 
-const settings = ["apps=relay", "raft.snapshot_interval=100", "namespaces./recoverable.recovery.max_age=2m"];
-const HAS_PUSH = execFileSync(program, ["--help"], { encoding: "utf8" }).includes("\n  push ");
-if (HAS_PUSH) settings.push("push.address=127.0.0.1:0");
-const addresses = ["--listen", "--admin", "--cluster-address"].flatMap((flag) => [flag, "127.0.0.1:0"]);
-const node = spawn(program, ["--data-dir", data, ...addresses, ...settings.flatMap((setting) => ["--set", setting])]);
-await until("the addresses", () => existsSync(`${data}/addresses.json`));
-const { listen, admin, push } = JSON.parse(readFileSync(`${data}/addresses.json`, "utf8"));
-const metrics = async () => (await fetch(`http://${admin}/metrics`)).text();
-const metric = (/** @type {string} */ text, /** @type {string} */ name) => text.match(`\n${name} (\\d+)`)?.[1];
-await until("the highest feature level", async () => {
-  const text = await metrics();
-  return metric(text, "flotilla_feature_level") === metric(text, "flotilla_known_feature_level");
-});
+async function startNode(/** @type {string[]} */ settings) {
+  const flags = ["--listen", "--admin", "--cluster-address"].flatMap((flag) => [flag, "127.0.0.1:0"]);
+  const all = ["raft.snapshot_interval=100", ...settings].flatMap((setting) => ["--set", setting]);
+  const child = spawn(program, ["--data-dir", data, "--log", "warn", ...flags, ...all], { stdio: "inherit" });
+  process.on("exit", () => child.kill("SIGKILL"));
+  await until("the addresses", () => existsSync(`${data}/addresses.json`));
+  const addresses = JSON.parse(readFileSync(`${data}/addresses.json`, "utf8"));
+  await until("a ready node", async () => (await fetch(`http://${addresses.admin}/readyz`)).ok);
+  await until("the highest feature level", async () => {
+    const text = await (await fetch(`http://${addresses.admin}/metrics`)).text();
+    const metric = (/** @type {string} */ name) => text.match(`\n${name} (\\d+)`)?.[1];
+    return metric("flotilla_feature_level") === metric("flotilla_known_feature_level");
+  });
+  async function kill() {
+    child.kill("SIGKILL");
+    await once(child, "close");
+    rmSync(`${data}/addresses.json`);
+  }
+  return { ...addresses, kill };
+}
 
-const clients = ["ann", "bob", "cat", "dan"].map((name) => ({
-  name,
-  socket: io(`http://${listen}/recoverable`, { forceNew: true, reconnection: false }),
-}));
-for (const { name, socket } of clients) {
+// The gateway cannot run beside the relay. So an earlier run of the node records a worker and its epoch.
+const earlier = await startNode(["apps=gateway", "gateway.address=127.0.0.1:0", "gateway.placement=namespace"]);
+const worker = new Server({ flotilla: { url: `ws://${earlier.gateway}` } }).listen(0);
+const placed = io(`http://${earlier.listen}`);
+await once(placed, "connect");
+placed.disconnect();
+await worker.close();
+await earlier.kill();
+
+// The backend accepts only the first request, so that later events of presence stay in the queue.
+let requests = 0;
+const backend = createServer((_request, response) => response.writeHead(++requests === 1 ? 200 : 503).end());
+await once(backend.listen(0, "127.0.0.1"), "listening");
+const node = await startNode([
+  "apps=relay",
+  `namespaces.${namespace}.recovery.max_age=2m`,
+  "push.address=127.0.0.1:0",
+  `auth.namespaces=${namespace}`,
+  `auth.secrets=${randomBytes(24).toString("hex")}`,
+  "presence.rooms=harbour",
+  "presence.keys=username",
+  "presence.notify=webhook",
+  `webhook.url=http://127.0.0.1:${backend.address().port}`,
+  `webhook.secrets=whsec_${randomBytes(24).toString("base64")}`,
+]);
+await until("the first event of presence", () => requests > 0);
+
+async function call(/** @type {string} */ name, /** @type {object} */ body, headers = {}) {
+  const response = await fetch(`http://${node.push}/v1/${name}`, { method: "POST", headers, body: JSON.stringify(body) });
+  if (!response.ok) throw new Error(await response.text());
+  return response.json();
+}
+
+async function logIn(/** @type {string} */ name) {
+  const auth = await call("token", { sub: name, rooms: ["crew"] });
+  const socket = io(`http://${node.listen}${namespace}`, { forceNew: true, reconnection: false, auth });
   await socket.emitWithAck("login", name);
   await socket.emitWithAck("join", "harbour");
   await socket.emitWithAck("join", `cabin of ${name} \u{1f6a2}`);
+  return socket;
 }
-const [{ socket: ann }, { socket: bob }, { socket: cat }, { socket: dan }] = clients;
+
+/** One user gets more rights and must reconnect, one is revoked, and one is disconnected while offline. */
+async function changeRights(/** @type {string[]} */ ...names) {
+  const [promoted, , offline] = await Promise.all(names.map(logIn));
+  const to = (/** @type {string} */ user) => ({ namespace, session: { user } });
+  const { token } = await call("token", { sub: names[0], rooms: ["crew", "bridge"] });
+  assert.ifError((await promoted.emitWithAck("flotilla:token", token)).error);
+  await call("emit", { to: to(names[0]), event: "promoted" });
+  await call("reconnect", { to: to(names[0]) });
+  offline.io.engine.close();
+  await call("revoke", { sub: names[1] });
+  await call("disconnect", { to: to(names[2]) });
+}
+
+const [ann, bob, cat, dan] = await Promise.all(["ann", "bob", "cat", "dan"].map(logIn));
 // Cat is away, and Dan has left a room that is named after his socket.
 cat.io.engine.close();
 await bob.emitWithAck("join", dan.id);
 dan.disconnect();
+await changeRights("eve", "fay", "gus");
 // So many rooms that the cluster forgets the first ones.
 for (let number = 0; number < 70; number++) {
   await bob.emitWithAck("join", `room ${number}`);
@@ -51,13 +110,19 @@ for (let number = 0; number < 30; number++) {
   await ann.emitWithAck("room", "harbour", { number, bytes: Buffer.from([number]) });
   await ann.emitWithAck("tell", { username: "cat" }, number);
   await bob.emitWithAck("increment", "count");
-  if (!HAS_PUSH) continue;
-  const to = { namespace: "/recoverable", rooms: [ann.id] };
-  const call = { method: "POST", headers: { "idempotency-key": `key ${number}` }, body: JSON.stringify({ to, set: { number } }) };
-  const answer = await fetch(`http://${push}/v1/set_session`, call);
-  if (!answer.ok) throw new Error(await answer.text());
+  await call("set_session", { to: { namespace, rooms: [ann.id] }, set: { number } }, { "idempotency-key": `key ${number}` });
 }
-node.kill("SIGKILL");
-await once(node, "close");
+const snapshots = () => readdirSync(`${data}/snapshots`).join();
+const before = snapshots();
+await until("the next snapshot", async () => {
+  await bob.emitWithAck("increment", "count");
+  return snapshots() !== before;
+});
+// The first round is in the snapshots, and this one in the log after them.
+await changeRights("hal", "ivy", "joe");
+// `inspect` leaves out the last entry, because no later one records its commit.
+await bob.emitWithAck("increment", "count");
+await node.kill();
+backend.close();
 writeFileSync(path(`${commit}/state.json`), execFileSync(program, ["inspect", "--data-dir", data]));
-for (const file of ["addresses.json", "log/lock"]) rmSync(`${data}/${file}`, { force: true });
+rmSync(`${data}/log/lock`, { force: true });

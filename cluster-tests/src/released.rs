@@ -13,6 +13,7 @@ pub struct Release {
 pub const V0_1_0: Release = Release { commit: "c4527106", level: 1 };
 pub const V0_1_1: Release = Release { commit: "da1669d1", level: 2 };
 pub const V0_1_2: Release = Release { commit: "b0d1682f", level: 3 };
+pub const V0_1_3: Release = Release { commit: "2e9e23e7", level: 4 };
 
 impl Release {
     /// The folder with what the release has written.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use cluster_tests::client::Client;
 use cluster_tests::cluster::Cluster;
-use cluster_tests::released::{Release, V0_1_0, V0_1_1, V0_1_2};
+use cluster_tests::released::{Release, V0_1_0, V0_1_1, V0_1_2, V0_1_3};
 use cluster_tests::{traffic, wait};
 use flotilla::raft::state::FeatureLevel;
 use serde_json::{Value, json};
@@ -72,20 +72,45 @@ impl Upgrade {
 
 #[tokio::test]
 async fn cluster_of_0_1_0_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-    LocalSet::new().run_until(story(V0_1_0)).await;
+    LocalSet::new().run_until(story(V0_1_0, Route::WithRollback)).await;
 }
 
 #[tokio::test]
+async fn cluster_of_0_1_1_is_upgraded_under_load_and_loses_nothing() {
+    LocalSet::new().run_until(story(V0_1_1, Route::Direct)).await;
+}
+
+#[tokio::test]
+#[ignore = "`make upgrades-test` runs it"]
 async fn cluster_of_0_1_1_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-    LocalSet::new().run_until(story(V0_1_1)).await;
+    LocalSet::new().run_until(story(V0_1_1, Route::WithRollback)).await;
 }
 
 #[tokio::test]
-async fn cluster_of_0_1_2_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-    LocalSet::new().run_until(story(V0_1_2)).await;
+async fn cluster_of_0_1_2_is_upgraded_under_load_and_loses_nothing() {
+    LocalSet::new().run_until(story(V0_1_2, Route::Direct)).await;
 }
 
-async fn story(release: Release) {
+#[tokio::test]
+#[ignore = "`make upgrades-test` runs it"]
+async fn cluster_of_0_1_2_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
+    LocalSet::new().run_until(story(V0_1_2, Route::WithRollback)).await;
+}
+
+#[tokio::test]
+async fn cluster_of_0_1_3_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
+    LocalSet::new().run_until(story(V0_1_3, Route::WithRollback)).await;
+}
+
+/// A rollback more than doubles the restarts. So `make test` rolls back only to the oldest and the
+/// newest release.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Route {
+    Direct,
+    WithRollback,
+}
+
+async fn story(release: Release, route: Route) {
     let released = release.binary();
     let mut upgrade = Upgrade::start(3, &released).await;
     // 0.1.0 has no metric for its level.
@@ -93,11 +118,13 @@ async fn story(release: Release) {
         upgrade.expect_level(release.level).await;
     }
     upgrade.0.work().await;
-    upgrade.replace("n1", None).await;
-    upgrade.replace("n2", None).await;
-    // A rollback is possible as long as one node runs the old version.
-    upgrade.replace("n1", Some(released.clone())).await;
-    upgrade.replace("n2", Some(released)).await;
+    if route == Route::WithRollback {
+        upgrade.replace("n1", None).await;
+        upgrade.replace("n2", None).await;
+        // A rollback is possible as long as one node runs the old version.
+        upgrade.replace("n1", Some(released.clone())).await;
+        upgrade.replace("n2", Some(released)).await;
+    }
     upgrade.replace("n3", None).await;
     upgrade.replace("n2", None).await;
     let level = upgrade.0.cluster.metrics("n2").await.unwrap().sum("flotilla_feature_level");
@@ -108,8 +135,14 @@ async fn story(release: Release) {
 }
 
 #[tokio::test]
+#[ignore = "`make upgrades-test` runs it"]
 async fn cluster_of_0_1_2_is_upgraded_with_parcels_in_use_and_loses_nothing() {
     LocalSet::new().run_until(story_with_parcels(V0_1_2)).await;
+}
+
+#[tokio::test]
+async fn cluster_of_0_1_3_is_upgraded_with_parcels_in_use_and_loses_nothing() {
+    LocalSet::new().run_until(story_with_parcels(V0_1_3)).await;
 }
 
 async fn story_with_parcels(release: Release) {
@@ -246,6 +279,11 @@ async fn data_of_0_1_1_opens_whole() {
 #[tokio::test]
 async fn data_of_0_1_2_opens_whole() {
     data_opens_whole(V0_1_2).await;
+}
+
+#[tokio::test]
+async fn data_of_0_1_3_opens_whole() {
+    data_opens_whole(V0_1_3).await;
 }
 
 async fn data_opens_whole(release: Release) {

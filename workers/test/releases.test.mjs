@@ -2,28 +2,19 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { cpSync, mkdirSync, symlinkSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { Cluster, FLOTILLA, path } from "./lib/cluster.mjs";
 import { startLoad } from "./lib/load.mjs";
+import { unpackRelease } from "./lib/releases.mjs";
 
 /** The releases that have workers, and their commits. */
-const RELEASES = { "0.1.1": "da1669d1", "0.1.2": "b0d1682f" };
+const RELEASES = { "0.1.1": "da1669d1", "0.1.2": "b0d1682f", "0.1.3": "2e9e23e7" };
+
+/** Older releases get two turns, which pair each worker with the other version's node. `make upgrades-test` runs all. */
+const getsAllTurns = (release) => process.env.ALL_TURNS === "1" || release === Object.keys(RELEASES).at(-1);
 
 const output = (program, ...args) => execFileSync(program, args, { encoding: "utf8" }).trim();
-
-/** Unpacks the release's packages and test applications. Returns its folder `workers`. */
-function unpackRelease(commit, directory) {
-  const archive = execFileSync("git", ["archive", commit, "workers"], { cwd: path(".."), maxBuffer: 2 ** 26 });
-  execFileSync("tar", ["-x", "-C", directory], { input: archive });
-  const workers = join(directory, "workers");
-  // The released package is found first, and its dependencies one folder above.
-  mkdirSync(join(workers, "node_modules/@flotilla"), { recursive: true });
-  cpSync(join(workers, "node"), join(workers, "node_modules/@flotilla/socket.io"), { recursive: true });
-  symlinkSync(path("node_modules"), join(directory, "node_modules"));
-  return workers;
-}
 
 const cases = Object.entries(RELEASES).flatMap((release) =>
   ["counter.js", "counter.py"].map((app) => [...release, app]),
@@ -55,7 +46,7 @@ for (const [release, commit, app] of cases) {
       [startReleased, currentNode, "SIGKILL"],
       [startCurrent, releasedNode, "SIGTERM"],
       [startReleased, releasedNode, "SIGTERM"],
-    ];
+    ].slice(0, getsAllTurns(release) ? undefined : 2);
     for (const [start, node, signal] of steps) {
       load.pause();
       const successor = await start(node);
