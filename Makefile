@@ -283,6 +283,21 @@ released-build: programs
 released-test: released-build ## The releases' examples, tests, public paths and the programs in their docs, built against this version.
 	cluster-tests/released/programs.py run $(ONLY)
 
+.PHONY: released-suites released-suites-test upgrades-test
+RELEASED_SUITES := cluster-tests/released/suites
+
+released-suites: export PATH := $(PATH):$(CURDIR)/target/helm/bin
+released-suites: programs setup tools released-binaries ## All JavaScript and Python suites of the releases, unchanged, on this version. Only some: RELEASE=0.1.2 SUITE=push ONLY=tokens
+	$(RELEASED_SUITES)/run.py --programs $(PROGRAMS) --jobs $(or $(SUITES),2) --releases $(RELEASE) --suites $(SUITE) --files $(ONLY)
+
+released-suites-test: programs $(JS_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## A short part of make released-suites.
+	python3 $(RELEASED_SUITES)/suites_test.py
+	$(RELEASED_SUITES)/run.py --programs $(PROGRAMS) --jobs 1 --short --name short
+
+upgrades-test: programs released-binaries $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## The long rounds of upgrades, rollbacks and mixed workers, for every release. Not part of make test.
+	cd cluster-tests && ../$(PROGRAMS)/stories --test-threads=2 --include-ignored upgrade::
+	ALL_TURNS=1 FLOTILLA_BIN=$(abspath $(PROGRAMS))/flotilla node --test --test-reporter=spec --test-timeout=900000 workers/test/releases.test.mjs
+
 started-test: programs $(JS_INSTALLED) $(CHROMIUM) ## docs/getting-started.md, as a newcomer follows it.
 	node --test --test-reporter=spec --test-timeout=900000 $(JS)/examples/getting-started.test.mjs
 
@@ -361,7 +376,7 @@ workers-check: $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## Format, lints and
 	cd workers && npm run --silent check
 	cd workers && .venv/bin/ruff check --config ruff.toml . $(addprefix ../cluster-tests/,compare js/comeback released runner)
 	cd workers && .venv/bin/ruff format --check --config ruff.toml . $(addprefix ../cluster-tests/,compare js/comeback released runner)
-	cd workers && .venv/bin/mypy --strict python ../cluster-tests/{released,runner}/*.py
+	cd workers && .venv/bin/mypy --strict python ../cluster-tests/{released,released/suites,runner}/*.py
 	cd workers && .venv/bin/mypy --strict $(addprefix ../cluster-tests/compare/,nodes.py growth.py charts.py)
 
 workers-tools:

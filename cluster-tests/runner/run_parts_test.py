@@ -180,7 +180,7 @@ class Table(unittest.TestCase):
 
     def test_each_suite_of_the_makefile_is_a_part(self) -> None:
         suites = {name for name in self.rules if name.endswith(("-test", "-check"))}
-        self.assertEqual(suites - set(self.parts), {"part-test", "images-test"})
+        self.assertEqual(suites - set(self.parts), {"part-test", "images-test", "upgrades-test"})
 
     def test_parts_need_what_their_rules_need(self) -> None:
         for name in set(self.parts) - {"web", "setup", "tools"}:

@@ -1,0 +1,88 @@
+"""Tests the rules by which the released suites are chosen and judged, with small made-up test files."""
+
+import tempfile
+import tomllib
+import unittest
+from dataclasses import replace
+from pathlib import Path
+
+from execute import Executor
+from plan import HERE, Job, PlanError, Suite, make_plan, select
+from results import Expected, from_output
+from run import judge
+
+FILE = "workers/test/sample.test.mjs"
+LISTED = Expected(["0.1.2"], FILE, "group > old (1)", "was wrong", corrected="a reason")
+SWITCHED = replace(LISTED, corrected=None, compatibility="a reason")
+THROW = 'throw new Error("was wrong")'
+
+
+def sample(body: str, more: str = "") -> str:
+    imports = 'import { after, describe, test } from "node:test";'
+    return f'{imports} describe("group", () => {{ test("old (1)", () => {{ {body} }}); {more} }});'
+
+
+class Verdicts(unittest.TestCase):
+    def problems(self, code: str, *listed: Expected, deadline: float = 600) -> str:
+        output = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        executor = Executor(output, output, deadline)
+        file = executor.tree("0.1.2") / FILE
+        file.parent.mkdir(parents=True)
+        file.write_text(code)
+        return "\n".join(judge(executor, Job(Suite("sample", []), FILE, ["0.1.2"]), list(listed)).problems)
+
+    def test_failure_must_be_listed_with_its_release_and_error(self) -> None:
+        self.assertEqual(self.problems(sample(THROW), LISTED), "")
+        self.assertIn("not listed: group > old", self.problems(sample(THROW), replace(LISTED, releases=["0.1.1"])))
+        self.assertIn("another error", self.problems(sample("missing()"), LISTED))
+
+    def test_listed_test_must_exist_and_fail(self) -> None:
+        found = self.problems(sample(""), LISTED, replace(LISTED, test="gone"))
+        self.assertEqual(found.count("passes or has not run"), 2)
+
+    def test_listed_failure_hides_no_failed_hook(self) -> None:
+        self.assertIn("not listed: group\n", self.problems(sample(THROW, "after(() => missing())"), LISTED))
+
+    def test_listed_failure_hides_no_crash(self) -> None:
+        crash = 'test("crash", () => new Promise(() => setTimeout(() => process.exit(1), 100)));'
+        self.assertNotEqual(self.problems(sample(THROW) + crash, LISTED), "")
+
+    def test_switch_must_make_the_test_pass(self) -> None:
+        child = """import { execFile } from "node:child_process";
+            const lacksSwitch = await new Promise((resolve) =>
+                execFile("/bin/sh", ["-uc", ": $FLOTILLA_COMPATIBILITY"], { env: {} }, resolve));"""
+        self.assertEqual(self.problems(child + sample(f"if (lacksSwitch) {THROW}"), SWITCHED), "")
+        self.assertIn("with FLOTILLA_COMPATIBILITY", self.problems(sample(THROW), SWITCHED))
+
+    def test_file_that_does_not_load_or_end_fails(self) -> None:
+        self.assertIn("not listed", self.problems('import "./gone.mjs";'))
+        self.assertIn("has not ended", self.problems(sample("setInterval(() => {}, 100)"), deadline=0.3))
+
+    def test_output_of_unittest_names_its_failures(self) -> None:
+        results = from_output("FAIL: test_a (m.C.test_a)\n1 != 2\nRan 3 tests in 1s\nFAILED (failures=1, skipped=1)")
+        self.assertEqual([result.status for result in results], ["passed", "skipped", "failed"])
+        self.assertEqual((results[2].test, results[2].error), ("m.C.test_a", "1 != 2"))
+
+
+class Plans(unittest.TestCase):
+    def setUp(self) -> None:
+        self.table = tomllib.loads((HERE / "suites.toml").read_text())
+
+    def test_releases_share_a_file_only_if_its_imports_are_the_same(self) -> None:
+        jobs = make_plan(self.table)
+        [rooms] = select(jobs, ["0.1.0"], ["client"], ["/rooms."])
+        self.assertIn("0.1.3", rooms.releases)
+        # 0.1.3 has changed only a library of this file.
+        [delivery] = select(jobs, ["0.1.2"], ["parcels"], ["/delivery."])
+        self.assertEqual(delivery.releases, ["0.1.2"])
+
+    def test_unknown_names_and_forgotten_files_are_refused(self) -> None:
+        jobs = make_plan(self.table)
+        self.assertRaisesRegex(PlanError, "clint", select, jobs, [], ["raw", "clint"], [])
+        self.assertRaisesRegex(PlanError, FILE, LISTED.check, jobs)
+        del self.table["suites"]["grpc"]
+        self.assertRaisesRegex(PlanError, "garbage.test.mjs", make_plan, self.table)
+
+
+if __name__ == "__main__":
+    unittest.main(buffer=True)
