@@ -9,7 +9,7 @@ import { WebSocket } from "ws";
 import { ask, connect, open } from "./lib/clients.mjs";
 import { path, startCluster, until, within } from "./lib/cluster.mjs";
 import { journal, startKeyed } from "./lib/keyed.mjs";
-import { serve, untilNewestLevel } from "./lib/servers.mjs";
+import { untilNewestLevel } from "./lib/servers.mjs";
 
 const RECONNECTING = { reconnection: true, reconnectionDelay: 10, reconnectionDelayMax: 50 };
 
@@ -21,7 +21,7 @@ async function start(t, placement = "single") {
 
 const hasWorkers = ({ nodes: [node] }, count) =>
   node.until(`${count} workers`, async () => (await node.metric("flotilla_workers")) === count);
-const check = async ({ url }, path = "/live/socket.io") => (await fetch(`${url}${path}/active`)).status;
+const check = async ({ url }) => (await fetch(`${url}/live/socket.io/active`)).status;
 const answerer = async (url, headers) => parseInt(await text((await once(get(url, { headers }), "response"))[0]));
 
 /** The first is active, and the second a standby. Each web server has each part once. */
@@ -39,7 +39,7 @@ describe("single", { concurrency: 2 }, () => {
   for (const [firstKind, secondKind, handover] of PAIRS) {
     test(`${firstKind} is active, and hands over to ${secondKind} with ${handover}`, async (t) => {
       const cluster = await start(t);
-      const env = { FLOTILLA_HANDOVER: handover, FLOTILLA_LOCAL_PATHS: "/healthz,/metrics" };
+      const env = { FLOTILLA_HANDOVER: handover, FLOTILLA_LOCAL_PATHS: "/status,/metrics" };
       const first = await startKeyed(cluster, firstKind, cluster.nodes, env);
       const client = open(t, cluster.nodes[0].url, RECONNECTING);
       const [[pid, epoch]] = [await ask(client, "who")];
@@ -58,6 +58,7 @@ describe("single", { concurrency: 2 }, () => {
         }
         assert.deepEqual([await check(first), await check(second)], [200, 503]);
         assert.equal(await answerer(`${second.url}/metrics`), second.pid);
+        assert.equal(await answerer(`${second.url}/healthz`), first.pid);
         assert.equal(await answerer(`${second.url}/page`, { "user-agent": "kube-probe/1.33" }), second.pid);
         const throughBalancer = { "user-agent": "kube-probe/1.33", "x-forwarded-for": "192.0.2.1" };
         assert.equal(await answerer(`${second.url}/page`, throughBalancer), first.pid);
@@ -83,18 +84,17 @@ describe("single", { concurrency: 2 }, () => {
     });
   }
 
-  test("a standby answers 503, and names the fix, if it cannot reach the active worker", async (t) => {
+  test("without a node, the last active worker answers the requests of all workers", async (t) => {
     const cluster = await start(t);
-    // A port that was free a moment ago.
-    const gone = await serve(t, cluster);
-    await gone.close();
-    const active = await serve(t, cluster, { flotilla: { workerUrl: gone.url } });
-    await until("an active worker", async () => (await check(active, "/socket.io")) === 200);
-    for (const standby of await Promise.all(["node", "aiohttp", "threads"].map((kind) => startKeyed(cluster, kind)))) {
-      await hasWorkers(cluster, 4);
-      assert.equal((await fetch(`${standby.url}/page`)).status, 503);
-      await standby.until("a warning", () => /Set FLOTILLA_WORKER_URL/.test(standby.output));
-    }
+    const active = await startKeyed(cluster, "node");
+    await until("an active worker", async () => (await check(active)) === 200);
+    const workers = [active, await startKeyed(cluster, "aiohttp")];
+    await hasWorkers(cluster, 2);
+    const answerers = () => Promise.all(workers.map(({ url }) => answerer(`${url}/page`)));
+    assert.deepEqual(await answerers(), [active.pid, active.pid]);
+    await cluster.nodes[0].stop("SIGKILL");
+    for (const worker of workers) await until("a failing check", async () => (await check(worker)) === 503);
+    assert.deepEqual(await answerers(), [active.pid, active.pid]);
   });
 
   test("with other keys, each worker passes the check and answers itself, and only a key has an epoch", async (t) => {

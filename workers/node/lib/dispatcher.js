@@ -24,6 +24,7 @@ const NAMESPACE_WAIT_MS = 1000;
 const NODE_WAIT_MS = 10_000;
 /** How long a stopping worker stays for the HTTP requests that it passes on to the active one. */
 const PASS_ON_WAIT_MS = 2000;
+const MAX_NAMED_NAMESPACES = 32;
 
 /** @type {Record<string, (handle: SocketHandle, frame: any[]) => void>} */
 const SOCKET_FRAMES = {
@@ -45,6 +46,14 @@ function explained(warning) {
     return warning;
   return `${warning}… It was dropped. Values can be nested at most 127 levels deep, and the name of an event must be a string or a number`;
 }
+
+/**
+ * The namespaces that clients can enter, or "*" for any. Nodes check the keys of push against them.
+ * @param {any} server
+ * @returns {string[]}
+ */
+const namespacesOf = ({ parentNsps, _nsps }) =>
+  parentNsps.size > 0 || _nsps.size > MAX_NAMED_NAMESPACES ? ["*"] : [..._nsps.keys()];
 
 class Dispatcher {
   /** @type {Map<number, SocketHandle>} */
@@ -72,6 +81,8 @@ class Dispatcher {
   /** @type {NodeJS.Timeout | undefined} */
   #sweeps;
   #worker;
+  /** @type {string[] | undefined} what the node was told last, unless it is too old for that */
+  #namespaces;
 
   /**
    * @param {import("./worker").Worker} worker
@@ -83,7 +94,8 @@ class Dispatcher {
     this.questions = worker.questions;
     const { name, application } = worker.options;
     const allow_request = worker.engine.checksHandshakes;
-    const hello = { version: 1, name, application, allow_request, lease: true, presence: true };
+    const namespaces = (this.#namespaces = namespacesOf(worker.server));
+    const hello = { version: 1, name, application, allow_request, lease: true, presence: true, namespaces };
     /** @type {Link} */
     this.link = new Link(url, worker.options, hello, this);
   }
@@ -108,12 +120,19 @@ class Dispatcher {
       this.#sweeps ??= setInterval(() => this.#sweep(), SWEEP_INTERVAL_MS).unref();
       this.maxDataBytes = welcome.max_data_bytes;
       this.hasSessions = Boolean(welcome.features?.includes("sessions"));
+      if (!welcome.features?.includes("namespaces")) this.#namespaces = undefined;
       this.#hasPlacement = Boolean(welcome.placement);
       this.link.configure(welcome);
       this.#worker.linked(this.url, welcome);
     },
-    lease: ([, , isActive]) => (this.#isChosen = isActive === true),
-    workers: ([, count]) => (this.#worker.workerCount = Math.max(count, 1)),
+    lease: ([, , isActive]) => {
+      this.#isChosen = isActive === true;
+      this.#worker.standby.leased();
+    },
+    workers: ([, count]) => {
+      this.#worker.workerCount = Math.max(count, 1);
+      this.#worker.standby.workersChanged(count);
+    },
     request: ([, q, details]) => {
       this.#worker.engine.checkHandshake(details, (message, isAllowed) => {
         this.link.send("verdict", q, isAllowed ? null : String(message ?? "Forbidden"));
@@ -192,6 +211,12 @@ class Dispatcher {
     connection?.end(connection.closeReason ?? reason);
   }
 
+  #reportNamespaces() {
+    const namespaces = namespacesOf(this.#worker.server);
+    if (this.#namespaces && String(namespaces) !== String(this.#namespaces))
+      this.link.send("namespaces", (this.#namespaces = namespaces));
+  }
+
   requireSessions() {
     if (!this.hasSessions) throw new Error(`The node at ${this.url.host} has no sessions for workers. ${SESSIONS_FIX}`);
   }
@@ -204,6 +229,7 @@ class Dispatcher {
 
   /** Saves changes of `data` that were made through a kept reference, and so have touched no socket. */
   #sweep() {
+    this.#reportNamespaces();
     const deadline = performance.now() + SWEEP_MS;
     this.#unswept ??= this.handles.values();
     while (this.#unswept && performance.now() < deadline) {
@@ -309,6 +335,7 @@ class Dispatcher {
   end() {
     clearInterval(this.#sweeps);
     this.questions.abandonAll();
+    this.#worker.standby.unlinked();
     const isSeamless = this.#worker.options.handover === "seamless";
     this.#endConnections(({ details }) => isSeamless && (this.state === "released" || details.remote));
   }

@@ -4,7 +4,6 @@
 const http = require("node:http");
 const https = require("node:https");
 const cors = require("cors");
-const { warnUnreachable } = require("./standby");
 
 /** @import { Duplex } from "node:stream" */
 /** @import { AttachOptions, ServerOptions } from "engine.io" */
@@ -18,7 +17,6 @@ const CONNECTION_HEADERS = ["connection", "keep-alive", "transfer-encoding"];
 
 /** How long the last packets may take to pass through when the server closes. */
 const CLOSE_GRACE_MS = 250;
-const DIAL_TIMEOUT_MS = 5000;
 
 /** Below the path of Socket.IO: the check for load balancers. */
 const CHECK_PATH = "active";
@@ -196,33 +194,25 @@ class ClientProxy {
     this.#track(client);
     client.on("close", finish);
     if (head) client.on("error", () => client.destroy());
-    const server = await standby.find(request);
-    if (!isOpen) return;
-    if (head || server === "here") finish();
+    const route = await standby.route(request);
+    if (!isOpen) return void (typeof route === "object" && route.socket.destroy());
+    if (head || route === "here") finish();
     // In a tick, an error of the application is an uncaught exception, as it is without this package.
-    if (server === "here") {
+    if (route === "here") {
       this.#open.delete(client);
       return process.nextTick(answerHere);
     }
     const giveUp = () => (head ? refuse(client, 503) : client.writeHead(503).end(NO_ACTIVE_WORKER));
-    // A connection of its own: the active worker could be closing one that is idle.
-    const upstream = server && this.#repeat(request, { server, path: request.url ?? "/" }, client, { agent: false });
-    if (!upstream) return giveUp();
-    const timer = setTimeout(() => upstream.destroy(new Error("it does not answer")), DIAL_TIMEOUT_MS).unref();
-    let isConnected = false;
-    upstream.on("socket", (socket) =>
-      socket.once(server.protocol === "https:" ? "secureConnect" : "connect", () => {
-        clearTimeout(timer);
-        isConnected = true;
-      }),
-    );
-    upstream.on("error", ({ message }) => {
-      clearTimeout(timer);
-      // After that, the request may have had its effect, which a 503 would deny.
-      if (isConnected || client.destroyed) return void (client.writableEnded || client.destroy());
-      warnUnreachable(`${server.origin}: ${message}`);
-      giveUp();
-    });
+    if (route === "nobody") return giveUp();
+    const { server, socket } = route;
+    const target = { server, path: request.url ?? "/" };
+    const upstream = this.#repeat(request, target, client, { createConnection: () => socket });
+    if (!upstream) {
+      socket.destroy();
+      return giveUp();
+    }
+    // The request may have had its effect. A 503 would deny that, and an answer from here would run it twice.
+    upstream.on("error", () => client.writableEnded || client.destroy());
     if (head) return relayUpgrade(upstream, client, head);
     upstream.setHeader("connection", "close");
     relayRequest(upstream, request, client, false);
@@ -264,6 +254,8 @@ class ClientProxy {
     const options = { ...this.#worker.options.tls, method: request.method, path, timeout: 0, ...more };
     try {
       const upstream = (server.protocol === "https:" ? https : http).request(server, options);
+      // A header can be refused below, and then no caller listens.
+      upstream.on("error", () => {});
       client.on("close", () => upstream.destroy());
       // Set afterwards, because TLS would compare the certificate with the client's `Host`.
       for (const [name, value] of Object.entries(forwardedHeaders(request))) upstream.setHeader(name, value);

@@ -2,14 +2,18 @@
 "use strict";
 
 const { hostname } = require("node:os");
+const { setTimeout: delay } = require("node:timers/promises");
 const { Server: TlsServer } = require("node:tls");
+const { ActivePort, TlsError } = require("./active-port");
+const { actsLike012 } = require("./options");
 const { ATTEMPT_MS } = require("./questions");
 const { warnOnce } = require("./warnings");
 
 /** @import { IncomingMessage } from "node:http" */
 /**
  * @typedef {{ url: string | null, machine: string }} Address of a worker's own port
- * @typedef {URL | "here" | undefined} Destination nothing if no active worker is within reach
+ * @typedef {{ kind: string, reason: string }} Obstacle why a standby answers itself. Each `kind` gets one warning
+ * @typedef {ActivePort | Obstacle | "here" | "nobody"} Destination
  */
 
 /** A server-side event that the packages answer themselves: the active worker with its address, others with `null`. */
@@ -17,12 +21,33 @@ const ACTIVE_EVENT = "$flotilla:active";
 /** Counts the workers that have passed a request on. The active worker can change on the way. */
 const HOPS_HEADER = "flotilla-hops";
 const MAX_HOPS = 3;
-/** How long a request waits for an active worker. A failover with the default settings is shorter. */
+/** How long the active worker may be missing before requests stop waiting. A failover with the default settings is shorter. */
 const ACTIVE_WAIT_MS = 10_000;
+/** The same without a link. In this time, a worker reaches another node if there is one. */
+const LINK_WAIT_MS = 2000;
+/** The same for an active worker whose port is closed. It may be about to hand over. */
+const PORT_WAIT_MS = 2000;
 /** Only a link tells the placement. Requests wait for the first one until this long after the start. */
 const FIRST_LINK_WAIT_MS = 5000;
 const ASK_INTERVAL_MS = 100;
 const ADDRESS_FIX = "Set FLOTILLA_WORKER_URL of each worker to an address at which the others reach its own HTTP port";
+/** Scrapers and health checks ask these paths about one process. */
+const PROCESS_PATHS = /^\/(healthz|metrics)\/?(\?|$)/;
+
+const NO_ACTIVE_WORKER = {
+  kind: "no active worker",
+  reason: "no worker says that it is active. Check the nodes and the active worker, and upgrade workers of 0.1.2",
+};
+const SHARED_PORT = {
+  kind: "shared port",
+  reason: "it has no port apart from that of the active worker. Give each worker its own port",
+};
+
+/** @param {string} cause */
+const unreachable = (cause) => ({
+  kind: "active worker",
+  reason: `it cannot pass a request on to the active worker: ${cause}. ${ADDRESS_FIX}`,
+});
 
 /** @param {string} host */
 const isLoopback = (host) => host.startsWith("127.") || host === "[::1]";
@@ -35,8 +60,19 @@ class Standby {
   /** @type {boolean | undefined} by the last link */
   #isSingle;
   #startedAt = -Infinity;
-  /** @type {Map<(destination: Destination) => void, number>} the waiting requests, and their deadlines */
-  #waiting = new Map();
+  /** In 0.1.2, each worker answers its own requests. */
+  #actsLike012 = actsLike012({});
+  /** Whether the link has brought a lease. Only a node with a quorum gives one. */
+  #hasLease = false;
+  #leaseEndedAt = -Infinity;
+  #hasSeenOthers = false;
+  #hasListened = false;
+  /** @type {ActivePort | Obstacle | "here"} */
+  #lastActive = NO_ACTIVE_WORKER;
+  /** @type {number | undefined} since when `#lastActive` is unconfirmed. All requests share this clock, so an outage has one wait */
+  #missingSince;
+  /** @type {Set<{ began: number, resolve(destination: Destination): void }>} */
+  #waiting = new Set();
   /** @type {NodeJS.Timeout | undefined} */
   #ticks;
   #worker;
@@ -51,17 +87,46 @@ class Standby {
   }
 
   /** @param {import("./link").Welcome} welcome */
-  linked({ placement }) {
-    this.#isSingle = placement === "single";
+  linked(welcome) {
+    this.#isSingle = welcome.placement === "single";
+    this.#actsLike012 = actsLike012(welcome);
     if (this.#waiting.size > 0) this.#tick();
+  }
+
+  /** Learns the active worker before a request needs it, because nobody can be asked in an outage. */
+  leased() {
+    if (!this.#isSingle) return;
+    if (!this.#hasLease) {
+      this.#hasLease = true;
+      // The cluster may choose another worker now, so requests wait as at a handover.
+      if (this.#lastActive !== NO_ACTIVE_WORKER) this.#missingSince = undefined;
+      this.#doubt();
+    }
+    if (this.#worker.hasSingleKey) return this.#confirm("here");
+    if (this.#lastActive === "here") this.#doubt();
+    if (this.#missingSince !== undefined && !this.#answersItself) this.#ask();
+  }
+
+  /** @param {number} count */
+  workersChanged(count) {
+    this.#hasSeenOthers ||= count > 1;
+    this.#doubt();
+  }
+
+  unlinked() {
+    if (this.#hasLease) this.#leaseEndedAt = performance.now();
+    this.#hasLease = false;
+    this.#doubt();
+    if (this.#worker.isStopped && this.#lastActive instanceof ActivePort) this.#lastActive.isAbandoned = true;
   }
 
   /** The result of the check for load balancers. */
   get isActive() {
-    return this.#worker.link !== undefined && this.#answersItself;
+    return this.#worker.link !== undefined && (!this.#isSingle || this.#worker.hasSingleKey);
   }
 
   get #answersItself() {
+    if (this.#actsLike012) return true;
     if (this.#isSingle === undefined)
       return !this.#worker.isStarted || performance.now() - this.#startedAt > FIRST_LINK_WAIT_MS;
     return !this.#isSingle || this.#worker.hasSingleKey;
@@ -69,14 +134,21 @@ class Standby {
 
   /** @param {IncomingMessage} request */
   isLocal({ url = "", method, headers }) {
-    if (this.#answersItself || this.#worker.options.localPaths.some((path) => url.startsWith(path))) return true;
-    // A probe of Kubernetes asks about this process.
-    return method === "GET" && /^kube-probe\//.test(headers["user-agent"] ?? "") && !headers["x-forwarded-for"];
+    const { localPaths } = this.#worker.options;
+    if (this.#answersItself || localPaths.some((path) => url.startsWith(path))) return true;
+    // A request that has come through a proxy asks about the application, not about this process.
+    if (headers["x-forwarded-for"] || (method !== "GET" && method !== "HEAD")) return false;
+    return /^kube-probe\//.test(headers["user-agent"] ?? "") || (localPaths.length === 0 && PROCESS_PATHS.test(url));
   }
 
   /** @returns {Address | null} the answer to `ACTIVE_EVENT` */
   answer() {
-    return this.#worker.hasSingleKey ? { url: this.#ownUrl(), machine: hostname() } : null;
+    if (!this.#worker.hasSingleKey) return null;
+    this.#confirm("here");
+    // A worker that has closed its port is about to stop. Standbys wait for the next one.
+    if (this.httpServer?.listening) this.#hasListened = true;
+    else if (this.#hasListened) return null;
+    return { url: this.#ownUrl(), machine: hostname() };
   }
 
   #ownUrl() {
@@ -90,67 +162,136 @@ class Standby {
   }
 
   /**
-   * Asks anew for each request, so that none goes to a worker that has stopped or hangs. Requests that wait together
-   * share a question.
+   * Connects to the worker that must answer. It sends nothing, so a further attempt cannot run the request twice.
    * @param {IncomingMessage} request
-   * @returns {Promise<Destination>}
+   * @returns {Promise<{ server: URL, socket: import("node:net").Socket } | "here" | "nobody">}
    */
-  async find({ headers }) {
+  async route({ headers }) {
+    const began = performance.now();
     const hops = Number(headers[HOPS_HEADER]) || 0;
-    if (hops >= MAX_HOPS) return undefined;
-    headers[HOPS_HEADER] = String(hops + 1);
-    return new Promise((resolve) => {
-      this.#waiting.set(resolve, performance.now() + ACTIVE_WAIT_MS);
-      if (this.#ticks) return;
-      this.#ticks = setInterval(() => this.#tick(), ASK_INTERVAL_MS).unref();
-      this.#tick();
-    });
-  }
-
-  #tick() {
-    const { link, questions, isStarted } = this.#worker;
-    if (this.#answersItself) return this.#settle("here");
-    this.#settle(undefined, isStarted ? performance.now() : Infinity);
-    if (!link || this.#waiting.size === 0) return;
-    const ask = questions.ask({ answer: ([address]) => address && this.#settle(this.#read(address)) }, ATTEMPT_MS);
-    link.send("server_emit", "/", [ACTIVE_EVENT], ask);
+    for (;;) {
+      const destination = await this.#find(began);
+      if (typeof destination === "string") return destination;
+      if (!(destination instanceof ActivePort)) return fallBack(destination);
+      if (hops >= MAX_HOPS) return "nobody";
+      try {
+        const socket = await destination.connect();
+        headers[HOPS_HEADER] = String(hops + 1);
+        return { server: destination.url, socket };
+      } catch (/** @type {any} */ error) {
+        if (error instanceof TlsError || !this.#expectsSuccessor(destination, began))
+          return fallBack(unreachable(`${destination.url.origin}: ${error.message || error.code}`));
+      }
+      await delay(ASK_INTERVAL_MS);
+    }
   }
 
   /**
-   * @param {Destination} destination
-   * @param {number} until the latest deadline of the requests that get it
+   * Whether a request waits for another worker, after it has failed to connect.
+   * @param {ActivePort} port
+   * @param {number} began
    */
-  #settle(destination, until = Infinity) {
-    for (const [resolve, deadline] of this.#waiting) {
-      if (deadline > until) return;
-      this.#waiting.delete(resolve);
-      resolve(destination);
+  #expectsSuccessor({ failingSince }, began) {
+    const now = performance.now();
+    if (now - Math.min(began, failingSince, this.#missingSince ?? now) >= ACTIVE_WAIT_MS) return false;
+    return this.#hasLease ? now - failingSince < PORT_WAIT_MS : this.#worker.isStarted;
+  }
+
+  /**
+   * Asks anew for each request, so that none goes to a worker that has stopped or hangs. Requests that wait together
+   * share a question.
+   * @param {number} began
+   * @returns {Destination | Promise<Destination>}
+   */
+  #find(began) {
+    return (
+      this.#withoutAnswer(began) ??
+      new Promise((resolve) => {
+        this.#waiting.add({ began, resolve });
+        if (this.#ticks) return;
+        this.#ticks = setInterval(() => this.#tick(), ASK_INTERVAL_MS).unref();
+        this.#ask();
+      })
+    );
+  }
+
+  /**
+   * @param {number} began
+   * @returns {Destination | undefined} nothing while the request must wait for the active worker's answer
+   */
+  #withoutAnswer(began) {
+    if (this.#answersItself) return "here";
+    if (this.#isSingle === undefined) return undefined;
+    const waited = performance.now() - Math.min(began, this.#doubt());
+    if (!this.#worker.isStarted) {
+      // This worker has just handed over, and can no longer ask who has its clients.
+      const isReplaced = this.#lastActive === "here" && this.#hasSeenOthers && waited < ACTIVE_WAIT_MS;
+      return isReplaced ? "nobody" : this.#lastActive;
     }
-    this.#ticks = void clearInterval(this.#ticks);
+    if (this.#hasLease) return waited < ACTIVE_WAIT_MS ? undefined : NO_ACTIVE_WORKER;
+    const mayLinkSoon = Math.min(waited, performance.now() - this.#leaseEndedAt) < LINK_WAIT_MS;
+    return mayLinkSoon && waited < ACTIVE_WAIT_MS ? undefined : this.#lastActive;
+  }
+
+  #doubt() {
+    return (this.#missingSince ??= performance.now());
+  }
+
+  /** @param {ActivePort | Obstacle | "here"} active */
+  #confirm(active) {
+    if (this.#lastActive instanceof ActivePort) this.#lastActive.isAbandoned = this.#lastActive !== active;
+    this.#lastActive = active;
+    this.#missingSince = undefined;
+    this.#settle(() => active);
+  }
+
+  #tick() {
+    this.#settle((began) => this.#withoutAnswer(began));
+    if (this.#waiting.size > 0) this.#ask();
+  }
+
+  #ask() {
+    const { link, questions } = this.#worker;
+    if (!link) return;
+    /** @param {(Address | null)[]} values */
+    const answer = ([address]) => address && this.#confirm(this.#worker.hasSingleKey ? "here" : this.#read(address));
+    link.send("server_emit", "/", [ACTIVE_EVENT], questions.ask({ answer }, ATTEMPT_MS));
+  }
+
+  /** @param {(began: number) => Destination | undefined} decide */
+  #settle(decide) {
+    for (const request of this.#waiting) {
+      const destination = decide(request.began);
+      if (!destination) continue;
+      this.#waiting.delete(request);
+      request.resolve(destination);
+    }
+    if (this.#waiting.size === 0) this.#ticks = void clearInterval(this.#ticks);
   }
 
   /**
    * @param {Address} address
-   * @returns {Destination}
+   * @returns {ActivePort | Obstacle}
    */
   #read({ url, machine }) {
     const isNear = machine === hostname();
-    if (isNear && url === this.#ownUrl()) {
-      warnOnce(
-        "shared port",
-        "This standby has no port apart from that of the active worker, so it answers HTTP from its own memory. Give each worker its own port",
-      );
-      return "here";
-    }
-    if (url && URL.canParse(url) && (isNear || !isLoopback(new URL(url).hostname))) return new URL(url);
-    warnUnreachable(`it listens on ${url ?? "no TCP port"} of ${machine}`);
-    return undefined;
+    if (isNear && url === this.#ownUrl()) return SHARED_PORT;
+    const server = url && URL.canParse(url) ? new URL(url) : undefined;
+    if (!server || (!isNear && isLoopback(server.hostname)))
+      return unreachable(`it listens on ${url ?? "no TCP port"} of ${machine}`);
+    const last = this.#lastActive;
+    if (last instanceof ActivePort && last.url.href === server.href) return last;
+    return new ActivePort(server, this.#worker.options.tls);
   }
 }
 
-/** @param {string} cause */
-function warnUnreachable(cause) {
-  warnOnce("active worker", `This standby cannot pass a request on to the active worker: ${cause}. ${ADDRESS_FIX}`);
+/**
+ * @param {Obstacle} obstacle
+ * @returns {"here"}
+ */
+function fallBack({ kind, reason }) {
+  warnOnce(kind, `This standby answers HTTP from its own memory, because ${reason}`);
+  return "here";
 }
 
-module.exports = { ACTIVE_EVENT, Standby, warnUnreachable };
+module.exports = { ACTIVE_EVENT, Standby };

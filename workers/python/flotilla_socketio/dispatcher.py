@@ -55,6 +55,7 @@ class Dispatcher:
         self.has_sessions = has_sessions(welcome)
         self.outbox = outbox
         self._bridge = bridge
+        bridge.nodes.namespaces.note_link(welcome, outbox)
         self._server = bridge.server
         self._registry = bridge.registry
         self._sockets: dict[int, Socket] = {}
@@ -85,6 +86,7 @@ class Dispatcher:
                 if socket := self._sockets.get(number):
                     self._receive_for(socket, frame)
             case ["connect", _, connection, *_]:
+                self._bridge.nodes.namespaces.report()
                 keys = self._bridge.session_keys if self.has_sessions else frozenset()
                 with self._registry.lock:
                     self._add(Socket(self.outbox, frame, keys, self._connections.get(connection, [])))

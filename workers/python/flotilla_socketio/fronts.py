@@ -6,15 +6,17 @@ A front answers the check for load balancers, and passes the requests of a stand
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator, Iterator
+from http import HTTPStatus
 from typing import Any
 from urllib.parse import quote
 
+import h11
+
 from . import middleware
-from .blocking_socket import open_stream
 from .environ import Environ
-from .http1 import Head, Request, ResponseReader
+from .exchange import PART_BYTES, Exchange, Head, Request
 from .proxy import body_length
-from .standby import Address, Destination, Outcome, Standby
+from .standby import Outcome, Standby
 
 Message = dict[str, Any]
 Receive = Callable[[], Awaitable[Message]]
@@ -22,18 +24,22 @@ Send = Callable[[Message], Awaitable[None]]
 # The head of a response, and then the parts of its body. `None` in place of the head: the application must answer.
 Answer = Head | bytes | None
 
-DIAL_TIMEOUT = 5
-PART_BYTES = 2**16
+# Marks a scope or an environ that a front has given to the application. An inner front must not pass that request on,
+# because middleware has run for it.
+IS_LOCAL = "flotilla.is_local"
 # The characters that a path keeps when it is percent-encoded again.
 PATH_CHARACTERS = "/:@!$&'()*+,;="
 
 
 def plain(status: int, text: str) -> tuple[Head, bytes]:
     headers = [("content-type", "text/plain"), ("content-length", str(len(text))), ("cache-control", "no-store")]
-    return Head(status, "OK" if status == 200 else "Service Unavailable", headers), text.encode()
+    return Head(status, HTTPStatus(status).phrase, headers), text.encode()
 
 
-NO_ACTIVE_WORKER = plain(503, "no active worker can take this request")
+OUTCOMES: dict[Outcome, tuple[Answer, ...]] = {
+    Outcome.HERE: (None,),
+    Outcome.NOBODY: plain(503, "no active worker can take this request"),
+}
 
 
 def check_path(own_path: str) -> str:
@@ -53,70 +59,45 @@ def own_answer(standby: Standby, request: Request, path: str, own_path: str) -> 
     if path == check_path(own_path):
         return plain(200, "active") if standby.is_active else plain(503, "not active")
     is_socketio = own_path == "/" and "EIO=" in request.target
-    return (None,) if is_socketio or standby.is_local(request.method, path, request.headers) else ()
-
-
-def without_passing(request: Request, destination: Destination) -> tuple[Answer, ...]:
-    if destination is Outcome.HERE:
+    if is_socketio or standby.is_local(request.method, path, request.headers):
         return (None,)
-    is_websocket = request.header("upgrade").lower() == "websocket"
-    return NO_ACTIVE_WORKER if destination is Outcome.NOBODY or is_websocket else ()
+    try:
+        request.forwarded()
+    except h11.LocalProtocolError:
+        return plain(400, "the method or a header of this request is malformed")
+    return ()
+
+
+def tls_probe(request: Request, own_path: str) -> bytes:
+    """See `ActivePort`."""
+    if request.scheme != "https":
+        return b""
+    return Exchange(Request("GET", quote(check_path(own_path)), [("host", request.header("host"))], "", "https")).head
 
 
 async def answer_async(
     standby: Standby, request: Request, path: str, own_path: str, body: AsyncIterator[bytes]
 ) -> AsyncGenerator[Answer, None]:
     if not (answers := own_answer(standby, request, path, own_path)):
+        failures: list[OSError] = []
         with standby.passing_on():
-            for step in standby.find(request.hops):
+            for step in standby.route(request.hops, request.is_websocket, failures):
                 if isinstance(step, float):
                     await asyncio.sleep(step)
-                elif not (answers := without_passing(request, step)) and isinstance(step, Address):
-                    async with contextlib.aclosing(pass_async(standby, step, request, body)) as parts:
+                elif isinstance(step, Outcome):
+                    answers = OUTCOMES[step]
+                else:
+                    try:
+                        streams = await step.connect_async(tls_probe(request, own_path))
+                    except OSError as error:
+                        failures.append(error)
+                        continue
+                    async with contextlib.aclosing(Exchange(request).run_async(*streams, body)) as parts:
                         async for part in parts:
                             yield part
+                    return
     for answer in answers:
         yield answer
-
-
-async def pass_async(
-    standby: Standby, active: Address, request: Request, body: AsyncIterator[bytes]
-) -> AsyncGenerator[Answer, None]:
-    try:
-        dialling = asyncio.open_connection(active.host, active.port, ssl=active.is_secure or None)
-        reader, writer = await asyncio.wait_for(dialling, DIAL_TIMEOUT)
-    except OSError as error:
-        standby.warn_unreachable(f"{active}: {error!r}")
-        for answer in NO_ACTIVE_WORKER:
-            yield answer
-        return
-
-    async def upload() -> None:
-        # The active worker can answer and close before it has read the body.
-        with contextlib.suppress(OSError):
-            writer.write(request.head())
-            async for part in body:
-                writer.write(request.frame(part) if part else b"")
-                await writer.drain()
-            writer.write(request.frame(b""))
-
-    def end_upload(task: asyncio.Task[None]) -> None:
-        # A body that breaks off must not leave the active worker waiting.
-        if not task.cancelled() and task.exception():
-            writer.close()
-
-    uploading, response = asyncio.create_task(upload()), ResponseReader(request.method)
-    uploading.add_done_callback(end_upload)
-    try:
-        while not response.is_done:
-            had_head, part = response.head, response.feed(await reader.read(PART_BYTES))
-            if response.head and not had_head:
-                yield response.head
-            if part:
-                yield part
-    finally:
-        uploading.cancel()
-        writer.close()
 
 
 class ClientLeftError(Exception):
@@ -125,7 +106,7 @@ class ClientLeftError(Exception):
 
 async def serve_asgi(standby: Standby, own_path: str, scope: Message, receive: Receive, send: Send) -> bool:
     """Returns false if the application must answer."""
-    if scope["type"] == "lifespan" or middleware.arrivals.get() is not None:
+    if scope["type"] == "lifespan" or IS_LOCAL in scope or middleware.arrivals.get() is not None:
         return False
     if not is_for_front(standby, scope["path"], own_path):
         return False
@@ -155,6 +136,7 @@ async def serve_asgi(standby: Standby, own_path: str, scope: Message, receive: R
         async with contextlib.aclosing(answer_async(standby, request, scope["path"], own_path, body())) as answers:
             async for answer in answers:
                 if answer is None:
+                    scope[IS_LOCAL] = True
                     return False
                 if scope["type"] == "websocket":
                     await send({"type": "websocket.close"})
@@ -206,7 +188,8 @@ def aiohttp_front(standby: Standby, resource: Any) -> Any:
         if incoming.headers.get("content-encoding", "").lower() in ("gzip", "deflate", "br", "zstd"):
             # aiohttp has decompressed the body.
             headers = [pair for pair in headers if pair[0] != "content-encoding"] + [("transfer-encoding", "chunked")]
-        request = Request(incoming.method, incoming.raw_path, headers, incoming.remote or "", incoming.scheme)
+        target = incoming.raw_path.encode(errors="surrogateescape").decode("latin-1")
+        request = Request(incoming.method, target, headers, incoming.remote or "", incoming.scheme)
         answers = answer_async(standby, request, incoming.path, resource.canonical, incoming.content.iter_any())
         async with contextlib.aclosing(answers):
             if isinstance(head := await anext(answers), Head):
@@ -224,7 +207,7 @@ def aiohttp_front(standby: Standby, resource: Any) -> Any:
 def serve_wsgi(server: Any, own_path: str, environ: Environ, start_response: Callable[..., object]) -> Any:
     """Returns `None` if the application must answer."""
     standby, path = server.bridge.standby, environ.get("PATH_INFO") or ""
-    if not is_for_front(standby, path, own_path):
+    if IS_LOCAL in environ or not is_for_front(standby, path, own_path):
         return None
     headers = [(key[5:].lower().replace("_", "-"), value) for key, value in environ.items() if key.startswith("HTTP_")]
     for name, key in (("content-type", "CONTENT_TYPE"), ("content-length", "CONTENT_LENGTH")):
@@ -236,6 +219,7 @@ def serve_wsgi(server: Any, own_path: str, environ: Environ, start_response: Cal
     request = Request(environ["REQUEST_METHOD"], target, headers, peer, environ["wsgi.url_scheme"])
     answers = answer_blocking(server.eio, standby, request, path, own_path, wsgi_body(environ, request.is_chunked))
     if not isinstance(head := next(answers), Head):
+        environ[IS_LOCAL] = True
         return None
     start_response(f"{head.status} {head.reason}", head.headers)
     return answers
@@ -256,38 +240,19 @@ def answer_blocking(
     eio: Any, standby: Standby, request: Request, path: str, own_path: str, body: Iterator[bytes]
 ) -> Generator[Answer, None, None]:
     if not (answers := own_answer(standby, request, path, own_path)):
+        failures: list[OSError] = []
         with standby.passing_on():
-            for step in standby.find(request.hops):
+            for step in standby.route(request.hops, request.is_websocket, failures):
                 if isinstance(step, float):
                     eio.sleep(step)
-                elif not (answers := without_passing(request, step)) and isinstance(step, Address):
-                    yield from pass_blocking(eio, standby, step, request, body)
+                elif isinstance(step, Outcome):
+                    answers = OUTCOMES[step]
+                else:
+                    try:
+                        stream = step.connect_blocking(eio.async_mode, tls_probe(request, own_path))
+                    except OSError as error:
+                        failures.append(error)
+                        continue
+                    yield from Exchange(request).run_blocking(stream, body)
+                    return
     yield from answers
-
-
-def pass_blocking(
-    eio: Any, standby: Standby, active: Address, request: Request, body: Iterator[bytes]
-) -> Iterator[Answer]:
-    try:
-        stream = open_stream(eio.async_mode, *active, DIAL_TIMEOUT)
-    except OSError as error:
-        standby.warn_unreachable(f"{active}: {error!r}")
-        yield from NO_ACTIVE_WORKER
-        return
-    with stream.socket:
-        stream.socket.sendall(request.head())
-        for part in body:
-            try:
-                stream.socket.sendall(request.frame(part))
-            except OSError:
-                break  # The active worker can answer and close before it has read the body.
-        else:
-            with contextlib.suppress(OSError):
-                stream.socket.sendall(request.frame(b""))
-        response = ResponseReader(request.method)
-        while not response.is_done:
-            had_head, part = response.head, response.feed(stream.read())
-            if response.head and not had_head:
-                yield response.head
-            if part:
-                yield part

@@ -2,16 +2,18 @@
 
 import contextlib
 import enum
-import ipaddress
 import math
 import os
 import socket
+import ssl
 import time
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
-from urllib.parse import urlsplit
 
 from flotilla_worker import ConfigurationError
+from flotilla_worker.settings import acts_like_0_1_2
+
+from .active_port import ActivePort, Address, address_in
 
 if TYPE_CHECKING:
     from .bridge import Bridge
@@ -20,44 +22,18 @@ if TYPE_CHECKING:
 ACTIVE_EVENT = "$flotilla:active"
 # Counts the workers that have passed a request on. The active worker can change on the way.
 HOPS_HEADER, MAX_HOPS = "flotilla-hops", 3
-# Seconds for which a request waits for an active worker. A failover with the default settings is shorter.
+# Requests stop waiting when the active worker has been missing for so many seconds. A default failover is shorter.
 ACTIVE_WAIT = 10
+# The same without a link. In this time, a worker reaches another node if there is one.
+LINK_WAIT = 2
+# The same for an active worker whose port is closed. It may be about to hand over.
+PORT_WAIT = 2
 # Only a link tells the placement. Requests wait for the first one until so many seconds after the start.
 FIRST_LINK_WAIT = 5
 ASK_INTERVAL = 0.1
 ADDRESS_FIX = "Set FLOTILLA_WORKER_URL of each worker to an address at which the others reach its own HTTP port"
-
-
-class Address(NamedTuple):
-    host: str
-    port: int
-    is_secure: bool
-
-    @classmethod
-    def parse(cls, text: object) -> "Address | None":
-        with contextlib.suppress(ValueError):
-            url = urlsplit(str(text))
-            if url.scheme in ("http", "https") and url.hostname:
-                return cls(url.hostname, url.port or (443 if url.scheme == "https" else 80), url.scheme == "https")
-        return None
-
-    @property
-    def is_loopback(self) -> bool:
-        with contextlib.suppress(ValueError):
-            return ipaddress.ip_address(self.host).is_loopback
-        return False
-
-    def __str__(self) -> str:
-        host = f"[{self.host}]" if ":" in self.host else self.host
-        return f"{'https' if self.is_secure else 'http'}://{host}:{self.port}"
-
-
-def address_in(variable: str, example: str) -> Address | None:
-    text = os.environ.get(variable)
-    address = Address.parse(text)
-    if text and not address:
-        raise ConfigurationError(f"Set {variable} to a URL such as {example}")
-    return address
+# Scrapers and health checks ask these paths about one process.
+PROCESS_PATHS = ("/healthz", "/metrics")
 
 
 def local_paths() -> tuple[str, ...]:
@@ -73,7 +49,31 @@ class Outcome(enum.Enum):
     NOBODY = enum.auto()
 
 
-Destination = Address | Outcome
+class Obstacle(NamedTuple):
+    """Why a standby answers itself. Each `kind` gets one warning."""
+
+    kind: str
+    reason: str
+
+
+NO_ACTIVE_WORKER = Obstacle(
+    "no active worker",
+    "no worker says that it is active. Check the nodes and the active worker, and upgrade workers of 0.1.2",
+)
+SHARED_PORT = Obstacle(
+    "shared port", "it has no port apart from that of the active worker. Give each worker its own port"
+)
+WEBSOCKET = Obstacle(
+    "own websocket",
+    "it cannot pass the application's own WebSockets on. Let the load balancer check /socket.io/active",
+)
+
+
+def unreachable(cause: str) -> Obstacle:
+    return Obstacle("active worker", f"it cannot pass a request on to the active worker: {cause}. {ADDRESS_FIX}")
+
+
+Destination = ActivePort | Obstacle | Outcome
 
 
 class Standby:
@@ -88,38 +88,83 @@ class Standby:
         self._given_address = address_in("FLOTILLA_WORKER_URL", "http://10.0.0.1:8000")
         self._local_paths = local_paths()
         self._is_single: bool | None = None
+        # In 0.1.2, each worker answers its own requests.
+        self._acts_like_0_1_2 = acts_like_0_1_2({})
         self._link_host = ""
-        self._started_at = self._asked_at = -math.inf
-        self._found: tuple[float, Destination] = (-math.inf, Outcome.NOBODY)
+        # Whether the link has brought a lease. Only a node with a quorum gives one.
+        self._has_lease = False
+        self._has_seen_others = False
+        self._started_at = self._asked_at = self._confirmed_at = self._lease_ended_at = -math.inf
+        self._last_active: Destination = NO_ACTIVE_WORKER
+        # Since when `_last_active` is unconfirmed. All requests share this clock, so an outage has one wait.
+        self._missing_since = math.inf
 
     def note_start(self) -> None:
         self._started_at = time.monotonic()
 
     def note_link(self, welcome: dict[str, Any], local_host: str) -> None:
+        self._acts_like_0_1_2 = acts_like_0_1_2(welcome)
         self._is_single, self._link_host = welcome.get("placement") == "single", local_host
+
+    def note_lease(self) -> None:
+        """Learns the active worker before a request needs it, because nobody can be asked in an outage."""
+        if not self._is_single:
+            return
+        if not self._has_lease:
+            # The cluster may choose another worker now, so requests wait as at a handover.
+            if self._last_active is not NO_ACTIVE_WORKER:
+                self._missing_since = math.inf
+            self._doubt()
+            self._has_lease = True
+        if self._bridge.has_single_key:
+            return self._confirm(Outcome.HERE)
+        if self._last_active is Outcome.HERE:
+            self._doubt()
+        if self._missing_since < math.inf and not self.answers_itself:
+            self._ask()
+
+    def note_workers(self, count: int) -> None:
+        self._has_seen_others |= count > 1
+        self._doubt()
+        # Another process may have the same address now.
+        if isinstance(last := self._last_active, ActivePort):
+            last.forget_probe()
+
+    def note_end_of_link(self) -> None:
+        if self._has_lease:
+            self._lease_ended_at = time.monotonic()
+        self._has_lease = False
+        self._doubt()
 
     @property
     def is_active(self) -> bool:
         """The result of the check for load balancers."""
-        return self._bridge.is_linked and self.answers_itself
+        return self._bridge.is_linked and (not self._is_single or self._bridge.has_single_key)
 
     @property
     def answers_itself(self) -> bool:
+        if self._acts_like_0_1_2:
+            return True
         if self._is_single is None:
             return time.monotonic() - self._started_at > FIRST_LINK_WAIT
         return not self._is_single or self._bridge.has_single_key
 
     def is_local(self, method: str, path: str, headers: list[tuple[str, str]]) -> bool:
         """The names of `headers` are in lower case."""
+        if path.startswith(self._local_paths):
+            return True
         values = dict(headers)
-        # A probe of Kubernetes asks about this process.
-        is_probe = values.get("user-agent", "").startswith("kube-probe/") and "x-forwarded-for" not in values
-        return path.startswith(self._local_paths) or (method == "GET" and is_probe)
+        # A request that has come through a proxy asks about the application, not about this process.
+        if "x-forwarded-for" in values or method not in ("GET", "HEAD"):
+            return False
+        is_process_path = not self._local_paths and path.removesuffix("/") in PROCESS_PATHS
+        return is_process_path or values.get("user-agent", "").startswith("kube-probe/")
 
     def answer(self) -> dict[str, str | None] | None:
         """The answer to `ACTIVE_EVENT`."""
         if not self._bridge.has_single_key:
             return None
+        self._confirm(Outcome.HERE)
         address = self._own_address()
         return {"url": str(address) if address else None, "machine": socket.gethostname()}
 
@@ -138,46 +183,87 @@ class Standby:
         finally:
             self.open_requests.pop()
 
-    def find(self, hops: int) -> Iterator[float | Destination]:
-        """Yields the seconds to sleep, and at last the destination.
+    def route(self, hops: int, is_websocket: bool, failures: list[OSError]) -> Iterator[float | ActivePort | Outcome]:
+        """Yields seconds to sleep, ports to connect to, and at last an outcome.
 
-        Asks anew for each request, so that none goes to a worker that has stopped or hangs. Requests that wait together
-        share a question.
+        The caller goes on after a port only if it could not connect, and has added the error to `failures`. So a
+        further attempt cannot run the request twice.
         """
-        began, pause = time.monotonic(), 0.001
-        while not self.answers_itself:
-            now, (found_at, found) = time.monotonic(), self._found
-            if hops >= MAX_HOPS or now - began > ACTIVE_WAIT or self._bridge.has_ended:
-                yield Outcome.NOBODY
-                return
-            if found_at >= began:
-                yield found
-                return
-            if found_at >= self._asked_at or now - self._asked_at > ASK_INTERVAL:
-                self._asked_at = now
-                self._bridge.ask_workers(ACTIVE_EVENT, self._note_answer)
+        began = time.monotonic()
+        while isinstance(found := (yield from self._find(began)), ActivePort):
+            if is_websocket or hops >= MAX_HOPS:
+                found = WEBSOCKET if is_websocket else Outcome.NOBODY
+                break
+            yield found
+            if isinstance(failures[-1], ssl.SSLError) or not self._expects_successor(found, began):
+                found = unreachable(f"{found.address}: {failures[-1]!r}")
+                break
+            yield ASK_INTERVAL
+        if isinstance(found, Obstacle):
+            self._bridge.warn_once(found.kind, f"this standby answers HTTP from its own memory, because {found.reason}")
+        yield Outcome.NOBODY if found is Outcome.NOBODY else Outcome.HERE
+
+    def _expects_successor(self, port: ActivePort, began: float) -> bool:
+        """Whether a request waits for another worker, after it has failed to connect."""
+        now = time.monotonic()
+        if now - min(began, port.failing_since, self._missing_since) >= ACTIVE_WAIT:
+            return False
+        return now - port.failing_since < PORT_WAIT if self._has_lease else not self._bridge.has_ended
+
+    def _find(self, began: float) -> Generator[float, None, Destination]:
+        """Asks anew for each request, so that none goes to a worker that has stopped or hangs.
+
+        Requests that wait together share a question.
+        """
+        last_confirmation, pause = self._confirmed_at, 0.001
+        while self._confirmed_at == last_confirmation:
+            if found := self._without_answer(began):
+                return found
+            if self._confirmed_at >= self._asked_at or time.monotonic() - self._asked_at > ASK_INTERVAL:
+                self._ask()
             yield pause
             pause = min(1.5 * pause, ASK_INTERVAL)
-        yield Outcome.HERE
+        return self._last_active
+
+    def _without_answer(self, began: float) -> Destination | None:
+        """`None` while the request must wait for the active worker's answer."""
+        if self.answers_itself:
+            return Outcome.HERE
+        if self._is_single is None:
+            return None
+        self._doubt()
+        has_lease, waited = self._has_lease, time.monotonic() - min(began, self._missing_since)
+        if self._bridge.has_ended:
+            # This worker has just handed over, and can no longer ask who has its clients.
+            is_replaced = self._last_active is Outcome.HERE and self._has_seen_others and waited < ACTIVE_WAIT
+            return Outcome.NOBODY if is_replaced else self._last_active
+        if has_lease:
+            return None if waited < ACTIVE_WAIT else NO_ACTIVE_WORKER
+        may_link_soon = min(waited, time.monotonic() - self._lease_ended_at) < LINK_WAIT
+        return None if may_link_soon and waited < ACTIVE_WAIT else self._last_active
+
+    def _doubt(self) -> None:
+        if self._missing_since == math.inf:
+            self._missing_since = time.monotonic()
+
+    def _confirm(self, active: Destination) -> None:
+        if isinstance(last := self._last_active, ActivePort):
+            last.is_abandoned = last is not active
+        self._last_active, self._missing_since, self._confirmed_at = active, math.inf, time.monotonic()
+
+    def _ask(self) -> None:
+        self._asked_at = time.monotonic()
+        self._bridge.ask_workers(ACTIVE_EVENT, self._note_answer)
 
     def _note_answer(self, answer: dict[str, Any] | None) -> None:
         if answer:
-            self._found = (time.monotonic(), self._read(answer["url"], answer["machine"]))
+            self._confirm(Outcome.HERE if self._bridge.has_single_key else self._read(answer["url"], answer["machine"]))
 
     def _read(self, url: str | None, machine: str) -> Destination:
         address, is_near = Address.parse(url), machine == socket.gethostname()
         if is_near and address == self._own_address():
-            self._bridge.warn_once(
-                "shared port",
-                "this standby has no port apart from that of the active worker, so it answers HTTP from its own "
-                "memory. Give each worker its own port",
-            )
-            return Outcome.HERE
-        if address and (is_near or not address.is_loopback):
-            return address
-        self.warn_unreachable(f"it listens on {url or 'no known TCP port'} of {machine}")
-        return Outcome.NOBODY
-
-    def warn_unreachable(self, cause: str) -> None:
-        message = f"this standby cannot pass a request on to the active worker: {cause}. {ADDRESS_FIX}"
-        self._bridge.warn_once("active worker", message)
+            return SHARED_PORT
+        if not address or (address.is_loopback and not is_near):
+            return unreachable(f"it listens on {url or 'no known TCP port'} of {machine}")
+        last = self._last_active
+        return last if isinstance(last, ActivePort) and last.address == address else ActivePort(address)

@@ -73,7 +73,13 @@ def run_fastapi():
             response.headers.append(*header)
         return response
 
-    uvicorn.Server(uvicorn.Config(app, log_level="warning")).run([listener])
+    @app.websocket("/own")
+    async def own(websocket: fastapi.WebSocket):
+        await websocket.accept()
+        await websocket.send_text(str(os.getpid()))
+        await websocket.close()
+
+    uvicorn.Server(uvicorn.Config(app, log_level="warning", ssl_certfile=os.environ.get("PEM"))).run([listener])
 
 
 def run_aiohttp():
@@ -91,6 +97,7 @@ def run_aiohttp():
 
 def run_flask():
     from flask import Flask, Response, request
+    from werkzeug.middleware.proxy_fix import ProxyFix
 
     from flotilla_socketio.flask import SocketIO
 
@@ -111,6 +118,7 @@ def run_flask():
     def page(_name):
         return Response(iter(answer(request.query_string.decode(), request.get_data())), 201, COOKIES)
 
+    app.wsgi_app = ProxyFix(app.wsgi_app, x_for=0)
     if WEB_SERVER == "threads":
         from werkzeug.serving import make_server
 
