@@ -27,7 +27,7 @@ DEADLINES ?= $(if $(MINUTES)$(FAULTS)$(FUZZ_SECONDS),0,1)
 SYSTEMS ?= aarch64-apple-darwin aarch64-unknown-linux-gnu
 # `make quick` names the suites for the changes since this commit.
 SINCE ?= HEAD
-# `make unit-test`, `cluster-test` and `released-test` run only the tests whose names contain this.
+# `make unit-test`, `part-test`, `cluster-test` and `released-test` run only the tests whose names contain this.
 ONLY ?=
 # Options of `make bench`, `make bench-growth`, `make bench-storm`, `make bench-presence`, `make compare` and `make fuzz-test`.
 BENCH_ARGS ?=
@@ -468,8 +468,8 @@ example-%: web-if-possible ## Runs an example of node/examples on three nodes un
 # new inputs to the first corpus folder, outside the sources. The second folder holds selected inputs.
 FUZZ_TARGETS := $(basename $(notdir $(wildcard node/fuzz/fuzz_targets/*.rs)))
 
-# The number of inputs does not depend on the load of the machine. Each target takes about 20 s of a core.
-FUZZ_RUNS := client=750000 engineio=850000 msgpack=750000 push=3300000 query=55000 socketio=3100000
+# The number of inputs does not depend on the load of the machine. Each target takes about 10 s of a core; long runs use FUZZ_SECONDS.
+FUZZ_RUNS := client=375000 engineio=425000 msgpack=375000 push=1650000 query=27500 socketio=1550000
 FUZZERS := target/fuzzers
 
 # As tests, the targets get the same dependencies as all other tests. Only libFuzzer and our own crates are compiled.

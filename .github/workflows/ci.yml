@@ -135,6 +135,8 @@ jobs:
       fail-fast: false
       matrix:
         command:
+          - make released-suites
+          - make upgrades-test
           - make comeback-test MINUTES=30
           - make presence-test MINUTES=10
           - FLOTILLA_FAULTS=500 make cluster-test ONLY="faults::"
