@@ -118,6 +118,24 @@ class Chart(unittest.TestCase):
         ]:
             self.assertRegex(shown, line)
 
+    def test_audience_may_be_a_number_that_keeps_its_digits(self):
+        for audience, flags, wanted in [
+            (2**53 - 1, [], str(2**53 - 1)),
+            ([12345678, 1.5, "web"], [], '["12345678","1.5","web"]'),
+            ("9" * 21, [], "9" * 21),
+            (None, [f"--set=settings.auth.audience={2**62 + 1}"], str(2**62 + 1)),
+        ]:
+            values = {"existingSecret": "mine", "settings": {"apps": "push", "auth": {"audience": audience}}}
+            environment, _ = node(rendered(values, *flags), OWN_SECRET)
+            self.assertEqual(environment["FLOTILLA_AUTH__AUDIENCE"], wanted)
+            check_settings(self, environment)
+
+    def test_compatibility_reaches_nodes_and_workers(self):
+        objects = rendered({"workers": WORKERS, "existingSecret": "mine"}, "--set=settings.compatibility=0.1.2")
+        for owner in ("StatefulSet flotilla", "Deployment flotilla-workers"):
+            self.assertIn({"name": "FLOTILLA_COMPATIBILITY", "value": "0.1.2"}, pod(objects, owner)["containers"][0]["env"])
+        check_settings(self, *node(objects, OWN_SECRET))
+
     def test_secrets_stand_only_in_secrets(self):
         keys = ["cluster.secret", "admin.token", "gateway.keys", "push.keys", "auth.secrets", "session.secrets", "admin_ui.password"]
         secrets = {key: new_secret() for key in keys}
@@ -205,6 +223,9 @@ class Chart(unittest.TestCase):
             ({"workers": WORKERS, "settings": {"apps": "relay"}}, "settings.apps"),
             ({"workers": WORKERS, "settings": {"gateway.keys": "sha256:00"}}, "FLOTILLA_KEY"),
             ({"workers": WORKERS, "clusterSecret": "c" * 32}, "settings.gateway.keys"),
+            ({"settings": {"auth": {"audience": 2**53 + 1}}}, "auth.audience.*quotes"),
+            ({"settings": {"auth.audience": ["web", 123456789012.123456789012]}}, "auth.audience.*quotes"),
+            ({"settings": {"auth.issuer": 10**21 + 1}}, "auth.issuer.*quotes"),
             ({"ingress": {"enabled": True}}, "ingress.host"),
             ({"clusterSecret": "c" * 32, "tls": {"nodes": {"secretName": "b"}}}, "clusterSecret"),
         ]:
@@ -260,7 +281,15 @@ class Chart(unittest.TestCase):
                 self.assertEqual(new["StatefulSet flotilla"]["spec"][field], old["StatefulSet flotilla"]["spec"][field])
 
     def test_values_of_0_1_2_give_the_same_settings_and_immutable_fields(self):
-        chart = released_chart("0.1.2", self.enterContext(tempfile.TemporaryDirectory()))
+        self.compare_with_release("0.1.2", {"settings": {"auth": {"audience": 123456, "issuer": 2**53 - 1}}})
+
+    def test_values_of_0_1_3_give_the_same_settings_and_immutable_fields(self):
+        settings = {"auth": {"audience": ["1", "2"]}, "presence": {"rooms": ["*"]}, "webhook": {"url": "http://shop"}}
+        names = {"nameOverride": "chat", "fullnameOverride": "flotilla"}
+        self.compare_with_release("0.1.3", names | {"existingSecret": "mine", "settings": settings})
+
+    def compare_with_release(self, version, own_values):
+        chart = released_chart(version, self.enterContext(tempfile.TemporaryDirectory()))
         (defaults,) = documents(Path(chart) / "values.yaml")
         immutable = {
             "StatefulSet": ("selector", "serviceName", "podManagementPolicy", "volumeClaimTemplates"),
@@ -270,11 +299,12 @@ class Chart(unittest.TestCase):
         for values in [
             {},
             EVERYTHING,
+            own_values,
             {"existingSecret": "mine", "replicas": 5, "voters": 5, "workers": WORKERS, "settings": {"raft.parcel_bytes": 0}},
             {"tls": {"nodes": {"secretName": "nodes"}}, "adminToken": "a" * 16, "serviceMonitor": {"enabled": True}},
         ]:
             # With --reuse-values, the released defaults take the place of the current ones.
-            values = defaults | values | {"image": {"tag": "0.1.2"}}
+            values = defaults | values | {"image": {"tag": version}}
             old, new = rendered(values, chart=chart), rendered(values)
             self.assertEqual(node(new, OWN_SECRET), node(old, OWN_SECRET))
             self.assertLessEqual(set(old), set(new))

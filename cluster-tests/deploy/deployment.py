@@ -25,7 +25,7 @@ FLOTILLA = NODES[0]["cmd"][0]
 SETTINGS = dict(re.findall(r"^\| `([a-z0-9_.]+)` \| (?:`([^`]*)`)?", (ROOT / "docs/settings.md").read_text(), re.MULTILINE))
 
 # The releases that have a chart, and their commits.
-RELEASES = {"0.1.1": "da1669d1", "0.1.2": "b0d1682f"}
+RELEASES = {"0.1.1": "da1669d1", "0.1.2": "b0d1682f", "0.1.3": "2e9e23e7"}
 
 
 def documents(path):

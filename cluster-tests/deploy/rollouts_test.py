@@ -201,6 +201,14 @@ class Rollouts(unittest.TestCase):
             self.upgrade({"nameOverride": "chat"})
         self.upgrade({"nameOverride": "chat", "fullnameOverride": "flotilla"})
 
+    def test_release_of_0_1_3_keeps_its_name_and_its_secrets(self):
+        chart = released_chart("0.1.3", self.enterContext(tempfile.TemporaryDirectory()))
+        self.upgrade({"nameOverride": "chat", "push": {"enabled": True}, "settings": {"webhook.url": "http://shop"}}, chart=chart)
+        secrets = self.kubelet.secrets()
+        self.assertIn("webhook-secret", secrets["flotilla-chat-keys"])
+        self.upgrade({}, "--reuse-values")
+        self.assertEqual(self.kubelet.secrets(), secrets)
+
     def test_subchart_of_0_1_2_is_not_renamed(self):
         released, old, new = (self.enterContext(tempfile.TemporaryDirectory()) for _ in range(3))
         parents = [parent_chart(old, "chat", chart=released_chart("0.1.2", released)), parent_chart(new, "chat")]

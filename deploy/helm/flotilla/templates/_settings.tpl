@@ -71,7 +71,31 @@
       {{- else if $isTable }}
         {{- include "flotilla.flatten" (dict "plan" $plan "prefix" (print $key ".") "table" $value) }}
       {{- else if or (contains "." $setting) (not (kindIs "map" $value)) }}
+        {{- if has $setting (list "auth.audience" "auth.issuer") }}
+          {{- include "flotilla.checkDigits" (dict "setting" $setting "value" $value) }}
+          {{- if kindIs "slice" $value }}
+            {{- /* In a list, the node accepts only strings. */}}
+            {{- $strings := list }}
+            {{- range $value }}{{ $strings = append $strings (include "flotilla.text" .) }}{{ end }}
+            {{- $value = $strings }}
+          {{- end }}
+        {{- end }}
         {{- $_ := set $plan.settings $setting (include "flotilla.text" $value) }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+
+{{/*
+Refuses an identifier whose digits Helm may have rounded. Helm reads the numbers of a file as floats, which hold
+integers below 2^53, and about 15 digits of a fraction. The integers of --set are exact.
+*/}}
+{{- define "flotilla.checkDigits" }}
+  {{- range ternary .value (list .value) (kindIs "slice" .value) }}
+    {{- if kindIs "float64" . }}
+      {{- $isLongFraction := and (ne . (floor .)) (ge (len (toRawJson .)) 15) }}
+      {{- if or $isLongFraction (ge . 9007199254740992.0) (le . -9007199254740992.0) }}
+        {{- fail (printf "settings.%s: Helm rounds long numbers, and has read %s. Put the value in quotes, or use --set-string" $.setting (toRawJson .)) }}
       {{- end }}
     {{- end }}
   {{- end }}

@@ -9,6 +9,10 @@
 {{- with $plan.ports.push }}
   {{- $env = append $env (dict "name" "FLOTILLA_PUSH_URL" "value" (printf "http%s://%s-push:%s" $s (include "flotilla.fullname" $) .)) }}
 {{- end }}
+{{- with get $plan.settings "compatibility" }}
+  {{- /* The nodes pass it on, too, but only with the first link. */}}
+  {{- $env = append $env (dict "name" "FLOTILLA_COMPATIBILITY" "value" .) }}
+{{- end }}
 {{- $keys := dict }}
 {{- range $name, $key := dict "FLOTILLA_KEY" "gateway-key" "FLOTILLA_PUSH_KEY" "push-key" }}
   {{- with get $plan.callerRefs $key }}
