@@ -4,6 +4,7 @@ The web server holds the object that serves Socket.IO's path. A job can import t
 """
 
 import gc
+import inspect
 import itertools
 import re
 import sys
@@ -20,7 +21,7 @@ from . import process
 
 # Clients connect to the nodes, so an application need not serve Socket.IO's path. Under the first group of web
 # servers, handlers are enough. Under the second, the application must also use the Socket.IO server.
-DEDICATED = re.compile(r"(uvicorn|granian|bjoern|fastwsgi|socketify)\b")
+DEDICATED = re.compile(r"(uvicorn|granian|bjoern|socketify)\b")
 GENERAL = re.compile(r"(gunicorn|hypercorn|daphne|waitress|werkzeug\.serving|gevent\.pywsgi|eventlet\.wsgi)\b")
 # The objects of these modules are web servers that can run in a native event loop.
 IN_ANY_LOOP = ("tornado.httpserver", "aiohttp.web_server", "sanic.server.async_server", "twisted.web.server")
@@ -112,8 +113,8 @@ def serves_path(item: Any) -> bool:
 def referents(item: Any, is_web_server: bool) -> Iterator[object]:
     if type(item) is FunctionType:
         yield from gc.get_referents(*item.__closure__ or ())
-        # Middleware calls the application. Other functions of a job only read its settings or its database.
-        if is_web_server or {"environ", "env", "start_response", "scope"} & {*item.__code__.co_varnames[:3]}:
+        # Middleware for WSGI or ASGI has several parameters. Other functions only read the application's state.
+        if is_web_server or item.__code__.co_argcount > 1 or item.__code__.co_flags & inspect.CO_VARARGS:
             yield from (item.__globals__.get(name) for name in item.__code__.co_names)
     elif issubclass(type(item), type):
         # The handler for Tornado is a class that encloses the server.
