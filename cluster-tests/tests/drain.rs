@@ -1,12 +1,9 @@
 //! Tests that SIGTERM stops a node gracefully and loses no acknowledged message.
 
-use std::time::Duration;
-
 use cluster_tests::cluster::Cluster;
 use cluster_tests::properties;
 use cluster_tests::traffic::{self, Talker, heard};
 use serde_json::{Value, json};
-use tokio::time::Instant;
 
 #[tokio::test]
 async fn a_node_that_is_terminated_exits_with_zero_while_messages_flow() {
@@ -40,15 +37,12 @@ async fn a_whole_cluster_that_is_terminated_exits_with_zero() {
     }
 }
 
-/// The time limit for stopping all nodes together. Nodes that wait for answers from stopped peers
-/// always exceed it. It is below the default `drain_timeout`, and several times a normal drain.
-const TOGETHER: Duration = Duration::from_secs(4);
-
 #[tokio::test]
 async fn nodes_that_are_terminated_together_do_not_wait_for_each_other() {
-    let mut cluster = Cluster::start(3).await;
+    // With these timeouts, a node that waits for its stopped peers makes `terminate_all` fail.
+    let builder = Cluster::builder(3).setting(&["raft", "propose_timeout"], "5m");
+    let mut cluster = builder.setting(&["drain_timeout"], "10m").start().await;
     let mut joined = 0;
-    let mut took = [Duration::MAX; 2];
     for round in 0..6 {
         let mut clients = Vec::new();
         // Every second round has no clients, so nothing delays the drain.
@@ -58,17 +52,14 @@ async fn nodes_that_are_terminated_together_do_not_wait_for_each_other() {
             joined += 1;
             clients.push(client);
         }
-        let asked = Instant::now();
         for (id, status) in cluster.terminate_all().await {
             assert_eq!(status.code(), Some(0), "{id} in round {round}\n{}", cluster.logs());
         }
-        took[round % 2] = took[round % 2].min(asked.elapsed());
         for id in cluster.ids() {
             cluster.start_node(&id);
         }
         cluster.wait_all_ready().await;
     }
-    assert!(took.iter().all(|took| *took < TOGETHER), "{took:?}\n{}", cluster.logs());
     let late = cluster.client("n1", "/").await;
     late.confirm("join", &[json!("den")]).await.unwrap();
     cluster.terminate_all().await;

@@ -6,17 +6,19 @@ use cluster_tests::client::Client;
 use cluster_tests::cluster::Cluster;
 use cluster_tests::{traffic, wait};
 
-const LEASE: Duration = Duration::from_secs(1);
+/// On a busy machine, a shorter lease also ends without a pause.
+const LEASE: &str = "3s";
+const PAUSE: Duration = Duration::from_secs(4);
 
 #[tokio::test]
 async fn cluster_is_whole_again_after_all_nodes_stood_still() {
-    let mut cluster = Cluster::builder(3).setting(&["cluster", "lease"], "1s").start().await;
+    let mut cluster = Cluster::builder(3).setting(&["cluster", "lease"], LEASE).start().await;
     for _ in 0..3 {
         for id in cluster.ids() {
             cluster.process(&id).pause();
         }
         // The length of the pause is the subject of this test.
-        tokio::time::sleep(LEASE * 3 / 2).await;
+        tokio::time::sleep(PAUSE).await;
         for id in cluster.ids() {
             cluster.process(&id).resume();
         }
@@ -41,13 +43,13 @@ async fn cluster_is_whole_again_after_all_nodes_stood_still() {
 
 #[tokio::test]
 async fn node_whose_lease_ran_out_in_a_pause_is_not_ready() {
-    let mut cluster = Cluster::builder(3).setting(&["cluster", "lease"], "1s").start().await;
+    let mut cluster = Cluster::builder(3).setting(&["cluster", "lease"], LEASE).start().await;
     let follower = cluster.follower().await;
     for id in cluster.ids() {
         cluster.process(&id).pause();
     }
     // The length of the pause is the subject of this test.
-    tokio::time::sleep(LEASE * 3 / 2).await;
+    tokio::time::sleep(PAUSE).await;
     cluster.process(&follower).resume();
     let url = cluster.url(&follower);
     let (ready, client) = tokio::join!(cluster.ready(&follower), Client::connect(&url));

@@ -5,13 +5,39 @@ use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, Output, Stdio};
+use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
+use std::time::Duration;
 
+use cluster_tests::wait::PATIENCE;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
 const KEY: &str = "0123456789abcdef0123456789abcdef";
+
+const LOOK_EVERY: Duration = Duration::from_millis(5);
+
+/// Kills `child` after [`PATIENCE`], unless the result is dropped before. This ends each blocking
+/// wait for the child, its output or its ports.
+fn watchdog(child: &Child) -> SyncSender<()> {
+    let pid = Pid::from_child(child);
+    let (guard, dropped) = sync_channel(0);
+    std::thread::spawn(move || {
+        if dropped.recv_timeout(PATIENCE) == Err(RecvTimeoutError::Timeout) {
+            kill_process(pid, Signal::KILL).unwrap();
+            panic!("killed a program that still ran after {PATIENCE:?}");
+        }
+    });
+    guard
+}
+
+fn output_of(command: &mut Command) -> Output {
+    let piped = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let child = piped.spawn().unwrap();
+    let _watchdog = watchdog(&child);
+    child.wait_with_output().unwrap()
+}
 
 /// Runs `src/bin/programs.rs` as one of its programs, in a folder with a file of settings.
 struct Program {
@@ -23,6 +49,7 @@ struct Program {
 struct Running {
     child: Child,
     log: BufReader<std::process::ChildStderr>,
+    _watchdog: SyncSender<()>,
 }
 
 impl Drop for Running {
@@ -32,6 +59,11 @@ impl Drop for Running {
 }
 
 impl Running {
+    fn new(mut child: Child) -> Self {
+        let log = BufReader::new(child.stderr.take().unwrap());
+        Self { _watchdog: watchdog(&child), child, log }
+    }
+
     fn read_until(&mut self, text: &str) -> String {
         let mut log = String::new();
         while !log.contains(text) {
@@ -45,7 +77,7 @@ impl Running {
     fn signal(&mut self, signal: Signal) {
         while !self.catches(signal) {
             assert!(self.child.try_wait().unwrap().is_none());
-            std::thread::yield_now();
+            std::thread::sleep(LOOK_EVERY);
         }
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
@@ -82,20 +114,20 @@ impl Program {
 
     /// Returns the exit code, and all that the program has printed.
     fn run(&self, args: &[&str]) -> (i32, String) {
-        let output = self.command(args).output().unwrap();
+        let output = output_of(&mut self.command(args));
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         (output.status.code().unwrap(), text)
     }
 
     fn start(&self, flags: &[&str]) -> Running {
         let mut command = self.command(&["--config", "node.toml"]);
-        let mut child = command.args(flags).stderr(Stdio::piped()).spawn().unwrap();
-        Running { log: BufReader::new(child.stderr.take().unwrap()), child }
+        let child = command.args(flags).stderr(Stdio::piped()).spawn().unwrap();
+        Running::new(child)
     }
 
     fn gives_token_for(&self, key: &str) -> bool {
         let call = ["push", "token", r#"{"sub": "7"}"#, "--url", &self.address("push")];
-        self.command(&call).env("FLOTILLA_PUSH_KEY", key).output().unwrap().status.success()
+        output_of(self.command(&call).env("FLOTILLA_PUSH_KEY", key)).status.success()
     }
 
     fn address(&self, name: &str) -> String {
@@ -173,7 +205,7 @@ fn each_form_of_program_runs_for_development_and_takes_workers_unless_it_has_han
         let mut command = program.command(&["dev", "--config", "node.toml"]);
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let printed = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
-        let _node = Running { log: BufReader::new(child.stderr.take().unwrap()), child };
+        let _node = Running::new(child);
         let variable = printed.into_iter().find(|line| line.starts_with("export ")).unwrap();
         assert_eq!(variable.starts_with("export FLOTILLA_URL="), has_workers, "{form}");
         assert!(program.gives_token_for("any"), "{form}");
@@ -189,7 +221,7 @@ fn settings_of_express_io_minify_the_client_and_limit_the_log() {
     assert!(!node.read_until("shown line").contains("hidden line"));
     while !program.path("data/addresses.json").exists() {
         assert!(node.child.try_wait().unwrap().is_none());
-        std::thread::yield_now();
+        std::thread::sleep(LOOK_EVERY);
     }
     let get = |headers: &str| {
         let mut stream = TcpStream::connect(program.address("listen")).unwrap();

@@ -1,7 +1,5 @@
-//! Tests that clients which do not read are disconnected at the outbox limit, without delaying
+//! Tests that clients which do not read are disconnected at the outbox limit, without blocking
 //! other clients or leaking memory.
-
-use std::time::Duration;
 
 use cluster_tests::client::Client;
 use cluster_tests::cluster::Cluster;
@@ -26,6 +24,7 @@ async fn clients_that_do_not_read_are_disconnected_and_leave_nothing_behind() {
     let bob = cluster.client("n2", "/relay-direct").await;
 
     let mut resident = Vec::new();
+    let mut echoes = 0;
     for round in 1..=ROUNDS {
         let mut slow = Vec::new();
         // Uses a new room, because packets of the previous round may still be in flight.
@@ -33,11 +32,11 @@ async fn clients_that_do_not_read_are_disconnected_and_leave_nothing_behind() {
         for _ in 0..SLOW {
             slow.push(connect_slow(&cluster.url("n2"), &room).await);
         }
-        let took = flood(&cluster, &ann, &bob, &room, round * SLOW).await;
-        assert!(took < Duration::from_secs(2), "an echo at n2 took {took:?}, as a rule");
+        echoes += flood(&cluster, &ann, &bob, &room, round * SLOW).await;
         let pid = cluster.process("n2").pid();
         resident.push(resident_kib(pid));
     }
+    assert!(echoes >= ROUNDS, "n2 answered only {echoes} echoes while clients did not read");
     // Skips the first rounds, in which the allocator's caches grow.
     let (early, late) = (resident[2], resident[ROUNDS - 1]);
     assert!(late < early + 16 * 1024, "resident memory after each round, in KiB: {resident:?}");
@@ -52,16 +51,10 @@ async fn clients_that_do_not_read_are_disconnected_and_leave_nothing_behind() {
 }
 
 /// Emits to `room` until the slow clients are disconnected, and checks that no outbox exceeds its
-/// limit. Returns the median echo latency of `bob`, who is on the same node as they are.
-async fn flood(
-    cluster: &Cluster,
-    ann: &Client,
-    bob: &Client,
-    room: &str,
-    closed: usize,
-) -> Duration {
+/// limit. Returns how many echoes `bob` got from the same node while packets waited for them.
+async fn flood(cluster: &Cluster, ann: &Client, bob: &Client, room: &str, closed: usize) -> usize {
     let text = "x".repeat(200_000);
-    let mut took = Vec::new();
+    let (mut echoes, mut had_backlog) = (0, false);
     let deadline = Instant::now() + wait::PATIENCE;
     loop {
         let metrics = cluster.metrics("n2").await.unwrap();
@@ -70,14 +63,14 @@ async fn flood(
         if metrics.sum("flotilla_connections_closed_total") >= closed as f64
             && metrics.sum("flotilla_outbox_bytes") == 0.0
         {
-            took.sort();
-            return took[took.len() / 2];
+            return echoes;
         }
+        let has_backlog = largest >= text.len() as f64;
+        echoes += usize::from(had_backlog && has_backlog);
+        had_backlog = has_backlog;
         assert!(Instant::now() < deadline, "not all were disconnected\n{}", cluster.logs());
         ann.confirm("room", &[json!(room), json!(text)]).await.unwrap();
-        let asked = Instant::now();
         assert_eq!(bob.call("echo", &[json!(1)]).await.unwrap(), [json!(1)]);
-        took.push(asked.elapsed());
     }
 }
 

@@ -47,9 +47,11 @@ describe("leases", { concurrency: 3 }, () => {
       });
 
       await t.test("a renewal may wait behind a large message", async () => {
-        link.send(lease(200));
+        // The lease is longer than the pause that a worker allows within a message, and the message takes two leases.
+        link.send(lease(1000));
+        const endsAt = performance.now() + 2000;
         link.ws.send('[0,["unknown","', { fin: false });
-        for (let part = 0; part < 100; part += 1) {
+        while (performance.now() < endsAt) {
           link.ws.send("x".repeat(1000), { fin: false });
           await delay(10);
         }
