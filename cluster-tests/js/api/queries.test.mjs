@@ -5,22 +5,10 @@ import { test } from "node:test";
 import sift from "sift";
 import { connectApi } from "../lib/apiio.mjs";
 import { three } from "../lib/nodes.mjs";
+import { SEED, pick, random } from "../lib/random.mjs";
 
-const SEED = Number(process.env.QUERY_SEED ?? Date.now() % 1_000_000);
 const QUERIES = 4000;
 
-/** mulberry32: a failure is repeated with its seed. */
-function generator(seed) {
-  return () => {
-    seed = (seed + 0x6d2b79f5) | 0;
-    let t = Math.imul(seed ^ (seed >>> 15), 1 | seed);
-    t = (t + Math.imul(t ^ (t >>> 7), 61 | t)) ^ t;
-    return ((t ^ (t >>> 14)) >>> 0) / 4294967296;
-  };
-}
-
-const random = generator(SEED);
-const pick = (list) => list[Math.floor(random() * list.length)];
 const some = (make, most = 3) => Array.from({ length: Math.floor(random() * (most + 1)) }, make);
 
 // No character beyond the first plane: JavaScript takes it for two in a path and at a `.`, the node for one.
@@ -68,7 +56,7 @@ function query(depth = 3) {
   return Object.fromEntries(some(() => [path(), random() < 0.6 ? operator(depth) : query(depth - 1)], 2));
 }
 
-test(`generated queries are answered as sift does (QUERY_SEED=${SEED})`, async (t) => {
+test(`generated queries are answered as sift does (SEED=${SEED})`, async (t) => {
   const api = await connectApi(t, three[2]);
   let matched = 0;
   for (let done = 0; done < QUERIES; done += 200) {

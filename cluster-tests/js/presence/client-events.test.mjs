@@ -85,9 +85,10 @@ test("with retries, 1,000 events arrive through a kill of their node and a faili
   const site = await startSite(t, 3, { ...EVENTS, "cluster.lease": "5s" });
   const [doomed, arrived, early] = [await site.leader(), new Set(), []];
   let killed;
+  let requests = 0;
   site.backend.onEvent = ({ socket, args: [value] }, response) => {
     if (!arrived.has(value) && arrived.add(value).size === 300) killed = site.stop(doomed, "SIGKILL");
-    if (Math.random() < 0.005) response.destroy();
+    if (++requests % 200 === 0) response.destroy();
     else answer(response, { ack: [value], calls: [{ emit: note({ rooms: [socket] }, value) }] });
   };
   const clients = await Promise.all(range(10).map((at) => site.connect(doomed, `u${at}`, {}, { retries: 100, ackTimeout: 2000 })));

@@ -6,6 +6,7 @@ import { readFileSync, readdirSync, statSync } from "node:fs";
 import { Agent, request } from "node:http";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
+import { pick } from "../lib/random.mjs";
 import { within } from "../lib/until.mjs";
 import { KEY } from "../push/push.mjs";
 import { LightClient } from "./light-client.mjs";
@@ -22,7 +23,6 @@ const SLACK = { "memory, MiB": 4, files: 16, "disk, MiB": 4 };
 const { cluster, workers } = await startSetup(3, ["workers", "recovery"], { "push.address": "127.0.0.1:0", "push.keys": KEY });
 const { nodes } = cluster;
 const counts = { connects: 0, recovered: 0, pushes: 0, events: 0, received: 0, failures: 0 };
-const pick = (list) => list[Math.floor(Math.random() * list.length)];
 const agent = new Agent({ keepAlive: true, maxSockets: 32 });
 let users = 0;
 
