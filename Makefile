@@ -36,10 +36,12 @@ STORM_ARGS ?=
 PRESENCE_ARGS ?=
 COMPARE_ARGS ?=
 FUZZ_SECONDS ?=
-# Options of `make comeback-test`: see cluster-tests/README.md. `make soak` and `make presence-test` take MINUTES too.
+# Options of `make comeback-test`: see cluster-tests/README.md. `make soak` takes MINUTES too.
 SETUP ?=
 SEED ?=
 FAULTS ?=
+ROUNDS ?=
+RELEASED ?=
 MINUTES ?=
 
 JS := cluster-tests/js
@@ -188,13 +190,13 @@ check: format js-check workers-check packages-check programs test-build ## Forma
 
 .PHONY: types cross-types smoke workflow-lint
 types: ## Only checks the types of the Rust workspace, with its tests and examples.
-	cargo check --locked --workspace --all-targets
+	cargo check --locked --workspace --all-targets --keep-going
 
 # Cargo skips the build script of a C library that has settings. So the check needs no C compiler for the other system.
 C_LIBRARIES = jemalloc ring_core_$(shell grep -A 1 '^name = "ring"' Cargo.lock | tail -n 1 | cut -d '"' -f 2 | tr . _)_
 
 cross-types: ## The same for macOS and Linux on Arm. Needs Rust's standard library for each of SYSTEMS.
-	cargo check --locked --workspace --all-targets \
+	cargo check --locked --workspace --all-targets --keep-going \
 		$(foreach system,$(SYSTEMS),--target $(system) $(C_LIBRARIES:%=--config 'target.$(system).%.rustc-cfg=[]'))
 
 smoke: local-build $(JS_INSTALLED) ## Tests rooms on the nodes of make cluster. Unlike make test, it does not need Linux.
@@ -446,7 +448,7 @@ parcels-test: programs released-binaries $(JS_INSTALLED) $(WORKERS_INSTALLED) ##
 	FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla npm --prefix $(JS) run --silent parcels
 
 .PHONY: presence-test
-presence-test: programs released-binaries $(JS_INSTALLED) ## Presence and the webhook through kills and failing backends; MINUTES=10 runs longer.
+presence-test: programs released-binaries $(JS_INSTALLED) ## Presence and the webhook through kills and failing backends.
 	FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla node --test --test-reporter=spec --test-concurrency=2 $(JS)/presence/*.test.mjs
 
 .PHONY: storms-test
@@ -454,7 +456,7 @@ storms-test: programs $(JS_INSTALLED) $(WORKERS_INSTALLED) ## Many clients at on
 	FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla node --test --test-reporter=spec --test-timeout=900000 $(JS)/storms/*.test.mjs
 
 .PHONY: comeback-test
-comeback-test: programs $(JS_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) $(HAPROXY) ## Unchanged applications and quiet clients through passing faults; MINUTES=30 runs longer.
+comeback-test: programs released-binaries $(JS_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) $(HAPROXY) ## The whole product, with random set-ups, actions and faults; MINUTES=30 runs longer.
 	FLOTILLA_BIN=$${FLOTILLA_BIN:-$(CURDIR)/$(PROGRAMS)/flotilla} node --test --test-reporter=spec --test-concurrency=4 $(JS)/comeback/*.test.mjs
 
 example-node: local-build $(WORKERS_INSTALLED) ## Runs a Node.js chat as two processes on three nodes until Ctrl-C.

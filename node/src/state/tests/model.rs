@@ -161,11 +161,12 @@ impl Model {
     }
 
     fn purge(&mut self, owner: Owner, stamp_ms: u64) {
-        for (_, row) in self.sockets.extract_if(.., |_, row| row.owner == owner) {
+        for row in self.sockets.values().filter(|row| row.owner == owner) {
             if let Some(session) = self.sessions.get_mut(&row.session) {
                 session.used_at(stamp_ms, true);
             }
         }
+        self.sockets.retain(|_, row| row.owner != owner);
     }
 
     fn change(
