@@ -8,7 +8,7 @@ import { Server } from "socket.io";
 import { io } from "socket.io-client";
 import io2 from "socket.io-client-2";
 import msgpack from "socket.io-msgpack-parser";
-import { startNode } from "../lib/own.mjs";
+import { startCluster } from "../../../workers/test/lib/cluster.mjs";
 import { until, within } from "../lib/until.mjs";
 import { printVersions } from "../lib/versions.mjs";
 
@@ -228,6 +228,12 @@ async function staysPolling(socket) {
   assert.equal(socket.io.engine.transport.name, "polling");
 }
 
+/** Starts a node that ends with the test. Each of `settings` is `section.key=value`. */
+async function startNode(t, settings) {
+  const { nodes } = await startCluster(t, 1, { apps: "relay", ...Object.fromEntries(settings.map((setting) => setting.split(/=(.*)/))) });
+  return { url: nodes[0].url };
+}
+
 function handshake(socket) {
   const told = new Promise((resolve) => socket.io.engine.once("handshake", resolve));
   return within("the handshake", told);
@@ -237,10 +243,10 @@ for (const [name, { official, settings, seen }] of Object.entries(OPTIONS)) {
   describe(name, () => {
     for (const [kind, start] of [
       ["the official server", () => startOfficial(official)],
-      ["a node", () => startNode(settings)],
+      ["a node", (t) => startNode(t, settings)],
     ]) {
       test(kind, async (t) => {
-        const { url, stop } = await start();
+        const { url, stop } = await start(t);
         const sockets = [];
         const dial = (make) => (options) => {
           const socket = make(url, { ...BASE, ...options });
@@ -253,7 +259,7 @@ for (const [name, { official, settings, seen }] of Object.entries(OPTIONS)) {
             socket.close();
             socket.io.engine?.close();
           }
-          await stop();
+          await stop?.();
         });
         await seen(dial(io), dial(io2), url);
       });
