@@ -138,7 +138,6 @@ jobs:
           - make released-suites
           - make upgrades-test
           - make comeback-test MINUTES=30
-          - make presence-test MINUTES=10
           - FLOTILLA_FAULTS=500 make cluster-test ONLY="faults::"
           - make fuzz-test FUZZ_SECONDS=600
           - make soak

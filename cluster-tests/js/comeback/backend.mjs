@@ -1,128 +1,133 @@
-// Sends numbered notes to the users, and records when each was sent and confirmed.
+// The web backend: it calls push, and answers the webhook.
 
 import { setTimeout as delay } from "node:timers/promises";
-import { call, note as emit } from "../push/push.mjs";
-import { MAX_AGE } from "./site.mjs";
-import { visit } from "./users.mjs";
+import { Backend as Receiver, WEBHOOK_SECRET } from "../presence/backend.mjs";
+import { call } from "../push/push.mjs";
+import { MAX_AGE, hasSessions, hasWebhook } from "./setups.mjs";
+import { DOCS } from "./users.mjs";
 
-const TICK = 250;
-
-/** Without a limit, repeated calls would pile up on a busy machine. */
-const MAX_OPEN_PUSHES = 12;
+/** Without limits, calls would pile up during a fault, or all wait at one paused node. */
+const [MAX_OPEN_CALLS, MAX_OPEN_AT_NODE] = [24, 4];
 
 /** A quiet user gets no packet for this long, so the previous one has left the recovery window. */
-export const QUIET = MAX_AGE + 3000;
+const QUIET = MAX_AGE + 3000;
 
 export class Backend {
-  /** Each has `id`, `route`, `room`, its `users`, and the times `sent` and `confirmed`. */
-  notes = [];
-  /** The pid of the worker that has answered last. */
-  activePid;
-  #ticks = 0;
-  #calls = 0;
-  #openPushes = 0;
-  #isSending = true;
-  #isStopped = false;
-  #hasSessions;
-  #visitor;
+  #receiver = new Receiver();
+  #disturbance = {};
+  #requests = 0;
+  #openCalls = 0;
+  /** The node of each open request. */
+  #openRequests = [];
+  #lookUps = new Set();
+  /** For each quiet tab, the time of its last note. */
+  #lastNotes = new Map();
 
-  constructor(site, users) {
-    Object.assign(this, { site, users });
-    this.#hasSessions = site.workers.length === 0;
-    this.routes = ["room", this.#hasSessions ? "session" : "application"];
-    this.timer = setInterval(() => this.#tick(), TICK);
+  /** @param {import("./round.mjs").Round} round */
+  constructor({ setup, history, site, users }) {
+    Object.assign(this, { setup, history, site, users });
   }
 
-  /** From now on, each user gets notes until one has arrived by each route. */
-  beginLastNotes() {
-    this.lastNotesFrom = this.notes.length;
+  /** Resolves to the nodes' settings for the webhook. */
+  async start(hooks) {
+    if (!hasWebhook(this.setup)) return {};
+    const { url } = await Object.assign(this.#receiver, {
+      before: (response) => this.#fail("before", response),
+      after: (response) => this.#answer(response, {}),
+      onEvent: ({ event, args: [room, message] }, response) =>
+        this.#answer(response, event === "room" ? { calls: [{ emit: { to: this.#to({ rooms: [room] }), event: "msg", args: [message] } }] } : {}),
+    }).start(hooks);
+    return { "webhook.url": url, "webhook.secrets": WEBHOOK_SECRET };
   }
 
-  /** The routes by which `user` has none of the last notes yet. */
-  lacksLastNote(user) {
-    const last = user.received.filter(({ id }) => id >= this.lastNotesFrom);
-    return this.routes.filter((route) => !last.some(({ id }) => this.notes[id].route === route));
+  /**
+   * @param {{latency?: number, before?: number | "drop", after?: number | "drop"}} disturbance seconds of delay, or a failure before or after the work
+   * @param {number} seconds
+   */
+  async disturb(disturbance, seconds) {
+    this.history.add("trouble", { part: "backend", cause: JSON.stringify(disturbance) });
+    this.#disturbance = disturbance;
+    await delay(seconds * 1000);
+    this.#disturbance = {};
   }
 
-  stopSending() {
-    this.#isSending = false;
-    this.#visitor?.close();
+  #fail(when, response) {
+    const answer = this.#disturbance[when];
+    return answer && (answer === "drop" ? response.destroy() : response.writeHead(answer).end());
   }
 
-  stop() {
-    this.stopSending();
-    clearInterval(this.timer);
-    this.#isStopped = true;
+  #answer(response, body) {
+    return this.#fail("after", response) || setTimeout(() => response.end(JSON.stringify(body)), (this.#disturbance.latency ?? 0) * 1000);
   }
 
-  #tick() {
-    const turn = this.#ticks++;
-    for (const user of this.users) if (user.isConnected && !user.socket.from) this.#lookUp(user);
-    if (!this.#isSending) return;
-    if (this.site.workers.length > 0 && turn % 2 === 0) {
-      this.#visitor?.close();
-      this.#visitor = visit(this.site.balancerUrl);
-    }
-    const busy = this.users.filter(({ team }) => team === "busy");
-    const target = busy[turn % (busy.length + 1)];
-    if (this.#openPushes < MAX_OPEN_PUSHES) this.#send(this.routes[turn % 2], target ? [target] : busy, !target && "busy");
-    for (const user of this.users) {
-      if (this.lastNotesFrom === undefined) {
-        if (user.team === "quiet" && this.#isTurnOf(user)) this.#send(this.#hasSessions && turn % 2 ? "session" : "room", [user]);
-      } else if (turn % 4 === 0 && this.#openPushes < MAX_OPEN_PUSHES) {
-        for (const route of this.lacksLastNote(user)) this.#send(route, [user]);
-      }
-    }
+  #to = (target) => ({ namespace: this.setup.namespace, ...target });
+
+  /** @param {string} room */
+  emit(room, target = { rooms: [room] }) {
+    const note = this.history.nextId();
+    return this.#write({ name: "emit", room, note, session: target.session }, { to: this.#to(target), event: "msg", args: [{ note }] });
   }
 
-  /** After its first note, a quiet user gets the next one while it is away, if it can recover. */
-  #isTurnOf(user) {
-    if (!user.socket?.from) return false;
-    const last = this.notes.findLast(({ users }) => users.includes(user));
-    return !last || (Date.now() - last.confirmed > QUIET && (user.canRecover ? !user.isConnected : user.isConnected));
+  /** Reaches the same sockets as the user's room. @param {string} user */
+  emitToSession(user) {
+    return this.emit(`user:${user}`, { session: { user } });
   }
 
-  #call(name, body, headers) {
-    const node = this.site.nodes[this.#calls++ % this.site.nodes.length];
-    return call(node, name, body, headers).catch(() => ({}));
+  /** @param {"join" | "leave" | "reconnect" | "revoke"} name @param {string} user @param {string} [room] */
+  manage(name, user, room) {
+    return this.#write({ name, user, room }, name === "revoke" ? { sub: user } : { to: this.#to({ rooms: [`user:${user}`] }), rooms: room && [room] });
+  }
+
+  /** Retries as docs/push.md says. */
+  async #write(record, body) {
+    if (this.#openCalls >= MAX_OPEN_CALLS) return;
+    this.#openCalls += 1;
+    const [done, headers] = [this.history.call(record), { "idempotency-key": `${this.history.nextId()}` }];
+    let answer;
+    while ([undefined, 429, 503, 504].includes((answer = await this.#request(record.name, body, headers)).status)) await delay(300);
+    done({ error: answer.error, node: answer.node });
+    this.#openCalls -= 1;
+  }
+
+  /** Asks the next node that is not busy. Without a response, the result is empty. */
+  async #request(name, body, headers, nodes = this.site.nodes) {
+    const free = nodes.filter((node) => this.#openRequests.filter((other) => other === node).length < MAX_OPEN_AT_NODE);
+    const node = free[this.#requests++ % free.length];
+    if (!node) return {};
+    this.#openRequests.push(node);
+    const answer = await call(node, name, body, headers).catch(() => ({}));
+    this.#openRequests.splice(this.#openRequests.indexOf(node), 1);
+    return { ...answer, node: node.id };
   }
 
   /** A client can be connected before its rooms and its session are committed. */
-  async #lookUp({ name, socket }) {
-    const session = this.#hasSessions ? { user: name } : null;
-    const { sockets } = await this.#call("sockets", { to: { rooms: [`user:${name}`], session } });
-    if (sockets?.some(({ id }) => id === socket.id)) socket.from ??= Date.now();
+  async lookUp(tab) {
+    if (!tab.isConnected || tab.isSettled || this.#lookUps.has(tab)) return;
+    const [{ socket }, { user }] = [tab, tab.profile];
+    this.#lookUps.add(tab);
+    const { sockets } = await this.#request("sockets", { to: this.#to({ rooms: [`user:${user}`], session: hasSessions(this.setup) ? { user } : null }) });
+    this.#lookUps.delete(tab);
+    if (sockets?.some(({ id }) => id === socket)) tab.onSettled(socket);
   }
 
-  #send(route, users, team) {
-    const speakers = this.users.filter((user) => user.team === "busy" && user.client?.connected);
-    // Sessions have no team, and only a connected client can call the application.
-    if ((route === "session" && team) || (route === "application" && speakers.length === 0)) route = "room";
-    const note = { id: this.notes.length, route, room: team || `user:${users[0].name}`, users, sent: Date.now() };
-    this.notes.push(note);
-    if (route === "application") this.#say(speakers[(note.id >> 1) % speakers.length], note);
-    else this.#push(route === "session" ? { session: { user: users[0].name } } : { rooms: [note.room] }, note);
+  /** After its first note, a quiet user gets the next one while it is offline, if it can recover. */
+  endQuietTime(tab) {
+    const [{ user, team }, last] = [tab.profile, this.#lastNotes.get(tab)];
+    const canRecover = Boolean(this.setup.recovery && tab.client);
+    if (team !== "quiet" || !tab.isSettled || (last && (Date.now() - last < QUIET || tab.isConnected === canRecover))) return;
+    this.#lastNotes.set(tab, Date.now());
+    if (hasSessions(this.setup) && this.#requests % 2) this.emitToSession(user);
+    else this.emit(`user:${user}`);
   }
 
-  /** Without the ack, the note may be lost. */
-  #say({ client }, note) {
-    client.emit("say", note.room, { id: note.id }, ({ pid }) => {
-      if (!pid) return;
-      note.confirmed = Date.now();
-      this.activePid = pid;
-    });
-  }
-
-  /** Repeats the call as docs/push.md says. */
-  async #push(to, note) {
-    this.#openPushes += 1;
-    while (!this.#isStopped) {
-      const { status, error } = await this.#call("emit", emit(to, { id: note.id }), { "idempotency-key": `${note.id}` });
-      if (status === 200) note.confirmed = Date.now();
-      else if (status && ![429, 503, 504].includes(status)) note.refusal = `${status} ${error.message}`;
-      if (note.confirmed || note.refusal) break;
-      await delay(TICK);
+  /** Records the members, each as `room user`. @param {string} view the id of a node, or "webhook" for the backend's own table */
+  async readMembers(view) {
+    if (view === "webhook") {
+      const { table, faults, events } = this.#receiver;
+      return this.history.add("members", { view, members: [...table], errors: [...faults], resets: events.filter(({ type }) => type === "reset").length });
     }
-    this.#openPushes -= 1;
+    const rooms = [...new Set([...DOCS, "user:visitor", ...this.users.tabs.map(({ profile }) => `user:${profile.user}`)])];
+    const { members } = await this.#request("members", { to: this.#to({ rooms }) }, {}, this.site.nodes.filter(({ id }) => id === view));
+    if (members) this.history.add("members", { view, members: members.map(({ room, user }) => `${room} ${user}`) });
   }
 }

@@ -1,48 +1,218 @@
-// Compares what a user has received with what docs/guarantees.md and docs/recovery.md promise.
+// Compares a history with docs/guarantees.md and the pages that it names. No I/O and no clock.
 
-import { MAX_AGE } from "./site.mjs";
+import { roomsOf, troublesAround } from "./history.mjs";
+import { MAX_AGE } from "./setups.mjs";
+
+/** @import { Story } from "./history.mjs" */
+/** @import { Setup } from "./setups.mjs" */
+/** @typedef {{rule: string, who: string, text: string} & Record<string, any>} Finding `who` is a tab, a node, a worker or the backend. */
+/** @typedef {Record<string, (story: Story, setup: Setup) => Iterable<[who: string, text: string, details?: object]>>} Rules */
 
 /** The cluster can see the start of an absence this much earlier than the client. */
 const NOTICE = 2000;
 
-/** A client does not notice that its node pauses, so its absence may have begun with the pause. */
-function mayHaveExpired({ left, back }, pauses) {
-  const pause = pauses.find(({ from, to }) => from <= left && left <= to + NOTICE);
-  return back - (pause?.from ?? left) + NOTICE > MAX_AGE;
+/** A node notices a half-open connection at its ping timeout. The grace period follows. */
+export const LINGER = 55_000;
+
+/** @param {number} at */
+export const time = (at) => `${(at / 1000).toFixed(2)} s`;
+
+const describe = ({ name, note, id, room, tab, at }) => `${note ? `note ${note}` : `${name} ${id}`} (${room ? `${room}, ` : ""}by ${tab ?? "the backend"} at ${time(at)})`;
+const socketsOf = ({ tabs }) => tabs.flatMap(({ sockets }) => sockets);
+const openTabs = ({ tabs }) => tabs.filter(({ closed }) => !closed);
+const isConnected = ({ connections }) => connections.at(-1)?.ended === Infinity;
+const hasTrouble = (story, part, from, to) => troublesAround(story, from, to).some((trouble) => trouble.part === part);
+
+/** The calls of the notes that `socket` has got, in that order. A note that was sent or handled twice has no single place. */
+function orderOf(story, socket) {
+  const once = socket.received.map(({ note }) => story.notes.get(note)).filter((tries) => copiesOf(tries) === 1);
+  return [...new Set(once.flat())];
 }
 
-/** Describes what no later packet can repair. */
-export function violations(user, { backend: { notes }, pauses, time, describe }) {
-  const found = [];
-  for (const absence of user.canRecover ? user.absences : []) {
-    if (absence.isRecovered || mayHaveExpired(absence, pauses)) continue;
-    found.push(`was not recovered, and was away only from ${time(absence.left)} to ${time(absence.back)}`);
-  }
-  const seen = new Set();
-  let newest = { sent: 0 };
-  for (const { id, isUnreported } of user.received) {
-    const note = notes[id];
-    if (!note.users.includes(user)) found.push(`got another user's ${describe(note)}`);
-    if (isUnreported) continue;
-    if (seen.has(id)) found.push(`got twice: ${describe(note)}`);
-    else if (note.confirmed < newest.sent) found.push(`got ${describe(note)} after ${describe(newest)}`);
-    if (note.sent > newest.sent) newest = note;
-    seen.add(id);
-  }
-  return found;
+/** Each try counts. The death of a worker's node can repeat the effects that came with the end of a handover. */
+function copiesOf(tries) {
+  const mayRepeat = ({ tab, step: { troubles } }) =>
+    tab && ["worker SIGTERM", "node SIGKILL"].every((needed) => troubles.some(({ part, cause }) => `${part} ${cause}` === needed));
+  return tries.length + tries.filter(mayRepeat).length;
 }
 
-/**
- * The notes that were confirmed before `time`, and that the user must have but has not. A socket gets all notes from its start,
- * also across recoveries. If it has ended, that holds up to the last note that it got.
- */
-export function missing(user, notes, time) {
-  const has = new Set(user.received.map(({ id }) => id));
-  const lacking = notes.filter(({ id, users, confirmed }) => confirmed <= time && !has.has(id) && users.includes(user));
-  return user.sockets.flatMap((socket) => {
-    const got = user.received.filter((received) => received.socket === socket);
-    const lives = socket === user.socket && (user.isConnected || user.canRecover);
-    const end = lives ? Infinity : got.reduce((last, { id }) => Math.max(last, notes[id].sent), 0);
-    return lacking.filter(({ sent, confirmed }) => sent > socket.from && confirmed < end);
-  });
-}
+/** What must never happen. @type {Rules} */
+export const ALWAYS = {
+  *doubled(story) {
+    for (const { name, sockets } of story.tabs) {
+      const counts = new Map();
+      for (const { note } of sockets.flatMap(({ received }) => received)) counts.set(note, (counts.get(note) ?? 0) + 1);
+      for (const [note, count] of counts) {
+        const tries = story.notes.get(note);
+        if (count > copiesOf(tries)) yield [name, `got ${describe(tries[0])} ${count} times`, { call: tries[0] }];
+      }
+    }
+  },
+
+  /** A note follows those that were confirmed before it, and the earlier ones of its connection. All sockets see one order. */
+  *reordered(story) {
+    const orders = socketsOf(story).map((socket) => ({ name: socket.tab.name, order: orderOf(story, socket) }));
+    const precedes = (one, other) => one.confirmed < other.at || (one.connection && one.connection === other.connection && one.at < other.at);
+    for (const [number, { name, order }] of orders.entries()) {
+      for (const [place, call] of order.entries()) {
+        const early = order.find((other, at) => at < place && precedes(call, other));
+        if (early) yield [name, `got ${describe(call)} after ${describe(early)}`, { call }];
+      }
+      const places = new Map(order.map((call, place) => [call, place]));
+      for (const other of orders.slice(0, number)) {
+        const call = other.order.filter((one) => places.has(one)).find((one, at, common) => places.get(one) < places.get(common[at - 1]));
+        if (call) yield [name, `got ${describe(call)} at another place than ${other.name}`, { call }];
+      }
+    }
+  },
+
+  /** A socket has no gap, also across recoveries. The rule `deaf` makes each one that lives get a further note. */
+  *lost(story) {
+    for (const socket of socketsOf(story)) {
+      const [has, decider] = [new Set(socket.received.map(({ note }) => note)), roomsOf(story, socket)];
+      const end = Math.max(...[...has].map((note) => story.notes.get(note)[0].at));
+      for (const call of story.calls) {
+        const isDue = call.note && !has.has(call.note) && call.at > socket.settled && call.confirmed < end;
+        if (isDue && decider(call.room, call.at, call.confirmed)?.isIn) yield [socket.tab.name, `lacks ${describe(call)}`, { call, socket }];
+      }
+    }
+  },
+
+  /** Nobody gets a note without its room, with a revoked token, or on a connection that `reconnect` has closed. */
+  *forbidden(story) {
+    for (const socket of socketsOf(story)) {
+      const [{ tab }, decider] = [socket, roomsOf(story, socket)];
+      const orders = story.changes.filter(({ user }) => user === tab.user);
+      for (const { note, at, connection } of socket.received) {
+        const [call] = story.notes.get(note);
+        const ends = (order) =>
+          (order.name === "revoke" && connection.token.issued < order.at && !tab.tokens.some((token) => token.issued > order.at && token.at < at)) ||
+          (order.name === "reconnect" && Math.max(connection.at, socket.settled) < order.at);
+        const cause = orders.find((order) => order.confirmed < call.at && ends(order)) ?? decider(call.room, call.at, at);
+        if (cause && !cause.isIn) yield [tab.name, `got ${describe(call)} ${cause.id ? `after ${describe(cause)}` : "without that room"}`, { cause, socket }];
+      }
+    }
+  },
+
+  *unrecovered(story) {
+    for (const tab of story.tabs.filter(({ canRecover }) => canRecover)) {
+      for (const { at, previous, isRecovered } of tab.connections) {
+        if (isRecovered || !(previous?.socket.settled < previous?.ended)) continue;
+        // A client does not notice that its node is paused or cut off, so its absence may have begun with that.
+        const left = Math.min(previous.ended, troublesAround(story, previous.ended, at).find(({ part }) => part === "node")?.at ?? Infinity);
+        const tokens = tab.tokens.filter((token) => previous.at <= token.at && token.at <= at);
+        const hasLess = tokens.some(({ rooms }, number) => tokens[number - 1]?.rooms.some((room) => !rooms.includes(room)));
+        const isRevoked = story.changes.some((call) => call.name === "revoke" && call.user === tab.user && call.at < at && call.over > previous.dialled);
+        if (at - left + NOTICE < MAX_AGE && !hasLess && !isRevoked) yield [tab.name, `has a new socket, and was offline only from ${time(left)} to ${time(at)}`];
+      }
+    }
+  },
+
+  /** While the nodes and the backend work, each event on a lasting connection gets its ack, also across a seamless handover. */
+  *unanswered(story, { handover }) {
+    const parts = ["node", "backend", ...(handover === "reconnect" ? ["worker"] : [])];
+    for (const call of story.calls) {
+      const { connection, at, over } = call;
+      const isDue = call.answered === Infinity && call.name !== "renew" && connection?.ended > over && connection.socket.settled < at;
+      if (isDue && !parts.some((part) => hasTrouble(story, part, at, over))) yield [call.tab, `has no ack for ${describe(call)}`, { call }];
+    }
+  },
+
+  /** Push gives no final error. The application's pages work as long as its processes do. */
+  *refused(story) {
+    for (const call of story.calls.filter(({ tab, result }) => !tab && result?.error)) {
+      const isExcused = call.name === "page" && hasTrouble(story, "worker", call.at, call.answered);
+      if (!isExcused) yield [call.port ?? "push", `has answered ${describe(call)} with ${JSON.stringify(call.result.error)}`, { call }];
+    }
+  },
+
+  *webhook({ views }) {
+    const { errors = [], resets } = views.get("webhook") ?? {};
+    for (const error of errors) yield ["webhook", error];
+    if (resets > 1) yield ["webhook", `got ${resets} resets`];
+  },
+};
+
+/** What must end after `whole`. Then the step is `calm`. @type {Rules} */
+export const AFTER_WHOLE = {
+  *offline(story) {
+    for (const tab of openTabs(story)) if (!isConnected(tab)) yield [tab.name, `is not connected (${tab.refusal ?? tab.connections.at(-1)?.reason})`, { tab }];
+  },
+
+  *unheard(story) {
+    const { whole, calm } = story.steps.at(-1);
+    const echoes = story.calls.filter(({ name, at, confirmed }) => name === "echo" && at > (calm < Infinity ? calm : whole) && confirmed < Infinity);
+    for (const tab of openTabs(story).filter(isConnected)) {
+      if (!echoes.some(({ connection }) => connection === tab.connections.at(-1))) yield [tab.name, "is connected, but gets no ack", { tab }];
+    }
+  },
+
+  *pending({ calls, steps }) {
+    for (const call of calls) if (!call.tab && !call.result && call.at < steps.at(-1).whole) yield [call.port ?? "push", `does not answer ${describe(call)}`];
+  },
+};
+
+/** What must end after `calm`. @type {Rules} */
+export const AFTER_CALM = {
+  ...AFTER_WHOLE,
+
+  /** Quiet users stay quiet until the last step. */
+  *deaf(story) {
+    const { calm, isLast } = story.steps.at(-1);
+    for (const tab of openTabs(story).filter(isConnected)) {
+      const socket = tab.sockets.at(-1);
+      if (socket.settled === Infinity) yield [tab.name, "is connected, but not in its user's room", { tab }];
+      if (tab.team === "quiet" && !isLast) continue;
+      const heard = socket.received.map(({ note }) => story.notes.get(note)[0]).filter(({ at }) => at > calm);
+      const decider = roomsOf(story, socket);
+      const rooms = [...socket.rooms, ...tab.wanted.keys(), ...(tab.tokens.at(-1)?.rooms ?? []), ...story.changes.flatMap(({ room }) => room ?? [])];
+      for (const room of new Set(rooms)) {
+        const isDue = !room.startsWith("presence:") && (tab.wanted.get(room) ?? decider(room, Infinity, Infinity)?.isIn);
+        if (isDue && !heard.some((call) => call.room === room)) yield [tab.name, `is connected, but gets no note to ${room}`, { tab, room }];
+      }
+    }
+  },
+
+  /** One worker has all tabs of a key. With `single`, it also makes the pages of all ports. */
+  *misplaced(story, { placement, workers, compatibility }) {
+    if (!placement) return;
+    const answers = story.calls.filter(({ at, result }) => at > story.steps.at(-1).calm && result?.worker);
+    const workerOf = (who) => answers.findLast(({ tab, port }) => (tab ?? port) === who)?.result.worker;
+    const tabs = openTabs(story);
+    for (const { name, team } of tabs) {
+      const found = new Set(tabs.filter((tab) => placement !== "query:team" || tab.team === team).flatMap((tab) => workerOf(tab.name) ?? []));
+      if (found.size > 1) yield [name, `has a key that ${[...found].join(" and ")} serve`];
+    }
+    for (let number = 1; placement === "single" && number <= workers; number += 1) {
+      const [maker, active] = [workerOf(`w${number}`), answers.findLast(({ tab }) => tab)?.result.worker];
+      if (!maker || (maker !== active && !compatibility)) yield [`w${number}`, `has the page of ${maker ?? "nobody"}, but ${active} is active`];
+    }
+  },
+
+  /** The backend, the nodes and the watchers have the tabs' own record. Only the last step waits for users who linger. */
+  *presence(story, { presence, nodes }) {
+    if (!presence) return;
+    const { calm, isLast } = story.steps.at(-1);
+    const roomsOfTab = ({ wanted }, prefix) => [...wanted.keys()].filter((room) => wanted.get(room) && room.startsWith(prefix));
+    const record = openTabs(story).flatMap((tab) => [`user:${tab.user}`, ...roomsOfTab(tab, "doc:")].map((room) => `${room} ${tab.user}`));
+    const hasLostSocket = ({ closed, connections }) => closed > calm - LINGER || connections.some((one) => one.previous && !one.isRecovered && one.at > calm - LINGER);
+    const lingering = isLast ? [] : ["visitor", ...story.tabs.filter(hasLostSocket).map(({ user }) => user)];
+    function* compare(who, members, expected) {
+      if (!members) return yield [who, "has no list of members"];
+      for (const member of new Set(expected)) if (!members.includes(member)) yield [who, `lacks the member ${member}`];
+      for (const member of members) if (!expected.includes(member) && !lingering.includes(member.split(" ")[1])) yield [who, `still has the member ${member}`];
+    }
+    for (const view of ["webhook", ...Array.from({ length: nodes }, (_, at) => `n${at + 1}`)]) {
+      yield* compare(view, story.views.get(view)?.at > calm && story.views.get(view).members, record);
+    }
+    for (const tab of openTabs(story)) {
+      for (const room of roomsOfTab(tab, "presence:").map((watched) => watched.slice("presence:".length))) {
+        yield* compare(tab.name, tab.lists.get(room)?.map((user) => `${room} ${user}`), record.filter((member) => member.startsWith(`${room} `)));
+      }
+    }
+  },
+};
+
+/** @param {Rules} rules @param {Story} story @param {Setup} setup @returns {Finding[]} */
+export const check = (rules, story, setup) =>
+  Object.entries(rules).flatMap(([rule, find]) => [...find(story, setup)].map(([who, text, details]) => ({ rule, who, text, ...details })));

@@ -1,62 +1,74 @@
-"""Clients of python-socketio with their default reconnection. Prints what happens to them, as one JSON array a line."""
+"""Clients of python-socketio with their default reconnection. Reads calls and prints events, as lines of JSON."""
 
 import asyncio
 import functools
 import json
 import os
+import sys
 
 import aiohttp
 import socketio
 
+NAMESPACE = os.environ["NAMESPACE"]
+clients: dict[str, socketio.AsyncClient] = {}
 
-async def run(user, team, transports, token_url=None):
-    def report(*event):
-        print(json.dumps([user, *event]), flush=True)
 
+def report(*event: object) -> None:
+    print(json.dumps(event), flush=True)
+
+
+async def run(tab: str, url: str, transports: list[str], token_url: str | None = None) -> None:
     async def watch(request, send):
         try:
             return await send(request)
-        except aiohttp.ClientError as error:
+        except aiohttp.ClientError:
             if request.method == "GET" and "sid" in request.url.query:
-                report("brokenPoll", repr(error))
+                report(tab, "onBrokenPoll")
             raise
 
     client = socketio.AsyncClient(handle_sigint=False, http_session=lambda: aiohttp.ClientSession(middlewares=[watch]))
+    clients[tab] = client
     # By default, each attempt waits one second for the answer to its CONNECT. A busy machine can need more each time.
     client.connect = functools.partial(client.connect, wait_timeout=4)
 
     async def auth():
-        if token_url is None:
-            return {"user": user, "team": team}
-        while True:
+        while token_url:
             try:
                 async with aiohttp.request("GET", token_url, raise_for_status=True) as response:
-                    return {"token": await response.text()}
+                    token = await response.text()
             except aiohttp.ClientError:
                 await asyncio.sleep(1)
+            else:
+                report(tab, "onLogin", token)
+                return {"token": token}
+        return {}
 
     def connect():
         # An answer after `wait_timeout` still calls this handler, but not `disconnect`.
         if client.eio.state == "connected":
-            report("connect", client.get_sid())
+            report(tab, "onConnect", client.get_sid(NAMESPACE))
 
-    client.on("connect", connect)
-    client.on("disconnect", lambda reason: report("disconnect", reason))
-    client.on("connect_error", lambda *error: report("refusal", json.dumps(error)))
-    client.on("note", lambda note, _offset=None: report("note", note["id"]))
-    report("log", "started")
+    client.on("connect", connect, NAMESPACE)
+    client.on("disconnect", lambda reason: report(tab, "onDisconnect", reason), NAMESPACE)
+    client.on("connect_error", lambda *error: report(tab, "onRefusal", json.dumps(error)), NAMESPACE)
+    client.on("msg", lambda message, _offset=None: report(tab, "onMessage", message), NAMESPACE)
     # `retry` does not cover a first CONNECT without an answer.
     while not client.connected:
         try:
-            await client.connect(os.environ["URL"], auth=auth, transports=transports)
+            await client.connect(url, auth=auth, transports=transports, namespaces=[NAMESPACE])
         except socketio.exceptions.ConnectionError:
             await asyncio.sleep(1)
-    # In an application, the program would end with `client.wait()`.
-    await asyncio.Event().wait()
 
 
-async def main():
-    await asyncio.gather(*(run(**client) for client in json.loads(os.environ["CLIENTS"])))
+async def make_calls() -> None:
+    while line := await asyncio.to_thread(sys.stdin.readline):
+        tab, socket, number, event, *args = json.loads(line)
+        if clients[tab].get_sid(NAMESPACE) == socket:
+            await clients[tab].emit(event, tuple(args), NAMESPACE, functools.partial(report, tab, "onAck", number))
+
+
+async def main() -> None:
+    await asyncio.gather(make_calls(), *(run(**client) for client in json.loads(os.environ["CLIENTS"])))
 
 
 asyncio.run(main())

@@ -1,158 +1,125 @@
-// The passing faults, and how a seed draws them.
+// The temporary faults.
 
-import { createHash } from "node:crypto";
 import { setTimeout as delay } from "node:timers/promises";
-import { io } from "socket.io-client";
-import { until } from "../lib/until.mjs";
 import { newKey, sign } from "./provider.mjs";
+import { hasWebhook, hasWorkers } from "./setups.mjs";
 
-/** Returns a function that picks one element of a list. */
-export function picker(seed) {
-  let count = 0;
-  return (list) => list[createHash("sha256").update(`${seed} ${count++}`).digest().readUInt32BE() % list.length];
-}
+/**
+ * @typedef {object} Kind
+ * @property {(setup: import("./setups.mjs").Setup) => unknown} [fits] whether the set-up allows it
+ * @property {Record<string, unknown[]>} [values] the seed picks one of each list for `run`
+ * @property {number} [weight] how often it is drawn as an action, or as the second fault of a step. The default is 1
+ * @property {(round: import("./round.mjs").Round, values: any) => unknown} run for a fault, resolves when the fault is over
+ */
 
-const ROLES = ["the leader", "one follower", "the other follower"];
+const node = ["leader", "follower", "otherFollower"];
+const signal = ["SIGTERM", "SIGKILL"];
+const hasTokens = ({ tokens }) => tokens;
 
-async function restart({ log }, services, signal, seconds) {
-  log(`${signal} to ${services.map(({ process }) => process.name).join(", ")}`);
-  await Promise.all(services.map((service) => service.stop(signal)));
-  await delay(seconds * 1000);
-  for (const service of services) service.start();
-}
-
-async function pause({ log, pauses }, nodes, seconds) {
-  log(`SIGSTOP to ${nodes.map(({ process }) => process.name).join(", ")}`);
-  const from = Date.now();
-  for (const node of nodes) node.process.child.kill("SIGSTOP");
-  await delay(seconds * 1000);
-  for (const node of nodes) node.process.child.kill("SIGCONT");
-  pauses.push({ from, to: Date.now() });
-}
-
-const nodeBy = async ({ site }, role) => (await site.byRole())[ROLES.indexOf(role)];
-
-const activeWorker = ({ site, backend }) => site.workers.find(({ process }) => process.pid === backend.activePid) ?? site.workers[0];
+const wait = (seconds) => delay(seconds * 1000);
+const restart = (services, signal, seconds) => Promise.all(services.map((service) => service.restart(signal, seconds)));
 
 /** The provider's faults begin with a cut, so that each client needs a token while they last. */
 async function outage({ site, provider }, path, answer, during) {
   provider.outages.set(path, answer);
-  site.line.cut();
+  site.cutClients();
   await during();
   provider.outages.delete(path);
 }
 
 function rotate({ site, provider }) {
   provider.rotate();
-  site.line.cut();
+  site.cutClients();
 }
 
-async function showUnknownKey(node) {
-  const token = await sign(newKey(), { user: "old tab", team: "visitors", seconds: 600 });
-  const client = io(node.url, { forceNew: true, reconnection: false, transports: ["websocket"], auth: { token } });
-  let hasEnded = false;
-  client.on("connect_error", () => (hasEnded = true)).io.on("close", () => (hasEnded = true));
-  await until(`the answer of ${node.id} to an unknown kid`, () => hasEnded).finally(() => client.close());
-}
-
-// Each kind has the values that a seed picks from, and `run`, which ends when the fault has passed.
-
-const OF_NODES = {
+/** `roles` has the nodes and the worker as they were before the step. @type {Record<string, Kind>} */
+export const FAULTS = {
   "a node is killed": {
-    values: { role: ROLES, seconds: [0, 2, 5] },
-    run: async (round, { role, seconds }) => restart(round, [await nodeBy(round, role)], "SIGKILL", seconds),
+    values: { node, seconds: [0, 2, 5] },
+    run: ({ roles }, { node, seconds }) => roles[node].restart("SIGKILL", seconds),
   },
   "a node is restarted": {
-    values: { role: ROLES, seconds: [0, 2] },
-    run: async (round, { role, seconds }) => restart(round, [await nodeBy(round, role)], "SIGTERM", seconds),
+    values: { node, seconds: [0, 2] },
+    run: ({ roles }, { node, seconds }) => roles[node].restart("SIGTERM", seconds),
   },
   "a node pauses": {
-    values: { role: ROLES, seconds: [2, 5, 8] },
-    run: async (round, { role, seconds }) => pause(round, [await nodeBy(round, role)], seconds),
+    values: { node, seconds: [2, 5, 9] },
+    run: ({ roles }, { node, seconds }) => roles[node].pause(seconds),
+  },
+  "a node is cut off": {
+    values: { node, seconds: [2, 5, 9] },
+    run: ({ site, roles }, { node, seconds }) => site.partition([roles[node]], site.without(roles[node]), seconds),
+  },
+  "a follower loses its link to the leader": {
+    values: { seconds: [2, 5, 9] },
+    run: ({ site, roles }, { seconds }) => site.partition([roles.follower], [roles.leader], seconds),
   },
   "the quorum is lost": {
-    values: { survivor: ROLES, by: ["kill", "pause"], seconds: [2, 5, 8] },
-    async run(round, { survivor, by, seconds }) {
-      const others = (await round.site.byRole()).toSpliced(ROLES.indexOf(survivor), 1);
-      await (by === "kill" ? restart(round, others, "SIGKILL", seconds) : pause(round, others, seconds));
+    values: { survivor: node, by: ["kill", "pause", "partition"], seconds: [2, 5, 8] },
+    run({ site, roles }, { survivor, by, seconds }) {
+      const majority = site.without(roles[survivor]).slice(0, Math.ceil(site.nodes.length / 2));
+      if (by === "partition") return site.partition(majority, site.nodes, seconds);
+      return by === "kill" ? restart(majority, "SIGKILL", seconds) : Promise.all(majority.map((node) => node.pause(seconds)));
     },
   },
-  "the connections are cut": { run: ({ site }) => site.line.cut() },
-};
+  // Clients that move during another fault make two nodes speak of one socket.
+  "the connections are cut": { weight: 5, run: ({ site }) => site.cutClients() },
 
-const OF_WORKERS = {
-  "all workers restart slowly": {
-    values: { signal: ["SIGTERM", "SIGKILL"] },
-    run: (round, { signal }) => restart(round, round.site.workers, signal, 9),
-  },
-  "a worker is restarted": {
-    values: { signal: ["SIGTERM", "SIGKILL"] },
-    run: (round, { signal }) => restart(round, [activeWorker(round)], signal, 0),
-  },
+  "all workers restart slowly": { fits: hasWorkers, values: { signal }, run: ({ site }, { signal }) => restart(site.workers, signal, 9) },
+  "a worker is restarted": { fits: hasWorkers, values: { signal }, run: ({ roles }, { signal }) => roles.worker.restart(signal, 0) },
+  "a worker pauses": { fits: hasWorkers, values: { seconds: [2, 9] }, run: ({ roles }, { seconds }) => roles.worker.pause(seconds) },
   "a worker's node is killed": {
+    fits: hasWorkers,
     values: { seconds: [0, 5] },
-    async run(round, { seconds }) {
-      const node = await round.site.nodeOf(activeWorker(round));
+    async run({ roles: { workersNode, follower, otherFollower } }, { seconds }) {
       // While another node is silent, fetchSockets() waits. So the worker has open calls when its link breaks.
-      const other = (await round.site.byRole()).findLast((one) => one !== node);
-      await pause(round, [other], 2);
-      await restart(round, [node], "SIGKILL", seconds);
+      await (workersNode === follower ? otherFollower : follower).pause(2);
+      await workersNode.restart("SIGKILL", seconds);
     },
   },
   "a worker is killed with its node": {
+    fits: hasWorkers,
     values: { seconds: [2, 7] },
-    async run(round, { seconds }) {
-      const worker = activeWorker(round);
-      await restart(round, [worker, await round.site.nodeOf(worker)], "SIGKILL", seconds);
-    },
+    run: ({ roles }, { seconds }) => restart([roles.worker, roles.workersNode], "SIGKILL", seconds),
   },
-};
 
-const OF_TOKENS = {
-  "the token route answers 502": {
-    values: { seconds: [2, 4] },
-    run: (round, { seconds }) => outage(round, "/token", 502, () => delay(seconds * 1000)),
+  "the backend is slow": {
+    fits: hasWebhook,
+    values: { latency: [1, 11], seconds: [3, 6] },
+    run: ({ backend }, { latency, seconds }) => backend.disturb({ latency }, seconds),
   },
-  "the token route drops connections": {
-    values: { seconds: [2, 4] },
-    run: (round, { seconds }) => outage(round, "/token", "drop", () => delay(seconds * 1000)),
+  "the backend fails": {
+    fits: hasWebhook,
+    values: { when: ["before", "after"], answer: [500, "drop"], seconds: [3, 6] },
+    run: ({ backend }, { when, answer, seconds }) => backend.disturb({ [when]: answer }, seconds),
+  },
+
+  "the token route fails": {
+    fits: hasTokens,
+    values: { answer: [502, "drop"], seconds: [2, 4] },
+    run: (round, { answer, seconds }) => outage(round, "/token", answer, () => wait(seconds)),
   },
   "the JWKS is down while a node restarts": {
-    values: { answer: [503, "drop"], role: ROLES, seconds: [3, 6] },
-    run: (round, { answer, role, seconds }) =>
-      outage(round, "/jwks", answer, async () => {
-        await restart(round, [await nodeBy(round, role)], "SIGKILL", 0);
-        await delay(seconds * 1000);
-      }),
+    fits: hasTokens,
+    values: { answer: [503, "drop"], node, seconds: [3, 6] },
+    run: (round, { answer, node, seconds }) => outage(round, "/jwks", answer, () => round.roles[node].restart("SIGKILL", 0).then(() => wait(seconds))),
   },
-  "the key rotates": { run: rotate },
   "the key rotates after an unknown kid": {
+    fits: hasTokens,
     async run(round) {
-      await Promise.all(round.site.nodes.map(showUnknownKey));
+      const token = await sign(newKey(), "old tab", 600);
+      await Promise.all(round.site.nodes.map(({ url }) => round.users.visit(url, token)));
       rotate(round);
     },
   },
-  "the key rotates behind a stale cache": {
-    values: { seconds: [3, 6] },
-    async run(round, { seconds }) {
+  "the key rotates": {
+    fits: hasTokens,
+    values: { secondsOfStaleCache: [0, 3, 6] },
+    async run(round, { secondsOfStaleCache }) {
       round.provider.cached = round.provider.keys;
       rotate(round);
-      await delay(seconds * 1000);
+      await wait(secondsOfStaleCache);
       round.provider.cached = undefined;
     },
   },
 };
-
-export const KINDS = { ...OF_NODES, ...OF_WORKERS, ...OF_TOKENS };
-
-/** Yields faults without end. Each kind that fits `setup` comes once before any comes again. */
-export function* drawFaults(setup, pick) {
-  for (;;) {
-    const left = Object.keys({ ...OF_NODES, ...(setup.application ? OF_WORKERS : OF_TOKENS) });
-    while (left.length > 0) {
-      const [kind] = left.splice(left.indexOf(pick(left)), 1);
-      const values = Object.entries(KINDS[kind].values ?? {}).map(([name, choices]) => [name, pick(choices)]);
-      yield { kind, values: Object.fromEntries(values) };
-    }
-  }
-}

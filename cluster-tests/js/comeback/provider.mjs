@@ -12,8 +12,8 @@ export function newKey() {
   return { privateKey, jwk: { ...publicKey.export({ format: "jwk" }), alg: "ES256", kid: randomUUID() } };
 }
 
-export function sign({ privateKey, jwk: { alg, kid } }, { user, team, seconds }) {
-  const token = new SignJWT({ sub: user, rooms: [team], iss: ISSUER, aud: AUDIENCE });
+export function sign({ privateKey, jwk: { alg, kid } }, user, seconds, claims = {}) {
+  const token = new SignJWT({ ...claims, sub: user, iss: ISSUER, aud: AUDIENCE });
   return token.setProtectedHeader({ alg, kid }).setIssuedAt().setExpirationTime(`${seconds}s`).sign(privateKey);
 }
 
@@ -24,13 +24,20 @@ export class Provider {
   cached;
   /** For each path that is out of order: the status of its answers, or "drop". */
   outages = new Map();
+  /** The users whose tokens lack the room `staff`. */
+  #demoted = new Set();
+
+  /** @param {import("./history.mjs").History} history */
+  constructor(history) {
+    this.history = history;
+  }
 
   async start(t) {
     const server = createServer((request, response) => this.#answer(request, response)).listen(0, "127.0.0.1");
     t.after(() => server.close().closeAllConnections());
     await once(server, "listening");
     this.url = `http://127.0.0.1:${server.address().port}`;
-    this.settings = { "auth.namespaces": "/", "auth.jwks": `${this.url}/jwks`, "auth.issuer": ISSUER, "auth.audience": AUDIENCE };
+    this.settings = { "auth.jwks": `${this.url}/jwks`, "auth.issuer": ISSUER, "auth.audience": AUDIENCE };
     return this;
   }
 
@@ -39,9 +46,20 @@ export class Provider {
     return `${this.url}/token?${new URLSearchParams(login)}`;
   }
 
-  /** Signs with a new key from now on. The previous one stays published. */
+  /** @param {string} user */
+  toggleStaff(user) {
+    if (!this.#demoted.delete(user)) this.#demoted.add(user);
+  }
+
+  /** `issued` is the time in the history. */
+  issue({ user, team, seconds }) {
+    const rooms = team === "busy" && !this.#demoted.has(user) ? [team, "staff"] : [team];
+    return sign(this.keys[0], user, seconds, { rooms, may_join: ["doc:*", "presence:doc:*"], issued: this.history.now() });
+  }
+
+  /** Signs with a new key from now on. The previous ones stay published. */
   rotate() {
-    this.keys = [newKey(), this.keys[0]];
+    this.keys = [newKey(), ...this.keys.slice(0, 3)];
   }
 
   async #answer(request, response) {
@@ -50,6 +68,6 @@ export class Provider {
     if (outage === "drop") request.socket.destroy();
     else if (outage) response.writeHead(outage).end("<html>Try again later</html>");
     else if (pathname === "/jwks") response.end(JSON.stringify({ keys: (this.cached ?? this.keys).map(({ jwk }) => jwk) }));
-    else response.end(await sign(this.keys[0], Object.fromEntries(searchParams)));
+    else response.end(await this.issue(Object.fromEntries(searchParams)));
   }
 }

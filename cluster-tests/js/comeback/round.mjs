@@ -1,159 +1,175 @@
-// One round: starts a site and its users, runs faults one after the other, and checks the users after each.
+// Runs one round: `node round.mjs SEED STEPS`. Each step has faults and actions, and then the checks.
 
-import { rmSync, writeFileSync } from "node:fs";
+import { mkdirSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
 import { path } from "../../../workers/test/lib/cluster.mjs";
-import { PATIENCE, until } from "../lib/until.mjs";
-import { Backend, QUIET } from "./backend.mjs";
-import { missing, violations } from "./checks.mjs";
-import { KINDS, drawFaults, picker } from "./faults.mjs";
+import { PATIENCE } from "../lib/until.mjs";
+import { ACTIONS } from "./actions.mjs";
+import { Backend } from "./backend.mjs";
+import { AFTER_CALM, AFTER_WHOLE, ALWAYS, LINGER, check, time } from "./checks.mjs";
+import { FAULTS } from "./faults.mjs";
+import { History, read } from "./history.mjs";
+import { KNOWN } from "./known.mjs";
 import { Provider } from "./provider.mjs";
-import { START_PATIENCE, Site } from "./site.mjs";
-import { startUsers } from "./users.mjs";
+import { choicesOf, drawAction, drawFaults, drawSetup } from "./seeds.mjs";
+import { Site } from "./site.mjs";
+import { Users } from "./users.mjs";
 
-/** A client that recovers needs no verdict of a worker, so only rounds without recovery show what new clients get. */
-export const SETUPS = {
-  push: { hasRecovery: true },
-  node: { application: "chat.cjs", workers: 2, hasRecovery: true },
-  python: { application: "chat.py", workers: 1 },
-  standby: { application: "chat.cjs", workers: 2, settings: { "gateway.placement": "single" } },
-};
+/** The pause between two actions, and how long they run before and after the faults. */
+const [TICK, MARGIN] = [125, 700];
 
-/** All that the seed decides. */
-export function plan(name, seed) {
-  const pick = picker(`${name} ${seed}`);
-  return { balancerMode: pick(["tcp", "http"]), faults: drawFaults(SETUPS[name], pick) };
-}
+/** A tab counts as stuck by a known bug after this time. */
+const STUCK = 10_000;
 
 export class Round {
-  site = new Site();
-  users = [];
-  /** The times `from` and `to` of each SIGSTOP. */
-  pauses = [];
-  #began = Date.now();
-  #history = [];
-  #faults = 0;
+  history = new History();
+  isAllReleased = process.env.RELEASED === "1";
+  #ends = [];
+  /** As in a test, but for the exit of this process. */
+  hooks = { after: (end) => this.#ends.push(end) };
+  #steps = 0;
+  #knownBugs = new Set();
 
-  constructor(name, seed) {
-    Object.assign(this, { name, seed }, plan(name, seed));
+  /** @param {number} seed */
+  constructor(seed) {
+    Object.assign(this, { seed, setup: drawSetup(seed), directory: path(`../target/comeback-test/${seed}`) });
+    this.site = new Site(this);
+    this.users = new Users(this);
+    this.backend = new Backend(this);
   }
 
-  log = (text) => this.#history.push({ at: Date.now(), text });
-
-  time = (at) => `${((at - this.#began) / 1000).toFixed(1)} s`;
-
-  describe = ({ id, route, room, sent, confirmed }) =>
-    `note ${id} (to ${room} by ${route}, sent at ${this.time(sent)}, confirmed ${confirmed ? `at ${this.time(confirmed)}` : "never"})`;
-
-  /** Runs `count` faults, and further ones until `minutes` have passed. */
-  async run(t, { count = 1, minutes = 0 }) {
-    try {
-      await this.#start(t);
-      while (this.#faults < count || Date.now() < this.#began + minutes * 60_000) await this.#fault(this.faults.next().value);
-      await this.#finish();
-      t.diagnostic(this.#summary());
-    } catch (error) {
-      throw this.#report(error);
-    } finally {
-      this.backend?.stop();
-      await this.site.stop();
-    }
+  /** Resolves to a summary. @param {number} steps */
+  async run(steps) {
+    const { history, hooks, backend } = this;
+    history.add("step", { faults: [], origin: new Date(performance.timeOrigin), setup: this.setup });
+    if (this.setup.tokens) this.provider = await new Provider(history).start(hooks);
+    await this.site.start({ ...this.provider?.settings, ...(await backend.start(hooks)) });
+    await this.users.start();
+    this.#keepTabs();
+    await this.#check();
+    while (this.#steps < steps) await this.#step(this.#steps++, this.#steps === steps);
+    const count = (type) => history.events.filter((event) => event.type === type).length;
+    const recoveries = read(history.events).tabs.flatMap(({ connections }) => connections.filter(({ isRecovered }) => isRecovered));
+    const summary = `${count("call")} calls, ${count("receive")} deliveries, ${count("connect")} connects, ${recoveries.length} recoveries`;
+    return [summary, ...this.#knownBugs].join("; known bug: ");
   }
 
-  async #start(t) {
-    this.log(`start at ${new Date(this.#began).toISOString()}, with the balancer in ${this.balancerMode} mode`);
-    const setup = SETUPS[this.name];
-    if (!setup.application) this.provider = await new Provider().start(t);
-    await this.site.start(t, { settings: this.provider?.settings, ...setup }, this.balancerMode);
-    this.users = startUsers(t, this.site, setup.hasRecovery, this.provider);
-    const starting = () => this.users.filter(({ client, history }) => !client && history.length === 0).map(({ name }) => name);
-    await until("the start of all clients", () => starting().length === 0, starting, START_PATIENCE);
-    this.backend = new Backend(this.site, this.users);
-    await this.#untilAllAreBack();
-  }
-
-  async #fault({ kind, values }) {
-    this.log(`fault ${++this.#faults}: ${kind} ${JSON.stringify(values)}`);
-    await KINDS[kind].run(this, values);
-    await this.site.untilWhole();
-    this.log("the fault has passed");
-    await this.#untilAllAreBack();
-  }
-
-  async #finish() {
-    const { backend } = this;
-    backend.beginLastNotes();
-    await this.#untilEach((user) => backend.lacksLastNote(user).map((route) => `gets no note by ${route} after the last fault`));
-    backend.stopSending();
-    const open = () => backend.notes.filter(({ route, confirmed }) => route !== "application" && !confirmed);
-    await this.#untilEach((user) => open().filter(({ users }) => users.includes(user)).map((note) => `waits for ${this.describe(note)}`));
-    await this.#untilAllAreBack();
-  }
-
-  /** Waits until each user is connected, and has the notes that are confirmed now. */
-  async #untilAllAreBack() {
-    const now = Date.now();
-    await this.#untilEach((user) => [
-      ...(user.isConnected ? [] : [user.client?.active === false ? "has stopped trying to connect" : "is not connected"]),
-      ...(user.isConnected && !user.socket.from ? ["is connected, but not in its room"] : []),
-      ...missing(user, this.backend.notes, now).map((note) => `lacks ${this.describe(note)}`),
-    ]);
-    this.log("all users are back");
-  }
-
-  /** Waits until `lacks` has been empty once for each user. Tokens expire all the time, so some user may always be away. */
-  async #untilEach(lacks) {
-    const giveUp = Date.now() + PATIENCE;
-    let waiting = this.users;
-    while (waiting.length > 0) {
-      await delay(200);
-      waiting = waiting.filter((user) => lacks(user).length > 0);
-      const refused = this.backend.notes.find(({ refusal }) => refusal);
-      if (refused) throw new Error(`push has answered ${refused.refusal} to ${this.describe(refused)}`);
-      const isFinal = this.site.crashes().length > 0 || this.users.some((user) => violations(user, this).length > 0);
-      if (isFinal || (waiting.length > 0 && Date.now() > giveUp)) {
-        const error = new Error(isFinal ? "a guarantee is broken" : `users have waited for ${PATIENCE} ms`);
-        throw Object.assign(error, { lacks: (user) => (waiting.includes(user) && !isFinal ? lacks(user) : []) });
+  async #keepTabs() {
+    for (;;) {
+      const before = this.history.now();
+      await delay(2 * TICK);
+      if (this.history.now() - before > 2000) this.history.add("trouble", { part: "node", cause: "the machine has stalled" });
+      for (const tab of this.users.tabs) {
+        tab.syncRooms();
+        this.backend.lookUp(tab);
+        this.backend.endQuietTime(tab);
       }
     }
   }
 
-  #summary() {
-    const absences = this.users.flatMap((user) => (user.canRecover ? user.absences : []));
-    const recovered = absences.filter(({ isRecovered }) => isRecovered).length;
-    const { notes } = this.backend;
-    const afterQuiet = this.users.flatMap((user) => {
-      const own = notes.filter(({ users }) => users.includes(user));
-      const isMissed = ({ sent }) => user.absences.some(({ left, back, isRecovered }) => isRecovered && left <= sent && sent <= back);
-      return own.filter((note, at) => note.sent - own[at - 1]?.sent > QUIET && isMissed(note));
-    });
-    return (
-      `${this.#faults} faults, ${notes.length} notes, ${this.users.flatMap((user) => user.absences).length} reconnects, ` +
-      `${recovered} recoveries (${afterQuiet.length} with a note after the quiet time), ${absences.length - recovered} absences beyond max_age`
-    );
+  async #step(step, isLast) {
+    const faults = drawFaults(this.seed, this.setup, step);
+    this.roles = await this.site.roles();
+    this.history.add("step", { faults, isLast });
+    let turn = 0;
+    const acting = setInterval(() => {
+      const { kind, values } = drawAction(this.seed, this.setup, step, turn++);
+      ACTIONS[kind].run(this, values);
+    }, TICK);
+    await Promise.all(faults.map(({ kind, values, after }) => delay(MARGIN + after * 1000).then(() => FAULTS[kind].run(this, values))));
+    await delay(MARGIN);
+    clearInterval(acting);
+    await this.site.untilWhole();
+    await this.#check();
   }
 
-  /** Saves the logs, and returns an error with the whole story. */
-  #report(error) {
-    const lines = (history) => history.map(({ at, text }) => `  ${this.time(at).padStart(8)}  ${text}`);
-    const directory = path(`../target/comeback-test/${this.name}-${this.seed}`);
-    rmSync(directory, { recursive: true, force: true });
-    this.site.saveLogs(directory);
-    writeFileSync(join(directory, "users.log"), this.users.flatMap(({ name, history }) => [name, ...lines(history)]).join("\n"));
-    const users = this.users.flatMap((user) => {
-      const found = [...(this.backend ? violations(user, this) : []), ...(error.lacks?.(user) ?? [])];
-      const more = found.length > 5 ? [`has ${found.length - 5} more problems`] : [];
-      return found.length > 0 ? [...[...found.slice(0, 5), ...more].map((text) => `${user.name} ${text}`), ...lines(user.history.slice(-6))] : [];
-    });
-    const report = [
-      `at ${this.time(Date.now())}: ${error.message}`,
-      `The same faults: make comeback-test SETUP=${this.name} SEED=${this.seed} FAULTS=${this.#faults}`,
-      ...lines(this.#history),
-      ...this.site.crashes(),
-      ...users,
-      `Logs: ${directory}`,
-    ];
-    return new Error(report.join("\n"), error.lacks ? {} : { cause: error });
+  async #check() {
+    this.history.add("whole");
+    await this.#until(AFTER_WHOLE);
+    this.history.add("calm");
+    for (const tab of this.users.tabs) tab.doubtRooms();
+    await this.#until(AFTER_CALM);
+    this.#assert([]);
+  }
+
+  /** Waits until everybody has once been without a finding. Tokens expire all the time, so some tab may always be offline. */
+  async #until(rules) {
+    const began = this.history.now();
+    let [waiting, lastReload] = [undefined, began];
+    for (let turn = 1; ; turn += 1) {
+      this.site.assertNoCrash();
+      const [story, now] = [read(this.history.events), this.history.now()];
+      const findings = check(rules, story, this.setup).filter(({ who }) => !waiting || waiting.includes(who));
+      if (findings.length === 0) return;
+      waiting = findings.map(({ who }) => who);
+      // Trouble that a busy machine causes is a further fault, so the time starts again.
+      const since = Math.min(Math.max(lastReload, story.steps.at(-1).troubles.at(-1)?.at ?? 0), began + 2 * PATIENCE);
+      if (findings.some(({ rule }) => now - since > PATIENCE + (rule === "presence" ? LINGER : 0))) this.#assert(findings);
+      this.#probe(findings);
+      for (const { who } of now - lastReload > STUCK ? findings.filter((finding) => this.#isKnown(finding, story)) : []) {
+        this.users.reload(this.users.named(who));
+        [waiting, lastReload] = [undefined, now];
+      }
+      await delay(Math.min(turn * TICK, 1000));
+    }
+  }
+
+  /** Makes the calls that can end these findings. */
+  #probe(findings) {
+    const all = (field, ...rules) => new Set(findings.flatMap((finding) => (rules.includes(finding.rule) && finding[field]) || []));
+    for (const who of all("who", "unheard")) this.users.named(who).ask("echo");
+    for (const room of all("room", "deaf")) this.backend.emit(room);
+    for (const who of all("who", "presence")) if (!this.users.named(who)) this.backend.readMembers(who);
+    if (all("who", "misplaced").size === 0) return;
+    for (const tab of this.users.tabs) tab.ask("echo");
+    this.site.loadPages();
+  }
+
+  #isKnown(finding, story) {
+    const bug = Object.keys(KNOWN).find((name) => KNOWN[name](finding, this.setup, story));
+    return bug && this.#knownBugs.add(bug);
+  }
+
+  #assert(lasting) {
+    const story = read(this.history.events);
+    const broken = [...this.site.uncaughtErrors(), ...check(ALWAYS, story, this.setup)];
+    const findings = [...lasting, ...broken.filter((finding) => !this.#isKnown(finding, story))];
+    const lines = findings.slice(0, 12).map(({ rule, who, text }) => `\n  ${rule}: ${who} ${text}`);
+    if (findings.length > 0) throw new Error(`the checker has ${findings.length} findings:${lines.join("")}`);
+  }
+
+  /** @param {Error} error */
+  report(error) {
+    const { events } = this.history;
+    const describe = ({ kind, values, after }) => `${after ? `${after} s later ` : ""}${kind} ${JSON.stringify(values)}`;
+    return [
+      `Seed ${this.seed} has failed at ${time(this.history.now())}: ${error.name === "Error" ? error.message : error.stack}`,
+      `Set-up: ${choicesOf(this.setup).join(" ")}`,
+      ...events.filter(({ faults }) => faults?.length).map(({ at, faults }) => `${time(at).padStart(10)}  ${faults.map(describe).join(", and ")}`),
+      `Repeat: make comeback-test SEED=${this.seed} FAULTS=${this.#steps}${this.isAllReleased ? " RELEASED=1" : ""}`,
+      `History and logs: ${this.directory}`,
+    ].join("\n");
+  }
+
+  /** Ends all processes, and saves the history and the logs. */
+  end() {
+    for (const end of this.#ends) end();
+    for (const old of [this.directory, this.site.directory]) rmSync(old, { recursive: true, force: true, maxRetries: 5 });
+    mkdirSync(this.directory, { recursive: true });
+    this.site.saveLogs(this.directory);
+    writeFileSync(join(this.directory, "history.jsonl"), this.history.events.map((event) => `${JSON.stringify(event)}\n`).join(""));
   }
 }
+
+const [seed, steps] = process.argv.slice(2).map(Number);
+const round = new Round(seed);
+
+function exit(code, text) {
+  console.log(text);
+  process.exit(code);
+}
+
+process.on("exit", () => round.end()).on("uncaughtException", (error) => exit(1, round.report(error)));
+for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => exit(1, round.report(new Error(signal))));
+exit(0, await round.run(steps));

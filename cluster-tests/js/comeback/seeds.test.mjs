@@ -1,15 +1,47 @@
-// What the seeds of CI cover. A new kind of fault changes what each seed draws.
+// What the seeds cover. This needs no cluster.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { KINDS } from "./faults.mjs";
-import { plan } from "./round.mjs";
-import { SHORT } from "./rounds.mjs";
+import { ACTIONS } from "./actions.mjs";
+import { FAULTS } from "./faults.mjs";
+import { SHORT, choicesOf, drawAction, drawFaults, drawSetup, longRun, pairsOf } from "./seeds.mjs";
+import { CHOICES, valuesOf } from "./setups.mjs";
 
-test("the short rounds draw each kind of fault", () => {
-  const drawn = Object.entries(SHORT).flatMap(([name, { seed, count }]) => {
-    const { faults } = plan(name, seed);
-    return Array.from({ length: count }, () => faults.next().value.kind);
-  });
-  assert.deepEqual(new Set(drawn), new Set(Object.keys(KINDS)));
+const range = (length) => [...Array(length).keys()];
+const NAMES = Object.keys(CHOICES);
+const ALL_CHOICES = NAMES.flatMap((name) => CHOICES[name].values.map((value) => [name, value]));
+
+/** Whether `setup`, which has the first choices, can be continued so that it has the `wanted` ones. */
+function isPossible(wanted, setup = {}) {
+  if (Object.keys(wanted).every((name) => name in setup)) return true;
+  const name = NAMES[Object.keys(setup).length];
+  const values = valuesOf(name, setup);
+  return (values.length > 0 ? values : [undefined]).some((value) => (wanted[name] ?? value) === value && isPossible(wanted, { ...setup, [name]: value }));
+}
+
+test("the first 40 seeds of a long run have each pair of choices that can go together", () => {
+  const pairs = ALL_CHOICES.flatMap((one, at) => ALL_CHOICES.slice(at + 1).map((other) => Object.fromEntries([one, other])));
+  const seeds = longRun(1);
+  const drawn = range(40).flatMap(() => pairsOf(drawSetup(seeds.next().value)));
+  assert.deepEqual(new Set(drawn), new Set(pairs.filter((pair) => isPossible(pair)).flatMap(pairsOf)));
+});
+
+function assertDrawn(all, draw) {
+  const drawnBy = (seed) => range(SHORT.steps).flatMap((step) => draw(seed, drawSetup(seed), step));
+  const drawn = SHORT.seeds.flatMap(drawnBy);
+  const advice = (one) => `no seed of SHORT draws "${one}", but ${range(1000).find((seed) => drawnBy(seed).includes(one))} does`;
+  assert.deepEqual(all.filter((one) => !drawn.includes(one)).map(advice), []);
+}
+
+test("the rounds of CI have each kind of fault", () => {
+  assertDrawn(Object.keys(FAULTS), (...args) => drawFaults(...args).map(({ kind }) => kind));
+});
+
+test("the rounds of CI have each action within the first turns of a step", () => {
+  assertDrawn(Object.keys(ACTIONS), (...args) => range(10).map((turn) => drawAction(...args, turn).kind));
+});
+
+test("the rounds of CI have all handlers, both handovers, a standby, and each switch in both positions", () => {
+  const main = ALL_CHOICES.filter(([name, value]) => name === "handlers" || value === "single" || CHOICES[name].values.length === 2);
+  assertDrawn(main.map((choice) => choice.join("=")), (_, setup) => choicesOf(setup));
 });

@@ -1,191 +1,297 @@
-// What an operator runs: three nodes, a balancer and workers. Each process can be stopped and started again.
+// What an operator runs: nodes, a balancer and workers. Each process can be stopped and started again.
 
+import { execFileSync } from "node:child_process";
 import { once } from "node:events";
-import { mkdirSync, writeFileSync } from "node:fs";
+import { symlinkSync, writeFileSync } from "node:fs";
 import { connect, createServer } from "node:net";
 import { join } from "node:path";
+import { createInterface } from "node:readline";
 import { setTimeout as delay } from "node:timers/promises";
 import { Cluster, FLOTILLA, Process, path } from "../../../workers/test/lib/cluster.mjs";
 import { startBalancer } from "../lib/haproxy.mjs";
 import { openLine } from "../lib/line.mjs";
 import { PATIENCE, until } from "../lib/until.mjs";
 import { KEY } from "../push/push.mjs";
+import { workaroundsOf } from "./known.mjs";
+import { startNetwork } from "./network.mjs";
+import { MAX_AGE, hasWorkers, settingsOf } from "./setups.mjs";
 
-/** `max_age` of the recovery. It exceeds the longest fault together with the clients' longest delay. */
-export const MAX_AGE = 25_000;
+/** @import { History } from "./history.mjs" */
+
+const LAST_RELEASE = { commit: "2e9e23e7", featureLevel: 4 };
 
 /** On a very busy machine, Python's imports alone can outlast `PATIENCE`. */
-export const START_PATIENCE = 3 * PATIENCE;
+const START_PATIENCE = 3 * PATIENCE;
 
-const here = (file) => path(`../cluster-tests/js/comeback/${file}`);
+/** A busy machine causes faults that no seed has drawn. These lines of the nodes' logs show them. */
+const TROUBLE = /declaring a node dead|was declared dead|lost its lease|leader changed|no leader|lost the node of a worker|lost the clients of a node/;
+
+/** @param {string} file */
+export const here = (file) => path(`../cluster-tests/js/comeback/${file}`);
 
 /** One program in its successive processes. */
 class Service {
   processes = [];
   #signalled = new Set();
+  #lastFault = Promise.resolve();
 
-  /** `spawn` gets a name that no earlier process had. */
-  constructor(id, spawn) {
-    Object.assign(this, { id, spawn });
+  /**
+   * @param {History} history @param {"node" | "worker" | "clients"} part @param {string} id
+   * @param {(name: string) => Process} spawn gets a name that no earlier process had
+   */
+  constructor(history, part, id, spawn) {
+    Object.assign(this, { history, part, id, spawn });
+    this.#start();
   }
 
   get process() {
     return this.processes.at(-1);
   }
 
-  start() {
+  #start() {
     const name = `${this.id}-${this.processes.length + 1}`;
     this.processes.push(Object.assign(this.spawn(name), { name }));
   }
 
-  stop(signal) {
-    this.#signalled.add(this.process);
-    return this.process?.stop(signal);
+  /** Two faults of one program take turns. */
+  #suffer(signal, fault) {
+    return (this.#lastFault = this.#lastFault.then(() => {
+      this.history.add("trouble", { part: this.part, name: this.process.name, cause: signal });
+      return fault();
+    }));
   }
 
-  /** Describes each process that has ended by itself or with an error, or has printed an uncaught one. */
+  restart(signal, seconds) {
+    return this.#suffer(signal, async () => {
+      this.#signalled.add(this.process);
+      await this.process.stop(signal);
+      await delay(seconds * 1000);
+      this.#start();
+    });
+  }
+
+  pause(seconds) {
+    return this.#suffer("SIGSTOP", async () => {
+      this.process.child.kill("SIGSTOP");
+      await delay(seconds * 1000);
+      this.process.child.kill("SIGCONT");
+    });
+  }
+
+  /** Describes each process that has ended by itself or with an error. */
   crashes() {
     return this.processes.flatMap((running) => {
       const { exitCode, signalCode } = running.child;
       const hasCrashed = exitCode > 0 || ((exitCode ?? signalCode) !== null && !this.#signalled.has(running));
-      const error = running.output.search(/^Traceback|panicked at/m);
-      if (error >= 0) return `${running.name} has an uncaught error:\n${running.output.slice(error, error + 3000)}`;
       return hasCrashed ? `${running.name} has crashed with ${exitCode ?? signalCode}:\n${running.output.slice(-1500)}` : [];
     });
   }
 }
 
-class Node extends Service {
-  constructor(id, addresses, settings) {
-    const args = Object.entries(settings).flatMap(([key, value]) => ["--set", `${key}=${value}`]);
-    super(id, () => new Process(FLOTILLA, args));
-    Object.assign(this, { addresses, url: `http://${addresses.listen}`, workersUrl: `ws://${addresses.gateway}` });
-  }
+const statusOf = (node) => fetch(`http://${node.addresses.admin}/status`).then((response) => response.json()).catch(() => ({}));
 
-  status() {
-    return fetch(`http://${this.addresses.admin}/status`).then((response) => response.json()).catch(() => ({}));
-  }
-
-  isLinkedTo(worker) {
-    const lines = this.process.output.split("\n").filter((line) => line.includes(`worker="${worker.process.name}"`));
-    return /has connected/.test(lines.findLast((line) => /worker (has connected|has left|is lost)/.test(line)));
-  }
+function isLinked(node, worker) {
+  const lines = node.process.output.split("\n").filter((line) => line.includes(`worker="${worker.process.name}"`));
+  const count = (pattern) => lines.filter((line) => pattern.test(line)).length;
+  return count(/worker has connected/) > count(/worker (has left|is lost)/);
 }
 
 /**
- * Returns a function that reserves a free port until the end of the test, so that a node gets it back at a restart.
- * An outgoing connection holds the port: the system then gives it to nobody else, but a node can listen on it.
+ * Returns a function that reserves a free port until the end of the round, so that a process gets it back at a restart.
+ * An outgoing connection holds the port: the system then gives it to nobody else, but a server can listen on it.
  */
-async function portReserver(t) {
+async function portReserver(hooks) {
   const server = createServer((socket) => socket.on("error", () => {})).listen(0, "127.0.0.1");
-  t.after(() => server.close());
+  hooks.after(() => server.close());
   await once(server, "listening");
   return async () => {
     const holder = connect({ host: "127.0.0.1", port: server.address().port, localAddress: "127.0.0.1" });
-    t.after(() => holder.destroy());
+    hooks.after(() => holder.destroy());
     await once(holder, "connect");
     return `127.0.0.1:${holder.localPort}`;
   };
 }
 
 export class Site {
-  #cluster = new Cluster();
-  nodes = this.#cluster.nodes;
+  nodes = [];
   workers = [];
+  /** The users' ways to the balancer, or to each node. */
+  lines = [];
+  #cluster = new Cluster();
   #services = [];
+  #partitions = new Set();
+  #setCuts;
 
-  /** `Cluster.start` is not used, because it sets long timeouts. */
-  async start(t, { application, workers = 0, hasRecovery, settings }, balancerMode) {
-    const reserve = await portReserver(t);
-    const all = [{}, {}, {}];
+  /** @param {import("./round.mjs").Round} round */
+  constructor({ setup, history, hooks, isAllReleased }) {
+    Object.assign(this, { setup, history, hooks, isAllReleased, directory: this.#cluster.directory });
+  }
+
+  /** `Cluster.start` is not used, because it sets long timeouts. @param {object} settings beyond those of the set-up */
+  async start(settings) {
+    const { setup, hooks } = this;
+    const reserve = await portReserver(hooks);
+    await this.#startNodes(reserve, settings);
+    if (hasWorkers(setup)) await this.#startWorkers(reserve);
+    await this.untilWhole();
+    const balancer = setup.balancer && (await startBalancer(setup.balancer, this.nodes, this.directory, "check", (await reserve()).split(":")[1]));
+    if (balancer) hooks.after(() => balancer.stop());
+    for (const { url } of balancer ? [balancer] : this.nodes) this.lines.push(await openLine(hooks, { url }));
+  }
+
+  #isReleased(choice, at) {
+    return this.isAllReleased || (this.setup[choice] && at % 2 === 0);
+  }
+
+  async #startNodes(reserve, settings) {
+    const all = Array.from({ length: this.setup.nodes }, () => ({}));
     for (const addresses of all) {
-      for (const port of ["listen", "admin", "cluster", "push", "gateway"]) addresses[port] = await reserve();
+      for (const port of ["listen", "admin", "cluster", "push", "gateway", "proxy"]) addresses[port] = await reserve();
     }
-    for (const [at, addresses] of all.entries()) {
+    this.#setCuts = await startNetwork(this.hooks, all.map(({ proxy, cluster }) => ({ proxy, target: cluster })));
+    const released = this.#isReleased("releasedNodes", 0) && `${execFileSync(here("../../released/binary.sh"), [LAST_RELEASE.commit])}`.trim();
+    for (const [at, { proxy, ...addresses }] of all.entries()) {
       const id = `n${at + 1}`;
-      const node = new Node(id, addresses, {
+      const isReleased = this.#isReleased("releasedNodes", at);
+      const args = Object.entries({
         ...Object.fromEntries(Object.entries(addresses).map(([port, address]) => [`${port}.address`, address])),
         "node.name": id,
-        data_dir: join(this.#cluster.directory, id),
-        "cluster.seeds": all.map(({ cluster }) => cluster),
-        "cluster.bootstrap_expect": all.length,
+        data_dir: join(this.directory, id),
+        "cluster.advertise": proxy,
+        "cluster.seeds": all.map(({ proxy }) => proxy),
         "gateway.keys": this.#cluster.key,
         "push.keys": KEY,
-        "log.filter": "info,openraft=error,flotilla::disconnects=debug",
-        ...(hasRecovery && { "namespaces./.recovery.max_age": `${MAX_AGE}ms` }),
-        apps: application ? "gateway" : "push",
+        "log.filter": process.env.LOG || "info,openraft=error,flotilla::disconnects=debug",
+        ...settingsOf(this.setup),
         ...settings,
-      });
-      this.nodes.push(this.#run(node));
+      }).flatMap(([key, value]) => ["--set", `${key}=${value}`]);
+      const env = this.setup.compatibility && !isReleased ? { FLOTILLA_COMPATIBILITY: this.setup.compatibility } : {};
+      const node = this.run("node", id, (name) => this.#watch(name, new Process(isReleased ? released : FLOTILLA, args, env)));
+      this.nodes.push(Object.assign(node, { addresses, proxy, url: `http://${addresses.listen}`, workersUrl: `ws://${addresses.gateway}` }));
     }
-    const register = `--require ${JSON.stringify(path("node/register.js"))}`;
-    for (let number = 1; number <= workers; number++) {
-      const env = (name) => ({ FLOTILLA_WORKER_NAME: name, NODE_OPTIONS: register, ...(hasRecovery && { MAX_AGE }) });
-      this.workers.push(this.run(`w${number}`, `apps/${application}`, env));
-    }
-    await this.untilWhole();
-    const balancer = await startBalancer(balancerMode, this.nodes, this.#cluster.directory, "check");
-    t.after(() => balancer.stop());
-    this.balancerUrl = balancer.url;
-    /** The users' way to the balancer. */
-    this.line = await openLine(t, balancer);
   }
 
-  /** Starts a program of this folder. `env` gets the name of the process. */
-  run(id, file, env) {
-    return this.#run(new Service(id, (name) => this.#cluster.spawn(here(file), this.nodes, env(name))));
+  #watch(name, running) {
+    for (const stream of [running.child.stdout, running.child.stderr]) {
+      createInterface(stream).on("line", (line) => TROUBLE.test(line) && this.history.add("trouble", { part: "node", name, cause: TROUBLE.exec(line)[0] }));
+    }
+    // A partition also holds for the new process.
+    setImmediate(() => this.#applyPartitions());
+    return running;
   }
 
-  #run(service) {
+  async #startWorkers(reserve) {
+    const { setup, directory } = this;
+    if (this.#isReleased("releasedWorkers", 0)) {
+      const input = execFileSync("git", ["archive", `${LAST_RELEASE.commit}:workers`, "node", "python"], { cwd: path(".."), maxBuffer: 2 ** 26 });
+      execFileSync("tar", ["-x", "-C", directory], { input });
+      symlinkSync(path("node_modules"), join(directory, "node_modules"));
+    }
+    for (let at = 0; at < setup.workers; at += 1) {
+      const [packages, url] = [this.#isReleased("releasedWorkers", at) ? directory : path(""), `http://${await reserve()}`];
+      const env = {
+        NODE_OPTIONS: `--require ${JSON.stringify(join(packages, "node/register.js"))}`,
+        PYTHONPATH: join(packages, "python"),
+        FLOTILLA_HANDOVER: setup.handover,
+        PORT: new URL(url).port,
+        NAMESPACE: setup.namespace,
+        ...workaroundsOf(setup),
+        ...(setup.recovery && { MAX_AGE }),
+        ...(setup.presence && !setup.tokens && { FLOTILLA_SESSION_KEYS: "user" }),
+      };
+      const file = here(setup.handlers === "node" ? "apps/chat.cjs" : "apps/chat.py");
+      const worker = this.run("worker", `w${at + 1}`, (name) => this.#cluster.spawn(file, this.nodes, { ...env, FLOTILLA_WORKER_NAME: name }));
+      this.workers.push(Object.assign(worker, { url }));
+    }
+  }
+
+  /** Starts a `Service`. */
+  run(part, id, spawn) {
+    const service = new Service(this.history, part, id, spawn);
     this.#services.push(service);
-    service.start();
+    this.hooks.after(() => service.process.child.kill("SIGKILL"));
     return service;
   }
 
-  crashes() {
-    return this.#services.flatMap((service) => service.crashes());
+  without(node) {
+    return this.nodes.filter((other) => other !== node);
   }
 
-  #until(what, probe, state) {
+  cutClients() {
+    this.history.add("trouble", { part: "clients", cause: "cut" });
+    for (const line of this.lines) line.cut();
+  }
+
+  /** No node of `some` reaches one of `others`. Clients and workers still reach all. */
+  async partition(some, others, seconds) {
+    this.history.add("trouble", { part: "node", name: some.map(({ id }) => id).join(), cause: "partition" });
+    const pairs = some.flatMap((one) => others.flatMap((other) => (one === other ? [] : [[one, other], [other, one]])));
+    this.#partitions.add(pairs);
+    this.#applyPartitions();
+    await delay(seconds * 1000);
+    this.#partitions.delete(pairs);
+    this.#applyPartitions();
+  }
+
+  #applyPartitions() {
+    this.#setCuts([...this.#partitions].flat().map(([from, to]) => ({ pid: from.process.pid, to: to.proxy })));
+  }
+
+  /** Requests the application's own page at the port of each worker. The page has the name of the process that has made it. */
+  loadPages() {
+    for (const { id, url } of this.workers) {
+      const done = this.history.call({ name: "page", port: id });
+      fetch(`${url}/page`, { headers: { connection: "close" } })
+        .then(async (response) => (response.ok ? { worker: await response.text() } : { error: `${response.status} ${await response.text()}` }))
+        .then(done, (error) => done({ error: `${error.cause ?? error}` }));
+    }
+  }
+
+  assertNoCrash() {
+    const crashes = this.#services.flatMap((service) => service.crashes());
+    if (crashes.length > 0) throw new Error(crashes.join("\n"));
+  }
+
+  /** Python's tracebacks and Rust's panics, which end no process. @returns {import("./checks.mjs").Finding[]} */
+  uncaughtErrors() {
+    const find = ({ name, output }) => [...new Set(output.match(/(^Traceback|panicked at).*\n( .*\n)*.*/gm))].map((text) => ({ rule: "uncaught", who: name, text }));
+    return this.#services.flatMap(({ processes }) => processes.flatMap(find));
+  }
+
+  /** Waits for a process, and fails at once if any has crashed. */
+  until(what, probe, state) {
     const check = async () => {
-      if (this.crashes().length > 0) throw new Error(`a process has failed before ${what}`);
+      this.assertNoCrash();
       // Frequent probes would slow down the clients in this process.
-      return (await probe()) || delay(100);
+      return (await probe()) || delay(200);
     };
     return until(what, check, state, START_PATIENCE);
   }
 
-  /** Waits until all nodes are ready and vote, and all workers are linked. */
+  /** Waits until all nodes are ready and vote, and all workers are linked. A released node is ready before it has its features. */
   async untilWhole() {
-    const votes = ({ role }) => role !== "learner";
-    for (const node of this.nodes) {
-      const isWhole = ({ ready, members, feature_level: level }) => ready && level >= 3 && members.filter(votes).length === 3;
-      await this.#until(`a ready ${node.id}`, async () => isWhole(await node.status()), () => node.status());
-    }
-    for (const worker of this.workers) await this.nodeOf(worker);
+    const isWhole = ({ ready, members, feature_level: level }) =>
+      ready && level >= LAST_RELEASE.featureLevel && members.filter(({ role }) => role !== "learner").length === this.nodes.length;
+    for (const node of this.nodes) await this.until(`a ready ${node.id}`, async () => isWhole(await statusOf(node)), () => statusOf(node));
+    for (const worker of this.workers) await this.#nodeOf(worker);
   }
 
-  nodeOf(worker) {
-    const find = () => this.nodes.find((node) => node.isLinkedTo(worker));
-    return this.#until(`a link of ${worker.id}`, find, () => worker.process.output);
+  #nodeOf(worker) {
+    return this.until(`a link of ${worker.id}`, () => this.nodes.find((node) => isLinked(node, worker)), () => worker.process.output);
   }
 
-  /** Resolves to the nodes, with the leader first. */
-  async byRole() {
-    const leader = async () => (await this.nodes[0].status()).members?.find(({ role }) => role === "leader");
-    const { name } = await this.#until("a leader", leader);
-    return this.nodes.toSorted((a, b) => (b.id === name) - (a.id === name));
+  /** The targets of faults. `worker` is the one that has answered last. */
+  async roles() {
+    const { name } = await this.until("a leader", async () => (await statusOf(this.nodes[0])).members?.find(({ role }) => role === "leader"));
+    const leader = this.nodes.find(({ id }) => id === name);
+    const [follower, otherFollower] = this.without(leader);
+    const answer = this.history.events.findLast(({ worker }) => worker);
+    const worker = this.workers.find(({ process }) => process.name === answer?.worker) ?? this.workers[0];
+    return { leader, follower, otherFollower, worker, workersNode: worker && (await this.#nodeOf(worker)) };
   }
 
+  /** @param {string} directory */
   saveLogs(directory) {
-    mkdirSync(directory, { recursive: true });
-    for (const { name, output } of this.#services.flatMap(({ processes }) => processes)) {
-      writeFileSync(join(directory, `${name}.log`), output);
-    }
-  }
-
-  async stop() {
-    await Promise.all(this.#services.map((service) => service.stop("SIGKILL")));
-    await this.#cluster.stop();
+    for (const { name, output } of this.#services.flatMap(({ processes }) => processes)) writeFileSync(join(directory, `${name}.log`), output);
   }
 }

@@ -1,124 +1,82 @@
-// The clients in JavaScript and Python, and the record of what happens to each.
+// The users of a round, and their tabs.
 
-import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { io } from "socket.io-client";
-import { path } from "../../../workers/test/lib/cluster.mjs";
+import { Process, path } from "../../../workers/test/lib/cluster.mjs";
+import { here } from "./site.mjs";
+import { JavaScriptTab, PythonTab } from "./tabs.mjs";
 
-const TRANSPORTS = { polling: ["polling"], websocket: ["websocket"], upgrading: ["polling", "websocket"] };
+/** The user of each busy tab. */
+export const BUSY = ["ann", "ann", "bob", "cem", "dia"];
+/** These get no packet for longer than `max_age`. */
+const QUIET = ["quentin", "quinn", "quirin"];
+const PYTHON = { pia: "busy", pit: "quiet" };
 
-/** Team, language and transport of each client. */
-const NAMES = [
-  "busy-js-polling",
-  "busy-js-websocket",
-  "busy-python-polling",
-  "busy-python-websocket",
-  "quiet-js-polling",
-  "quiet-js-polling-2",
-  "quiet-js-websocket",
-  "quiet-js-websocket-2",
-  "quiet-js-upgrading",
-  "quiet-python-polling",
-  "quiet-python-websocket",
-];
+export const DOCS = ["doc:1", "doc:2"];
 
-const [, EXPIRY_CLIENT] = /^### Expiry$.*?^```js\n(.*?)^```/ms.exec(readFileSync(path("../docs/push.md"), "utf8"));
+const TRANSPORTS = { websocket: ["websocket"], upgrading: ["polling", "websocket"], polling: ["polling"] };
 
-class User {
-  /** Each has its `id`, and `from`: the time since which the cluster is known to have its rooms and session. */
-  sockets = [];
-  /** Each has the `id` of a note, the `socket` that was connected, and `isUnreported`. */
-  received = [];
-  /** Each has `left`, `back`, and `isRecovered`. */
-  absences = [];
-  /** Lines for the report of a failure. */
-  history = [];
-  isConnected = false;
-  /** The official client, if this user has JavaScript. */
-  client;
+export class Users {
+  /** The open tabs, with those of `BUSY` first. */
+  tabs = [];
+  #urls = 0;
 
-  constructor(name, hasRecovery) {
-    const [team, language, transport] = name.split("-");
-    Object.assign(this, { name, team, language, transports: TRANSPORTS[transport] });
-    /** The client of python-socketio has no recovery. */
-    this.canRecover = hasRecovery && language === "js";
+  /** @param {import("./round.mjs").Round} round */
+  constructor(round) {
+    this.round = round;
   }
 
-  get socket() {
-    return this.sockets.at(-1);
+  async start() {
+    for (const user of [...BUSY, ...QUIET]) this.tabs.push(this.#open(this.#profile(user, BUSY.includes(user) ? "busy" : "quiet")));
+    if (this.round.setup.pythonClients) await this.#startPython();
   }
 
-  log(text) {
-    this.history.push({ at: Date.now(), text });
+  #nextUrl = () => this.round.site.lines[this.#urls++ % this.round.site.lines.length].url;
+
+  #open = (profile) => new JavaScriptTab(this.round, profile, this.#nextUrl);
+
+  #profile(user, team) {
+    const [{ setup, provider }, at] = [this.round, this.tabs.length];
+    const rooms = setup.handlers === "rust" && !setup.tokens ? [team, `user:${user}`] : [];
+    if (BUSY.includes(user)) rooms.push(DOCS[at % DOCS.length], ...(setup.presence ? DOCS.map((room) => `presence:${room}`) : []));
+    const transports = TRANSPORTS[setup.transports] ?? Object.values(TRANSPORTS)[at % 3];
+    // An expiry gives a new connection to a client that is not served, and so hides that. Every second token outlasts the round.
+    return { user, team, transports, rooms, tokenUrl: provider?.tokenUrl({ user, team, seconds: at % 2 ? 20 - at : 86_400 }) };
   }
 
-  connect(id, isRecovered = false) {
-    this.log(`${isRecovered ? "recovered" : "new socket"} ${id}`);
-    if (this.socket) this.absences.push({ left: this.left, back: Date.now(), isRecovered });
-    if (!isRecovered) this.sockets.push({ id });
-    this.isConnected = true;
+  async #startPython() {
+    const { site, setup } = this.round;
+    const clients = Object.entries(PYTHON).map(([user, team]) => {
+      const tab = new PythonTab(this.round, this.#profile(user, team), (line) => running.child.stdin.write(line));
+      this.tabs.push(tab);
+      return { tab: tab.name, url: `${this.#nextUrl()}?user=${user}&team=${team}`, transports: tab.profile.transports, token_url: tab.profile.tokenUrl };
+    });
+    const env = { NAMESPACE: setup.namespace, CLIENTS: JSON.stringify(clients) };
+    const running = site.run("clients", "python", () => new Process(path(".venv/bin/python"), [here("clients.py")], env, { stdio: "pipe" })).process;
+    createInterface(running.child.stdout).on("line", (line) => {
+      const [name, event, ...args] = JSON.parse(line);
+      this.named(name)[event](...args);
+    });
+    await site.until("the start of the clients in Python", () => running.output);
   }
 
-  disconnect(reason) {
-    this.log(`disconnect: ${reason}`);
-    // The JavaScript client also reports the end of a failed attempt.
-    if (this.isConnected) Object.assign(this, { isConnected: false, left: Date.now() });
+  /** @param {string} name */
+  named(name) {
+    return this.tabs.find((tab) => tab.name === name);
   }
 
-  /** aiohttp repeats a poll that got no answer. Engine.IO cannot repeat the answer, so the record continues as with a new socket. */
-  brokenPoll(error) {
-    this.log(`broken poll: ${error}`);
-    if (this.isConnected) this.sockets.push({ id: this.socket.id });
+  /** @param {JavaScriptTab} tab */
+  reload(tab) {
+    tab.close();
+    this.tabs[this.tabs.indexOf(tab)] = this.#open(tab.profile);
   }
 
-  refusal(error) {
-    this.log(`connect_error: ${error}`);
+  /** A user comes and leaves at once, so that the application's handlers run during each fault. Resolves when the user has gone. */
+  async visit(url = this.#nextUrl(), token) {
+    const query = { user: "visitor", team: "visitors" };
+    token ??= await this.round.provider?.issue({ ...query, seconds: 600 });
+    const client = io(url + this.round.setup.namespace, { forceNew: true, reconnection: false, transports: ["websocket"], query, auth: { token } });
+    await new Promise((resolve) => client.on("connect", resolve).on("connect_error", resolve).io.on("close", resolve));
+    client.close();
   }
-
-  note(id, isUnreported = false) {
-    this.received.push({ id, socket: this.isConnected ? this.socket : undefined, isUnreported });
-  }
-}
-
-function openJavaScript(t, user, url, tokenUrl) {
-  const open = (options) => (user.client = io(url, { ...options, forceNew: true, transports: user.transports }));
-  // As in a page, an uncaught error ends nothing.
-  const logged = (auth) => (give) => Promise.resolve(auth(give)).catch((error) => user.refusal(`uncaught in auth: ${error}`));
-  const ioOfPage = (options) => open({ ...options, auth: logged(options.auth) });
-  if (tokenUrl) new Function("io", "fetch", EXPIRY_CLIENT)(ioOfPage, (_path, options) => fetch(tokenUrl, options));
-  else open({ auth: { user: user.name, team: user.team } });
-  const { client } = user;
-  t.after(() => client.close());
-  // The client keeps a packet that arrives as its connection closes, and does not tell the server: see docs/recovery.md.
-  const unreported = new WeakSet();
-  client.io.on("open", () => client.receiveBuffer.forEach(([name, note]) => name === "note" && unreported.add(note)));
-  client.io.on("open", () => client.io.engine.on("upgradeError", (error) => user.log(`upgradeError: ${error.message}`)));
-  client.on("connect", () => user.connect(client.id, client.recovered));
-  client.on("disconnect", (reason) => user.disconnect(reason));
-  client.on("connect_error", (error) => user.refusal(`${error.message} ${error.data?.code ?? ""}`));
-  client.on("note", (note) => user.note(note.id, unreported.has(note)));
-}
-
-/** Starts all clients. With a `provider`, they log in by tokens that last from 8 to 18 s. */
-export function startUsers(t, site, hasRecovery, provider) {
-  const users = NAMES.map((name) => new User(name, hasRecovery));
-  const python = [];
-  for (const [at, user] of users.entries()) {
-    const login = { user: user.name, team: user.team };
-    const tokenUrl = provider?.tokenUrl({ ...login, seconds: 18 - at });
-    if (user.language === "js") openJavaScript(t, user, site.line.url, tokenUrl);
-    else python.push({ ...login, transports: user.transports, token_url: tokenUrl });
-  }
-  const { child } = site.run("python-clients", "clients.py", () => ({ URL: site.line.url, CLIENTS: JSON.stringify(python) })).process;
-  createInterface(child.stdout).on("line", (line) => {
-    const [name, event, value] = JSON.parse(line);
-    users.find((user) => user.name === name)[event](value);
-  });
-  return users;
-}
-
-/** A user who comes and leaves at once, so that the application's handlers run during each fault. */
-export function visit(url) {
-  const client = io(url, { forceNew: true, reconnection: false, transports: ["websocket"], auth: { user: "visitor", team: "visitors" } });
-  return client.on("connect", () => client.close()).on("connect_error", () => client.close());
 }

@@ -17,8 +17,8 @@ const MODES = {
 };
 
 /** Starts HAProxy before `nodes`, with its files in `directory`; resolves to `{url, stop}` once it takes clients. */
-export async function startBalancer(mode, nodes, directory, serverOptions = "") {
-  const port = await freePort();
+export async function startBalancer(mode, nodes, directory, serverOptions = "", port) {
+  port ??= await freePort();
   const file = join(directory, `haproxy-${mode}.cfg`);
   await writeFile(file, configuration(MODES[mode], port, nodes, serverOptions));
   const child = spawn(HAPROXY, ["-db", "-f", file], { stdio: "inherit" });

@@ -1,28 +1,39 @@
-// An application for npm's socket.io. Like many, it sends a list of users at each join and leave, without a `catch`.
+// An application for npm's socket.io, with the events of the relay. Like many, it sends a list of users at each join and leave, without a `catch`.
 "use strict";
 
 const { createServer } = require("node:http");
 const { Server } = require("socket.io");
 
-const http = createServer();
-const { MAX_AGE } = process.env;
+const { MAX_AGE, NAMESPACE, PORT, FLOTILLA_SESSION_KEYS, FLOTILLA_WORKER_NAME: worker } = process.env;
+const http = createServer((_request, response) => response.end(worker));
 const io = new Server(http, MAX_AGE ? { connectionStateRecovery: { maxDisconnectionDuration: Number(MAX_AGE) } } : {});
+const chat = io.of(NAMESPACE);
+
+const answer = (ack) => (process.env.ACK_MAY_BE_MISSING && !ack) || ack({ worker });
 
 async function sendUsers() {
-  const sockets = await io.fetchSockets();
-  io.to("busy").emit("users", sockets.map(({ data }) => data.user));
+  const sockets = await chat.fetchSockets();
+  chat.to("busy").emit("users", sockets.map(({ data }) => data.user));
 }
 
-io.on("connection", async (socket) => {
-  const { user, team } = socket.handshake.auth;
+chat.on("connection", async (socket) => {
+  const { user, team } = socket.handshake.query;
   socket.data.user = user;
-  socket.join([team, `user:${user}`]);
-  socket.on("say", (room, note, ack) => {
-    io.to(room).emit("note", note);
-    ack({ pid: process.pid });
+  if (FLOTILLA_SESSION_KEYS) socket.setSession({ user });
+  if (!socket.handshake.auth.token) socket.join([team, `user:${user}`]);
+  socket.on("echo", (ack) => answer(ack));
+  socket.on("room", (room, message, ack) => {
+    chat.to(room).emit("msg", { ...message, via: worker });
+    answer(ack);
   });
+  for (const change of ["join", "leave"]) {
+    socket.on(change, (room, ack) => {
+      socket[change](room);
+      answer(ack);
+    });
+  }
   socket.on("disconnect", sendUsers);
   await sendUsers();
 });
 
-http.listen(0, "127.0.0.1");
+http.listen(Number(PORT), "127.0.0.1");

@@ -1,36 +1,55 @@
-"""An application for python-socketio. Only `install()` is there for Flotilla."""
+"""An application for python-socketio, with the events of the relay. Only `install()` is there for Flotilla."""
 
 import flotilla_socketio
 
 flotilla_socketio.install()
 
 import os  # noqa: E402
+from collections.abc import Callable  # noqa: E402
+from urllib.parse import parse_qsl  # noqa: E402
 
 import socketio  # noqa: E402
 import uvicorn  # noqa: E402
 
+WORKER = os.environ["FLOTILLA_WORKER_NAME"]
+
+
+class Chat(socketio.AsyncNamespace):
+    async def on_connect(self, sid: str, environ: dict, auth: dict | None = None) -> None:
+        query = dict(parse_qsl(environ["QUERY_STRING"]))
+        await self.save_session(sid, {"user": query["user"]})
+        if "token" not in (auth or {}):
+            await self.enter_room(sid, query["team"])
+            await self.enter_room(sid, f"user:{query['user']}")
+        await self.emit("joined", query["user"], to="busy")
+
+    async def on_echo(self, _sid: str) -> dict:
+        return {"worker": WORKER}
+
+    async def on_room(self, sid: str, room: str, message: dict) -> dict:
+        session = await self.get_session(sid)
+        await self.emit("msg", message | {"from": session["user"], "via": WORKER}, to=room)
+        return {"worker": WORKER}
+
+    async def on_join(self, sid: str, room: str) -> dict:
+        await self.enter_room(sid, room)
+        return {"worker": WORKER}
+
+    async def on_leave(self, sid: str, room: str) -> dict:
+        await self.leave_room(sid, room)
+        return {"worker": WORKER}
+
+    async def on_disconnect(self, sid: str, _reason: str) -> None:
+        session = await self.get_session(sid)
+        await self.emit("left", session["user"], to="busy")
+
+
+async def page(scope: dict, _receive: Callable, send: Callable) -> None:
+    if scope["type"] == "http":
+        await send({"type": "http.response.start", "status": 200})
+        await send({"type": "http.response.body", "body": WORKER.encode()})
+
+
 sio = socketio.AsyncServer(async_mode="asgi")
-
-
-@sio.event
-async def connect(sid, _environ, auth):
-    await sio.save_session(sid, {"user": auth["user"]})
-    await sio.enter_room(sid, auth["team"])
-    await sio.enter_room(sid, f"user:{auth['user']}")
-    await sio.emit("joined", auth["user"], to="busy")
-
-
-@sio.event
-async def say(sid, room, note):
-    session = await sio.get_session(sid)
-    await sio.emit("note", note | {"from": session["user"]}, to=room)
-    return {"pid": os.getpid()}
-
-
-@sio.event
-async def disconnect(sid, _reason):
-    session = await sio.get_session(sid)
-    await sio.emit("left", session["user"], to="busy")
-
-
-uvicorn.run(socketio.ASGIApp(sio), port=0, log_level="warning")
+sio.register_namespace(Chat(os.environ["NAMESPACE"]))
+uvicorn.run(socketio.ASGIApp(sio, page), port=int(os.environ["PORT"]), log_level="warning")

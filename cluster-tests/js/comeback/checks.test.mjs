@@ -1,0 +1,100 @@
+// Each rule of the checker, with a history that breaks it and a similar one that does not.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { AFTER_CALM, ALWAYS, check } from "./checks.mjs";
+import { read } from "./history.mjs";
+
+const RULES = { ...ALWAYS, ...AFTER_CALM };
+const SETUP = { nodes: 1, workers: 1, handover: "seamless", placement: "single", presence: "1s" };
+
+const event = (type, fields) => ({ type, tab: "ann", ...fields });
+const token = (rooms, issued = 0) => ({ rooms, issued });
+const connect = (socket, fields) => event("connect", { socket, rooms: ["staff"], token: token(["staff"]), ...fields });
+const open = (tab) => [event("open", { tab, user: tab, canRecover: true }), connect(tab, { tab }), event("settled", { tab })];
+const reconnect = (socket, fields) => [event("disconnect"), connect(socket, fields)];
+const got = (notes, tab = "ann") => notes.map((note) => event("receive", { tab, note }));
+const trouble = (part) => event("trouble", { part });
+const calm = [event("whole"), event("calm")];
+
+let ids = 0;
+/** A call of the backend, or of `fields.tab`. With `null`, it has no result. */
+const call = (name, fields, result = {}) => [{ type: "call", id: ++ids, name, ...fields }, result ? { type: "done", id: ids, ...result } : []];
+const emit = (note, room = "staff", result) => call("emit", { note, room }, result);
+const ask = (name, fields, result) => call(name, { tab: "ann", ...fields }, result);
+const say = (note) => ask("emit", { note, room: "staff" }, null);
+const order = (name, room) => call(name, { user: "ann", room });
+const members = (view, list, fields) => event("members", { view, members: list, ...fields });
+const ANN = ["user:ann ann"];
+
+/** For each rule, histories that are wrong if their argument is true. Each continues after Ann has connected. */
+const CASES = {
+  doubled: {
+    "a note comes again after a recovery": (bad) => [emit(1), got([1]), reconnect("ann"), got(bad ? [1] : [])],
+    "a note comes more often than it was tried": (bad) => [say(1), bad ? [] : say(1), got([1, 1])],
+  },
+  reordered: {
+    "a note overtakes a confirmed one": (bad) => [emit(1, "staff", bad ? {} : null), emit(2), got([2, 1])],
+    "the events of a connection change places": (bad) => [say(1), bad ? [] : reconnect("ann"), say(2), got([2, 1])],
+    "two sockets see different orders": (bad) => [open("bob"), emit(1, "staff", null), emit(2), got([1, 2]), got(bad ? [2, 1] : [1, 2], "bob")],
+  },
+  lost: {
+    "a recovery leaves a gap": (bad) => [emit(1), reconnect(bad ? "ann" : "new"), emit(2), got([2])],
+    "a confirmed join has no effect": (bad) => [ask("join", { room: "doc" }, bad ? {} : null), emit(1, "doc"), emit(2), got([2])],
+    "a join has no effect after a leave has timed out": (bad) => [
+      [ask("leave", { room: "doc" }, null), bad ? calm : []],
+      [ask("join", { room: "doc" }), emit(1, "doc"), emit(2), got([2])],
+    ],
+  },
+  forbidden: {
+    "a note is for another room": (bad) => [emit(1, bad ? "other" : "staff"), got([1])],
+    "a note follows the backend's leave": (bad) => [order("leave", bad ? "staff" : "other"), emit(1), got([1])],
+    "a renewal keeps a room": (bad) => [ask("renew", { token: token([]) }, bad ? {} : { error: "Unavailable" }), emit(1), got([1])],
+    "a recovery keeps a room that the token lacks": (bad) => [reconnect("ann", bad && { token: token([]) }), emit(1), got([1])],
+    "a revoked token gets in": (bad) => [order("revoke"), reconnect("new", { token: token(["staff"], bad ? 0 : 99) }), emit(1), got([1])],
+    "a connection outlives reconnect": (bad) => [order("reconnect"), emit(1), bad ? [] : reconnect("ann"), got([1])],
+  },
+  unrecovered: {
+    "a short absence ends a socket": (bad) => reconnect("new", !bad && { at: 30_000 }),
+    "an equal token ends a socket": (bad) => reconnect("new", !bad && { token: token([]) }),
+  },
+  unanswered: { "a seamless handover loses an event": (bad) => [trouble(bad ? "worker" : "node"), say(1), calm] },
+  refused: {
+    "push gives a final error": (bad) => emit(1, "staff", bad ? { error: "BadTarget" } : {}),
+    "a page fails with the nodes": (bad) => [trouble(bad ? "node" : "worker"), call("page", { port: "w1" }, { error: "503" })],
+  },
+  webhook: {
+    "a member joins twice": (bad) => members("webhook", [], { errors: bad ? ["joined twice"] : [] }),
+    "a second reset comes": (bad) => members("webhook", [], { resets: bad ? 2 : 1 }),
+  },
+  offline: { "a tab stays away": (bad) => [event("disconnect"), bad ? [] : event("close")] },
+  unheard: { "only an earlier connection got an ack": (bad) => [calm, ask("echo"), reconnect("ann"), ask("echo", {}, bad ? null : {})] },
+  pending: { "a call never ends": (bad) => [emit(1, "staff", bad ? null : {}), calm] },
+  deaf: { "one of two rooms is silent": (bad) => [order("join", "guests"), calm, emit(1), emit(2, "guests"), got(bad ? [1] : [1, 2])] },
+  misplaced: {
+    "a standby makes the page": (bad) => [calm, ask("echo", {}, { worker: "a" }), call("page", { port: "w1" }, { worker: bad ? "b" : "a" })],
+    "two workers serve one key": (bad) => [
+      [open("bob"), calm, ask("echo", { tab: "bob" }, { worker: bad ? "b" : "a" })],
+      [ask("echo", {}, { worker: "a" }), call("page", { port: "w1" }, { worker: "a" })],
+    ],
+  },
+  presence: {
+    "the backend lacks a member": (bad) => [calm, members("n1", ANN), members("webhook", bad ? [] : ANN)],
+    "a node keeps a member": (bad) => [calm, members("webhook", ANN), members("n1", bad ? [...ANN, "doc:1 ann"] : ANN)],
+    "a watcher keeps a member": (bad) => [
+      [event("want", { room: "presence:doc:1", isIn: true }), event("list", { room: "doc:1", users: bad ? ["bob"] : [] })],
+      [calm, members("webhook", ANN), members("n1", ANN)],
+    ],
+  },
+};
+
+for (const [rule, find] of Object.entries(RULES)) {
+  for (const [name, history] of Object.entries(CASES[rule])) {
+    test(`${rule}: the checker notices that ${name}`, () => {
+      const events = (bad) => [event("step", { isLast: true }), open("ann"), history(bad)].flat(Infinity).map((one, at) => ({ at, ...one }));
+      const findings = (bad) => check({ [rule]: find }, read(events(bad)), SETUP).map(({ text }) => text);
+      assert.deepEqual(findings(false), []);
+      assert.notDeepEqual(findings(true), []);
+    });
+  }
+}

@@ -1,0 +1,68 @@
+// Proxies before the nodes' ports for peers, which can hold back all bytes between two nodes.
+// They run in a thread of their own, so that the work of the clients delays no heartbeat.
+
+import { once } from "node:events";
+import { readFileSync, readdirSync, readlinkSync } from "node:fs";
+import { connect, createServer } from "node:net";
+import { Worker, isMainThread, parentPort, workerData } from "node:worker_threads";
+
+/** @typedef {{pid: number, to: string}} Cut The connections of this process to this proxy carry nothing. */
+
+const portOf = (address) => Number(address.split(":")[1]);
+
+/**
+ * @param {{after(end: () => unknown): void}} hooks
+ * @param {{proxy: string, target: string}[]} routes
+ * @returns {Promise<(cuts: Cut[]) => void>} replaces the cuts
+ */
+export async function startNetwork(hooks, routes) {
+  const thread = new Worker(new URL(import.meta.url), { workerData: routes });
+  hooks.after(() => thread.terminate());
+  await once(thread, "message");
+  return (cuts) => thread.postMessage(cuts);
+}
+
+/** A process or a file can end at any time. */
+function unlessGone(read) {
+  try {
+    return read();
+  } catch {
+    return [];
+  }
+}
+
+/** All peers dial the same address, so only Linux's table of sockets tells them apart. Returns `from to` with the ports of each cut connection. */
+function findConnections(cuts) {
+  if (cuts.length === 0) return [];
+  const rows = [...readFileSync("/proc/net/tcp", "latin1").matchAll(/:(\w{4}) \w+:(\w{4}) 01(?: +\S+){5} +(\d+)/g)];
+  return cuts.flatMap(({ pid, to }) => {
+    const files = unlessGone(() => readdirSync(`/proc/${pid}/fd`)).flatMap((fd) => unlessGone(() => readlinkSync(`/proc/${pid}/fd/${fd}`)));
+    const own = rows.filter(([, , far, inode]) => parseInt(far, 16) === portOf(to) && files.includes(`socket:[${inode}]`));
+    return own.map(([, near]) => `${parseInt(near, 16)} ${portOf(to)}`);
+  });
+}
+
+async function serve(routes) {
+  const links = new Set();
+  let cuts = [];
+  function apply(someLinks, someCuts) {
+    const held = findConnections(someCuts);
+    for (const { ports, ends } of someLinks) for (const end of ends) end[held.includes(ports) ? "pause" : "resume"]();
+  }
+  function accept(near, { proxy, target }) {
+    const far = connect({ host: "127.0.0.1", port: portOf(target), noDelay: true });
+    const link = { ports: `${near.remotePort} ${portOf(proxy)}`, ends: [near, far] };
+    links.add(link);
+    for (const [from, to] of [link.ends, link.ends.toReversed()]) {
+      from.pause().on("data", (bytes) => to.write(bytes));
+      from.on("error", () => {}).on("close", () => links.delete(link) && to.destroySoon());
+    }
+    far.on("connect", () => apply([link], cuts.filter(({ to }) => to === proxy)));
+  }
+  for (const route of routes) {
+    await once(createServer({ noDelay: true }, (near) => accept(near, route)).listen(portOf(route.proxy), "127.0.0.1"), "listening");
+  }
+  parentPort.on("message", (next) => apply(links, (cuts = next))).postMessage("ready");
+}
+
+if (!isMainThread) await serve(workerData);

@@ -1,5 +1,0 @@
-// Push with tokens, through passing faults.
-
-import { testRound } from "./rounds.mjs";
-
-testRound("push");
