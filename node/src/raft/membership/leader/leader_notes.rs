@@ -97,8 +97,8 @@ impl LeaderNotes {
         log_end.saturating_sub(stored) <= MAX_LAG || (earlier_end > 0 && stored >= earlier_end)
     }
 
-    /// How far the clocks of `others`, the other live nodes, are ahead of this one. None until the
-    /// leader and the nodes that have reported are a majority.
+    /// How far the clocks of `others`, the other voters and live nodes, are ahead of this one. None
+    /// until the leader and the nodes that have reported are a majority.
     pub(super) fn clocks_of_majority(&self, others: &[NodeId]) -> Option<Vec<i64>> {
         let reports: Vec<_> = others.iter().filter_map(|node| self.clocks.get(node)).collect();
         let is_majority = (reports.len() + 1) * 2 > others.len() + 1;

@@ -150,9 +150,12 @@ fn agree_on_time(shared: &RaftShared, view: &State) {
     if shared.clock.is_known() {
         return shared.clock.log_difference();
     }
-    let nodes = view.nodes().map(|(node, _)| node);
-    let others: Vec<_> =
-        nodes.filter(|node| *node != shared.me && view.alive(*node).is_some()).collect();
+    // The voters count before they have registered. Otherwise the first leader of a new cluster
+    // could be a majority by itself.
+    let membership = shared.consensus.server_metrics().borrow_watched().membership_config.clone();
+    let alive = view.nodes().map(|(node, _)| node).filter(|node| view.alive(*node).is_some());
+    let nodes: BTreeSet<_> = alive.chain(membership.voter_ids()).collect();
+    let others: Vec<_> = nodes.into_iter().filter(|node| *node != shared.me).collect();
     let clocks = shared.leader_state.notes().clocks_of_majority(&others);
     if let Some(ahead_ms) = clocks {
         shared.clock.start_from_median(ahead_ms);
