@@ -142,6 +142,9 @@ impl Storage {
         };
         fs::create_dir_all(path)?;
         let boot = machine_boot();
+        if durability == Durability::Os && boot.is_none() {
+            tracing::warn!("this system does not show reboots; use raft.durability = \"fsync\"");
+        }
         let machine = if durability == Durability::Os { boot.clone() } else { None };
         let Some(identity) = Identity::read(path)? else {
             if has_log(path)? {
