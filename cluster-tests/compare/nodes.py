@@ -92,5 +92,6 @@ def start_nodes(running: contextlib.ExitStack, binary: str, count: int, settings
             nodes.append(Node(running, binary, own + common))
         for node in nodes:
             wait_for_page(node, "/readyz", "")
+            # A baseline up to 0.1.3 is ready before that.
             node.wait_until("the newest feature level", node.has_newest_level)
     return nodes

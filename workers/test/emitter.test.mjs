@@ -7,7 +7,7 @@ import { after, before, test } from "node:test";
 import { Emitter } from "@flotilla/socket.io/emitter";
 import { next } from "./lib/clients.mjs";
 import { Cluster, path, until, within } from "./lib/cluster.mjs";
-import { connected, serve, untilNewestLevel } from "./lib/servers.mjs";
+import { connected, serve } from "./lib/servers.mjs";
 
 const cluster = new Cluster();
 const { key, nodes } = cluster;
@@ -18,7 +18,6 @@ before(async () => {
     "push.keys": `[{ key = "${key}" }]`,
     "namespaces./fast.delivery": "direct",
   });
-  await untilNewestLevel(cluster);
   urls = nodes.map(({ addresses }) => `http://${addresses.push}`);
 });
 after(() => cluster.stop());

@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { Emitter } from "@flotilla/socket.io/emitter";
 import { ask, connect, next } from "./lib/clients.mjs";
 import { until } from "./lib/cluster.mjs";
-import { connected, serve, untilNewestLevel } from "./lib/servers.mjs";
+import { connected, serve } from "./lib/servers.mjs";
 import { PUSH_KEY, runJob, startPushCluster } from "./python/push.mjs";
 
 const FIRST = { sub: "7", session: { role: "guest" }, rooms: ["old"] };
@@ -14,7 +14,6 @@ const SECOND = { sub: "7", session: { role: "editor" }, rooms: ["new"] };
 /** Resolves to a cluster of one node with tokens, that node, and a function that signs claims. */
 async function start(t) {
   const cluster = await startPushCluster(t, 1, { "auth.namespaces": "*", "auth.secrets": "s".repeat(32) });
-  await untilNewestLevel(cluster);
   const [node] = cluster.nodes;
   const request = { method: "POST", headers: { authorization: `Bearer ${PUSH_KEY}` } };
   const sign = async (claims) =>

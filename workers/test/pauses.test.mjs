@@ -10,7 +10,6 @@ const SETTINGS = { "cluster.lease": "4s" };
 
 async function start(t) {
   const cluster = await startCluster(t, 3, SETTINGS);
-  for (const node of cluster.nodes) await node.until("level 3", async () => (await node.status()).feature_level >= 3);
   await cluster.worker("counter.js", [cluster.nodes[2]]);
   return cluster;
 }

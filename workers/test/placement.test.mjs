@@ -5,7 +5,6 @@ import { test } from "node:test";
 import { io } from "socket.io-client";
 import { ask, open } from "./lib/clients.mjs";
 import { path, startCluster, until } from "./lib/cluster.mjs";
-import { untilNewestLevel } from "./lib/servers.mjs";
 
 const DOCUMENTS = ["a", "b", "c", "d"];
 
@@ -23,7 +22,6 @@ const PLACEMENTS = {
 for (const [placement, clientsAt] of Object.entries(PLACEMENTS)) {
   test(`by ${placement}, the clients of a document share a worker, and move together when it ends`, async (t) => {
     const cluster = await startCluster(t, 3, { "gateway.placement": placement });
-    await untilNewestLevel(cluster);
     const { nodes } = cluster;
     async function startWorker(node) {
       const env = { NODE_OPTIONS: `--require "${path("node/register.js")}"`, FLOTILLA_HANDOVER: "seamless" };

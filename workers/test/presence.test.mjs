@@ -5,7 +5,6 @@ import { describe, test } from "node:test";
 import { ask, connect, next } from "./lib/clients.mjs";
 import { startCluster, until } from "./lib/cluster.mjs";
 import { SERVERS, reports, startApp } from "./lib/presence.mjs";
-import { untilNewestLevel } from "./lib/servers.mjs";
 
 const SETTINGS = {
   "presence.rooms": "user:*,doc:*",
@@ -29,7 +28,6 @@ async function withOneNode(t, server) {
   // No grace period ends in this test, so each `left` is one that counts at once.
   const cluster = await startCluster(t, 1, { ...SETTINGS, "presence.grace": "1h" });
   const workers = [await startApp(cluster, server)];
-  await untilNewestLevel(cluster);
   const [{ url }] = cluster.nodes;
   const login = (user, namespace = "") => connect(t, url + namespace, { auth: { user } });
   const heard = (line) =>
@@ -123,7 +121,6 @@ async function withKill(t, server, killsLeader) {
   const staying = cluster.nodes.find((node) => node !== dying);
   const lost = await startApp(cluster, server, [dying]);
   const survivor = await startApp(cluster, server, [staying]);
-  await untilNewestLevel(cluster);
   const users = Array.from({ length: 20 }, (_, index) => `u${index + 10}`);
   await Promise.all(users.map((user) => connect(t, dying.url, { auth: { user } })));
   const stayer = await connect(t, staying.url, { auth: { user: "stayer" } });

@@ -10,11 +10,11 @@ import { Server as OfficialServer } from "socket.io";
 import { SessionCopy } from "../node/lib/session-copy.js";
 import { ask, next } from "./lib/clients.mjs";
 import { Cluster, path, until } from "./lib/cluster.mjs";
-import { connected, serve, untilNewestLevel } from "./lib/servers.mjs";
+import { connected, serve } from "./lib/servers.mjs";
 
 const cluster = new Cluster();
 const { nodes } = cluster;
-before(async () => untilNewestLevel(await cluster.start(3, { "namespaces./kept.recovery.max_age": "2m" })));
+before(() => cluster.start(3, { "namespaces./kept.recovery.max_age": "2m" }));
 after(() => cluster.stop());
 
 const inCluster = (t, node, options) => serve(t, cluster, { node, flotilla: { handover: "reconnect" }, ...options });

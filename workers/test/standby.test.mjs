@@ -9,13 +9,11 @@ import { WebSocket } from "ws";
 import { ask, connect, open } from "./lib/clients.mjs";
 import { path, startCluster, until, within } from "./lib/cluster.mjs";
 import { journal, startKeyed } from "./lib/keyed.mjs";
-import { untilNewestLevel } from "./lib/servers.mjs";
 
 const RECONNECTING = { reconnection: true, reconnectionDelay: 10, reconnectionDelayMax: 50 };
 
 async function start(t, placement = "single") {
   const cluster = await startCluster(t, 1, { "gateway.placement": placement });
-  await untilNewestLevel(cluster);
   return cluster;
 }
 

@@ -1,7 +1,6 @@
 // Clusters that are large enough for parcels, and what their nodes count.
 
 import { Cluster } from "../../../workers/test/lib/cluster.mjs";
-import { untilNewestLevel } from "../../../workers/test/lib/servers.mjs";
 import { connectAll, fence } from "../lib/client.mjs";
 import { until } from "../lib/until.mjs";
 
@@ -20,7 +19,6 @@ export async function start(hooks, own, common, programs) {
   await cluster.start(3);
   await Promise.all(own.slice(3).map((settings) => cluster.addNode({ ...common, ...settings })));
   for (const node of cluster.nodes) node.id = node.addresses.name;
-  if (!programs) await untilNewestLevel(cluster);
   return cluster;
 }
 

@@ -92,7 +92,6 @@ try {
   const common = { "raft.durability": "os", "node.threads": 1, "outbox.max_packets": 10_000_000, "outbox.max_bytes": 2 ** 30 };
   const [node] = (await cluster.start(1, { ...SETTINGS, ...common })).nodes;
   const [open] = (await plain.start(1, { apps: "relay", ...common })).nodes;
-  await node.until("level 3", async () => (await node.status()).feature_level >= 3);
   const ours = await connect(node, { token: await tokenFor(node, { sub: "0", rooms: ["news"] }) });
   const theirs = new WebSocket(`ws://${nchan.address}/subscribe`);
   await once(theirs, "open");

@@ -90,7 +90,7 @@ class Folder {
       await node.until("the addresses", () => existsSync(file));
       const addresses = JSON.parse(readFileSync(file, "utf8"));
       const status = async () => (await fetch(`http://${addresses.admin}/status`)).json();
-      await node.until("level 4", () => status().then((it) => it.ready && it.feature_level >= 4));
+      await node.until("a ready node", () => status().then((it) => it.ready));
       this.nodes.push(Object.assign(node, { addresses, url: `http://${addresses.listen}` }));
     }
     this.#addresses.set("127.0.0.1:3001", this.nodes[1].addresses.listen).set("127.0.0.1:7001", this.nodes[2].addresses.push);

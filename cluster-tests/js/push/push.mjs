@@ -17,12 +17,11 @@ export const SETTINGS = {
   "namespaces./kept.recovery.max_age": "2m",
 };
 
-/** Starts nodes, and waits until each has feature level 4. `hooks` has `after`. */
+/** Starts nodes. `hooks` has `after`. */
 export async function start(hooks, count, settings = {}) {
   const cluster = new Cluster();
   hooks.after(() => cluster.stop());
   await cluster.start(count, { ...SETTINGS, ...settings });
-  for (const node of cluster.nodes) await node.until("level 4", async () => (await node.status()).feature_level >= 4);
   return cluster.nodes;
 }
 

@@ -1,31 +1,22 @@
 //! Tells the developer who has started the command `dev` how to use the node.
 
 use std::io::{self, Write as _};
-use std::time::Duration;
 
 use super::Node;
 use crate::config::{App, Development};
 use crate::raft::Status;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
 impl Node {
-    /// Prints the greeting once the node serves clients, and has all features.
+    /// Prints the greeting once the node serves clients.
     pub(super) fn greet_developer(&self) {
         let Some(development) = &self.config.development else { return };
         let greeting = self.greeting(development);
-        let raft = self.backbone.raft.clone();
+        let mut status = self.backbone.raft.status();
         self.tasks.spawn(self.stop_tasks.clone().run_until_cancelled_owned(async move {
-            let is_ready = || {
-                let stats = raft.stats();
-                *raft.status().borrow() == Status::Ready
-                    && stats.feature_level >= stats.known_feature_level
-            };
-            while !is_ready() {
-                tokio::time::sleep(POLL_INTERVAL).await;
+            if status.wait_for(|status| *status == Status::Ready).await.is_ok() {
+                // The node is of use without a reader, too.
+                let _ = writeln!(io::stdout(), "{greeting}");
             }
-            // The node is of use without a reader, too.
-            let _ = writeln!(io::stdout(), "{greeting}");
         }));
     }
 

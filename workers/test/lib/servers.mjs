@@ -29,11 +29,3 @@ export async function connected(t, io, url, options) {
   const { sockets } = io.of?.("/") ?? io;
   return [client, await until("the client's socket", () => sockets.get(client.id))];
 }
-
-/** A new cluster agrees on its feature level a moment after it is ready. */
-export async function untilNewestLevel({ nodes }) {
-  for (const node of nodes) {
-    const newest = await node.metric("flotilla_known_feature_level");
-    await node.until("the newest feature level", async () => (await node.metric("flotilla_feature_level")) === newest);
-  }
-}

@@ -8,8 +8,6 @@ export async function startPushCluster(t, count, settings) {
   const push = { "push.address": "127.0.0.1:0", "push.keys": `[{ key = "${PUSH_KEY}" }]` };
   const cluster = await startCluster(t, count, { ...push, ...settings });
   for (const node of cluster.nodes) node.pushUrl = `http://${node.addresses.push}`;
-  const [first] = cluster.nodes;
-  await first.until("sessions and idempotency keys", async () => (await first.status()).feature_level >= 3);
   return cluster;
 }
 

@@ -13,7 +13,7 @@ use super::harness::{
 use super::links::Links;
 use crate::raft::proposals::leader_client::{KnownLeader, LeaderClient, Propose};
 use crate::raft::{ProposeError, Status};
-use crate::state::{FeatureLevel, NodeStatus, Outcome, SocketId, open};
+use crate::state::{NodeStatus, Outcome, SocketId, open};
 
 async fn start_linked(links: &Links, machines: &mut Machines) -> Vec<TestNode> {
     let mut nodes = Vec::new();
@@ -236,7 +236,6 @@ async fn node_whose_consensus_has_ended_reports_it_and_drains_at_once() {
     };
     let node = machines.start_all().await.remove(0);
     // The change would wait behind any other proposal, such as this one.
-    node.view("the level is raised", |view| view.feature_level() > FeatureLevel::FIRST).await;
     let (proposals, any) = (node.raft.proposals(), open::Change::NodeDraining);
     eventually("nothing is in flight", || proposals.is_idle_and_accepts(&any)).await;
     node.raft.shared.consensus.shutdown().await.unwrap();

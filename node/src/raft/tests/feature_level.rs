@@ -19,6 +19,22 @@ use crate::raft::storage::log::LogStore;
 use crate::state::{Change, FeatureLevel, Outcome};
 
 #[tokio::test(flavor = "multi_thread")]
+async fn node_of_a_new_cluster_has_all_features_when_it_is_ready() {
+    for size in [1, 3] {
+        let mut machines = Machines::new(size, size).await;
+        let mut nodes = Vec::new();
+        for machine in 0..size {
+            nodes.push(machines.start(machine).await);
+        }
+        let checks = nodes.iter().map(async |node| {
+            node.ready().await;
+            assert_eq!(node.raft.feature_level(), FeatureLevel::LATEST);
+        });
+        futures_util::future::join_all(checks).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn level_is_raised_once_every_member_agrees() {
     let mut machines = Machines::new(3, 3).await;
     machines.tune = |options| {
@@ -72,7 +88,6 @@ async fn call_with_an_unknown_feature_level_is_refused() {
 async fn node_that_does_not_know_the_feature_level_cannot_join() {
     let mut machines = Machines::new(2, 1).await;
     let nodes = machines.start_all().await;
-    eventually("the level is raised", || nodes[0].raft.stats().feature_level > 1).await;
     let address = format!("http://{}", machines.seeds[0]);
     let mut client = RaftClient::connect(address).await.unwrap();
     let (node, name, address) = (7, "old".to_owned(), machines.seeds[1].to_string());

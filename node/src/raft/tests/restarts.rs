@@ -13,7 +13,7 @@ use crate::net;
 use crate::raft::config::Durability;
 use crate::raft::inspect;
 use crate::raft::{MemoryDisk, Options, RaftStartError, Role, Threads};
-use crate::state::{Change, FeatureLevel, Outcome, SessionId, SocketId};
+use crate::state::{Change, Outcome, SessionId, SocketId};
 
 fn session_put(session: SessionId, value: &str) -> Change {
     Change::SessionPut { session, expected: 0, salt: 0, value: value.to_owned().into() }
@@ -295,7 +295,6 @@ async fn restarted_leader_begins_a_new_term() {
 async fn leader_drops_sockets_of_an_ended_incarnation_in_several_entries() {
     let mut machines = Machines::new(1, 1).await;
     let mut nodes = machines.start_all().await;
-    nodes[0].view("the level is raised", |view| view.feature_level() > FeatureLevel::FIRST).await;
     let proposals = nodes[0].raft.proposals();
     let sockets: Vec<_> =
         (0..1_200).map(|_| proposals.propose(socket_up(SocketId::random()))).collect();

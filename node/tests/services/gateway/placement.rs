@@ -1,7 +1,6 @@
 //! Tests which worker gets a client with `gateway.placement`, and the names of applications.
 
 use flotilla::config::{FullConfig, Placement};
-use flotilla::state::FeatureLevel;
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::Message;
 
@@ -21,11 +20,7 @@ pub(super) async fn start_two(placement: Option<Placement>) -> [TestNode; 2] {
     };
     let first = start_full("n1", Vec::new(), settings(1), |_io| {}).await;
     let seeds = vec![first.node.addresses().cluster.to_string()];
-    let nodes = [start_full("n2", seeds, settings(3), |_io| {}).await, first];
-    for node in &nodes {
-        gauge(node, "feature_level", FeatureLevel::LATEST.number().into()).await;
-    }
-    nodes
+    [start_full("n2", seeds, settings(3), |_io| {}).await, first]
 }
 
 async fn named(node: &TestNode, name: &str) -> RawWorker {

@@ -60,7 +60,7 @@ impl KnownLevels {
         self.levels.insert(owner.node, (owner.incarnation, level));
     }
 
-    fn reported_by(&self, owner: Owner) -> Option<FeatureLevel> {
+    pub(super) fn reported_by(&self, owner: Owner) -> Option<FeatureLevel> {
         let (incarnation, level) = *self.levels.get(&owner.node)?;
         (incarnation == owner.incarnation).then_some(level)
     }

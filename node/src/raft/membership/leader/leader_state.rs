@@ -19,6 +19,8 @@ pub(crate) struct LeaderState {
     max_sessions_bytes: AtomicU64,
     /// Makes the leader check at once whether the membership should change.
     pub(super) membership_review: Notify,
+    /// The same for the feature level.
+    pub(super) level_review: Notify,
     /// Held while the membership changes. Two changes at the same time could leave it in the joint
     /// state. Also held while the leader decides to raise the feature level, so that this decision
     /// misses no new member.
@@ -33,6 +35,7 @@ impl LeaderState {
             notes: Mutex::default(),
             max_sessions_bytes: AtomicU64::new(u64::MAX),
             membership_review: Notify::new(),
+            level_review: Notify::new(),
             membership_change: tokio::sync::Mutex::new(()),
         }
     }

@@ -41,7 +41,7 @@ pub(crate) fn renew(shared: &RaftShared, request: &proto::RenewRequest) -> proto
     let lease = renew_lease(shared, owner);
     let (transfers, interval) =
         (&shared.client_pool.transfers, shared.member_state.lease().interval());
-    let mut must_wait = false;
+    let (mut must_wait, mut awaited_feature_level) = (false, 0);
     if lease == proto::Lease::Granted {
         let mut known = shared.leader_state.known_levels();
         known.note(owner, FeatureLevel::from_number(request.feature_level));
@@ -51,6 +51,9 @@ pub(crate) fn renew(shared: &RaftShared, request: &proto::RenewRequest) -> proto
             transfers.any_slow_fetch.note(Instant::now());
         }
         must_wait = voters_task::handle_report(shared, owner, request);
+        if request.stage() == proto::Stage::Starts {
+            awaited_feature_level = raise_level::awaited_by(shared, owner).number();
+        }
     }
     // This is not the commit index, because openraft may report that only after it has answered a
     // proposal. A node that has applied everything up to `log_end` knows all changes that were
@@ -61,6 +64,7 @@ pub(crate) fn renew(shared: &RaftShared, request: &proto::RenewRequest) -> proto
         lease: lease.into(),
         log_end,
         must_wait,
+        awaited_feature_level,
         clock_ms,
         problems: shared.findings.all(),
         is_transferring: transfers.log.has_moved_within(interval),
@@ -124,9 +128,10 @@ fn expired_leases(shared: &RaftShared, now: Instant) -> Vec<Owner> {
     let has_quorum = shared.leads_with_quorum();
     let mut leases = shared.leader_state.leases();
     // A leader that is not registered itself cannot propose yet. The leases of the other nodes
-    // start when it can.
-    let can_propose =
-        shared.leads() && matches!(shared.member_state.status(), Status::Ready | Status::Draining);
+    // start when it can. A new cluster needs them to raise its feature level, before it is ready.
+    let is_registered = matches!(shared.member_state.status(), Status::Ready | Status::Draining)
+        || (shared.member_state.lease().is_held(now) && !shared.proposals.is_fenced());
+    let can_propose = shared.leads() && is_registered;
     if can_propose != leases.is_leading() {
         if can_propose {
             leases.start_leading(now);

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
+use tokio::time::Instant;
 use tracing::info;
 
 use super::known_levels::ProposedRaise;
@@ -19,12 +20,40 @@ use crate::state::{FeatureLevel, NodeId, Owner, State};
 /// How often the leader checks whether all members know a higher level.
 const INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long a starting node waits for a raise. A member may have died before its first report.
+const START_PATIENCE: Duration = Duration::from_secs(5);
+
+/// The level that a starting node must have before it is ready. Otherwise the first calls to a new
+/// cluster would fail with `Upgrading`.
+pub(super) fn awaited_by(shared: &RaftShared, starting: Owner) -> FeatureLevel {
+    let view = shared.view.load();
+    let agreed = view.feature_level();
+    let waited = shared.leader_state.notes().waiting_for(starting, Instant::now());
+    if agreed >= FeatureLevel::LATEST || waited > Some(START_PATIENCE) {
+        return agreed;
+    }
+    let members = members(shared, &view);
+    let is_away = |node: &NodeId| view.node(*node).is_some() && view.alive(*node).is_none();
+    if members.keys().any(is_away) {
+        return agreed;
+    }
+    let known = shared.leader_state.known_levels();
+    if known.next(agreed, &members).is_ok() {
+        shared.leader_state.level_review.notify_one();
+    }
+    let reported = members.values().filter_map(|owner| known.reported_by((*owner)?));
+    reported.min().unwrap_or(agreed).max(agreed)
+}
+
 /// Raises the feature level whenever this node leads and all members agree to a higher one.
 pub(in crate::raft::membership) async fn raise_feature_level(shared: &RaftShared) {
     let mut ticks = every(INTERVAL);
     let (mut previous, mut logged) = (Vec::new(), Vec::new());
     loop {
-        ticks.tick().await;
+        tokio::select! {
+            _ = ticks.tick() => {}
+            () = shared.leader_state.level_review.notified() => {}
+        }
         let agreed = shared.view.read_state(State::feature_level);
         if agreed >= FeatureLevel::LATEST || !shared.leads_with_quorum() {
             logged.clear();

@@ -5,8 +5,8 @@
 //! refuses new proposals. Once it is declared dead, it registers again.
 //!
 //! A renewal also reports the stage of the node. A starting node becomes ready when the reply no
-//! longer tells it to wait, which `leader/voters/` decides. From then on it stays ready, even if
-//! another node is missing.
+//! longer tells it to wait, which `leader/voters/` decides, and when it has the feature level that
+//! the reply names. From then on it stays ready, even if another node is missing.
 
 use std::io;
 use std::time::Duration;
@@ -161,7 +161,11 @@ async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_read
         }
         let requested_at = Instant::now();
         let stage = if *has_been_ready { proto::Stage::Serves } else { proto::Stage::Starts };
-        let reply = request_lease(shared, incarnation, requested_at, stage).await;
+        let mut reply = request_lease(shared, incarnation, requested_at, stage).await;
+        if let Ok(reply) = &mut reply {
+            let level = shared.view.agreed_level().get();
+            reply.must_wait |= level.number() < reply.awaited_feature_level;
+        }
         let now = Instant::now();
         next = now + RENEW_PAUSE;
         match RenewalStep::after(reply, *has_been_ready, lease.is_held(now)) {
