@@ -90,9 +90,12 @@ for (const webServer of ["fastapi", "aiohttp", "threads", "gevent", "gunicorn"])
         );
         assert.deepEqual(await ask(guest, "echo", VALUE), VALUE);
       }
+      const native = await connect(t, worker.url, { path: OWN_PATH });
+      const closeCode = next(native.io.engine.transport.ws, "close");
       // uvicorn ends by the signal that it got.
       assert.equal(await worker.stop("SIGTERM"), webServer === "fastapi" ? "SIGTERM" : 0, worker.output);
       assert.ok(client.connected);
+      assert.equal(await closeCode, 1006, "a close frame would keep native clients from reconnecting");
     });
   });
 }

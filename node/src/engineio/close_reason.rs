@@ -128,6 +128,12 @@ impl CloseCause {
             || self.reason() == CloseReason::SlowConsumer
     }
 
+    /// Whether the client has left by itself, without breaking a rule.
+    pub(crate) fn has_client_left(self) -> bool {
+        matches!(self, Self::WriteFailed(_) | Self::PollAborted)
+            || self.reason() == CloseReason::TransportClose
+    }
+
     /// Whether the cause passes, so that the client must come back. The others are decisions of the
     /// application or the client, or mistakes of the client.
     pub(crate) fn expects_return(self) -> bool {

@@ -45,6 +45,13 @@ pub(super) const BASE64: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
+/// Skips white space: the Java client ends each line of 76 characters, and the last one, with a
+/// line feed.
+pub(super) fn decode_base64(text: &str) -> Result<Vec<u8>, ParseError> {
+    let joined = |_| BASE64.decode(text.split_ascii_whitespace().collect::<String>());
+    BASE64.decode(text).or_else(joined).map_err(|_| ParseError::Base64)
+}
+
 impl Packet {
     /// Parses a text frame, or one packet of a polling payload.
     pub fn parse(text: &str) -> Result<Self, ParseError> {
@@ -59,10 +66,7 @@ impl Packet {
             '4' => Self::Message(Message::Text(content.into())),
             '5' => Self::Upgrade,
             '6' => Self::Noop,
-            'b' => {
-                let bytes = BASE64.decode(content).map_err(|_| ParseError::Base64)?;
-                Self::Message(Message::Binary(bytes.into()))
-            }
+            'b' => Self::Message(Message::Binary(decode_base64(content)?.into())),
             other => return Err(ParseError::UnknownType(other)),
         })
     }
@@ -128,6 +132,7 @@ pub(super) mod tests {
         let binary = Packet::Message(Message::Binary(Bytes::from_static(&[1, 2, 3, 4])));
         assert_eq!(Packet::parse("bAQIDBA=="), Ok(binary.clone()));
         assert_eq!(Packet::parse("bAQIDBA"), Ok(binary.clone()));
+        assert_eq!(Packet::parse("bAQID\r\nBA==\n"), Ok(binary.clone()));
         assert_eq!(binary.to_text(), "bAQIDBA==");
         assert_eq!(Packet::parse(""), Err(ParseError::Empty));
         assert_eq!(Packet::parse("abc"), Err(ParseError::UnknownType('a')));

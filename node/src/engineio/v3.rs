@@ -10,7 +10,7 @@
 //! A client that accepts binary data gets the binary form if the payload has a binary message.
 //! Clients may send either form.
 
-use crate::engineio::packet::BASE64;
+use crate::engineio::packet::{BASE64, decode_base64};
 use crate::engineio::{Message, Packet, ParseError};
 
 use base64::Engine as _;
@@ -24,10 +24,7 @@ pub fn parse_text(text: &str) -> Result<Packet, ParseError> {
     let Some(content) = text.strip_prefix('b') else { return Packet::parse(text) };
     let mut chars = content.chars();
     match chars.next().ok_or(ParseError::Empty)? {
-        '4' => {
-            let bytes = BASE64.decode(chars.as_str()).map_err(|_| ParseError::Base64)?;
-            Ok(Packet::Message(Message::Binary(bytes.into())))
-        }
+        '4' => Ok(Packet::Message(Message::Binary(decode_base64(chars.as_str())?.into()))),
         // Only messages can contain binary data.
         other => Err(ParseError::UnknownType(other)),
     }

@@ -39,6 +39,12 @@ pub trait ConnectionHandler: Send + 'static {
     fn holds_messages(&self) -> bool {
         false
     }
+    /// The client has left. Returns true if messages of it still wait for a decision. The task then
+    /// delays [`handle_close`](Self::handle_close) for a limited time, and repeats this call after
+    /// each nudge of the outbox.
+    fn handle_client_left(&mut self) -> bool {
+        false
+    }
     /// Whether the client may recover its sockets over another connection.
     fn may_recover(&self) -> bool {
         false

@@ -155,9 +155,8 @@ impl Client {
     /// still behaves as if it were connected.
     pub(crate) async fn is_closed_unread(&self) {
         let peek = async {
-            let mut head = [0; 2];
-            while self.stream.get_ref().peek(&mut head).await.unwrap() < head.len() {}
-            assert_eq!(head, [0x88, 0], "a close frame without a code");
+            let unread = self.stream.get_ref().peek(&mut [0]).await.unwrap();
+            assert_eq!(unread, 0, "the stream ends without a close frame");
         };
         tokio::time::timeout(PATIENCE, peek).await.expect("the server should close");
     }

@@ -317,7 +317,7 @@ async fn client_that_does_not_ping_is_closed_and_is_never_pinged() {
     })
     .await;
     let mut ws = node.opened_v3("").await;
-    assert_eq!(ws.close_code().await, 1005, "nothing comes before the end");
+    assert_eq!(ws.close_code().await, 1006, "nothing comes before the end");
     let sid = node.open_v3("").await;
     assert_eq!(node.poll_v3(&sid).await.body, UNKNOWN_SID);
     assert_eq!(node.echo.closed(2).await, [CloseReason::PingTimeout; 2]);

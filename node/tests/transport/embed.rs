@@ -198,7 +198,7 @@ async fn shutdown_of_the_node_closes_embedded_clients() {
     let sid = node.open().await;
     let poll = node.begin_open_poll(&sid).await;
     node.shutdown.cancel();
-    assert_eq!(ws.close_code().await, 1005);
+    assert_eq!(ws.close_code().await, 1006);
     assert_eq!(receive(poll).await.status, 400);
     node.stop().await;
 }

@@ -14,6 +14,7 @@ use http::Method;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::error::ProtocolError::ResetWithoutClosingHandshake;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use crate::common::roaming::{Answer, Roamer, receive, send};
@@ -188,11 +189,12 @@ impl Ws {
         }
     }
 
-    /// Expects a close frame and returns its code, or 1005 if it has none.
+    /// Expects the close and returns its code: 1005 for an empty close frame, 1006 without a frame.
     async fn close_code(&mut self) -> u16 {
         match self.next().await {
             Some(Ok(Message::Close(frame))) => frame.map_or(1005, |frame| frame.code.into()),
-            other => panic!("a close frame should have come, not {other:?}"),
+            Some(Err(Error::Protocol(ResetWithoutClosingHandshake))) => 1006,
+            other => panic!("the close should have come, not {other:?}"),
         }
     }
 }
@@ -476,7 +478,7 @@ async fn stopping_node_ends_relayed_polls_and_websockets() {
 
     second.node.drain().await.unwrap();
     assert_eq!(receive(poll).await.packets(), ["6"], "the connection goes on");
-    assert_eq!(ws.close_code().await, 1005);
+    assert_eq!(ws.close_code().await, 1006);
     until("the websocket's end", async || {
         (*ends.lock().unwrap() == ["server shutting down"]).then_some(())
     })
@@ -512,7 +514,7 @@ async fn relayed_client_whose_events_always_overlap_gets_an_answer_to_each() {
     .await;
     ws.send(r#"42["finish"]"#).await;
     assert_eq!(ws.text().await, format!(r#"43{due}["done"]"#));
-    assert_eq!(ws.close_code().await, 1005);
+    assert_eq!(ws.close_code().await, 1006);
     drained.await.unwrap().unwrap();
 }
 

@@ -111,7 +111,7 @@ async fn silent_client_is_closed() {
     let node = Node::with(heartbeat(Duration::from_millis(200))).await;
     let mut ws = node.websocket().await;
     assert_eq!(ws.text().await, "2");
-    assert_eq!(ws.close_code().await, 1005);
+    assert_eq!(ws.close_code().await, 1006);
     assert_eq!(node.echo.closed(1).await, [CloseReason::PingTimeout]);
     drop(ws);
     node.stop().await;
@@ -202,8 +202,8 @@ async fn shutdown_closes_every_connection() {
     let (mut ann, mut bob) = (node.websocket().await, node.websocket().await);
     assert_eq!(node.transport.connection_count(), 2);
     node.shutdown.cancel();
-    assert_eq!(ann.close_code().await, 1005);
-    assert_eq!(bob.close_code().await, 1005);
+    assert_eq!(ann.close_code().await, 1006);
+    assert_eq!(bob.close_code().await, 1006);
     assert_eq!(node.echo.closed(2).await, [CloseReason::ServerShutdown; 2]);
     drop((ann, bob));
     node.stop().await;

@@ -126,7 +126,7 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
             process.fail(error)
         finally:
             bridge.has_ended = True
-            self._proxy.close()
+            await self._proxy.close()
 
     async def shutdown(self) -> None:
         """Hands the clients over to other workers."""

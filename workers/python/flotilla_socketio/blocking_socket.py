@@ -143,6 +143,10 @@ class BlockingWebSocket:
         if self.on_read:
             self.on_read(frames)
 
+    @property
+    def has_close_frame(self) -> bool:
+        return self._protocol.close_rcvd is not None
+
     def recv(self) -> str | bytes:
         parts: list[Frame] = []
         while not (parts and parts[-1].fin):

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import re
+import sys
 from collections.abc import Callable
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlsplit
@@ -10,12 +11,13 @@ from urllib.parse import quote, urlsplit
 from websockets.asyncio.client import connect
 from websockets.datastructures import Headers as WebSocketHeaders
 from websockets.exceptions import WebSocketException
+from websockets.frames import CloseCode
 
 from flotilla_worker.link import NODE_WAIT
 
-from .blocking_socket import BlockingWebSocket, open_stream
+from .active_port import Address, address_in
+from .blocking_socket import BlockingWebSocket, Stream, open_stream
 from .environ import Environ, as_latin1
-from .standby import Address, address_in
 
 Headers = list[tuple[str, str]]
 # The proxy sets these headers itself.
@@ -27,6 +29,8 @@ HEADER_ENCODING = "latin-1" if b" \xe9" in WebSocketHeaders(probe="\xe9").serial
 LINK_ERRORS = (OSError, WebSocketException)
 # Seconds for which a request waits for a link.
 LINK_WAIT = 5
+# Seconds for which a worker that stops waits for the end of its WebSockets.
+CLOSE_WAIT = 2
 
 
 class Response(NamedTuple):
@@ -125,6 +129,11 @@ def wants_websocket(environ: Environ) -> bool:
     return bool(environ.get("HTTP_UPGRADE", "").lower() == "websocket")
 
 
+def needs_close_frame(environ: Environ) -> bool:
+    """The node's rule for a client that must reconnect. A close frame would stop those for Java, C++ and .NET."""
+    return "HTTP_ORIGIN" in environ or "HTTP_SEC_FETCH_MODE" in environ
+
+
 def body_length(environ: Environ) -> int:
     length = environ.get("CONTENT_LENGTH") or "0"
     return int(length) if length.isdecimal() else 0
@@ -136,11 +145,15 @@ class AsyncProxy:
     def __init__(self, eio: Any) -> None:
         self._eio = eio
         self._closers: set[Callable[[], object]] = set()
+        self._native_requests: set[asyncio.Task[Any]] = set()
 
-    def close(self) -> None:
+    async def close(self) -> None:
         """Ends the requests in progress, which would keep the web server from stopping."""
         for close in list(self._closers):
             close()
+        if self._native_requests:
+            # A web server that stops sends close frames to the WebSockets that are still open.
+            await asyncio.wait(self._native_requests, timeout=CLOSE_WAIT)
 
     async def forward(self, node: ClientPort | None, environ: Environ) -> Any:
         response = NO_NODE
@@ -187,22 +200,37 @@ class AsyncProxy:
             **tls,
         )
 
-        async def pass_down(client: Any) -> None:
+        async def pass_up(client: Any) -> None:
+            with contextlib.suppress(Exception):
+                while (message := await client.wait()) is not None:
+                    await upstream.send(message)
+
+        async def pass_down(client: Any, up: asyncio.Task[None]) -> None:
             # Each web server has its own error for a client that has gone.
             with contextlib.suppress(Exception):
                 async for message in upstream:
                     await client.send(message)
+            omits_frame = upstream.close_code == CloseCode.ABNORMAL_CLOSURE and not needs_close_frame(environ)
             with contextlib.suppress(Exception):
-                await client.close()
+                if omits_frame and "aiohttp.request" in environ:
+                    environ["aiohttp.request"].transport.close()
+                elif omits_frame and "uvicorn.protocols.websockets" in sys.modules:
+                    # uvicorn ends the stream when the application returns. ASGI does not promise that.
+                    up.cancel()
+                else:
+                    await client.close()
 
         async def relay(client: Any) -> None:
-            down = asyncio.create_task(pass_down(client))
-            with contextlib.suppress(Exception, asyncio.CancelledError):
-                while (message := await client.wait()) is not None:
-                    await upstream.send(message)
+            up = asyncio.create_task(pass_up(client))
+            down = asyncio.create_task(pass_down(client, up))
+            with contextlib.suppress(asyncio.CancelledError):
+                await up
             await upstream.close()
             await down
 
+        if not needs_close_frame(environ) and (request := asyncio.current_task()):
+            self._native_requests.add(request)
+            request.add_done_callback(self._native_requests.discard)
         self._closers.add(upstream.transport.close)
         try:
             return await self._eio._async["websocket"](relay, self._eio)(environ)
@@ -267,7 +295,12 @@ class BlockingProxy:
                 while True:
                     client.send(upstream.recv())
             with contextlib.suppress(Exception):
-                client.close()
+                # The drivers for threads and gevent use simple-websocket, which has the socket.
+                connection = getattr(getattr(client, "ws", None), "sock", None)
+                if connection and not upstream.has_close_frame and not needs_close_frame(environ):
+                    Stream(connection).interrupt()
+                else:
+                    client.close()
 
         def relay(client: Any) -> list[bytes]:
             down = self._eio.start_background_task(pass_down, client)

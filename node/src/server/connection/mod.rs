@@ -286,6 +286,14 @@ impl ConnectionHandler for ConnectionSockets {
         self.core.has_queued_events()
     }
 
+    fn handle_client_left(&mut self) -> bool {
+        if self.core.has_queued_events() {
+            self.handle_wake();
+            self.accept_before_close();
+        }
+        self.core.has_queued_events()
+    }
+
     fn may_recover(&self) -> bool {
         self.sockets.iter().any(|entry| entry.socket.adapter().recovery().is_some())
     }

@@ -80,6 +80,9 @@ impl InNamespace for NamespaceEntry {
 enum NamespaceState {
     /// The client has sent a CONNECT, and the server has not answered it.
     Connecting,
+    /// The client has sent events and a DISCONNECT before the answer to its CONNECT. They wait for
+    /// that answer, and no packet may follow them.
+    Leaving,
     /// Early accept: the server has answered the CONNECT, but the cluster does not know the socket
     /// yet. Events wait.
     Provisional,
@@ -192,15 +195,19 @@ impl Client {
     /// The namespace has accepted the client. The events that have waited for this become outputs
     /// now.
     pub fn handle_accepted(&mut self, namespace: &str) {
-        if let Some(state @ (NamespaceState::Connecting | NamespaceState::Provisional)) =
-            self.state_mut(namespace)
-        {
-            *state = NamespaceState::Connected;
-            self.connect_by = None;
-            let early = self.take_early(namespace);
-            if let Some(queued) = &mut self.early {
-                queued.ready.extend(early);
+        match self.state_mut(namespace) {
+            Some(state @ (NamespaceState::Connecting | NamespaceState::Provisional)) => {
+                *state = NamespaceState::Connected;
             }
+            Some(NamespaceState::Leaving) => self.forget(namespace),
+            Some(NamespaceState::Connected | NamespaceState::DisconnectedByServer(_)) | None => {
+                return;
+            }
+        }
+        self.connect_by = None;
+        let early = self.take_early(namespace);
+        if let Some(queued) = &mut self.early {
+            queued.ready.extend(early);
         }
     }
 
@@ -283,6 +290,15 @@ impl Client {
             Packet::Connect { namespace, auth } => self.handle_connect(namespace, auth).map(Some),
             Packet::ConnectError { .. } => Err(ProtocolError::UnexpectedConnectError),
             Packet::Disconnect { namespace } => {
+                if let Some(entry) = self.namespaces.get_mut(&namespace)
+                    && entry.state == NamespaceState::Connecting
+                    && let Some(early) = &mut self.early
+                    && let Some(waiting) = early.waiting.get_mut(&namespace)
+                {
+                    entry.state = NamespaceState::Leaving;
+                    waiting.push(Output::Disconnect { namespace });
+                    return Ok(None);
+                }
                 let connected = self.check_connected(&namespace)?;
                 self.forget(&namespace);
                 let queued = self.take_early(&namespace);
@@ -335,6 +351,7 @@ impl Client {
             | NamespaceState::Provisional
             | NamespaceState::Connected
             | NamespaceState::DisconnectedByServer(_) => Ok(None),
+            NamespaceState::Leaving => Err(ProtocolError::NotConnected),
         }
     }
 
@@ -350,6 +367,7 @@ impl Client {
             Some(
                 NamespaceState::Connecting
                 | NamespaceState::Provisional
+                | NamespaceState::Leaving
                 | NamespaceState::Connected,
             ) => {
                 return Err(ProtocolError::AlreadyConnected);
@@ -382,6 +400,7 @@ impl Client {
             }
             NamespaceState::Connecting
             | NamespaceState::Provisional
+            | NamespaceState::Leaving
             | NamespaceState::Connected => true,
         });
     }
@@ -392,7 +411,9 @@ impl Client {
         match self.state_of(namespace)? {
             NamespaceState::Provisional | NamespaceState::Connected => Ok(true),
             NamespaceState::DisconnectedByServer(_) => Ok(false),
-            NamespaceState::Connecting => Err(ProtocolError::NotConnected),
+            NamespaceState::Connecting | NamespaceState::Leaving => {
+                Err(ProtocolError::NotConnected)
+            }
         }
     }
 

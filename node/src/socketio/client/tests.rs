@@ -106,6 +106,26 @@ fn events_wait_for_the_answer_to_their_connect() {
 }
 
 #[test]
+fn disconnect_waits_behind_the_events_before_an_answer() {
+    let leaving = || {
+        let (mut client, _) = new_client();
+        text(&mut client, "0");
+        text(&mut client, r#"2["a"]"#);
+        assert_eq!(text(&mut client, "1"), None);
+        client
+    };
+    let mut client = leaving();
+    client.handle_accepted("/");
+    assert_eq!(client.poll_output(), event("/", None, r#"["a"]"#));
+    assert_eq!(client.poll_output(), Some(Output::Disconnect { namespace: "/".into() }));
+    assert_eq!(client.poll_output(), None);
+    assert_eq!(text(&mut client, "0"), connect("/"));
+    for packet in ["1", r#"2["b"]"#] {
+        assert_eq!(text(&mut leaving(), packet), closed(ProtocolError::NotConnected));
+    }
+}
+
+#[test]
 fn events_before_a_refusal_close() {
     let (mut client, _) = new_client();
     text(&mut client, "0");

@@ -3,6 +3,7 @@
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
 use crate::engineio::{CloseCause, CloseReason};
+use crate::transport::websocket::Closing;
 
 /// How far a connection has come. The stage only moves forward.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,9 +80,19 @@ impl OpenWork {
     }
 }
 
+/// A client that must come back gets no close frame, as after a crash, unless it needs one. After a
+/// close frame, the Java client waits for its ping timeout, and those for C++ and .NET stay away.
+pub(super) fn closing(cause: CloseCause, needs_close_frame: bool) -> Closing {
+    if cause.expects_return() && !needs_close_frame {
+        Closing::NoFrame
+    } else {
+        Closing::Frame(close_code(cause))
+    }
+}
+
 /// The code in the close frame to the client. The official server sends one only to answer a close
 /// frame or an invalid frame.
-pub(super) fn close_code(cause: CloseCause) -> Option<CloseCode> {
+fn close_code(cause: CloseCause) -> Option<CloseCode> {
     match cause {
         CloseCause::CloseFrame(code) => code.map(CloseCode::from),
         CloseCause::InvalidFrame => Some(CloseCode::Protocol),

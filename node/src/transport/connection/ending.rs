@@ -3,7 +3,8 @@
 //! 1. Every cause goes to [`ConnectionTask::end_because`]. `end_rules.rs` decides what happens to
 //!    the packets that are under way.
 //! 2. [`ConnectionTask::end`] logs and counts the reason, closes the outbox and tells the handler.
-//!    If the node stops, `handle_last_input` first handles the last input.
+//!    If the node stops, `handle_last_input` first handles the last input. If the client has left,
+//!    `await_admission` first saves its early events.
 //! 3. `end_websocket` or `end_polling` closes the transport.
 
 use std::collections::VecDeque;
@@ -12,10 +13,10 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::{Instant, timeout_at};
-use tracing::{Level, event};
+use tracing::{Level, debug, event};
 
 use super::connection_registry::RegistryGuard;
-use super::end_rules::{ConnectionStage, EndMode, OpenWork, close_code};
+use super::end_rules::{ConnectionStage, EndMode, OpenWork, closing};
 use super::{ActiveTransport, ConnectionTask, Wake};
 use crate::adapter::{Encoded, Outbox};
 use crate::engineio::{CloseCause, CloseReason, DISCONNECTS_TARGET, Packet, ServerCause};
@@ -39,6 +40,9 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a closing connection waits for an upgrade that is under way.
 const UPGRADE_GRACE: Duration = Duration::from_secs(5);
 
+/// How long the events of a client that has left wait until their namespace accepts it.
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// A connection can have thousands of sockets. The line names this many.
 const MAX_SOCKETS: usize = 8;
 
@@ -57,6 +61,9 @@ impl ConnectionTask {
 
     /// The last step of every connection.
     pub(super) async fn end(mut self: Box<Self>, cause: CloseCause, mode: EndMode) {
+        if cause.has_client_left() && self.awaits_admission() {
+            Box::pin(self.await_admission(cause)).await;
+        }
         let reason = cause.reason();
         if cause.concerns_operator() {
             // The log may show the sid at level `info`, so requests must not be able to use it any
@@ -69,7 +76,7 @@ impl ConnectionTask {
         self.outbox.close(reason);
         if mode == EndMode::LastInput {
             self.stage = ConnectionStage::LastInput;
-            self.handle_last_input().await;
+            self.handle_last_input(cause).await;
         }
         self.stage = ConnectionStage::Closed;
         self.call_handler(|handler| handler.handle_close(reason));
@@ -91,6 +98,36 @@ impl ConnectionTask {
                 let _flushing = registration.into_flushing(&outbox);
                 phases.until_cut_off(end_websocket(websocket, &outbox, cause, mode)).await;
             }
+        }
+    }
+
+    fn awaits_admission(&mut self) -> bool {
+        let mut is_waiting = false;
+        self.call_handler(|handler| is_waiting = handler.handle_client_left());
+        is_waiting && self.outbox.close_cause().is_none()
+    }
+
+    /// Lets middleware and the cluster decide on a client that has emitted and left without waiting
+    /// for the answer to its CONNECT, as PHP clients do. The outbox must stay open meanwhile,
+    /// because the gateway gives up the sockets of a closed one.
+    async fn await_admission(&mut self, cause: CloseCause) {
+        let (phases, deadline) = (self.registration.phases(), Instant::now() + ADMISSION_TIMEOUT);
+        let decided = async {
+            if let ActiveTransport::WebSocket(websocket) = &mut self.transport
+                && !websocket.is_stalled()
+            {
+                // The client need not wait, too.
+                let closing = closing(cause, websocket.needs_close_frame);
+                websocket.finish(closing, Instant::now() + CLOSE_TIMEOUT).await;
+            }
+            while self.awaits_admission() {
+                poll_fn(|context| self.outbox.poll_nudge(context)).await;
+            }
+        };
+        phases.until_cut_off(timeout_at(deadline, decided)).await;
+        if self.handler.holds_messages() {
+            let sid = self.registration.sid();
+            debug!(target: DISCONNECTS_TARGET, %sid, "events dropped, their client left and was not accepted in time");
         }
     }
 
@@ -135,10 +172,10 @@ impl ConnectionTask {
 /// - A polling client gets its last packets, and its next poll fails. If no poll is open, the node
 ///   waits for the next one (`polling/last_poll.rs`): two seconds, unless its port is closed
 ///   already.
-/// - A WebSocket gets a close frame. The node still handles what the client sent before it saw
-///   that frame.
+/// - The node closes its side of a WebSocket. It still handles what the client sent before it saw
+///   the close.
 /// - A client that may recover its sockets is an exception: its sockets are detached before the
-///   close frame is written, so that another node finds them free. What the client sends at that
+///   WebSocket is closed, so that another node finds them free. What the client sends at that
 ///   moment is lost.
 impl ConnectionTask {
     /// Whether the connection can end now, provided that there is nothing to read or to write.
@@ -171,12 +208,12 @@ impl ConnectionTask {
     /// Handles what the client still sends before it learns of the end.
     ///
     /// If the client may recover its sockets, this function leaves the WebSocket open: the close
-    /// frame must follow after the sockets are detached.
-    async fn handle_last_input(&mut self) {
+    /// must follow after the sockets are detached.
+    async fn handle_last_input(&mut self, cause: CloseCause) {
         self.await_last_poll().await;
         // The client may have upgraded instead of polling.
         if self.is_websocket() && self.stage.takes_input() && !self.handler.may_recover() {
-            self.close_and_read().await;
+            self.close_and_read(cause).await;
         }
     }
 
@@ -212,15 +249,17 @@ impl ConnectionTask {
         phases.until_cut_off(input).await?.ok()
     }
 
-    /// Writes the close frame, and handles what the client sends before its own close frame. Acks
+    /// Closes our side, and handles what the client sends before it closes its own side. Acks
     /// cannot reach the client any more.
-    async fn close_and_read(&mut self) {
+    async fn close_and_read(&mut self, cause: CloseCause) {
         let ActiveTransport::WebSocket(websocket) = &mut self.transport else { return };
         let phases = self.registration.phases();
         let flush_by = Instant::now() + FLUSH_TIMEOUT;
         let outbox = &self.outbox;
+        let closing = closing(cause, websocket.needs_close_frame);
         let finished = async {
-            websocket.flush_outbox(outbox, flush_by).await && websocket.finish(None, flush_by).await
+            websocket.flush_outbox(outbox, flush_by).await
+                && websocket.finish(closing, flush_by).await
         };
         if phases.until_cut_off(finished).await != Some(true) {
             return;
@@ -281,7 +320,8 @@ async fn end_websocket(
         }
         EndMode::Flush | EndMode::LastInput => websocket.flush_outbox(outbox, flush_by).await,
     };
-    if can_close { websocket.close(close_code(cause), flush_by).await } else { websocket.abort() }
+    let closing = closing(cause, websocket.needs_close_frame);
+    if can_close { websocket.close(closing, flush_by).await } else { websocket.abort() }
 }
 
 /// Answers the last poll with a close packet, or with a noop if the client itself has closed.

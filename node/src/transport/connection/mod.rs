@@ -34,7 +34,7 @@ use super::polling::{
     PollAnswer, Polling, PollingCommand, PollingEvent, Post, PostAnswer, ProbeSender,
 };
 use super::websocket::frames::{Frame, FrameError};
-use super::websocket::{ReceivedBytes, WebSocket, encoded};
+use super::websocket::{Closing, ReceivedBytes, WebSocket, encoded, is_dropped};
 use crate::adapter::{Encoded, Outbox};
 use crate::engineio::{CloseCause, Connection, EngineConfig, Output, Packet, TransportKind};
 use crate::fairness::yield_to_ready;
@@ -400,8 +400,18 @@ impl ConnectionTask {
             self.mark_writable(true);
         }
         if let Err(error) = result {
-            debug!(sid = %self.registration.sid(), %error, "websocket write failed");
-            self.end_because(CloseCause::WriteFailed(error.kind()));
+            self.handle_write_error(&error);
+        }
+    }
+
+    #[cold]
+    fn handle_write_error(&mut self, error: &io::Error) {
+        debug!(sid = %self.registration.sid(), %error, "websocket write failed");
+        // A client may emit and leave at once. The next reads find its events, and then the end.
+        let reads_on = is_dropped(error) && !self.outbox.is_input_paused();
+        match &mut self.transport {
+            ActiveTransport::WebSocket(websocket) if reads_on => websocket.stop_writing(),
+            _ => self.end_because(CloseCause::WriteFailed(error.kind())),
         }
     }
 
@@ -699,7 +709,7 @@ impl ConnectionTask {
         let flush_by = Instant::now() + self.core.config().ping_timeout;
         let phases = self.registration.phases();
         self.tasks.spawn(async move {
-            phases.until_cut_off(websocket.close(None, flush_by)).await;
+            phases.until_cut_off(websocket.close(Closing::Frame(None), flush_by)).await;
         });
     }
 

@@ -108,13 +108,15 @@ fn origin_of(headers: &HeaderMap) -> Option<&HeaderValue> {
 }
 
 /// Whether pages of `origin` come from `host`, which is the value of the header `Host`. Browsers
-/// leave out the usual port in both.
+/// leave out the usual port in both. The Swift client sends the URL of its WebSocket as the origin,
+/// with the port if the app has named it. No page has such an origin.
 fn is_page_of(origin: &str, host: &str) -> bool {
     let (page_host, usual_port) = match origin.split_once("://") {
-        Some(("https", page_host)) => (page_host, ":443"),
-        Some(("http", page_host)) => (page_host, ":80"),
+        Some(("https" | "wss", page_host)) => (page_host, ":443"),
+        Some(("http" | "ws", page_host)) => (page_host, ":80"),
         _ => return false,
     };
+    let page_host = page_host.strip_suffix(usual_port).unwrap_or(page_host);
     page_host.eq_ignore_ascii_case(host.strip_suffix(usual_port).unwrap_or(host))
 }
 

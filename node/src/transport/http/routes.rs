@@ -29,8 +29,8 @@ use crate::transport::embedding::engine_hooks::{
 use crate::transport::embedding::layer::Secure;
 use crate::transport::polling::{Polling, PollingCommand, empty};
 use crate::transport::relay::Relayed;
-use crate::transport::websocket::WebSocket;
 use crate::transport::websocket::deflate::negotiate;
+use crate::transport::websocket::{Closing, WebSocket};
 use crate::transport::{Transport, connection, polling, websocket};
 use crate::{engineio, metrics, random};
 
@@ -171,11 +171,14 @@ impl Transport {
         encoding: Encoding,
         deflate: Option<Deflate>,
     ) -> Option<(WebSocket, Bytes)> {
+        let needs_close_frame = websocket::needs_close_frame(request.headers());
         match hyper::upgrade::on(request).await {
             Ok(upgraded) => {
                 let (stream, read_ahead) = websocket::into_stream(upgraded);
                 let max_bytes = self.config.max_payload_bytes;
-                Some((WebSocket::new(stream, encoding, deflate, max_bytes), read_ahead))
+                let mut websocket = WebSocket::new(stream, encoding, deflate, max_bytes);
+                websocket.needs_close_frame = needs_close_frame;
+                Some((websocket, read_ahead))
             }
             Err(error) => {
                 debug!(%sid, %error, "client went away during its websocket handshake");
@@ -471,7 +474,7 @@ impl Transport {
                 let phases = &transport.connections.phases;
                 phases.until_draining(tokio::time::sleep(REFUSAL_DELAY)).await;
                 let flush_by = Instant::now() + transport.config.ping_timeout;
-                phases.until_cut_off(websocket.close(None, flush_by)).await;
+                phases.until_cut_off(websocket.close(Closing::Frame(None), flush_by)).await;
             }
         });
         Ok(response)

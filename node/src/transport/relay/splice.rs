@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::super::websocket::CLOSE_TIMEOUT;
+use super::super::websocket::{CLOSE_TIMEOUT, is_dropped};
 use crate::peers::Tunnel;
 use crate::transport::websocket::frames::Scratch;
 
@@ -31,13 +31,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Splice<S> {
 
     /// Runs until the owner has ended the connection, or one side is lost.
     pub(super) async fn run(mut self) -> io::Result<()> {
-        poll_fn(|context| {
+        let ended = poll_fn(|context| {
             if let Poll::Ready(failed @ Err(_)) = self.poll_to_owner(context) {
                 return Poll::Ready(failed);
             }
             self.poll_to_client(context)
         })
-        .await?;
+        .await;
+        if let Err(error) = ended {
+            if is_dropped(&error) {
+                let passed = poll_fn(|context| self.poll_last_input(context));
+                let _ = tokio::time::timeout(CLOSE_TIMEOUT, passed).await;
+            }
+            return Err(error);
+        }
         // If a stream is dropped with unread bytes in it, the system resets it, and the client may
         // lose the last bytes that were sent to it.
         let _ =
@@ -72,6 +79,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Splice<S> {
                 return Pin::new(&mut self.stream).poll_shutdown(context);
             }
         }
+    }
+
+    /// Passes on the last bytes of a client that has dropped its stream. Ready when the owner has
+    /// ended its side: a tunnel that is dropped earlier loses the bytes in it.
+    fn poll_last_input(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if let Poll::Ready(Err(_)) = self.poll_to_owner(context) {
+            self.is_open = false;
+            self.tunnel.finish();
+        }
+        while !ready!(self.tunnel.poll_receive(context))?.is_empty() {}
+        Poll::Ready(Ok(()))
     }
 
     /// Drops what the client still sends. Ready when the client has ended its side.

@@ -20,6 +20,9 @@ pub(crate) fn negotiate(
     headers: &HeaderMap,
     config: CompressionConfig,
 ) -> Option<(Deflate, HeaderValue)> {
+    if is_swift_client(headers) {
+        return None;
+    }
     let lines = headers.get_all(header::SEC_WEBSOCKET_EXTENSIONS).into_iter();
     let mut offers = lines.filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(','));
     let Offer { server_window_bits } = offers.find_map(Offer::parse)?;
@@ -29,6 +32,17 @@ pub(crate) fn negotiate(
             .expect("the text is ASCII"),
     };
     Some((Deflate::new(config, server_window_bits.unwrap_or(15)), answer))
+}
+
+/// The Swift client finds the answer only under the spelling `Sec-WebSocket-Extensions`, which
+/// hyper and many proxies do not keep. It would then close at the first compressed packet.
+fn is_swift_client(headers: &HeaderMap) -> bool {
+    // An app can replace the origin, but not the offer.
+    const OFFER: &str = "permessage-deflate; client_max_window_bits; server_max_window_bits=15";
+    let Some(origin) = headers.get(header::ORIGIN).map(HeaderValue::as_bytes) else { return false };
+    origin.starts_with(b"ws://")
+        || origin.starts_with(b"wss://")
+        || headers.get(header::SEC_WEBSOCKET_EXTENSIONS).is_some_and(|offer| offer == OFFER)
 }
 
 /// The part of an offer that changes the answer. The node can inflate any window of a client.

@@ -37,9 +37,31 @@ pub(crate) struct WebSocket {
     pub(crate) writer: FrameWriter,
     /// The stream takes no more bytes for now.
     is_stalled: bool,
-    /// Our close frame is written, and nothing may follow it.
+    /// Our side of the stream has ended, so nothing is written any more.
     is_finished: bool,
     client: ClientSide,
+    /// The result of [`needs_close_frame`] for its handshake.
+    pub(crate) needs_close_frame: bool,
+}
+
+/// What the client gets between its last packet and the end of the stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Closing {
+    Frame(Option<CloseCode>),
+    NoFrame,
+}
+
+/// Whether the client of this handshake needs a close frame even if it must reconnect. Without one,
+/// the standard WebSocket API may report an error, and the Swift client 16.1.0 notices nothing. The
+/// clients that a close frame keeps from reconnecting send neither of these headers.
+pub(crate) fn needs_close_frame(headers: &HeaderMap) -> bool {
+    headers.contains_key(header::ORIGIN) || headers.contains_key("sec-fetch-mode")
+}
+
+/// Whether the other end has dropped the stream. The bytes that it sent before can still be read.
+pub(crate) fn is_dropped(error: &io::Error) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
 }
 
 /// The state of the client's side of the stream.
@@ -70,6 +92,7 @@ impl WebSocket {
             is_stalled: false,
             is_finished: false,
             client: ClientSide::Open,
+            needs_close_frame: false,
         }
     }
 
@@ -107,6 +130,11 @@ impl WebSocket {
         self.client = ClientSide::Gone;
     }
 
+    /// Drops all further packets, because the client does not read any more.
+    pub(crate) fn stop_writing(&mut self) {
+        self.is_finished = true;
+    }
+
     /// Ready once a stalled stream takes bytes again.
     pub(crate) fn poll_writable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.stream.poll_writable(context)
@@ -139,18 +167,18 @@ impl WebSocket {
         matches!(flushed, Ok(Some(Ok(()))))
     }
 
-    /// Writes the pending packets and a close frame, then gives the client [`CLOSE_TIMEOUT`] to
+    /// Writes the pending packets and `closing`, then gives the client [`CLOSE_TIMEOUT`] to
     /// close its side. If the stream were dropped earlier, with unread bytes in it, the system
     /// would reset it, and the client could lose the last packets.
     ///
     /// A client that has already closed its side waits for the end of the stream (RFC 6455,
     /// section 7.1.1), so a plain TCP stream is dropped at once. Nothing is written if the stream
     /// has failed, or after [`finish`](Self::finish).
-    pub(crate) async fn close(mut self, code: Option<CloseCode>, flush_by: Instant) {
+    pub(crate) async fn close(mut self, closing: Closing, flush_by: Instant) {
         if self.client == ClientSide::Gone || self.is_finished {
             return;
         }
-        if self.write_close(code, flush_by).await {
+        if self.write_close(closing, flush_by).await {
             // A plain TCP stream ends in order when it is dropped. Other streams may need the
             // `shutdown` in `read_to_end`: TLS sends its `close_notify` only there.
             if self.client == ClientSide::Open || !matches!(self.stream, Stream::Tcp(_)) {
@@ -161,10 +189,10 @@ impl WebSocket {
         }
     }
 
-    /// Writes the pending packets and a close frame, and ends our side of the stream. The client
+    /// Writes the pending packets and `closing`, and ends our side of the stream. The client
     /// may still send. Returns false if the client did not take everything by `flush_by`.
-    pub(crate) async fn finish(&mut self, code: Option<CloseCode>, flush_by: Instant) -> bool {
-        self.is_finished = self.write_close(code, flush_by).await
+    pub(crate) async fn finish(&mut self, closing: Closing, flush_by: Instant) -> bool {
+        self.is_finished = self.write_close(closing, flush_by).await
             && matches!(
                 tokio::time::timeout_at(flush_by, self.stream.shutdown()).await,
                 Ok(Ok(()))
@@ -172,8 +200,10 @@ impl WebSocket {
         self.is_finished
     }
 
-    async fn write_close(&mut self, code: Option<CloseCode>, flush_by: Instant) -> bool {
-        self.writer.pending.push_back(Encoded::control(Control::Close, &close_content(code)));
+    async fn write_close(&mut self, closing: Closing, flush_by: Instant) -> bool {
+        if let Closing::Frame(code) = closing {
+            self.writer.pending.push_back(Encoded::control(Control::Close, &close_content(code)));
+        }
         let flushed = tokio::time::timeout_at(flush_by, self.flush(|_writer| {})).await;
         flushed.is_ok_and(|result| result.is_ok())
     }
@@ -437,7 +467,7 @@ mod tests {
         let mut websocket = WebSocket::new(Stream::Tcp(stream), Encoding::V4, None, 100);
         mark(&mut websocket);
         let start = Instant::now();
-        websocket.close(None, start + CLOSE_TIMEOUT).await;
+        websocket.close(Closing::Frame(None), start + CLOSE_TIMEOUT).await;
         let took = start.elapsed();
         let mut read = Vec::new();
         client.read_to_end(&mut read).await.unwrap();

@@ -14,6 +14,7 @@ use futures_util::{SinkExt, StreamExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 use tokio_tungstenite::tungstenite;
+use tokio_tungstenite::tungstenite::error::ProtocolError::ResetWithoutClosingHandshake;
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -279,12 +280,13 @@ impl Ws {
         }
     }
 
-    /// Expects a close frame and returns its code, or 1005 if it has none.
+    /// Expects the close and returns its code: 1005 for an empty close frame, 1006 without a frame.
     pub(crate) async fn close_code(&mut self) -> u16 {
         match self.next().await {
             Ok(tungstenite::Message::Close(Some(frame))) => frame.code.into(),
             Ok(tungstenite::Message::Close(None)) => 1005,
-            other => panic!("a close frame should have come, not {other:?}"),
+            Err(tungstenite::Error::Protocol(ResetWithoutClosingHandshake)) => 1006,
+            other => panic!("the close should have come, not {other:?}"),
         }
     }
 }
