@@ -1,4 +1,4 @@
-// Proxies before the nodes' ports for peers, which can hold back all bytes between two nodes.
+// TCP proxies, which can hold back all bytes between two nodes, and break the connections of clients.
 // They run in a thread of their own, so that the work of the clients delays no heartbeat.
 
 import { once } from "node:events";
@@ -13,13 +13,13 @@ const portOf = (address) => Number(address.split(":")[1]);
 /**
  * @param {{after(end: () => unknown): void}} hooks
  * @param {{proxy: string, target: string}[]} routes
- * @returns {Promise<(cuts: Cut[]) => void>} replaces the cuts
+ * @returns {Promise<{setCuts(cuts: Cut[]): void, breakAt(proxies: string[]): void}>}
  */
 export async function startNetwork(hooks, routes) {
   const thread = new Worker(new URL(import.meta.url), { workerData: routes });
   hooks.after(() => thread.terminate());
   await once(thread, "message");
-  return (cuts) => thread.postMessage(cuts);
+  return { setCuts: (cuts) => thread.postMessage({ cuts }), breakAt: (proxies) => thread.postMessage({ proxies }) };
 }
 
 /** A process or a file can end at any time. */
@@ -51,7 +51,7 @@ async function serve(routes) {
   }
   function accept(near, { proxy, target }) {
     const far = connect({ host: "127.0.0.1", port: portOf(target), noDelay: true });
-    const link = { ports: `${near.remotePort} ${portOf(proxy)}`, ends: [near, far] };
+    const link = { proxy, ports: `${near.remotePort} ${portOf(proxy)}`, ends: [near, far] };
     links.add(link);
     for (const [from, to] of [link.ends, link.ends.toReversed()]) {
       from.pause().on("data", (bytes) => to.write(bytes));
@@ -62,7 +62,11 @@ async function serve(routes) {
   for (const route of routes) {
     await once(createServer({ noDelay: true }, (near) => accept(near, route)).listen(portOf(route.proxy), "127.0.0.1"), "listening");
   }
-  parentPort.on("message", (next) => apply(links, (cuts = next))).postMessage("ready");
+  parentPort.on("message", (order) => {
+    if (order.cuts) apply(links, (cuts = order.cuts));
+    else for (const { proxy, ends } of links) if (order.proxies.includes(proxy)) for (const end of ends) end.destroy();
+  });
+  parentPort.postMessage("ready");
 }
 
 if (!isMainThread) await serve(workerData);

@@ -59,7 +59,7 @@ export class Round {
     for (;;) {
       const before = this.history.now();
       await delay(2 * TICK);
-      if (this.history.now() - before > 2000) this.history.add("trouble", { part: "node", cause: "the machine has stalled" });
+      if (this.history.now() - before > 1000) this.history.add("trouble", { part: "node", cause: "the machine has stalled" });
       for (const tab of this.users.tabs) {
         tab.syncRooms();
         this.backend.lookUp(tab);
@@ -97,7 +97,7 @@ export class Round {
   async #until(rules) {
     const began = this.history.now();
     let [waiting, lastReload] = [undefined, began];
-    for (let turn = 1; ; turn += 1) {
+    for (;;) {
       this.site.assertNoCrash();
       const [story, now] = [read(this.history.events), this.history.now()];
       const findings = check(rules, story, this.setup).filter(({ who }) => !waiting || waiting.includes(who));
@@ -111,7 +111,8 @@ export class Round {
         this.users.reload(this.users.named(who));
         [waiting, lastReload] = [undefined, now];
       }
-      await delay(Math.min(turn * TICK, 1000));
+      // Frequent probes would keep a busy machine from catching up.
+      await delay(Math.min(TICK + (now - began) / 4, 2000));
     }
   }
 

@@ -9,7 +9,6 @@ import { createInterface } from "node:readline";
 import { setTimeout as delay } from "node:timers/promises";
 import { Cluster, FLOTILLA, Process, path } from "../../../workers/test/lib/cluster.mjs";
 import { startBalancer } from "../lib/haproxy.mjs";
-import { openLine } from "../lib/line.mjs";
 import { PATIENCE, until } from "../lib/until.mjs";
 import { KEY } from "../push/push.mjs";
 import { workaroundsOf } from "./known.mjs";
@@ -115,12 +114,12 @@ async function portReserver(hooks) {
 export class Site {
   nodes = [];
   workers = [];
-  /** The users' ways to the balancer, or to each node. */
-  lines = [];
+  /** The addresses by which users reach the balancer, or each node. */
+  entrances = [];
   #cluster = new Cluster();
   #services = [];
   #partitions = new Set();
-  #setCuts;
+  #network;
 
   /** @param {import("./round.mjs").Round} round */
   constructor({ setup, history, hooks, isAllReleased }) {
@@ -131,24 +130,25 @@ export class Site {
   async start(settings) {
     const { setup, hooks } = this;
     const reserve = await portReserver(hooks);
-    await this.#startNodes(reserve, settings);
+    const [all, front] = [Array.from({ length: setup.nodes }, () => ({})), await reserve()];
+    for (const addresses of all) {
+      for (const port of ["listen", "admin", "cluster", "push", "gateway", "proxy"]) addresses[port] = await reserve();
+    }
+    const routes = [];
+    for (const target of setup.balancer ? [front] : all.map(({ listen }) => listen)) routes.push({ proxy: await reserve(), target });
+    this.entrances = routes.map(({ proxy }) => proxy);
+    this.#network = await startNetwork(hooks, [...routes, ...all.map(({ proxy, cluster }) => ({ proxy, target: cluster }))]);
+    this.#startNodes(all, settings);
     if (hasWorkers(setup)) await this.#startWorkers(reserve);
     await this.untilWhole();
-    const balancer = setup.balancer && (await startBalancer(setup.balancer, this.nodes, this.directory, "check", (await reserve()).split(":")[1]));
-    if (balancer) hooks.after(() => balancer.stop());
-    for (const { url } of balancer ? [balancer] : this.nodes) this.lines.push(await openLine(hooks, { url }));
+    if (setup.balancer) hooks.after((await startBalancer(setup.balancer, this.nodes, this.directory, "check", front.split(":")[1])).stop);
   }
 
   #isReleased(choice, at) {
     return this.isAllReleased || (this.setup[choice] && at % 2 === 0);
   }
 
-  async #startNodes(reserve, settings) {
-    const all = Array.from({ length: this.setup.nodes }, () => ({}));
-    for (const addresses of all) {
-      for (const port of ["listen", "admin", "cluster", "push", "gateway", "proxy"]) addresses[port] = await reserve();
-    }
-    this.#setCuts = await startNetwork(this.hooks, all.map(({ proxy, cluster }) => ({ proxy, target: cluster })));
+  #startNodes(all, settings) {
     const released = this.#isReleased("releasedNodes", 0) && `${execFileSync(here("../../released/binary.sh"), [LAST_RELEASE.commit])}`.trim();
     for (const [at, { proxy, ...addresses }] of all.entries()) {
       const id = `n${at + 1}`;
@@ -219,7 +219,7 @@ export class Site {
 
   cutClients() {
     this.history.add("trouble", { part: "clients", cause: "cut" });
-    for (const line of this.lines) line.cut();
+    this.#network.breakAt(this.entrances);
   }
 
   /** No node of `some` reaches one of `others`. Clients and workers still reach all. */
@@ -234,7 +234,7 @@ export class Site {
   }
 
   #applyPartitions() {
-    this.#setCuts([...this.#partitions].flat().map(([from, to]) => ({ pid: from.process.pid, to: to.proxy })));
+    this.#network.setCuts([...this.#partitions].flat().map(([from, to]) => ({ pid: from.process.pid, to: to.proxy })));
   }
 
   /** Requests the application's own page at the port of each worker. The page has the name of the process that has made it. */

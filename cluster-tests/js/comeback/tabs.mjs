@@ -1,6 +1,7 @@
 // One client in JavaScript or Python. It keeps itself in the rooms that it wants, and writes all that it sends and gets into the history.
 
 import { readFileSync } from "node:fs";
+import { Agent } from "node:http";
 import { decodeJwt } from "jose";
 import { io } from "socket.io-client";
 import { path } from "../../../workers/test/lib/cluster.mjs";
@@ -18,6 +19,15 @@ const PAGES = { expiring: sample("Expiry"), renewed: `${sample("Expiry")}${sampl
 function readToken(token) {
   const { rooms, issued } = decodeJwt(token);
   return { rooms, issued };
+}
+
+/** A TCP connection for each poll costs too much on a busy machine. */
+class PollingAgent extends Agent {
+  reuseSocket(socket, request) {
+    super.reuseSocket(socket, request);
+    // Otherwise xmlhttprequest-ssl retries after a reset, with a request that it never sends.
+    request.reusedSocket = false;
+  }
 }
 
 class Tab {
@@ -67,8 +77,9 @@ class Tab {
 
   /** Emits, unless an earlier call for this room may still get its ack. @param {string} event @param {string} [room] */
   ask(event, room) {
-    if (!this.isConnected || Date.now() - this.#lastTries.get(room) < ACK_TIMEOUT) return;
-    this.#lastTries.set(room, Date.now());
+    const { at = 0, pause = 0 } = this.#lastTries.get(room) ?? {};
+    if (!this.isConnected || Date.now() < at + pause) return;
+    this.#lastTries.set(room, { at: Date.now(), pause: Math.min(pause + ACK_TIMEOUT, 3 * ACK_TIMEOUT) });
     this.send(room ? [event, room] : [event]);
   }
 
@@ -114,7 +125,7 @@ class Tab {
     done?.({ error: answer?.error, worker: answer?.worker });
     if (!done || answer?.error) return;
     this.#open.delete(number);
-    this.#lastTries.delete(changedRoom);
+    if (changedRoom || event === "echo") this.#lastTries.delete(changedRoom);
     if (changedRoom) this.#confirmed.set(changedRoom, event === "join");
   }
 
@@ -135,6 +146,7 @@ export class JavaScriptTab extends Tab {
     const { namespace, retries, tokens } = round.setup;
     const { user, team, transports, tokenUrl } = profile;
     const options = { forceNew: true, autoConnect: false, transports, query: { user, team }, ...(retries && { retries: 20, ackTimeout: ACK_TIMEOUT }) };
+    options.transportOptions = { polling: { agent: new PollingAgent({ keepAlive: true }) } };
     const open = (ofPage) => (this.client = io(nextUrl() + namespace, { ...ofPage, ...options }));
     if (tokens) this.renew = new Function("io", "fetch", "console", PAGES[tokens])(open, (_path, init) => fetch(tokenUrl, init), { warn() {} });
     else open();

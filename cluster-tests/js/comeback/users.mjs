@@ -31,7 +31,7 @@ export class Users {
     if (this.round.setup.pythonClients) await this.#startPython();
   }
 
-  #nextUrl = () => this.round.site.lines[this.#urls++ % this.round.site.lines.length].url;
+  #nextUrl = () => `http://${this.round.site.entrances[this.#urls++ % this.round.site.entrances.length]}`;
 
   #open = (profile) => new JavaScriptTab(this.round, profile, this.#nextUrl);
 
