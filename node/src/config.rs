@@ -10,6 +10,7 @@ mod addresses;
 mod admin_token;
 mod args;
 mod asked_command;
+mod compatibility;
 mod config_error;
 mod development;
 mod error_texts;

@@ -154,6 +154,7 @@ impl Node {
         let io = Io::new(backbone.cluster.clone(), server_settings(config));
         io.limit_sessions(full.max_session_total_bytes);
         io.cluster().set_presence_rooms(PresenceRooms::new(&full.presence_rooms));
+        io.cluster().set_acts_as_0_1_2(full.acts_as_0_1_2());
         let registered = register(&io);
         let is_gateway_preset = full.development.as_ref().is_some_and(|it| it.has_preset_apps);
         let takes_workers = registered.is_ok() && !(is_gateway_preset && io.has_application());
@@ -188,6 +189,7 @@ impl Node {
                 &io,
                 full.push.clone(),
                 full.has_push_app,
+                gateway.clone(),
                 index,
                 client_tls.clone(),
                 keep_alive,

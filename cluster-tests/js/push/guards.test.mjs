@@ -132,6 +132,11 @@ test("a limited key may set the sessions that no other namespace can share", asy
   await Promise.all(cases.map(check));
 });
 
+test("before the first worker, a key for / revokes no user of another namespace", async (t) => {
+  const [node] = await start(t, 1, { apps: "gateway", "push.keys": keysFor(["/"]) });
+  assert.equal((await call(node, "revoke", { sub: "7" }, as("/"))).status, 403);
+});
+
 test("the ports for operators, backends and workers have the same guards", async (t) => {
   const directory = mkdtempSync(join(tmpdir(), "flotilla-guards-"));
   const cluster = new Cluster();

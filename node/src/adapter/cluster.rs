@@ -2,7 +2,7 @@
 //! sockets to the cluster.
 
 use std::panic::AssertUnwindSafe;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock};
 use std::time::Duration;
 
@@ -41,6 +41,7 @@ pub struct Cluster {
     pub(super) notice_handler: OnceLock<NoticeHandler>,
     /// Unset if no room has presence.
     presence_rooms: OnceLock<PresenceRooms>,
+    acts_as_0_1_2: AtomicBool,
     pub(super) member_lists: ListCache,
     adapters: RwLock<HashMap<Namespace, Arc<Adapter>, FixedState>>,
     /// Shared by the broadcasts of other nodes that wait for the delivery task of any namespace.
@@ -79,6 +80,7 @@ impl Cluster {
             questions: Questions::default(),
             notice_handler: OnceLock::new(),
             presence_rooms: OnceLock::new(),
+            acts_as_0_1_2: AtomicBool::new(false),
             member_lists: ListCache::default(),
             adapters: RwLock::default(),
             broadcast_budget: InboundBudget::default(),
@@ -179,6 +181,16 @@ impl Cluster {
 
     pub(crate) fn presence_rooms(&self) -> Option<&PresenceRooms> {
         self.presence_rooms.get()
+    }
+
+    pub(crate) fn set_acts_as_0_1_2(&self, value: bool) {
+        self.acts_as_0_1_2.store(value, Ordering::Relaxed);
+    }
+
+    /// Whether the setting `compatibility` asks for the behaviour of 0.1.2. `docs/upgrading.md`
+    /// lists each use.
+    pub(crate) fn acts_as_0_1_2(&self) -> bool {
+        self.acts_as_0_1_2.load(Ordering::Relaxed)
     }
 
     /// Whether the sockets in `room` see the members of a room with presence.

@@ -49,6 +49,8 @@ pub struct AuthConfig {
     pub rooms: Vec<String>,
     /// Rooms that each client with a token may join, written like `rooms`.
     pub may_join: Vec<String>,
+    /// Whether the header `Authorization: Bearer` counts for a client without `auth.token`.
+    pub bearer_header: bool,
     pub max_token_bytes: usize,
     /// If set, no token may be valid for longer, and revocations are kept for this time.
     #[serde(with = "humantime_serde")]
@@ -85,6 +87,7 @@ impl Default for AuthConfig {
             session_claims: Vec::new(),
             rooms: Vec::new(),
             may_join: Vec::new(),
+            bearer_header: false,
             // Entra puts up to 200 groups into a token, which then has about 12 KiB.
             max_token_bytes: 16 << 10,
             max_lifetime: None,

@@ -52,6 +52,23 @@ const ADMIN_NAMESPACE: &str = "/admin";
 /// A revocation outlasts its tokens by this time, in case that the clocks of the nodes differ.
 const REVOCATION_MARGIN: Duration = Duration::from_secs(60);
 
+/// The places in which a client can show a token.
+#[derive(Clone, Copy)]
+pub(crate) struct Credentials<'a> {
+    /// The `auth` of a CONNECT, as JSON.
+    pub(crate) auth: Option<&'a str>,
+    /// The headers of the handshake, with names in lower case.
+    pub(crate) headers: &'a [(Box<str>, Box<str>)],
+}
+
+impl<'a> Credentials<'a> {
+    fn bearer(self) -> Option<&'a str> {
+        let (_, value) = self.headers.iter().find(|(name, _)| &**name == "authorization")?;
+        let (scheme, token) = value.split_once(' ')?;
+        scheme.eq_ignore_ascii_case("Bearer").then_some(token)
+    }
+}
+
 /// Verifies and signs tokens as the section `[auth]` says.
 pub(crate) struct Tokens {
     config: AuthConfig,
@@ -108,20 +125,28 @@ impl Tokens {
         self.config.namespaces.iter().any(is_named)
     }
 
-    /// Whether a CONNECT with this `auth` must pass [`admit`](Self::admit).
-    pub(crate) fn checks(&self, namespace: &str, auth: Option<&str>) -> bool {
-        let is_spared = || self.are_optional && token_in(auth) == Err(TokenRefusal::Missing);
+    /// Whether a CONNECT with these credentials must pass [`admit`](Self::admit).
+    pub(crate) fn checks(&self, namespace: &str, shown: Credentials<'_>) -> bool {
+        let is_spared = || self.are_optional && self.token_of(shown) == Err(TokenRefusal::Missing);
         self.guards(namespace) && !is_spared()
     }
 
-    /// Verifies the token in the `auth` of a CONNECT. Also refuses it if this node knows of its
-    /// revocation.
+    fn token_of<'a>(&self, shown: Credentials<'a>) -> Result<Cow<'a, str>, TokenRefusal> {
+        match token_in(shown.auth) {
+            Err(TokenRefusal::Missing) if self.config.bearer_header => {
+                shown.bearer().map(Cow::Borrowed).ok_or(TokenRefusal::Missing)
+            }
+            found => found,
+        }
+    }
+
+    /// Verifies the token of a CONNECT. Also refuses it if this node knows of its revocation.
     pub(crate) async fn admit(
         &self,
-        auth: Option<&str>,
+        shown: Credentials<'_>,
         cluster: &Cluster,
     ) -> Result<Grant, TokenRefusal> {
-        let grant = self.verify(&token_in(auth)?).await.map_err(|refusal| match refusal {
+        let grant = self.verify(&self.token_of(shown)?).await.map_err(|refusal| match refusal {
             TokenRefusal::Bad(problem) if self.are_optional => TokenRefusal::bad(format!(
                 "{problem}. If your application checks its own tokens, start flotilla dev with \
                  --no-tokens"

@@ -41,7 +41,8 @@ pub(crate) struct Development {
 
 impl From<Arc<Config>> for FullConfig {
     fn from(base: Arc<Config>) -> Self {
-        Arc::unwrap_or_clone(base).into()
+        let compatibility = super::compatibility::of_closed_config();
+        Self { compatibility, ..Arc::unwrap_or_clone(base).into() }
     }
 }
 

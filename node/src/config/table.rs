@@ -25,6 +25,12 @@ settings! {
     "drain_timeout" => base.drain_timeout, bounds = "up to 1 day";
     /// Clients that leave in a second. Without it, they leave evenly over half of `drain_timeout`
     "drain_rate" => base.drain_rate, bounds = "1 to 1000000";
+    /// Release whose [behaviour](upgrading.md#behaviour-of-012) the application expects. The same on
+    /// every node
+    "compatibility" => compatibility: Option<String> = None,
+        bounds = "a version such as `0.1.2`",
+        default = "this version",
+        is_valid = super::compatibility::is_valid;
 
     /// Name of the node in logs. Give each node another name
     "node.name" => base.node.name, bounds = "1 to 64 printable ASCII characters, no spaces";
@@ -327,6 +333,8 @@ settings! {
     "auth.rooms" => auth.rooms;
     /// Rooms that each client with a token may join, such as `doc:{org_id}:*`
     "auth.may_join" => auth.may_join;
+    /// Also take the token from the header [`Authorization: Bearer`](clients.md#tokens-in-a-header)
+    "auth.bearer_header" => auth.bearer_header;
     /// Longest token
     "auth.max_token_bytes" => auth.max_token_bytes, bounds = "1 KiB to 256 KiB";
     /// Refuse tokens that are valid for longer, from `iat` to `exp`.

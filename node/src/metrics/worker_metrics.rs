@@ -14,6 +14,8 @@ declare_counters! {
     "flotilla_worker_links_refused_total" { pub(crate) static LINKS_REFUSED; }
     /// Clients that were told to try again, because no worker took them in time.
     "flotilla_worker_clients_turned_away_total" { pub(crate) static CLIENTS_TURNED_AWAY; }
+    /// Clients that were disconnected, because their worker had dropped their socket.
+    "flotilla_worker_sockets_unserved_total" { pub(crate) static SOCKETS_UNSERVED; }
     /// Frames of workers that were invalid or could not be carried out. The worker gets a warning.
     "flotilla_worker_frames_refused_total" { pub(crate) static FRAMES_REFUSED; }
     /// Acks of workers that were not sent, because emits or joins before them had failed.

@@ -125,11 +125,12 @@ pub(super) fn pages(config: &Config) -> Result<Pages, StartError> {
 /// Starts the gateway, which accepts workers at `port`.
 pub(super) fn start_gateway(
     io: &Io,
-    FullConfig { base: config, placement, websocket_compression, presence_notify, .. }: &FullConfig,
+    full: &FullConfig,
     port: Port,
     addresses: &Addresses,
     tls: Option<ClientTls>,
 ) -> Arc<Gateway> {
+    let FullConfig { base: config, placement, websocket_compression, presence_notify, .. } = full;
     let details = NodeDetails {
         name: addresses.name.clone(),
         address: port.address,
@@ -139,6 +140,7 @@ pub(super) fn start_gateway(
         lease: config.cluster.lease,
         placement: placement.clone(),
         notifies_workers: *presence_notify == Some(PresenceNotify::Application),
+        compatibility: full.expected_version().map(str::to_owned),
         settings: settings_for_workers(config, *websocket_compression),
     };
     let gateway = Gateway::start(io, config.gateway.clone(), details);

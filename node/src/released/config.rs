@@ -5,7 +5,8 @@ use crate::config::{Args, Config, ConfigError, FullConfig, SettingsReport};
 impl Config {
     /// Like [`FullConfig::load`]. Fails if a key is set that only a [`FullConfig`] has.
     pub fn load(args: &Args) -> Result<Self, ConfigError> {
-        let report = SettingsReport::read(args)?;
+        let mut report = SettingsReport::read(args)?;
+        report.set_compatibility_aside();
         // A node that ignored `[auth]` would let everybody in.
         report.require_only_base(
             "this program does not read this setting; it must call flotilla::main, or \

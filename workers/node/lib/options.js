@@ -78,6 +78,9 @@ function actsLike012({ compatibility }) {
   return major === 0 && (minor === 0 || (minor === 1 && patch <= 2));
 }
 
+/** 0.1.1 allowed several servers in a process. They start before the first link, so a node's setting cannot apply. */
+const allowsSeveralServers = () => /^0\.1\.[01]$/.test(variable("FLOTILLA_COMPATIBILITY") ?? "");
+
 /** @param {import("../index").FlotillaOptions} options */
 function readOptions(options) {
   const {
@@ -143,6 +146,7 @@ module.exports = {
   URL_FIX,
   WORKERS_PATH,
   actsLike012,
+  allowsSeveralServers,
   defaults,
   isChosenServer,
   readOptions,

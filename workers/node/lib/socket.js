@@ -67,6 +67,12 @@ class Socket extends official.Socket {
     handleOf(this).write(packet, flags);
   }
 
+  /** Socket.IO calls this when the middleware of an ended socket returns. By then, its client may have recovered the id. */
+  _cleanup() {
+    const newest = this.adapter.handles.get(this.id);
+    if (!newest || newest === handleOf(this)) super._cleanup();
+  }
+
   disconnect(close = false) {
     if (close && this.connected) {
       // One frame for both steps. A client that only saw its connection end would connect again.

@@ -9,7 +9,7 @@ const { Engine } = require("./engine");
 const { Fetches } = require("./fetches");
 const { frameBytes } = require("./link");
 const { differingSettings } = require("./node-settings");
-const { KEY_FIX, SESSIONS_FIX, URL_FIX, WORKERS_PATH, actsLike012, role } = require("./options");
+const { KEY_FIX, SESSIONS_FIX, URL_FIX, WORKERS_PATH, actsLike012, allowsSeveralServers, role } = require("./options");
 const { NO_ATTACHMENTS } = require("./payload");
 const { Presence } = require("./presence");
 const { Questions } = require("./questions");
@@ -115,7 +115,8 @@ class Worker {
   start() {
     if (!this.#run) {
       if ([...workers].some((other) => !other.isStopped && wouldMixClients(this.options, other.options))) {
-        return (this.#refusal ??= Promise.reject(new Error(TWO_SERVERS)));
+        if (!allowsSeveralServers()) return (this.#refusal ??= Promise.reject(new Error(TWO_SERVERS)));
+        warnOnce("two servers", TWO_SERVERS);
       }
       this.isStopped = false;
       watchProcess(this);

@@ -8,6 +8,7 @@ from typing import Any, Protocol
 from flotilla_worker.backlog import Backlog
 from flotilla_worker.codec import arguments, encode
 from flotilla_worker.members import Members
+from flotilla_worker.namespaces import Namespaces
 from flotilla_worker.outbox import Outbox
 from flotilla_worker.payload import Payload, encode_frame, frame_with_args, room_name, room_names, socket_frame
 from flotilla_worker.presence import Presence
@@ -43,7 +44,7 @@ class Bridge:
     def __init__(self, server: Any, runner: Runner, options: dict[str, Any]) -> None:
         self.server = server
         self.runner = runner
-        self.nodes = Nodes()
+        self.nodes = Nodes(Namespaces(lambda: {*server.handlers, *server.namespace_handlers, *server.namespaces}))
         self.reconnects = reconnects_at_handover()
         self.session_keys = session_keys()
         self.registry = Registry(server)

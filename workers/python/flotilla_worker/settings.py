@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 
+from .namespaces import Namespaces
 from .payload import to_json
 
 URL_FIX = "Set FLOTILLA_URL to the gateway.address of one or more nodes, such as ws://10.0.0.1:6001"
@@ -66,7 +67,8 @@ def link_url(address: str) -> str:
 class Nodes:
     """The nodes that a worker dials in turn."""
 
-    def __init__(self, url: str | None = None, key: str | None = None) -> None:
+    def __init__(self, namespaces: Namespaces, url: str | None = None, key: str | None = None) -> None:
+        self.namespaces = namespaces
         urls = [link_url(part) for part in (url or os.environ.get("FLOTILLA_URL", "")).split(",")]
         key = (key or os.environ.get("FLOTILLA_KEY", "")).strip()
         if not (key.isascii() and key.isprintable()):
@@ -87,7 +89,7 @@ class Nodes:
 
     def hello(self) -> str:
         application = os.environ.get("FLOTILLA_APPLICATION", "")
-        abilities = {"lease": True, "presence": True}
+        abilities = {"lease": True, "presence": True, "namespaces": self.namespaces.for_hello()}
         return to_json({"version": 1, "name": worker_name(), "application": application, **abilities})
 
     def linked(self) -> None:

@@ -11,6 +11,7 @@ from .dispatcher import Dispatcher, Handler
 from .fetches import Fetches, Rows
 from .link import Uplink
 from .members import Members, RoomMember, member_rooms, wait_with_asyncio
+from .namespaces import Namespaces
 from .outbox import Outbox
 from .payload import Payload, encode_args, encode_frame, frame_with_args, room_names
 from .presence import P, Presence, check_handler
@@ -28,6 +29,7 @@ class Worker:
         self.linked = asyncio.Event()
         self._url, self._key = url, key
         self._handlers: dict[str, dict[str, Handler]] = {"/": {}}
+        self._namespaces = Namespaces(self._handlers.keys)
         self._uplink = Uplink(self._open)
         self._dispatcher: Dispatcher | None = None
         self._fetches = Fetches(self.linked)
@@ -42,6 +44,7 @@ class Worker:
 
         def register(handler: H) -> H:
             self._handlers.setdefault(namespace, {})[event] = handler
+            self._namespaces.report()
             return handler
 
         return register
@@ -177,7 +180,7 @@ class Worker:
         """Serves until `stop`, and dials the next node when a link ends. Raises `ConfigurationError`."""
         self._is_serving, self._fetches = True, Fetches(self.linked)
         try:
-            await self._uplink.serve(Nodes(self._url, self._key))
+            await self._uplink.serve(Nodes(self._namespaces, self._url, self._key))
         finally:
             self._is_serving = False
             self._fetches.end()
@@ -189,6 +192,7 @@ class Worker:
         with self._lock:
             self._backlog.move_to(outbox)
             self._dispatcher = dispatcher
+        self._namespaces.note_link(welcome, outbox)
         self.linked.set()
         return dispatcher
 

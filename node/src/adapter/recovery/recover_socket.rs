@@ -86,6 +86,21 @@ impl Adapter {
         pid == Some(claim.stored_pid())
     }
 
+    /// Whether the claimed socket exists with another `pid`, so that the claim cannot succeed.
+    pub(crate) fn is_foreign(&self, claim: &Claim) -> bool {
+        let pid = self.cluster.raft.read_state(|state| Some(state.socket(claim.socket)?.pid()));
+        pid.is_some_and(|pid| pid != claim.stored_pid())
+    }
+
+    /// The index up to which this node has applied the log, unless another connection than that of
+    /// `recipient` has the socket there.
+    pub(crate) fn claim_holds_at(&self, recipient: &Recipient) -> Option<u64> {
+        self.cluster.raft.read_state(|state| {
+            let newest = state.newest_claim(&self.name, recipient.id);
+            newest.is_none_or(|claim| claim == recipient.claim).then(|| state.index())
+        })
+    }
+
     /// Like [`claim`](Self::claim), for a client that may have a token.
     pub(crate) fn claim_with(
         &self,
@@ -245,6 +260,9 @@ impl Adapter {
         &self,
         missed: MissedDisconnect,
     ) -> OutgoingEvents {
+        if self.cluster.acts_as_0_1_2() {
+            return OutgoingEvents::default();
+        }
         let MissedDisconnect { socket, claim, backlog, has_gap, is_unsent } = missed;
         let Some(mut socket) = self.connecting().remove(&(socket, claim)) else {
             return OutgoingEvents::default();

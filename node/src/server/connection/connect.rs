@@ -55,7 +55,7 @@ pub(in crate::server) async fn connect(
     let io = socket.io();
     let mut turn = io.0.connect_gate.turn(arrival);
     let mut login = None;
-    let tokens = io.tokens().filter(|it| it.checks(socket.namespace_name(), socket.raw_auth()));
+    let tokens = io.tokens().filter(|it| it.checks(socket.namespace_name(), socket.credentials()));
     if let Some(tokens) = tokens {
         let needs_session = claim.is_none() || !middleware.is_empty();
         // Boxed, so that a CONNECT without a token does not pay for the size of this future.
@@ -71,6 +71,10 @@ pub(in crate::server) async fn connect(
         login = Some(accepted);
     } else if !enter(&mut turn, &socket).await {
         return;
+    }
+    // Middleware must not see the id of another client's socket. A worker would end that socket.
+    if !middleware.is_empty() && claim.is_some_and(|claim| socket.adapter().is_foreign(&claim)) {
+        return refuse_recovery(&socket, RecoveryRefusal::OtherClaims);
     }
     let checks =
         async { choose_session(&socket, token).await && run_middleware(&socket, middleware).await };
@@ -123,9 +127,14 @@ async fn choose_session(socket: &Socket, token: Result<Option<String>, NoSession
     }
     let is_new = socket.session_ref().is_some_and(|session| session.max_age_to_create().is_some());
     if is_new && !socket.recovered() && io.check_new_session(socket.session_id()).is_err() {
-        // Other sessions will end, so the client must try again.
         metrics::CONNECTS_REFUSED.session.add(1);
-        socket.recipient().outbox.close_because(ServerCause::SessionsFull);
+        if io.cluster().acts_as_0_1_2() {
+            let data = serde_json::json!({"code": "TooManySessions"});
+            reject(socket, &ConnectError::with_data(ErrorKind::SessionsFull.to_string(), data));
+        } else {
+            // Other sessions will end, so the client must try again.
+            socket.recipient().outbox.close_because(ServerCause::SessionsFull);
+        }
         return false;
     }
     true
@@ -197,13 +206,7 @@ async fn register_socket(
         turn.leave();
         match result {
             Ok(outcome @ (Outcome::UnknownSocket | Outcome::Refused(_))) if claim.is_some() => {
-                let reason = refusal_reason(&outcome);
-                reason.counter().add(1);
-                debug!(socket = %socket.id(), reason = reason.as_str(), "recovery refused");
-                if adapter.refuse_claim(socket.recipient()) {
-                    socket.recipient().outbox.nudge();
-                }
-                return;
+                return refuse_recovery(socket, refusal_reason(&outcome));
             }
             // The outbox cannot hold what the client has missed, or the client has left.
             Ok(_) if claim.is_some() && socket.recipient().phase() >= Phase::NotRecovered => return,
@@ -228,6 +231,15 @@ async fn register_socket(
                 }
             }
         }
+    }
+}
+
+/// The client then gets a new socket.
+fn refuse_recovery(socket: &Socket, reason: RecoveryRefusal) {
+    reason.counter().add(1);
+    debug!(socket = %socket.id(), reason = reason.as_str(), "recovery refused");
+    if socket.adapter().refuse_claim(socket.recipient()) {
+        socket.recipient().outbox.nudge();
     }
 }
 

@@ -45,7 +45,7 @@ pub(super) async fn log_in(
     gate: impl Future<Output = bool>,
 ) -> Option<Login> {
     let turn = socket.shared().after_renewals().await;
-    let mut grant = tokens.admit(socket.raw_auth(), socket.cluster()).await;
+    let mut grant = tokens.admit(socket.credentials(), socket.cluster()).await;
     if let Ok(grant) = &mut grant {
         let checked = Instant::now();
         if !gate.await {

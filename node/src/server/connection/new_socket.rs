@@ -8,9 +8,11 @@ use super::connect::{connect_error, log_refusal};
 use super::phase_steps::Handled;
 use super::{ConnectionSockets, SocketEntry, connect};
 use crate::adapter::{Claim, Recipient};
+use crate::auth::Credentials;
 use crate::engineio::{Revision, ServerCause};
 use crate::limits::RateUsage;
 use crate::server::base::connect_error::ConnectError;
+use crate::server::base::parent_rule::NoWorker;
 use crate::server::base::session_store::sessions::NoSession;
 use crate::server::base::socketio2_clients;
 use crate::server::handlers::handler;
@@ -38,7 +40,8 @@ impl ConnectionSockets {
         if self.io.parents().is_empty() {
             return self.handle_without_parent(&name, auth);
         }
-        let search = ParentSearch::start(&self.io, name, auth, self.outbox.clone());
+        let handshake = self.shared.handshake.clone();
+        let search = ParentSearch::start(&self.io, name, auth, handshake, self.outbox.clone());
         match search.result() {
             Some(parent) => self.handle_parent(search, parent),
             None => self.parent_searches.push(search),
@@ -69,6 +72,10 @@ impl ConnectionSockets {
             Err(SearchFailure::Refused(error)) => {
                 metrics::CONNECTS_REFUSED.unavailable.add(1);
                 self.refuse(&search.name, &error);
+            }
+            Err(SearchFailure::NoWorker) if self.io.cluster().acts_as_0_1_2() => {
+                metrics::CONNECTS_REFUSED.unavailable.add(1);
+                self.refuse(&search.name, &NoWorker::refusal());
             }
             // A close would also end the client's other sockets.
             Err(SearchFailure::NoWorker) if self.shared.has_connected_socket() => {
@@ -158,7 +165,8 @@ impl ConnectionSockets {
         if !is_skipped {
             middleware.extend_from_slice(&namespace.handlers().middleware);
         }
-        let is_apart = self.io.is_open_beside_tokens(namespace.name(), auth.as_deref());
+        let shown = Credentials { auth: auth.as_deref(), headers: &self.shared.handshake.headers };
+        let is_apart = self.io.is_open_beside_tokens(namespace.name(), shown);
         let session = if is_apart { SessionId::random() } else { self.session };
         let socket = Socket::new(
             recipient,

@@ -14,7 +14,7 @@ use tracing::debug;
 
 use super::ConnectionSockets;
 use super::login::{as_stored, has_logins, merge, record, start_over};
-use crate::auth::{Grant, MayJoin, Rights, TokenRefusal, Tokens, USER_KEY};
+use crate::auth::{Credentials, Grant, MayJoin, Rights, TokenRefusal, Tokens, USER_KEY};
 use crate::engineio::ServerCause;
 use crate::errors::ErrorKind;
 use crate::metrics::push_metrics::{TOKEN_EXPIRIES, TokenOutcome};
@@ -133,7 +133,7 @@ impl Renewal {
     /// Returns when the new token expires.
     async fn renew(&self, auth: Option<&str>) -> Result<Instant, Failure> {
         let socket = &self.socket;
-        let grant = self.tokens.admit(auth, socket.cluster()).await?;
+        let grant = self.tokens.admit(Credentials { auth, headers: &[] }, socket.cluster()).await?;
         let expires_at = Instant::now() + grant.expires_in;
         let old = socket.token().ok_or(ErrorKind::Gone)?.clone();
         if old.rights.session.get(USER_KEY) != grant.rights.session.get(USER_KEY) {

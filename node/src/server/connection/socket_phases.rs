@@ -136,7 +136,7 @@ impl ConnectionSockets {
         self.core.handle_accepted(socket.namespace_name());
         // A client has one session: its next sockets share the session of the recovered one.
         if socket.recovered()
-            && !self.io.is_open_beside_tokens(socket.namespace_name(), socket.raw_auth())
+            && !self.io.is_open_beside_tokens(socket.namespace_name(), socket.credentials())
             && !socket.has_own_session()
         {
             self.session = socket.session_id();

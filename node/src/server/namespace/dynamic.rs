@@ -15,6 +15,7 @@ use bytestring::ByteString;
 use serde::Serialize;
 
 use crate::adapter::{DeliveryMode, Outbox};
+use crate::auth::Credentials;
 use crate::errors::write_with_causes;
 use crate::server::base::connect_error::ConnectError;
 use crate::server::base::parent_rule::{NoWorker, Rule};
@@ -29,6 +30,7 @@ use crate::server::objects::namespace_object::{NamespaceHandle, ParentInner};
 use crate::server::objects::server_object::Io;
 use crate::server::objects::socket_object::Socket;
 use crate::server::socket::companions::MakeCompanion;
+use crate::transport::Handshake;
 
 /// The pattern of [`Io::of_pattern`] is not a valid regular expression.
 #[derive(thiserror::Error)]
@@ -78,17 +80,20 @@ impl ParentSearch {
         io: &Io,
         name: ByteString,
         auth: Option<ByteString>,
+        handshake: Arc<Handshake>,
         outbox: Arc<Outbox>,
     ) -> Self {
         let found = Arc::new(OnceLock::new());
         let (parents, result) = (io.parents(), found.clone());
         let (wanted_name, client_auth) = (name.clone(), auth.clone());
-        let tokens = io.tokens().filter(|tokens| tokens.checks(&name, auth.as_deref())).cloned();
+        let tokens = io.tokens().cloned();
         let cluster = io.cluster().clone();
         let search = async move {
+            let shown = Credentials { auth: client_auth.as_deref(), headers: &handshake.headers };
             // A client without a valid token must not create a namespace, which takes memory.
             let first = if let Some(tokens) = tokens
-                && let Err(refusal) = tokens.admit(client_auth.as_deref(), &cluster).await
+                && tokens.checks(&wanted_name, shown)
+                && let Err(refusal) = tokens.admit(shown, &cluster).await
             {
                 let Some(error) = token_refusals::refuse(&refusal, &outbox) else { return };
                 Err(SearchFailure::Refused(error))

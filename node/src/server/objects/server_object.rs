@@ -10,7 +10,7 @@ use bytestring::ByteString;
 use super::handler_call::BoxMiddleware;
 use super::namespace_object::{NamespaceHandle, NamespaceInner, ParentInner};
 use crate::adapter::{Cluster, DeliveryMode};
-use crate::auth::Tokens;
+use crate::auth::{Credentials, Tokens};
 use crate::limits::Rate;
 use crate::server::base::connect_gate::ConnectGate;
 use crate::server::base::gone_socket::DepartedHook;
@@ -150,9 +150,9 @@ impl Io {
     pub(in crate::server) fn is_open_beside_tokens(
         &self,
         namespace: &str,
-        auth: Option<&str>,
+        shown: Credentials<'_>,
     ) -> bool {
-        self.tokens().is_some_and(|tokens| !tokens.checks(namespace, auth))
+        self.tokens().is_some_and(|tokens| !tokens.checks(namespace, shown))
     }
 
     /// Makes the namespaces that `tokens` guards ask for a token. Only the first call counts.

@@ -16,7 +16,7 @@ use super::handler_call::{BoxEventMiddleware, BoxHandler};
 use super::namespace_object::{NamespaceHandle, NamespaceInner};
 use super::server_object::Io;
 use crate::adapter::{Adapter, Cluster, Phase, PidBinding, Recipient};
-use crate::auth::Rights;
+use crate::auth::{Credentials, Rights};
 use crate::server::base::handshake_details::HandshakeDetails;
 use crate::server::base::listeners::{EventListeners, Listeners};
 use crate::server::base::session_store::sessions::SessionRef;
@@ -178,7 +178,7 @@ impl Socket {
         &self.0.recipient
     }
 
-    pub(in crate::server) fn adapter(&self) -> &Arc<Adapter> {
+    pub(crate) fn adapter(&self) -> &Arc<Adapter> {
         &self.0.namespace.adapter
     }
 
@@ -188,6 +188,10 @@ impl Socket {
 
     pub(in crate::server) fn raw_auth(&self) -> Option<&str> {
         self.0.auth.as_deref()
+    }
+
+    pub(in crate::server) fn credentials(&self) -> Credentials<'_> {
+        Credentials { auth: self.raw_auth(), headers: &self.shared().handshake.headers }
     }
 
     pub(crate) fn auth_text(&self) -> Option<ByteString> {

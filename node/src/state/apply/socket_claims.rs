@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use super::effect::{Effect, Effects, MissedDisconnect, Recovered};
-use crate::state::State;
 use crate::state::change::id::SessionId;
 use crate::state::change::log_position::LogPosition;
 use crate::state::change::outcome::{ClaimRefusal, Outcome};
 use crate::state::change::{ChangeContext, Owner, SocketClaim};
 use crate::state::recovery::claim_backlog::Backlog;
 use crate::state::recovery::departures::Departure;
+use crate::state::{ClaimKey, Namespace, SocketId, State};
 
 impl State {
     /// A client claims its socket. The socket moves to the proposer, even if another node still
@@ -118,6 +118,11 @@ impl State {
             return None;
         }
         self.windows.get(&claim.namespace)?.history(&id)?.data.clone()
+    }
+
+    /// The connection that has a recoverable socket, or had it last.
+    pub(crate) fn newest_claim(&self, namespace: &Namespace, socket: SocketId) -> Option<ClaimKey> {
+        Some(self.windows.get(namespace)?.history(&socket.to_bits())?.claim)
     }
 
     /// The effect of a successful claim.

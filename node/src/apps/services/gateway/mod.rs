@@ -49,6 +49,7 @@ use crate::state::{FeatureLevel, NodeId};
 use clients::{RemoteWorkers, Router};
 use protocol::{ChannelId, Notice, NoticeContent};
 
+pub(crate) use clients::WorkerNamespaces;
 pub use config::GatewayConfig;
 pub use placement::Placement;
 
@@ -95,6 +96,8 @@ pub(crate) struct NodeDetails {
     pub(crate) placement: Option<Placement>,
     /// Whether `presence.notify` is `application`.
     pub(crate) notifies_workers: bool,
+    /// The setting `compatibility`, which also applies to workers.
+    pub(crate) compatibility: Option<String>,
     /// The settings that workers compare with their own options.
     pub(crate) settings: Value,
 }

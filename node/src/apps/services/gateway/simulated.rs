@@ -19,6 +19,7 @@ pub fn start(io: &Io, lease: Duration, placement: Option<Placement>) -> impl Fn(
         lease,
         placement,
         notifies_workers: false,
+        compatibility: None,
         settings: serde_json::Value::Null,
     };
     let gateway = Gateway::start(io, config, node);

@@ -71,7 +71,12 @@ impl ClientEvents {
         names.sort_unstable();
         names.dedup();
         Self {
-            push: Push { io: io.clone(), max_keys: config.max_keys, has_push_app: true },
+            push: Push {
+                io: io.clone(),
+                max_keys: config.max_keys,
+                has_push_app: true,
+                gateway: None,
+            },
             webhook,
             names,
             timeout,

@@ -30,6 +30,7 @@ use serde_json::{Map, Value};
 use tracing::warn;
 
 use crate::adapter::{Adapter, DeliveryMode, EmitFlags};
+use crate::apps::services::gateway::Gateway;
 use crate::errors::ErrorKind;
 use crate::limits::WarningLimit;
 use crate::metrics::push_metrics::{CallName, ErrorCode, FILTER_HINTS};
@@ -53,6 +54,7 @@ struct Push {
     /// `push.max_keys`.
     max_keys: u32,
     has_push_app: bool,
+    gateway: Option<Arc<Gateway>>,
 }
 
 /// The answer to a call that has succeeded.
@@ -166,7 +168,7 @@ impl Push {
     }
 
     fn served(&self) -> Served<'_> {
-        Served { io: &self.io, has_push_app: self.has_push_app }
+        Served { io: &self.io, has_push_app: self.has_push_app, gateway: self.gateway.as_deref() }
     }
 
     /// The adapter of a namespace, if this node has one. It may have no client in a dynamic one.

@@ -7,6 +7,7 @@
 use super::call_error::CallError;
 use super::calls::{Call, Recipients, Write};
 use super::config::{PushKey, Scope};
+use crate::apps::services::gateway::{Gateway, WorkerNamespaces};
 use crate::apps::services::keys::{self, KeyHash};
 use crate::auth::USER_KEY;
 use crate::metrics::push_metrics::ErrorCode;
@@ -27,6 +28,7 @@ pub(super) struct Served<'a> {
     pub(super) io: &'a Io,
     /// The application `push` refuses all clients of `/`, unless `auth.namespaces` has it.
     pub(super) has_push_app: bool,
+    pub(super) gateway: Option<&'a Gateway>,
 }
 
 fn forbidden(problem: impl Into<String>) -> CallError {
@@ -67,21 +69,39 @@ impl Permissions {
     }
 
     /// Whether the key has each namespace that a connection can be in.
-    fn has_connections(&self, Served { io, has_push_app }: Served<'_>) -> bool {
+    fn has_connections(&self, Served { io, has_push_app, gateway }: Served<'_>) -> bool {
         let has_root = || {
             self.has("/") || (has_push_app && io.tokens().is_some_and(|tokens| !tokens.guards("/")))
         };
         !self.is_limited()
-            || (io.parents().is_empty()
+            || (io.parents().len() == usize::from(gateway.is_some())
+                && gateway.is_none_or(|gateway| self.has_namespaces_of_workers(gateway, io))
                 && has_root()
                 && io.namespaces().iter().all(|it| it.name() == "/" || self.has(it.name())))
+    }
+
+    /// Also looks at the sockets, which can outlive their worker, or have one that names nothing.
+    fn has_namespaces_of_workers(&self, gateway: &Gateway, io: &Io) -> bool {
+        let named = gateway.worker_namespaces();
+        io.cluster().raft().read_state(|state| match named {
+            WorkerNamespaces::Unknown => state.sockets_len() == 0,
+            WorkerNamespaces::Only(names) => {
+                names.iter().all(|name| self.has(name))
+                    && state.namespaces().all(|name| self.has(name))
+            }
+            WorkerNamespaces::Any => false,
+        })
+    }
+
+    fn has_token_namespaces(&self, io: &Io) -> bool {
+        io.tokens().is_none_or(|tokens| tokens.namespaces().iter().all(|name| self.has(name)))
     }
 
     /// Whether the key has each namespace that can share a session with `namespace`. Beside
     /// namespaces with tokens, each socket of another one has a session of its own.
     pub(super) fn has_sessions_of(&self, namespace: &str, served: Served<'_>) -> bool {
         let by_tokens = served.io.tokens().is_some_and(|tokens| {
-            !tokens.guards(namespace) || tokens.namespaces().iter().all(|name| self.has(name))
+            !tokens.guards(namespace) || self.has_token_namespaces(served.io)
         });
         by_tokens || self.has_connections(served)
     }
@@ -91,7 +111,11 @@ impl Permissions {
         if !self.is_limited() {
             return Ok(());
         }
-        match call {
+        let is_unknown = |it: &Gateway| it.worker_namespaces() == WorkerNamespaces::Unknown;
+        let may_pass_later = self.has("/")
+            && served.gateway.is_some_and(is_unknown)
+            && served.io.cluster().raft().read_state(|state| state.sockets_len() > 0);
+        let checked = match call {
             Call::Write(to, write) => self.check_write(to, write, served),
             Call::Batch(writes) => writes.iter().enumerate().try_for_each(|(at, (to, write))| {
                 let checked = self.check_write(to, write, served);
@@ -100,7 +124,13 @@ impl Permissions {
             Call::Ask { to, .. } | Call::Sockets { to, .. } => self.check_filter(to, served),
             // The keys of `info` are meant for clients.
             Call::Members { .. } | Call::Token { .. } => Ok(()),
+        };
+        let hides_sessions = || matches!(call, Call::Sockets { to, .. } if !self.has_sessions_of(&to.namespace, served));
+        if may_pass_later && (checked.is_err() || hides_sessions()) {
+            let problem = "no worker has told this node its namespaces yet; try again";
+            return Err(CallError::new(ErrorCode::Overloaded, problem));
         }
+        checked
     }
 
     fn check_write(
@@ -124,6 +154,12 @@ impl Permissions {
                 "this call closes connections, also in namespaces that this key lacks; use a key \
                  without namespaces",
             )),
+            // A revocation outlasts the workers that serve now.
+            Write::Revoke(_)
+                if served.gateway.is_some() && !self.has_token_namespaces(served.io) =>
+            {
+                Err(forbidden("revoke needs a key with all of auth.namespaces"))
+            }
             _ => self.check_filter(to, served),
         }
     }

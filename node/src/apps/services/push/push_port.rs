@@ -30,6 +30,7 @@ use super::calls::Call;
 use super::config::PushConfig;
 use super::permissions::Permissions;
 use super::{Answer, Push};
+use crate::apps::services::gateway::Gateway;
 use crate::apps::services::keys;
 use crate::limits::WarningLimit;
 use crate::metrics::push_metrics::{CallName, ErrorCode};
@@ -90,6 +91,7 @@ impl PushPort {
         io: &Io,
         config: PushConfig,
         has_push_app: bool,
+        gateway: Option<Arc<Gateway>>,
         indexed_keys: &[String],
         tls: Option<ClientTls>,
         keep_alive: Duration,
@@ -97,7 +99,7 @@ impl PushPort {
         let keys: Value = indexed_keys.iter().map(|key| json!({"required": [key]})).collect();
         Self {
             description: OPENAPI.replace(INDEXED_KEYS, &keys.to_string()).into(),
-            push: Push { io: io.clone(), max_keys: config.max_keys, has_push_app },
+            push: Push { io: io.clone(), max_keys: config.max_keys, has_push_app, gateway },
             keys: ArcSwap::from_pointee(permissions(&config)),
             anybody: Arc::default(),
             permits: Arc::new(Semaphore::new(config.max_connections)),

@@ -14,6 +14,7 @@ mod remote_workers;
 mod router_workers;
 mod routing;
 mod server_hooks;
+mod worker_namespaces;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use tokio::time::Instant;
 use super::FastMap;
 use super::config::GatewayConfig;
 use super::placement::Placement;
-use super::protocol::{ConnectionNumber, SLOTS, SocketNumber};
+use super::protocol::{ConnectionNumber, SLOTS, SocketNumber, UNWANTED_ACK};
 use crate::metrics::NodeGauges;
 use crate::server::{Ack, Conn, ConnectError, Reason, Socket};
 use crate::socketio::Payload;
@@ -37,6 +38,7 @@ use routing::{
 pub(super) use remote_workers::RemoteWorkers;
 pub(super) use routing::{WorkerId, WorkerQuestion};
 pub(super) use server_hooks::add_parent;
+pub(crate) use worker_namespaces::WorkerNamespaces;
 
 /// A worker gets the id of an ack plus one, because 0 means "no ack". This number must be exact in
 /// JavaScript.
@@ -69,6 +71,7 @@ pub(super) struct Router {
     /// The worker that has confirmed the last batch of presence events.
     presence_worker: Option<WorkerId>,
     last_asked_for_presence: Option<WorkerId>,
+    namespaces: WorkerNamespaces,
     /// The newest socket with each id.
     by_id: FastMap<SocketId, SocketNumber>,
     /// During a recovery, two sockets have the same id. Their claims differ.
@@ -89,6 +92,8 @@ struct RoutedSocket {
     socket: Socket,
     connection: ConnectionNumber,
     progress: SocketProgress,
+    /// See `AgentUpdate::Socket`.
+    claimed_at: u64,
     /// Set while the node's middleware waits for a verdict.
     middleware: Option<VerdictSender>,
     /// Whether an [`Item::Rooms`] for this socket is queued and not yet sent.
@@ -116,6 +121,7 @@ struct Worker {
     checks_requests: bool,
     /// Whether the worker knows the frame `presence`.
     takes_presence: bool,
+    namespaces: Vec<String>,
     /// Where the answer to each open question goes, by the number of the question.
     questions: FastMap<u64, oneshot::Sender<ByteString>>,
     /// Wakes the task that sends the items.
@@ -147,6 +153,7 @@ impl Router {
             has_failures: false,
             presence_worker: None,
             last_asked_for_presence: None,
+            namespaces: WorkerNamespaces::default(),
             by_sid: FastMap::default(),
             by_id: FastMap::default(),
             by_claim: FastMap::default(),
@@ -234,6 +241,7 @@ impl Router {
     fn add_socket(
         &mut self,
         socket: &Socket,
+        claimed_at: u64,
         middleware: Option<VerdictSender>,
     ) -> (SocketNumber, Option<ConnectionNumber>) {
         let phase = match middleware {
@@ -247,6 +255,7 @@ impl Router {
             socket: socket.clone(),
             connection,
             progress: SocketProgress::new(phase),
+            claimed_at,
             middleware,
             has_stale_rooms: false,
             has_stale_session: false,
@@ -308,9 +317,26 @@ impl Router {
             return;
         }
         for item in self.withdraw_socket(previous) {
-            if let Item::Event { payload, read_at, .. } = item {
-                self.push_for(number, Item::Event { socket: number, payload, ack: 0, read_at });
+            if let Item::Event { payload, ack, read_at, .. } = item {
+                let ack = if ack == 0 { 0 } else { UNWANTED_ACK };
+                self.push_for(number, Item::Event { socket: number, payload, ack, read_at });
             }
+        }
+    }
+
+    /// Removes the ended sockets of a waiting connection that live on in another connection, unless
+    /// they have events left. The next worker would run `disconnect` for a connected client.
+    fn withdraw_superseded(&mut self, number: ConnectionNumber) {
+        let Some(connection) = self.connections.get(&number) else { return };
+        let is_needless = |socket: &SocketNumber| {
+            self.sockets.get(socket).is_some_and(|routed| {
+                routed.progress.has_ended()
+                    && !connection.queue.has_events_of(*socket)
+                    && is_superseded(&routed.socket)
+            })
+        };
+        for socket in connection.sockets.iter().copied().filter(is_needless).collect::<Vec<_>>() {
+            self.withdraw_socket(socket);
         }
     }
 
@@ -459,6 +485,11 @@ fn announce(number: SocketNumber, routed: &mut RoutedSocket) -> Option<Item> {
         }
         NeededFrame::Connected => Item::Connected(number),
     })
+}
+
+/// Whether the log has given the socket to another connection.
+fn is_superseded(socket: &Socket) -> bool {
+    socket.adapter().claim_holds_at(socket.recipient()).is_none()
 }
 
 fn handshake_bytes(socket: &Socket) -> usize {

@@ -31,13 +31,14 @@ impl Gateway {
     pub(crate) fn handle_agent_notice(self: &Arc<Self>, notice: Notice) {
         let (mut workers, channel) = (lock(&self.remote_workers), notice.channel);
         let Some(worker) = workers.get_mut(&channel) else {
-            let NoticeContent::Offer { incarnation, checks_requests, takes_presence } =
+            let NoticeContent::Offer { incarnation, checks_requests, takes_presence, namespaces } =
                 notice.content
             else {
                 return self.refuse_notice(channel.node, &notice);
             };
             let (id, wake) = self.router().add_worker(channel.agent, channel.slot, checks_requests);
             self.router().set_takes_presence(id, takes_presence);
+            self.router().set_namespaces(id, namespaces);
             let (frames, replies) = (Unconfirmed::new(), InOrder::new());
             workers.insert(
                 channel,

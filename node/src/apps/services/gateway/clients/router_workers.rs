@@ -12,10 +12,12 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use super::routing::{ConnectPhase, Item, Stage, WorkerQueue, choose_worker};
-use super::{RoutedConnection, RoutedSocket, Router, Worker, WorkerId, WorkerQuestion};
+use super::{
+    RoutedConnection, RoutedSocket, Router, Worker, WorkerId, WorkerQuestion, is_superseded,
+};
 use crate::apps::services::gateway::protocol::{
     AgentUpdate, ConnectionNumber, FrameBatch, Frames, Json, OWN_SLOT, RouterSlot, SocketAction,
-    SocketNumber, WorkerCommand, WorkerReply, names_for_worker, without_slot,
+    SocketNumber, UNWANTED_ACK, WorkerCommand, WorkerReply, names_for_worker, without_slot,
 };
 use crate::apps::services::gateway::{FastMap, Gateway, ticks};
 use crate::engineio::ServerCause;
@@ -117,6 +119,7 @@ impl Router {
     }
 
     pub(super) fn assign(&mut self, number: ConnectionNumber, id: WorkerId) {
+        self.withdraw_superseded(number);
         if let Some(connection) = self.connections.get_mut(&number)
             && let Some(worker) = self.workers.get_mut(&id)
         {
@@ -164,6 +167,7 @@ impl Router {
     pub(crate) fn remove_worker(&mut self, id: WorkerId, now: Instant) {
         MOVES_LOST.add(self.hand_over(id, HandoverCause::Lost { at: now }));
         self.workers.remove(&id);
+        self.collect_namespaces();
         self.report_workers();
     }
 
@@ -236,6 +240,7 @@ impl Router {
                 self.act_before_connect(worker, number.without_slot(), action)
             }
             WorkerCommand::Done(count) => self.handle_done(worker, count, now()),
+            WorkerCommand::Namespaces(names) => self.set_namespaces(worker, names),
             WorkerCommand::Drain => self.drain_worker(worker),
             WorkerCommand::Release => self.release_worker(worker),
             // The agent carries these out.
@@ -280,7 +285,8 @@ impl Router {
         let worker =
             self.has_failures.then(|| self.workers.get(&self.worker_of(socket)?)).flatten();
         let failed_until = worker.and_then(|worker| worker.failed_until);
-        let Some((routed, id)) = self.sockets.get_mut(&socket).zip(ack.checked_sub(1)) else {
+        let id = ack.checked_sub(1).filter(|_| ack != UNWANTED_ACK);
+        let Some((routed, id)) = self.sockets.get_mut(&socket).zip(id) else {
             return;
         };
         let read_at = routed.unanswered.read_at(ack);
@@ -344,6 +350,7 @@ impl Router {
         }
         if let Err(error) = verdict
             && !routed.progress.has_ended()
+            && !is_superseded(&routed.socket)
         {
             let (sid, socket) = (&routed.socket.handshake().sid, routed.socket.id());
             debug!(%sid, %socket, %error, "a worker refused a connected socket");
@@ -357,7 +364,7 @@ impl Router {
     }
 
     /// Carries out an action of middleware. Only this node can, because the cluster does not know
-    /// the socket yet.
+    /// the socket yet. Also ends a socket whose disconnect the cluster could not commit.
     fn act_before_connect(&mut self, worker: WorkerId, number: SocketNumber, action: SocketAction) {
         let Some(RoutedSocket { socket, .. }) = self.socket_of(worker, number) else { return };
         match action {
@@ -565,7 +572,7 @@ impl ItemWriter<'_> {
     fn connect(&mut self, number: SocketNumber, connection: ConnectionNumber, stage: Stage) {
         let Some(routed) = self.sockets.get_mut(&number) else { return };
         let epoch = self.connections.get(&routed.connection).and_then(|routed| routed.epoch);
-        let RoutedSocket { socket, session_revision, .. } = routed;
+        let RoutedSocket { socket, session_revision, claimed_at, .. } = routed;
         let (session, revision) = socket.session().text();
         *session_revision = revision;
         let (handshake, conn) = (socket.handshake_details(), socket.conn());
@@ -602,6 +609,7 @@ impl ItemWriter<'_> {
             id,
             namespace,
             rooms,
+            claimed_at: *claimed_at,
         });
         if stage != Stage::Asking {
             self.batch.updates.push(AgentUpdate::Connected(number));

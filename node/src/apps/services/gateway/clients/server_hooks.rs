@@ -13,7 +13,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::routing::{Item, MAX_LOST_WORKERS};
 use super::{VerdictSender, WorkerId, WorkerQuestion};
 use crate::apps::services::gateway::Gateway;
-use crate::apps::services::gateway::protocol::{ConnectionNumber, Json, SocketNumber};
+use crate::apps::services::gateway::protocol::{
+    ConnectionNumber, Json, OLDEST_CLAIM, SocketNumber,
+};
 use crate::engineio::ServerCause;
 use crate::metrics::worker_metrics::CLIENTS_TURNED_AWAY;
 use crate::server::{
@@ -40,6 +42,9 @@ const ASK_AGAIN_PAUSE: Duration = Duration::from_millis(200);
 /// takes no packets.
 fn turn_away(socket: &Socket) -> ConnectError {
     CLIENTS_TURNED_AWAY.add(1);
+    if socket.io().cluster().acts_as_0_1_2() {
+        return NoWorker::refusal();
+    }
     socket.conn().close_because(ServerCause::NoWorker);
     ConnectError::new(NO_BACKEND)
 }
@@ -155,6 +160,7 @@ impl Gateway {
         let has_waited = self.has_waited_in_vain.fetch_and(worker.is_none(), Ordering::Relaxed);
         let must_pass = || {
             (self.io.tokens().is_some() && !has_waited)
+                || self.io.cluster().acts_as_0_1_2()
                 || !self.io.has_only_children_of(&self.parent)
         };
         match worker {
@@ -215,14 +221,16 @@ impl Gateway {
 
     /// The middleware: waits for the verdict of the worker's middleware.
     async fn admit(self: Arc<Self>, socket: Socket) -> Result<(), ConnectError> {
+        let refuses = self.io.cluster().acts_as_0_1_2();
         // A close would also end the client's other sockets.
-        let must_stay = || socket.conn().has_connected_socket();
+        let must_stay = || !refuses && socket.conn().has_connected_socket();
         let handshake = socket.handshake();
         while handshake.extensions.get::<Unchecked>().is_some()
             && socket.recipient().is_connecting()
         {
             match self.verdict(request_question(handshake)).await {
                 Ok(None) => break,
+                Ok(Some(message)) if refuses => return Err(ConnectError::new(message)),
                 // The next handshake of the client gets this refusal, which does not stop it.
                 Ok(Some(message)) => {
                     socket.conn().close_because(ServerCause::WorkerClosed);
@@ -285,7 +293,12 @@ impl Gateway {
         socket: &Socket,
         middleware: Option<VerdictSender>,
     ) -> (SocketNumber, Option<ConnectionNumber>) {
-        let (number, new_connection) = self.router().add_socket(socket, middleware);
+        let claimed_at = match middleware {
+            _ if !socket.recovered() => OLDEST_CLAIM,
+            Some(_) => self.io.cluster().raft().applied_index(),
+            None => socket.adapter().claim_holds_at(socket.recipient()).unwrap_or(OLDEST_CLAIM),
+        };
+        let (number, new_connection) = self.router().add_socket(socket, claimed_at, middleware);
         if let Some(connection) = new_connection {
             let gateway = self.clone();
             socket.conn().on_upgrade(move || {

@@ -41,6 +41,8 @@ pub(crate) enum NoticeContent {
         checks_requests: bool,
         #[serde(default)]
         takes_presence: bool,
+        #[serde(default)]
+        namespaces: Vec<String>,
     },
     /// From a router: the text has `count` frames for the worker.
     Frames {

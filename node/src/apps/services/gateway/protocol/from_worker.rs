@@ -32,6 +32,9 @@ pub(crate) struct Hello {
     /// Whether the worker answers the frame `presence`.
     #[serde(default)]
     pub(crate) presence: bool,
+    /// The namespaces that the worker serves, or `*` for any. Empty if it does not say.
+    #[serde(default)]
+    pub(crate) namespaces: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -59,6 +62,7 @@ pub(crate) enum WorkerCommand {
         args: ByteString,
         ask: u64,
     },
+    Namespaces(Vec<String>),
     Done(usize),
     Drain,
     Release,
@@ -180,6 +184,7 @@ impl CommandParser<'_> {
                 rooms: self.value()?,
                 ask: self.number()?,
             },
+            "namespaces" => WorkerCommand::Namespaces(self.value()?),
             "drain" => WorkerCommand::Drain,
             "release" => WorkerCommand::Release,
             kind => return self.with_target(kind),

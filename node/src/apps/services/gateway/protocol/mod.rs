@@ -19,7 +19,7 @@ pub(super) use resending::{InOrder, Unconfirmed};
 pub(super) use router_numbers::{
     ConnectionNumber, OWN_SLOT, RouterSlot, SLOTS, SocketNumber, slot_of, without_slot,
 };
-pub(super) use to_worker::{AgentUpdate, FrameBatch, Frames, Json};
+pub(super) use to_worker::{AgentUpdate, FrameBatch, Frames, Json, OLDEST_CLAIM, UNWANTED_ACK};
 
 /// The version of `docs/worker-protocol.md`.
 pub(super) const VERSION: u32 = 1;

@@ -51,8 +51,14 @@ impl Notice {
 
 fn content_to_wire(content: &NoticeContent) -> Content {
     match *content {
-        NoticeContent::Offer { incarnation, checks_requests, takes_presence } => {
-            Content::Offer(proto::Offer { incarnation, checks_requests, takes_presence })
+        NoticeContent::Offer { incarnation, checks_requests, takes_presence, ref namespaces } => {
+            let namespaces = namespaces.clone();
+            Content::Offer(proto::Offer {
+                incarnation,
+                checks_requests,
+                takes_presence,
+                namespaces,
+            })
         }
         NoticeContent::Frames { number, count, ref updates } => {
             let updates = updates.iter().map(update_to_wire).collect();
@@ -69,9 +75,12 @@ fn content_to_wire(content: &NoticeContent) -> Content {
 
 fn content_from_wire(content: Content) -> Option<NoticeContent> {
     Some(match content {
-        Content::Offer(proto::Offer { incarnation, checks_requests, takes_presence }) => {
-            NoticeContent::Offer { incarnation, checks_requests, takes_presence }
-        }
+        Content::Offer(proto::Offer {
+            incarnation,
+            checks_requests,
+            takes_presence,
+            namespaces,
+        }) => NoticeContent::Offer { incarnation, checks_requests, takes_presence, namespaces },
         Content::Frames(proto::Frames { number, count, updates }) => {
             let updates = updates.into_iter().map(update_from_wire).collect::<Option<_>>()?;
             NoticeContent::Frames { number, count: count.try_into().ok()?, updates }
@@ -90,13 +99,14 @@ fn content_from_wire(content: Content) -> Option<NoticeContent> {
 fn update_to_wire(update: &AgentUpdate) -> proto::Update {
     let texts = |rooms: &[ByteString]| rooms.iter().map(ByteString::to_string).collect();
     let kind = match update {
-        AgentUpdate::Socket { socket, connection, id, namespace, rooms } => {
+        AgentUpdate::Socket { socket, connection, id, namespace, rooms, claimed_at } => {
             Kind::Socket(proto::Socket {
                 socket: socket.0,
                 connection: connection.0,
                 id: id.clone(),
                 namespace: namespace.clone(),
                 rooms: texts(rooms),
+                claimed_at: *claimed_at,
             })
         }
         AgentUpdate::Connected(socket) => Kind::Connected(socket.0),
@@ -119,9 +129,16 @@ fn update_to_wire(update: &AgentUpdate) -> proto::Update {
 fn update_from_wire(update: proto::Update) -> Option<AgentUpdate> {
     let texts = |rooms: Vec<String>| rooms.into_iter().map(ByteString::from).collect();
     Some(match update.kind? {
-        Kind::Socket(proto::Socket { socket, connection, id, namespace, rooms }) => {
+        Kind::Socket(proto::Socket { socket, connection, id, namespace, rooms, claimed_at }) => {
             let (socket, connection) = (SocketNumber(socket), ConnectionNumber(connection));
-            AgentUpdate::Socket { socket, connection, id, namespace, rooms: texts(rooms) }
+            AgentUpdate::Socket {
+                socket,
+                connection,
+                id,
+                namespace,
+                rooms: texts(rooms),
+                claimed_at,
+            }
         }
         Kind::Connected(socket) => AgentUpdate::Connected(SocketNumber(socket)),
         Kind::Disconnected(socket) => AgentUpdate::Disconnected(SocketNumber(socket)),
@@ -146,7 +163,14 @@ mod tests {
         let (socket, connection) = (SocketNumber(1025), ConnectionNumber(2049));
         let (id, namespace, rooms) = ("id".to_owned(), "/ü".to_owned(), vec!["a".into()]);
         let updates = vec![
-            AgentUpdate::Socket { socket, connection, id, namespace, rooms: rooms.clone() },
+            AgentUpdate::Socket {
+                socket,
+                connection,
+                id,
+                namespace,
+                rooms: rooms.clone(),
+                claimed_at: 9,
+            },
             AgentUpdate::Connected(socket),
             AgentUpdate::Disconnected(socket),
             AgentUpdate::Closed(connection),
@@ -156,7 +180,12 @@ mod tests {
             AgentUpdate::Released,
         ];
         for content in [
-            NoticeContent::Offer { incarnation: 7, checks_requests: true, takes_presence: true },
+            NoticeContent::Offer {
+                incarnation: 7,
+                checks_requests: true,
+                takes_presence: true,
+                namespaces: vec!["/".to_owned()],
+            },
             NoticeContent::Frames { number: 1, count: 2, updates },
             NoticeContent::Replies {
                 number: 3,

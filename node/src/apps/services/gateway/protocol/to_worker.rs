@@ -7,6 +7,14 @@ use bytestring::ByteString;
 use serde::{Deserialize, Serialize};
 
 use super::{ConnectionNumber, SocketNumber};
+use crate::socketio::Elements;
+
+/// The `ack` of an event that has moved to a newer connection of its socket. The handler still gets
+/// a callback, but the client does not wait for the answer.
+pub(crate) const UNWANTED_ACK: u64 = 1 << 53;
+
+/// The `claimed_at` of a socket's first connection.
+pub(crate) const OLDEST_CLAIM: u64 = 1;
 
 /// Frames that will travel in one message.
 #[derive(Debug, Default)]
@@ -60,6 +68,14 @@ impl Frames {
         self.attach(attachments);
     }
 
+    /// Replaces some frames, each by one with the same attachments.
+    pub(crate) fn rewrite(&mut self, mut replacement: impl FnMut(&str) -> Option<String>) {
+        let list = ["[0", &std::mem::take(&mut self.text), "]"].concat();
+        for frame in Elements::of(&list).skip(1) {
+            self.text.extend([",", replacement(frame).as_deref().unwrap_or(frame)]);
+        }
+    }
+
     pub(crate) fn bytes(&self) -> usize {
         self.text.len() + self.attached_bytes
     }
@@ -87,6 +103,10 @@ pub(crate) enum AgentUpdate {
         id: String,
         namespace: String,
         rooms: Vec<ByteString>,
+        /// A log index at which this connection had the socket. So a newer claim has a higher
+        /// value. Nodes before 0.1.4 send 0.
+        #[serde(default)]
+        claimed_at: u64,
     },
     Connected(SocketNumber),
     Disconnected(SocketNumber),

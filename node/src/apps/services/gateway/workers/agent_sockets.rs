@@ -69,7 +69,7 @@ impl WorkerAgent {
 
     pub(super) fn handle_update(&mut self, slot: RouterSlot, update: AgentUpdate) {
         match update {
-            AgentUpdate::Socket { socket, connection, id, namespace, rooms } => {
+            AgentUpdate::Socket { socket, connection, id, namespace, rooms, .. } => {
                 let Ok(id) = id.parse() else { return };
                 let namespace = self.gateway.use_namespace(&namespace);
                 let rooms =
@@ -100,6 +100,7 @@ impl WorkerAgent {
                 }
             }
             AgentUpdate::Disconnected(number) => {
+                self.claims.remove(number);
                 let Some(socket) = self.sockets.remove(&number) else { return };
                 socket.deferred.iter().for_each(|action| self.skip(action));
             }

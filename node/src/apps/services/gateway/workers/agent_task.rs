@@ -59,6 +59,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
     (agent.worker, inputs.router) =
         gateway.router().add_worker(agent.id, OWN_SLOT, agent.hello.allow_request);
     gateway.router().set_takes_presence(agent.worker, agent.hello.presence);
+    gateway.router().set_namespaces(agent.worker, agent.hello.namespaces.clone());
     lock(&gateway.agents).insert(agent.id, notice_sender);
     info!(worker = agent.hello.name, "worker has connected");
     agent.welcome();
@@ -87,7 +88,8 @@ impl WorkerAgent {
             "timeout_ms": config.worker_timeout.as_millis() as u64,
             "max_message_bytes": config.max_message_bytes,
             "max_data_bytes": config.max_data_bytes,
-            "features": ["sessions", "presence"],
+            "features": ["sessions", "presence", "namespaces"],
+            "compatibility": node.compatibility,
             "presence": node.notifies_workers,
             "placement": node.placement.as_ref().map(Placement::kind),
             "settings": node.settings,
@@ -121,6 +123,7 @@ impl WorkerAgent {
                 _ = inputs.ticks.tick() => {
                     self.handle_tick();
                     self.renew_lease();
+                    self.check_claims();
                     self.list().await?;
                 }
                 _ = pings.tick() => stream.ping(self.may_read())?,

@@ -14,7 +14,7 @@
 //!   its changes. So the next worker gets exactly the events whose changes were not committed.
 
 use std::collections::BTreeSet;
-use std::mem::take;
+use std::mem::{replace, take};
 
 use tokio::sync::oneshot;
 use tracing::warn;
@@ -31,7 +31,7 @@ use crate::state::{Namespace, NodeId};
 pub(super) struct RouterChannel {
     id: ChannelId,
     /// The node of the router.
-    node: NodeId,
+    pub(super) node: NodeId,
     liveness: Liveness,
     /// Whether the router has answered the offer.
     pub(super) is_open: bool,
@@ -68,7 +68,8 @@ impl RouterChannel {
 
     /// Sends the replies, behind the pending changes.
     pub(super) fn flush(&mut self, cluster: &Cluster, pending: &mut PendingChanges) {
-        if self.replies.count == 0 && !self.needs_confirmation() && !self.has_failed {
+        let is_idle = self.replies.count == 0 && !self.needs_confirmation() && !self.has_failed;
+        if is_idle || !self.is_open {
             return;
         }
         let is_direct = self.has_direct_acks();
@@ -86,7 +87,7 @@ impl RouterChannel {
 
     /// Puts all unconfirmed replies into the log, so that the next change cannot overtake them.
     pub(super) fn flush_to_log(&mut self, cluster: &Cluster, pending: &mut PendingChanges) {
-        if self.replies.count > 0 {
+        if self.replies.count > 0 && self.is_open {
             self.seal(false);
         }
         self.log(cluster, pending);
@@ -197,7 +198,9 @@ impl WorkerAgent {
                 _ => self.gateway.refuse_notice(from, &notice),
             };
         };
-        channel.is_open = true;
+        let was_open = replace(&mut channel.is_open, true);
+        // A frame `namespaces` has waited until the router knows the channel.
+        let must_flush = !was_open && channel.replies.count > 0;
         channel.liveness.handle_notice();
         channel.notices.confirm(notice.received);
         channel.confirmations.retain(|(number, _)| *number >= notice.received);
@@ -205,6 +208,9 @@ impl WorkerAgent {
             NoticeContent::Frames { number, .. } => channel.frames.insert(number, notice),
             NoticeContent::Closed => self.close_channel(slot),
             _ => {}
+        }
+        if must_flush {
+            self.persistently(Self::flush_replies);
         }
         while let Some(notice) =
             self.channels.get_mut(&slot).and_then(|channel| channel.frames.pop())
@@ -243,7 +249,8 @@ impl WorkerAgent {
                 let incarnation = self.outage.incarnation;
                 let (checks_requests, takes_presence) =
                     (self.hello.allow_request, self.hello.presence);
-                NoticeContent::Offer { incarnation, checks_requests, takes_presence }
+                let namespaces = self.hello.namespaces.clone();
+                NoticeContent::Offer { incarnation, checks_requests, takes_presence, namespaces }
             };
             self.gateway.notify(channel.node, channel.id, channel.frames.received(), content);
             let is_late =
@@ -297,6 +304,7 @@ impl WorkerAgent {
     fn close_channel(&mut self, slot: RouterSlot) {
         let Some(channel) = self.channels.remove(&slot) else { return };
         let sockets: Vec<_> = self.sockets.extract_if(|number, _| number.slot() == slot).collect();
+        sockets.iter().for_each(|(number, _)| self.claims.remove(*number));
         if !matches!(self.phase, AgentPhase::Releasing(_)) {
             for (socket, _) in sockets {
                 self.queue_frame("disconnected", format_args!("{socket},\"transport close\""));

@@ -1,10 +1,12 @@
 //! The agent of one worker. It passes frames between the worker and the routers, and carries out
 //! the actions of the worker. One task owns it: start at `agent_task.rs`.
 
+mod agent_claims;
 mod agent_sockets;
 mod agent_task;
 mod asks;
 mod channels;
+mod claim_order;
 mod listing;
 mod metered_stream;
 mod outages;
@@ -34,6 +36,7 @@ use super::{FastMap, Gateway};
 use crate::state::{Incarnation, NodeId};
 use agent_sockets::AgentSocket;
 use channels::RouterChannel;
+use claim_order::ClaimOrder;
 use pending_changes::PendingChanges;
 
 /// While this many bytes wait to be written to a worker, its agent takes no frames from its own
@@ -62,6 +65,7 @@ struct WorkerAgent {
     last_hint: Option<Instant>,
     /// The sockets of the worker, by the numbers that it knows.
     sockets: FastMap<SocketNumber, AgentSocket>,
+    claims: ClaimOrder,
     /// The sockets for which the worker gets a `rooms` frame as soon as `outgoing` has capacity.
     stale_rooms: BTreeSet<SocketNumber>,
     /// The frames of the worker's last message that are not carried out yet.
@@ -106,6 +110,7 @@ impl WorkerAgent {
             channels: BTreeMap::new(),
             last_slot: OWN_SLOT,
             sockets: FastMap::default(),
+            claims: ClaimOrder::default(),
             stale_rooms: BTreeSet::new(),
             incoming: VecDeque::new(),
             pending: PendingChanges::default(),
@@ -149,12 +154,14 @@ impl WorkerAgent {
         self.handle_batch(OWN_SLOT, batch);
     }
 
-    fn handle_batch(&mut self, slot: RouterSlot, FrameBatch { frames, updates }: FrameBatch) {
+    fn handle_batch(&mut self, slot: RouterSlot, mut batch: FrameBatch) {
         // Answers that came before these frames go first. No waker is needed, because the task
         // polls again before it sleeps.
         self.finish_steps(&mut Context::from_waker(Waker::noop()));
-        self.queue(Some(slot), frames);
-        updates.into_iter().for_each(|update| self.handle_update(slot, update));
+        self.order_claims(&mut batch);
+        self.queue(Some(slot), batch.frames);
+        batch.updates.into_iter().for_each(|update| self.handle_update(slot, update));
+        self.settle_claims();
     }
 
     /// Records that a router has confirmed the phase, or is lost. After the last router, the

@@ -28,6 +28,8 @@ pub(super) enum PendingStep {
     Action,
     /// An action that joins or leaves rooms, for one socket.
     Rooms(SocketNumber),
+    /// An action that ends one socket, and its connection too if the flag is set.
+    Disconnect(SocketNumber, bool),
     /// An action that changes a session.
     Session(SocketNumber),
     /// An emit with an ack. If it has succeeded, the agent starts to pass its answers to the

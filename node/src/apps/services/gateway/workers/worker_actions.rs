@@ -167,11 +167,12 @@ impl WorkerAgent {
             }
             SocketAction::Disconnect { close } => {
                 self.flush_replies_to_log();
-                self.pending.last_before_direct = self.track_action(
-                    operator.disconnect_sockets(close),
-                    PendingStep::Action,
-                    None,
-                );
+                let step = match target {
+                    ActionTarget::Socket(number) => PendingStep::Disconnect(number, close),
+                    ActionTarget::Selection => PendingStep::Action,
+                };
+                self.pending.last_before_direct =
+                    self.track_action(operator.disconnect_sockets(close), step, None);
             }
             // No frame sets the sessions of a selection.
             SocketAction::SetSession(_) => {}

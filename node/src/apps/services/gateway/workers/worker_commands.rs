@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 
 use tokio::time::Instant;
 
+use super::agent_claims::accept_frame;
 use super::pending_changes::{PendingStep, StepOutcome};
 use super::warnings::{Refused, code};
 use super::{AgentPhase, WorkerAgent};
 use crate::apps::services::gateway::protocol::{
-    Notice, NoticeContent, OWN_SLOT, RouterSlot, SocketAction, SocketNumber, WorkerCommand,
-    WorkerFrame, WorkerReply, slot_of,
+    Notice, NoticeContent, OWN_SLOT, RouterSlot, SocketAction, SocketNumber, UNWANTED_ACK,
+    WorkerCommand, WorkerFrame, WorkerReply, slot_of,
 };
 use crate::metrics::CLIENT_LIMITS;
 use crate::server::ErrorKind;
@@ -36,6 +37,7 @@ impl WorkerAgent {
             }
             agent.flush_message();
         });
+        self.settle_claims();
         self.retry_unlisting();
     }
 
@@ -79,6 +81,7 @@ impl WorkerAgent {
         }
         let max_data_bytes = self.gateway.config.max_data_bytes;
         match frame.command {
+            Some(WorkerCommand::Reply(_, WorkerReply::Ack(_, UNWANTED_ACK))) => {}
             Some(WorkerCommand::Reply(socket, WorkerReply::Ack(answer, ack)))
                 if slot_of(socket) == OWN_SLOT =>
             {
@@ -100,6 +103,16 @@ impl WorkerAgent {
             {
                 self.warn_of_session(number, ErrorKind::SessionTooLarge)
             }
+            Some(WorkerCommand::Reply(number, WorkerReply::Accept)) => {
+                self.claims.handle_accept(SocketNumber(number));
+                self.pass_on(number, frame)
+            }
+            // A worker refuses the socket that it replaces. Its client must not take that as final.
+            Some(WorkerCommand::Reply(number, WorkerReply::Refuse(_)))
+                if self.claims.is_displaced(SocketNumber(number)) =>
+            {
+                self.pass_on(number, accept_frame(SocketNumber(number)))
+            }
             Some(WorkerCommand::Reply(number, _)) => self.pass_on(number, frame),
             Some(WorkerCommand::Socket(number, ref action))
                 if self.record_if_early(number, action) =>
@@ -119,6 +132,11 @@ impl WorkerAgent {
             }
             Some(WorkerCommand::ServerEmit { namespace, args, ask }) => {
                 self.server_emit(&namespace, &args, ask)
+            }
+            Some(WorkerCommand::Namespaces(ref names)) => {
+                self.hello.namespaces.clone_from(names);
+                self.channels.values_mut().for_each(|it| it.replies.push_text(&frame.text));
+                self.pass_on(OWN_SLOT, frame)
             }
             Some(WorkerCommand::Done(count)) => self.pass_done(count),
             Some(WorkerCommand::Drain) => {
@@ -153,7 +171,7 @@ impl WorkerAgent {
     }
 
     /// Passes a frame to the router that `number` belongs to.
-    fn pass_on(&mut self, number: u64, frame: WorkerFrame) {
+    pub(super) fn pass_on(&mut self, number: u64, frame: WorkerFrame) {
         if let Some(channel) = self.channels.get_mut(&slot_of(number)) {
             // An ack or a `close` must follow the earlier packets of its socket. For `close`, the
             // lookup finds the connection's first socket, which has the same number.
@@ -255,7 +273,10 @@ impl WorkerAgent {
             _ if self.outage.lost_action.is_some() => {}
             (PendingStep::Failure, _) => self.gateway.router().handle_failure(self.worker),
             (
-                PendingStep::Action | PendingStep::Rooms(_) | PendingStep::Session(_),
+                PendingStep::Action
+                | PendingStep::Rooms(_)
+                | PendingStep::Disconnect(..)
+                | PendingStep::Session(_),
                 Ok(()) | Err(ErrorKind::Gone),
             )
             | (PendingStep::Ack { .. }, Ok(()))
@@ -266,11 +287,18 @@ impl WorkerAgent {
                 }
                 self.warn_of_session(socket, error)
             }
-            (step @ (PendingStep::Action | PendingStep::Rooms(_)), Err(error)) => {
+            (
+                step @ (PendingStep::Action | PendingStep::Rooms(_) | PendingStep::Disconnect(..)),
+                Err(error),
+            ) => {
                 let problem = format!("an emit, join, leave or disconnect has failed: {error}");
                 self.warn(Refused::Frame, error.as_str(), &problem);
-                if let PendingStep::Rooms(socket) = step {
-                    self.restore_rooms(socket);
+                match step {
+                    PendingStep::Rooms(socket) => self.restore_rooms(socket),
+                    PendingStep::Disconnect(socket, close) => {
+                        self.disconnect_at_router(socket, close)
+                    }
+                    _ => {}
                 }
             }
             (PendingStep::Ack { socket, ack, answer }, Err(_)) => {

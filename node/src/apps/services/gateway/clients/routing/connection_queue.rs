@@ -49,6 +49,10 @@ impl ConnectionQueue {
         self.worker().is_none() && matches!(self.held.back(), Some(Item::Closed(_)))
     }
 
+    pub(crate) fn has_events_of(&self, number: SocketNumber) -> bool {
+        self.held.iter().any(|item| matches!(item, Item::Event { socket, .. } if *socket == number))
+    }
+
     pub(crate) fn assign(&mut self, worker: WorkerId) {
         self.assignment = Assignment::Forwarding(worker);
     }

@@ -1,0 +1,260 @@
+//! Decides which connection of a recoverable socket a worker has. It does no I/O.
+//!
+//! Around a recovery, two routers can announce one socket, in either order. A worker has one socket
+//! for each id, and takes the later `connect` frame for the newer one. So the agent holds a second
+//! `connect` back, and passes it on only if the log has that claim behind the first.
+
+use std::collections::BTreeMap;
+
+use crate::apps::services::gateway::FastMap;
+use crate::apps::services::gateway::protocol::{ConnectionNumber, OLDEST_CLAIM, SocketNumber};
+use crate::state::SocketId;
+
+/// A `connect` waits this many ticks for the middleware of the worker's present socket. In released
+/// packages, a socket that is replaced there makes its successor leave all rooms.
+const VERDICT_TICKS: u32 = 20;
+
+/// In this many ticks, a router passes on the last events of an old connection, and its end.
+const END_TICKS: u32 = 3;
+
+/// One connection's claim to a socket.
+#[derive(Clone, Copy)]
+pub(super) struct Claim {
+    pub(super) id: SocketId,
+    pub(super) connection: ConnectionNumber,
+    /// See `AgentUpdate::Socket`.
+    pub(super) claimed_at: u64,
+    pub(super) is_connected: bool,
+    pub(super) is_accepted: bool,
+}
+
+impl Claim {
+    fn takes_events(&self) -> bool {
+        self.is_connected && self.is_accepted
+    }
+
+    /// A client that only asks for its socket needs the worker's verdict, so it is never older.
+    fn is_older_than(&self, other: &Self) -> bool {
+        // A released node tells no index, but no claim is older than the first.
+        let other_at = if other.claimed_at == 0 { OLDEST_CLAIM + 1 } else { other.claimed_at };
+        self.is_connected && (OLDEST_CLAIM..other_at).contains(&self.claimed_at)
+    }
+}
+
+struct HeldConnect {
+    frame: String,
+    ticks_left: u32,
+}
+
+#[derive(Debug, PartialEq)]
+pub(super) enum ClaimStep {
+    /// Send this `connect` frame.
+    Announce(String),
+    /// Answer the router in place of the worker, which never learns of this socket.
+    Accept(SocketNumber),
+}
+
+#[derive(Default)]
+pub(super) struct ClaimOrder {
+    claims: FastMap<SocketNumber, Claim>,
+    /// The socket that the worker has for each id.
+    in_worker: FastMap<SocketId, SocketNumber>,
+    held: BTreeMap<SocketNumber, HeldConnect>,
+    /// The sockets whose held events may still be under way, with the ticks that are left for them.
+    just_adopted: BTreeMap<SocketNumber, u32>,
+    /// The sockets that a router has and the worker lacks, with the ticks since then.
+    superseded: BTreeMap<SocketNumber, u32>,
+}
+
+impl ClaimOrder {
+    /// Returns whether the `connect` frame must be passed to [`hold`](Self::hold).
+    pub(super) fn add(&mut self, number: SocketNumber, claim: Claim) -> bool {
+        self.claims.insert(number, claim);
+        let present = *self.in_worker.entry(claim.id).or_insert(number);
+        if present != number {
+            let ticks_left = if self.claims[&present].takes_events() {
+                self.just_adopted.get(&present).copied().unwrap_or(0)
+            } else {
+                VERDICT_TICKS
+            };
+            self.held.insert(number, HeldConnect { frame: String::new(), ticks_left });
+        }
+        present != number
+    }
+
+    /// Keeps a `connect` frame, if the worker must not get it now.
+    pub(super) fn hold(&mut self, number: SocketNumber, frame: &str) -> bool {
+        self.held.get_mut(&number).map(|held| frame.clone_into(&mut held.frame)).is_some()
+    }
+
+    pub(super) fn handle_connected(&mut self, number: SocketNumber) {
+        if let Some(claim) = self.claims.get_mut(&number) {
+            claim.is_connected = true;
+        }
+    }
+
+    pub(super) fn handle_accept(&mut self, number: SocketNumber) {
+        if let Some(claim) = self.claims.get_mut(&number) {
+            claim.is_accepted = true;
+            if claim.is_connected {
+                self.just_adopted.insert(number, END_TICKS);
+            }
+        }
+    }
+
+    pub(super) fn remove(&mut self, number: SocketNumber) {
+        let Some(claim) = self.claims.remove(&number) else { return };
+        if self.in_worker.get(&claim.id) == Some(&number) {
+            self.in_worker.remove(&claim.id);
+        }
+        self.held.remove(&number);
+        self.just_adopted.remove(&number);
+        self.superseded.remove(&number);
+    }
+
+    pub(super) fn has_held(&self) -> bool {
+        !self.held.is_empty()
+    }
+
+    pub(super) fn has_superseded(&self) -> bool {
+        !self.superseded.is_empty()
+    }
+
+    /// Whether a router has this connected socket, and the worker has another one with its id.
+    pub(super) fn is_displaced(&self, number: SocketNumber) -> bool {
+        self.superseded.contains_key(&number) && self.claims[&number].is_connected
+    }
+
+    /// The socket that takes the last events of a superseded one.
+    pub(super) fn successor_of(&self, number: SocketNumber) -> Option<SocketNumber> {
+        self.superseded.get(&number)?;
+        let present = *self.in_worker.get(&self.claims[&number].id)?;
+        self.claims[&present].takes_events().then_some(present)
+    }
+
+    /// Decides on the held frames that need not wait any longer.
+    pub(super) fn next_steps(&mut self) -> Vec<ClaimStep> {
+        let mut steps = Vec::new();
+        self.held.retain(|&number, held| {
+            let claim = &self.claims[&number];
+            if let Some(present) = self.in_worker.get(&claim.id).map(|it| &self.claims[it]) {
+                let is_older = claim.is_older_than(present);
+                if present.takes_events() {
+                    held.ticks_left = held.ticks_left.min(if is_older { 0 } else { END_TICKS });
+                }
+                if held.ticks_left > 0 {
+                    return true;
+                }
+                if is_older {
+                    self.superseded.insert(number, 0);
+                    steps.push(ClaimStep::Accept(number));
+                    return false;
+                }
+            }
+            self.superseded.extend(self.in_worker.insert(claim.id, number).map(|old| (old, 0)));
+            steps.push(ClaimStep::Announce(std::mem::take(&mut held.frame)));
+            false
+        });
+        steps
+    }
+
+    /// Returns the superseded sockets whose end is overdue.
+    pub(super) fn handle_tick(&mut self) -> Vec<(SocketNumber, Claim)> {
+        self.held.values_mut().for_each(|held| held.ticks_left = held.ticks_left.saturating_sub(1));
+        self.just_adopted.retain(|_, ticks_left| {
+            *ticks_left -= 1;
+            *ticks_left > 0
+        });
+        self.superseded.values_mut().for_each(|ticks| *ticks += 1);
+        let overdue = self.superseded.iter().filter(|(_, ticks)| **ticks >= END_TICKS);
+        overdue.map(|(number, _)| (*number, self.claims[number])).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ClaimStep::{Accept, Announce};
+    use super::*;
+
+    const FIRST: SocketNumber = SocketNumber(1025);
+    const SECOND: SocketNumber = SocketNumber(1026);
+
+    /// Two connections announce one socket. The worker has not accepted the first yet.
+    fn arrivals(first_at: u64, second_at: u64) -> ClaimOrder {
+        let (mut order, id) = (ClaimOrder::default(), SocketId::random());
+        for (number, claimed_at) in [(FIRST, first_at), (SECOND, second_at)] {
+            let connection = ConnectionNumber(number.0);
+            let claim =
+                Claim { id, connection, claimed_at, is_connected: true, is_accepted: false };
+            assert_eq!(order.add(number, claim), number == SECOND);
+            assert_eq!(order.hold(number, "connect"), number == SECOND);
+        }
+        assert_eq!(order.next_steps(), []);
+        order
+    }
+
+    fn after_ticks(order: &mut ClaimOrder, ticks: u32) -> Vec<SocketNumber> {
+        (1..ticks).for_each(|_| assert!(order.handle_tick().is_empty()));
+        order.handle_tick().into_iter().map(|(number, _)| number).collect()
+    }
+
+    #[test]
+    fn older_claim_gives_its_events_to_the_newer_one() {
+        let mut order = arrivals(20, 10);
+        order.handle_accept(FIRST);
+        assert_eq!(order.next_steps(), [Accept(SECOND)]);
+        assert_eq!([FIRST, SECOND].map(|it| order.successor_of(it)), [None, Some(FIRST)]);
+        order.remove(SECOND);
+        assert_eq!(after_ticks(&mut order, END_TICKS), []);
+    }
+
+    #[test]
+    fn newer_claim_waits_for_the_last_events_of_the_older_one() {
+        let mut order = arrivals(10, 20);
+        order.handle_accept(FIRST);
+        assert_eq!(order.next_steps(), []);
+        order.remove(FIRST);
+        assert_eq!(order.next_steps(), [Announce("connect".into())]);
+        order.remove(SECOND);
+        assert!(order.claims.is_empty() && order.in_worker.is_empty() && !order.has_superseded());
+    }
+
+    #[test]
+    fn middleware_that_hangs_does_not_block_the_newer_claim() {
+        let mut order = arrivals(10, 20);
+        after_ticks(&mut order, VERDICT_TICKS);
+        assert_eq!(order.next_steps(), [Announce("connect".into())]);
+        assert!(order.is_displaced(FIRST));
+    }
+
+    #[test]
+    fn newer_claim_waits_only_shortly_after_an_adoption() {
+        for (ticks, steps) in [(1, 0), (END_TICKS, 1)] {
+            let mut order = arrivals(10, 20);
+            let newer = order.claims[&SECOND];
+            order.remove(SECOND);
+            order.handle_accept(FIRST);
+            after_ticks(&mut order, ticks);
+            order.add(SECOND, newer);
+            assert_eq!(order.next_steps().len(), steps);
+        }
+    }
+
+    #[test]
+    fn first_connection_is_older_than_one_at_a_released_node() {
+        let mut order = arrivals(0, OLDEST_CLAIM);
+        order.handle_accept(FIRST);
+        assert_eq!(order.next_steps(), [Accept(SECOND)]);
+    }
+
+    #[test]
+    fn socket_that_a_released_node_has_displaced_is_reported() {
+        let mut order = arrivals(20, 0);
+        order.handle_accept(FIRST);
+        assert_eq!(order.next_steps(), []);
+        after_ticks(&mut order, END_TICKS);
+        assert_eq!(order.next_steps(), [Announce("connect".into())]);
+        order.remove(SECOND);
+        assert_eq!(after_ticks(&mut order, END_TICKS), [FIRST]);
+    }
+}

@@ -1,0 +1,71 @@
+//! The setting `compatibility`: the release whose behaviour the application expects.
+
+use std::sync::{Mutex, PoisonError};
+
+use super::{FullConfig, SettingsReport};
+
+/// The value that `Config::load` has read last. The closed `Config` cannot carry it to the node,
+/// and the programs that need the setting must not have to change.
+static OF_CLOSED_CONFIG: Mutex<Option<String>> = Mutex::new(None);
+
+pub(super) fn of_closed_config() -> Option<String> {
+    OF_CLOSED_CONFIG.lock().unwrap_or_else(PoisonError::into_inner).clone()
+}
+
+fn parse(version: &str) -> Option<[u32; 3]> {
+    let number = |part: &str| part.parse().ok().filter(|_| !part.starts_with('+'));
+    version.split('.').map(number).collect::<Option<Vec<_>>>()?.try_into().ok()
+}
+
+pub(super) fn is_valid(config: &FullConfig) -> bool {
+    config.expected_version().is_none_or(|version| parse(version).is_some())
+}
+
+impl FullConfig {
+    pub(crate) fn expected_version(&self) -> Option<&str> {
+        self.compatibility.as_deref().filter(|version| !version.is_empty())
+    }
+
+    pub(crate) fn acts_as_0_1_2(&self) -> bool {
+        self.expected_version().and_then(parse).is_some_and(|version| version <= [0, 1, 2])
+    }
+}
+
+impl SettingsReport {
+    /// Keeps `compatibility` for the nodes that start with only a `Config`.
+    pub(crate) fn set_compatibility_aside(&mut self) {
+        let mut kept = OF_CLOSED_CONFIG.lock().unwrap_or_else(PoisonError::into_inner);
+        *kept = self.config.compatibility.take();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{Args, Config};
+
+    #[test]
+    fn program_with_only_a_config_gets_the_setting() {
+        // This value changes nothing for the other tests of the process.
+        let args = Args { set: vec!["compatibility=0.1.3".to_owned()], ..Args::default() };
+        let config = FullConfig::from(std::sync::Arc::new(Config::load(&args).unwrap()));
+        assert_eq!(config.expected_version(), Some("0.1.3"));
+    }
+
+    #[test]
+    fn only_versions_up_to_0_1_2_change_the_behaviour() {
+        let load = |value: &str| {
+            let variable = ("FLOTILLA_COMPATIBILITY".to_owned(), value.to_owned());
+            FullConfig::from_sources(&Args::default(), [variable])
+        };
+        for (value, expected) in
+            [("0.1.0", true), ("0.1.2", true), ("0.1.3", false), ("0.1.10", false), ("", false)]
+        {
+            assert_eq!(load(value).unwrap().acts_as_0_1_2(), expected, "{value}");
+        }
+        for value in ["0.1", "v0.1.2", "0.1.2.0", "true"] {
+            let error = load(value).unwrap_err().to_string();
+            assert!(error.contains("a version such as"), "{error}");
+        }
+    }
+}

@@ -1,0 +1,35 @@
+"""Tells the node which namespaces clients can enter. Nodes check the keys of push against them."""
+
+from collections.abc import Callable, Collection
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from .outbox import Outbox
+
+MAX_NAMED = 32
+
+
+class Namespaces:
+    def __init__(self, served: Callable[[], Collection[str]]) -> None:
+        """`served` returns the names. `*` stands for any."""
+        self._served = served
+        self._told: list[str] = []
+        self._outbox: Outbox | None = None
+
+    def for_hello(self) -> list[str]:
+        self._told = self._current()
+        return self._told
+
+    def note_link(self, welcome: dict[str, Any], outbox: "Outbox") -> None:
+        self._outbox = outbox if "namespaces" in welcome.get("features", ()) else None
+        self.report()
+
+    def report(self) -> None:
+        """An application can add handlers while it runs."""
+        if self._outbox and (names := self._current()) != self._told:
+            self._told = names
+            self._outbox.send("namespaces", names)
+
+    def _current(self) -> list[str]:
+        names = self._served()
+        return ["*"] if len(names) > MAX_NAMED else sorted({"/", *map(str, names)})
