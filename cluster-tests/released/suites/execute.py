@@ -15,7 +15,7 @@ from plan import HERE, NODE_SETTINGS, ROOT, Job
 from results import Result, from_output, from_reporter
 
 WEB = ROOT / "node/web/node_modules"
-SWITCH = "FLOTILLA_COMPATIBILITY=0.1.2"
+SWITCH = "FLOTILLA_COMPATIBILITY"
 # As in the Makefiles: no node is declared dead when the machine stalls briefly.
 CALM = {"FLOTILLA_CLUSTER__LEASE": "20s", "FLOTILLA_RAFT__PROPOSE_TIMEOUT": "20s"}
 # These variables would change what the released tests do.
@@ -54,8 +54,8 @@ class Executor:
         return self._run(job, self.folder(job), self.environment(), [])
 
     def run_with_switch(self, job: Job, tests: list[str]) -> list[Result]:
-        name, value = SWITCH.split("=")
-        return self._run(job, self.folder(job) / "compatibility", self.environment() | {name: value}, tests)
+        env = self.environment() | {SWITCH: job.releases[-1]}
+        return self._run(job, self.folder(job) / "compatibility", env, tests)
 
     def _run(self, job: Job, folder: Path, env: dict[str, str], tests: list[str]) -> list[Result]:
         suite, tree = job.suite, self.tree(job.releases[-1])

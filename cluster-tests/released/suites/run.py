@@ -36,7 +36,7 @@ def judge(executor: Executor, job: Job, listed: list[Expected]) -> Verdict:
     counts["listed"] = sum(any(each.test == it.test and each.error in it.error for it in failed) for each in expected)
     if tests := [entry.test for entry in expected if entry.compatibility]:
         switched = executor.run_with_switch(job, tests)
-        found += [f"with {SWITCH}, {problem}" for problem in problems_with_switch(switched, tests)]
+        found += [f"with {SWITCH}={job.releases[-1]}, {line}" for line in problems_with_switch(switched, tests)]
         counts["switched"] = sum(result.test in tests and result.status == "passed" for result in switched)
     figures = ", ".join(f"{count} {status}" for status, count in counts.items() if count)
     print(f"{'✖' if found else '✔'} {job}: {figures} ({time.monotonic() - started:.0f} s)\n", end="", flush=True)
