@@ -52,6 +52,7 @@ const CASES = {
     "a renewal keeps a room": (bad) => [ask("renew", { token: token([]) }, bad ? {} : { error: "Unavailable" }), emit(1), got([1])],
     "a recovery keeps a room that the token lacks": (bad) => [reconnect("ann", bad && { token: token([]) }), emit(1), got([1])],
     "a revoked token gets in": (bad) => [order("revoke"), reconnect("new", { token: token(["staff"], bad ? 0 : 99) }), emit(1), got([1])],
+    "an added room outlives reconnect": (bad) => [order("join", "guests"), bad ? order("reconnect") : [], reconnect("ann"), emit(1, "guests"), got([1])],
     "a connection outlives reconnect": (bad) => [order("reconnect"), emit(1), bad ? [] : reconnect("ann"), got([1])],
   },
   unrecovered: {

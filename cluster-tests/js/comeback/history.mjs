@@ -91,6 +91,8 @@ function changesOf({ changes }, socket, room) {
     const confirmed = call.tab || settled < call.at ? call.confirmed : Infinity;
     if (call.room === room) found.push({ ...call, confirmed, isIn: call.name === "join" });
     else if (call.name === "renew" && isOfTokens) found.push({ ...call, isIn: call.token.rooms.includes(room) });
+    // The next socket has what its token says, and no longer what the backend has added.
+    else if (call.name === "reconnect" && found.some(({ name, user }) => user && name === "join")) found.push({ ...call, confirmed, isIn: false });
   }
   return found;
 }

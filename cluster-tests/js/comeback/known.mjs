@@ -1,4 +1,7 @@
 // The known bugs that fail no round. A round names those that it has met. Delete an entry together with its bug, or with its release.
+//
+// No rule looks for these yet: clients that stay at a sick node while its fault lasts; an older token that replaces a newer one;
+// requests of the webhook that come twice, after `revoke`, or out of order across a recovery.
 
 import { troublesAround } from "./history.mjs";
 import { hasWorkers } from "./setups.mjs";
@@ -26,6 +29,9 @@ export const KNOWN = {
 
   "`reconnect` misses the sockets of a node that is declared dead": ({ rule, cause }, setup, story) =>
     rule === "forbidden" && setup.recovery && cause.name === "reconnect" && troublesAround(story, cause.at, cause.over).some((one) => /dead/.test(one.cause)),
+
+  "after `reconnect`, a recovered socket keeps a room that the backend has added": ({ rule, cause }, setup) =>
+    rule === "forbidden" && setup.recovery && cause.name === "reconnect" && cause.isIn === false,
 
   "the page of docs/push.md stops if its new token is revoked on the way": ({ rule, tab }) => rule === "offline" && tab.refusal === "TokenRevoked",
 };
