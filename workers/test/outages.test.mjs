@@ -235,3 +235,16 @@ test("Python workers let a client return after a failure that can pass, and refu
   await Promise.all([next(client, "connect"), first.stop("SIGTERM")]);
   assert.equal(await ask(client, "enter"), second.pid);
 });
+
+test("Python forgets the old connection of a socket that recovers during its disconnect handler", async (t) => {
+  const [cluster, node] = [new Cluster(), await scriptedNode(t)];
+  t.after(() => cluster.stop());
+  cluster.spawn(path("test/apps/slow_disconnect.py"), [node]);
+  const frame = (number, id) => ["connect", number, number, "ann", "/", 1, {}, { ...CONNECTION, id }, [id], {}, {}];
+  const link = await node.link({}, frame(1, "old"));
+  await link.take("accept");
+  link.send(["disconnected", 1, "transport close"], frame(2, "new"));
+  await link.take("accept");
+  link.send(["event", 2, ["state"], 0, 1]);
+  assert.deepEqual((await link.take("ack"))[2], [{ rooms: ["ann", "new"], connections: ["new"] }]);
+});

@@ -26,6 +26,9 @@ class Registry:
 
     def add(self, socket: Socket) -> None:
         with self.lock:
+            # After a recovery, a handler of the old connection can still be running.
+            if old := self.get(socket.sid, socket.namespace):
+                self._drop(old)
             if socket.eio_sid not in self._counts:
                 environ = environ_of(socket.connection, self._server.is_asyncio_based())
                 self._server.environ[socket.eio_sid] = environ | self.extra_environ
@@ -40,14 +43,16 @@ class Registry:
     def remove(self, socket: Socket) -> None:
         with self.lock:
             socket.is_open, socket.has_ended = False, True
-            if self.get(socket.sid, socket.namespace) is not socket:
-                return
-            del self._sockets[socket.namespace, socket.sid]
-            for room in (*socket.rooms.values(), socket.sid, None):
-                self._server.manager.basic_leave_room(socket.sid, socket.namespace, room)
-            self._counts[socket.eio_sid] -= 1
-            if not self._counts[socket.eio_sid]:
-                del self._counts[socket.eio_sid], self._server.environ[socket.eio_sid]
+            if self.get(socket.sid, socket.namespace) is socket:
+                self._drop(socket)
+
+    def _drop(self, socket: Socket) -> None:
+        del self._sockets[socket.namespace, socket.sid]
+        for room in (*socket.rooms.values(), socket.sid, None):
+            self._server.manager.basic_leave_room(socket.sid, socket.namespace, room)
+        self._counts[socket.eio_sid] -= 1
+        if not self._counts[socket.eio_sid]:
+            del self._counts[socket.eio_sid], self._server.environ[socket.eio_sid]
 
     def enter(self, socket: Socket, room: object) -> None:
         """Raises `ValueError` if python-socketio refuses the room."""
