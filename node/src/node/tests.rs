@@ -7,6 +7,7 @@ use futures_util::{FutureExt as _, SinkExt as _, StreamExt as _, stream};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream};
 
 use super::*;
@@ -152,7 +153,7 @@ async fn client_that_upgrades_instead_of_its_last_poll_gets_a_close_frame() {
     let sid = open(listen, HANDSHAKE).await;
     node.transport.drain_all();
     let url = format!("ws://{listen}/socket.io/?EIO=4&transport=websocket&sid={sid}");
-    let (mut websocket, _) = tokio_tungstenite::connect_async(url).await.unwrap();
+    let mut websocket = dial_as_browser(url).await;
     websocket.send(Message::text("2probe")).await.unwrap();
     assert_eq!(websocket.next().await.unwrap().unwrap(), Message::text("3probe"));
     websocket.send(Message::text("5")).await.unwrap();
@@ -215,6 +216,13 @@ async fn interrupted_drain_leaves_nothing_running() {
 
 type WebSocketClient = WebSocketStream<MaybeTlsStream<TcpStream>>;
 
+/// A browser gets a close frame for every cause.
+async fn dial_as_browser(url: String) -> WebSocketClient {
+    let mut request = url.into_client_request().unwrap();
+    request.headers_mut().insert("origin", "https://example.com".parse().unwrap());
+    tokio_tungstenite::connect_async(request).await.unwrap().0
+}
+
 async fn receive(client: &mut WebSocketClient) -> Message {
     tokio::time::timeout(PATIENCE, client.next()).await.unwrap().unwrap().unwrap()
 }
@@ -223,7 +231,7 @@ async fn receive(client: &mut WebSocketClient) -> Message {
 async fn connect(node: &Node) -> (WebSocketClient, Socket) {
     node.io().of("/").on("ask", async |ack: Ack| ack.send("done").unwrap());
     let url = format!("ws://{}/socket.io/?EIO=4&transport=websocket", node.addresses().listen);
-    let (mut client, _) = tokio_tungstenite::connect_async(url).await.unwrap();
+    let mut client = dial_as_browser(url).await;
     receive(&mut client).await;
     for packet in ["40", r#"420["ask"]"#] {
         client.send(Message::text(packet)).await.unwrap();

@@ -238,6 +238,9 @@ async fn socket_disconnected_while_away_is_not_recovered() {
     join(&mut other, "/kept", "").await;
     call(&mut other, "/kept", &json!(["kick", kept.id]).to_string()).await;
     let mut client = node.open().await;
+    // The client first learns of the disconnect that it has missed.
+    client.ask("/kept", &kept.auth()).await;
+    while client.text().await != "1/kept," {}
     let (back, early, state) = join(&mut client, "/kept", &kept.auth()).await;
     assert_ne!(back.id, kept.id);
     assert_eq!(state[1], json!(false));
