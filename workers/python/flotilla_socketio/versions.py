@@ -1,4 +1,4 @@
-"""Warns of untested versions of the packages whose private names this one uses.
+"""Warns of untested versions of the packages that this one builds on. It uses private names of most.
 
 The extras in `pyproject.toml` have the same ranges, but an installer applies only those of the extras that were chosen.
 """
@@ -12,6 +12,7 @@ RANGES = {
     "aiohttp": ("aiohttp", "3.9", "3.15"),
     "engineio": ("python-engineio", "4.8", "4.17"),
     "flask_socketio": ("flask-socketio", "5.3", "5.8"),
+    "h11": ("h11", "0.14", "1"),
     "socketio": ("python-socketio", "5.11", "5.21"),
     "uvicorn": ("uvicorn", "0.23", "0.59"),
     "websockets": ("websockets", "15", "18"),
