@@ -2,7 +2,7 @@
 
 /**
  * @typedef {{at: number, type: string} & Record<string, any>} Event `at` is in milliseconds since the start. The types are:
- * - of the round: `step` (faults begin), `trouble` (a `part` fails), `whole` (all processes are back), `calm` (earlier calls have ended);
+ * - of the round: `step` (faults begin), `trouble` (a `part` fails), `whole` (all processes are back), `calm` (earlier calls have ended), `result`;
  * - of a `tab`: `open`, `close`, `want`, `login`, `refusal`, `connect`, `disconnect`, `settled`, `brokenPoll`, `receive`, `list`;
  * - `call` and `done`, of a tab or the backend. Each try of a tab is a call. A call `emit` sends a numbered `note`;
  * - `members`: the presence that a node or the backend has.

@@ -4,9 +4,13 @@
 import { once } from "node:events";
 import { readFileSync, readdirSync, readlinkSync } from "node:fs";
 import { connect, createServer } from "node:net";
+import { setPriority } from "node:os";
 import { Worker, isMainThread, parentPort, workerData } from "node:worker_threads";
 
 /** @typedef {{pid: number, to: string}} Cut The connections of this process to this proxy carry nothing. */
+
+/** With a long queue, a busy machine would accept each connection only after its node has given it up, and so never catch up. */
+const BACKLOG = 16;
 
 const portOf = (address) => Number(address.split(":")[1]);
 
@@ -22,10 +26,10 @@ export async function startNetwork(hooks, routes) {
   return { setCuts: (cuts) => thread.postMessage({ cuts }), breakAt: (proxies) => thread.postMessage({ proxies }) };
 }
 
-/** A process or a file can end at any time. */
-function unlessGone(read) {
+/** Returns an empty list after an error, as for a process or a file that has just ended. */
+function attempt(call) {
   try {
-    return read();
+    return call();
   } catch {
     return [];
   }
@@ -36,14 +40,16 @@ function findConnections(cuts) {
   if (cuts.length === 0) return [];
   const rows = [...readFileSync("/proc/net/tcp", "latin1").matchAll(/:(\w{4}) \w+:(\w{4}) 01(?: +\S+){5} +(\d+)/g)];
   return cuts.flatMap(({ pid, to }) => {
-    const files = unlessGone(() => readdirSync(`/proc/${pid}/fd`)).flatMap((fd) => unlessGone(() => readlinkSync(`/proc/${pid}/fd/${fd}`)));
+    const files = attempt(() => readdirSync(`/proc/${pid}/fd`)).flatMap((fd) => attempt(() => readlinkSync(`/proc/${pid}/fd/${fd}`)));
     const own = rows.filter(([, , far, inode]) => parseInt(far, 16) === portOf(to) && files.includes(`socket:[${inode}]`));
     return own.map(([, near]) => `${parseInt(near, 16)} ${portOf(to)}`);
   });
 }
 
 async function serve(routes) {
-  const links = new Set();
+  // A real network does not wait for the CPU. On Linux, this applies only to the thread, and needs root.
+  attempt(() => setPriority(-10));
+  const [links, unsorted] = [new Set(), []];
   let cuts = [];
   function apply(someLinks, someCuts) {
     const held = findConnections(someCuts);
@@ -57,10 +63,15 @@ async function serve(routes) {
       from.pause().on("data", (bytes) => to.write(bytes));
       from.on("error", () => {}).on("close", () => links.delete(link) && to.destroySoon());
     }
-    far.on("connect", () => apply([link], cuts.filter(({ to }) => to === proxy)));
+    far.on("connect", () => {
+      if (!cuts.some(({ to }) => to === proxy)) apply([link], []);
+      // The table of sockets is expensive to read, so new connections share one look at it.
+      else if (unsorted.push(link) === 1) setTimeout(() => apply(unsorted.splice(0), cuts), 200);
+    });
   }
   for (const route of routes) {
-    await once(createServer({ noDelay: true }, (near) => accept(near, route)).listen(portOf(route.proxy), "127.0.0.1"), "listening");
+    const server = createServer({ noDelay: true }, (near) => accept(near, route));
+    await once(server.listen(portOf(route.proxy), "127.0.0.1", BACKLOG), "listening");
   }
   parentPort.on("message", (order) => {
     if (order.cuts) apply(links, (cuts = order.cuts));

@@ -167,6 +167,7 @@ const [seed, steps] = process.argv.slice(2).map(Number);
 const round = new Round(seed);
 
 function exit(code, text) {
+  round.history.add("result", { text });
   console.log(text);
   process.exit(code);
 }
