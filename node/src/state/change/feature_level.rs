@@ -32,14 +32,18 @@ impl FeatureLevel {
     /// are protobuf messages. Nodes answer the calls of `parcels.proto`.
     pub const THIRD: Self = Self(3);
 
-    /// Adds the changes from `WindowKeys` on, and snapshots of format 7. A recovery window keeps
-    /// the disconnects that clients may have missed. Placement keys have epochs. The state knows
-    /// the user and the rights of a socket with a token. An idempotency key brings its limit, and
-    /// `WindowExpired` removes less at once. The state has the roster and the queue of presence.
+    /// Adds the changes from `WindowKeys` to `PresenceTold`, and snapshots of format 7. A recovery
+    /// window keeps the disconnects that clients may have missed. Placement keys have epochs. The
+    /// state knows the user and the rights of a socket with a token. An idempotency key brings its
+    /// limit, and `WindowExpired` removes less at once. The state has the roster and the queue of
+    /// presence.
     pub(crate) const FOURTH: Self = Self(4);
 
+    /// Adds snapshots of format 8.
+    pub(crate) const FIFTH: Self = Self(5);
+
     /// The highest level that this version supports.
-    pub const LATEST: Self = Self::FOURTH;
+    pub const LATEST: Self = Self::FIFTH;
 
     /// The level with this number. A version without feature levels sends 0, which means level 1.
     pub const fn from_number(number: u32) -> Self {
