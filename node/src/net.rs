@@ -31,7 +31,10 @@ pub(crate) use progress::Progress;
 pub use tcp_listener::bind_cluster_port;
 pub(crate) use tcp_listener::{Acceptor, listen_advice};
 pub use tcp_listener::{ListenError, listen};
-pub(crate) use tls::{Certificates, ClientTls, FileError, NodeTls, begins_with_tls, read_secrets};
+pub(crate) use tls::{
+    Certificates, ClientTls, FileError, NodeTls, begins_with_tls, is_public_key, public_keys_in,
+    read_secrets,
+};
 pub use tls::{ClusterSecret, ClusterTls, ListenTls};
 
 // The names of version 0.1.0.

@@ -94,6 +94,15 @@ export const ALWAYS = {
     }
   },
 
+  /** A connection takes no token with an earlier `iat` than one that it has. */
+  *outdated({ changes }) {
+    const renewals = changes.filter(({ name, confirmed }) => name === "renew" && confirmed < Infinity);
+    for (const call of renewals) {
+      const held = [call.connection, ...renewals.filter(({ connection, at }) => connection === call.connection && at < call.at)];
+      if (held.some(({ token }) => token.iat > call.token.iat)) yield [call.tab, `got an older token by ${describe(call)}`, { call }];
+    }
+  },
+
   *unrecovered(story) {
     for (const tab of story.tabs.filter(({ canRecover }) => canRecover)) {
       for (const { at, previous, isRecovered } of tab.connections) {
@@ -102,8 +111,10 @@ export const ALWAYS = {
         const left = Math.min(previous.ended, troublesAround(story, previous.ended, at).find(({ part }) => part === "node")?.at ?? Infinity);
         const tokens = tab.tokens.filter((token) => previous.at <= token.at && token.at <= at);
         const hasLess = tokens.some(({ rooms }, number) => tokens[number - 1]?.rooms.some((room) => !rooms.includes(room)));
-        const isRevoked = story.changes.some((call) => call.name === "revoke" && call.user === tab.user && call.at < at && call.over > previous.dialled);
-        if (at - left + NOTICE < MAX_AGE && !hasLess && !isRevoked) yield [tab.name, `has a new socket, and was offline only from ${time(left)} to ${time(at)}`];
+        const orders = story.changes.filter((call) => call.user === tab.user && call.at < at && call.over > previous.socket.dialled);
+        const losesRoom = (call) => call.name === "reconnect" && orders.some((other) => other.name === "join" && other.at < call.over);
+        const isEnded = orders.some((call) => call.over > previous.dialled && (call.name === "revoke" || losesRoom(call)));
+        if (at - left + NOTICE < MAX_AGE && !hasLess && !isEnded) yield [tab.name, `has a new socket, and was offline only from ${time(left)} to ${time(at)}`];
       }
     }
   },

@@ -9,7 +9,7 @@ const RULES = { ...ALWAYS, ...AFTER_CALM };
 const SETUP = { nodes: 1, workers: 1, handover: "seamless", placement: "single", presence: "1s" };
 
 const event = (type, fields) => ({ type, tab: "ann", ...fields });
-const token = (rooms, issued = 0) => ({ rooms, issued });
+const token = (rooms, issued = 0) => ({ rooms, issued, iat: issued });
 const connect = (socket, fields) => event("connect", { socket, rooms: ["staff"], token: token(["staff"]), ...fields });
 const open = (tab) => [event("open", { tab, user: tab, canRecover: true }), connect(tab, { tab }), event("settled", { tab })];
 const reconnect = (socket, fields) => [event("disconnect"), connect(socket, fields)];
@@ -55,7 +55,12 @@ const CASES = {
     "an added room outlives reconnect": (bad) => [order("join", "guests"), bad ? order("reconnect") : [], reconnect("ann"), emit(1, "guests"), got([1])],
     "a connection outlives reconnect": (bad) => [order("reconnect"), emit(1), bad ? [] : reconnect("ann"), got([1])],
   },
+  outdated: {
+    "a renewal follows a newer login": (bad) => [reconnect("ann", { token: token([], 9) }), ask("renew", { token: token([], 8) }, bad ? {} : { error: "OlderToken" })],
+    "a renewal follows a newer one": (bad) => [ask("renew", { token: token([], 9) }), ask("renew", { token: token([], bad ? 8 : 9) })],
+  },
   unrecovered: {
+    "reconnect ends a socket that loses no room": (bad) => [bad ? [] : order("join", "guests"), order("reconnect"), reconnect("new")],
     "a short absence ends a socket": (bad) => reconnect("new", !bad && { at: 30_000 }),
     "an equal token ends a socket": (bad) => reconnect("new", !bad && { token: token([]) }),
   },

@@ -90,7 +90,7 @@ function changesOf({ changes }, socket, room) {
     if (call.tab ? call.connection?.socket !== socket : call.user !== tab.user || call.over < socket.dialled) continue;
     const confirmed = call.tab || settled < call.at ? call.confirmed : Infinity;
     if (call.room === room) found.push({ ...call, confirmed, isIn: call.name === "join" });
-    else if (call.name === "renew" && isOfTokens) found.push({ ...call, isIn: call.token.rooms.includes(room) });
+    else if (call.name === "renew" && isOfTokens && call.result?.error !== "OlderToken") found.push({ ...call, isIn: call.token.rooms.includes(room) });
     // The next socket has what its token says, and no longer what the backend has added.
     else if (call.name === "reconnect" && found.some(({ name, user }) => user && name === "join")) found.push({ ...call, confirmed, isIn: false });
   }

@@ -1,6 +1,6 @@
 // The known bugs that fail no round. A round names those that it has met. Delete an entry together with its bug, or with its release.
 //
-// No rule looks for these yet: clients that stay at a sick node while its fault lasts; an older token that replaces a newer one;
+// No rule looks for these yet: clients that stay at a sick node while its fault lasts;
 // requests of the webhook that come twice, after `revoke`, or out of order across a recovery.
 
 import { troublesAround } from "./history.mjs";
@@ -27,11 +27,11 @@ export const KNOWN = {
   "a worker of 0.1.3 answers pages with 503 while nodes fail": ({ rule, call }, setup, story) =>
     rule === "refused" && setup.releasedWorkers && /^503/.test(call.result.error) && troublesAround(story, call.at, call.answered).some(({ part }) => part === "node"),
 
-  "`reconnect` misses the sockets of a node that is declared dead": ({ rule, cause }, setup, story) =>
-    rule === "forbidden" && setup.recovery && cause.name === "reconnect" && troublesAround(story, cause.at, cause.over).some((one) => /dead/.test(one.cause)),
+  "with nodes of 0.1.3, `reconnect` misses the sockets of a node that is declared dead": ({ rule, cause }, setup, story) =>
+    rule === "forbidden" && setup.releasedNodes && setup.recovery && cause.name === "reconnect" && troublesAround(story, cause.at, cause.over).some((one) => /dead/.test(one.cause)),
 
-  "after `reconnect`, a recovered socket keeps a room that the backend has added": ({ rule, cause }, setup) =>
-    rule === "forbidden" && setup.recovery && cause.name === "reconnect" && cause.isIn === false,
+  "with nodes of 0.1.3, a room that the backend has added outlasts `reconnect`": ({ rule, cause }, setup) =>
+    rule === "forbidden" && setup.releasedNodes && setup.recovery && cause.name === "reconnect" && cause.isIn === false,
 
-  "the page of docs/push.md stops if its new token is revoked on the way": ({ rule, tab }) => rule === "offline" && tab.refusal === "TokenRevoked",
+  "a node of 0.1.3 lets an older token replace a newer one": ({ rule }, setup) => rule === "outdated" && setup.releasedNodes,
 };

@@ -14,7 +14,8 @@ export function newKey() {
 
 export function sign({ privateKey, jwk: { alg, kid } }, user, seconds, claims = {}) {
   const token = new SignJWT({ ...claims, sub: user, iss: ISSUER, aud: AUDIENCE });
-  return token.setProtectedHeader({ alg, kid }).setIssuedAt().setExpirationTime(`${seconds}s`).sign(privateKey);
+  const now = Math.floor(Date.now() / 1000);
+  return token.setProtectedHeader({ alg, kid }).setIssuedAt(now).setExpirationTime(now + Number(seconds)).sign(privateKey);
 }
 
 export class Provider {

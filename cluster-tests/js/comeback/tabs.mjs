@@ -17,8 +17,8 @@ const sample = (heading) => new RegExp(`^#+ ${heading}$.*?^\`\`\`js\n(.*?)^\`\`\
 const PAGES = { expiring: sample("Expiry"), renewed: `${sample("Expiry")}${sample("A new token on the connection")}return renew;` };
 
 function readToken(token) {
-  const { rooms, issued } = decodeJwt(token);
-  return { rooms, issued };
+  const { rooms, issued, iat } = decodeJwt(token);
+  return { rooms, issued, iat };
 }
 
 /** A TCP connection for each poll costs too much on a busy machine. */

@@ -141,6 +141,39 @@ describe("on three nodes", () => {
     assert.deepEqual(await heardBy(nodes[2], clients), [["meanwhile", "team"], ["meanwhile", "team"]]);
   });
 
+  test("after reconnect, a socket has what its token says, and is recovered unless it loses a right", async (t) => {
+    const cases = [
+      ["join", { rooms: ["board"] }, [], false],
+      ["join", { rooms: ["board"] }, ["board"], true],
+      ["set_session", { set: { role: "admin" } }, [], false],
+      ["set_session", { remove: ["role"] }, [], true],
+      ["leave", { rooms: ["deck"] }, [], true],
+    ];
+    await Promise.all(cases.map(async ([name, fields, added, isRecovered], at) => {
+      const claims = { sub: `undone-${at}`, rooms: ["deck"], session: { role: "guest" }, may_join: ["doc:*"] };
+      const [client, to] = [await connected(await connect(t, nodes[0], claims, "/kept")), { namespace: "/kept", session: { user: claims.sub } }];
+      await within("the join", client.emitWithAck("join", "doc:1"));
+      client.auth = { token: await sign({ ...claims, rooms: [...added, "deck"] }) };
+      await ok(nodes[1], "batch", { calls: [{ [name]: { to, ...fields } }, { reconnect: { to } }] });
+      await until("the return", async () => client.ends.length > 0 && client.connected && (await rightsOf(nodes[0], client)).session.user);
+      const rights = { session: { user: claims.sub, role: "guest" }, rooms: [...added, "deck", ...(isRecovered ? ["doc:1"] : [])] };
+      assert.deepEqual([name, client.recovered, await rightsOf(nodes[0], client)], [name, isRecovered, rights]);
+    }));
+  });
+
+  test("an older token changes no rights, also through another namespace", async (t) => {
+    const issued = now();
+    const tokenOf = (age, claims) => sign({ sub: "older", iat: issued - age, exp: issued - age + 600, ...claims });
+    const first = await connected(open(t, nodes[0].url, { token: await tokenOf(10) }));
+    const second = await beside(t, first, "/kept", await tokenOf(30));
+    const errorOf = async (client, age, claims) => (await renew(client, tokenOf(age, claims))).error;
+    assert.equal(await errorOf(first, 20), "OlderToken");
+    assert.equal(await errorOf(first, 25, { exp: issued + 900 }), undefined);
+    for (const client of [first, second]) assert.equal(await errorOf(client, 20, { rooms: ["board"] }), "OlderToken");
+    assert.deepEqual((await rightsOf(nodes[0], first)).rooms, []);
+    assert.equal(await errorOf(first, 10, { rooms: ["board"] }), undefined);
+  });
+
   test("a revocation ends the user's sockets everywhere, and only newer tokens get in", async (t) => {
     const token = await sign({ sub: "gone" });
     const pages = await Promise.all(["", "/kept", "/kept"].map((namespace, at) => connected(open(t, nodes[at].url + namespace, { token }))));

@@ -34,9 +34,9 @@ const P256 = generateKeyPairSync("ec", { namedCurve: "P-256" });
 const jwk = ({ publicKey }, more) => ({ ...publicKey.export({ format: "jwk" }), kid: "k1", ...more });
 const RS256 = jwk(RSA, { alg: "RS256", use: "sig" });
 
-/** @returns {Promise<string>} a token that was issued now, for an hour */
+/** @returns {Promise<string>} a token that lasts an hour. Its `iat` is now, unless the claims have one */
 function sign(claims, key = RSA.privateKey, header = {}) {
-  return new SignJWT(claims).setIssuedAt().setExpirationTime("1h").setProtectedHeader({ alg: "RS256", kid: "k1", typ: "JWT", ...header }).sign(key);
+  return new SignJWT(claims).setIssuedAt(claims.iat).setExpirationTime("1h").setProtectedHeader({ alg: "RS256", kid: "k1", typ: "JWT", ...header }).sign(key);
 }
 
 /** @returns {Promise<number>} the port of a server that ends with the test */
@@ -77,10 +77,10 @@ const PROVIDERS = {
     wrong: [{ client_id: "another-client" }, { client_id: undefined }],
   },
   Clerk: {
-    valid: [{ iss: "https://clerk.example.com", sub: "user_2a", azp: "https://app.example.com", sid: "sess_1", v: 2, fva: [0, -1], o: { id: "org_1", rol: "admin" } }],
+    valid: [{ iss: "https://clerk.example.com", sub: "user_2a", azp: "https://app.example.com", sid: "sess_1", v: 2, sts: "active", fva: [0, -1], o: { id: "org_1", rol: "admin" } }],
     session: { user: "user_2a", org: "org_1", role: "admin" },
     rooms: ["org:org_1"],
-    wrong: [{ azp: "https://other.example.com" }],
+    wrong: [{ azp: "https://other.example.com" }, { sts: "pending" }],
   },
   "Microsoft Entra ID": {
     keys: [jwk(RSA, { use: "sig", x5t: "k1", x5c: ["AAAA"], issuer: "https://login.microsoftonline.com/{tenantid}/v2.0" })],
@@ -88,6 +88,7 @@ const PROVIDERS = {
     session: { user: "0b1e", tenant: "TENANT-2" },
     rooms: [...GROUPS.map((group) => `group:${group}`), "role:TENANT-2:Read"],
     wrong: [{ iss: "https://login.microsoftonline.com/TENANT-3/v2.0" }],
+    backdated: 300,
   },
   Firebase: {
     valid: [{ iss: "https://securetoken.google.com/example-project", aud: "example-project", sub: "f1", user_id: "f1", firebase: { identities: {}, sign_in_provider: "password" } }],
@@ -124,7 +125,7 @@ const PROVIDERS = {
 
 test("each block of the manual has a look-alike", () => assert.deepEqual(Object.keys(BLOCKS), Object.keys(PROVIDERS)));
 
-for (const [name, { keys = [RS256], signer = [], valid, wrong, session, rooms = [], mayJoin }] of Object.entries(PROVIDERS)) {
+for (const [name, { keys = [RS256], signer = [], valid, wrong, session, rooms = [], mayJoin, backdated }] of Object.entries(PROVIDERS)) {
   test(`a user of ${name} gets in with the settings of the manual`, async (t) => {
     const port = await listen(t, http.createServer(serving(keys)));
     const config = file(BLOCKS[name].replace(/^jwks = "https:\/\/[^/]*/m, `jwks = "http://127.0.0.1:${port}`));
@@ -146,6 +147,13 @@ for (const [name, { keys = [RS256], signer = [], valid, wrong, session, rooms = 
       await until("the refusal", () => !client.active);
       assert.equal(client.refusals.at(-1).data.code, "BadToken");
     }
+    if (!backdated) return;
+    const logIn = () => sign({ ...valid[0], iat: Math.floor(Date.now() / 1000) - backdated });
+    const token = await logIn();
+    await ok(node, "revoke", { sub: session.user });
+    const [revoked, fresh] = [open(t, url, { token }), open(t, url, { token: await logIn() })];
+    await until("the new login alone", () => fresh.connected && !revoked.active, () => fresh.refusals);
+    assert.equal(revoked.refusals.at(-1).data.code, "TokenRevoked");
   });
 }
 
@@ -171,6 +179,39 @@ test("token check says what a token gives, or why it is refused", async () => {
     assert.match(output, expected);
     assert.equal(code, expectedCode, output);
   }
+});
+
+const pem = (key, type = "spki") => key.export({ format: "pem", type });
+const authWith = (key, value) => `[auth]\nnamespaces = ["/"]\n${key} = ${JSON.stringify(value)}`;
+
+test("public keys in PEM verify tokens without iss", async () => {
+  const [ed, p384] = [generateKeyPairSync("ed25519"), generateKeyPairSync("ec", { namedCurve: "P-384" })];
+  const all = [RSA, P256, p384, ed].map(({ publicKey }) => pem(publicKey)).join("");
+  const privateKey = pem(RSA.privateKey, "pkcs8");
+  const certificate = execFileSync("openssl", ["req", "-x509", "-subj", "/CN=keys", "-key", file(privateKey)], { encoding: "utf8" });
+  const by = (key, alg) => sign({ sub: "7" }, key, { alg, kid: undefined });
+  const token = await by(RSA.privateKey, "RS256");
+  const cases = [
+    ...[[RSA, "RS256"], [P256, "ES256"], [p384, "ES384"], [ed, "EdDSA"]].map(([pair, alg]) => [all, by(pair.privateKey, alg), /^user:/]),
+    [pem(RSA.publicKey, "pkcs1"), sign({ sub: "7" }), /^user:/],
+    [certificate, token, /^user:/],
+    [all, by(generateKeyPairSync("ed25519").privateKey, "EdDSA"), /BadToken.*fits no key/],
+    [all, by(Buffer.from(all), "HS256"), /BadToken.*needs auth.secrets/],
+    [all, (await sign({ sub: "7" })).slice(0, -9), /BadToken.*wrong length/],
+    [privateKey, token, /auth.jwks.*-pubout/],
+    [all.slice(0, 200), token, /auth.jwks.*damaged/],
+    [JSON.stringify({ keys: [RS256] }), token, /auth.issuer.*is needed/],
+  ];
+  for (const [keys, token, expected] of cases) assert.match((await check(authWith("jwks", file(keys)), token)).output, expected);
+});
+
+test("a public key is no secret in any of its forms, but a private key is one", async () => {
+  const outputFor = async (secret) => (await check(authWith("secrets", [secret]), sign({ sub: "7" }, Buffer.from(secret), { alg: "HS256" }))).output;
+  const text = pem(RSA.publicKey);
+  for (const secret of [text, text.replaceAll("\n", "\\n"), btoa(text), text.replace(/-----.*|\n/g, ""), JSON.stringify(RS256)]) {
+    assert.match(await outputFor(secret), /auth.secrets.*has a public key/);
+  }
+  assert.match(await outputFor(pem(RSA.privateKey, "pkcs8").trim()), /^user:/m);
 });
 
 test("keys load through a proxy, and a failure names its fix", async (t) => {

@@ -9,6 +9,7 @@ use serde::Deserialize;
 use super::claims::is_template;
 use super::secret::Secret;
 use crate::engineio::InvalidSetting;
+use crate::net::{is_public_key, public_keys_in};
 use crate::state::USER_KEY;
 
 /// RFC 7518, section 3.2.
@@ -26,7 +27,7 @@ pub struct AuthConfig {
     pub namespaces: Vec<String>,
     /// The secrets for HS256, HS384 and HS512. The first one signs, all of them verify.
     pub secrets: Vec<Secret>,
-    /// The URL or the file of an identity provider's public keys.
+    /// The URL or the file of an identity provider's public keys, as a JWKS or in PEM.
     pub jwks: Option<String>,
     /// The URL of an HTTP proxy through which `jwks` is loaded.
     pub jwks_proxy: Option<String>,
@@ -55,6 +56,9 @@ pub struct AuthConfig {
     /// If set, no token may be valid for longer, and revocations are kept for this time.
     #[serde(with = "humantime_serde")]
     pub max_lifetime: Option<Duration>,
+    /// How long before the true time the provider dates the `iat` of its tokens.
+    #[serde(with = "humantime_serde")]
+    pub iat_offset: Duration,
     pub claims: ClaimNames,
 }
 
@@ -91,6 +95,7 @@ impl Default for AuthConfig {
             // Entra puts up to 200 groups into a token, which then has about 12 KiB.
             max_token_bytes: 16 << 10,
             max_lifetime: None,
+            iat_offset: Duration::ZERO,
             claims: ClaimNames::default(),
         }
     }
@@ -131,6 +136,9 @@ impl AuthConfig {
         let is_name = |name: &String| name == "*" || (name.starts_with('/') && !name.contains(','));
         let problem = "must be names with a slash, such as \"/chat\", or \"*\" for all";
         require(self.namespaces.iter().all(is_name), "namespaces", problem)?;
+        let problem = "has a public key, with which anybody could sign tokens; save it as a file \
+                       in PEM, and name that file in auth.jwks";
+        require(!self.secrets.iter().any(|it| is_public_key(it.as_bytes())), "secrets", problem)?;
         let is_long = |secret: &Secret| secret.as_bytes().len() >= MIN_SECRET_BYTES;
         let problem = "a secret has at least 32 characters; `flotilla secret` prints one";
         require(self.secrets.iter().all(is_long), "secrets", problem)?;
@@ -141,6 +149,8 @@ impl AuthConfig {
         let lifetimes = Duration::from_secs(1)..=LONGEST_LIFETIME;
         let is_lifetime = self.max_lifetime.is_none_or(|it| lifetimes.contains(&it));
         require(is_lifetime, "max_lifetime", "must be from 1s to 366 days")?;
+        let is_offset = self.iat_offset.as_secs() <= 3600 && self.iat_offset.subsec_nanos() == 0;
+        require(is_offset, "iat_offset", "must be whole seconds, up to 1h")?;
         let has_keys = !self.secrets.is_empty() || self.jwks.is_some();
         require(has_keys || !self.is_on(), "namespaces", "needs auth.secrets or auth.jwks")?;
         let problem = "is empty, so no client would need a token; set it to [\"/\"] or [\"*\"]";
@@ -159,11 +169,27 @@ impl AuthConfig {
             None => std::path::Path::new(jwks).is_file(),
         };
         require(is_usable, "jwks", "must be a URL that begins with https://, or a file")?;
-        let problem = "is needed with auth.jwks: a provider signs tokens for others, too";
+        if self.has_pem_file()? {
+            return Ok(());
+        }
+        let problem = "is needed with auth.jwks: a provider signs tokens for others, too. \
+                       Only a file in PEM needs none";
         require(self.issuer.is_some(), "issuer", problem)?;
         let problem = "is needed with auth.jwks: a provider signs tokens for others, too. \
                        If its tokens have no aud, name another claim in auth.claims.audience";
         require(self.audience.is_some(), "audience", problem)
+    }
+
+    /// Such a file has the keys of the operator's own backend, whose tokens often have no `iss`.
+    fn has_pem_file(&self) -> Result<bool, InvalidSetting> {
+        let path = self.jwks.as_ref().filter(|_| self.jwks_url().is_none());
+        let keys = match path.map(std::fs::read) {
+            Some(Ok(file)) => public_keys_in(&file),
+            Some(Err(_)) if self.issuer.is_none() => Err("the file cannot be read"),
+            // The node reports an unreadable JWKS when it loads the keys.
+            Some(Err(_)) | None => return Ok(false),
+        };
+        keys.map(|keys| !keys.is_empty()).map_err(|reason| InvalidSetting { key: "jwks", reason })
     }
 
     fn check_claims(&self) -> Result<(), InvalidSetting> {

@@ -14,13 +14,13 @@ use super::refusal::TokenRefusal;
 use crate::adapter::{MAX_ROOM_NAME_BYTES, PidBinding};
 use crate::state::{
     MAX_ROOMS, MAX_USER_BYTES, RightHash, USER_KEY, USER_ROOM, UserHash, WATCH_ROOM, right_to_join,
-    right_to_room, rights_to_value, user_hash,
+    right_to_room, rights_to_values, user_hash,
 };
 
 /// The year 5138 in seconds, and 1973 in milliseconds.
 const LATEST_EXP: f64 = 1e11;
 
-/// How far the clock of a token's signer may be ahead, for `nbf`.
+/// How far the clock of a token's signer may be ahead, for `nbf` and `auth.iat_offset`.
 const CLOCK_SKEW_SECONDS: f64 = 30.0;
 
 /// A token that becomes valid within this time makes its client try again. A later one is refused.
@@ -32,6 +32,8 @@ pub(crate) struct Grant {
     pub(crate) user: UserHash,
     /// 0 if the token does not say.
     pub(crate) issued_ms: u64,
+    /// Its `iat` is too recent for `auth.iat_offset`, so a revocation may miss it later.
+    pub(crate) lacks_offset: bool,
     pub(crate) expires_in: Duration,
     pub(crate) rights: Rights,
 }
@@ -71,9 +73,7 @@ impl Grant {
         if expires_in.is_zero() {
             return Err(TokenRefusal::Expired);
         }
-        // With an `iat` far in the future, as one in milliseconds, no revocation would apply.
-        let issued = claims.get("iat").and_then(Value::as_f64);
-        let issued = issued.filter(|iat| *iat <= now + MAX_EARLY_SECONDS);
+        let issued = issued_at(claims, config, now);
         check_lifetime(issued, exp, config)?;
         let user = user(claims, &config.claims.user)?;
         let rights = Rights::of(claims, config, &user)?;
@@ -81,10 +81,24 @@ impl Grant {
         Ok(Self {
             user: user_hash(&user),
             issued_ms: (issued.unwrap_or(0.0) * 1000.0) as u64,
+            lacks_offset: !config.iat_offset.is_zero() && issued.is_some() && issued == iat(claims),
             expires_in: expires_in.min(LONGEST_LIFETIME),
             rights,
         })
     }
+}
+
+fn iat(claims: &Claims) -> Option<f64> {
+    claims.get("iat").and_then(Value::as_f64)
+}
+
+/// When the token was issued, in seconds. The offset does not apply if the result would be in the
+/// future: such a token was not backdated.
+pub(super) fn issued_at(claims: &Claims, config: &AuthConfig, now: f64) -> Option<f64> {
+    // With an `iat` far in the future, as one in milliseconds, no revocation would apply.
+    let iat = iat(claims).filter(|iat| *iat <= now + MAX_EARLY_SECONDS)?;
+    let corrected = iat + config.iat_offset.as_secs_f64();
+    Some(if corrected <= now + CLOCK_SKEW_SECONDS { corrected } else { iat })
 }
 
 /// Checks who has issued the token, and for what.
@@ -225,7 +239,7 @@ impl Rights {
 
     /// A hash for each right, sorted.
     pub(crate) fn hashes(&self) -> Box<[RightHash]> {
-        let values = self.session.iter().flat_map(|(key, value)| rights_to_value(key, value));
+        let values = rights_to_values(&self.session).into_iter();
         let rooms = self.rooms.iter().map(|room| right_to_room(room));
         let patterns = self.may_join.0.iter().map(|pattern| right_to_join(pattern));
         let mut hashes: Vec<_> = values.chain(rooms).chain(patterns).collect();

@@ -4,13 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::config::AuthConfig;
-use super::grant::{Grant, now};
+use super::grant::{Grant, issued_at, now};
 use super::jwks_source::{self, LoadFailure};
 use super::jwt::Jwt;
 use super::key_set::KeySet;
@@ -114,7 +113,7 @@ impl Jwks {
         }
         // No new key would make a token with wrong claims valid.
         Grant::of(&jwt.claims, &self.config, now())?;
-        let (token_age, arrived) = (age_of(jwt), Instant::now());
+        let (token_age, arrived) = (age_of(jwt, &self.config), Instant::now());
         let mut loads = self.loads.lock().await;
         let is_due =
             loads.last_for_unknown_key.is_none_or(|last| last.elapsed() >= UNKNOWN_KEY_INTERVAL);
@@ -138,6 +137,7 @@ impl Jwks {
             }
         };
         if keys.skips_key_of(jwt)
+            || jwt.damage().is_some()
             || !loads.unknown_keys.may_come(name, token_age, loaded, Instant::now())
         {
             drop(loads);
@@ -190,8 +190,8 @@ impl Jwks {
     }
 }
 
-fn age_of(jwt: &Jwt<'_>) -> Duration {
-    let issued = jwt.claims.get("iat").and_then(Value::as_f64);
+fn age_of(jwt: &Jwt<'_>, config: &AuthConfig) -> Duration {
+    let issued = issued_at(&jwt.claims, config, now().as_secs_f64());
     let age = issued.and_then(|at| Duration::try_from_secs_f64(now().as_secs_f64() - at).ok());
     age.unwrap_or_default()
 }

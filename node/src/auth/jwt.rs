@@ -24,8 +24,9 @@ pub(super) fn algorithm_named(name: &str) -> Option<Algorithm> {
 
 /// Removes what people copy together with a token.
 pub(super) fn bare(token: &str) -> &str {
-    let token = token.trim();
-    token.strip_prefix("Bearer ").unwrap_or(token).trim_start()
+    let token = token.trim_start_matches('\u{feff}').trim();
+    let scheme = token.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("Bearer"));
+    scheme.map_or(token, |(_, token)| token.trim_start())
 }
 
 /// Decodes the header or the claims.
@@ -35,6 +36,9 @@ pub(super) fn object(part: &str) -> Option<Claims> {
 
 impl<'a> Jwt<'a> {
     pub(super) fn parse(token: &'a str) -> Result<Self, TokenRefusal> {
+        if token.starts_with(['"', '\'']) {
+            return Err(TokenRefusal::bad("it is no JWT: remove the quotes around it"));
+        }
         let malformed = || TokenRefusal::bad("it is no JWT: three parts in base64url, with dots");
         let parts: Vec<&str> = token.splitn(6, '.').collect();
         let [header, claims, signature] = parts[..] else {
@@ -62,6 +66,27 @@ impl<'a> Jwt<'a> {
             message,
             signature,
         })
+    }
+
+    /// Says why no key at all can have made the signature, as after a mistake in copying.
+    pub(super) fn damage(&self) -> Option<&'static str> {
+        let is_digit = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+        if !self.signature.bytes().all(is_digit) {
+            return Some(
+                "its signature is not base64url; remove characters such as %, ; or = from its end",
+            );
+        }
+        let bytes = self.signature.len() * 3 / 4;
+        let is_whole = match self.algorithm {
+            Algorithm::HS256 => bytes == 32,
+            Algorithm::HS384 => bytes == 48,
+            Algorithm::HS512 | Algorithm::ES256 | Algorithm::EdDSA => bytes == 64,
+            Algorithm::ES384 => bytes == 96,
+            // The usual sizes of RSA keys.
+            _ => bytes >= 256 && bytes.is_multiple_of(32),
+        };
+        (!is_whole)
+            .then_some("its signature has the wrong length for its alg; copy the whole token")
     }
 
     /// The caller must check that the key is meant for the token's algorithm.

@@ -11,6 +11,7 @@ use super::config::AuthConfig;
 use super::jwt::{Jwt, algorithm_named};
 use super::refusal::TokenRefusal;
 use crate::limits::shorten;
+use crate::net::public_keys_in;
 
 /// A token without a `kid` is tried with at most this many keys of a JWKS.
 const MAX_TRIED_KEYS: usize = 8;
@@ -139,8 +140,12 @@ impl KeySet {
         Self { keys, skipped: Vec::new() }
     }
 
-    /// Reads a JWKS (RFC 7517, section 5). Fails if it has no key that verifies tokens.
+    /// Reads a JWKS (RFC 7517, section 5), or keys in PEM. Fails if no key can verify tokens.
     pub(super) fn of_jwks(json: &[u8]) -> Result<Self, String> {
+        let from_pem = public_keys_in(json)?;
+        if !from_pem.is_empty() {
+            return Self::of_keys(&from_pem);
+        }
         let json = json.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(json);
         let document: Value = serde_json::from_slice(json).unwrap_or_default();
         let Some(listed) = document["keys"].as_array() else {
@@ -150,6 +155,10 @@ impl KeySet {
                 url.unwrap_or_default()
             ));
         };
+        Self::of_keys(listed)
+    }
+
+    fn of_keys(listed: &[Value]) -> Result<Self, String> {
         let mut set = Self::default();
         for jwk in listed {
             match Key::of_jwk(jwk) {
@@ -195,7 +204,8 @@ impl KeySet {
             (if is_secret { "auth.secrets" } else { "auth.jwks" }, jwt.algorithm);
         let skipped = self.skipped.iter().find(|key| key.id.is_some() && key.id == jwt.kid);
         Err(TokenRefusal::bad(if self.keys.iter().any(|key| key.fits(jwt)) {
-            format!("its signature fits no key of {setting}")
+            jwt.damage()
+                .map_or_else(|| format!("its signature fits no key of {setting}"), Into::into)
         } else if self.names_key_of(jwt) {
             format!("the key with its kid in auth.jwks is not for its alg {algorithm:?}")
         } else if let Some(SkippedKey { reason, .. }) = skipped {

@@ -3,7 +3,7 @@
 //! - `config`: the section `[auth]`
 //! - `jwt`, `claims`: the parts of a token, and its claims by their names
 //! - `grant`, `refusal`: what the claims of a token allow, or why they allow nothing
-//! - `key_set`: the keys that verify, from the settings and from a JWKS
+//! - `key_set`: the keys that verify, from the settings, and from a JWKS or a file in PEM
 //! - `jwks`, `jwks_source`: when the JWKS is loaded, and how
 //! - `unknown_keys`: decides whether a key that the JWKS lacks may still come
 //! - `ring_provider`: the cryptography for the crate `jsonwebtoken`
@@ -29,8 +29,10 @@ use bytestring::ByteString;
 use jsonwebtoken::{Algorithm, AlgorithmFamily, EncodingKey, Header};
 use serde::Deserialize;
 use serde_json::{Map, Value};
+use tracing::warn;
 
 use crate::adapter::Cluster;
+use crate::limits::WarningLimit;
 use crate::state::Revoke;
 use claims::Claims;
 use config::LONGEST_LIFETIME;
@@ -51,6 +53,8 @@ const ADMIN_NAMESPACE: &str = "/admin";
 
 /// A revocation outlasts its tokens by this time, in case that the clocks of the nodes differ.
 const REVOCATION_MARGIN: Duration = Duration::from_secs(60);
+
+static WARNINGS: WarningLimit = WarningLimit::new();
 
 /// The places in which a client can show a token.
 #[derive(Clone, Copy)]
@@ -153,6 +157,11 @@ impl Tokens {
             )),
             refusal => refusal,
         })?;
+        if grant.lacks_offset && WARNINGS.admit("iat_offset") {
+            warn!(
+                "a token is not backdated by auth.iat_offset, so revoke can miss it; remove the setting"
+            );
+        }
         if cluster.raft().read_state(|state| state.is_revoked(grant.user, grant.issued_ms)) {
             return Err(TokenRefusal::Revoked);
         }
@@ -201,7 +210,8 @@ impl Tokens {
             claims.insert(name.clone(), value);
         }
         let now = now();
-        claims.insert("iat".to_owned(), now.as_secs().into());
+        claims
+            .insert("iat".to_owned(), now.saturating_sub(self.config.iat_offset).as_secs().into());
         claims.insert("exp".to_owned(), ((now + lifetime).as_secs_f64().ceil() as u64).into());
         let issuer = issuer.as_deref().map(|issuer| ("iss", issuer));
         let audience = names.audience.first().map(String::as_str).zip(audience.as_deref());

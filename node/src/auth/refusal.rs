@@ -17,6 +17,8 @@ pub(crate) enum TokenRefusal {
     Revoked,
     #[error("this connection has a token of another user; open a new one for this token")]
     OtherUser,
+    #[error("this connection already has a token with a later iat, which stays")]
+    Older,
     /// With this and the following causes, the token may be right. The client must try again, so
     /// its CONNECT gets no answer.
     #[error("the keys of auth.jwks could not be loaded")]
@@ -39,6 +41,7 @@ impl TokenRefusal {
             Self::Expired => TokenOutcome::TokenExpired,
             Self::Revoked => TokenOutcome::TokenRevoked,
             Self::OtherUser => TokenOutcome::OtherUser,
+            Self::Older => TokenOutcome::OlderToken,
             Self::NoKeys => TokenOutcome::NoKeys,
             Self::UnknownKey => TokenOutcome::UnknownKey,
             Self::TooEarly => TokenOutcome::TooEarly,

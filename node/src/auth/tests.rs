@@ -154,6 +154,32 @@ fn no_token_outlives_a_revocation() {
 }
 
 #[test]
+fn offset_applies_to_backdated_tokens_and_to_own_ones() {
+    let settings = json!({"iat_offset": "5m", "max_lifetime": "100s"});
+    let read =
+        |iat| grant_by(&settings, json!({"iat": iat})).map(|it| (it.issued_ms, it.lacks_offset));
+    assert_eq!([690, 990].map(read), [Ok((990_000, false)), Ok((990_000, true))]);
+    let tokens = Tokens::new(config(settings), false);
+    let token = tokens.sign(Map::from_iter([("sub".into(), "7".into())]), Duration::from_secs(99));
+    assert!(!tokens.verify(&token.unwrap()).now_or_never().unwrap().unwrap().lacks_offset);
+}
+
+#[test]
+fn mistake_in_copying_a_token_is_named() {
+    let tokens = tokens_beside(false);
+    let token = tokens.sign(Map::from_iter([("sub".into(), "7".into())]), NOW).unwrap();
+    let verify = |text: String| tokens.verify(&text).now_or_never().unwrap();
+    assert!(verify(format!("\u{feff}bearer {token}\r\n")).is_ok());
+    for (text, cause) in [
+        (format!("{token}%"), "not base64url"),
+        (format!("\"{token}\""), "quotes"),
+        (token[..token.len() - 1].to_owned(), "wrong length"),
+    ] {
+        assert!(verify(text).unwrap_err().to_string().contains(cause), "{cause}");
+    }
+}
+
+#[test]
 fn own_tokens_fit_the_settings_for_a_provider() {
     let settings = json!({
         "issuer": "i", "audience": "a", "required_claims": ["typ=Bearer"], "max_lifetime": "1m",
@@ -180,6 +206,8 @@ fn wrong_settings_are_named() {
         ("jwks_proxy", json!("proxy:3128")),
         ("max_token_bytes", json!(10)),
         ("max_lifetime", json!("2years")),
+        ("iat_offset", json!("2h")),
+        ("iat_offset", json!("300ms")),
     ] {
         assert_eq!(config(json!({key: value})).check().unwrap_err().key, key);
     }

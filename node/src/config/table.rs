@@ -308,9 +308,9 @@ settings! {
     "auth.namespaces" => auth.namespaces, bounds = "not with `session.sources`";
     /// Secrets for tokens with HS256, HS384 or HS512. The first signs, all verify
     "auth.secrets" => auth.secrets, bounds = "from 32 characters";
-    /// URL or file with the public keys of an [identity provider](providers.md)
+    /// URL or file with the public keys of an [identity provider](providers.md): a JWKS, or PEM
     "auth.jwks" => auth.jwks,
-        bounds = "needs `auth.issuer` and `auth.audience`",
+        bounds = "needs `auth.issuer` and `auth.audience`, except for a file in PEM",
         listed = |config| config.auth.jwks.as_deref().map(without_credentials).into();
     /// HTTP proxy through which these keys are loaded, such as `http://name:password@proxy:3128`
     "auth.jwks_proxy" => auth.jwks_proxy,
@@ -340,6 +340,8 @@ settings! {
     /// Refuse tokens that are valid for longer, from `iat` to `exp`.
     /// [Revocations](push.md#revoke-tokens) are kept for this time
     "auth.max_lifetime" => auth.max_lifetime, bounds = "`1s` to 366 days";
+    /// How far the provider [backdates `iat`](providers.md#microsoft-entra-id)
+    "auth.iat_offset" => auth.iat_offset, bounds = "whole seconds, up to `1h`";
     /// The first of these claims that a token has is its audience
     "auth.claims.audience" => auth.claims.audience, bounds = "at least one";
     /// The claim that has the user

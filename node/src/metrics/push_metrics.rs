@@ -63,6 +63,7 @@ declare_counters! {
             TokenExpired = "TokenExpired",
             TokenRevoked = "TokenRevoked",
             OtherUser = "OtherUser",
+            OlderToken = "OlderToken",
             NoKeys = "NoKeys",
             UnknownKey = "UnknownKey",
             TooEarly = "TooEarly",

@@ -12,6 +12,7 @@ mod node_tls;
 mod peer_failures;
 mod pem_file;
 mod pem_text;
+mod public_keys;
 mod reloaded;
 mod secret_keys;
 #[cfg(test)]
@@ -30,6 +31,7 @@ pub(super) use mismatch::find_mismatch;
 pub(crate) use node_tls::NodeTls;
 pub(crate) use pem_file::FileError;
 pub(super) use pem_file::PemFile;
+pub(crate) use public_keys::{is_public_key, public_keys_in};
 pub(crate) use tls_settings::read_secrets;
 pub use tls_settings::{ClusterSecret, ClusterTls, ListenTls};
 

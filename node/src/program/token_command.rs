@@ -71,6 +71,9 @@ fn print_grant(grant: &Grant, missing_claims: &[&str]) -> Result<(), Failure> {
     if !missing_claims.is_empty() {
         writeln!(out, "lacks:    the claims {}, which [auth] names", json!(missing_claims))?;
     }
+    if grant.lacks_offset {
+        writeln!(out, "lacks:    a backdated iat; remove auth.iat_offset, or revoke can miss it")?;
+    }
     if grant.issued_ms == 0 {
         writeln!(out, "lacks:    an iat in seconds, so any revocation of its user applies to it")?;
     }

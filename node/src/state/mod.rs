@@ -40,7 +40,7 @@ pub(crate) use change::log_position::EmptySpan;
 pub use change::log_position::LogPosition;
 pub(crate) use change::login::{
     MAX_USER_BYTES, Revoke, RightHash, USER_KEY, USER_ROOM, UserHash, right_to_join, right_to_room,
-    rights_to_value, user_hash,
+    rights_to_values, user_hash,
 };
 pub(crate) use change::notice::AddressedNotice;
 pub(crate) use change::outcome::ClaimRefusal;

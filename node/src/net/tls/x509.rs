@@ -1,5 +1,5 @@
-//! Reads the fields of a certificate (RFC 5280, section 4.1) that messages to operators need.
-//! Nothing here decides whom a node trusts: rustls verifies certificates.
+//! Reads the fields of a certificate (RFC 5280, section 4.1) that messages to operators need, and
+//! its public key. Nothing here verifies a certificate: rustls does that.
 
 use std::ops::RangeInclusive;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -13,13 +13,13 @@ pub(super) const SUPPORTED_KEYS: &str =
 
 // Object identifiers, as DER encodes them.
 const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1D, 0x25];
-const RSA: &[u8] = &[0x2A, 0x86, 0x48, 0x86, 0xF7, 0x0D, 1, 1, 1];
+pub(super) const RSA: &[u8] = &[0x2A, 0x86, 0x48, 0x86, 0xF7, 0x0D, 1, 1, 1];
 const RSA_PSS: &[u8] = &[0x2A, 0x86, 0x48, 0x86, 0xF7, 0x0D, 1, 1, 10];
-const ECDSA: &[u8] = &[0x2A, 0x86, 0x48, 0xCE, 0x3D, 2, 1];
-const P256: &[u8] = &[0x2A, 0x86, 0x48, 0xCE, 0x3D, 3, 1, 7];
-const P384: &[u8] = &[0x2B, 0x81, 4, 0, 34];
+pub(super) const ECDSA: &[u8] = &[0x2A, 0x86, 0x48, 0xCE, 0x3D, 2, 1];
+pub(super) const P256: &[u8] = &[0x2A, 0x86, 0x48, 0xCE, 0x3D, 3, 1, 7];
+pub(super) const P384: &[u8] = &[0x2B, 0x81, 4, 0, 34];
 const P521: &[u8] = &[0x2B, 0x81, 4, 0, 35];
-const ED25519: &[u8] = &[0x2B, 0x65, 0x70];
+pub(super) const ED25519: &[u8] = &[0x2B, 0x65, 0x70];
 const ED448: &[u8] = &[0x2B, 0x65, 0x71];
 
 /// A value of the extension "extended key usage".
@@ -37,7 +37,7 @@ pub(super) const CLIENT_AUTH: Usage =
 pub(super) struct Certificate<'a> {
     pub(super) is_version_1: bool,
     validity: AnyRef<'a>,
-    public_key: AnyRef<'a>,
+    pub(super) public_key: AnyRef<'a>,
     extensions: Vec<AnyRef<'a>>,
 }
 
@@ -118,7 +118,7 @@ pub(super) fn is_distrusted(trust: &[u8]) -> bool {
 }
 
 /// The values inside of a value, up to the first one that is malformed.
-fn parts(value: AnyRef<'_>) -> Vec<AnyRef<'_>> {
+pub(super) fn parts(value: AnyRef<'_>) -> Vec<AnyRef<'_>> {
     let (mut parts, mut rest) = (Vec::new(), value.value());
     while let Ok((part, behind)) = AnyRef::from_der_partial(rest) {
         parts.push(part);

@@ -205,6 +205,8 @@ async fn register_socket(
         let result = propose_socket(socket, claim.as_ref(), &rooms, login.as_ref()).result().await;
         turn.leave();
         match result {
+            Ok(Outcome::Refused(ClaimRefusal::OtherPid))
+                if login.as_mut().is_some_and(Login::extend_claim) => {}
             Ok(outcome @ (Outcome::UnknownSocket | Outcome::Refused(_))) if claim.is_some() => {
                 return refuse_recovery(socket, refusal_reason(&outcome));
             }

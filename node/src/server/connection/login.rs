@@ -2,7 +2,7 @@
 //!
 //! This is no middleware, because a recovery may skip middleware. A recovered socket keeps its
 //! rooms and its session. So its claim is bound to the user, and the state refuses it if the token
-//! grants less than the socket's last one.
+//! grants too little: see `state/recovery/socket_rights.rs`.
 
 use std::future::poll_fn;
 
@@ -29,6 +29,8 @@ pub(super) struct Login {
     grant: Grant,
     /// The write of the session's claims, until its outcome is known.
     write: Option<SessionUpdate>,
+    /// The claim has only the hashes of the token's rights, without its rooms and its session.
+    is_short_claim: bool,
     /// A new token on this connection waits for the socket, which may share the session.
     _turn: OwnedRwLockReadGuard<()>,
 }
@@ -85,10 +87,10 @@ fn accept(
     let rights = as_stored(socket, &grant.rights);
     let rooms = (!socket.recovered()).then(|| rights.rooms.clone());
     // Under the lock, so that the connection sees the token when it looks for the first expiry.
-    socket.hold_token(HeldToken::new(rights, expires_at));
+    socket.hold_token(HeldToken::new(rights, grant.issued_ms, expires_at));
     user.expires_at = user.expires_at.min(expires_at);
     drop(user);
-    let mut login = Login { grant, write: None, _turn: turn };
+    let mut login = Login { grant, write: None, is_short_claim: false, _turn: turn };
     if needs_session {
         login.write_session(socket);
         if login.failure() == Some(ErrorKind::SessionTooLarge) {
@@ -150,8 +152,12 @@ impl Login {
         Some(if has_logins(socket) { of_user } else { self.grant.rights.binding() })
     }
 
-    /// A socket that connected before feature level 4 stays bound to all its rights.
-    pub(super) fn bind(&self, socket: &Socket, claim: &mut Claim) {
+    /// Prepares a claim. A socket that connected before feature level 4 stays bound to all its
+    /// rights.
+    pub(super) fn bind(&mut self, socket: &Socket, claim: &mut Claim) {
+        let rights = as_stored(socket, &self.grant.rights).hashes();
+        let is_known = |state: &state::State| state.rights_of(socket.id()) == Some(&rights);
+        self.is_short_claim = socket.cluster().raft().read_state(is_known);
         claim.binding = self.binding(socket);
         if !socket.adapter().fits(claim) {
             let mut older = *claim;
@@ -166,8 +172,7 @@ impl Login {
     pub(super) fn record(&self, socket: &Socket) -> Option<state::Login> {
         let rights = has_logins(socket).then(|| as_stored(socket, &self.grant.rights))?;
         let mut login = record(socket, &self.grant, &rights);
-        let is_known = |state: &state::State| state.rights_of(socket.id()) == Some(&login.rights);
-        if socket.recovered() && !socket.cluster().raft().read_state(is_known) {
+        if socket.recovered() && !self.is_short_claim {
             let edit = SessionEdit { set: Map::clone(&rights.session), remove: Vec::new() };
             // Without these changes, the state refuses a token that grants more.
             if let Ok(merge) = merge(socket, edit) {
@@ -176,6 +181,12 @@ impl Login {
             }
         }
         Some(login)
+    }
+
+    /// Returns true if a refused claim must be proposed again, now with the token's rooms and
+    /// session. The state needs them after `reconnect`, which this node may not have applied yet.
+    pub(super) fn extend_claim(&mut self) -> bool {
+        std::mem::take(&mut self.is_short_claim)
     }
 
     /// Writes the claims, unless another socket of the connection has done so. The application may

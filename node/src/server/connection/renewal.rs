@@ -139,10 +139,16 @@ impl Renewal {
         if old.rights.session.get(USER_KEY) != grant.rights.session.get(USER_KEY) {
             return Err(TokenRefusal::OtherUser.into());
         }
-        let new = HeldToken::new(as_stored(socket, &grant.rights), expires_at);
+        let new = HeldToken::new(as_stored(socket, &grant.rights), grant.issued_ms, expires_at);
         let planned = self.plan(&old, &new);
-        if new.hash == old.hash {
-            for (socket, token) in planned {
+        let has_newer =
+            |socket: &Socket| socket.token().is_some_and(|it| new.is_superseded_by(&it));
+        let changes_rights = new.hash != old.hash;
+        if has_newer(socket) || (changes_rights && planned.iter().any(|(it, _)| has_newer(it))) {
+            return Err(TokenRefusal::Older.into());
+        }
+        if !changes_rights {
+            for (socket, token) in planned.into_iter().filter(|(it, _)| !has_newer(it)) {
                 self.hold(socket, token);
             }
             return Ok(expires_at);
@@ -177,7 +183,7 @@ impl Renewal {
                     let session = new.rights.session.clone();
                     let rights = Rights { session, ..Rights::clone(&token.rights) };
                     let expires_at = token.expires_at.min(new.expires_at);
-                    planned.push((socket, HeldToken::new(rights, expires_at)));
+                    planned.push((socket, HeldToken::new(rights, token.issued_ms, expires_at)));
                 }
             }
         }
@@ -205,7 +211,7 @@ impl Renewal {
                 return Err(ErrorKind::TooManyRooms.into());
             }
             _ if socket.recipient().phase().is_ending() => {}
-            // This node must reclaim the socket first.
+            // This node must reclaim the socket first, or will close its connection.
             _ => return Err(ErrorKind::NoQuorum.into()),
         }
         Ok(())

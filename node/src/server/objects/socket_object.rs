@@ -63,12 +63,21 @@ pub(in crate::server) struct HeldToken {
     /// Equal for tokens that grant the same. Each new token is compared with all sockets of its
     /// connection, which may be thousands.
     pub(in crate::server) hash: PidBinding,
+    /// The latest `iat` of the socket's tokens. 0 if none had one.
+    pub(in crate::server) issued_ms: u64,
     pub(in crate::server) expires_at: Instant,
 }
 
 impl HeldToken {
-    pub(in crate::server) fn new(rights: Rights, expires_at: Instant) -> Self {
-        Self { hash: rights.binding(), rights: Arc::new(rights), expires_at }
+    pub(in crate::server) fn new(rights: Rights, issued_ms: u64, expires_at: Instant) -> Self {
+        Self { hash: rights.binding(), rights: Arc::new(rights), issued_ms, expires_at }
+    }
+
+    /// Whether this token must not replace `held`. A client with `retries` sends an old token again
+    /// on its next connection. An older token that only delays the expiry does no harm.
+    pub(in crate::server) fn is_superseded_by(&self, held: &Self) -> bool {
+        let only_extends = self.hash == held.hash && self.expires_at > held.expires_at;
+        (1..held.issued_ms).contains(&self.issued_ms) && !only_extends
     }
 }
 
@@ -255,7 +264,9 @@ impl Socket {
 
     pub(in crate::server) fn hold_token(&self, token: HeldToken) {
         match self.token() {
-            Some(mut held) => *held = token,
+            Some(mut held) => {
+                *held = HeldToken { issued_ms: token.issued_ms.max(held.issued_ms), ..token };
+            }
             None => _ = self.0.token.get_or_init(|| Box::new(Mutex::new(token))),
         }
     }

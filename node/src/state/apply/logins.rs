@@ -4,14 +4,17 @@ use serde_json::json;
 
 use super::effect::{CloseMotive, Effect, Effects};
 use crate::state::State;
+use crate::state::change::feature_level::FeatureLevel;
 use crate::state::change::id::{SessionBits, SocketBits, SocketId};
 use crate::state::change::login::{
-    Revoke, RightHash, USER_KEY, USER_ROOM, right_to_room, rights_to_value, user_hash,
+    Revoke, RightHash, USER_KEY, USER_ROOM, right_to_room, rights_to_value, rights_to_values,
+    user_hash,
 };
 use crate::state::change::outcome::{ClaimRefusal, Outcome};
 use crate::state::change::target::{SessionFilter, Target};
 use crate::state::change::{Change, ChangeContext, Login, Namespace, Owner, SocketClaim};
 use crate::state::recovery::departures::Departure;
+use crate::state::recovery::socket_rights::{Decision, RightsEvent, SocketRights};
 use crate::state::revocations::Revocation;
 
 impl State {
@@ -26,24 +29,27 @@ impl State {
             return Outcome::Revoked;
         }
         let id = socket.to_bits();
+        let is_new = matches!(changes.first(), Some(Change::SocketUp(_)));
+        let is_claim = matches!(changes.first(), Some(Change::SocketClaim(_)));
+        let event =
+            if is_claim { RightsEvent::Claim(&rights) } else { RightsEvent::Token(&rights) };
         match changes.first() {
             Some(Change::SocketUp(_)) => {}
             Some(Change::SocketClaim(claim)) => {
-                let old = self.rights_at_claim(claim);
-                let has_additions = changes.len() > 1;
-                // A socket from before level 4 has no rights here. Its `pid` is bound to them.
-                if old.is_empty() || *old == *rights {
-                    changes.truncate(1);
-                } else if has_additions && old.iter().all(|it| rights.binary_search(it).is_ok()) {
-                    keep_additions(&mut changes, old);
-                } else {
-                    return Outcome::Refused(ClaimRefusal::OtherPid);
+                let unknown = SocketRights::default();
+                match self.rights_at_claim(claim).unwrap_or(&unknown).decide(event) {
+                    Some(Decision { granted, .. }) if granted.is_empty() => changes.truncate(1),
+                    Some(Decision { granted, .. }) if changes.len() > 1 => {
+                        keep_granted(&mut changes, &granted);
+                    }
+                    _ => return Outcome::Refused(ClaimRefusal::OtherPid),
                 }
             }
-            _ if self.owns(context, &id) && self.claim_of(&id) == claim => {}
+            _ if self.owns(context, &id)
+                && self.claim_of(&id) == claim
+                && self.allows(&id, event) => {}
             _ => return Outcome::UnknownSocket,
         }
-        let is_claim = matches!(changes.first(), Some(Change::SocketClaim(_)));
         for change in changes {
             let outcome = self.apply_part(context, &id, change, is_claim, effects);
             if outcome != Outcome::Applied {
@@ -51,18 +57,34 @@ impl State {
             }
         }
         self.sockets.set_user(&id, user);
-        self.note_rights(&id, rights);
+        self.note_rights(&id, event);
+        if is_new && self.records_calls_for(&id) {
+            self.note_rights(&id, RightsEvent::Call(&self.inherited_values(&id)));
+        }
         Outcome::Applied
     }
 
-    /// The rights of the last token of a claimed socket, also if it was disconnected.
-    fn rights_at_claim(&self, claim: &SocketClaim) -> &[RightHash] {
+    /// The values that calls may have put into a session before this new socket began to share it.
+    /// Only a recoverable socket of that session can tell them from the values of handlers.
+    fn inherited_values(&self, id: &SocketBits) -> Vec<RightHash> {
+        let Some(session) = self.sockets.get(id).map(|row| row.session) else { return Vec::new() };
+        let mut others = self.sessions.sockets_of(&session).filter(|it| *it != id).peekable();
+        let row = others.peek().and_then(|_| self.sessions.get(&session));
+        let mut values = row.map(|row| rights_to_values(&row.value.object)).unwrap_or_default();
+        if let Some(history) = others.find_map(|other| self.history(other)) {
+            values.retain(|value| history.rights.knows(*value));
+        }
+        values
+    }
+
+    /// The rights of a claimed socket, also if it was disconnected.
+    fn rights_at_claim(&self, claim: &SocketClaim) -> Option<&SocketRights> {
         let id = claim.socket.to_bits();
         let window = self.windows.get(&claim.namespace);
         let history = window.and_then(|window| {
             window.disconnects.get(&id).map(|kept| &kept.history).or_else(|| window.history(&id))
         });
-        history.map(|history| &*history.rights).unwrap_or_default()
+        history.map(|history| &history.rights)
     }
 
     fn apply_part(
@@ -75,7 +97,7 @@ impl State {
     ) -> Outcome {
         let mut added = Vec::new();
         if let Change::SessionMerge(merge) = &change {
-            added.extend(merge.edit.set.iter().flat_map(|(key, it)| rights_to_value(key, it)));
+            added = rights_to_values(&merge.edit.set);
         }
         let effects_before = effects.len();
         self.applied.0[change.kind()] += 1;
@@ -100,12 +122,7 @@ impl State {
         let Some(session) = self.sockets.get(id).map(|row| row.session) else { return };
         let others = self.sessions.sockets_of(&session).filter(|other| *other != id);
         for other in others.copied().collect::<Vec<_>>() {
-            if let Some(history) = self.history(&other).filter(|it| !it.rights.is_empty()) {
-                let mut rights = [&*history.rights, added].concat();
-                rights.sort_unstable();
-                rights.dedup();
-                self.note_rights(&other, rights.into());
-            }
+            self.note_rights(&other, RightsEvent::Shared(added));
             if is_claim {
                 effects.extend(self.close(&other, CloseMotive::Reconnect));
             }
@@ -158,14 +175,27 @@ impl State {
         sessions.flat_map(|id| self.sessions.sockets_of(id)).filter(has_no_login).copied().collect()
     }
 
+    /// Closes the connections. The mark also reaches a socket whose client is offline, or whose
+    /// node counts as dead. Other sockets of its session get it too, because they share its values.
     pub(super) fn reconnect_matching(
-        &self,
+        &mut self,
         namespace: &Namespace,
         target: &Target,
         effects: &mut Effects,
     ) -> Outcome {
-        let selected = self.select(namespace, target);
-        effects.extend(selected.iter().filter_map(|id| self.close(id, CloseMotive::Reconnect)));
+        let marks = self.feature_level >= FeatureLevel::FIFTH && self.has_windows();
+        for id in self.select(namespace, target) {
+            let close = self.close(&id, CloseMotive::Reconnect);
+            if marks {
+                self.note_rights(&id, RightsEvent::Reconnect);
+                for other in self.recoverable_beside(&id) {
+                    self.note_rights(&other, RightsEvent::Reconnect);
+                    // It may have been recovered on another connection.
+                    effects.extend(self.close(&other, CloseMotive::Reconnect));
+                }
+            }
+            effects.extend(close);
+        }
         Outcome::Applied
     }
 
@@ -178,10 +208,9 @@ impl State {
     }
 }
 
-/// Removes from the changes what the `old` token has granted already. The application may have
-/// taken that away since.
-fn keep_additions(changes: &mut [Change], old: &[RightHash]) {
-    let is_new = |right: &RightHash| old.binary_search(right).is_err();
+/// Removes all rooms and values from the changes that are not `granted`.
+fn keep_granted(changes: &mut [Change], granted: &[RightHash]) {
+    let is_new = |right: &RightHash| granted.binary_search(right).is_ok();
     for change in changes {
         match change {
             Change::Join { rooms, .. } => rooms.retain(|room| is_new(&right_to_room(room))),

@@ -1,5 +1,6 @@
 //! Applies the changes of sessions, and creates the effects for the sockets that use them.
 
+use std::cell::OnceCell;
 use std::sync::Arc;
 
 use super::effect::{Effect, Effects};
@@ -7,8 +8,10 @@ use crate::state::State;
 use crate::state::change::ChangeContext;
 use crate::state::change::id::{SessionBits, SessionId, SocketBits, SocketId};
 use crate::state::change::level_three::SessionMerge;
+use crate::state::change::login::{RightHash, rights_to_values};
 use crate::state::change::outcome::Outcome;
 use crate::state::change::session_value::SessionValue;
+use crate::state::recovery::socket_rights::RightsEvent;
 
 impl State {
     pub(in crate::state) fn session_put(
@@ -42,7 +45,7 @@ impl State {
         let mut sessions: Vec<SessionBits> = sessions.collect();
         sessions.sort_unstable();
         sessions.dedup();
-        let mut outcome = Outcome::Applied;
+        let (mut outcome, hashes) = (Outcome::Applied, OnceCell::new());
         for id in sessions {
             self.drop_ended_of_session(&id);
             let (revision, before) = match self.sessions.get(&id) {
@@ -52,6 +55,7 @@ impl State {
             let mut object = before.object.clone();
             merge.edit.apply_to(&mut object);
             if object == before.object {
+                self.note_given_values(&id, merge, &hashes);
                 continue;
             }
             let text = serde_json::to_string(&object).expect("a JSON object is JSON");
@@ -63,8 +67,26 @@ impl State {
             }
             let write = (SessionId::from_bits(id), revision, merge.salt);
             self.session_put(context, write, &text, effects);
+            self.note_given_values(&id, merge, &hashes);
         }
         outcome
+    }
+
+    /// Records the values of a call for each socket of a session. `hashes` caches their rights.
+    fn note_given_values(
+        &mut self,
+        session: &SessionBits,
+        merge: &SessionMerge,
+        hashes: &OnceCell<Vec<RightHash>>,
+    ) {
+        if merge.target.is_by_id() || !self.has_windows() {
+            return;
+        }
+        let sockets = self.sessions.sockets_of(session).filter(|id| self.records_calls_for(id));
+        for id in sockets.copied().collect::<Vec<_>>() {
+            let given = hashes.get_or_init(|| rights_to_values(&merge.edit.set));
+            self.note_rights(&id, RightsEvent::Call(given));
+        }
     }
 
     pub(in crate::state) fn session_destroy(

@@ -4,10 +4,12 @@ use super::effect::{Effect, Effects};
 use crate::state::State;
 use crate::state::change::feature_level::FeatureLevel;
 use crate::state::change::id::{SocketBits, SocketId};
+use crate::state::change::login::right_to_room;
 use crate::state::change::outcome::Outcome;
 use crate::state::change::target::Target;
 use crate::state::change::{ChangeContext, ClaimKey, Namespace, Owner, Rooms, SocketUp};
 use crate::state::recovery::departures::Departure;
+use crate::state::recovery::socket_rights::RightsEvent;
 use crate::state::sockets::{RoomChangeError, is_own_room};
 
 /// Whether a socket joins or leaves rooms.
@@ -115,9 +117,23 @@ impl State {
         action: RoomAction,
         effects: &mut Effects,
     ) -> Outcome {
+        let is_given_by_call = action == RoomAction::Join && !target.is_by_id();
+        let mut hashes = None::<Vec<_>>;
         for id in self.select(namespace, target) {
             let socket = SocketId::from_bits(id);
-            self.apply_room_action(context, (socket, &id), None, rooms.clone(), action, effects);
+            let outcome = self.apply_room_action(
+                context,
+                (socket, &id),
+                None,
+                rooms.clone(),
+                action,
+                effects,
+            );
+            if is_given_by_call && outcome == Outcome::Applied && self.records_calls_for(&id) {
+                let given = hashes
+                    .get_or_insert_with(|| rooms.iter().map(|it| right_to_room(it)).collect());
+                self.note_rights(&id, RightsEvent::Call(given));
+            }
         }
         Outcome::Applied
     }
@@ -205,7 +221,7 @@ impl State {
 
     /// The other recoverable sockets of a socket's connection. They share its session, unless that
     /// session can also belong to other connections.
-    fn recoverable_beside(&mut self, id: &SocketBits) -> Vec<SocketBits> {
+    pub(super) fn recoverable_beside(&mut self, id: &SocketBits) -> Vec<SocketBits> {
         let Some(session) = self.sockets.get(id).map(|row| row.session) else { return Vec::new() };
         let is_shared = self.sessions.get(&session).is_some_and(|row| row.keep_ms > 0);
         if is_shared || self.feature_level < FeatureLevel::FOURTH {

@@ -9,6 +9,7 @@ use crate::state::change::outcome::{ClaimRefusal, Outcome};
 use crate::state::change::{ChangeContext, Owner, SocketClaim};
 use crate::state::recovery::claim_backlog::Backlog;
 use crate::state::recovery::departures::Departure;
+use crate::state::recovery::socket_rights::RightsEvent;
 use crate::state::{ClaimKey, Namespace, SocketId, State};
 
 impl State {
@@ -49,7 +50,7 @@ impl State {
             return Outcome::Applied;
         }
         let is_detached = row.scope.owner == Owner::NOBODY && history.claim == claim.key;
-        if is_reclaim && !is_detached {
+        if is_reclaim && !(is_detached && self.allows(&id, RightsEvent::Reclaim)) {
             return Outcome::UnknownSocket;
         }
         let from = history.resume_after(claim.offset);
@@ -68,6 +69,10 @@ impl State {
         self.sockets.change_owner(&id, context.owner);
         let window = self.windows.get_mut(&claim.namespace).expect("the window was found above");
         let data = Arc::make_mut(window).attach(&id, claim.key);
+        if !is_reclaim && self.rights_of(claim.socket).is_some_and(<[_]>::is_empty) {
+            // No `Login` records the claim of a socket without a token.
+            self.note_rights(&id, RightsEvent::Claim(&[]));
+        }
         effects.push(self.recovered(context, claim, from, data));
         Outcome::Applied
     }

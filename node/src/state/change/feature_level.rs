@@ -39,7 +39,8 @@ impl FeatureLevel {
     /// presence.
     pub(crate) const FOURTH: Self = Self(4);
 
-    /// Adds snapshots of format 8.
+    /// Adds snapshots of format 8. The state records what calls give to a recoverable socket, and
+    /// `ReconnectMatching` marks such a socket.
     pub(crate) const FIFTH: Self = Self(5);
 
     /// The highest level that this version supports.

@@ -1,7 +1,7 @@
 //! How the state knows users, their rights and their revocations, from feature level 4 on.
 
 use bytestring::ByteString;
-use serde_json::Value;
+use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 
 /// The key of the session that has the user of a token.
@@ -63,4 +63,8 @@ pub(crate) fn rights_to_value(key: &str, value: &Value) -> Vec<RightHash> {
         }
         _ => vec![of("value", value)],
     }
+}
+
+pub(crate) fn rights_to_values(values: &Map<String, Value>) -> Vec<RightHash> {
+    values.iter().flat_map(|(key, value)| rights_to_value(key, value)).collect()
 }

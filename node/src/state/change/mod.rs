@@ -289,7 +289,7 @@ pub(crate) struct Login {
     ///
     /// - A new socket: its `SocketUp`.
     /// - A recovery: the `SocketClaim`. A `SessionMerge` and a `Join` with all rights of the token
-    ///   may follow. The state takes from them only what the socket's last token lacked.
+    ///   may follow. The state takes from them only what `SocketRights::decide` grants.
     /// - A connected socket: the `SessionMerge`, `Leave` and `Join` that lead from its last token
     ///   to this one.
     pub(crate) changes: Vec<Change>,

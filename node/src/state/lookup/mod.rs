@@ -209,9 +209,9 @@ impl State {
         self.revocations.has_expired(now_ms).then_some(Change::RevocationsExpired)
     }
 
-    /// What the last token of a recoverable socket grants.
+    /// What a token must grant to recover the socket.
     pub(crate) fn rights_of(&self, socket: SocketId) -> Option<&[RightHash]> {
-        self.history(&socket.to_bits()).map(|history| &*history.rights)
+        self.history(&socket.to_bits()).map(|history| &*history.rights.required)
     }
 
     pub(crate) fn presence(&self) -> &Presence {

@@ -24,6 +24,7 @@ pub(super) mod exclusions;
 pub(super) mod missed_packets;
 pub(super) mod packets;
 pub(super) mod socket_history;
+pub(super) mod socket_rights;
 pub(super) mod value_rooms;
 pub(super) mod window_packet;
 
@@ -36,7 +37,7 @@ use super::State;
 use super::change::feature_level::FeatureLevel;
 use super::change::id::{SessionBits, SocketBits, SocketId};
 use super::change::log_position::{EmptySpan, LogPosition};
-use super::change::login::RightHash;
+use super::change::login::{RightHash, right_to_room, rights_to_value};
 use super::change::session_value::SessionValue;
 use super::change::{
     Change, ChangeContext, ClaimKey, NO_CLAIM, Namespace, Owner, Packet, Rooms, SocketUp,
@@ -45,6 +46,7 @@ use super::sockets::SocketRow;
 use disconnects::KeptDisconnect;
 use packets::RecoveryWindow;
 use socket_history::SocketHistory;
+use socket_rights::RightsEvent;
 use value_rooms::ValueRoom;
 
 /// The size of the recovery windows.
@@ -186,13 +188,30 @@ impl State {
         }
     }
 
-    pub(super) fn note_rights(&mut self, id: &SocketBits, rights: Box<[RightHash]>) {
-        if self.history(id).is_some_and(|history| history.rights != rights)
+    /// Whether the rights of the socket allow the event.
+    pub(super) fn allows(&self, id: &SocketBits, event: RightsEvent<'_>) -> bool {
+        self.history(id).is_none_or(|history| history.rights.decide(event).is_some())
+    }
+
+    /// Whether the state records what calls give to this socket.
+    pub(super) fn records_calls_for(&self, id: &SocketBits) -> bool {
+        self.feature_level >= FeatureLevel::FIFTH
+            && self.history(id).is_some_and(|history| !history.rights.required.is_empty())
+    }
+
+    fn has_rights_from_calls(&self, id: &SocketBits) -> bool {
+        self.history(id).is_some_and(|history| !history.rights.from_calls.is_empty())
+    }
+
+    /// Records an event for a recoverable socket, unless its rights refuse the event.
+    pub(super) fn note_rights(&mut self, id: &SocketBits, event: RightsEvent<'_>) {
+        if let Some(before) = self.history(id).map(|history| &history.rights)
+            && let Some(decision) = before.decide(event).filter(|it| it.next != *before)
             && let Some(row) = self.sockets.get(id)
             && let Some(window) = window_of(&mut self.windows, row, id)
             && let Some(history) = window.history_mut(id)
         {
-            history.rights = rights;
+            history.rights = decision.next;
         }
     }
 
@@ -247,6 +266,11 @@ impl State {
         if self.windows.is_empty() {
             return;
         }
+        if self.has_rights_from_calls(id) {
+            let left = rooms.iter().filter(|room| self.sockets.joined_name(id, room).is_none());
+            let lost: Vec<_> = left.map(|room| right_to_room(room)).collect();
+            self.note_rights(id, RightsEvent::Loss(&lost));
+        }
         let Some(row) = self.sockets.get(id) else { return };
         let Some(window) = window_of(&mut self.windows, row, id) else { return };
         for (room, before) in rooms.iter().zip(before) {
@@ -284,6 +308,14 @@ impl State {
             let oldest = window.oldest();
             if let Some(history) = window.history_mut(id) {
                 history.change_session(position, before.cloned(), oldest);
+            }
+        }
+        let sockets = self.sessions.sockets_of(session).copied();
+        let sockets: Vec<_> = sockets.filter(|id| self.has_rights_from_calls(id)).collect();
+        if let Some(before) = before.filter(|_| !sockets.is_empty()) {
+            let lost = lost_values(before, value);
+            for id in sockets {
+                self.note_rights(&id, RightsEvent::Loss(&lost));
             }
         }
     }
@@ -423,6 +455,21 @@ impl RecoveryWindow {
         }
         Some(history)
     }
+}
+
+/// The rights to the values that a session had `before`, and lacks `now`.
+fn lost_values(before: &SessionValue, now: Option<&SessionValue>) -> Vec<RightHash> {
+    let mut lost = Vec::new();
+    for (key, old) in &before.object {
+        let new = now.and_then(|now| now.object.get(key));
+        if new != Some(old) {
+            let mut kept = new.map(|new| rights_to_value(key, new)).unwrap_or_default();
+            kept.sort_unstable();
+            let old = rights_to_value(key, old).into_iter();
+            lost.extend(old.filter(|right| kept.binary_search(right).is_err()));
+        }
+    }
+    lost
 }
 
 /// The window of a recoverable socket.

@@ -5,11 +5,11 @@
 use std::sync::Arc;
 
 use super::exclusions::ExclusionIndex;
+use super::socket_rights::SocketRights;
 use super::value_rooms::ValueRoom;
 use crate::state::change::ClaimKey;
 use crate::state::change::NodeId;
 use crate::state::change::log_position::{EmptySpan, LogPosition};
-use crate::state::change::login::RightHash;
 use crate::state::change::session_value::SessionValue;
 
 /// What a recovery window knows about one socket.
@@ -27,8 +27,7 @@ pub(in crate::state) struct SocketHistory {
     pub(in crate::state) node: NodeId,
     /// The application disconnected the socket, so its client cannot recover it.
     pub(in crate::state) is_disconnected: bool,
-    /// What its last token grants, sorted. A claim needs a token that grants at least this.
-    pub(in crate::state) rights: Box<[RightHash]>,
+    pub(in crate::state) rights: SocketRights,
     /// The socket cannot be recovered from an earlier position, because the record of older rooms
     /// or session values is gone.
     pub(in crate::state) incomplete_until: LogPosition,

@@ -19,6 +19,7 @@ use crate::state::recovery::channel::{Evicted, PacketChannel};
 use crate::state::recovery::disconnects::KeptDisconnect;
 use crate::state::recovery::packets::RecoveryWindow;
 use crate::state::recovery::socket_history::{RoomInterval, SocketHistory};
+use crate::state::recovery::socket_rights::SocketRights;
 use crate::state::recovery::value_rooms::{ValueRoom, WindowKeys};
 use crate::state::recovery::window_packet::KeptPacket;
 
@@ -150,7 +151,9 @@ fn encode_socket(id: &SocketBits, history: &SocketHistory) -> proto::KeptSocket 
         node: history.node,
         lost: Some(encode_position(history.incomplete_until)),
         is_over: history.is_disconnected,
-        rights: history.rights.to_vec(),
+        rights: history.rights.required.to_vec(),
+        rights_from_calls: history.rights.from_calls.to_vec(),
+        must_reconnect: history.rights.must_reconnect,
         stays: history.intervals.iter().map(encode_interval).collect(),
         value_stays: history.value_intervals.iter().map(encode_value_interval).collect(),
         empty_spans: history.empty_spans.iter().map(encode_span).collect(),
@@ -177,7 +180,11 @@ fn decode_socket(socket: proto::KeptSocket) -> Result<SocketHistory, DecodeError
         node: socket.node,
         incomplete_until: decode_position(socket.lost),
         is_disconnected: socket.is_over,
-        rights: socket.rights.into(),
+        rights: SocketRights {
+            required: socket.rights.into(),
+            from_calls: socket.rights_from_calls.into(),
+            must_reconnect: socket.must_reconnect,
+        },
         intervals: socket.stays.into_iter().map(decode_interval).collect(),
         value_intervals: socket.value_stays.into_iter().map(decode_value_interval).collect(),
         empty_spans: socket.empty_spans.into_iter().map(decode_span).collect(),

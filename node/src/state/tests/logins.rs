@@ -8,33 +8,38 @@ use super::*;
 const FEWER_RIGHTS: Outcome = Outcome::Refused(ClaimRefusal::OtherPid);
 
 /// The login of `ann` at the socket `n`, with a token that grants these rooms and this session.
-fn login(n: u8, issued_ms: u64, names: &[&str], values: &Value, changes: Vec<Change>) -> Change {
-    let values = values.as_object().into_iter().flatten();
-    let mut rights: Vec<_> = values.flat_map(|(key, value)| rights_to_value(key, value)).collect();
+pub(super) fn login(
+    n: u8,
+    issued_ms: u64,
+    names: &[&str],
+    values: &Value,
+    changes: Vec<Change>,
+) -> Change {
+    let mut rights = values.as_object().map(rights_to_values).unwrap_or_default();
     rights.extend(names.iter().map(|name| right_to_room(name)));
     rights.sort_unstable();
     let (user, rights) = (user_hash("ann"), rights.into());
     Change::Login(Box::new(Login { socket: socket(n), claim: 0, user, issued_ms, rights, changes }))
 }
 
-fn recovery(n: u8, names: &[&str], values: &Value) -> Change {
-    let merge = SessionMerge {
-        namespace: "/".into(),
-        target: Target::by_id(rooms(&[socket(n).as_str()])),
-        edit: SessionEdit { set: values.as_object().unwrap().clone(), remove: Vec::new() },
-        salt: 1,
-        max_bytes: 1000,
-        max_total_bytes: 10_000,
-    };
-    let claim = claim(n, LogPosition::default(), 7);
-    login(n, 1, names, values, vec![claim, Change::SessionMerge(merge.into()), join(n, names)])
+pub(super) fn merge(target: Target, edit: SessionEdit) -> Change {
+    let (namespace, max_bytes, max_total_bytes) = ("/".into(), 1000, 1 << 20);
+    let merge = SessionMerge { namespace, target, edit, salt: 1, max_bytes, max_total_bytes };
+    Change::SessionMerge(merge.into())
+}
+
+/// The claim has the key 7.
+pub(super) fn recovery(n: u8, names: &[&str], values: &Value) -> Change {
+    let edit = SessionEdit { set: values.as_object().unwrap().clone(), remove: Vec::new() };
+    let merge = merge(Target::by_id(rooms(&[socket(n).as_str()])), edit);
+    login(n, 1, names, values, vec![claim(n, LogPosition::default(), 7), merge, join(n, names)])
 }
 
 fn revoke(before_ms: u64) -> Change {
     Change::Revoke(Box::new(Revoke { user: "ann".into(), before_ms, keep_ms: 500 }))
 }
 
-fn step(log: &mut Log, node: NodeId, change: Change) -> Applied {
+pub(super) fn step(log: &mut Log, node: NodeId, change: Change) -> Applied {
     log.propose_all(node, 0, vec![change]).remove(0)
 }
 

@@ -9,6 +9,7 @@ mod logins;
 mod model;
 mod presence;
 mod recovery;
+mod rights;
 
 use bytestring::ByteString;
 use serde_json::json;

@@ -1,0 +1,97 @@
+//! Decides which token can recover a socket, and what that token then gives to it.
+//!
+//! `docs/push.md` has the rule as a table, under "Change rights". A recovery never removes a room or
+//! a value, because the missed packets and the application's state may depend on it. The state
+//! refuses the claim instead, and the client gets a new socket.
+
+use crate::state::change::login::RightHash;
+
+/// What the state knows of the rights of a recoverable socket. The lists are sorted.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(in crate::state) struct SocketRights {
+    /// A claim needs a token that grants all of these. Empty for a socket without a token, and for
+    /// one from before feature level 4, whose `pid` is bound to its rights.
+    pub(in crate::state) required: Box<[RightHash]>,
+    /// The rooms and values that calls have given to the socket, and that it still has.
+    pub(in crate::state) from_calls: Box<[RightHash]>,
+    /// `reconnect` has ended the socket's connection, even if its node does not know that yet.
+    pub(in crate::state) must_reconnect: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(in crate::state) enum RightsEvent<'a> {
+    /// The socket's connection shows its first token, or a new one.
+    Token(&'a [RightHash]),
+    /// A new connection claims the socket with this token. Its rights are sorted.
+    Claim(&'a [RightHash]),
+    /// A node that was declared dead claims the socket for its old connection.
+    Reclaim,
+    /// A call gives these rooms or values. It has a target, unlike a handler's change of one socket.
+    Call(&'a [RightHash]),
+    /// The token of another socket gives these values to the session that both share.
+    Shared(&'a [RightHash]),
+    /// The socket loses these rooms or values, for any reason.
+    Loss(&'a [RightHash]),
+    /// The call `reconnect`.
+    Reconnect,
+}
+
+/// The result of an event that is allowed.
+pub(in crate::state) struct Decision {
+    pub(in crate::state) next: SocketRights,
+    /// The rights of a claim's token that the socket must get now, sorted.
+    pub(in crate::state) granted: Box<[RightHash]>,
+}
+
+impl SocketRights {
+    /// Returns `None` if the state must refuse the event.
+    pub(in crate::state) fn decide(&self, event: RightsEvent<'_>) -> Option<Decision> {
+        let (mut next, mut granted) = (self.clone(), Box::default());
+        let has_token = !self.required.is_empty();
+        match event {
+            RightsEvent::Token(_) | RightsEvent::Reclaim if self.must_reconnect => return None,
+            RightsEvent::Token(token) => next.required = token.into(),
+            RightsEvent::Claim(token) => {
+                if self.required.iter().any(|right| token.binary_search(right).is_err()) {
+                    return None;
+                }
+                if self.must_reconnect {
+                    granted = token.into();
+                } else if has_token {
+                    // The application may have taken away what the last token gave.
+                    granted = difference(token, &self.required);
+                }
+                (next.required, next.must_reconnect) = (token.into(), false);
+            }
+            RightsEvent::Call(given) if has_token => {
+                next.from_calls = union(&self.from_calls, given);
+            }
+            RightsEvent::Shared(given) if has_token => next.required = union(&self.required, given),
+            RightsEvent::Loss(lost) => next.from_calls = difference(&self.from_calls, lost),
+            RightsEvent::Reconnect => {
+                next.required = union(&self.required, &self.from_calls);
+                (next.from_calls, next.must_reconnect) = (Box::default(), true);
+            }
+            RightsEvent::Reclaim | RightsEvent::Call(_) | RightsEvent::Shared(_) => {}
+        }
+        Some(Decision { next, granted })
+    }
+
+    /// Whether a token or a call has given this right.
+    pub(in crate::state) fn knows(&self, right: RightHash) -> bool {
+        [&self.required, &self.from_calls].iter().any(|list| list.binary_search(&right).is_ok())
+    }
+}
+
+fn union(one: &[RightHash], other: &[RightHash]) -> Box<[RightHash]> {
+    let mut all = [one, other].concat();
+    all.sort_unstable();
+    all.dedup();
+    all.into()
+}
+
+fn difference(all: &[RightHash], removed: &[RightHash]) -> Box<[RightHash]> {
+    let mut removed = removed.to_vec();
+    removed.sort_unstable();
+    all.iter().copied().filter(|right| removed.binary_search(right).is_err()).collect()
+}
