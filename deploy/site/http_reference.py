@@ -132,9 +132,8 @@ class Reference:
         schema = self.resolve(schema)
         if about := " ".join(filter(None, [schema.get("description"), *rules(schema)])):
             yield about
-        yield table(
-            ["Field of the answer" if in_answer else "Field", "Type", "Meaning"], [*self.rows(schema, in_answer)]
-        )
+        if rows := [*self.rows(schema, in_answer)]:
+            yield table(["Field of the answer" if in_answer else "Field", "Type", "Meaning"], rows)
         for example in schema.get("examples", []):
             yield f"```json\n{json.dumps(example)}\n```"
 

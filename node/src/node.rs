@@ -27,7 +27,7 @@ use tracing::{info, warn};
 use crate::adapter::{Encoder, OutboxLimits};
 use crate::admin::Admin;
 use crate::apps::gateway::Gateway;
-use crate::apps::push::PushPort;
+use crate::apps::push::{ClientEvents, PushPort};
 use crate::auth::USER_KEY;
 use crate::backbone::Backbone;
 use crate::config::{
@@ -62,6 +62,7 @@ pub struct Node {
     backbone: Backbone,
     transport: Arc<Transport>,
     gateway: Option<Arc<Gateway>>,
+    client_events: Option<Arc<ClientEvents>>,
     push_address: Option<SocketAddr>,
     tasks: TaskTracker,
     /// Closes the port for clients, and stops accepting relayed streams.
@@ -159,7 +160,7 @@ impl Node {
         let is_gateway_preset = full.development.as_ref().is_some_and(|it| it.has_preset_apps);
         let takes_workers = registered.is_ok() && !(is_gateway_preset && io.has_application());
         let webhook = built_in_apps::webhook(&full);
-        built_in_apps::require_tokens(&io, &full, webhook.clone());
+        let client_events = built_in_apps::require_tokens(&io, &full, webhook.clone());
         built_in_apps::register(&io, config, &addresses);
 
         let OutboxConfig { max_bytes, max_packets, policy, .. } = config.outbox;
@@ -205,6 +206,7 @@ impl Node {
                 push: push_port.clone(),
             },
             gateway,
+            client_events,
             push_address: push.as_ref().map(|port| port.address),
             addresses,
             io,

@@ -37,7 +37,7 @@ export class Backend {
   async #handle(request, response, secret) {
     const body = await text(request);
     const { type, data } = new Webhook(secret).verify(body, request.headers);
-    if (this.before(response)) return;
+    if (this.before(response, data)) return;
     if (type === "event") return this.onEvent(data, response);
     assert.ok(data.length <= 500 && Buffer.byteLength(body) <= 65_536, "the size of a batch");
     for (const event of data) if (event.seq > (this.events.at(-1)?.seq ?? 0)) this.#apply(event);

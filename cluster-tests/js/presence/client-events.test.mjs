@@ -3,11 +3,31 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { until, within } from "../lib/until.mjs";
-import { note } from "../push/push.mjs";
+import { heardBy, note, ok } from "../push/push.mjs";
 import { range, startSite, untilList } from "./site.mjs";
 
 const EVENTS = { "webhook.events": "say" };
+const metricsOf = async (node) => (await fetch(`http://${node.addresses.admin}/metrics`)).text();
+const counted = async (node, outcome) => Number(new RegExp(`webhook_events_total\\{outcome="${outcome}"\\} (\\d+)`).exec(await metricsOf(node))[1]);
 const answer = (response, body) => response.end(JSON.stringify(body));
+
+/** Records each event as `value:name`, and emits its value to the room `all`. The value `held` gets its response at `release`. */
+function holdingBackend({ backend }) {
+  const state = { heard: [], release: undefined };
+  backend.onEvent = ({ session, args: [value] }, response) => {
+    const respond = () => answer(response, { calls: [{ emit: note({ rooms: ["all"] }, value) }] });
+    state.heard.push(`${value}:${session.name ?? ""}`);
+    if (value === "held") state.release = respond;
+    else respond();
+  };
+  return state;
+}
+
+/** Resolves when the node has the events: it refuses an unknown one without waiting for them. */
+async function sayAll(client, ...values) {
+  for (const value of values) client.emit("say", value);
+  await within("the refusal", client.emitWithAck("unnamed"));
+}
 
 test("the answer is the ack, its calls come first, and it decides who enters a room", async (t) => {
   const site = await startSite(t, 1, { ...EVENTS, "auth.namespaces": "*", "namespaces./fast.delivery": "direct" });
@@ -26,11 +46,12 @@ test("the answer is the ack, its calls come first, and it decides who enters a r
     const [args, session] = [["doc:1", { _placeholder: true, num: 0 }], { user: "7", name: "Ann" }];
     assert.deepEqual(requests.at(-1), { namespace: namespace || "/", socket: client.id, session, event: "say", args, attachments: ["w7w="] });
     await untilList(client, "doc:1", ["7"]);
-    client.emit("unnamed", 1);
+    assert.deepEqual(await client.emitWithAck("unnamed", 1), { error: { code: "UnknownEvent" } });
     assert.deepEqual(await client.emitWithAck("say", "doc:2", "\ud83d"), { error: { code: "Refused", status: 403 } });
     assert.deepEqual(requests.at(-1).args, ["doc:2", "\ufffd"]);
   }
   assert.equal(requests.length, 8);
+  await until("both warnings", () => /WARN.*unnamed[^]*WARN.*403.*CSRF/.test(site.nodes[0].output), () => site.nodes[0].output);
 });
 
 test("a socket has one request at a time, in order, and a hanging one holds up no other socket", async (t) => {
@@ -52,6 +73,70 @@ test("a socket has one request at a time, in order, and a hanging one holds up n
   assert.deepEqual(heard, range(300));
 });
 
+test("a response takes effect once for its key, and its ack comes before its close", async (t) => {
+  const site = await startSite(t, 1, EVENTS);
+  const [node] = site.nodes;
+  site.backend.onEvent = ({ args: [calls, key] }, response) => answer(key ? response.setHeader("idempotency-key", key) : response, { calls, ack: ["ok"] });
+  const say = async (client, ...args) => assert.equal(await within("the ack", client.emitWithAck("say", ...args)), "ok");
+  const [ann, bob] = await Promise.all(["ann", "bob"].map((user) => site.connect(node, user)));
+  for (const [client, value] of [[ann, "first"], [ann, "retry"], [bob, "other user"]]) await say(client, [{ emit: note({ everyone: true }, value) }], "1");
+  assert.deepEqual(await heardBy(node, [ann]), [["first", "other user"]]);
+
+  for (const [sub, options] of Object.entries({ polls: { transports: ["polling"] }, recovers: { namespace: "/kept" } })) {
+    const to = { rooms: [`user:${sub}`] };
+    for (const closing of [{ reconnect: { to } }, { disconnect: { to } }, { disconnect: { to, close: true } }, { revoke: { sub } }]) {
+      const client = await site.connect(node, sub, {}, { ...options, reconnection: false });
+      await say(client, [{ emit: note(to, "bye") }, closing]);
+      assert.deepEqual(client.heard, ["bye"]);
+      await until("the close", () => !client.connected);
+    }
+  }
+});
+
+test("waiting events have the last session, and end with revoke and disconnect", async (t) => {
+  const site = await startSite(t, 1, { ...EVENTS, "webhook.timeout": "2m" });
+  const [node] = site.nodes;
+  const leave = (client, to) => client.close() && until("its end", async () => (await ok(node, "sockets", { to })).total === 0);
+  const ways = {
+    muted: (client, to) => ok(node, "set_session", { to, set: { name: "muted" } }).then(() => leave(client, to)),
+    revoked: () => ok(node, "revoke", { sub: "revoked" }),
+    gone: (client, to) => leave(client, to).then(() => ok(node, "revoke", { sub: "gone" })),
+    kicked: (_, to) => ok(node, "disconnect", { to }),
+  };
+  for (const [at, [user, act]] of Object.entries(ways).entries()) {
+    const [backend, client] = [holdingBackend(site), await site.connect(node, user, {}, { reconnection: false })];
+    await sayAll(client, "held", "late");
+    await until("the request", () => backend.release);
+    await act(client, { rooms: [`user:${user}`] });
+    backend.release();
+    await until("the second event", async () => backend.heard.length === 2 || (at > 0 && (await counted(node, "cancelled")) === at));
+    assert.deepEqual(backend.heard, user === "muted" ? ["held:", "late:muted"] : ["held:"]);
+  }
+});
+
+test("waiting events keep their order across recoveries, and a drain finishes them", async (t) => {
+  const site = await startSite(t, 3, { ...EVENTS, "webhook.timeout": "2m", drain_timeout: "2m" });
+  const [[first, second, third], backend] = [site.nodes, holdingBackend(site)];
+  const listener = await site.connect(third, "8", { rooms: ["all"] }, { namespace: "/kept" });
+  const client = await site.connect(first, "7", {}, { namespace: "/kept", reconnection: false });
+  await sayAll(client, "held", 0);
+  for (const [at, node] of [first, second, first].entries()) {
+    client.io.engine.close();
+    await until("the close", () => !client.connected);
+    client.io.uri = node.url;
+    client.connect();
+    await until("the recovery", () => client.connected && client.recovered);
+    await sayAll(client, at + 1);
+  }
+  const stopped = site.stop(first, "SIGTERM");
+  await until("the drain", () => !client.connected && backend.release);
+  assert.deepEqual(backend.heard, ["held:"]);
+  backend.release();
+  await until("all emits", () => listener.heard.length === 5, () => listener.heard);
+  assert.deepEqual(listener.heard, ["held", 0, 1, 2, 3]);
+  await stopped;
+});
+
 test("a backend that misbehaves gives no ack, and is named once for each change", async (t) => {
   const site = await startSite(t, 1, { ...EVENTS, "webhook.timeout": "3s" });
   const [node] = site.nodes;
@@ -67,14 +152,14 @@ test("a backend that misbehaves gives no ack, and is named once for each change"
     "calls have failed": (response) => answer(response, { calls: [{ emit: note({ session: { team: 1 } }, 1) }] }),
   };
   site.backend.onEvent = ({ args: [way] }, response) => (ways[way] ?? (() => response.end("OK")))(response);
-  const failed = async () => Number(/events_total\{outcome="failed"\} (\d+)/.exec(await (await fetch(`http://${node.addresses.admin}/metrics`)).text())[1]);
   const lines = (pattern) => node.output.split("\n").filter((line) => new RegExp(pattern).test(line)).length;
   for (const [at, way] of Object.keys(ways).entries()) {
-    for (const count of [1, 2]) {
-      client.emit("say", way, () => acks.push(way));
-      await until(way, async () => (await failed()) === 2 * at + count);
-    }
-    assert.equal(await client.emitWithAck("say", "well"), undefined);
+    client.emit("say", way, () => acks.push(way));
+    await until(way, async () => (await counted(node, "failed")) === 2 * at + 1);
+    client.emit("say", way, () => acks.push(way));
+    // This event may wait for a whole timeout. Its own time starts with its request.
+    assert.equal(await within(way, client.emitWithAck("say", "well")), undefined);
+    assert.equal(await counted(node, "failed"), 2 * at + 2);
     await until("the line of the recovery", () => lines("answers events of clients again") === at + 1, () => node.output);
     assert.equal(lines(`WARN.*${way}`), 1, node.output);
   }

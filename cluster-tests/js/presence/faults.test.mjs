@@ -5,8 +5,8 @@ import { execFileSync } from "node:child_process";
 import { test } from "node:test";
 import { FLOTILLA, path } from "../../../workers/test/lib/cluster.mjs";
 import { until } from "../lib/until.mjs";
-import { call } from "../push/push.mjs";
-import { range, startSite, untilList } from "./site.mjs";
+import { call, ok } from "../push/push.mjs";
+import { Backend, range, startSite, untilList } from "./site.mjs";
 
 const keysOf = (clients) => clients.map(({ user }) => `user:${user} ${user}`);
 const typesOf = (events) => events.map(({ type }) => type);
@@ -66,6 +66,25 @@ test("a recovered cluster begins with a reset that has a higher number, and even
   await until("a reset", () => backend.events.length > before);
   assert.equal(backend.events[before].type, "reset");
   await backend.untilTable(["user:8 8"]);
+});
+
+test("a failing event is isolated and named, a reset ends the jam, and a new URL gets all members", async (t) => {
+  const site = await startSite(t, 1, { "raft.durability": "os", "presence.grace": "1h" });
+  const [{ backend }, [node]] = [site, site.nodes];
+  backend.before = (response, events) => events.some(({ room }) => room === "doc:2") && response.writeHead(500).end();
+  await site.connect(node, "7", { rooms: ["doc:1", "doc:2"] }, { reconnection: false });
+  await until("the warning", () => /keeps failing.*doc:2/.test(node.output), () => node.output);
+  await backend.untilTable(["doc:1 7"]);
+  await ok(node, "leave", { to: { rooms: ["user:7"] }, rooms: ["doc:2"] });
+  backend.table.add("user:ghost ghost");
+  await ok(node, "reset_presence", {});
+  await backend.untilTable(["doc:1 7", "user:7 7"]);
+
+  await until("the confirmation", async () => (await node.metric("flotilla_presence_queue_events")) === 0);
+  const next = await new Backend().start(t);
+  await site.stop(node, "SIGTERM");
+  await site.resume(node, { "webhook.url": next.url });
+  await next.untilTable(["doc:1 7", "user:7 7"]);
 });
 
 test("beside a node of 0.1.2, members answers Upgrading, and presence starts after its upgrade", async (t) => {

@@ -92,9 +92,12 @@ test("a recovered socket gets a fresh list, and its user has left only after the
   const [claims, options] = [{ rooms: ["doc:1", "presence:doc:1"] }, { namespace: "/kept", reconnection: false }];
   const ann = await site.connect(nodes[0], "ann", claims, options);
   await untilList(ann, "doc:1", ["ann"]);
+  const lengths = new Set();
+  ann.on("presence", (...args) => lengths.add(args.length));
   async function awayUntil(what, happened) {
+    const rooms = [ann.id];
     ann.io.engine.close();
-    await untilNoSockets(nodes[0], { namespace: "/kept", rooms: ["user:ann"] });
+    await untilNoSockets(nodes[0], { namespace: "/kept", rooms });
     await what();
     await until("the backend", happened);
     const count = ann.packets.length;
@@ -111,4 +114,11 @@ test("a recovered socket gets a fresh list, and its user has left only after the
   await until("the return", () => backend.table.has("user:ann ann"));
   assert.deepEqual(backend.heard("user:ann"), ["joined", "left", "joined"]);
   await untilList(ann, "doc:1", ["ann", "bob"]);
+  assert.deepEqual([...lengths], [2], "lists and changes have the same number of arguments");
+
+  await site.connect(nodes[2], "ann", { ...claims, session: { name: "New" } }, options);
+  await until("the new name", () => ann.lists["doc:1"].get("ann").name === "New");
+  await awayUntil(() => site.settle(), () => true);
+  await site.settle();
+  assert.deepEqual(ann.lists["doc:1"].get("ann"), { name: "New" }, "a recovery brings no old name back");
 });

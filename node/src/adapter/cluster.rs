@@ -17,6 +17,7 @@ use tracing::error;
 use super::acks::Requester;
 use super::acks::ack_collectors::AckCollectors;
 use super::delivery;
+use super::local::recipient::Recipient;
 use super::namespace::Adapter;
 use super::node_messages::inbound_budget::{InboundBudget, report_dropped};
 use super::node_messages::questions::Questions;
@@ -39,6 +40,7 @@ pub struct Cluster {
     pub(super) ack_collectors: Arc<AckCollectors>,
     pub(super) questions: Questions,
     pub(super) notice_handler: OnceLock<NoticeHandler>,
+    pub(super) close_listener: OnceLock<CloseListener>,
     /// Unset if no room has presence.
     presence_rooms: OnceLock<PresenceRooms>,
     acts_as_0_1_2: AtomicBool,
@@ -79,6 +81,7 @@ impl Cluster {
             ack_collectors: Arc::default(),
             questions: Questions::default(),
             notice_handler: OnceLock::new(),
+            close_listener: OnceLock::new(),
             presence_rooms: OnceLock::new(),
             acts_as_0_1_2: AtomicBool::new(false),
             member_lists: ListCache::default(),
@@ -181,6 +184,11 @@ impl Cluster {
 
     pub(crate) fn presence_rooms(&self) -> Option<&PresenceRooms> {
         self.presence_rooms.get()
+    }
+
+    /// Only the first call counts.
+    pub(crate) fn set_close_listener(&self, listener: impl Fn(&Recipient) + Send + Sync + 'static) {
+        self.close_listener.get_or_init(|| Box::new(listener));
     }
 
     pub(crate) fn set_acts_as_0_1_2(&self, value: bool) {
@@ -371,3 +379,7 @@ pub(super) enum AckReport {
 
 /// Handles a notice. Must not wait, because it runs in the tasks that deliver packets.
 pub(super) type NoticeHandler = Box<dyn Fn(NodeId, &Payload) + Send + Sync>;
+
+/// Runs in a delivery task, just before a committed change disconnects a socket or closes its
+/// connection.
+pub(super) type CloseListener = Box<dyn Fn(&Recipient) + Send + Sync>;

@@ -226,6 +226,12 @@ fn handle_in_order(adapter: &Arc<Adapter>, position: LogPosition, effect: Effect
 }
 
 fn handle_effect(adapter: &Arc<Adapter>, position: LogPosition, effect: Effect) -> OutgoingEvents {
+    if let Effect::Disconnect { socket, .. } | Effect::Close { socket, .. } = &effect
+        && let Some(listener) = adapter.cluster.close_listener.get()
+        && let Some(recipient) = adapter.local.get(socket)
+    {
+        listener(&recipient);
+    }
     match effect {
         Effect::SocketUp { socket, rooms, value, .. } => {
             adapter.complete_connect(&socket, &rooms, value);

@@ -28,6 +28,17 @@ pub(super) fn check_presence(config: &FullConfig) -> Result<(), SettingProblem> 
     check_webhook(config)
 }
 
+impl FullConfig {
+    /// A setting that is probably a mistake, and why.
+    pub(crate) fn presence_warning(&self) -> Option<(&'static str, &'static str)> {
+        let has_template =
+            self.presence_rooms.iter().any(|it| it.contains('{') && it.contains('}'));
+        let problem =
+            "takes no templates, so braces are part of the name; write a prefix, as user:*";
+        has_template.then_some(("presence.rooms", problem))
+    }
+}
+
 fn check_webhook(config: &FullConfig) -> Result<(), SettingProblem> {
     let FullConfig { webhook_url: url, webhook_secrets: secrets, webhook_events: events, .. } =
         config;

@@ -40,6 +40,7 @@ impl SettingsReport {
     /// Describes the settings that a node accepts, but that are probably mistakes.
     pub fn warnings(&self) -> Vec<String> {
         let of_values = value_warnings(&self.config.base).chain(self.config.auth.warnings());
+        let of_values = of_values.chain(self.config.presence_warning());
         let of_values = of_values.map(|(key, problem)| self.places.warning(key, problem));
         let (nodes, clients) = self.config.base.encryption().unwrap_or_default();
         let of_files = Certificates { nodes, clients }.warnings(SystemTime::now()).into_iter();

@@ -251,6 +251,7 @@ fn probable_mistakes_get_a_warning() {
     let warnings = |keys: &[(&str, &str)]| report(keys).warnings().concat();
     assert_eq!(warnings(&[("apps", "relay"), ("listen.address", "::1")]), "");
     assert_eq!(warnings(&[("listen.address", "::")]), "");
+    assert!(warnings(&[("presence.rooms", "user:{sub}")]).contains("takes no templates"));
     assert!(warnings(&[("apps", "relay"), ("listen.address", "::")]).contains("beyond loopback"));
     let families = [("cluster.address", "0.0.0.0"), ("cluster.advertise", "fd00::1")];
     assert!(warnings(&families).contains("cluster.address: is for IPv4 only"));

@@ -373,8 +373,7 @@ settings! {
     /// Events of clients that go to the backend
     "webhook.events" => webhook_events: Vec<String> = Vec::new(),
         bounds = "needs the application `push`";
-    /// Time for the backend's answer, with the wait for earlier events. Also for a handler of
-    /// presence
+    /// Time for the backend's response to one request. Also for a handler of presence
     "webhook.timeout" => webhook_timeout: Duration = Duration::from_secs(10),
         bounds = "`100ms` to `10m`",
         is_valid = |config| (100..=600_000).contains(&config.webhook_timeout.as_millis());

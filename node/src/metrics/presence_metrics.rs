@@ -14,8 +14,9 @@ declare_counters! {
     "flotilla_presence_batches_total" by outcome {
         pub(crate) static PRESENCE_BATCHES: PresenceBatches { confirmed, failed }
     }
-    /// Events of clients for the webhook: `answered`, `refused` (4xx), `failed` (no ack).
+    /// Events of clients for the webhook: `answered`, `refused` (4xx), `failed` (no ack),
+    /// `cancelled` (by `revoke` or `disconnect`).
     "flotilla_webhook_events_total" by outcome {
-        pub(crate) static WEBHOOK_EVENTS: WebhookEvents { answered, refused, failed }
+        pub(crate) static WEBHOOK_EVENTS: WebhookEvents { answered, refused, failed, cancelled }
     }
 }

@@ -20,6 +20,7 @@ declare_counters! {
             Revoke = "revoke",
             Reconnect = "reconnect",
             Members = "members",
+            ResetPresence = "reset_presence",
         }
     }
     /// Calls that have failed, by the code of the error.

@@ -39,9 +39,14 @@ pub(super) fn register(io: &Io, config: &Config, addresses: &Addresses) {
 }
 
 /// Makes the namespaces of `auth.namespaces` ask for a token. The application `push` serves them.
-pub(super) fn require_tokens(io: &Io, config: &FullConfig, webhook: Option<Arc<Webhook>>) {
+/// Returns the sender of their events, if these go to the webhook.
+pub(super) fn require_tokens(
+    io: &Io,
+    config: &FullConfig,
+    webhook: Option<Arc<Webhook>>,
+) -> Option<Arc<push::ClientEvents>> {
     if !config.auth.is_on() {
-        return;
+        return None;
     }
     for (key, problem) in config.auth.warnings() {
         warn!(problem = %format_args!("{key}: {problem}"), "a setting is probably a mistake");
@@ -49,13 +54,16 @@ pub(super) fn require_tokens(io: &Io, config: &FullConfig, webhook: Option<Arc<W
     let tokens = Tokens::new(config.auth.clone(), config.base.apps.contains(&App::Admin));
     let tokens = Arc::new(tokens.optional(config.are_tokens_optional()));
     io.require_tokens(tokens.clone());
+    let (names, limits) =
+        (&config.webhook_events, (config.webhook_timeout, config.webhook_max_requests));
+    let events = webhook
+        .filter(|_| !names.is_empty())
+        .map(|it| Arc::new(push::ClientEvents::new(io, it, names, limits, &config.push)));
     if config.has_push_app {
-        let (names, limits) =
-            (&config.webhook_events, (config.webhook_timeout, config.webhook_max_requests));
-        let events = webhook.map(|it| push::ClientEvents::new(io, it, names, limits, &config.push));
-        push::serve_clients(io, &tokens, events.map(Arc::new).as_ref());
+        push::serve_clients(io, &tokens, events.as_ref());
     }
     io.cluster().spawn(async move { tokens.keep_keys().await });
+    events
 }
 
 pub(super) fn webhook(config: &FullConfig) -> Option<Arc<Webhook>> {
@@ -70,6 +78,9 @@ pub(super) fn start_presence(
 ) {
     if io.presence_hook().is_some() && config.presence_notify != Some(PresenceNotify::Application) {
         warn!("the hook for presence is not called; set presence.notify to application");
+    }
+    if let Some((key, problem)) = config.presence_warning() {
+        warn!(problem = %format_args!("{key}: {problem}"), "a setting is probably a mistake");
     }
     let settings = PresenceSettings {
         rooms: io.cluster().presence_rooms().cloned().unwrap_or_default(),

@@ -16,6 +16,8 @@
 //! 4. If clients remain, the node refuses new changes, so that no ack waits for a commit. Later it
 //!    allows each socket only one unanswered event, and answers further ones with an error.
 //!    Finally it cuts the clients off. `drain_schedule.rs` has a table of these deadlines.
+//! 5. The events that wait for the webhook are still sent. The calls in the responses need the log,
+//!    so a node with `webhook.events` refuses no changes in step 4.
 
 use std::fmt;
 use std::pin::pin;
@@ -114,6 +116,7 @@ impl Node {
             self.stop_accepting.cancel();
             self.transport.cut_off();
         }
+        self.finish_client_events(schedule.abandon_workers).await;
         if let Some(gateway) = &self.gateway
             && timeout_at(schedule.abandon_workers, gateway.finish()).await.is_err()
         {
@@ -127,6 +130,16 @@ impl Node {
         if timeout_at(schedule.cut_off_clients, self.tasks.wait()).await.is_err() {
             self.transport.cut_off();
             self.tasks.wait().await;
+        }
+    }
+
+    async fn finish_client_events(&self, deadline: Instant) {
+        let Some(client_events) = &self.client_events else { return };
+        while let events @ 1.. = client_events.pending_count() {
+            if Instant::now() >= deadline {
+                return warn!(events, "drain drops events for the webhook; raise drain_timeout");
+            }
+            tokio::time::sleep(DRAIN_POLL).await;
         }
     }
 
@@ -161,7 +174,9 @@ impl Node {
         if timeout_at(schedule.refuse_changes, &mut all_left).await.is_ok() {
             return;
         }
-        self.backbone.raft.refuse_changes();
+        if self.client_events.is_none() {
+            self.backbone.raft.refuse_changes();
+        }
         if timeout_at(schedule.mark_overdue, &mut all_left).await.is_err() {
             self.transport.mark_all_overdue();
             all_left.await;

@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 
 use super::admin_view::AdminView;
 use crate::admin::{ClusterReport, MemberReport, Operations};
+use crate::apps::presence;
 use crate::raft::{CatchUp, GroupMember, Raft, RaftStats};
 use crate::state::{NodeId, NodeStatus, State};
 
@@ -41,6 +42,7 @@ impl Operations for NodeOperations {
         report.problems =
             problems(&report, readiness.err(), raft.findings(), &raft.catching_up(), &stats);
         report.problems.extend(self.admin_view.keys_status().problem(&self.name));
+        report.problems.extend(presence::backlog_problem(&view.presence().queue, raft.now_ms()));
         if raft.has_withdrawn() {
             // The other problems only come from its outdated view of the cluster.
             report.problems.truncate(1);

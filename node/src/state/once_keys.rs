@@ -44,6 +44,10 @@ impl OnceKeys {
         self.by_expiry.insert((expires_ms, key));
     }
 
+    pub(super) fn has(&self, key: &Key) -> bool {
+        self.rows.contains_key(key)
+    }
+
     fn remove(&mut self, key: &Key) {
         if let Some((_, expires_ms)) = self.rows.remove(key) {
             self.by_expiry.remove(&(expires_ms, *key));

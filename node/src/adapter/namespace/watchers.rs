@@ -19,7 +19,6 @@ impl Adapter {
         watched.map(|room| RoomKey::new(&self.name, room)).collect()
     }
 
-    /// A list ends with an object, so it needs no offset for recovery.
     pub(in crate::adapter) fn send_lists(
         &self,
         socket: &SocketId,
@@ -43,7 +42,8 @@ impl Adapter {
             (presence.version, presence.roster.clone())
         });
         self.cluster.member_lists.get_or_encode(version, room, |room| {
-            let payload = roster.list_packet(room);
+            // A handler in Python needs the same number of arguments for lists and changes.
+            let payload = self.stamper().with_null_offset(roster.list_packet(room));
             EncodedList { packet: self.encode(Kind::Event, None, &payload), payload }
         })
     }

@@ -130,6 +130,11 @@ impl<'a> Stamper<'a> {
         }
     }
 
+    /// Gives an event as many arguments as a stamped one, and leaves the client's position as it is.
+    pub(in crate::adapter) fn with_null_offset(&self, payload: Payload) -> Payload {
+        if self.recovery.is_some() { with_argument(&payload, "null") } else { payload }
+    }
+
     pub(super) fn with_offset(&self, payload: &Payload, position: LogPosition) -> Payload {
         with_text_argument(payload, &offset_text(self.cluster_id(), position))
     }

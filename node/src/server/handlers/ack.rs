@@ -90,9 +90,18 @@ impl Ack {
 
     /// Sends `payload` when no handler can answer the event any more, unless a handler has
     /// answered. Of several such calls for one event, only the first counts.
-    pub(in crate::server) fn send_if_unanswered(mut self, payload: Payload) {
+    pub(crate) fn send_if_unanswered(mut self, payload: Payload) {
         let Some(answered) = self.answered.take() else { return self.send_payload(&payload) };
         answered.send_on_drop(move || self.send_payload(&payload));
+    }
+
+    /// Sends `payload` without waiting for pending emits, because the socket is about to end.
+    pub(crate) fn send_now(self, payload: &Payload) {
+        if let Some(id) = self.id
+            && self.answered.is_none_or(|answered| answered.mark_answered())
+        {
+            self.guard.socket.answer_now(id, payload);
+        }
     }
 
     fn send_pieces(self, json: &[&str], attachments: &[Bytes]) {

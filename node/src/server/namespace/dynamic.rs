@@ -157,6 +157,10 @@ impl ParentNamespace {
         self
     }
 
+    pub(crate) fn on_fallback<Args>(&self, handler: impl Handler<Args>) {
+        self.0.registry().on_fallback(handler);
+    }
+
     /// Adds a handler to all children that are created from now on: see
     /// [`NamespaceHandle::on_disconnecting`].
     pub fn on_disconnecting<Args>(&self, handler: impl Handler<Args>) -> &Self {

@@ -108,7 +108,7 @@ impl Io {
     /// needs the setting `presence.notify = "application"`.
     ///
     /// Register it on every node. The leader calls it with one batch at a time, in order. It repeats
-    /// a batch until the hook returns `Ok` within `webhook.timeout`. So store the last `seq` together
+    /// the events until the hook returns `Ok` within `webhook.timeout`. So store the last `seq` together
     /// with the changes, and skip the events up to it. A later hook replaces this one.
     pub fn on_presence<F, Fut>(&self, hook: F)
     where

@@ -40,6 +40,13 @@ pub(crate) struct PresenceStep {
     pub(crate) remove: Vec<(MemberKey, u64)>,
     /// Large rooms whose watchers get the count now.
     pub(crate) counts: Vec<RoomKey>,
+    /// Members whose last socket went at this time, or (0) who have one again. This field and the
+    /// next two are empty below feature level 5.
+    pub(crate) absences: Vec<(MemberKey, u64)>,
+    /// The hash of the leader's `webhook.url`, or 0. A new one causes a reset.
+    pub(crate) url: u64,
+    /// When the members with a socket were last known to be connected, or 0.
+    pub(crate) seen_ms: u64,
 }
 
 impl RoomKey {

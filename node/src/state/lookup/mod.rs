@@ -214,6 +214,16 @@ impl State {
         self.history(&socket.to_bits()).map(|history| &*history.rights.required)
     }
 
+    /// Grows with each revocation of the user. 0 if the state remembers none.
+    pub(crate) fn revoked_before(&self, user: UserHash) -> u64 {
+        self.revocations.get(user).map_or(0, |row| row.before_ms)
+    }
+
+    /// Whether a call with this idempotency key was applied lately.
+    pub(crate) fn has_once_key(&self, key: &[u8; 16]) -> bool {
+        self.once_keys.has(key)
+    }
+
     pub(crate) fn presence(&self) -> &Presence {
         &self.presence
     }

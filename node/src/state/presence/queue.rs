@@ -61,8 +61,21 @@ impl EventQueue {
         }
     }
 
+    /// Keeps the waiting events if they fit, because a new URL may lead to the same backend.
+    pub(super) fn add_reset(&mut self, stamp_ms: u64) {
+        if self.is_full() {
+            return self.restart(stamp_ms, true);
+        }
+        self.last_seq = self.last_seq.max(stamp_ms.saturating_mul(1000));
+        self.push(QueuedEvent { change: None, at_ms: stamp_ms, queued_ms: stamp_ms });
+    }
+
+    fn is_full(&self) -> bool {
+        self.len() >= MAX_EVENTS || self.key_bytes >= MAX_KEY_BYTES
+    }
+
     pub(super) fn add(&mut self, change: MemberChange, key: &MemberKey, at_ms: u64, stamp_ms: u64) {
-        if self.len() >= MAX_EVENTS || self.key_bytes >= MAX_KEY_BYTES {
+        if self.is_full() {
             let unsent = (key.clone(), self.batch_end + 1)..=(key.clone(), u64::MAX);
             let last = self.by_member.range(unsent).next_back().map(|(_, seq)| *seq);
             if let Some(seq) = last {
@@ -79,10 +92,13 @@ impl EventQueue {
     }
 
     /// `seq` must be higher than those in the queue.
-    pub(in crate::state) fn append(&mut self, seq: u64, event: QueuedEvent) {
+    pub(crate) fn append(&mut self, seq: u64, event: QueuedEvent) {
         if let Some((_, key)) = &event.change {
             self.key_bytes += key.bytes();
             self.by_member.insert((key.clone(), seq));
+        } else {
+            // Events do not alternate across a reset, so they must not cancel each other.
+            self.by_member.clear();
         }
         self.events.insert(seq, event);
         if self.len() <= MAX_BATCH_EVENTS {

@@ -28,6 +28,8 @@ pub(crate) struct Member {
     /// JSON: an object, or `null`.
     pub(crate) info: Arc<str>,
     pub(crate) since_ms: u64,
+    /// When the last socket went. 0 outside of the grace period.
+    pub(in crate::state) gone_ms: u64,
     /// [`Presence::resets`](super::Presence) when the member was last set. With an older value, the
     /// audience has not heard of the member.
     pub(in crate::state) resets: u64,
@@ -125,6 +127,12 @@ impl Roster {
             }
         }
         self.members.insert(key, member);
+    }
+
+    pub(super) fn set_gone(&mut self, key: &MemberKey, gone_ms: u64) {
+        if let Some(member) = self.members.get_mut(key) {
+            member.gone_ms = gone_ms;
+        }
     }
 
     pub(super) fn remove(&mut self, key: &MemberKey) -> Option<Member> {

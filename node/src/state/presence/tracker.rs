@@ -3,6 +3,9 @@
 //! The tracker counts the connected sockets of each member. It finds their changes as differences
 //! between two clones of the tables, which cost as much as the rows that have changed. A new leader
 //! compares with empty tables. Grace periods exist only here, so a new leader starts them again.
+//!
+//! "Last seen" must outlast the leader. So the roster has the time at which a member's last socket
+//! went, and a regular step records until when the cluster has worked.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -10,10 +13,12 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use serde_json::{Map, Value};
+use smallvec::SmallVec;
 
 use super::Presence;
 use crate::state::State;
 use crate::state::change::Owner;
+use crate::state::change::feature_level::FeatureLevel;
 use crate::state::change::id::{SessionBits, SocketBits};
 use crate::state::change::login::{MAX_USER_BYTES, USER_KEY};
 use crate::state::change::presence::{
@@ -35,12 +40,31 @@ const MAX_STEP_BYTES: usize = 512 << 10;
 /// Further differences wait for the next comparison.
 const MAX_STEPS: usize = 50;
 
+/// The longest time between two steps while there are members, and so the precision of "last seen"
+/// after a crash of all nodes.
+const SEEN_INTERVAL_MS: u64 = 5000;
+
+/// A longer time without a step was an outage.
+const OUTAGE_MS: u64 = 2 * SEEN_INTERVAL_MS;
+
+/// A node that is declared dead this soon after an outage has not survived it.
+const AFTER_OUTAGE_MS: u64 = 30_000;
+
+/// The order of the sockets by the last change of their `info`. No two have the same rank.
+type Rank = u64;
+
+/// A new leader does not know which tab has changed last. It ranks those with the announced `info`
+/// above the others, by adding this.
+const PREFERRED: Rank = 1 << 63;
+
 /// The settings of the leader.
 #[derive(Clone, Debug)]
 pub(crate) struct PresenceRules {
     pub(crate) rooms: PresenceRooms,
     pub(crate) keys: Arc<[String]>,
     pub(crate) grace_ms: u64,
+    /// See [`PresenceStep::url`].
+    pub(crate) url: u64,
     /// Gives the name that applications have for a stored room.
     pub(crate) name_of: fn(&str) -> &str,
 }
@@ -51,6 +75,8 @@ pub(crate) struct PresenceInput {
     sockets: OrdMap<SocketBits, SocketRow>,
     sessions: SessionTable,
     presence: Presence,
+    live_owners: Vec<Owner>,
+    has_level_five: bool,
 }
 
 /// The time of a comparison.
@@ -67,7 +93,7 @@ struct Rows {
     sessions: OrdMap<SessionBits, Session>,
 }
 
-/// What one connected socket with a user adds to presence.
+/// What one socket with a user adds to presence while it is connected.
 struct Share<'a> {
     namespace: &'a str,
     user: Arc<str>,
@@ -76,11 +102,22 @@ struct Share<'a> {
 }
 
 struct Tracked {
-    sockets: u32,
+    /// The `info` of each connected socket, sorted.
+    sockets: SmallVec<[(Rank, Arc<str>); 1]>,
+    /// That of the highest rank. It stays during the grace period.
     info: Arc<str>,
     grace_end_ms: u64,
     /// When a socket last went, in the cluster's time.
     gone_ms: u64,
+}
+
+/// A time without a leader, just before this tracker began.
+#[derive(Clone, Copy)]
+struct Outage {
+    /// In the cluster's time.
+    began_ms: u64,
+    /// By the steady clock.
+    ended_ms: u64,
 }
 
 pub(crate) struct Tracker {
@@ -88,6 +125,10 @@ pub(crate) struct Tracker {
     /// The tables at the last comparison.
     seen: Rows,
     members: HashMap<MemberKey, Tracked>,
+    /// Also has detached sockets, because a recovery is no change of the `info`.
+    ranks: HashMap<SocketBits, Rank>,
+    last_rank: Rank,
+    outage: Option<Outage>,
     /// The members that may differ from the roster. One stays until it is found equal, so a step
     /// that fails is made again.
     unsure: BTreeSet<MemberKey>,
@@ -105,10 +146,13 @@ pub(crate) struct Tracker {
 
 impl State {
     pub(crate) fn presence_input(&self) -> PresenceInput {
+        let live = |(node, _)| Some(Owner { node, incarnation: self.nodes.alive(node)? });
         PresenceInput {
             sockets: self.sockets.rows().clone(),
             sessions: self.sessions.clone(),
             presence: self.presence.clone(),
+            live_owners: self.nodes.iter().filter_map(live).collect(),
+            has_level_five: self.feature_level >= FeatureLevel::FIFTH,
         }
     }
 }
@@ -120,6 +164,9 @@ impl Tracker {
             rules,
             seen: Rows::default(),
             members: HashMap::new(),
+            ranks: HashMap::new(),
+            last_rank: 0,
+            outage: None,
             unsure: BTreeSet::new(),
             graces: BTreeSet::new(),
             counts_due: BTreeMap::new(),
@@ -138,6 +185,7 @@ impl Tracker {
         now: TrackerTime,
     ) -> Vec<PresenceStep> {
         let presence = &input.presence;
+        self.update_outage(presence, now);
         self.count_sockets(input, now);
         if self.known_version.replace(presence.version) != Some(presence.version) {
             self.doubt_all(presence, now);
@@ -146,16 +194,20 @@ impl Tracker {
             self.unsure.extend(self.graces.pop_first().map(|(_, key)| key));
         }
         let mut steps = StepList::default();
-        if presence.audience == audience {
-            self.add_differences(presence, now, &mut steps);
+        if presence.audience == audience && !presence.has_other_url(self.rules.url) {
+            self.add_differences(input, now, &mut steps);
             self.add_counts(presence, now, &mut steps);
         } else {
             // This step only resets. The next comparison sets all members again.
             self.known_version = None;
             steps.steps.push(PresenceStep::default());
         }
+        let seen_ms = self.seen_ms(now);
+        let is_seen_old =
+            presence.roster.len() > 0 && seen_ms.abs_diff(presence.seen_ms) >= SEEN_INTERVAL_MS;
+        let is_due = input.has_level_five && (is_seen_old || presence.url != self.rules.url);
         // A new version makes the steps of former leaders void. They may end a grace period early.
-        if !self.has_stepped && steps.steps.is_empty() {
+        if (is_due || !self.has_stepped) && steps.steps.is_empty() {
             steps.steps.push(PresenceStep::default());
         }
         let mut expected = presence.version;
@@ -163,6 +215,9 @@ impl Tracker {
             self.last_version = self.last_version.wrapping_add(1);
             (step.expected, step.version, step.audience) = (expected, self.last_version, audience);
             expected = step.version;
+            if input.has_level_five {
+                (step.url, step.seen_ms) = (self.rules.url, seen_ms);
+            }
         }
         steps.steps
     }
@@ -172,6 +227,20 @@ impl Tracker {
     pub(crate) fn handle_applied(&mut self, version: u64) {
         self.known_version = self.known_version.and(Some(version));
         self.has_stepped = true;
+    }
+
+    fn update_outage(&mut self, presence: &Presence, now: TrackerTime) {
+        let began_ms = presence.seen_ms;
+        let has_gap = began_ms > 0 && now.cluster_ms.saturating_sub(began_ms) > OUTAGE_MS;
+        if !self.has_scanned && has_gap && presence.roster.len() > 0 {
+            self.outage = Some(Outage { began_ms, ended_ms: now.steady_ms });
+        }
+        self.outage.take_if(|outage| now.steady_ms >= outage.ended_ms + AFTER_OUTAGE_MS);
+    }
+
+    /// When a socket was last known to be connected, if no live node has reported its end.
+    fn seen_ms(&self, now: TrackerTime) -> u64 {
+        self.outage.map_or(now.cluster_ms, |outage| outage.began_ms)
     }
 
     fn count_sockets(&mut self, input: &PresenceInput, now: TrackerTime) {
@@ -185,55 +254,79 @@ impl Tracker {
         changed.dedup();
         for id in changed {
             let (before, after) = (old.share(&id, &self.rules), new.share(&id, &self.rules));
+            let old_rank = self.ranks.remove(&id).unwrap_or_default();
+            let rank = match (&before, &after) {
+                (Some(a), Some(b)) if a.user == b.user && a.info == b.info => Some(old_rank),
+                (_, after) => after.as_ref().map(|after| self.next_rank(after, &input.presence)),
+            };
+            self.ranks.extend(rank.map(|rank| (id, rank)));
             let has_ended = new.connected(&id).is_none();
-            let is_same_user =
-                before.as_ref().zip(after.as_ref()).is_some_and(|(a, b)| a.user == b.user);
-            if let Some(before) = &before {
-                let kept = after.as_ref().filter(|_| is_same_user).map(|after| &after.rooms);
-                let left = before.rooms.iter().filter(|it| kept.is_none_or(|k| !k.contains(*it)));
-                left.for_each(|room| self.remove_socket(before.key(room), has_ended, now));
+            let (before, after) = (before.zip(old.connected(&id)), after.filter(|_| !has_ended));
+            let stays_in = |room: &str| {
+                rank == Some(old_rank)
+                    && before.as_ref().is_some_and(|(before, _)| before.rooms.contains(room))
+                    && after.as_ref().is_some_and(|after| after.rooms.contains(room))
+            };
+            if let Some((before, row)) = &before {
+                let is_live = input.live_owners.contains(&row.scope.owner);
+                let gone_ms = if is_live { now.cluster_ms } else { self.seen_ms(now) };
+                let grace_end_ms = has_ended.then_some(now.steady_ms + self.rules.grace_ms);
+                for room in before.rooms.iter().filter(|room| !stays_in(room)) {
+                    self.remove_socket(before.key(room), old_rank, gone_ms, grace_end_ms);
+                }
             }
-            let Some(after) = after else { continue };
-            let before = before.filter(|_| is_same_user);
-            for room in &after.rooms {
-                let known = before.as_ref().filter(|before| before.rooms.contains(room));
-                if known.is_none_or(|before| before.info != after.info) {
-                    self.set_socket(after.key(room), &after.info, known.is_none(), &input.presence);
+            if let Some((after, rank)) = after.as_ref().zip(rank) {
+                for room in after.rooms.iter().filter(|room| !stays_in(room)) {
+                    self.add_socket(after.key(room), rank, &after.info);
                 }
             }
         }
         (self.seen, self.has_scanned) = (new, true);
     }
 
-    fn set_socket(&mut self, key: MemberKey, info: &Arc<str>, is_new: bool, presence: &Presence) {
-        // A new leader does not know which tab has changed last. It keeps what was announced, if
-        // any tab has that.
+    fn next_rank(&mut self, share: &Share<'_>, presence: &Presence) -> Rank {
+        let is_announced = |room: &&str| {
+            presence.roster.get(&share.key(room)).is_none_or(|member| member.info == share.info)
+        };
+        self.last_rank += 1;
+        let is_preferred = self.has_scanned || share.rooms.iter().all(is_announced);
+        self.last_rank + if is_preferred { PREFERRED } else { 0 }
+    }
+
+    fn add_socket(&mut self, key: MemberKey, rank: Rank, info: &Arc<str>) {
         let member = self.members.entry(key.clone()).or_insert_with(|| Tracked::new(info, 0));
-        let is_announced = || presence.roster.get(&key).is_some_and(|it| it.info == member.info);
-        if self.has_scanned || !is_announced() {
-            member.info = info.clone();
-        }
-        member.sockets += u32::from(is_new);
+        let place = member.sockets.partition_point(|(other, _)| *other < rank);
+        member.sockets.insert(place, (rank, info.clone()));
         self.unsure.insert(key);
     }
 
-    fn remove_socket(&mut self, key: MemberKey, has_ended: bool, now: TrackerTime) {
+    fn remove_socket(
+        &mut self,
+        key: MemberKey,
+        rank: Rank,
+        gone_ms: u64,
+        grace_end_ms: Option<u64>,
+    ) {
         let Some(member) = self.members.get_mut(&key) else { return };
-        (member.sockets, member.gone_ms) = (member.sockets - 1, now.cluster_ms);
-        if has_ended {
-            self.graces.remove(&(member.grace_end_ms, key.clone()));
-            member.grace_end_ms = now.steady_ms + self.rules.grace_ms;
-            self.graces.insert((member.grace_end_ms, key));
-        } else {
-            self.unsure.insert(key);
+        if let Ok(place) = member.sockets.binary_search_by_key(&rank, |(rank, _)| *rank) {
+            member.sockets.remove(place);
         }
+        member.gone_ms = member.gone_ms.max(gone_ms);
+        if let Some(end_ms) = grace_end_ms {
+            self.graces.remove(&(member.grace_end_ms, key.clone()));
+            member.grace_end_ms = end_ms;
+            self.graces.insert((end_ms, key.clone()));
+        }
+        self.unsure.insert(key);
     }
 
     /// An announced member without a socket may have just lost it, so it gets a grace period.
     fn doubt_all(&mut self, presence: &Presence, now: TrackerTime) {
         for (key, announced) in presence.roster.iter() {
             if !self.members.contains_key(key) {
-                let mut member = Tracked::new(&announced.info, now.cluster_ms);
+                let gone_ms =
+                    if announced.gone_ms > 0 { announced.gone_ms } else { self.seen_ms(now) };
+                let mut member = Tracked::new(&announced.info, gone_ms);
                 if self.rules.rooms.has(&key.room.name) {
                     member.grace_end_ms = now.steady_ms + self.rules.grace_ms;
                     self.graces.insert((member.grace_end_ms, key.clone()));
@@ -244,17 +337,21 @@ impl Tracker {
         self.unsure = self.members.keys().cloned().collect();
     }
 
-    fn add_differences(&mut self, presence: &Presence, now: TrackerTime, steps: &mut StepList) {
-        let mut equal = Vec::new();
+    fn add_differences(&mut self, input: &PresenceInput, now: TrackerTime, steps: &mut StepList) {
+        let (presence, mut equal) = (&input.presence, Vec::new());
         for key in &self.unsure {
             if steps.steps.len() >= MAX_STEPS {
                 break;
             }
-            let Some(member) = self.members.get(key) else {
+            let Some(member) = self.members.get_mut(key) else {
                 equal.push(key.clone());
                 continue;
             };
-            let is_member = member.sockets > 0 || now.steady_ms < member.grace_end_ms;
+            if let Some((_, info)) = member.sockets.last() {
+                member.info = info.clone();
+            }
+            let gone_ms = if member.sockets.is_empty() { member.gone_ms } else { 0 };
+            let is_member = !member.sockets.is_empty() || now.steady_ms < member.grace_end_ms;
             let announced = presence.roster.get(key);
             let is_current = announced.is_some_and(|it| {
                 it.info == member.info
@@ -264,7 +361,9 @@ impl Tracker {
                 let step = steps.next(&key.room, key.bytes() + member.info.len());
                 step.set.push((key.clone(), member.info.clone()));
             } else if !is_member && announced.is_some() {
-                steps.next(&key.room, key.bytes()).remove.push((key.clone(), member.gone_ms));
+                steps.next(&key.room, key.bytes()).remove.push((key.clone(), gone_ms));
+            } else if input.has_level_five && announced.is_some_and(|it| it.gone_ms != gone_ms) {
+                steps.next(&key.room, key.bytes()).absences.push((key.clone(), gone_ms));
             } else {
                 if !is_member {
                     self.members.remove(key);
@@ -292,7 +391,7 @@ impl Tracker {
 
 impl Tracked {
     fn new(info: &Arc<str>, gone_ms: u64) -> Self {
-        Self { sockets: 0, info: info.clone(), grace_end_ms: 0, gone_ms }
+        Self { sockets: SmallVec::new(), info: info.clone(), grace_end_ms: 0, gone_ms }
     }
 }
 
@@ -309,7 +408,7 @@ impl Rows {
     }
 
     fn share(&self, id: &SocketBits, rules: &PresenceRules) -> Option<Share<'_>> {
-        let row = self.connected(id)?;
+        let row = self.sockets.get(id)?;
         let rooms = row.rooms.iter().map(|room| (rules.name_of)(room));
         let rooms: BTreeSet<&str> = rooms.filter(|room| rules.rooms.has(room)).collect();
         if rooms.is_empty() {

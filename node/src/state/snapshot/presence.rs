@@ -15,6 +15,7 @@ pub(super) fn encode_presence(presence: &Presence) -> Option<proto::Presence> {
         info: member.info.to_string(),
         since_ms: member.since_ms,
         resets: member.resets,
+        gone_ms: member.gone_ms,
     });
     let large_rooms = presence.roster.large_rooms();
     let large_rooms = large_rooms
@@ -33,6 +34,8 @@ pub(super) fn encode_presence(presence: &Presence) -> Option<proto::Presence> {
         version: presence.version,
         audience: presence.audience,
         resets: presence.resets,
+        url: presence.url,
+        seen_ms: presence.seen_ms,
         members: members.collect(),
         large_rooms: large_rooms.collect(),
         events: events.collect(),
@@ -44,11 +47,13 @@ pub(super) fn encode_presence(presence: &Presence) -> Option<proto::Presence> {
 
 /// The error says what is invalid.
 pub(super) fn decode_presence(stored: proto::Presence) -> Result<Presence, &'static str> {
-    let proto::Presence { version, audience, resets, last_seq, cancelled, .. } = stored;
-    let mut presence = Presence { version, audience, resets, ..Presence::default() };
+    let proto::Presence { version, audience, resets, url, seen_ms, last_seq, cancelled, .. } =
+        stored;
+    let mut presence = Presence { version, audience, resets, url, seen_ms, ..Presence::default() };
     (presence.queue.last_seq, presence.queue.cancelled) = (last_seq, cancelled);
-    for proto::PresenceMember { key, info, since_ms, resets } in stored.members {
-        presence.roster.insert(decode_key(key)?, Member { info: info.into(), since_ms, resets });
+    for proto::PresenceMember { key, info, since_ms, gone_ms, resets } in stored.members {
+        let member = Member { info: info.into(), since_ms, gone_ms, resets };
+        presence.roster.insert(decode_key(key)?, member);
     }
     for proto::LargeRoom { key, is_stale } in stored.large_rooms {
         presence.roster.restore_large_room(decode_key(key)?.room, is_stale);

@@ -23,14 +23,23 @@ struct Site {
 }
 
 fn tracker(random: u64) -> Tracker {
+    tracker_for(1, random)
+}
+
+fn tracker_for(url: u64, random: u64) -> Tracker {
     let rooms = PresenceRooms::new(&["doc:*".to_owned()]);
     let keys = ["name".to_owned()].into();
-    Tracker::new(PresenceRules { rooms, keys, grace_ms: GRACE_MS, name_of: |room| room }, random)
+    let rules = PresenceRules { rooms, keys, grace_ms: GRACE_MS, url, name_of: |room| room };
+    Tracker::new(rules, random)
 }
 
 impl Site {
     fn new() -> Self {
-        let (log, packets, table) = (Log::at(FeatureLevel::FOURTH), Vec::new(), BTreeSet::new());
+        Self::at(FeatureLevel::FIFTH)
+    }
+
+    fn at(level: FeatureLevel) -> Self {
+        let (log, packets, table) = (Log::at(level), Vec::new(), BTreeSet::new());
         let mut site =
             Self { log, tracker: tracker(0), audience: 1, now_ms: 0, packets, table, last_seq: 0 };
         site.log.propose(1, socket_up(255, "/", &["presence:doc:1"]));
@@ -135,6 +144,60 @@ fn new_leader_starts_the_grace_period_again_and_keeps_the_info() {
 }
 
 #[test]
+fn info_is_that_of_the_remaining_tab_that_changed_last() {
+    let mut site = Site::new();
+    for (n, name) in [(3, "first"), (1, "second"), (2, "third")] {
+        site.enter(2, n, &json!({"user": "a", "name": name}), &["doc:1"]);
+        site.tick(250);
+    }
+    for change in [join(3, &["doc:2"]), gone(2), leave(1, &["doc:1"]), gone(3)] {
+        site.log.propose(2, change);
+        site.tick(250);
+    }
+    let shown = site.packets.iter().map(|packet| &packet["joined"][0]["info"]["name"]);
+    assert_eq!(Vec::from_iter(shown), ["first", "second", "third", "second", "first"]);
+}
+
+#[test]
+fn last_seen_outlasts_an_outage_and_further_leaders() {
+    let mut site = Site::new();
+    for (node, n, user) in [(2, 1, "before"), (2, 2, "crashed"), (3, 3, "later")] {
+        site.enter(node, n, &json!({"user": user}), &["doc:1"]);
+    }
+    site.tick(1000);
+    site.log.propose(2, gone(1));
+    site.tick(1000);
+    site.tick(5000);
+    for (leader, after_ms) in [(1, 93_000), (2, 1000)] {
+        site.tracker = tracker(leader << 32);
+        site.tick(after_ms);
+    }
+    site.log.declare_down(1, 2, 0);
+    site.log.propose(1, Change::DropEndedSockets { max_dropped: 10 });
+    site.log.propose(3, gone(3));
+    site.tick(1000);
+    assert!(site.tick(GRACE_MS).is_empty());
+    let times = site.log.state.presence().queue.iter().map(|(_, event)| event.at_ms);
+    assert_eq!(Vec::from_iter(times)[4..], [2000, 7000, 102_000]);
+}
+
+#[test]
+fn new_url_gets_the_waiting_events_and_then_all_members_but_an_upgrade_causes_no_reset() {
+    let mut site = Site::at(FeatureLevel::FOURTH);
+    site.enter(2, 1, &json!({"user": "a"}), &["doc:1"]);
+    site.tick(250);
+    assert_eq!((site.log.state.presence().url, site.log.state.presence().seen_ms), (0, 0));
+    site.log.state.feature_level = FeatureLevel::FIFTH;
+    site.tick(250);
+    site.tracker = tracker_for(2, 1 << 32);
+    site.tick(250);
+    site.tick(250);
+    let are_resets = site.log.state.presence().queue.iter().map(|(_, it)| it.change.is_none());
+    assert_eq!(Vec::from_iter(are_resets), [true, false, true, false]);
+    site.assert_exact_table();
+}
+
+#[test]
 fn step_of_a_former_leader_does_not_remove_a_user_who_has_returned() {
     let mut site = Site::new();
     site.enter(2, 1, &json!({"user": "a"}), &["doc:1"]);
@@ -199,7 +262,8 @@ fn full_queue_cancels_events_but_none_that_the_backend_may_have() {
 #[test]
 fn roster_backend_and_watcher_become_exact_after_late_steps_new_leaders_and_resets() {
     for seed in 1..=30 {
-        let (mut site, mut random) = (Site::new(), Sequence::new(seed));
+        let level = if seed % 3 == 0 { FeatureLevel::FOURTH } else { FeatureLevel::FIFTH };
+        let (mut site, mut random) = (Site::at(level), Sequence::new(seed));
         let (mut tabs, mut late) = (BTreeMap::<u8, (u64, bool)>::new(), Vec::new());
         for round in 1..150 {
             let (n, user) = (random.below(12) as u8, random.below(6));
@@ -223,7 +287,7 @@ fn roster_backend_and_watcher_become_exact_after_late_steps_new_leaders_and_rese
                 }
             }
             match random.below(20) {
-                0 => site.tracker = tracker(round << 32),
+                0 => site.tracker = tracker_for(1 + random.below(2), round << 32),
                 1 => site.audience = 1 + random.below(2),
                 2..=5 => late.extend(site.compare(2000)),
                 6..=9 if !late.is_empty() => site.apply(late.remove(0)),

@@ -1,9 +1,10 @@
 //! The leader's tasks for presence. `state/presence/` has the decisions.
 //!
 //! This file proposes the steps that keep the roster equal to the sockets. `notifier` sends the
-//! queued events to the backend.
+//! queued events to the backend, as fast as `pacing` allows.
 
 mod notifier;
+mod pacing;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +17,7 @@ use tracing::{debug, error, warn};
 
 use super::gateway::Gateway;
 use super::webhook::Webhook;
+use crate::errors::ErrorKind;
 use crate::metrics::presence_metrics::CANCELLED_EVENTS;
 use crate::raft::{Raft, Status};
 use crate::random;
@@ -26,6 +28,8 @@ use crate::state::{
     TrackerTime,
 };
 
+pub(crate) use notifier::backlog_problem;
+
 /// The time between two comparisons, and so between two packets to a watcher.
 const INTERVAL: Duration = Duration::from_millis(250);
 
@@ -34,6 +38,12 @@ const STANDBY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The pause after a step, so that other changes do not wait behind many steps.
 const STEP_PAUSE: Duration = Duration::from_millis(5);
+
+/// How often [`reset`] proposes its step, if steps of the leader come first.
+const RESET_TRIES: usize = 20;
+
+/// The last two bits of an audience that no leader has.
+const UNUSED_KIND: Audience = 3;
 
 /// Who hears `joined` and `left`: the setting `presence.notify`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -73,6 +83,22 @@ pub(crate) fn start(io: &Io, settings: PresenceSettings) {
     });
 }
 
+/// Makes the leader send a reset and all members. Any node can call this: it changes the audience,
+/// and the leader changes it back.
+pub(super) async fn reset(raft: &Raft) -> Result<(), ErrorKind> {
+    let read = || raft.read_state(|state| (state.presence().version, state.presence().resets));
+    for _ in 0..RESET_TRIES {
+        let (expected, resets) = read();
+        let (version, audience) = (random::number(), random::number() | UNUSED_KIND);
+        let step = PresenceStep { expected, version, audience, ..PresenceStep::default() };
+        raft.proposals().enqueue(Change::PresenceStep(Box::new(step))).result().await?;
+        if read().1 > resets {
+            return Ok(());
+        }
+    }
+    Err(ErrorKind::QueueFull)
+}
+
 impl PresenceTasks {
     fn raft(&self) -> &Raft {
         self.io.cluster().raft()
@@ -93,6 +119,16 @@ impl PresenceTasks {
             None => return NO_AUDIENCE,
         };
         (self.raft().cluster_id().unwrap_or(0) << 2) | kind
+    }
+
+    /// The webhook, if it gets the events.
+    fn webhook(&self) -> Option<&Webhook> {
+        let PresenceSettings { webhook, notify, .. } = &self.settings;
+        webhook.as_deref().filter(|_| *notify == Some(PresenceNotify::Webhook))
+    }
+
+    fn url_hash(&self) -> u64 {
+        self.webhook().map_or(0, Webhook::url_hash)
     }
 
     fn has_work(&self) -> bool {
@@ -125,7 +161,8 @@ impl PresenceTasks {
             warn!("the leader has no presence.rooms, so all members are removed");
         }
         let (rooms, keys, grace_ms) = (rooms.clone(), keys.clone(), grace.as_millis() as u64);
-        let rules = PresenceRules { rooms, keys, grace_ms, name_of: room_names::name_for_worker };
+        let (url, name_of) = (self.url_hash(), room_names::name_for_worker);
+        let rules = PresenceRules { rooms, keys, grace_ms, url, name_of };
         let mut tracker = Tracker::new(rules, random::number());
         let (raft, began) = (self.raft(), Instant::now());
         let (mut leader, mut status) = (raft.leader_watch(), raft.status());

@@ -1,26 +1,29 @@
 //! Sends the queued events of presence to the backend, one batch at a time, until it confirms them.
 
 use std::panic::AssertUnwindSafe;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt as _;
+use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 
-use super::{PresenceNotify, PresenceTasks, STANDBY_INTERVAL};
+use super::pacing::{FIRST_PAUSE, Pacing};
+use super::{PresenceTasks, STANDBY_INTERVAL};
 use crate::apps::services::webhook::failure_log::{Failure, FailureLog};
-use crate::apps::services::webhook::{Webhook, read_body, wrong_status};
+use crate::apps::services::webhook::{Webhook, read_body, retry_after, wrong_status};
+use crate::limits::shorten;
 use crate::metrics::presence_metrics::{CONFIRMED_EVENTS, PRESENCE_BATCHES};
 use crate::server::PresenceEvent;
+use crate::state::EventQueue;
 use crate::state::open::Change;
-use crate::state::{EventQueue, MAX_BATCH_EVENTS};
 
 /// With its envelope, a batch stays below 64 KiB. Common frameworks refuse bodies of more than
 /// 100 kB, which would block the queue for ever.
 const MAX_BATCH_BYTES: usize = 63 << 10;
 
-const FIRST_PAUSE: Duration = Duration::from_millis(250);
-const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+/// The status names an event that has waited this long, as the alert does.
+const BACKLOG_SECONDS: u64 = 60;
 
 /// The body of an answer means nothing. A small and quick one is read, so that the connection can
 /// be used again.
@@ -38,9 +41,9 @@ struct Batch {
 
 impl Batch {
     /// `None` if the queue is empty.
-    fn of(queue: &EventQueue) -> Option<Self> {
+    fn of(queue: &EventQueue, max_events: usize) -> Option<Self> {
         let (mut events, mut json) = (Vec::new(), String::new());
-        for (seq, event) in queue.iter().take(MAX_BATCH_EVENTS) {
+        for (seq, event) in queue.iter().take(max_events) {
             let event = PresenceEvent::new(seq, event);
             let text = serde_json::to_string(&event).expect("an event has only plain values");
             if !events.is_empty() && json.len() + text.len() > MAX_BATCH_BYTES {
@@ -56,44 +59,47 @@ impl Batch {
 
 impl PresenceTasks {
     pub(super) async fn notify_backend(&self) {
-        let Some(notify) = self.settings.notify else { return };
-        let webhook =
-            self.settings.webhook.as_deref().filter(|_| notify == PresenceNotify::Webhook);
+        if self.settings.notify.is_none() {
+            return;
+        }
+        let webhook = self.webhook();
         let backend = webhook.map_or_else(|| "application".to_owned(), Webhook::host);
-        let (mut log, mut pause) = (FailureLog::default(), FIRST_PAUSE);
+        let (mut log, mut pacing) = (FailureLog::default(), Pacing::default());
         loop {
-            let Some(batch) = self.next_batch() else {
-                pause = FIRST_PAUSE;
+            let Some(batch) = self.queue().and_then(|it| Batch::of(&it, pacing.max_events)) else {
+                pacing = Pacing::default();
                 // A new leader may find events, and have no step to make.
                 let _ = timeout(STANDBY_INTERVAL, self.stepped.notified()).await;
                 continue;
             };
-            let (count, end) = (batch.events.len() as u64, batch.last + 1);
+            let (count, end) = (batch.events.len(), batch.last + 1);
+            let (oldest, began) = (batch.events[0].clone(), Instant::now());
             let sent = match webhook {
                 Some(webhook) => timeout(self.settings.timeout, post(webhook, batch)).await,
                 None => timeout(self.settings.timeout, self.call_application(batch)).await,
             };
             if let Err(failure) = sent.unwrap_or_else(|_elapsed| Err(Failure::timeout())) {
                 PRESENCE_BATCHES.failed.add(1);
-                // The first worker that connects gets the events at once.
-                if failure.has_reached_nobody() {
-                    pause = FIRST_PAUSE;
-                }
+                let (pause, problem) = (pacing.handle_failure(count, &failure), &failure.problem);
                 if log.handle_failure(&failure, Instant::now()) {
-                    let problem = failure.problem;
                     warn!(backend, problem, "backend does not take events of presence; they wait");
                 }
-                sleep(pause).await;
-                pause = (pause * 2).min(LONGEST_PAUSE);
+                if pacing.must_name_event() {
+                    let event = describe(&oldest);
+                    warn!(backend, %event, problem, "one event of presence keeps failing");
+                }
+                if timeout(pause, self.until_dropped(oldest.seq)).await.is_ok() {
+                    pacing = Pacing::default();
+                }
                 continue;
             }
-            pause = FIRST_PAUSE;
+            pacing.handle_success(began.elapsed(), self.settings.timeout);
             PRESENCE_BATCHES.confirmed.add(1);
             if log.handle_success(Instant::now()) {
                 info!(backend, "backend takes events of presence again");
             }
             match self.raft().proposals().enqueue(Change::PresenceTold { end }).result().await {
-                Ok(_) => CONFIRMED_EVENTS.add(count),
+                Ok(_) => CONFIRMED_EVENTS.add(count as u64),
                 Err(error) => {
                     debug!(%error, "the backend will get these events of presence again");
                     sleep(FIRST_PAUSE).await;
@@ -102,16 +108,25 @@ impl PresenceTasks {
         }
     }
 
-    /// Before the reset, the queue has the events of another audience.
-    fn next_batch(&self) -> Option<Batch> {
+    /// Resolves when a reset has dropped the oldest event, or another leader has sent it.
+    async fn until_dropped(&self, seq: u64) {
+        let oldest = || self.raft().read_state(|it| Some(it.presence().queue.iter().next()?.0));
+        while oldest() == Some(seq) {
+            sleep(FIRST_PAUSE).await;
+        }
+    }
+
+    /// `None` before the step that records a new audience or URL.
+    fn queue(&self) -> Option<EventQueue> {
         if !self.leads() {
             return None;
         }
-        let audience = self.audience();
-        let queue = self.raft().read_state(|state| {
-            (state.presence().audience == audience).then(|| state.presence().queue.clone())
-        });
-        Batch::of(&queue?)
+        let (audience, url) = (self.audience(), self.url_hash());
+        self.raft().read_state(|state| {
+            let presence = state.presence();
+            let is_own = presence.audience == audience && !presence.has_other_url(url);
+            is_own.then(|| presence.queue.clone())
+        })
     }
 
     async fn call_application(&self, batch: Batch) -> Result<(), Failure> {
@@ -135,5 +150,46 @@ async fn post(webhook: &Webhook, batch: Batch) -> Result<(), Failure> {
     let id = format!("presence_{}_{}", batch.first, batch.last);
     let (head, body) = webhook.send(&id, "presence", &batch.json).await?.into_parts();
     let _ = timeout(IGNORED_BODY_TIMEOUT, read_body(body, MAX_IGNORED_BYTES)).await;
-    if head.status.is_success() { Ok(()) } else { Err(wrong_status(head.status)) }
+    if head.status.is_success() {
+        return Ok(());
+    }
+    let mut failure = wrong_status(head.status);
+    failure.retry_after = retry_after(&head.headers, SystemTime::now());
+    Err(failure)
+}
+
+/// The line for `flotilla status`, if the backend is far behind.
+pub(crate) fn backlog_problem(queue: &EventQueue, now_ms: u64) -> Option<String> {
+    let (seq, oldest) = queue.iter().next()?;
+    let (seconds, count) = (now_ms.saturating_sub(oldest.queued_ms) / 1000, queue.len());
+    let event = describe(&PresenceEvent::new(seq, oldest));
+    (seconds >= BACKLOG_SECONDS).then(|| {
+        format!(
+            "the backend is {seconds} s behind the events of presence; the oldest of {count} is \
+             {event}; see the leader's log"
+        )
+    })
+}
+
+fn describe(event: &PresenceEvent) -> String {
+    let [namespace, room, user] =
+        [&event.namespace, &event.room, &event.user].map(|it| shorten(it));
+    json!({"seq": event.seq, "type": event.kind, "namespace": namespace, "room": room, "user": user})
+        .to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::{MemberChange, QueuedEvent, RoomKey};
+
+    #[test]
+    fn status_names_the_oldest_event_after_a_minute() {
+        let mut queue = EventQueue::default();
+        let change = Some((MemberChange::Joined, RoomKey::new("/", "doc:1").member("ann")));
+        queue.append(81, QueuedEvent { change, at_ms: 0, queued_ms: 1000 });
+        assert_eq!(backlog_problem(&queue, 60_999), None);
+        let problem = backlog_problem(&queue, 61_000).unwrap();
+        assert!(problem.contains(r#""seq":81"#) && problem.contains("doc:1"), "{problem}");
+    }
 }

@@ -6,6 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD_PAD_INDIFFERENT, URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use bytestring::ByteString;
+use http::{HeaderMap, HeaderValue};
 use serde_json::{Map, Value};
 use smallvec::SmallVec;
 
@@ -29,6 +30,7 @@ const MAX_FILTER_KEYS: usize = 16;
 /// Official clients close their connection if a packet has more.
 const MAX_ATTACHMENTS: usize = 10;
 const MAX_NAMESPACE_BYTES: usize = 1024;
+const MAX_IDEMPOTENCY_KEY_BYTES: usize = 255;
 
 const DEFAULT_PAGE: u32 = 100;
 const DEFAULT_TIMEOUT_MS: u32 = 5000;
@@ -44,6 +46,7 @@ pub(super) enum Call {
     Sockets { to: Recipients, limit: usize, after: Option<SocketId> },
     Members { to: Recipients, limit: usize, after: Option<LastMember> },
     Token { claims: Map<String, Value>, lifetime: Duration },
+    ResetPresence,
 }
 
 /// A call that can be part of a batch.
@@ -108,6 +111,7 @@ impl Call {
             CallName::Ask => return ask(json),
             CallName::Sockets => return sockets(json),
             CallName::Members => return members(json),
+            CallName::ResetPresence => return reset_presence(json),
             CallName::Batch => return batch(json),
             CallName::Token => return token(json),
         };
@@ -126,9 +130,18 @@ impl Call {
             Self::Batch(writes) => writes.iter_mut().map(|(to, write)| part(to, write)).collect(),
             Self::Ask { to, .. } => [(Scope::Emit, Some(to))].into(),
             Self::Sockets { to, .. } | Self::Members { to, .. } => [(Scope::Read, Some(to))].into(),
+            Self::ResetPresence => [(Scope::Manage, None)].into(),
             Self::Token { .. } => SmallVec::new(),
         }
     }
+}
+
+pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<&HeaderValue>, CallError> {
+    let key = headers.get("idempotency-key");
+    if key.is_some_and(|key| !(1..=MAX_IDEMPOTENCY_KEY_BYTES).contains(&key.len())) {
+        return Err(CallError::bad("must have 1 to 255 bytes").within("Idempotency-Key"));
+    }
+    Ok(key)
 }
 
 fn emit(json: &str) -> Result<(Recipients, Write), CallError> {
@@ -237,6 +250,13 @@ fn members(json: &str) -> Result<Call, CallError> {
         limit: limit.number(0, MAX_ITEMS as u32)?.map_or(MAX_ITEMS, |limit| limit as usize),
         after: after.optional(last)?,
     })
+}
+
+fn reset_presence(json: &str) -> Result<Call, CallError> {
+    if !json.trim_ascii().is_empty() && fields(json, []).is_err() {
+        return Err(CallError::bad("this call has no fields; send {}"));
+    }
+    Ok(Call::ResetPresence)
 }
 
 fn batch(json: &str) -> Result<Call, CallError> {

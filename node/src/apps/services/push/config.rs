@@ -51,7 +51,7 @@ pub struct PushKey {
 pub enum Scope {
     /// `emit` and `ask`.
     Emit,
-    /// `join`, `leave`, `disconnect`, `reconnect`, `set_session` and `revoke`.
+    /// `join`, `leave`, `disconnect`, `reconnect`, `set_session`, `revoke` and `reset_presence`.
     Manage,
     /// `sockets` and `members`.
     Read,

@@ -119,6 +119,7 @@ impl Push {
             Call::Ask { to, event, timeout } => self.ask(to, event, timeout).await,
             Call::Sockets { to, limit, after } => self.sockets(caller, to, limit, after).await,
             Call::Members { to, limit, after } => self.members(&to, limit, after.as_ref()),
+            Call::ResetPresence => self.reset_presence().await,
             Call::Token { claims, lifetime } => self.token(caller, claims, lifetime),
         }?;
         Ok(hint.into_iter().fold(answer, |answer, hint| answer.with("hint", hint)))

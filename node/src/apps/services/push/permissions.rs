@@ -122,6 +122,9 @@ impl Permissions {
                 checked.map_err(|error| error.within(format_args!("calls[{at}]")))
             }),
             Call::Ask { to, .. } | Call::Sockets { to, .. } => self.check_filter(to, served),
+            Call::ResetPresence => {
+                return Err(forbidden("this call covers all namespaces; use a key without any"));
+            }
             // The keys of `info` are meant for clients.
             Call::Members { .. } | Call::Token { .. } => Ok(()),
         };

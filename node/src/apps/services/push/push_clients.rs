@@ -5,12 +5,23 @@ use std::future::ready;
 use std::sync::Arc;
 
 use serde_json::json;
+use tracing::warn;
 
 use super::ClientEvents;
 use crate::auth::{MayJoin, Tokens};
+use crate::limits::{WarningLimit, shorten};
 use crate::server::{Ack, Agreed, Args, ConnectError, Data, EventName, ExtractError, Io, Socket};
+use crate::socketio::Payload;
+
+/// By the names of events, which clients choose.
+static WARNINGS: WarningLimit = WarningLimit::new();
 
 pub(crate) fn serve_clients(io: &Io, tokens: &Arc<Tokens>, events: Option<&Arc<ClientEvents>>) {
+    // The handlers of a Rust program may know further events.
+    let knows_all_events = !io.has_application();
+    if let Some(events) = events {
+        events.start();
+    }
     let forwarded = || {
         events.into_iter().flat_map(|events| events.names.iter().map(move |name| (name, events)))
     };
@@ -33,6 +44,9 @@ pub(crate) fn serve_clients(io: &Io, tokens: &Arc<Tokens>, events: Option<&Arc<C
     for name in named.chain(["/"]) {
         let namespace = io.of(name);
         namespace.on("join", join).on("leave", leave);
+        if knows_all_events {
+            namespace.on_fallback(refuse_unknown);
+        }
         for (event, events) in forwarded() {
             namespace.on(event, forward(events));
         }
@@ -45,10 +59,22 @@ pub(crate) fn serve_clients(io: &Io, tokens: &Arc<Tokens>, events: Option<&Arc<C
         let tokens = tokens.clone();
         let parent = io.try_of_when(move |name, _auth| ready(Ok(tokens.guards(&name))));
         parent.on("join", join).on("leave", leave);
+        if knows_all_events {
+            parent.on_fallback(refuse_unknown);
+        }
         for (event, events) in forwarded() {
             parent.on(event, forward(events));
         }
     }
+}
+
+/// Without an ack, a client with `retries` would hold back all its later events.
+async fn refuse_unknown(name: EventName, ack: Ack) {
+    let event = shorten(&name.0);
+    if WARNINGS.admit(event) {
+        warn!(event, "event of a client refused, because webhook.events lacks it");
+    }
+    ack.send_if_unanswered(Payload::ack(r#"{"error":{"code":"UnknownEvent"}}"#, Vec::new()));
 }
 
 /// The ack has no arguments, or one with `error` and `message`, as in the relay.

@@ -26,7 +26,7 @@ use tracing::{debug, info, warn};
 
 use super::body_reader::BodyReader;
 use super::call_error::CallError;
-use super::calls::Call;
+use super::calls::{Call, idempotency_key};
 use super::config::PushConfig;
 use super::permissions::Permissions;
 use super::{Answer, Push};
@@ -53,8 +53,6 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// How much of a refused body is read and dropped. Many libraries read the answer only after they
 /// have sent the whole body, and a close would hide the answer from them.
 const MAX_DISCARDED_BYTES: usize = 64 << 20;
-
-const MAX_IDEMPOTENCY_KEY_BYTES: usize = 255;
 
 static WARNINGS: WarningLimit = WarningLimit::new();
 
@@ -314,10 +312,7 @@ fn idempotency(
     name: CallName,
     body: &[u8],
 ) -> Result<Option<([u8; 16], u64)>, CallError> {
-    let Some(key) = headers.get("idempotency-key") else { return Ok(None) };
-    if !(1..=MAX_IDEMPOTENCY_KEY_BYTES).contains(&key.len()) {
-        return Err(CallError::bad("must have 1 to 255 bytes").within("Idempotency-Key"));
-    }
+    let Some(key) = idempotency_key(headers)? else { return Ok(None) };
     let key = Sha256::new().chain_update(caller.hash).chain_update(key).finalize();
     let digest = Sha256::new().chain_update(name.as_str()).chain_update(body).finalize();
     let expected = "a hash has 32 bytes";

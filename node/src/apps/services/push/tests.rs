@@ -33,6 +33,9 @@ fn compare(all: &Value, name: CallName, body: &Value, pointer: &str, schema: &Va
     };
     let properties = schema["properties"].as_object().unwrap();
     let refusal = with("unheard_of", json!(1));
+    if properties.is_empty() {
+        return assert!(refusal.contains("has no fields"), "{name:?}: {refusal}");
+    }
     let known: BTreeSet<_> = refusal.split_once("there are ").unwrap().1.split(", ").collect();
     assert_eq!(known, properties.keys().map(String::as_str).collect(), "{name:?} {pointer}");
 

@@ -7,13 +7,15 @@ use super::call_error::CallError;
 use super::calls::{Recipients, Write};
 use super::{Answer, Push};
 use crate::adapter::EmitFlags;
+use crate::apps::services::presence;
 use crate::auth::Tokens;
 use crate::metrics::CLIENT_LIMITS;
 use crate::metrics::push_metrics::{ErrorCode, REPEATS};
 use crate::server::{room_names, without_duplicates};
 use crate::state::open::{Change, Outcome};
 use crate::state::{
-    FeatureLevel, MAX_REVOCATIONS, Namespace, Once, Packet, Rooms, SessionEdit, Target, user_hash,
+    FeatureLevel, MAX_REVOCATIONS, NO_AUDIENCE, Namespace, Once, Packet, Rooms, SessionEdit,
+    Target, user_hash,
 };
 
 impl Push {
@@ -121,6 +123,22 @@ impl Push {
             }
         }
         Ok(answer)
+    }
+
+    pub(super) async fn reset_presence(&self) -> Result<Answer, CallError> {
+        self.require_member(true)?;
+        let raft = self.io.cluster().raft();
+        if raft.feature_level() < FeatureLevel::FOURTH {
+            let problem = "reset_presence needs feature level 4; upgrade all nodes";
+            return Err(CallError::new(ErrorCode::Upgrading, problem));
+        }
+        // A new cluster has no audience either, until its leader's first step causes a reset.
+        if raft.read_state(|state| state.presence().audience == NO_AUDIENCE) {
+            let hint = "no backend has received events of presence yet; see presence.notify";
+            return Ok(Answer::default().with("hint", hint));
+        }
+        presence::reset(raft).await?;
+        Ok(Answer::default())
     }
 
     /// Returns the time before which these writes revoke tokens, once it has come.

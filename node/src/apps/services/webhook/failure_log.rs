@@ -17,11 +17,13 @@ pub(crate) struct Failure {
     /// Failures of one kind are one state.
     kind: &'static str,
     pub(crate) problem: String,
+    /// The pause that the backend has asked for.
+    pub(crate) retry_after: Option<Duration>,
 }
 
 impl Failure {
     pub(crate) fn new(kind: &'static str, problem: impl Into<String>) -> Self {
-        Self { kind, problem: problem.into() }
+        Self { kind, problem: problem.into(), retry_after: None }
     }
 
     /// Nothing was sent, because nobody could take it.

@@ -1,21 +1,21 @@
 //! The webhook: sends signed requests to the backend, as Standard Webhooks describes them.
 //!
-//! `presence/notifier.rs` sends the events of presence with it, and `push/client_events.rs` those
+//! `presence/notifier.rs` sends the events of presence with it, and `push/client_events/` those
 //! of clients. `failure_log` reports the failures of both.
 
 pub(super) mod failure_log;
 
 use std::error::Error;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_PAD_INDIFFERENT};
 use bytes::Bytes;
 use hmac::{Hmac, Mac as _};
-use http::{Request, Response, StatusCode, Uri, header};
+use http::{HeaderMap, Request, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
-use sha2::Sha256;
+use sha2::{Digest as _, Sha256};
 
 use crate::net::PooledClient;
 use crate::server::Secret;
@@ -60,6 +60,13 @@ impl Webhook {
         format!("{}{port}", self.url.host().unwrap_or_default())
     }
 
+    /// Identifies the URL without its scheme, name and password. Never 0.
+    pub(super) fn url_hash(&self) -> u64 {
+        let (path, query) = (self.url.path(), self.url.query().unwrap_or_default());
+        let hash = Sha256::digest(format!("{}{path}?{query}", self.host()));
+        u64::from_be_bytes(*hash.first_chunk().expect("the hash has 32 bytes")).max(1)
+    }
+
     /// Sends `data`, which is JSON. Follows no redirect. The caller sets the timeout.
     pub(super) async fn send(
         &self,
@@ -72,6 +79,8 @@ impl Webhook {
         let body = format!(r#"{{"type":"{kind}","timestamp":"{time}","data":{data}}}"#);
         let request = Request::post(&self.url)
             .header(header::CONTENT_TYPE, "application/json")
+            // Without this, Laravel responds to a failed validation with a redirect.
+            .header(header::ACCEPT, "application/json, */*;q=0.5")
             .header(header::USER_AGENT, concat!("flotilla/", env!("CARGO_PKG_VERSION")))
             .header("webhook-id", id)
             .header("webhook-timestamp", now.as_secs())
@@ -104,12 +113,33 @@ pub(super) async fn read_body(body: Incoming, max_bytes: usize) -> Result<Bytes,
 /// For a status that is no success.
 pub(super) fn wrong_status(status: StatusCode) -> Failure {
     let (kind, advice) = match status.as_u16() {
-        300..=399 => ("redirect", "; nodes follow no redirect, so put its target into webhook.url"),
-        401 | 403 => ("access", "; check that it has one of webhook.secrets"),
+        300..=399 => (
+            "redirect",
+            "; nodes follow no redirect, so put its target into webhook.url, or exempt the route \
+             from logins",
+        ),
+        400 => ("host", "; if your code did not, allow the host of webhook.url (ALLOWED_HOSTS)"),
+        401 => ("access", "; check that it has one of webhook.secrets"),
+        403 => (
+            "forbidden",
+            "; if your code did not, exempt the route from CSRF and host checks, and check \
+             webhook.secrets",
+        ),
+        419 | 422 => ("csrf", "; if your code did not, exempt the route from the CSRF check"),
+        413 => ("request size", "; raise its limit for the size of a request"),
         404 | 405 => ("path", "; check that webhook.url takes POST"),
         _ => ("status", ""),
     };
     Failure::new(kind, format!("it answers {status}{advice}"))
+}
+
+/// The header `Retry-After` has seconds or a date.
+pub(super) fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
+    let text = headers.get(header::RETRY_AFTER)?.to_str().ok()?;
+    match text.parse() {
+        Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
+        Err(_) => httpdate::parse_http_date(text).ok()?.duration_since(now).ok(),
+    }
 }
 
 fn unreachable_backend(error: &(dyn Error + 'static)) -> Failure {
@@ -131,6 +161,23 @@ mod tests {
             webhook.signatures("id", 7, "{}"),
             "v1,l0TznKaXg65rFcc2f8tKNurTI7ivkLvsJfKDiA7U9xU= v1,Cuym1aLUDtIVEL0tWUFp7VkxlbE/PpPNYhwWw65uaoo="
         );
+    }
+
+    #[test]
+    fn retry_after_has_seconds_or_a_date() {
+        let read = |text: &str| {
+            let headers = HeaderMap::from_iter([(header::RETRY_AFTER, text.parse().unwrap())]);
+            retry_after(&headers, UNIX_EPOCH).map(|wait| wait.as_secs())
+        };
+        assert_eq!(["7", "Thu, 01 Jan 1970 00:01:00 GMT"].map(read), [Some(7), Some(60)]);
+        assert_eq!(["", "-1", "soon", "NaN", "1e99"].map(read), [None; 5]);
+    }
+
+    #[test]
+    fn new_password_is_no_new_url() {
+        let hash = |url| Webhook::new(url, &[]).unwrap().url_hash();
+        assert_eq!(hash("http://a:b@shop/x"), hash("http://a:c@shop/x"));
+        assert_ne!(hash("http://shop/x"), hash("http://shop/y"));
     }
 
     #[test]

@@ -504,6 +504,9 @@ pub(super) mod tests {
                 set: vec![(crate::state::RoomKey::new("/", "a").member("ü"), "{}".into())],
                 remove: vec![(crate::state::RoomKey::new("/ü", "b").member("7"), u64::MAX)],
                 counts: vec![crate::state::RoomKey::new("/", "c")],
+                absences: vec![(crate::state::RoomKey::new("/", "d").member("8"), 3)],
+                url: 4,
+                seen_ms: u64::MAX,
             })),
             Change::PresenceTold { end: u64::MAX },
             Change::ReconnectMatching {

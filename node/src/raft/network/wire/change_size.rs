@@ -87,7 +87,7 @@ fn variable_bytes(change: &Change) -> usize {
         Change::Revoke(revoke) => text(&revoke.user),
         Change::PresenceStep(step) => {
             let set = step.set.iter().map(|(key, info)| key.bytes() + info.len());
-            let remove = step.remove.iter().map(|(key, _)| key.bytes());
+            let remove = step.remove.iter().chain(&step.absences).map(|(key, _)| key.bytes());
             let items = set.chain(remove).chain(step.counts.iter().map(|room| room.bytes()));
             items.map(|bytes| bytes + PRESENCE_ITEM_BYTES).sum()
         }
@@ -165,6 +165,7 @@ mod tests {
                 step.set = vec![(key.clone(), (*text).into()); 100];
                 step.counts = vec![key.room.clone(); 100];
                 step.remove = vec![(key, u64::MAX); 100];
+                step.absences = step.remove.clone();
             }
             Change::NodeDraining
             | Change::NodeDown { .. }

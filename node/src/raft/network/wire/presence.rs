@@ -9,16 +9,20 @@ pub(super) fn step_to_wire(step: &PresenceStep) -> proto::PresenceStep {
         info: info.to_string(),
         ..item(&key.room, &key.user)
     });
-    let remove = step.remove.iter();
-    let remove =
-        remove.map(|(key, at)| proto::PresenceItem { gone_ms: *at, ..item(&key.room, &key.user) });
+    let timed = |(key, at): &(MemberKey, u64)| proto::PresenceItem {
+        gone_ms: *at,
+        ..item(&key.room, &key.user)
+    };
     proto::PresenceStep {
         expected: step.expected,
         version: step.version,
         audience: step.audience,
         set: set.collect(),
-        remove: remove.collect(),
+        remove: step.remove.iter().map(timed).collect(),
         counts: step.counts.iter().map(|room| item(room, "")).collect(),
+        absences: step.absences.iter().map(timed).collect(),
+        url: step.url,
+        seen_ms: step.seen_ms,
     }
 }
 
@@ -30,6 +34,9 @@ pub(super) fn step_from_wire(step: &proto::PresenceStep) -> PresenceStep {
         set: step.set.iter().map(|item| (key(item), item.info.as_str().into())).collect(),
         remove: step.remove.iter().map(|item| (key(item), item.gone_ms)).collect(),
         counts: step.counts.iter().map(|item| key(item).room).collect(),
+        absences: step.absences.iter().map(|item| (key(item), item.gone_ms)).collect(),
+        url: step.url,
+        seen_ms: step.seen_ms,
     }
 }
 

@@ -1,0 +1,278 @@
+//! Sends the events of clients to the webhook. Carries out the calls in its answer, and then acks.
+//!
+//! A failure gets no ack. An error as the ack would end the `retries` of the official client.
+//!
+//! - `queues`: the order of a socket's events, and which of them are no longer sent
+//! - `answer`: reads the response
+//! - `closing_acks`: the ack of a response that closes its own client
+
+mod answer;
+mod closing_acks;
+mod queues;
+
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::StatusCode;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout};
+use tracing::{debug, info, warn};
+
+use super::call_error::CallError;
+use super::calls::{Call, Recipients, Write};
+use super::config::PushConfig;
+use super::permissions::Permissions;
+use super::{Push, WARNINGS};
+use crate::apps::services::webhook::failure_log::{Failure, FailureLog};
+use crate::apps::services::webhook::{Webhook, read_body, wrong_status};
+use crate::metrics::presence_metrics::WEBHOOK_EVENTS;
+use crate::random;
+use crate::server::{Ack, Args, EventName, Io, Socket};
+use crate::socketio::{Payload, to_well_formed};
+use crate::state::{FeatureLevel, SocketId};
+use answer::BackendAnswer;
+use closing_acks::{ClosingAck, ClosingAcks};
+use queues::Queues;
+
+/// Each open request may hold this much memory.
+const MAX_ANSWER_BYTES: usize = 2 << 20;
+
+pub(crate) struct ClientEvents {
+    push: Push,
+    webhook: Arc<Webhook>,
+    /// The setting `webhook.events`.
+    pub(super) names: Vec<String>,
+    timeout: Duration,
+    requests: Semaphore,
+    queues: Arc<Queues>,
+    closing_acks: Arc<ClosingAcks>,
+    log: Mutex<FailureLog>,
+}
+
+/// What has become of an event, unless it has failed.
+enum Handled {
+    Answered,
+    Refused,
+    Cancelled,
+}
+
+impl ClientEvents {
+    pub(crate) fn new(
+        io: &Io,
+        webhook: Arc<Webhook>,
+        names: &[String],
+        (timeout, max_requests): (Duration, usize),
+        config: &PushConfig,
+    ) -> Self {
+        let mut names = names.to_vec();
+        names.sort_unstable();
+        names.dedup();
+        Self {
+            push: Push {
+                io: io.clone(),
+                max_keys: config.max_keys,
+                has_push_app: true,
+                gateway: None,
+            },
+            webhook,
+            names,
+            timeout,
+            requests: Semaphore::new(max_requests),
+            queues: Arc::new(Queues::new(timeout)),
+            closing_acks: Arc::default(),
+            log: Mutex::default(),
+        }
+    }
+
+    /// Call this once, before the first client connects.
+    pub(super) fn start(&self) {
+        self.queues.clone().answer_other_nodes(&self.push.io);
+        let acks = Arc::downgrade(&self.closing_acks);
+        self.push.io.cluster().set_close_listener(move |recipient| {
+            if let Some(acks) = acks.upgrade() {
+                acks.handle_close(recipient);
+            }
+        });
+    }
+
+    /// How many events wait or are under way.
+    pub(crate) fn pending_count(&self) -> usize {
+        self.queues.event_count()
+    }
+
+    /// The handler. Its first poll takes the event's place in the order of its socket.
+    pub(super) async fn handle(
+        self: Arc<Self>,
+        socket: Socket,
+        name: EventName,
+        args: Args,
+        ack: Ack,
+    ) {
+        match self.forward(&socket, &args.into_event(&name.0), ack).await {
+            Ok(Handled::Answered) => WEBHOOK_EVENTS.answered.add(1),
+            Ok(Handled::Refused) => WEBHOOK_EVENTS.refused.add(1),
+            Ok(Handled::Cancelled) => {
+                WEBHOOK_EVENTS.cancelled.add(1);
+                debug!(socket = %socket.id(), "event dropped after revoke or disconnect");
+            }
+            Err(failure) => self.count_failure(&name.0, socket.id(), &failure),
+        }
+    }
+
+    async fn forward(
+        &self,
+        socket: &Socket,
+        event: &Payload,
+        ack: Ack,
+    ) -> Result<Handled, Failure> {
+        let waiting = self.queues.add(socket, event);
+        let mut turn = waiting.turn().await?;
+        let permit = timeout(self.timeout, self.requests.acquire()).await.map_err(|_elapsed| {
+            Failure::new("backlog", "an event has waited too long for webhook.max_requests")
+        })?;
+        if waiting.is_cancelled() {
+            return Ok(Handled::Cancelled);
+        }
+        // Boxed, so that the task of a waiting event stays small.
+        let request = Box::pin(self.ask(socket, data(socket, &waiting.session(), event)));
+        let answer = timeout(self.timeout, request).await.map_err(|_| Failure::timeout())??;
+        drop(permit);
+        let handled = if answer.is_refusal { Handled::Refused } else { Handled::Answered };
+        // Clients choose the ids from which backends make keys, so users must not share keys.
+        let scope = json!([socket.namespace_name(), waiting.user(), event.event_name()]);
+        Box::pin(self.carry_out(answer, &scope, socket, ack))
+            .await
+            .map_err(|error| Failure::new("calls", format!("its calls have failed: {error}")))?;
+        turn.note_progress();
+        self.note_success();
+        Ok(handled)
+    }
+
+    async fn ask(&self, socket: &Socket, data: String) -> Result<BackendAnswer, Failure> {
+        let id = format!("event_{}", SocketId::random());
+        let (head, body) = self.webhook.send(&id, "event", &data).await?.into_parts();
+        let status = head.status;
+        if status.is_success() {
+            let body = read_body(body, MAX_ANSWER_BYTES).await?;
+            return BackendAnswer::read(&head.headers, &body, socket.namespace_name()).map_err(
+                |error| Failure::new("answer", format!("its answer is invalid: {error}")),
+            );
+        }
+        let is_temporary =
+            matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS);
+        if !status.is_client_error() || is_temporary {
+            return Err(wrong_status(status));
+        }
+        // A framework may refuse each request before the application sees it.
+        if WARNINGS.admit(status.as_str()) {
+            let (backend, problem) = (self.webhook.host(), wrong_status(status).problem);
+            warn!(backend, problem, "backend refuses an event of a client");
+        }
+        Ok(BackendAnswer::refusal(status))
+    }
+
+    /// Runs the calls, and sends the ack once the last batch is committed.
+    async fn carry_out(
+        &self,
+        answer: BackendAnswer,
+        key_scope: &Value,
+        socket: &Socket,
+        ack: Ack,
+    ) -> Result<(), CallError> {
+        let BackendAnswer { ack: payload, calls, idempotency_key, .. } = answer;
+        let closes = |(_, write): &(Recipients, Write)| {
+            matches!(write, Write::Disconnect { .. } | Write::Reconnect | Write::Revoke(_))
+        };
+        let has_keys = socket.cluster().raft().feature_level() >= FeatureLevel::THIRD;
+        let must_hold_ack = ack.is_wanted() && has_keys && calls.iter().any(closes);
+        let key = idempotency_key.or_else(|| must_hold_ack.then(|| random::number().into()));
+        let key_of = |step: usize| {
+            let hash = Sha256::new_with_prefix(format!("{step}{key_scope}"));
+            hash.chain_update(key.as_ref()?).finalize().first_chunk::<16>().copied()
+        };
+        let steps = self.steps(calls, socket.namespace_name());
+        let last_batch = steps.iter().rposition(|step| matches!(step, Call::Batch(_)));
+        let run = async {
+            for (number, step) in steps.into_iter().enumerate() {
+                self.run(step, key_of(number)).await?;
+            }
+            Ok(())
+        };
+        let Some(key) = last_batch.filter(|_| must_hold_ack).and_then(key_of) else {
+            return run.await.map(|()| ack.send_payload(&payload));
+        };
+        self.closing_acks.hold(ClosingAck { socket: socket.clone(), key, ack, payload });
+        let result = run.await;
+        self.closing_acks.finish(socket, result.is_ok());
+        result
+    }
+
+    /// Usually one batch. An emit that skips the log cannot be part of a batch, and divides it.
+    fn steps(&self, calls: Vec<(Recipients, Write)>, namespace: &str) -> Vec<Call> {
+        let (mut steps, is_direct) = (Vec::new(), self.push.is_direct(namespace));
+        for (to, write) in calls {
+            match (&write, steps.last_mut()) {
+                (Write::Emit { is_volatile, .. }, _) if *is_volatile || is_direct => {
+                    steps.push(Call::Write(to, write));
+                }
+                (_, Some(Call::Batch(batch))) => batch.push((to, write)),
+                _ => steps.push(Call::Batch(vec![(to, write)])),
+            }
+        }
+        steps
+    }
+
+    async fn run(&self, step: Call, key: Option<[u8; 16]>) -> Result<(), CallError> {
+        // The response to a retry may differ, as in a time or a socket id. So it has no digest.
+        let mut once = key.map(|key| (key, 0));
+        // Of a direct emit, only the key goes through the log.
+        if let Some(once) = once.take_if(|_| matches!(step, Call::Write(..))) {
+            let stored = self.push.write_all(Vec::new(), Some(once), false).await?;
+            if stored.fields.contains_key("repeated") {
+                return Ok(());
+            }
+        }
+        let answer = self.push.run(step, &Permissions::default(), once).await?;
+        if let Some(hint) = answer.fields.get("hint").and_then(Value::as_str)
+            && WARNINGS.admit("hint")
+        {
+            warn!(backend = self.webhook.host(), hint, "a call of the backend has a problem");
+        }
+        Ok(())
+    }
+
+    fn note_success(&self) {
+        if self.log().handle_success(Instant::now()) {
+            info!(backend = self.webhook.host(), "backend answers events of clients again");
+        }
+    }
+
+    fn count_failure(&self, event: &str, socket: SocketId, failure: &Failure) {
+        WEBHOOK_EVENTS.failed.add(1);
+        let problem = &failure.problem;
+        if self.log().handle_failure(failure, Instant::now()) {
+            let backend = self.webhook.host();
+            warn!(backend, event, problem, "backend fails at events of clients; they get no ack");
+        } else {
+            debug!(%socket, event, problem, "event gets no ack");
+        }
+    }
+
+    fn log(&self) -> MutexGuard<'_, FailureLog> {
+        self.log.lock().expect("nothing panics while it holds the log of failures")
+    }
+}
+
+/// PHP refuses a whole text that has a lone surrogate, so these are replaced.
+fn data(socket: &Socket, session: &str, event: &Payload) -> String {
+    let (namespace, id, name) = (json!(socket.namespace_name()), socket.id(), event.event_name());
+    let (name, args) = (json!(name), to_well_formed(event.args().text()));
+    let attachments: Value = event.attachments.iter().map(|it| STANDARD.encode(it)).collect();
+    format!(
+        r#"{{"namespace":{namespace},"socket":"{id}","session":{session},"event":{name},"args":[{args}],"attachments":{attachments}}}"#
+    )
+}

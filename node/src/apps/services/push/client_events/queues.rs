@@ -1,0 +1,252 @@
+//! Lets the events of a socket wait for their turn, also across its connections and nodes.
+//!
+//! Each connection of a socket has a queue. The queue of a recovered socket starts when no node has
+//! events of an earlier connection left.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytestring::ByteString;
+use serde_json::Value;
+use tokio::task::coop::unconstrained;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::adapter::Phase;
+use crate::apps::services::webhook::failure_log::Failure;
+use crate::engineio::ServerCause;
+use crate::peers::Question;
+use crate::raft::Status;
+use crate::server::{Io, Reason, Socket};
+use crate::socketio::{Payload, from_ack};
+use crate::state::{Incarnation, SocketId, USER_KEY, UserHash, user_hash};
+
+/// The server-side event that asks a node whether it has earlier events of a socket.
+const QUESTION: &str = "flotilla:earlier_events";
+const QUESTION_INTERVAL: Duration = Duration::from_millis(50);
+
+/// An event fails after waiting this many times `webhook.timeout` without a response for its
+/// socket. So one hanging request costs no further event, and a hanging backend builds no backlog.
+const STALL_TIMEOUTS: u32 = 3;
+
+/// Above this size of all events, those of closed connections wait only for `webhook.timeout`.
+/// Open connections have their own limit.
+const MAX_BYTES: usize = 256 << 20;
+const TASK_BYTES: usize = 4 << 10;
+
+/// The events of this node that wait or are under way.
+pub(super) struct Queues {
+    timeout: Duration,
+    pending: Mutex<Pending>,
+}
+
+#[derive(Default)]
+struct Pending {
+    /// For each socket, the number of events by [`Queue::claimed_at`].
+    counts: HashMap<SocketId, BTreeMap<u64, usize>>,
+    bytes: usize,
+}
+
+/// The queue of one socket on one connection.
+struct Queue {
+    /// A log index at which this connection had the socket. A later connection has a higher one.
+    claimed_at: u64,
+    user: UserHash,
+    /// The user's last revocation before the first event.
+    revoked_before_ms: u64,
+    /// The event under way holds this lock. The value is the time of the last progress, or `None`
+    /// before the first turn.
+    turn: tokio::sync::Mutex<Option<Instant>>,
+    end: Mutex<SocketEnd>,
+}
+
+/// What waiting events must know of a socket after the state has forgotten it.
+struct SocketEnd {
+    session: ByteString,
+    is_by_backend: bool,
+}
+
+/// Counts as pending until it is dropped.
+pub(super) struct WaitingEvent<'a> {
+    queues: &'a Queues,
+    queue: Arc<Queue>,
+    socket: &'a Socket,
+    arrived: Instant,
+    incarnation: Option<Incarnation>,
+    bytes: usize,
+}
+
+/// The next event of the socket waits until this is dropped.
+pub(super) struct Turn<'a>(tokio::sync::MutexGuard<'a, Option<Instant>>);
+
+impl Turn<'_> {
+    pub(super) fn note_progress(&mut self) {
+        *self.0 = Some(Instant::now());
+    }
+}
+
+impl Queues {
+    pub(super) fn new(timeout: Duration) -> Self {
+        Self { timeout, pending: Mutex::default() }
+    }
+
+    pub(super) fn answer_other_nodes(self: Arc<Self>, io: &Io) {
+        io.of("/").on_server_event(QUESTION, move |event| {
+            let has_earlier = event.data::<(String, u64)>().is_ok_and(|(socket, claimed_at)| {
+                socket.parse().is_ok_and(|socket| self.has_earlier(socket, claimed_at))
+            });
+            event.answer(has_earlier).expect("a boolean is JSON");
+            std::future::ready(())
+        });
+    }
+
+    /// Only the task of the socket's connection may call this.
+    pub(super) fn add<'a>(&'a self, socket: &'a Socket, event: &Payload) -> WaitingEvent<'a> {
+        let queue = socket.extension().unwrap_or_else(|| Queue::attach(socket));
+        let attachments: usize = event.attachments.iter().map(|part| part.len()).sum();
+        let bytes = TASK_BYTES + event.json.len() + attachments;
+        let (arrived, incarnation) = (Instant::now(), incarnation(socket));
+        let mut pending = lock(&self.pending);
+        pending.bytes += bytes;
+        *pending.counts.entry(socket.id()).or_default().entry(queue.claimed_at).or_default() += 1;
+        WaitingEvent { queues: self, queue, socket, arrived, incarnation, bytes }
+    }
+
+    pub(super) fn event_count(&self) -> usize {
+        lock(&self.pending).counts.values().flat_map(BTreeMap::values).sum()
+    }
+
+    fn has_earlier(&self, socket: SocketId, claimed_at: u64) -> bool {
+        let pending = lock(&self.pending);
+        pending.counts.get(&socket).is_some_and(|it| it.range(..claimed_at).next().is_some())
+    }
+}
+
+impl Queue {
+    fn attach(socket: &Socket) -> Arc<Self> {
+        let (raft, session) = (socket.cluster().raft(), socket.session());
+        let user = user_hash(session.get().get(USER_KEY).and_then(Value::as_str).unwrap_or(""));
+        let claimed_at = socket.adapter().claim_holds_at(socket.recipient());
+        socket.set_extension(Self {
+            claimed_at: claimed_at.filter(|_| socket.recovered()).unwrap_or(0),
+            user,
+            revoked_before_ms: raft.read_state(|state| state.revoked_before(user)),
+            turn: tokio::sync::Mutex::default(),
+            end: Mutex::new(SocketEnd { session: session.text().0, is_by_backend: false }),
+        });
+        socket.on_disconnecting(async |socket: Socket, Reason(reason): Reason| {
+            if let Some(queue) = socket.extension::<Self>() {
+                queue.refresh_session(&socket);
+                lock(&queue.end).is_by_backend = reason == Reason::SERVER;
+            }
+        });
+        socket.extension().expect("it was set above")
+    }
+
+    fn refresh_session(&self, socket: &Socket) -> ByteString {
+        let mut end = lock(&self.end);
+        // Revision 0 is a session that has ended.
+        if let (session, 1..) = socket.session().text() {
+            end.session = session;
+        }
+        end.session.clone()
+    }
+}
+
+impl WaitingEvent<'_> {
+    /// The first poll takes the event's place in the order of its socket.
+    pub(super) async fn turn(&self) -> Result<Turn<'_>, Failure> {
+        let mut turn = Turn(unconstrained(self.queue.turn.lock()).await);
+        while turn.0.is_none() && self.follows_other_connection().await {
+            sleep(QUESTION_INTERVAL).await;
+        }
+        let progress = *turn.0.get_or_insert_with(Instant::now);
+        let (limit, has_ended) = (self.queues.timeout, !self.socket.is_connected());
+        if progress.max(self.arrived).elapsed() > limit * STALL_TIMEOUTS {
+            return Err(Failure::new("backlog", "the earlier events of a socket keep failing"));
+        }
+        if has_ended
+            && self.arrived.elapsed() > limit
+            && lock(&self.queues.pending).bytes > MAX_BYTES
+        {
+            return Err(Failure::new("backlog", "too many events wait; set limits.event_rate"));
+        }
+        if has_ended && self.may_be_overtaken().await {
+            let problem = "this node was cut off, and another one may have sent later events";
+            return Err(Failure::new("overtaken", problem));
+        }
+        Ok(turn)
+    }
+
+    /// A node that is unreachable, silent or of an older version counts as having no events.
+    async fn follows_other_connection(&self) -> bool {
+        let (id, claimed_at) = (self.socket.id(), self.queue.claimed_at);
+        if claimed_at == 0 {
+            return false;
+        }
+        if self.queues.has_earlier(id, claimed_at) {
+            return true;
+        }
+        let cluster = self.socket.cluster();
+        let question = Payload::event(QUESTION, &format!(r#""{id}",{claimed_at}"#), Vec::new());
+        let nodes = cluster.other_nodes().into_iter().filter(|node| cluster.is_connected_to(*node));
+        let asked = nodes.map(|node| (node, Question::ServerEvent(question.clone()))).collect();
+        let answers = cluster.ask_nodes(&"/".into(), asked).answers(self.queues.timeout).await;
+        answers.answers.iter().any(|answer| from_ack(answer).unwrap_or(false))
+    }
+
+    /// Other nodes do not wait for one that is declared dead. Without a lease, this node does not
+    /// know whether that has happened.
+    async fn may_be_overtaken(&self) -> bool {
+        let socket = self.socket;
+        if socket.adapter().recovery().is_none() {
+            return false;
+        }
+        let mut status = socket.cluster().raft().status();
+        let has_lease = status.wait_for(|it| matches!(it, Status::Ready | Status::Draining));
+        timeout(self.queues.timeout, has_lease).await.is_err()
+            || (incarnation(socket) != self.incarnation
+                && socket.adapter().claim_holds_at(socket.recipient()).is_none())
+    }
+
+    /// Whether the backend has revoked the user or disconnected the socket.
+    pub(super) fn is_cancelled(&self) -> bool {
+        let Self { socket, queue, .. } = self;
+        let (raft, recipient) = (socket.cluster().raft(), socket.recipient());
+        raft.read_state(|state| state.revoked_before(queue.user)) > queue.revoked_before_ms
+            || matches!(recipient.outbox.close_cause(), Some(ServerCause::TokenRevoked))
+            || matches!(recipient.phase(), Phase::Disconnected | Phase::Closed)
+            || lock(&queue.end).is_by_backend
+    }
+
+    /// The session as it is now, or as it was at its end.
+    pub(super) fn session(&self) -> ByteString {
+        self.queue.refresh_session(self.socket)
+    }
+
+    pub(super) fn user(&self) -> UserHash {
+        self.queue.user
+    }
+}
+
+impl Drop for WaitingEvent<'_> {
+    fn drop(&mut self) {
+        let mut pending = lock(&self.queues.pending);
+        pending.bytes -= self.bytes;
+        let counts = pending.counts.entry(self.socket.id()).or_default();
+        counts.entry(self.queue.claimed_at).and_modify(|count| *count -= 1);
+        counts.retain(|_, count| *count > 0);
+        if counts.is_empty() {
+            pending.counts.remove(&self.socket.id());
+        }
+    }
+}
+
+fn incarnation(socket: &Socket) -> Option<Incarnation> {
+    let raft = socket.cluster().raft();
+    raft.read_state(|state| state.alive(raft.node_id()))
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
