@@ -34,8 +34,7 @@ export class Backend {
     const { url } = await Object.assign(this.#receiver, {
       before: (response) => this.#fail("before", response),
       after: (response) => this.#answer(response, {}),
-      onEvent: ({ event, args: [room, message] }, response) =>
-        this.#answer(response, event === "room" ? { calls: [{ emit: { to: this.#to({ rooms: [room] }), event: "msg", args: [message] } }] } : {}),
+      onEvent: (data, response) => this.#onEvent(data, response),
     }).start(hooks);
     return { "webhook.url": url, "webhook.secrets": WEBHOOK_SECRET };
   }
@@ -49,6 +48,14 @@ export class Backend {
     this.#disturbance = disturbance;
     await delay(seconds * 1000);
     this.#disturbance = {};
+  }
+
+  /** Responds to each try of a note with its emit and its key, as docs/presence.md says. */
+  #onEvent({ event, socket, args: [room, message] }, response) {
+    if (event !== "room") return this.#answer(response, {});
+    this.history.add("request", { socket, note: message.note });
+    response.setHeader("idempotency-key", message.note);
+    return this.#answer(response, { calls: [{ emit: { to: this.#to({ rooms: [room] }), event: "msg", args: [message] } }] });
   }
 
   #fail(when, response) {

@@ -2,6 +2,7 @@
 
 import { roomsOf, troublesAround } from "./history.mjs";
 import { MAX_AGE } from "./setups.mjs";
+import { WEBHOOK_RULES } from "./webhook-checks.mjs";
 
 /** @import { Story } from "./history.mjs" */
 /** @import { Setup } from "./setups.mjs" */
@@ -142,6 +143,8 @@ export const ALWAYS = {
     for (const error of errors) yield ["webhook", error];
     if (resets > 1) yield ["webhook", `got ${resets} resets`];
   },
+
+  ...WEBHOOK_RULES,
 };
 
 /** What must end after `whole`. Then the step is `calm`. @type {Rules} */

@@ -6,7 +6,7 @@ import { AFTER_CALM, ALWAYS, check } from "./checks.mjs";
 import { read } from "./history.mjs";
 
 const RULES = { ...ALWAYS, ...AFTER_CALM };
-const SETUP = { nodes: 1, workers: 1, handover: "seamless", placement: "single", presence: "1s" };
+const SETUP = { handlers: "webhook", nodes: 1, workers: 1, handover: "seamless", placement: "single", presence: "1s" };
 
 const event = (type, fields) => ({ type, tab: "ann", ...fields });
 const token = (rooms, issued = 0) => ({ rooms, issued, iat: issued });
@@ -25,6 +25,7 @@ const ask = (name, fields, result) => call(name, { tab: "ann", ...fields }, resu
 const say = (note) => ask("emit", { note, room: "staff" }, null);
 const order = (name, room) => call(name, { user: "ann", room });
 const members = (view, list, fields) => event("members", { view, members: list, ...fields });
+const request = (note, fields) => event("request", { socket: "ann", note, ...fields });
 const ANN = ["user:ann ann"];
 
 /** For each rule, histories that are wrong if their argument is true. Each continues after Ann has connected. */
@@ -73,6 +74,13 @@ const CASES = {
     "a member joins twice": (bad) => members("webhook", [], { errors: bad ? ["joined twice"] : [] }),
     "a second reset comes": (bad) => members("webhook", [], { resets: bad ? 2 : 1 }),
   },
+  stored: {
+    "a confirmed note has not reached the backend": (bad) => [ask("emit", { note: 1 }), bad ? [] : request(1)],
+    "a node repeats a request": (bad) => [say(1), bad ? [] : say(1), request(1), request(1)],
+  },
+  shown: { "a retry shows a note again": (bad) => [say(1), say(1), got(bad ? [1, 1] : [1])] },
+  overtaken: { "a note overtakes one from before a recovery": (bad) => [say(1), reconnect("ann"), say(2), (bad ? [2, 1] : [1, 2]).map((note) => request(note))] },
+  revoked: { "a waiting note outlasts a revocation": (bad) => [say(1), order(bad ? "revoke" : "reconnect"), request(1, { at: 5000 })] },
   offline: { "a tab stays away": (bad) => [event("disconnect"), bad ? [] : event("close")] },
   unheard: { "only an earlier connection got an ack": (bad) => [calm, ask("echo"), reconnect("ann"), ask("echo", {}, bad ? null : {})] },
   pending: { "a call never ends": (bad) => [emit(1, "staff", bad ? null : {}), calm] },

@@ -5,6 +5,7 @@
  * - of the round: `step` (faults begin), `trouble` (a `part` fails), `whole` (all processes are back), `calm` (earlier calls have ended), `result`;
  * - of a `tab`: `open`, `close`, `want`, `login`, `refusal`, `connect`, `disconnect`, `settled`, `brokenPoll`, `receive`, `list`;
  * - `call` and `done`, of a tab or the backend. Each try of a tab is a call. A call `emit` sends a numbered `note`;
+ * - `request`: the webhook has brought a note of a tab to the backend;
  * - `members`: the presence that a node or the backend has.
  */
 
@@ -71,7 +72,8 @@ export function read(events) {
   for (const call of calls.values()) call.over = call.confirmed < Infinity ? call.confirmed : (steps.find(({ whole }) => whole > call.at)?.calm ?? Infinity);
   const all = [...calls.values()];
   const changes = all.filter(({ name }) => !["emit", "echo", "page"].includes(name));
-  return { tabs: [...tabs.values()], calls: all, changes, notes, views, steps, now: events.at(-1).at };
+  const requests = events.filter(({ type }) => type === "request");
+  return { tabs: [...tabs.values()], calls: all, requests, changes, notes, views, steps, now: events.at(-1).at };
 }
 
 /** The troubles of all steps that overlap this time. @param {Story} story @param {number} from @param {number} to @returns {Event[]} */
