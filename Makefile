@@ -376,9 +376,9 @@ dialects-test: programs $(JS_INSTALLED) $(CHROMIUM) ## Applications in each dial
 .PHONY: workers-check workers-tools workers-test example-node
 workers-check: $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## Format, lints and types of the workers for Node.js and Python.
 	cd workers && npm run --silent check
-	cd workers && .venv/bin/ruff check --config ruff.toml . $(addprefix ../cluster-tests/,compare js/comeback released runner)
-	cd workers && .venv/bin/ruff format --check --config ruff.toml . $(addprefix ../cluster-tests/,compare js/comeback released runner)
-	cd workers && .venv/bin/mypy --strict python ../cluster-tests/{released,released/suites,runner}/*.py
+	cd workers && .venv/bin/ruff check --config ruff.toml . ../docs/examples $(addprefix ../cluster-tests/,compare js/comeback released runner)
+	cd workers && .venv/bin/ruff format --check --config ruff.toml . ../docs/examples $(addprefix ../cluster-tests/,compare js/comeback released runner)
+	cd workers && .venv/bin/mypy --strict python ../docs/examples/backend.py ../cluster-tests/{released,released/suites,runner}/*.py
 	cd workers && .venv/bin/mypy --strict $(addprefix ../cluster-tests/compare/,nodes.py growth.py charts.py)
 
 workers-tools:
@@ -393,6 +393,7 @@ push-tools:
 		$(call debian,php-cli php-sqlite3 golang-go curl openssl)
 
 push-test: programs push-tools $(JS_INSTALLED) $(CHROMIUM) ## The HTTP API and tokens on real clusters, and the programs in docs/push.md and docs/presence.md.
+	php -l docs/examples/backend.php && diff docs/examples/backend.go <(gofmt docs/examples/backend.go)
 	FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla npm --prefix $(JS) run --silent push
 
 .PHONY: packages-tools shellcheck-tools packages-check packages-test

@@ -23,8 +23,10 @@ function blocks(page, language) {
 const [SETTINGS] = blocks("presence", "toml");
 /** The page's commands carry no key. */
 const PRODUCTION = blocks("push", "toml")[0].replace(/^keys = .*$/m, "");
-const [START_NODE, START_BACKEND, PRINT_PAGES, ASK_FOR_FRIENDS] = blocks("presence", "sh");
-const [BACKEND, ONLINE, MAIL] = blocks("presence", "php");
+const [START_NODE, START_BACKEND, PRINT_PAGES, ASK_FOR_FRIENDS, RESET] = blocks("presence", "sh");
+const example = (file) => readFileSync(path(`../docs/examples/${file}`), "utf8");
+const BACKEND = example("backend.php");
+const [CORE, ONLINE, MAIL] = blocks("presence", "php");
 const [PUSH] = /^.*?^}\n/ms.exec(blocks("push", "php")[0]);
 const [SECRET] = /whsec_\w+/.exec(SETTINGS);
 const OTHER_SECRET = `whsec_${"A".repeat(32)}`;
@@ -141,17 +143,27 @@ class Folder {
 }
 
 const inDatabase = (folder) => folder.query("SELECT room || ' ' || user FROM members");
+const DATABASE = {
+  members: inDatabase,
+  messages: (folder) => folder.query("SELECT text FROM messages"),
+  lastSeq: async (folder) => Number(await folder.query("SELECT seq FROM progress")),
+};
 
-function inFile({ cwd }) {
-  const file = join(cwd, "members.json");
-  const members = existsSync(file) ? JSON.parse(readFileSync(file, "utf8")).Members : {};
-  return Object.keys(members).map((member) => member.replaceAll('"', "").replace("/ ", ""));
+function readFile({ cwd }) {
+  const file = join(cwd, "chat.json");
+  return existsSync(file) ? JSON.parse(readFileSync(file, "utf8")) : { Members: {} };
 }
 
+const FILE = {
+  members: (folder) => Object.keys(readFile(folder).Members).map((member) => member.replaceAll('"', "").replace("/ ", "")),
+  messages: (folder) => Object.values(readFile(folder).Messages),
+  lastSeq: (folder) => readFile(folder).Seq,
+};
+
 const BACKENDS = [
-  { language: "php", file: "backend.php", members: inDatabase },
-  { language: "go", file: "backend.go", members: inFile, build: ["go", "build", "backend.go"], command: "./backend" },
-  { language: "python", file: "backend.py", members: inDatabase, command: "python3 backend.py" },
+  { language: "php", file: "backend.php", ...DATABASE },
+  { language: "go", file: "backend.go", ...FILE, build: ["go", "build", "backend.go"], command: "./backend" },
+  { language: "python", file: "backend.py", ...DATABASE, command: "python3 backend.py" },
 ];
 
 const shows = (page, id, text) => page.locator(id, { hasText: text }).waitFor();
@@ -165,6 +177,8 @@ async function visit(context, url) {
 
 describe("the guide to presence", () => {
   const open = openBrowser();
+
+  test("shows a part of the example", () => assert.ok(BACKEND.includes(CORE)));
 
   test("with flotilla dev, pages, PHP and the webhook show who is online", async (t) => {
     const folder = new Folder(t);
@@ -182,13 +196,13 @@ describe("the guide to presence", () => {
     await until("both users in both of their rooms", async () => (await inDatabase(folder)).length === 4);
   });
 
-  for (const { language, file, members, build, command } of BACKENDS) {
+  for (const { language, file, members, messages, lastSeq, build, command } of BACKENDS) {
     test(`leads to a list of users, a chat and an exact table, with the backend in ${language}`, async (t) => {
       const folder = new Folder(t);
       // As during a change of the secret.
       await folder.startNodes({ "presence.grace": "1s", "webhook.secrets": `${OTHER_SECRET},${SECRET}` });
       folder.write("index.html", blocks("presence", "html")[0]);
-      folder.write(file, blocks("presence", language)[0]);
+      folder.write(file, example(file));
       if (build) await folder.run(...build);
       const backend = await folder.startBackend(command);
       const table = async () => (await members(folder)).sort();
@@ -218,6 +232,18 @@ describe("the guide to presence", () => {
       await folder.startBackend(command);
       await hasUsers(7, 9);
       assert.deepEqual(await cat.timeout(40_000).emitWithAck("say", { no: "text" }), { error: { code: "Refused", status: 400 } });
+
+      for (const id of ["one", "one", "two"]) assert.equal(await cat.timeout(40_000).emitWithAck("say", id, id), "ok");
+      await shows(ann, "#log", /\(sent\)\nCat: one\nCat: two\n$/);
+      assert.deepEqual((await messages(folder)).sort(), ["<b>Grüße</b>", "one", "two"]);
+
+      // As after a restore: the table has a member who joins again, and one who has left.
+      const seq = await lastSeq(folder);
+      const joined = ["7", "ghost"].map((user, at) => ({ seq: seq + 1 + at, type: "joined", namespace: "/", room: "lobby", user }));
+      assert.equal(await folder.post(joined), 200);
+      assert.equal((await table()).length, 5);
+      assert.equal(await folder.run("bash", "-c", RESET), "{}");
+      await hasUsers(7, 9);
 
       const reset = (seq) => [{ seq, type: "reset", namespace: "", room: "", user: "" }];
       assert.equal(await folder.post(reset(Number.MAX_SAFE_INTEGER), { secret: OTHER_SECRET }), 401);
