@@ -68,13 +68,15 @@ export const ALWAYS = {
   },
 
   /** A socket has no gap, also across recoveries. The rule `deaf` makes each one that lives get a further note. */
-  *lost(story) {
+  *lost(story, { handlers }) {
     for (const socket of socketsOf(story)) {
       const [has, decider] = [new Set(socket.received.map(({ note }) => note)), roomsOf(story, socket)];
       const end = Math.max(...[...has].map((note) => story.notes.get(note)[0].at));
       for (const call of story.calls) {
-        const isDue = call.note && !has.has(call.note) && call.at > socket.settled && call.confirmed < end;
-        if (isDue && decider(call.room, call.at, call.confirmed)?.isIn) yield [socket.tab.name, `lacks ${describe(call)}`, { call, socket }];
+        // With the webhook's idempotency key, an ack can confirm the effect of an earlier try.
+        const { at } = call.note && handlers === "webhook" ? story.notes.get(call.note)[0] : call;
+        const isDue = call.note && !has.has(call.note) && at > socket.settled && call.confirmed < end;
+        if (isDue && decider(call.room, at, call.confirmed)?.isIn) yield [socket.tab.name, `lacks ${describe(call)}`, { call, socket }];
       }
     }
   },

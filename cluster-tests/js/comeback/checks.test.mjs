@@ -41,6 +41,7 @@ const CASES = {
   },
   lost: {
     "a recovery leaves a gap": (bad) => [emit(1), reconnect(bad ? "ann" : "new"), emit(2), got([2])],
+    "a retry is confirmed and never shown": (bad) => [say(1), reconnect(bad ? "ann" : "new"), bad ? [] : event("settled"), ask("emit", { note: 1, room: "staff" }), emit(2), got([2])],
     "a confirmed join has no effect": (bad) => [ask("join", { room: "doc" }, bad ? {} : null), emit(1, "doc"), emit(2), got([2])],
     "a join has no effect after a leave has timed out": (bad) => [
       [ask("leave", { room: "doc" }, null), bad ? calm : []],

@@ -41,6 +41,8 @@ impl FeatureLevel {
 
     /// Adds snapshots of format 8. The state records what calls give to a recoverable socket, and
     /// `ReconnectMatching` marks such a socket.
+    ///
+    /// A step of presence records the URL of the webhook, and the times for "last seen".
     pub(crate) const FIFTH: Self = Self(5);
 
     /// The highest level that this version supports.
