@@ -16,6 +16,11 @@ use crate::{client, frames};
 
 /// Connects again whenever a connection ends.
 pub(super) async fn run(io: Io, place: usize, journal: Journal) {
+    while io.ready().is_err() {
+        sleep(Duration::from_millis(200)).await;
+    }
+    // Otherwise the first worker would get all clients, and an outage of the other would move none.
+    sleep(Duration::from_secs(1)).await;
     loop {
         if io.ready().is_ok() {
             talk(&io, place, &journal).await;
