@@ -74,3 +74,19 @@ async fn a_node_that_gets_no_entries_turns_unready_and_lets_its_clients_go() {
     let (ann, _sent) = ann.stop().await;
     traffic::last_word(&ann, &[&ann, &cat]).await;
 }
+
+#[tokio::test]
+async fn a_node_without_a_link_to_the_leader_lets_its_clients_go_and_says_why() {
+    let mut cluster = Cluster::builder(3).proxied().start().await;
+    let (leader, cut) = cluster.roles().await;
+    let (ann, bob) = tokio::join!(cluster.client(&leader, "/"), cluster.client(&cut, "/"));
+
+    cluster.links().isolate(&cut, std::slice::from_ref(&leader));
+    bob.closed().await;
+    let reason = cluster.ready(&cut).await.unwrap_err();
+    assert!(reason.contains("link between this node and the leader"), "{reason}");
+
+    cluster.links().heal();
+    cluster.wait_all_ready().await;
+    traffic::last_word(&ann, &[&ann, &cluster.client(&cut, "/").await]).await;
+}

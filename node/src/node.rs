@@ -150,6 +150,9 @@ impl Node {
 
         let parcel_bytes = full.parcel_bytes;
         backbone.raft.configure_parcels(ParcelSettings { parcel_bytes, ..Default::default() });
+        if let Some(timeout) = full.isolation_timeout {
+            backbone.raft.set_isolation_timeout(timeout);
+        }
 
         // Raft runs now. From here on, an error must stop the node before it is returned.
         let io = Io::new(backbone.cluster.clone(), server_settings(config));
@@ -159,7 +162,7 @@ impl Node {
         let registered = register(&io);
         let is_gateway_preset = full.development.as_ref().is_some_and(|it| it.has_preset_apps);
         let takes_workers = registered.is_ok() && !(is_gateway_preset && io.has_application());
-        let webhook = built_in_apps::webhook(&full);
+        let webhook = built_in_apps::webhook(&full, &io);
         let client_events = built_in_apps::require_tokens(&io, &full, webhook.clone());
         built_in_apps::register(&io, config, &addresses);
 

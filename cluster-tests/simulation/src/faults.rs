@@ -46,10 +46,14 @@ pub enum FaultKind {
     KillKeeper,
     /// The sender and all keepers die.
     KillHolders,
+    /// The syncs of one machine become slow.
+    SlowDisk,
+    /// The syncs of one machine do not end while the fault lasts.
+    HungDisk,
 }
 
 impl FaultKind {
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 18] = [
         Self::Kill,
         Self::KillLeader,
         Self::KillAll,
@@ -66,6 +70,8 @@ impl FaultKind {
         Self::KillSender,
         Self::KillKeeper,
         Self::KillHolders,
+        Self::SlowDisk,
+        Self::HungDisk,
     ];
 
     /// Maps any number to a kind.
@@ -156,7 +162,9 @@ impl Network {
             | FaultKind::DiskLoss
             | FaultKind::KillSender
             | FaultKind::KillKeeper
-            | FaultKind::KillHolders => {}
+            | FaultKind::KillHolders
+            | FaultKind::SlowDisk
+            | FaultKind::HungDisk => {}
             FaultKind::PowerCut
             | FaultKind::Isolate
             | FaultKind::IsolateLeader

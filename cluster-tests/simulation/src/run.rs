@@ -357,7 +357,15 @@ impl World {
             let apart_ms = if fault.kind.waits_for_parcel() { 0 } else { self.draw.below(50) };
             self.pass(apart_ms)?;
         }
+        let sync_time = match fault.kind {
+            FaultKind::SlowDisk => Some(Duration::from_millis(50 + self.draw.below(450))),
+            FaultKind::HungDisk => Some(Duration::MAX),
+            _ => None,
+        };
+        let disk = self.machines[fault.machine].disk().clone();
+        sync_time.inspect(|time| disk.set_sync_time(*time));
         self.pass(lasts_ms)?;
+        sync_time.inspect(|_| disk.set_sync_time(SYNC_TIME));
         self.network.end(&mut self.sim, fault);
         for victim in victims {
             self.sim.bounce(name(victim));
@@ -416,6 +424,8 @@ impl World {
             | FaultKind::Bridge
             | FaultKind::Hold
             | FaultKind::Loss
+            | FaultKind::SlowDisk
+            | FaultKind::HungDisk
             | FaultKind::Latency => Vec::new(),
         }
     }

@@ -1,4 +1,4 @@
-//! Short simulations: a cluster forms, survives rolling restarts, and serves workers.
+//! Short simulations: a cluster forms, survives rolling restarts and sick machines, and serves workers.
 //!
 //! `FLOTILLA_SIM_SEED=7 make sim-test` replays one seed.
 
@@ -10,8 +10,9 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
+use clap::ValueEnum as _;
 use serde::de::DeserializeOwned;
-use simulation::{Formed, Restarted, Served, Violation};
+use simulation::{Ailment, Formed, Restarted, Served, Violation};
 
 /// Each takes a fifth of a second.
 const SEEDS: RangeInclusive<u64> = 1..=80;
@@ -94,6 +95,17 @@ fn cluster_survives_restarts_at_the_pace_of_readiness() {
     }
     let is_varied = drains > 40 && kills > 40 && lost_disks > 80;
     assert!(is_varied || seeds() != SEEDS, "{drains} drains, {kills} kills, {lost_disks} disks");
+}
+
+#[test]
+fn node_lets_its_clients_go_only_if_the_others_do_better() {
+    for ailment in Ailment::value_variants() {
+        let kind = format!("--sick={}", ailment.to_possible_value().unwrap().get_name());
+        for seed in seeds().take(6) {
+            let result: Result<(), String> = simulate(&kind, seed, &[]);
+            assert_eq!(result, Ok(()), "{kind}: replay with FLOTILLA_SIM_SEED={seed}");
+        }
+    }
 }
 
 #[test]

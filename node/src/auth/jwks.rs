@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::config::AuthConfig;
-use super::grant::{Grant, issued_at, now};
+use super::grant::{Grant, issued_at};
 use super::jwks_source::{self, LoadFailure};
 use super::jwt::Jwt;
 use super::key_set::KeySet;
@@ -99,7 +99,7 @@ impl Jwks {
 
     /// Verifies the signature of a token. Loads the keys first if another key than the known ones
     /// may have made it.
-    pub(super) async fn verify(&self, jwt: &Jwt<'_>) -> Result<(), TokenRefusal> {
+    pub(super) async fn verify(&self, jwt: &Jwt<'_>, now: Duration) -> Result<(), TokenRefusal> {
         let decide = |keys: &Option<Arc<KeySet>>| {
             let keys = keys.as_ref()?;
             if keys.names_key_of(jwt) {
@@ -112,8 +112,8 @@ impl Jwks {
             return verdict;
         }
         // No new key would make a token with wrong claims valid.
-        Grant::of(&jwt.claims, &self.config, now())?;
-        let (token_age, arrived) = (age_of(jwt, &self.config), Instant::now());
+        Grant::of(&jwt.claims, &self.config, now)?;
+        let (token_age, arrived) = (age_of(jwt, &self.config, now), Instant::now());
         let mut loads = self.loads.lock().await;
         let is_due =
             loads.last_for_unknown_key.is_none_or(|last| last.elapsed() >= UNKNOWN_KEY_INTERVAL);
@@ -190,8 +190,8 @@ impl Jwks {
     }
 }
 
-fn age_of(jwt: &Jwt<'_>, config: &AuthConfig) -> Duration {
-    let issued = issued_at(&jwt.claims, config, now().as_secs_f64());
-    let age = issued.and_then(|at| Duration::try_from_secs_f64(now().as_secs_f64() - at).ok());
+fn age_of(jwt: &Jwt<'_>, config: &AuthConfig, now: Duration) -> Duration {
+    let issued = issued_at(&jwt.claims, config, now.as_secs_f64());
+    let age = issued.and_then(|at| Duration::try_from_secs_f64(now.as_secs_f64() - at).ok());
     age.unwrap_or_default()
 }

@@ -23,6 +23,7 @@ mod tests;
 mod unknown_keys;
 
 use std::borrow::Cow;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytestring::ByteString;
@@ -33,10 +34,10 @@ use tracing::warn;
 
 use crate::adapter::Cluster;
 use crate::limits::WarningLimit;
+use crate::raft::{Clock, system_clock};
 use crate::state::Revoke;
 use claims::Claims;
 use config::LONGEST_LIFETIME;
-use grant::now;
 use jwks::Jwks;
 use jwt::Jwt;
 use key_set::KeySet;
@@ -81,6 +82,7 @@ pub(crate) struct Tokens {
     are_optional: bool,
     secrets: KeySet,
     jwks: Option<Jwks>,
+    clock: Clock,
 }
 
 impl Tokens {
@@ -93,7 +95,18 @@ impl Tokens {
             config,
             has_admin_ui,
             are_optional: false,
+            clock: Arc::new(system_clock),
         }
+    }
+
+    /// Uses `clock` in place of this machine's.
+    pub(crate) fn with_clock(self, clock: Clock) -> Self {
+        Self { clock, ..self }
+    }
+
+    /// The time since the Unix epoch.
+    fn now(&self) -> Duration {
+        Duration::from_millis((self.clock)())
     }
 
     pub(crate) fn optional(self, are_optional: bool) -> Self {
@@ -175,11 +188,11 @@ impl Tokens {
         let jwt = Jwt::parse(token)?;
         match &self.jwks {
             Some(jwks) if jwt.algorithm.family() != AlgorithmFamily::Hmac => {
-                jwks.verify(&jwt).await?;
+                jwks.verify(&jwt, self.now()).await?;
             }
             _ => self.secrets.verify(&jwt)?,
         }
-        Grant::of(&jwt.claims, &self.config, now())
+        Grant::of(&jwt.claims, &self.config, self.now())
     }
 
     fn check_size(&self, token: &str) -> Result<(), TokenRefusal> {
@@ -209,7 +222,7 @@ impl Tokens {
             }
             claims.insert(name.clone(), value);
         }
-        let now = now();
+        let now = self.now();
         claims
             .insert("iat".to_owned(), now.saturating_sub(self.config.iat_offset).as_secs().into());
         claims.insert("exp".to_owned(), ((now + lifetime).as_secs_f64().ceil() as u64).into());
@@ -229,9 +242,10 @@ impl Tokens {
 
     /// Waits until the next second begins, and returns that time in milliseconds. An `iat` is in
     /// whole seconds, so only such a time divides the tokens before it from those after it.
-    pub(crate) async fn next_second() -> u64 {
-        let second = Duration::from_secs(now().as_secs() + 1);
-        tokio::time::sleep(second.saturating_sub(now())).await;
+    pub(crate) async fn next_second(&self) -> u64 {
+        let now = self.now();
+        let second = Duration::from_secs(now.as_secs() + 1);
+        tokio::time::sleep(second.saturating_sub(now)).await;
         second.as_millis() as u64
     }
 

@@ -269,3 +269,13 @@ proptest! {
         prop_assert!(changed == token || matches!(verify(&changed), Err(TokenRefusal::Bad(_))));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn tokens_and_revocations_use_the_given_clock() {
+    let tokens = tokens_beside(false).with_clock(Arc::new(|| NOW.as_millis() as u64));
+    let claims = Map::from_iter([("sub".to_owned(), json!("ann"))]);
+    let token = tokens.sign(claims, Duration::from_secs(60)).unwrap();
+    assert_eq!(tokens.verify(&token).await.unwrap().expires_in, Duration::from_secs(60));
+    assert!(tokens_beside(false).verify(&token).await.is_err());
+    assert_eq!(tokens.next_second().await, 1_001_000);
+}

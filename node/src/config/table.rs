@@ -88,6 +88,12 @@ settings! {
     /// A node that is silent for this long is declared dead
     "cluster.lease" => base.cluster.lease,
         bounds = "`1s` to `1h`; at least twice `raft.election_timeout_max`";
+    /// A node that [reaches no majority](guarantees.md#a-node-is-sick) of the voters for this long
+    /// closes its connections
+    "cluster.isolation_timeout" => isolation_timeout: Option<Duration> = None,
+        bounds = "`1s` to 1 day",
+        default = "never",
+        is_valid = |config| config.isolation_timeout.is_none_or(|it| (1..=86_400).contains(&it.as_secs()));
     /// Highest [feature level](upgrading.md#feature-levels) that the node agrees to
     "cluster.max_feature_level" => base.cluster.max_feature_level,
         bounds = "from 1",

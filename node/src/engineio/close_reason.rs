@@ -198,6 +198,8 @@ pub(crate) enum ServerCause {
     NodeFailed,
     #[error("this node gets no log entries")]
     LogStuck,
+    #[error("this node is cut off, or cannot keep up with the others")]
+    NodeSick,
     #[error("the application stopped its API")]
     ApiStopped,
     #[error("a socket was lost while this node counted as dead")]
@@ -260,6 +262,7 @@ impl ServerCause {
             | Self::CutOff
             | Self::NodeFailed
             | Self::LogStuck
+            | Self::NodeSick
             | Self::ServerClosed
             | Self::ApiStopped
             | Self::PacketsLost

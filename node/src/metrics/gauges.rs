@@ -26,7 +26,7 @@ declare_gauges! {
         "flotilla_sessions" { sessions: u64 }
         /// Raft's term.
         "flotilla_raft_term" { raft_term: u64 }
-        /// 1 on the leader, 0 elsewhere.
+        /// 1 on a leader that has a quorum, 0 elsewhere.
         "flotilla_raft_is_leader" { raft_is_leader: bool }
         /// 1 for the role of this node, 0 for the others: `leader`, `follower`, `candidate`,
         /// `learner`.
@@ -78,6 +78,18 @@ declare_gauges! {
         "flotilla_members" by role { members: Rows<f64> }
         /// Members that the cluster has declared dead, or that this node cannot reach.
         "flotilla_members_down" by role { members_down: Rows<f64> }
+        /// On the leader, the age of the oldest entry that a live member has not stored. 0
+        /// elsewhere.
+        "flotilla_members_lag_seconds" { members_lag_seconds: f64 }
+        /// On the leader, the largest distance of a live member's clock from the cluster's time. 0
+        /// elsewhere.
+        "flotilla_members_clock_offset_seconds" { members_clock_offset_seconds: f64 }
+        /// How far this machine's clock is ahead of the cluster's time. Negative if it is behind.
+        "flotilla_clock_offset_seconds" { clock_offset_seconds: f64 }
+        /// Age of the write or sync of the log that has not ended. 0 if there is none.
+        "flotilla_raft_open_sync_seconds" { open_sync_seconds: f64 }
+        /// How long this node has known of a log entry that it has not applied.
+        "flotilla_raft_lag_seconds" { lag_seconds: f64 }
         /// 1 if this node passes its clients to workers, else 0.
         "flotilla_gateway_enabled" { has_gateway: bool }
         /// Share of `max_age` that the kept packets cover, in the worst namespace. It is 1 unless

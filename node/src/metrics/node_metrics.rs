@@ -151,6 +151,10 @@ declare_counters! {
     "flotilla_raft_early_commits_total" { pub static EARLY_COMMITS; }
     /// Leader changes that this node has seen.
     "flotilla_raft_leader_changes_total" { pub static LEADER_CHANGES; }
+    /// Snapshot files that this node could not read, and has replaced.
+    "flotilla_raft_snapshots_damaged_total" { pub(crate) static SNAPSHOTS_DAMAGED; }
+    /// 1 if this node has dropped a half-written record of its log at the start.
+    "flotilla_raft_torn_writes_total" { pub(crate) static TORN_WRITES; }
 
     // Links between nodes.
 
@@ -246,6 +250,8 @@ declare_histograms! {
     /// Time from the proposal of a batch to its commit. A single node proposes no packets, except
     /// in namespaces with recovery.
     "flotilla_raft_proposal_duration_seconds" { pub static PROPOSAL_DURATION; }
+    /// Time of each sync of the log.
+    "flotilla_raft_sync_duration_seconds" { pub(crate) static SYNC_DURATION; }
 }
 
 /// Bytes of all packets that were ever encoded. The difference to [`FREED_PACKET_BYTES`] is in

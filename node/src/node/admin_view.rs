@@ -1,6 +1,7 @@
 //! Collects what a node shows at its admin port: gauges, health and readiness.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
@@ -10,11 +11,14 @@ use crate::auth::{KeysStatus, Tokens};
 use crate::backbone::Backbone;
 use crate::limits;
 use crate::metrics::NodeGauges;
-use crate::raft::{GroupMember, Role, Status};
+use crate::raft::{GroupMember, Role, Sickness, Status};
 use crate::server::Io;
 use crate::state::NodeStatus;
 use crate::telemetry::Exporter;
 use crate::transport::Transport;
+
+/// A disk that hangs for this long fails `/healthz`, so that a supervisor replaces the node.
+const DEAD_DISK: Duration = Duration::from_secs(20);
 
 /// The parts of a node that the admin port looks at. Clones share them.
 #[derive(Clone)]
@@ -50,6 +54,7 @@ impl AdminView {
         };
         let (outboxes, largest_bytes) = self.transport.outbox_sizes();
         let windows = view.window_stats();
+        let health = raft.health_stats();
         let keys = self.keys_status();
         let queue = &view.presence().queue;
         let waited_ms =
@@ -64,7 +69,7 @@ impl AdminView {
             rooms: view.rooms_len() as u64,
             sessions: view.sessions_len() as u64,
             raft_term: stats.term,
-            raft_is_leader: stats.is_leader,
+            raft_is_leader: health.is_working_leader,
             raft_role: stats.role.map(Role::as_str),
             raft_commit_index: stats.commit_index,
             raft_applied_index: stats.applied_index,
@@ -82,6 +87,11 @@ impl AdminView {
             detached_data_bytes: windows.data_bytes,
             members: by_role(&|_| true),
             members_down: by_role(&is_down),
+            members_lag_seconds: health.members_lag.as_secs_f64(),
+            members_clock_offset_seconds: health.members_clock_offset.as_secs_f64(),
+            clock_offset_seconds: stats.clock_difference_ms as f64 / 1000.0,
+            open_sync_seconds: health.open_sync.as_secs_f64(),
+            lag_seconds: health.lag.as_secs_f64(),
             parcel_store_bytes: raft.parcel_stats().stored_bytes as f64,
             has_gateway: self.gateway.is_some(),
             window_coverage: view.window_coverage(raft.cluster_time_ms()),
@@ -101,6 +111,12 @@ impl AdminView {
 
     /// The answer of `/healthz`.
     pub(super) fn health(&self) -> Result<(), String> {
+        if let Some(time) = self.backbone.raft.disk_hung_for().filter(|time| *time >= DEAD_DISK) {
+            return Err(format!(
+                "the disk hangs: a write or sync is open for {} s",
+                time.as_secs()
+            ));
+        }
         self.health.failure().map_or(Ok(()), |reason| Err(format!("failed: {reason}")))
     }
 
@@ -115,8 +131,10 @@ impl AdminView {
             && let Some(obstacle) = self.backbone.raft.obstacle()
         {
             // The loss of the quorum may have other causes, too.
-            let has_lost_quorum =
-                status == Status::Fenced && !*self.backbone.raft.is_log_stuck().borrow();
+            let sickness = *self.backbone.raft.sickness().borrow();
+            let has_lost_quorum = status == Status::Fenced
+                && sickness.is_none_or(|it| it == Sickness::Isolated)
+                && !*self.backbone.raft.is_log_stuck().borrow();
             return Err(if has_lost_quorum { format!("no quorum; {obstacle}") } else { obstacle });
         }
         if status != Status::Ready

@@ -52,6 +52,7 @@ pub(super) fn require_tokens(
         warn!(problem = %format_args!("{key}: {problem}"), "a setting is probably a mistake");
     }
     let tokens = Tokens::new(config.auth.clone(), config.base.apps.contains(&App::Admin));
+    let tokens = tokens.with_clock(io.cluster().raft().calendar());
     let tokens = Arc::new(tokens.optional(config.are_tokens_optional()));
     io.require_tokens(tokens.clone());
     let (names, limits) =
@@ -66,8 +67,9 @@ pub(super) fn require_tokens(
     events
 }
 
-pub(super) fn webhook(config: &FullConfig) -> Option<Arc<Webhook>> {
-    Webhook::new(config.webhook_url.as_deref()?, &config.webhook_secrets).map(Arc::new)
+pub(super) fn webhook(config: &FullConfig, io: &Io) -> Option<Arc<Webhook>> {
+    let webhook = Webhook::new(config.webhook_url.as_deref()?, &config.webhook_secrets)?;
+    Some(Arc::new(webhook.with_clock(io.cluster().raft().calendar())))
 }
 
 pub(super) fn start_presence(

@@ -39,6 +39,7 @@ impl Health {
             reason = backbone.raft.failed() => format!("consensus: {reason}"),
             () = backbone.cluster.failed() => "delivery: a namespace's task panicked".to_owned(),
             never = close_clients_of_stuck_log(&backbone, &transport) => match never {},
+            never = close_clients_while_sick(&backbone, &transport) => match never {},
         };
         self.0.send_replace(Some(reason.into()));
         // Close the connections first, so that their cause is `NodeFailed` and not `ServerClosed`.
@@ -55,6 +56,16 @@ async fn close_clients_of_stuck_log(backbone: &Backbone, transport: &Transport) 
     while is_stuck.changed().await.is_ok() {
         if *is_stuck.borrow_and_update() {
             transport.close_all_because(ServerCause::LogStuck);
+        }
+    }
+    std::future::pending().await
+}
+
+async fn close_clients_while_sick(backbone: &Backbone, transport: &Transport) -> Infallible {
+    let mut sickness = backbone.raft.sickness();
+    while sickness.changed().await.is_ok() {
+        if sickness.borrow_and_update().is_some() {
+            transport.close_all_because(ServerCause::NodeSick);
         }
     }
     std::future::pending().await

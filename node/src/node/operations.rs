@@ -192,6 +192,8 @@ fn problems(
     let clock_ms = stats.clock_difference_ms.unsigned_abs();
     if clock_ms > MAX_CLOCK_DIFFERENCE_MS {
         let seconds = clock_ms / 1000;
+        // The leader reports the same without the figure.
+        problems.retain(|problem| !problem.starts_with(&format!("the clock of {node} ")));
         problems.push(format!("the clock of {node} is {seconds} s from the cluster's time"));
     }
     if stats.feature_level < stats.known_feature_level {

@@ -137,7 +137,8 @@ fn inspect(data_dir: &Path) -> Result<(), Failure> {
 
 fn recover(data_dir: &Path) -> Result<(), Failure> {
     let runtime = Builder::new_current_thread().build()?;
-    let recovered = runtime.block_on(raft::recover(data_dir))?;
+    let report = |damage: &str| print_warnings(&[format!("left out damaged data: {damage}")]);
+    let recovered = runtime.block_on(raft::recover_and_report(data_dir, report))?;
     let raft::RecoveredCluster { sessions, sockets, before } = recovered;
     Ok(writeln!(
         io::stdout(),

@@ -58,12 +58,15 @@ pub use crate::state;
 pub use apply::apply_outputs::Peer;
 pub use apply::delivery_batch::{BatchGuard, UnhandledBatches};
 pub use base::cluster_clock::Clock;
+pub(crate) use base::cluster_clock::system_clock;
 pub use base::planted::{ParcelBug, PlantedBug};
 pub use base::receipt::{ProposeError, Receipt, Waiter};
 pub use lifecycle::inspect::{inspect, last_entry};
+pub(crate) use lifecycle::recover::recover_and_report;
 pub use lifecycle::recover::{RecoveredCluster, recover};
 pub use lifecycle::start::start_options::{Options, RaftStartError, Threads};
 pub use lifecycle::stats::RaftStats;
+pub use membership::health::Sickness;
 pub use membership::leader_watch::LeaderWatch;
 pub use membership::member::role::Role;
 pub use membership::member::status::Status;
@@ -95,6 +98,9 @@ pub use proposals::ProposalQueue as Pump;
 
 /// How often [`Raft::failed`] checks whether consensus still runs.
 const FAILURE_POLL: Duration = Duration::from_millis(250);
+/// A node that stops waits no longer for a write or a sync.
+const HUNG_AT_STOP: Duration = Duration::from_secs(10);
+
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// This node's part in the cluster.
@@ -222,6 +228,12 @@ impl Raft {
         self.shared.clock.now_ms()
     }
 
+    /// The clock for times that other systems write or read, such as those in tokens.
+    pub(crate) fn calendar(&self) -> Clock {
+        let clock = self.shared.clock.clone();
+        Arc::new(move || clock.calendar_ms())
+    }
+
     /// The id of the cluster, the same on all its nodes. None until this node has a cluster.
     pub fn cluster_id(&self) -> Option<u64> {
         let cluster = self.shared.client_pool.cluster();
@@ -316,9 +328,16 @@ impl Raft {
     pub async fn stop(&self) {
         self.stop.cancel();
         self.tasks.close();
-        self.tasks.wait().await;
+        let is_hung = self.shared.disk.hangs_for(HUNG_AT_STOP).await;
+        if !is_hung {
+            self.tasks.wait().await;
+        }
         self.shared.proposals.abandon();
         self.shared.outputs.waiters.fail_all(FailureCause::ConsensusStopped);
+        if is_hung {
+            warn!("the disk hangs, so this node stops without closing its log");
+            return self.abort();
+        }
         if let Err(error) = self.shared.consensus.shutdown().await {
             warn!(%error, "could not shut down consensus");
         }

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 use simulation::{
-    At, FaultKind, Forming, ParcelBug, PlantedBug, Report, Run, Scenario, restart_all,
-    serve_clients,
+    Ailment, At, FaultKind, Forming, ParcelBug, PlantedBug, Report, Run, Scenario, restart_all,
+    serve_clients, sicken,
 };
 
 /// Simulates a cluster with faults, and prints the result as one line of JSON.
@@ -31,6 +31,9 @@ struct Arguments {
     /// Simulates the gateway with workers, while a machine is cut off for about a lease.
     #[arg(long, conflicts_with_all = ["trouble_seconds", "history", "forming", "restarts", "bug"])]
     workers: bool,
+    /// Simulates one long fault that kills no machine, and checks which nodes let their clients go.
+    #[arg(long, conflicts_with_all = ["trouble_seconds", "history", "forming", "restarts", "workers", "bug"])]
+    sick: Option<Ailment>,
     /// The links, and what happens on them.
     #[arg(long, value_enum, default_value_t, conflicts_with_all = ["forming", "restarts", "workers"])]
     scenario: Scenario,
@@ -99,6 +102,10 @@ fn main() -> io::Result<()> {
     }
     if arguments.restarts {
         println!("{}", serde_json::to_string(&restart_all(seed))?);
+        return Ok(());
+    }
+    if let Some(ailment) = arguments.sick {
+        println!("{}", serde_json::to_string(&sicken(ailment, seed))?);
         return Ok(());
     }
     if arguments.workers {

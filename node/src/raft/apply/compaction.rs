@@ -74,7 +74,7 @@ impl SnapshotSize {
         self.0.store(bytes as u64, Ordering::Relaxed);
     }
 
-    fn get(&self) -> u64 {
+    pub(super) fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }

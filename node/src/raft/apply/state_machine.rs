@@ -7,12 +7,13 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 use super::apply_outputs::ApplyOutputs;
 use super::compaction::SnapshotSize;
 use super::effect_batch::EffectBatch;
 use super::view::SharedState;
+use crate::metrics;
 use crate::raft::base::types::{
     Entry, LogId, ProposalResult, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
 };
@@ -252,7 +253,16 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        let newest = self.snapshots.newest().await?;
+        let newest = match self.snapshots.newest().await {
+            // The state in memory already has all that the file had.
+            lost @ (Ok(None) | Err(_)) if self.snapshot_size.get() > 0 => {
+                let error = lost.err().unwrap_or_else(|| io::ErrorKind::NotFound.into());
+                warn!(%error, "cannot read the snapshot, so this node takes a new one; check its disk");
+                metrics::SNAPSHOTS_DAMAGED.add(1);
+                Some(self.get_snapshot_builder().await.build_snapshot().await?)
+            }
+            newest => newest?,
+        };
         self.stored_snapshot = newest.as_ref().and_then(|snapshot| snapshot.meta.last_log_id);
         Ok(newest)
     }

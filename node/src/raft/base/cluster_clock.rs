@@ -3,11 +3,12 @@
 //!
 //! The clocks of the nodes may differ. The first leader starts the cluster's time at the median of
 //! their clocks. All nodes then follow the leader, which sends the time with each lease, and the
-//! next leader continues it. So nothing expires early because one clock is wrong.
+//! next leader continues it. So nothing expires early because one clock is wrong. If most clocks
+//! come to differ from the cluster's time, the leader sets it again (`leader/timekeeping.rs`).
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use tokio::time::Instant;
@@ -17,7 +18,10 @@ use tracing::{info, warn};
 pub type Clock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// Smaller differences are ignored, because a message between nodes may take as long.
-const TOLERANCE_MS: i64 = 1000;
+pub(in crate::raft) const TOLERANCE_MS: i64 = 1000;
+
+/// After a step forward, nothing expires for as long as the step, but at most for this time.
+const MAX_RESPITE_MS: i64 = 300_000;
 
 pub(crate) struct ClusterClock {
     /// Starts at the system's time, and does not change when somebody sets the system clock.
@@ -26,6 +30,8 @@ pub(crate) struct ClusterClock {
     /// How far `steady` is ahead of the cluster's time.
     ahead_ms: AtomicI64,
     is_known: AtomicBool,
+    /// Nothing expires before this time of `steady`.
+    respite_until_ms: AtomicU64,
     /// Whether this node has warned that the system clock differs from the cluster's time.
     difference_logged: AtomicBool,
 }
@@ -48,6 +54,7 @@ impl ClusterClock {
             system,
             ahead_ms: AtomicI64::new(0),
             is_known: AtomicBool::new(false),
+            respite_until_ms: AtomicU64::new(0),
             difference_logged: AtomicBool::new(false),
         }
     }
@@ -57,12 +64,24 @@ impl ClusterClock {
         (self.steady)().saturating_add_signed(-self.ahead_ms.load(Ordering::Relaxed))
     }
 
-    /// The time of this process, which the leader compares with its own.
-    pub(crate) fn own_ms(&self) -> u64 {
-        (self.steady)()
+    /// The time of this machine.
+    pub(crate) fn system_ms(&self) -> u64 {
+        (self.system)()
     }
 
-    /// Whether this node knows the cluster's time. Until then, nothing may expire.
+    /// The cluster's time, or this machine's while the two agree. With NTP that one is more exact.
+    pub(crate) fn calendar_ms(&self) -> u64 {
+        let (system, cluster) = (self.system_ms(), self.now_ms());
+        let is_wrong = self.is_known() && difference(system, cluster).abs() > TOLERANCE_MS;
+        if is_wrong { cluster } else { system }
+    }
+
+    /// Whether the time is certain enough to remove what has expired.
+    pub(crate) fn allows_expiry(&self) -> bool {
+        self.is_known() && (self.steady)() >= self.respite_until_ms.load(Ordering::Relaxed)
+    }
+
+    /// Whether this node knows the cluster's time.
     pub(crate) fn is_known(&self) -> bool {
         self.is_known.load(Ordering::Acquire)
     }
@@ -75,21 +94,16 @@ impl ClusterClock {
     /// Takes the cluster's time from the leader.
     pub(crate) fn set_cluster_time(&self, cluster_ms: u64) {
         let ahead = difference((self.steady)(), cluster_ms);
-        if (ahead - self.ahead_ms.load(Ordering::Relaxed)).abs() > TOLERANCE_MS {
+        let step_ms = self.ahead_ms.load(Ordering::Relaxed) - ahead;
+        if step_ms.abs() > TOLERANCE_MS {
+            if self.is_known() {
+                let until = (self.steady)().saturating_add_signed(step_ms.min(MAX_RESPITE_MS));
+                self.respite_until_ms.fetch_max(until, Ordering::Relaxed);
+            }
             self.ahead_ms.store(ahead, Ordering::Relaxed);
         }
         self.is_known.store(true, Ordering::Release);
         self.log_difference();
-    }
-
-    /// Starts the cluster's time at the median of the clocks, on a leader that does not know the
-    /// time. `ahead_ms`: how far the other nodes' clocks are ahead of this one.
-    pub(crate) fn start_from_median(&self, mut ahead_ms: Vec<i64>) {
-        ahead_ms.push(0);
-        ahead_ms.sort_unstable();
-        // Of two middle values, take the earlier one.
-        let middle = ahead_ms[(ahead_ms.len() - 1) / 2];
-        self.set_cluster_time((self.steady)().saturating_add_signed(middle));
     }
 
     /// Logs once when the system clock begins to differ from the cluster's time, and once when it
@@ -115,7 +129,7 @@ fn difference(a: u64, b: u64) -> i64 {
     a.wrapping_sub(b).cast_signed()
 }
 
-fn system_clock() -> u64 {
+pub(crate) fn system_clock() -> u64 {
     SystemTime::now()
         .duration_since(SystemTime::UNIX_EPOCH)
         .map_or(0, |elapsed| elapsed.as_millis() as u64)
@@ -154,15 +168,26 @@ mod tests {
     }
 
     #[test]
-    fn first_leader_takes_the_median_of_the_clocks() {
-        let ahead = clock(HOUR_MS);
-        ahead.start_from_median(vec![-HOUR_MS, -HOUR_MS + 20]);
-        assert_eq!(ahead.now_ms(), NOW_MS + 20);
-        let right = clock(0);
-        right.start_from_median(vec![HOUR_MS, 10]);
-        assert_eq!(right.now_ms(), NOW_MS);
-        let of_two = clock(HOUR_MS);
-        of_two.start_from_median(vec![-HOUR_MS]);
-        assert_eq!(of_two.now_ms(), NOW_MS, "the earlier of two");
+    fn calendar_is_that_of_the_machine_unless_it_is_known_to_be_wrong() {
+        let (near, wrong) = (clock(300), clock(HOUR_MS));
+        assert_eq!(wrong.calendar_ms(), NOW_MS + HOUR_MS as u64);
+        near.set_cluster_time(NOW_MS);
+        wrong.set_cluster_time(NOW_MS);
+        assert_eq!([near.calendar_ms(), wrong.calendar_ms()], [NOW_MS + 300, NOW_MS]);
+    }
+
+    #[test]
+    fn step_forward_lets_nothing_expire_at_once() {
+        let time = Arc::new(AtomicU64::new(NOW_MS));
+        let read = time.clone();
+        let clock = ClusterClock::new(Some(Arc::new(move || read.load(Ordering::Relaxed))));
+        assert!(!clock.allows_expiry());
+        clock.set_cluster_time(NOW_MS + 5000);
+        assert!(clock.allows_expiry());
+        clock.set_cluster_time(NOW_MS + 65_000);
+        time.fetch_add(59_999, Ordering::Relaxed);
+        assert!(!clock.allows_expiry());
+        time.fetch_add(1, Ordering::Relaxed);
+        assert!(clock.allows_expiry());
     }
 }

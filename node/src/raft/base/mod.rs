@@ -2,7 +2,10 @@
 
 pub(super) mod agreed_level;
 pub(super) mod cluster_clock;
+pub(super) mod disk_times;
+mod election_pace;
 pub(super) mod failure_cause;
+pub(super) mod lag;
 pub(super) mod planted;
 pub(super) mod receipt;
 pub(super) mod runtime;

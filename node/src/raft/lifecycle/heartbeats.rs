@@ -4,14 +4,12 @@
 //! as long as a sync. A heartbeat only asks whether this node still follows its leader. A leader
 //! that gets no answers for `raft.election_timeout_max` accepts no proposals.
 
-use std::pin::pin;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
-};
+use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 
+use super::append_pipeline::append;
 use crate::raft::apply::state_machine::Consensus;
 use crate::raft::base::types::{TypeConfig, Vote};
 
@@ -26,22 +24,12 @@ pub(crate) async fn answer(
 ) -> Result<StreamAppendResult<TypeConfig>, String> {
     let (vote, matching) = (request.vote, request.prev_log_id);
     let is_heartbeat = request.entries.is_empty();
-    let last = request.entries.last().map(|entry| entry.log_id).or(matching);
-    // This is polled first, so that openraft has the request before `follows` asks for its leader.
-    let mut answer = pin!(consensus.append_entries(request));
-    let response = tokio::select! {
+    tokio::select! {
         biased;
-        response = &mut answer => response,
-        true = follows(consensus, vote), if is_heartbeat => return Ok(Ok(matching)),
-    };
-    Ok(match response.map_err(|error| error.to_string())? {
-        AppendEntriesResponse::Success => Ok(last),
-        AppendEntriesResponse::PartialSuccess(stored) => Ok(stored),
-        AppendEntriesResponse::Conflict => Err(StreamAppendError::Conflict(
-            matching.expect("the beginning of a log does not conflict"),
-        )),
-        AppendEntriesResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
-    })
+        // This is polled first, so that openraft has the request before `follows` asks for its leader.
+        answer = append(consensus, request) => answer,
+        true = follows(consensus, vote), if is_heartbeat => Ok(Ok(matching)),
+    }
 }
 
 /// Whether this node follows the leader that was elected by the vote `leader`, and has stored that

@@ -6,12 +6,12 @@ use std::path::Path;
 use super::start::start_openraft::check_log_covers_snapshot;
 use super::start::start_options::RaftStartError;
 use crate::raft::apply::state_machine::replay;
-use crate::raft::base::types::LogId;
+use crate::raft::base::types::{LogId, Snapshot};
 use crate::raft::config::Durability;
-use crate::raft::storage::Storage;
 use crate::raft::storage::identity::Identity;
-use crate::raft::storage::log::LogStore;
-use crate::raft::storage::snapshot_files::decode_state;
+use crate::raft::storage::log::{LogStore, OnDamage};
+use crate::raft::storage::snapshot_files::{decode_state, newest_intact};
+use crate::raft::storage::{LOG_DIRECTORY, SNAPSHOT_DIRECTORY, Storage};
 use crate::state::State;
 
 /// The replicated state in `data_dir`: the newest snapshot, and the later entries that the log
@@ -34,6 +34,8 @@ pub(in crate::raft) enum Entries {
     /// Entries that this node knew to be committed.
     Committed,
     All,
+    /// All entries before the first damage.
+    Intact,
 }
 
 /// The data of a node. Nobody else can open it as long as this exists.
@@ -43,6 +45,8 @@ pub(in crate::raft) struct NodeData {
     /// The last entry that the state has.
     pub(in crate::raft) last: Option<LogId>,
     pub(in crate::raft) log: LogStore,
+    /// What [`Entries::Intact`] has left out.
+    pub(in crate::raft) damage: Vec<String>,
 }
 
 pub(in crate::raft) async fn read(
@@ -54,10 +58,12 @@ pub(in crate::raft) async fn read(
     // Read the identity first: to open a log that does not exist would create it.
     let identity = storage.stored_identity().map_err(storage_error)?;
     let identity = identity.ok_or_else(|| storage_error(io::ErrorKind::NotFound.into()))?;
-    let log = storage.open_log_of(&identity).map_err(storage_error)?;
-    let snapshots = storage.open_snapshots().map_err(storage_error)?;
-    let snapshot = snapshots.newest().await.map_err(storage_error)?;
-    check_log_covers_snapshot(&log, &snapshots).map_err(storage_error)?;
+    let mut damage = Vec::new();
+    let opened = match which {
+        Entries::Intact => open_intact(data_dir, &mut damage),
+        Entries::Committed | Entries::All => open(&storage, &identity).await,
+    };
+    let (log, snapshot) = opened.map_err(storage_error)?;
     let (mut state, mut last) = match snapshot {
         Some(snapshot) => {
             let state = decode_state(snapshot.snapshot).map_err(storage_error)?;
@@ -68,10 +74,33 @@ pub(in crate::raft) async fn read(
     let next = last.map_or(0, |id| id.index + 1);
     let entries = match which {
         Entries::Committed => log.committed_from(next),
-        Entries::All => log.all_from(next),
+        Entries::All | Entries::Intact => log.all_from(next),
     };
-    let entries = entries.map_err(storage_error)?;
+    let mut entries = entries.map_err(storage_error)?;
+    let follows = |id: LogId| id.index == next && Some(id) > last;
+    if which == Entries::Intact && entries.first().is_some_and(|first| !follows(first.log_id)) {
+        damage.push("the log does not continue an intact snapshot".to_owned());
+        entries.clear();
+    }
     last = entries.last().map(|entry| entry.log_id).or(last);
     replay(&mut state, entries).map_err(storage_error)?;
-    Ok(NodeData { identity, state, last, log })
+    Ok(NodeData { identity, state, last, log, damage })
+}
+
+async fn open(storage: &Storage, identity: &Identity) -> io::Result<(LogStore, Option<Snapshot>)> {
+    let (log, snapshots) = (storage.open_log_of(identity)?, storage.open_snapshots()?);
+    let snapshot = snapshots.newest().await?;
+    check_log_covers_snapshot(&log, &snapshots)?;
+    Ok((log, snapshot))
+}
+
+fn open_intact(
+    data_dir: &Path,
+    damage: &mut Vec<String>,
+) -> io::Result<(LogStore, Option<Snapshot>)> {
+    let (log, snapshots) = (data_dir.join(LOG_DIRECTORY), data_dir.join(SNAPSHOT_DIRECTORY));
+    let log = LogStore::open_existing(&log, Durability::Fsync, OnDamage::Stop)?;
+    damage.extend(log.damage());
+    std::fs::create_dir_all(&snapshots)?;
+    Ok((log, newest_intact(&snapshots, damage)?))
 }

@@ -3,6 +3,7 @@
 //!
 //! `stats` reports on a running node. `inspect` and `recover` work on the data of a stopped one.
 
+mod append_pipeline;
 pub(super) mod heartbeats;
 pub(super) mod inspect;
 pub(super) mod leave;

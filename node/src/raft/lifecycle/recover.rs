@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use bytes::Bytes;
+use tracing::warn;
 
 use super::inspect::{Entries, NodeData, read};
 use super::start::start_options::RaftStartError;
@@ -35,8 +36,19 @@ pub struct RecoveredCluster {
 ///
 /// Changes that a majority agreed on without this node are lost. Nodes of the old cluster must
 /// never run again with their data: both clusters would serve clients.
+///
+/// Of damaged data, the new cluster has what precedes the damage. A warning names the damage.
 pub async fn recover(data_dir: &Path) -> Result<RecoveredCluster, RaftStartError> {
-    let data = read(data_dir, Entries::All).await?;
+    recover_and_report(data_dir, |damage| warn!(damage, "left out damaged data")).await
+}
+
+/// Like [`recover`], and passes each damage to `report`.
+pub(crate) async fn recover_and_report(
+    data_dir: &Path,
+    report: impl Fn(&str),
+) -> Result<RecoveredCluster, RaftStartError> {
+    let data = read(data_dir, Entries::Intact).await?;
+    data.damage.iter().for_each(|damage| report(damage));
     let failed = |source| RaftStartError::storage(data_dir.to_owned(), source);
     let before = data_dir.join(BEFORE);
     if before.exists() {
@@ -59,7 +71,11 @@ async fn write_new_cluster(directory: &Path, data: &NodeData) -> io::Result<()> 
     fs::create_dir_all(directory)?;
     let storage = Storage::Directory { path: directory.to_owned(), durability: Durability::Fsync };
     let (Some(last), Some(node)) = (data.last, data.state.node(data.identity.node)) else {
-        return Err(io::Error::other("this node was never a member of a cluster"));
+        return Err(io::Error::other(if data.damage.is_empty() {
+            "this node was never a member of a cluster"
+        } else {
+            "no data precedes the damage"
+        }));
     };
     let member =
         MemberInfo { name: node.up.name.to_string(), address: node.up.address.to_string() };

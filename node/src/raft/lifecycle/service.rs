@@ -17,6 +17,7 @@ use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{debug, warn};
 
+use super::append_pipeline::append_all;
 use super::heartbeats;
 use super::snapshot_chunks::{collect_chunks, next_chunk};
 use crate::limits::WarningLimit;
@@ -176,7 +177,7 @@ impl Raft for RaftService {
         let requests = requests.inspect(move |request| {
             noted.store(request.leader_commit.map_or(0, |id| id.index + 1), Ordering::Relaxed);
         });
-        let results = self.consensus().stream_append(requests);
+        let results = append_all(self.consensus().clone(), requests);
         let mut last_sent = None;
         let replies = results.filter_map(move |result| {
             let may_wait =
@@ -209,6 +210,10 @@ impl Raft for RaftService {
                     withdraw(&shared, Finding::LostEntries);
                     return Err(Status::unavailable(TAKES_NO_PART));
                 }
+                // The leader then gives the vote of this node to a learner, as for a dead node.
+                if shared.upgrade().is_some_and(|shared| shared.is_out_with_hung_disk()) {
+                    return Err(Status::unavailable("the disk of this node hangs"));
+                }
                 Ok(wire::append_reply_to_wire(&result))
             }
         });
@@ -224,6 +229,9 @@ impl Raft for RaftService {
         let pre = request.pre;
         if pre && self.shared.client_pool.transfers.entries.has_moved_within(LEADER_IS_SENDING) {
             return Err(Status::unavailable("large entries of the leader are arriving"));
+        }
+        if pre && self.shared.disk.is_election_open() {
+            return Err(Status::unavailable("the last election is still open"));
         }
         let request = wire::vote_request_from_wire(request)?;
         let rank = (request.last_log_id, request.vote.leader_id.voted_for);

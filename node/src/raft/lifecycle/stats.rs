@@ -1,5 +1,7 @@
 //! Collects the values of consensus that the metrics show.
 
+use std::time::Duration;
+
 use openraft::async_runtime::watch::WatchReceiver;
 
 use crate::raft::Raft;
@@ -33,7 +35,28 @@ pub struct RaftStats {
     pub queued_bytes: usize,
 }
 
+/// The values for the metrics that show a sick node.
+pub(crate) struct HealthStats {
+    /// A leader that was cut off or hangs does not learn of its successor.
+    pub(crate) is_working_leader: bool,
+    pub(crate) open_sync: Duration,
+    pub(crate) lag: Duration,
+    /// These two are the largest values of the live members. Only a working leader has them.
+    pub(crate) members_lag: Duration,
+    pub(crate) members_clock_offset: Duration,
+}
+
 impl Raft {
+    pub(crate) fn health_stats(&self) -> HealthStats {
+        let shared = &self.shared;
+        let is_working_leader =
+            shared.leads() && (shared.has_lease() || shared.leads_with_quorum());
+        let (members_lag, members_clock_offset) =
+            if is_working_leader { shared.leader_state.worst_member() } else { Default::default() };
+        let (open_sync, lag) = (shared.disk.open_for(), shared.lag());
+        HealthStats { is_working_leader, open_sync, lag, members_lag, members_clock_offset }
+    }
+
     pub fn stats(&self) -> RaftStats {
         let metrics = self.shared.consensus.metrics().borrow_watched().clone();
         let membership = metrics.membership_config.membership();

@@ -6,12 +6,14 @@
 //! - `member` is what every node does: it registers, renews its lease, and leaves.
 //! - `leader` is what the leader does: it grants leases, declares nodes dead, and chooses the
 //!   voters.
+//! - `health` notices that this node is sick, while the other nodes could serve its clients.
 //! - `leader_watch` follows who leads. `quorum_watch` tells a draining node which voters answer.
 //! - `operator_commands` lists the members, and removes one that is gone for good.
 
 mod bootstrap;
 pub(super) mod discovery;
 mod forming;
+pub(super) mod health;
 pub(super) mod leader;
 pub(super) mod leader_watch;
 pub(super) mod member;

@@ -9,9 +9,9 @@ use tonic::Code;
 
 use super::discovery::findings::Finding;
 use super::raft_shared::RaftShared;
-use crate::raft::Raft;
 use crate::raft::network::client_pool::ConnectionKind;
 use crate::raft::network::transfers::CatchUp;
+use crate::raft::{Raft, Status};
 use crate::state::NodeId;
 
 /// A member of the raft group, as this node knows it.
@@ -103,7 +103,11 @@ impl Raft {
         };
         let has_lease = self.shared.has_lease();
         let decisive = findings.own(is_decisive).into_iter();
-        decisive.chain(findings.own(|_| !has_lease)).next()
+        let is_mistake = |it: &Finding| !it.is_health() && !matches!(it, Finding::WrongClock(_));
+        let mistakes = findings.own(|finding| !has_lease && is_mistake(finding));
+        // A slow disk does not explain why a node has not started, or drains.
+        let is_out = matches!(self.current_status(), Status::Fenced | Status::Down);
+        decisive.chain(mistakes).chain(findings.own(|it| is_out && it.is_health())).next()
     }
 
     /// Removes a member that is gone for good, so that no majority needs its vote and no upgrade

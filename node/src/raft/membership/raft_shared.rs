@@ -12,11 +12,13 @@ use tracing::error;
 
 use super::discovery::callers::Callers;
 use super::discovery::findings::{Finding, Findings};
+use super::health::OwnHealth;
 use super::{LeaderState, MemberState};
 use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::state_machine::Consensus;
 use crate::raft::apply::view::SharedState;
 use crate::raft::base::cluster_clock::ClusterClock;
+use crate::raft::base::disk_times::DiskTimes;
 use crate::raft::base::types::MemberInfo;
 use crate::raft::config::{ClusterConfig, RaftConfig};
 use crate::raft::network::client_pool::{ClientPool, ConnectionKind};
@@ -58,6 +60,8 @@ pub(crate) struct RaftShared {
     pub(crate) log_released: CancellationToken,
     /// Waits until the log is on disk. None if the log is in memory.
     pub(crate) sync_waiter: Option<SyncWaiter>,
+    pub(crate) disk: DiskTimes,
+    pub(crate) health: OwnHealth,
     /// While this node leads, it batches the proposals of all nodes, its own included.
     pub(crate) batcher: Arc<Batcher>,
     pub(crate) outputs: Arc<ApplyOutputs>,

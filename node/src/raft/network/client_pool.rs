@@ -70,6 +70,8 @@ pub(crate) enum ConnectionKind {
     /// Leases, joining, and other small calls.
     Requests,
     Parcels,
+    /// The calls of the health check. They need no thread of consensus on this node.
+    Health,
 }
 
 /// Knows the address and the role of each node, and keeps the connections.
@@ -231,9 +233,10 @@ impl ClientPool {
             ConnectionKind::Replication | ConnectionKind::Proposals | ConnectionKind::Parcels => {
                 self.transfers.log.child()
             }
-            ConnectionKind::Heartbeat | ConnectionKind::Snapshot | ConnectionKind::Requests => {
-                Progress::default()
-            }
+            ConnectionKind::Heartbeat
+            | ConnectionKind::Snapshot
+            | ConnectionKind::Requests
+            | ConnectionKind::Health => Progress::default(),
         };
         let channel = self
             .dialer

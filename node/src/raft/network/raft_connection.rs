@@ -27,6 +27,7 @@ use super::commit_notices::hold_until_committed;
 use super::heartbeat_stream::HeartbeatStream;
 use super::outgoing::Outgoing;
 use super::wire;
+use crate::raft::base::disk_times::DiskTimes;
 use crate::raft::base::runtime::MIN_CALL_TIMEOUT;
 use crate::raft::base::types::{MemberInfo, Snapshot, TypeConfig, Vote};
 use crate::state::NodeId;
@@ -48,6 +49,7 @@ const SNAPSHOT_CHUNK: usize = 256 << 10;
 #[derive(Clone, Debug)]
 pub(crate) struct ConnectionFactory {
     pub(crate) client_pool: Arc<ClientPool>,
+    pub(crate) disk: DiskTimes,
 }
 
 impl ConnectionFactory {
@@ -58,7 +60,8 @@ impl ConnectionFactory {
         kind: ConnectionKind,
     ) -> RaftConnection {
         let (member, client_pool) = (member.clone(), self.client_pool.clone());
-        RaftConnection { client_pool, target, member, kind, heartbeats: None, outage: None }
+        let disk = self.disk.clone();
+        RaftConnection { client_pool, disk, target, member, kind, heartbeats: None, outage: None }
     }
 }
 
@@ -86,6 +89,7 @@ impl RaftNetworkFactory<TypeConfig> for ConnectionFactory {
 #[derive(Debug)]
 pub(crate) struct RaftConnection {
     client_pool: Arc<ClientPool>,
+    disk: DiskTimes,
     target: NodeId,
     /// The node's name and address in the membership.
     member: MemberInfo,
@@ -134,12 +138,18 @@ impl RaftConnection {
         if pre && self.client_pool.transfers.entries.has_moved_within(ENTRIES_AS_HEARTBEAT) {
             return Err(RPCError::Unreachable(Unreachable::from_string("the leader still sends")));
         }
+        if pre && self.disk.is_election_open() {
+            return Err(RPCError::Unreachable(Unreachable::from_string("an election is open")));
+        }
         let mut client = self.client(ConnectionKind::Heartbeat)?;
         let call = client.vote(wire::vote_request_to_wire(&request, pre));
         let sent = Instant::now();
         let reply = within(&option, call).await?.into_inner();
         let (now, rank) = (Instant::now(), (request.last_log_id, self.client_pool.me));
-        self.client_pool.reply_times().note_reply(self.target, sent, now);
+        // The reply to a real vote also waits for the voter's disk.
+        if pre {
+            self.client_pool.reply_times().note_reply(self.target, sent, now);
+        }
         if pre && reply.granted && self.client_pool.rivals().must_step_back(rank, sent, now) {
             return Err(RPCError::Unreachable(Unreachable::from_string("a rival goes first")));
         }

@@ -56,8 +56,16 @@ pub(in crate::raft) async fn keep_log_mark(
             log.wait_synced().await?;
             tokio::task::spawn_blocking(move || write(&directory, node, index)).await?
         };
-        match tokio::time::timeout(INTERVAL, mark).await {
-            Ok(Ok(())) => marked = Some(index),
+        let given_up = async {
+            stop.cancelled().await;
+            tokio::time::sleep(INTERVAL).await;
+        };
+        let written: io::Result<()> = tokio::select! {
+            written = mark => written,
+            () = given_up => return,
+        };
+        match written {
+            Ok(()) => marked = Some(index),
             // A disk that fails ends consensus, which reports the error.
             failed => debug!(?failed, "could not note the end of the log"),
         }
@@ -65,7 +73,7 @@ pub(in crate::raft) async fn keep_log_mark(
 }
 
 /// The mark of `node`. That of an earlier id in this directory does not count.
-fn read(directory: &Path, node: NodeId) -> Option<u64> {
+pub(super) fn read(directory: &Path, node: NodeId) -> Option<u64> {
     let text = fs::read_to_string(directory.join(FILE)).ok()?;
     let index = text.split(' ').nth(1)?.parse().ok()?;
     (text == line(node, index)).then_some(index)

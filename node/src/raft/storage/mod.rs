@@ -23,7 +23,7 @@ use super::base::planted::{Planted, PlantedBug};
 use super::base::types::Snapshot;
 use super::config::Durability;
 use identity::{DataState, Identity, machine_boot};
-use log::{LogStore, MemoryLog};
+use log::{LogStore, MemoryLog, OnDamage};
 use snapshot_files::Snapshots;
 
 /// The data of a node that has no disk: with `durability = "memory"`, and on a simulated machine,
@@ -47,6 +47,12 @@ impl MemoryDisk {
     /// A disk on which log entries are durable only `sync_time` after they were written.
     pub fn slow(sync_time: Duration) -> Self {
         Self { log: MemoryLog::slow(sync_time), ..Self::default() }
+    }
+
+    /// Changes the time of a [`slow`](Self::slow) disk, also for the open sync.
+    #[cfg(feature = "planted-bugs")]
+    pub fn set_sync_time(&self, sync_time: Duration) {
+        self.log.set_sync_time(sync_time);
     }
 
     /// Gives a bug to the process that uses this disk. Without the feature `planted-bugs`, the
@@ -97,8 +103,9 @@ impl Storage {
             return self.open_log();
         }
         let directory = path.join(LOG_DIRECTORY);
-        let log =
-            LogStore::open_existing(&directory, *durability).map_err(with_path(&directory))?;
+        let on_damage = OnDamage::Refuse { mark: log_mark::read(path, identity.node) };
+        let log = LogStore::open_existing(&directory, *durability, on_damage)
+            .map_err(with_path(&directory))?;
         if identity.joined && log.last_index().is_none() {
             let error = "the log has lost its entries";
             return Err(io::Error::new(io::ErrorKind::InvalidData, error));

@@ -126,6 +126,10 @@ fn write(directory: &Path, snapshot: &Snapshot, origin: &str) -> io::Result<()> 
     fs::rename(&temporary, &path)?;
     // The new name must be durable before the log purges the entries that are in the snapshot.
     File::open(directory)?.sync_all()?;
+    if origin == OWN {
+        // A damaged file of the leader with the same entries would still count as the newest.
+        remove_old(&directory.join(format!("{index:020}-{term:020}.{EXTENSION}")))?;
+    }
     let mut files = list(directory)?;
     let old = files.len().saturating_sub(FILES_KEPT);
     files.drain(..old).try_for_each(|path| remove_old(&path))
@@ -157,8 +161,27 @@ fn encode_head(snapshot: &Snapshot) -> BytesMut {
 }
 
 fn read_newest(directory: &Path) -> io::Result<Option<Snapshot>> {
-    let Some(path) = list(directory)?.pop() else { return Ok(None) };
-    let bytes = Bytes::from(fs::read(&path)?);
+    list(directory)?.last().map(|path| read_file(path)).transpose()
+}
+
+/// The newest snapshot in `directory` that is not damaged. Adds the others to `damage`.
+pub(in crate::raft) fn newest_intact(
+    directory: &Path,
+    damage: &mut Vec<String>,
+) -> io::Result<Option<Snapshot>> {
+    for path in list(directory)?.iter().rev() {
+        match read_file(path) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                damage.push(error.to_string())
+            }
+            result => return result.map(Some),
+        }
+    }
+    Ok(None)
+}
+
+fn read_file(path: &Path) -> io::Result<Snapshot> {
+    let bytes = Bytes::from(fs::read(path)?);
     if let Some(format) = later_format(&bytes) {
         let error = format!(
             "{} has format {format}, which only a later version of Flotilla reads: start that one",
@@ -170,7 +193,7 @@ fn read_newest(directory: &Path) -> io::Result<Option<Snapshot>> {
         let message = format!("snapshot {} is damaged", path.display());
         io::Error::new(io::ErrorKind::InvalidData, message)
     };
-    decode(bytes).ok_or_else(damaged).map(Some)
+    decode(bytes).ok_or_else(damaged)
 }
 
 /// The format of the file, if a later version wrote it.

@@ -184,6 +184,37 @@ async fn one_wrong_clock_does_not_change_the_cluster_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn cluster_time_follows_most_clocks_and_all_name_the_other_one() {
+    use std::sync::atomic::{AtomicU64, Ordering};
+    const HOUR_MS: u64 = 3_600_000;
+    static STEP_MS: AtomicU64 = AtomicU64::new(0);
+    fn now_ms() -> u64 {
+        std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64
+    }
+    let mut machines = Machines::new(3, 3).await;
+    machines.tune = |options| {
+        options.cluster.lease = Duration::from_secs(3);
+        let step_ms = STEP_MS.load(Ordering::Relaxed);
+        options.clock = Some(std::sync::Arc::new(move || now_ms() - HOUR_MS + step_ms));
+    };
+    let mut nodes = machines.start_all().await;
+    eventually("all know the time", || nodes.iter().all(|it| it.raft.shared.clock.is_known()))
+        .await;
+    STEP_MS.store(HOUR_MS, Ordering::Relaxed);
+    for machine in 0..2 {
+        nodes.remove(0).kill().await;
+        nodes.push(machines.start(machine).await);
+        nodes[2].ready().await;
+    }
+    for node in &nodes {
+        let is_right = || node.raft.calendar()().abs_diff(now_ms()) < HOUR_MS / 2;
+        eventually("the time is corrected", is_right).await;
+        let names_it = || node.raft.findings().iter().any(|it| it.contains("clock of n2"));
+        eventually("the wrong clock is named", names_it).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn either_node_of_two_can_stop_and_be_removed() {
     // With 1, only the leader votes.
     for (expect, is_leader_stopping) in [(2, true), (2, false), (1, true)] {

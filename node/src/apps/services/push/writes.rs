@@ -8,7 +8,6 @@ use super::calls::{Recipients, Write};
 use super::{Answer, Push};
 use crate::adapter::EmitFlags;
 use crate::apps::services::presence;
-use crate::auth::Tokens;
 use crate::metrics::CLIENT_LIMITS;
 use crate::metrics::push_metrics::{ErrorCode, REPEATS};
 use crate::server::{room_names, without_duplicates};
@@ -148,10 +147,8 @@ impl Push {
             _ => None,
         });
         let users: Vec<_> = users.collect();
-        if users.is_empty() {
-            return Ok(0);
-        }
-        let before_ms = Tokens::next_second().await;
+        let Some(tokens) = self.io.tokens().filter(|_| !users.is_empty()) else { return Ok(0) };
+        let before_ms = tokens.next_second().await;
         let fits = self.io.cluster().raft().read_state(|state| {
             // Each revocation covers a token of time 0.
             let new = users.iter().filter(|user| !state.is_revoked(**user, 0)).count();

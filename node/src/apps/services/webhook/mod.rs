@@ -6,7 +6,8 @@
 pub(super) mod failure_log;
 
 use std::error::Error;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_PAD_INDIFFERENT};
@@ -18,6 +19,7 @@ use hyper::body::Incoming;
 use sha2::{Digest as _, Sha256};
 
 use crate::net::PooledClient;
+use crate::raft::{Clock, system_clock};
 use crate::server::Secret;
 use crate::state::iso_time;
 use failure_log::Failure;
@@ -29,6 +31,7 @@ pub(crate) struct Webhook {
     url: Uri,
     keys: Vec<Vec<u8>>,
     client: PooledClient,
+    clock: Clock,
 }
 
 /// `None` unless `text` is a URL of HTTP or HTTPS.
@@ -51,7 +54,17 @@ impl Webhook {
     /// `None` if the URL is invalid. The check of the settings has refused that, and invalid keys.
     pub(crate) fn new(url: &str, secrets: &[Secret]) -> Option<Self> {
         let keys = secrets.iter().filter_map(read_key).collect();
-        Some(Self { url: read_url(url)?, keys, client: PooledClient::default() })
+        Some(Self {
+            url: read_url(url)?,
+            keys,
+            client: PooledClient::default(),
+            clock: Arc::new(system_clock),
+        })
+    }
+
+    /// Signs with the time of `clock`. Backends refuse a request whose time is minutes off.
+    pub(crate) fn with_clock(self, clock: Clock) -> Self {
+        Self { clock, ..self }
     }
 
     /// The host and the port, for log lines. The rest of the URL may be secret.
@@ -74,7 +87,7 @@ impl Webhook {
         kind: &str,
         data: &str,
     ) -> Result<Response<Incoming>, Failure> {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now = Duration::from_millis((self.clock)());
         let time = iso_time(now.as_millis() as u64).to_string();
         let body = format!(r#"{{"type":"{kind}","timestamp":"{time}","data":{data}}}"#);
         let request = Request::post(&self.url)
@@ -167,7 +180,7 @@ mod tests {
     fn retry_after_has_seconds_or_a_date() {
         let read = |text: &str| {
             let headers = HeaderMap::from_iter([(header::RETRY_AFTER, text.parse().unwrap())]);
-            retry_after(&headers, UNIX_EPOCH).map(|wait| wait.as_secs())
+            retry_after(&headers, SystemTime::UNIX_EPOCH).map(|wait| wait.as_secs())
         };
         assert_eq!(["7", "Thu, 01 Jan 1970 00:01:00 GMT"].map(read), [Some(7), Some(60)]);
         assert_eq!(["", "-1", "soon", "NaN", "1e99"].map(read), [None; 5]);

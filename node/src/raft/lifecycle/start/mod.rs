@@ -22,12 +22,12 @@ use crate::raft::base::cluster_clock::ClusterClock;
 use crate::raft::base::types::MemberInfo;
 use crate::raft::config::{Durability, RaftConfig};
 use crate::raft::membership::discovery::findings::Findings;
+use crate::raft::membership::health::{OwnHealth, watch_health};
 use crate::raft::membership::leader_watch::watch_leader;
 use crate::raft::membership::quorum_watch::watch_quorum;
 use crate::raft::membership::raft_shared::{QuorumWatch, RaftShared};
 use crate::raft::membership::{LeaderState, MemberState, run_leader_tasks, run_member_tasks};
 use crate::raft::network::client_pool::ClientPool;
-use crate::raft::network::raft_connection::ConnectionFactory;
 use crate::raft::parcels::Parcels;
 use crate::raft::proposals::batcher::Batcher;
 use crate::raft::proposals::leader_client::{KnownLeader, LeaderClient};
@@ -75,6 +75,8 @@ async fn start(options: Options) -> Result<Raft, RaftStartError> {
             return Err(RaftStartError::Consensus { reason: error.to_string() });
         }
     };
+    // This task runs on the caller's threads, because a hung disk can block those of consensus.
+    tasks.spawn(run_until(stop.clone(), watch_health(shared.clone())));
     Ok(Raft { shared, tasks, stop, handle, own_threads: Mutex::new(own_threads) })
 }
 
@@ -108,9 +110,9 @@ async fn build(
     // A node with data first asks the others whether something is wrong with that.
     client_pool.set_takes_part(identity.cluster == 0);
     let batcher = Arc::new(Batcher::new(options.raft.gather_interval));
-    let network = ConnectionFactory { client_pool: client_pool.clone() };
-    let StartedConsensus { consensus, log_released, sync_waiter, compaction, log_end } =
-        start_consensus(&options, &storage, &identity, network, &outputs, &view).await?;
+    let StartedConsensus { consensus, log_released, sync_waiter, compaction, log_end, disk } =
+        start_consensus(&options, &storage, &identity, client_pool.clone(), &outputs, &view)
+            .await?;
     let (quorum_sender, quorum_watch) = watch::channel(QuorumWatch::default());
     let (leader_sender, known_leader) = watch::channel(KnownLeader::default());
     let proposals = ProposalQueue::new(queue_limits(&options.raft), agreed_level);
@@ -132,6 +134,8 @@ async fn build(
         consensus,
         log_released,
         sync_waiter,
+        disk,
+        health: OwnHealth::default(),
         batcher,
         outputs,
         view,

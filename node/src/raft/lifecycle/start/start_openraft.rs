@@ -13,7 +13,9 @@ use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::compaction::Compaction;
 use crate::raft::apply::state_machine::{Consensus, StateMachine};
 use crate::raft::apply::view::SharedState;
+use crate::raft::base::disk_times::DiskTimes;
 use crate::raft::config::RaftConfig;
+use crate::raft::network::client_pool::ClientPool;
 use crate::raft::network::raft_connection::ConnectionFactory;
 use crate::raft::storage::Storage;
 use crate::raft::storage::identity::Identity;
@@ -31,13 +33,14 @@ pub(in crate::raft) struct StartedConsensus {
     pub(in crate::raft) compaction: Compaction,
     /// The index of the last entry in the log or in a snapshot.
     pub(in crate::raft) log_end: u64,
+    pub(in crate::raft) disk: DiskTimes,
 }
 
 pub(in crate::raft) async fn start_consensus(
     options: &Options,
     storage: &Storage,
     identity: &Identity,
-    network: ConnectionFactory,
+    client_pool: Arc<ClientPool>,
     outputs: &Arc<ApplyOutputs>,
     view: &Arc<SharedState>,
 ) -> Result<StartedConsensus, RaftStartError> {
@@ -61,7 +64,8 @@ pub(in crate::raft) async fn start_consensus(
     let machine = StateMachine::new(view.clone(), outputs.clone(), snapshots)
         .with_sync_waiter(sync_waiter.clone());
     let (gauge, snapshot_size) = (log.gauge(), machine.snapshot_size());
-    let client_pool = network.client_pool.clone();
+    let disk = log.disk_times();
+    let network = ConnectionFactory { client_pool: client_pool.clone(), disk: disk.clone() };
     let consensus = Consensus::new(identity.node, Arc::new(config), network, log, machine)
         .await
         .map_err(|error| RaftStartError::Consensus { reason: outputs.failure(&error) })?;
@@ -73,7 +77,7 @@ pub(in crate::raft) async fn start_consensus(
         interval,
         client_pool,
     };
-    Ok(StartedConsensus { consensus, log_released, sync_waiter, compaction, log_end })
+    Ok(StartedConsensus { consensus, log_released, sync_waiter, compaction, log_end, disk })
 }
 
 /// Checks that the log has not lost entries that it had when this node took a snapshot of them. A

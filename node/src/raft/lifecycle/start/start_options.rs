@@ -52,7 +52,7 @@ pub enum RaftStartError {
     InUse { directory: PathBuf },
     #[error(
         "the data in {} is damaged; to let this node rejoin its cluster as a new member, \
-         move the directory away and start again",
+         move the contents of the directory away and start again",
         directory.display()
     )]
     Damaged {

@@ -10,7 +10,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::warn;
 
+use crate::raft::base::disk_times::SLOW_SYNC;
 use crate::raft::base::types::MemberInfo;
+use crate::raft::membership::health::Sickness;
 
 /// How long a finding lasts. That is a few rounds of the survey, even if calls time out.
 const LIFETIME: Duration = Duration::from_secs(8);
@@ -19,7 +21,7 @@ const LIFETIME: Duration = Duration::from_secs(8);
 const MAX_FINDINGS: usize = 32;
 const MAX_CHARS: usize = 600;
 
-/// A mistake that only an operator can correct.
+/// A mistake or a failure that only an operator can correct.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Finding {
     /// This node has no cluster yet, and these two nodes belong to different ones.
@@ -40,13 +42,27 @@ pub(crate) enum Finding {
     Encryption { address: String, reason: String },
     /// This member takes longer than `limit` to answer.
     Distant { member: MemberInfo, limit: Duration },
+    /// The clock of the member with this name differs from most others.
+    WrongClock(String),
+    /// The disk of this node is slow, but the node keeps its clients.
+    SlowDisk,
+    /// The same for a disk that hangs.
+    HungDisk,
+    /// This node has let its clients go.
+    Sick(Sickness),
 }
 
 impl Finding {
+    /// Whether this is a result of the health check.
+    pub(crate) fn is_health(&self) -> bool {
+        matches!(self, Self::SlowDisk | Self::HungDisk | Self::Sick(_))
+    }
+
     /// The cause and the fix. `me` is the name of the node that has found it.
     fn describe(&self, me: &str) -> String {
         let at = |member: &MemberInfo| format!("{} at {}", member.name, member.address);
-        let start_empty = format!("Stop {me}, move its data_dir away, and start it again");
+        let start_empty =
+            format!("Stop {me}, move the contents of its data_dir away, and start it again");
         match self {
             Self::MixedSeeds(one, other) => format!(
                 "{me} joins no cluster, because {} and {} belong to two clusters. Keep only \
@@ -95,6 +111,31 @@ impl Finding {
                 at(member),
                 limit.as_millis()
             ),
+            Self::WrongClock(name) => {
+                format!("the clock of {name} differs from the cluster's time. Check NTP there")
+            }
+            Self::SlowDisk => format!(
+                "the disk of {me} is slow: each sync takes more than {} ms",
+                SLOW_SYNC.as_millis()
+            ),
+            Self::HungDisk => format!("the disk of {me} hangs: a write or a sync does not end"),
+            Self::Sick(sickness) => {
+                let cause = match sickness {
+                    Sickness::HungDisk => "its disk hangs. Repair the disk, or replace the node",
+                    Sickness::SlowDisk => "its disk is too slow to keep up with the other nodes",
+                    Sickness::Behind => {
+                        "it stays behind the other nodes. Check its CPU and its bandwidth"
+                    }
+                    Sickness::NoLease => {
+                        "it gets no lease, although the cluster has a working leader. Check the \
+                         link between this node and the leader"
+                    }
+                    Sickness::Isolated => {
+                        "it has reached no majority of the voters for cluster.isolation_timeout"
+                    }
+                };
+                format!("{me} has let its clients go, because {cause}")
+            }
         }
     }
 }
@@ -122,6 +163,13 @@ impl Findings {
     /// Notes a finding of this node.
     pub(crate) fn note(&self, finding: Finding) {
         self.insert(&finding.describe(&self.me), Some(finding), LIFETIME);
+    }
+
+    /// Replaces the last result of the health check.
+    pub(crate) fn set_health(&self, health: Option<Finding>) {
+        let is_old = |own: &Finding| own.is_health() && Some(own) != health.as_ref();
+        self.rows().retain(|_, row| !row.own.as_ref().is_some_and(|(own, _)| is_old(own)));
+        health.into_iter().for_each(|finding| self.note(finding));
     }
 
     /// Notes the findings of other nodes, which repeat them at least once in `interval`.

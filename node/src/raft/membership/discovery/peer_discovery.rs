@@ -210,6 +210,8 @@ pub(crate) async fn meet(shared: &RaftShared, request: proto::MeetRequest) -> pr
         has_lease: shared.has_lease(),
         process: shared.process,
         confirmed_index: confirmed,
+        applied_index: shared.view.index(),
+        delay_ms: shared.lag().max(shared.disk.open_for()).as_millis() as u64,
     }
 }
 

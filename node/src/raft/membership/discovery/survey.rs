@@ -56,6 +56,10 @@ fn note_distant_members(shared: &RaftShared) {
     reply_times.keep_only(|node| members.contains_key(node));
     members.retain(|node, _| reply_times.is_slower_than(*node, limit, Instant::now()));
     drop(reply_times);
+    // Nodes often share their storage, and a node answers nothing while it stores a vote.
+    if shared.disk.is_holding_up() {
+        return;
+    }
     for member in members.into_values() {
         shared.findings.note(Finding::Distant { member, limit });
     }

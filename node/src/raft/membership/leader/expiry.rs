@@ -55,7 +55,7 @@ pub(super) async fn expire_recovery_windows(shared: &RaftShared) {
 }
 
 fn leader_time(shared: &RaftShared) -> Option<u64> {
-    (shared.leads() && shared.clock.is_known()).then(|| shared.clock.now_ms())
+    (shared.leads() && shared.clock.allows_expiry()).then(|| shared.clock.now_ms())
 }
 
 /// Proposes the changes of each `step` after those of the last one are applied, until it has none.

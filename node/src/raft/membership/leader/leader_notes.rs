@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::timekeeping::ClockOffsets;
+use crate::raft::base::lag::Lag;
 use crate::state::{Incarnation, NodeId, Owner};
 
 /// A follower that lacks at most this many entries has nearly all of the log.
@@ -23,9 +25,11 @@ pub(crate) struct LeaderNotes {
     leaving: BTreeSet<Owner>,
     /// Members that an operator removes, because they are gone for good.
     removed: BTreeSet<NodeId>,
-    /// How far the clock of each node is ahead of this one's. None: the node runs a version that
-    /// does not report its clock.
-    clocks: BTreeMap<NodeId, Option<i64>>,
+    pub(super) clocks: ClockOffsets,
+    /// Of the slowest live member.
+    lag: Lag,
+    /// The last value of `lag`.
+    members_lag: Duration,
     /// The index of the last log entry at the last check, and at the one before.
     log_ends: [u64; 2],
 }
@@ -52,8 +56,15 @@ impl LeaderNotes {
         self.removed.remove(&node);
     }
 
-    pub(super) fn note_clock(&mut self, node: NodeId, ahead_ms: Option<i64>) {
-        self.clocks.insert(node, ahead_ms);
+    /// Notes that all live members have `stored` the log up to this index.
+    pub(super) fn note_stored(&mut self, stored: u64, log_end: u64, now: Instant) {
+        self.lag.note_log_end(log_end, now);
+        self.members_lag = self.lag.at(stored, now);
+    }
+
+    /// The largest lag of a live member, and the largest offset of a clock.
+    pub(super) fn worst_member(&self) -> (Duration, Duration) {
+        (self.members_lag, Duration::from_millis(self.clocks.largest_ms()))
     }
 
     /// Notes the index of the leader's last log entry. Called at each periodic check.
@@ -96,31 +107,11 @@ impl LeaderNotes {
         let earlier_end = self.log_ends[1];
         log_end.saturating_sub(stored) <= MAX_LAG || (earlier_end > 0 && stored >= earlier_end)
     }
-
-    /// How far the clocks of `others`, the other voters and live nodes, are ahead of this one. None
-    /// until the leader and the nodes that have reported are a majority.
-    pub(super) fn clocks_of_majority(&self, others: &[NodeId]) -> Option<Vec<i64>> {
-        let reports: Vec<_> = others.iter().filter_map(|node| self.clocks.get(node)).collect();
-        let is_majority = (reports.len() + 1) * 2 > others.len() + 1;
-        is_majority.then(|| reports.into_iter().flatten().copied().collect())
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn clocks_count_once_a_majority_has_reported() {
-        let mut notes = LeaderNotes::default();
-        assert_eq!(notes.clocks_of_majority(&[]), Some(Vec::new()));
-        notes.note_clock(2, Some(-5));
-        assert_eq!(notes.clocks_of_majority(&[2, 3]), Some(vec![-5]));
-        assert_eq!(notes.clocks_of_majority(&[2, 3, 4]), None);
-        // An older version counts towards the majority, but has no clock to report.
-        notes.note_clock(3, None);
-        assert_eq!(notes.clocks_of_majority(&[2, 3, 4]), Some(vec![-5]));
-    }
 
     #[test]
     fn follower_has_caught_up_if_it_lacks_few_entries_or_only_recent_ones() {

@@ -48,6 +48,11 @@ impl LeaderState {
         self.max_sessions_bytes.load(Ordering::Relaxed)
     }
 
+    /// See [`LeaderNotes::worst_member`].
+    pub(crate) fn worst_member(&self) -> (Duration, Duration) {
+        self.notes().worst_member()
+    }
+
     /// The leases that this leader has granted.
     pub(super) fn leases(&self) -> MutexGuard<'_, Leases> {
         self.leases.lock().expect("no code panics under this lock")

@@ -9,6 +9,7 @@ pub(super) mod leader_notes;
 pub(super) mod leader_state;
 pub(super) mod leases;
 pub(super) mod raise_level;
+mod timekeeping;
 pub(super) mod voters;
 pub(super) mod voters_task;
 
@@ -25,7 +26,7 @@ use super::raft_shared::RaftShared;
 use crate::raft::base::runtime::every;
 use crate::raft::network::transfers::CatchUp;
 use crate::state::open::Change;
-use crate::state::{FeatureLevel, NodeStatus, Owner};
+use crate::state::{FeatureLevel, NodeId, NodeStatus, Owner};
 use drop_ended::drop_ended_sockets;
 use expiry::{expire_recovery_windows, expire_sessions};
 use leases::{LeaderKnowledge, LeaseDecision};
@@ -107,6 +108,7 @@ async fn expire_leases(shared: &RaftShared) {
     let mut ticks = every(EXPIRY_INTERVAL);
     loop {
         ticks.tick().await;
+        note_members_lag(shared);
         for owner in expired_leases(shared, Instant::now()) {
             let Owner { node, incarnation } = owner;
             let name = shared.name_of(node);
@@ -122,6 +124,19 @@ async fn expire_leases(shared: &RaftShared) {
             }
         }
     }
+}
+
+/// Measures the lag of the members on the leader, so that alerts need not trust a sick node.
+fn note_members_lag(shared: &RaftShared) {
+    if !shared.leads() {
+        return;
+    }
+    let metrics = shared.consensus.metrics().borrow_watched().clone();
+    let log_end = metrics.last_log_index.unwrap_or(0);
+    let is_alive = |node: NodeId| shared.view.read_state(|state| state.alive(node).is_some());
+    let live = metrics.replication.into_iter().flatten().filter(|(node, _)| is_alive(*node));
+    let stored = live.map(|(_, stored)| stored.map_or(0, |id| id.index)).min();
+    shared.leader_state.notes().note_stored(stored.unwrap_or(log_end), log_end, Instant::now());
 }
 
 fn expired_leases(shared: &RaftShared, now: Instant) -> Vec<Owner> {

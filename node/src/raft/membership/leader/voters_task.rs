@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::leader_notes::LeaderNotes;
+use super::timekeeping::{keep_time, note_clock};
 use super::voters::{MemberHealth, MembershipChange, VoterPlanner};
 use crate::raft::base::runtime::every;
 use crate::raft::base::types::{MemberInfo, TypeConfig};
@@ -30,11 +31,7 @@ pub(in crate::raft::membership) fn handle_report(
     owner: Owner,
     request: &proto::RenewRequest,
 ) -> bool {
-    if !shared.clock.is_known() {
-        let ahead_ms = request.clock_ms.wrapping_sub(shared.clock.own_ms()).cast_signed();
-        let ahead_ms = (request.clock_ms > 0).then_some(ahead_ms);
-        shared.leader_state.notes().note_clock(owner.node, ahead_ms);
-    }
+    note_clock(shared, owner.node, request.clock_ms);
     let stage = request.stage();
     let must_wait = match stage {
         proto::Stage::Serves => false,
@@ -105,7 +102,7 @@ pub(in crate::raft::membership) async fn maintain_membership(shared: &RaftShared
         }
         let view = shared.view.load();
         shared.leader_state.notes().forget_ended(|node| view.alive(node), Instant::now());
-        agree_on_time(shared, &view);
+        keep_time(shared, &view);
         let _change = shared.leader_state.membership_change.lock().await;
         let (change, retain) = match current_membership(shared) {
             // The previous leader ended in the middle of a change. Finish this change first.
@@ -142,24 +139,6 @@ async fn all_answer(shared: &RaftShared, nodes: &BTreeSet<NodeId>) -> bool {
     let others = members.iter().filter(|(node, _)| **node != shared.me && nodes.contains(node));
     let answers = others.map(|(node, member)| query_member(shared, *node, &member.address));
     join_all(answers).await.iter().all(Option::is_some)
-}
-
-/// Starts the cluster's time, if this leader does not know it and most nodes have reported their
-/// clocks.
-fn agree_on_time(shared: &RaftShared, view: &State) {
-    if shared.clock.is_known() {
-        return shared.clock.log_difference();
-    }
-    // The voters count before they have registered. Otherwise the first leader of a new cluster
-    // could be a majority by itself.
-    let membership = shared.consensus.server_metrics().borrow_watched().membership_config.clone();
-    let alive = view.nodes().map(|(node, _)| node).filter(|node| view.alive(*node).is_some());
-    let nodes: BTreeSet<_> = alive.chain(membership.voter_ids()).collect();
-    let others: Vec<_> = nodes.into_iter().filter(|node| *node != shared.me).collect();
-    let clocks = shared.leader_state.notes().clocks_of_majority(&others);
-    if let Some(ahead_ms) = clocks {
-        shared.clock.start_from_median(ahead_ms);
-    }
 }
 
 fn note_log_end(shared: &RaftShared) {

@@ -67,15 +67,10 @@ pub(super) struct LogProgress {
 
 impl LogProgress {
     /// Notes a renewal, and returns whether the log is stuck. A log that grows is never stuck,
-    /// however far it is behind. Nor is it while the node `is_receiving` a large entry or a
-    /// snapshot.
-    pub(super) fn is_stuck_after(
-        &mut self,
-        own_end: u64,
-        leader_end: u64,
-        is_receiving: bool,
-    ) -> bool {
-        let is_waiting = own_end == self.own_end && own_end < leader_end && !is_receiving;
+    /// however far it is behind. Nor is it while the node `is_busy` with a large entry, a snapshot or
+    /// its disk.
+    pub(super) fn is_stuck_after(&mut self, own_end: u64, leader_end: u64, is_busy: bool) -> bool {
+        let is_waiting = own_end == self.own_end && own_end < leader_end && !is_busy;
         self.renewals_behind = if is_waiting { self.renewals_behind + 1 } else { 0 };
         self.own_end = own_end;
         self.renewals_behind >= STUCK_RENEWALS

@@ -8,7 +8,8 @@
 //! | `Down` | none, until a new registration gets one | open with the lease | `Ready` |
 //! | `Draining` | still renewed | open with the lease, until the drain closes it | none |
 //!
-//! `Draining` can follow every status. The task in `registration.rs` makes all other transitions.
+//! `Draining` can follow every status. The health check can fence the node. The task in
+//! `registration.rs` makes all other transitions.
 
 use std::time::Duration;
 

@@ -74,6 +74,7 @@ async fn take_part(shared: &RaftShared) {
 async fn stay_registered(shared: &RaftShared, mut proposer: LeaderClient) {
     let mut has_been_ready = false;
     loop {
+        shared.health.wait_until_lease_is_allowed().await;
         become_member(shared).await;
         let incarnation = register(shared, &mut proposer).await;
         info!(node = shared.me, incarnation, "registered");
@@ -159,6 +160,7 @@ async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_read
             _ = registration.wait_for(|registration| registration.live != Some(incarnation)) => return,
             () = tokio::time::sleep_until(next) => {}
         }
+        shared.health.wait_until_lease_is_allowed().await;
         let requested_at = Instant::now();
         let stage = if *has_been_ready { proto::Stage::Serves } else { proto::Stage::Starts };
         let mut reply = request_lease(shared, incarnation, requested_at, stage).await;
@@ -169,15 +171,18 @@ async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_read
         let now = Instant::now();
         next = now + RENEW_PAUSE;
         match RenewalStep::after(reply, *has_been_ready, lease.is_held(now)) {
+            RenewalStep::Extend { .. } if !shared.health.may_hold_lease() => {}
             RenewalStep::Extend { .. } if shared.findings.is_second_cluster() => {
                 wait_while_second_cluster(shared).await;
             }
             RenewalStep::Extend { log_end, is_ready: true }
-                if progress.is_stuck_after(own_log_end(shared), log_end, is_receiving(shared)) =>
+                if progress.is_stuck_after(own_log_end(shared), log_end, is_busy(shared)) =>
             {
                 wait_for_entries(shared).await;
             }
             RenewalStep::Extend { log_end, is_ready } => {
+                shared.disk.note_elected();
+                shared.health.note_log_end(log_end);
                 shared.member_state.extend_lease(requested_at, log_end, &shared.outputs).await;
                 if is_ready {
                     *has_been_ready = true;
@@ -197,8 +202,9 @@ async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_read
     }
 }
 
-fn is_receiving(shared: &RaftShared) -> bool {
-    shared.own_catch_up().is_some()
+/// Whether entries are late for another reason than a broken link. `health` judges such a node.
+fn is_busy(shared: &RaftShared) -> bool {
+    shared.own_catch_up().is_some() || shared.disk.is_holding_up()
 }
 
 fn own_log_end(shared: &RaftShared) -> u64 {
@@ -239,7 +245,7 @@ pub(super) async fn request_lease(
 ) -> Result<proto::RenewReply, RenewalError> {
     let feature_level = shared.cluster.highest_feature_level().number();
     let stage = stage.into();
-    let clock_ms = shared.clock.own_ms();
+    let clock_ms = shared.clock.system_ms();
     let problems = shared.findings.own(|_| true);
     let (lease, transfers) = (shared.member_state.lease(), &shared.client_pool.transfers);
     let has_slow_fetch = transfers.own_slow_fetch.has_moved_within(lease.interval());

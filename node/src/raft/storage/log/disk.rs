@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::files::WriteWaiter;
 use super::record::damaged;
+use crate::raft::base::disk_times::DiskTimes;
 use crate::raft::base::types::{Entry, LogId, TypeConfig, Vote};
 use crate::raft::config::Durability;
 use log_directory::{file_numbers, is_headless};
@@ -27,6 +28,7 @@ use open_log::{LIMITS, LogLimits, OpenLog};
 
 pub(crate) use disk_gauge::DiskGauge;
 pub(crate) use log_directory::{is_lock, lock};
+pub(crate) use log_replay::OnDamage;
 pub(crate) use sync_waiter::SyncWaiter;
 
 /// Clones share one log.
@@ -52,7 +54,11 @@ impl DiskLog {
     }
 
     /// Opens a log that was opened before. Without a file it is damaged.
-    pub(super) fn open_existing(directory: &Path, durability: Durability) -> io::Result<Self> {
+    pub(super) fn open_existing(
+        directory: &Path,
+        durability: Durability,
+        on_damage: OnDamage,
+    ) -> io::Result<Self> {
         let mut numbers = file_numbers(directory).or_else(|error| match error.kind() {
             io::ErrorKind::NotFound => Ok(VecDeque::new()),
             _ => Err(error),
@@ -69,12 +75,22 @@ impl DiskLog {
         if numbers.is_empty() {
             return Err(damaged("the files of the log are missing"));
         }
-        Self::open(directory, durability)
+        Self::open_as(directory, durability, LIMITS, on_damage)
     }
 
     fn open_with(directory: &Path, durability: Durability, limits: LogLimits) -> io::Result<Self> {
+        Self::open_as(directory, durability, limits, OnDamage::Refuse { mark: None })
+    }
+
+    fn open_as(
+        directory: &Path,
+        durability: Durability,
+        limits: LogLimits,
+        on_damage: OnDamage,
+    ) -> io::Result<Self> {
         let released = CancellationToken::new();
-        let log = OpenLog::open(directory, durability, limits, released.clone().drop_guard())?;
+        let guard = released.clone().drop_guard();
+        let log = OpenLog::open(directory, durability, limits, on_damage, guard)?;
         Ok(Self { log: Arc::new(Mutex::new(log)), released })
     }
 
@@ -110,6 +126,14 @@ impl DiskLog {
     /// The waiter does not keep the log open.
     pub(super) fn sync_waiter(&self) -> SyncWaiter {
         SyncWaiter::of(&self.log)
+    }
+
+    pub(super) fn disk_times(&self) -> DiskTimes {
+        self.lock().disk_times.clone()
+    }
+
+    pub(super) fn damage(&self) -> Option<String> {
+        self.lock().damage.clone()
     }
 
     pub(super) fn committed(&self) -> Option<LogId> {

@@ -4,14 +4,17 @@ use std::fs::{File, OpenOptions};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
+use std::time::Duration;
 use std::{fs, io};
 
 use openraft::storage::IOFlushed;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
+use crate::raft::base::disk_times::DiskTimes;
 use crate::raft::base::types::TypeConfig;
 use crate::raft::config::Durability;
 
@@ -26,8 +29,11 @@ pub(super) fn later_format(file: &[u8]) -> Option<&str> {
     std::str::from_utf8(magic).ok().filter(|_| is_later)
 }
 
-/// How many writes may wait for the disk. If there are more, consensus waits.
-const QUEUED_STEPS: usize = 1024;
+/// How many bytes may wait for the disk. If there are more, consensus waits.
+const QUEUED_BYTES: usize = 256 << 20;
+
+/// Writes that never pause must not put off the sync for ever.
+const STEPS_PER_SYNC: usize = 16 << 10;
 
 pub(super) fn path_of(directory: &Path, number: u64) -> PathBuf {
     directory.join(format!("{number:016}.wal"))
@@ -58,7 +64,11 @@ pub(super) enum LogWriter {
     /// thread.
     Inline(LogFiles),
     /// With sync. Each sync stores all writes that arrived during the one before.
-    Syncing { steps: Option<SyncSender<WriteStep>>, thread: Option<JoinHandle<()>> },
+    Syncing {
+        steps: Option<Sender<WriteStep>>,
+        queued_bytes: Arc<AtomicUsize>,
+        thread: Option<JoinHandle<()>>,
+    },
 }
 
 pub(super) enum WriteStep {
@@ -67,16 +77,23 @@ pub(super) enum WriteStep {
     Remove(Vec<u64>),
 }
 
+impl WriteStep {
+    /// The memory that this step takes in the queue.
+    fn bytes(&self) -> usize {
+        size_of::<Self>() + if let Self::Write(bytes, _) = self { bytes.len() } else { 0 }
+    }
+}
+
 impl LogWriter {
     pub(super) fn new(files: LogFiles) -> io::Result<Self> {
         if files.durability != Durability::Fsync {
             return Ok(Self::Inline(files));
         }
-        // If the queue is full, consensus waits for the disk.
-        let (steps, receiver) = sync_channel(QUEUED_STEPS);
+        let ((steps, receiver), queued_bytes) = (channel(), Arc::<AtomicUsize>::default());
+        let queued = queued_bytes.clone();
         let thread = std::thread::Builder::new().name("raft-log".to_owned());
-        let thread = thread.spawn(move || run_sync_thread(files, &receiver))?;
-        Ok(Self::Syncing { steps: Some(steps), thread: Some(thread) })
+        let thread = thread.spawn(move || run_sync_thread(files, &receiver, &queued))?;
+        Ok(Self::Syncing { steps: Some(steps), queued_bytes, thread: Some(thread) })
     }
 
     /// Writes `bytes` and leaves the vector empty. Then tells `waiter`.
@@ -109,14 +126,20 @@ impl LogWriter {
     }
 
     fn send(&self, step: WriteStep) -> io::Result<()> {
-        let Self::Syncing { steps: Some(steps), .. } = self else { return Ok(()) };
+        let Self::Syncing { steps: Some(steps), queued_bytes, thread: Some(thread) } = self else {
+            return Ok(());
+        };
+        while queued_bytes.load(Ordering::Relaxed) > QUEUED_BYTES && !thread.is_finished() {
+            std::thread::park_timeout(Duration::from_millis(1));
+        }
+        queued_bytes.fetch_add(step.bytes(), Ordering::Relaxed);
         steps.send(step).map_err(|_| io::Error::other("the log's thread ended"))
     }
 }
 
 impl Drop for LogWriter {
     fn drop(&mut self) {
-        if let Self::Syncing { steps, thread } = self {
+        if let Self::Syncing { steps, thread, .. } = self {
             drop(steps.take());
             // The log may be opened again at once, and must then have all writes.
             if let Some(thread) = thread.take() {
@@ -127,11 +150,12 @@ impl Drop for LogWriter {
 }
 
 /// Runs on the thread that syncs. It ends after the log is dropped and everything is written.
-fn run_sync_thread(mut files: LogFiles, steps: &Receiver<WriteStep>) {
+fn run_sync_thread(mut files: LogFiles, steps: &Receiver<WriteStep>, queued_bytes: &AtomicUsize) {
     while let Ok(first) = steps.recv() {
         let mut waiting = Vec::new();
         let mut removed = Vec::new();
-        for step in std::iter::once(first).chain(steps.try_iter().take(QUEUED_STEPS)) {
+        for step in std::iter::once(first).chain(steps.try_iter().take(STEPS_PER_SYNC)) {
+            queued_bytes.fetch_sub(step.bytes(), Ordering::Relaxed);
             // After a failure, `files` does nothing more. The waiters are told below.
             let _ = match step {
                 WriteStep::Write(bytes, waiter) => {
@@ -162,6 +186,7 @@ pub(super) struct LogFiles {
     /// The first failure. `LogFiles` does nothing after it: a disk that has failed once cannot be
     /// trusted later, and a record after an incomplete one could not be read.
     failure: Option<io::Error>,
+    pub(super) times: DiskTimes,
 }
 
 impl LogFiles {
@@ -169,7 +194,14 @@ impl LogFiles {
     pub(super) fn open(directory: &Path, number: u64, durability: Durability) -> io::Result<Self> {
         let file = append_to(directory, number, durability)?;
         let open = Arc::new(AtomicU64::new(number));
-        Ok(Self { directory: directory.to_owned(), file, durability, open, failure: None })
+        Ok(Self {
+            directory: directory.to_owned(),
+            file,
+            durability,
+            open,
+            failure: None,
+            times: DiskTimes::default(),
+        })
     }
 
     pub(super) fn open_number(&self) -> Arc<AtomicU64> {
@@ -187,7 +219,9 @@ impl LogFiles {
     /// Does a step, unless an earlier one has failed.
     fn attempt(&mut self, step: impl FnOnce(&mut Self) -> io::Result<()>) -> io::Result<()> {
         if self.failure.is_none() {
+            let began = self.times.begin();
             self.failure = step(self).err();
+            self.times.end(began);
         }
         self.outcome()
     }
@@ -197,7 +231,8 @@ impl LogFiles {
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        self.attempt(|files| files.file.sync_data())
+        let began = Instant::now();
+        self.attempt(|files| files.file.sync_data()).inspect(|()| self.times.note_sync(began))
     }
 
     fn begin(&mut self, number: u64) -> io::Result<()> {

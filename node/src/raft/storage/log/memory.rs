@@ -9,6 +9,7 @@ use openraft::storage::IOFlushed;
 use tokio_util::task::TaskTracker;
 
 use super::read_limit::{entry_len, take_bytes};
+use crate::raft::base::disk_times::DiskTimes;
 use crate::raft::base::types::{Entry, LogId, TypeConfig, Vote};
 
 /// Clones share one log: a simulated machine gives it to its next process.
@@ -20,6 +21,7 @@ struct MemoryLogState {
     image: LogImage,
     /// Only on a simulated machine.
     disk: Option<SlowDisk>,
+    times: DiskTimes,
 }
 
 /// The content of a log.
@@ -71,6 +73,7 @@ impl MemoryLog {
     /// lost writes.
     pub(crate) fn crash(&self) -> usize {
         let mut inner = self.lock();
+        inner.times = DiskTimes::default();
         let Some(disk) = &mut inner.disk else { return 0 };
         let lost = std::mem::take(&mut disk.unsynced).len();
         disk.waiting.clear();
@@ -104,9 +107,8 @@ impl MemoryLog {
     /// Stores the vote. It is durable once this returns.
     pub(super) async fn save_vote(&self, vote: Vote) {
         let written = self.write(LogWrite::Vote(vote));
-        let sync_time = self.lock().disk.as_ref().map(|disk| disk.sync_time);
-        if let Some(sync_time) = sync_time {
-            tokio::time::sleep(sync_time).await;
+        if self.lock().disk.is_some() {
+            self.wait_for_disk().await;
             self.lock().sync_to(written);
         }
     }
@@ -163,7 +165,7 @@ impl MemoryLog {
     /// the next one.
     async fn sync(self) {
         loop {
-            let (sync_time, written, waiting) = {
+            let (written, waiting) = {
                 let mut inner = self.lock();
                 let Some(disk) = &mut inner.disk else { return };
                 if disk.waiting.is_empty() {
@@ -171,13 +173,37 @@ impl MemoryLog {
                     return;
                 }
                 let written = disk.synced_count + disk.unsynced.len();
-                (disk.sync_time, written, std::mem::take(&mut disk.waiting))
+                (written, std::mem::take(&mut disk.waiting))
             };
-            tokio::time::sleep(sync_time).await;
+            self.wait_for_disk().await;
             self.lock().sync_to(written);
             for stored in waiting {
                 stored.io_completed(Ok(()));
             }
+        }
+    }
+
+    /// Takes the time of one sync, which may change meanwhile.
+    async fn wait_for_disk(&self) {
+        let times = self.disk_times();
+        let began = times.begin();
+        let sync_time = || self.lock().disk.as_ref().map_or(Duration::ZERO, |disk| disk.sync_time);
+        while began.elapsed() < sync_time() {
+            let left = sync_time().saturating_sub(began.elapsed());
+            tokio::time::sleep(left.min(Duration::from_millis(500))).await;
+        }
+        times.end(began);
+        times.note_sync(began);
+    }
+
+    pub(super) fn disk_times(&self) -> DiskTimes {
+        self.lock().times.clone()
+    }
+
+    #[cfg(feature = "planted-bugs")]
+    pub(crate) fn set_sync_time(&self, sync_time: Duration) {
+        if let Some(disk) = &mut self.lock().disk {
+            disk.sync_time = sync_time;
         }
     }
 

@@ -4,7 +4,7 @@ mod disk;
 mod files;
 mod gauge;
 mod memory;
-pub(super) mod read_limit;
+pub(in crate::raft) mod read_limit;
 mod record;
 
 use std::fmt::Debug;
@@ -14,14 +14,16 @@ use std::path::Path;
 
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::raft::base::disk_times::DiskTimes;
 use crate::raft::base::types::{Entry, LogId, TypeConfig, Vote};
 use crate::raft::config::Durability;
 use disk::DiskLog;
 
 pub(crate) use disk::SyncWaiter;
-pub(crate) use disk::{is_lock, lock};
+pub(crate) use disk::{OnDamage, is_lock, lock};
 pub(crate) use gauge::LogGauge;
 pub(crate) use memory::MemoryLog;
 
@@ -36,7 +38,7 @@ impl LogStore {
     /// Opens the log in `directory`, and creates it if there is none. With `Fsync`, an entry
     /// counts as stored once it is synced to disk, otherwise once the operating system has it.
     ///
-    /// A record that was cut off at the end is dropped, because nobody was told that it is stored.
+    /// A half-written record at the end is dropped, because nobody was told that it is stored.
     /// Any other damage is an error of kind `InvalidData`. If another process has the log open,
     /// the error is of kind `WouldBlock`.
     pub(crate) fn open(directory: &Path, durability: Durability) -> io::Result<Self> {
@@ -45,8 +47,12 @@ impl LogStore {
 
     /// Like [`open`](Self::open), for a log that was opened before. It is damaged if it has no
     /// file, or only one whose head is incomplete.
-    pub(crate) fn open_existing(directory: &Path, durability: Durability) -> io::Result<Self> {
-        DiskLog::open_existing(directory, durability).map(Self::Disk)
+    pub(crate) fn open_existing(
+        directory: &Path,
+        durability: Durability,
+        on_damage: OnDamage,
+    ) -> io::Result<Self> {
+        DiskLog::open_existing(directory, durability, on_damage).map(Self::Disk)
     }
 
     /// The index of the last entry, even if that was purged.
@@ -56,6 +62,21 @@ impl LogStore {
             Self::Memory(log) => log.purged_and_last(),
         };
         last.map(|id| id.index)
+    }
+
+    pub(crate) fn disk_times(&self) -> DiskTimes {
+        match self {
+            Self::Disk(log) => log.disk_times(),
+            Self::Memory(log) => log.disk_times(),
+        }
+    }
+
+    /// The damage at which [`OnDamage::Stop`] has ended the log.
+    pub(crate) fn damage(&self) -> Option<String> {
+        match self {
+            Self::Disk(log) => log.damage(),
+            Self::Memory(_) => None,
+        }
     }
 
     pub(crate) fn gauge(&self) -> LogGauge {
@@ -192,13 +213,16 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        let (began, is_new) = (Instant::now(), self.vote().is_some_and(|old| old != *vote));
         match self {
-            Self::Disk(log) => log.save_vote(*vote).await,
-            Self::Memory(log) => {
-                log.save_vote(*vote).await;
-                Ok(())
-            }
+            Self::Disk(log) => log.save_vote(*vote).await?,
+            Self::Memory(log) => log.save_vote(*vote).await,
         }
+        // A node stores its present vote at the start, which is no election.
+        if is_new {
+            self.disk_times().note_vote(vote.leader_id.term, began);
+        }
+        Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {

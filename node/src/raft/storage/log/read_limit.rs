@@ -21,7 +21,7 @@ pub(super) fn take_bytes<E>(
     Ok(taken)
 }
 
-pub(super) fn entry_len(entry: &Entry) -> usize {
+pub(in crate::raft) fn entry_len(entry: &Entry) -> usize {
     match &entry.payload {
         openraft::EntryPayload::Normal(data) => data.0.len(),
         openraft::EntryPayload::Blank | openraft::EntryPayload::Membership(_) => 0,

@@ -151,6 +151,28 @@ pub(super) fn read(bytes: &Bytes) -> io::Result<ReadResult> {
     Ok(ReadResult::Record(parse(body)?, end))
 }
 
+/// A disk writes this many bytes completely, or not at all.
+const SECTOR_BYTES: usize = 512;
+
+/// Where the record at `start` of `file` has a sector that was never written, if its checksum is
+/// wrong. A file system may extend a file before it writes the data, which then reads as zeros.
+pub(super) fn unwritten_part(file: &[u8], start: usize) -> Option<usize> {
+    let (words, _) = file.get(start..start + HEAD_BYTES)?.as_chunks::<4>();
+    let mut end = start + HEAD_BYTES;
+    if crc32fast::hash(&words[0]) == u32::from_le_bytes(words[1]) {
+        let body = file.get(end..end + u32::from_le_bytes(words[0]) as usize)?;
+        if crc32fast::hash(body) == u32::from_le_bytes(words[2]) {
+            return None;
+        }
+        end += body.len();
+    }
+    let next_sector = |at: usize| (at + 1).next_multiple_of(SECTOR_BYTES);
+    let is_zero = |at: &usize| file[*at..next_sector(*at).min(file.len())].iter().all(|b| *b == 0);
+    std::iter::successors(Some(start), |at| Some(next_sector(*at)))
+        .take_while(|at| *at < end)
+        .find(is_zero)
+}
+
 fn parse(body: Bytes) -> io::Result<Record> {
     let mut rest = FieldReader(body);
     Ok(match rest.byte()? {

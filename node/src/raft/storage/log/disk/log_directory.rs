@@ -77,7 +77,7 @@ pub(super) fn is_headless(directory: &Path, number: u64) -> io::Result<bool> {
     Ok(match bytes.get(MAGIC.len()..) {
         None => MAGIC.starts_with(&bytes) || bytes.iter().all(|byte| *byte == 0),
         Some(_) if !bytes.starts_with(MAGIC) => bytes.iter().all(|byte| *byte == 0),
-        Some(_) => record::read(&bytes.slice(MAGIC.len()..))? == ReadResult::CutOff,
+        Some(_) => matches!(record::read(&bytes.slice(MAGIC.len()..)), Ok(ReadResult::CutOff)),
     })
 }
 

@@ -4,32 +4,59 @@ use std::fs::File;
 use std::{fs, io};
 
 use bytes::Bytes;
+use tracing::warn;
 
 use super::open_log::{OpenLog, next_index};
+use crate::metrics;
 use crate::raft::storage::log::files::{MAGIC, later_format, path_of};
 use crate::raft::storage::log::record;
 use crate::raft::storage::log::record::{ReadResult, Record, damaged, of_later_version};
 
+/// What a log does if it finds a bad record while it opens.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum OnDamage {
+    /// Fails, unless a power cut explains the record. The entries up to `mark` were synced.
+    Refuse { mark: Option<u64> },
+    /// Ends before the record, and leaves the damaged file as it is. Such a log is only for reading.
+    Stop,
+}
+
 impl OpenLog {
-    /// Reads all files. A record that was cut off at the end of the last file is dropped.
-    pub(super) fn replay(&mut self) -> io::Result<()> {
+    /// Reads all files. A half-written record at the end of the last file is dropped.
+    pub(super) fn replay(&mut self, on_damage: OnDamage) -> io::Result<()> {
+        let mark = if let OnDamage::Refuse { mark } = on_damage { mark } else { None };
+        let error = match self.replay_files(mark) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => error,
+            result => return result,
+        };
+        let damage = match self.state.last {
+            Some(id) => format!("{error}, after entry {} of term {}", id.index, id.leader_id.term),
+            None => error.to_string(),
+        };
+        if let OnDamage::Stop = on_damage {
+            self.damage = Some(damage);
+            return Ok(());
+        }
+        Err(damaged(format!(
+            "{damage}. If no other node has the data, `flotilla recover` keeps what precedes this"
+        )))
+    }
+
+    fn replay_files(&mut self, mark: Option<u64>) -> io::Result<()> {
         let numbers = self.files.clone();
         for (nth, number) in numbers.iter().enumerate() {
             if nth > 0 && numbers[nth - 1] + 1 != *number {
                 return Err(damaged("a file of the log is missing"));
             }
             let bytes = Bytes::from(fs::read(path_of(&self.directory, *number))?);
-            let len = self.replay_file(*number, &bytes, nth == 0)?;
-            self.open_bytes = len;
-            if len == bytes.len() as u64 {
-                continue;
+            let is_last = nth + 1 == numbers.len();
+            match self.replay_file(*number, &bytes, nth == 0) {
+                Ok(()) if self.open_bytes == bytes.len() as u64 => {}
+                Ok(()) if is_last => self.drop_tail(bytes.len())?,
+                Ok(()) => return Err(damaged("a file of the log ends too early")),
+                Err(_) if is_last && self.is_torn(&bytes, mark) => self.drop_tail(bytes.len())?,
+                Err(error) => return Err(error),
             }
-            if nth + 1 < numbers.len() {
-                return Err(damaged("a file of the log ends too early"));
-            }
-            let file = File::options().write(true).open(path_of(&self.directory, *number))?;
-            file.set_len(len)?;
-            file.sync_all()?;
         }
         let after_last = next_index(self.state.last);
         let first = self.rows.front().map_or(after_last, |row| row.id.index);
@@ -42,8 +69,36 @@ impl OpenLog {
         }
     }
 
-    /// Returns the length of the file up to the end of its last complete record.
-    fn replay_file(&mut self, number: u64, bytes: &Bytes, first: bool) -> io::Result<u64> {
+    /// Whether the bad record at `open_bytes` is a write that a power cut has interrupted.
+    fn is_torn(&self, file: &[u8], mark: Option<u64>) -> bool {
+        let Some(hole) = record::unwritten_part(file, self.open_bytes as usize) else {
+            return false;
+        };
+        match mark {
+            Some(mark) => next_index(self.state.last) > mark,
+            // A disk may write later sectors first. But without a mark, they may be synced data.
+            None => file[hole..].iter().all(|byte| *byte == 0),
+        }
+    }
+
+    /// Ends the last file, which has `len` bytes, at `open_bytes`.
+    fn drop_tail(&mut self, len: usize) -> io::Result<()> {
+        let file =
+            File::options().write(true).open(path_of(&self.directory, self.open_number()))?;
+        file.set_len(self.open_bytes)?;
+        file.sync_all()?;
+        metrics::TORN_WRITES.add(1);
+        let bytes = len as u64 - self.open_bytes;
+        warn!(bytes, "dropped a half-written record at the end of the log, as a crash leaves it");
+        if self.open_bytes == 0 {
+            self.put_head();
+        }
+        Ok(())
+    }
+
+    /// Sets `open_bytes` to the end of the last good record, even if it fails.
+    fn replay_file(&mut self, number: u64, bytes: &Bytes, first: bool) -> io::Result<()> {
+        self.open_bytes = 0;
         if let Some(format) = later_format(bytes) {
             return Err(of_later_version(format_args!("a file of format {format}")));
         }
@@ -73,7 +128,8 @@ impl OpenLog {
                 Record::Vote(vote) => self.state.vote = Some(vote),
             }
             at += len;
+            self.open_bytes = at as u64;
         }
-        Ok(at as u64)
+        Ok(())
     }
 }

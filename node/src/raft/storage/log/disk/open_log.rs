@@ -14,6 +14,8 @@ use tokio_util::sync::DropGuard;
 use super::log_directory::{
     DirectoryLock, create_first_file, file_numbers, lock, put_head, remove_headless_file,
 };
+use super::log_replay::OnDamage;
+use crate::raft::base::disk_times::DiskTimes;
 use crate::raft::base::types::{Entry, LogId, TypeConfig, Vote};
 use crate::raft::config::Durability;
 use crate::raft::storage::log::files::{LogFiles, LogWriter, WriteWaiter, path_of};
@@ -57,6 +59,9 @@ pub(super) struct OpenLog {
     /// Losing it is safe: after a restart, the node then waits for the leader's commit index.
     pub(super) committed_changed: bool,
     pub(super) writer: LogWriter,
+    pub(super) disk_times: DiskTimes,
+    /// The damage at which [`OnDamage::Stop`] has ended the log.
+    pub(super) damage: Option<String>,
     /// The number of the file that was read last, and the file.
     reader: Option<(u64, File)>,
     /// Keeps other processes out while the log is open.
@@ -71,6 +76,7 @@ impl OpenLog {
         directory: &Path,
         durability: Durability,
         limits: LogLimits,
+        on_damage: OnDamage,
         released: DropGuard,
     ) -> io::Result<Self> {
         let lock = lock(directory)?;
@@ -94,12 +100,14 @@ impl OpenLog {
             writer_file: files.open_number(),
             buffer: Vec::new(),
             committed_changed: false,
+            disk_times: files.times.clone(),
+            damage: None,
             writer: LogWriter::new(files)?,
             reader: None,
             _lock: lock,
             _released: released,
         };
-        log.replay()?;
+        log.replay(on_damage)?;
         Ok(log)
     }
 
@@ -209,7 +217,7 @@ impl OpenLog {
     }
 
     /// Puts the head of a new file into the buffer: the magic bytes and the current `LogState`.
-    fn put_head(&mut self) {
+    pub(super) fn put_head(&mut self) {
         put_head(&self.state, &mut self.buffer);
         self.open_bytes = self.buffer.len() as u64;
     }

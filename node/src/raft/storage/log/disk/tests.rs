@@ -49,6 +49,10 @@ fn files(directory: &Path) -> Vec<PathBuf> {
     files
 }
 
+fn reopen(directory: &Path, mark: Option<u64>) -> io::Result<DiskLog> {
+    DiskLog::open_existing(directory, Durability::Os, OnDamage::Refuse { mark })
+}
+
 fn cut(path: &Path, bytes: u64) {
     let len = fs::metadata(path).unwrap().len();
     fs::OpenOptions::new().write(true).open(path).unwrap().set_len(len - bytes).unwrap();
@@ -273,6 +277,51 @@ async fn record_cut_off_at_the_end_is_dropped() {
 }
 
 #[tokio::test]
+async fn unwritten_sectors_end_the_log_unless_they_were_synced() {
+    let directory = tempfile::tempdir().unwrap();
+    let (directory, path) = (directory.path(), path_of(directory.path(), 0));
+    let log = DiskLog::open(directory, Durability::Os).unwrap();
+    append(&log, entries(0..10)).await;
+    let synced = log.lock().open_bytes as usize;
+    append(&log, entries(10..50)).await;
+    drop(log);
+    let whole = fs::read(&path).unwrap();
+    for sector in (synced / 512 * 512..whole.len()).step_by(512) {
+        for end in [whole.len(), whole.len().min(sector + 512)] {
+            let mut torn = whole.clone();
+            torn[sector.max(synced)..end].fill(0);
+            // Zeros from the first byte of a record make a short log, which `check_log_mark` finds.
+            if !sector.saturating_sub(synced).is_multiple_of((whole.len() - synced) / 40) {
+                fs::write(&path, &torn).unwrap();
+                assert_eq!(
+                    reopen(directory, Some(49)).unwrap_err().kind(),
+                    io::ErrorKind::InvalidData
+                );
+                assert_eq!(fs::read(&path).unwrap(), torn, "it is left as it was");
+                assert_eq!(reopen(directory, None).is_ok(), end == whole.len(), "without a mark");
+            }
+            fs::write(&path, &torn).unwrap();
+            let log = reopen(directory, Some(9)).unwrap();
+            let next = log.purged_and_last().1.unwrap().index + 1;
+            assert!((10..50).contains(&next), "{next} entries before byte {sector}");
+            append(&log, entries(next..50)).await;
+            drop(log);
+            assert_eq!(fs::read(&path).unwrap(), whole);
+        }
+    }
+}
+
+#[tokio::test]
+async fn new_file_whose_first_sector_was_not_written_gets_a_new_head() {
+    let directory = tempfile::tempdir().unwrap();
+    append(&DiskLog::open(directory.path(), Durability::Os).unwrap(), entries(0..3)).await;
+    fs::write(path_of(directory.path(), 1), [[0; 512], [7; 512]].concat()).unwrap();
+    append(&reopen(directory.path(), Some(2)).unwrap(), entries(3..5)).await;
+    let log = reopen(directory.path(), Some(4)).unwrap();
+    assert_eq!(log.read(0, 100, usize::MAX).unwrap(), entries(0..5));
+}
+
+#[tokio::test]
 async fn record_cut_off_in_the_middle_is_found() {
     let directory = tempfile::tempdir().unwrap();
     let log = DiskLog::open_with(directory.path(), Durability::Os, SMALL).unwrap();
@@ -305,7 +354,7 @@ async fn lost_log_is_an_error_and_stays_as_it_was_found() {
     let directory = tempfile::tempdir().unwrap();
     let path = path_of(directory.path(), 0);
     let found = |what: &str| {
-        let error = DiskLog::open_existing(directory.path(), Durability::Fsync).unwrap_err();
+        let error = reopen(directory.path(), None).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{what}: {error}");
     };
     found("an empty directory");
@@ -317,10 +366,7 @@ async fn lost_log_is_an_error_and_stays_as_it_was_found() {
         assert_eq!(fs::read(&path).unwrap().len(), left);
     }
     fs::write(&path, &head).unwrap();
-    assert_eq!(
-        DiskLog::open_existing(directory.path(), Durability::Fsync).unwrap().purged_and_last().1,
-        None
-    );
+    assert_eq!(reopen(directory.path(), None).unwrap().purged_and_last().1, None);
     fs::remove_dir_all(directory.path()).unwrap();
     found("no directory");
 }

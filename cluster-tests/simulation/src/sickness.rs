@@ -1,0 +1,208 @@
+//! Simulates long faults that kill no machine, and checks which nodes let their clients go.
+//!
+//! The seed chooses the number of machines, the victim, the moment, and the time of slow syncs.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::ValueEnum;
+use flotilla::raft::state::{Change, SessionId};
+use flotilla::raft::{MemoryDisk, Raft, Sickness, Status};
+use flotilla::random::{self, Sequence};
+use tokio_util::task::TaskTracker;
+use turmoil::Sim;
+
+use super::faults::simulated_network;
+use super::machine::{Machine, name};
+
+const TICK: Duration = Duration::from_millis(4);
+const FAST_SYNC: Duration = Duration::from_millis(3);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Ailment {
+    /// The syncs of a follower take up to 0.5 s, under load.
+    SlowDisk,
+    HungFollower,
+    HungLeader,
+    /// A follower loses only its link to the leader.
+    CutLink,
+    /// A machine reaches no other one, first without `cluster.isolation_timeout` and then with it.
+    Isolation,
+    /// All disks become slow, and then the leader falls silent.
+    SlowElection,
+    /// All disks hang, and return one after the other.
+    AllHung,
+}
+
+/// Runs one seed. The error names the broken promise.
+pub fn sicken(ailment: Ailment, seed: u64) -> Result<(), String> {
+    let _seeded = random::seed_thread(seed);
+    let (count, voters) = [(3, 3), (4, 3), (5, 5)][seed as usize % 3];
+    let mut sim = simulated_network(seed, TICK);
+    let machine = |number| Machine::idle(number, count, voters, MemoryDisk::slow(FAST_SYNC));
+    let machines: Vec<_> = (0..count).map(machine).collect();
+    let pause = if ailment == Ailment::SlowDisk { TICK } else { 100 * TICK };
+    for machine in machines.iter().cloned() {
+        machine.skip_released_version();
+        sim.host(name(machine.number), move || propose_changes(machine.clone(), pause));
+    }
+    Trial { sim, machines, draw: Sequence::new(seed), were_sick: BTreeSet::new() }.run(ailment)
+}
+
+async fn propose_changes(machine: Arc<Machine>, pause: Duration) -> turmoil::Result {
+    let backbone = machine.start(&TaskTracker::new()).await?;
+    loop {
+        let change = Change::SessionDestroy { session: SessionId::random() };
+        // The checks look at the progress of the log.
+        let _ = backbone.raft.proposals().propose(change).await;
+        tokio::time::sleep(pause).await;
+    }
+}
+
+struct Trial {
+    sim: Sim<'static>,
+    machines: Vec<Arc<Machine>>,
+    draw: Sequence,
+    /// The machines that have let their clients go.
+    were_sick: BTreeSet<usize>,
+}
+
+impl Trial {
+    fn run(&mut self, ailment: Ailment) -> Result<(), String> {
+        let all = 0..self.machines.len();
+        self.within(20_000, "the cluster forms", Self::are_all_ready)?;
+        let moment_ms = 3_000 + self.draw.below(1_000);
+        self.pass(moment_ms)?;
+        let leader = all.clone().find(|it| self.raft(*it).stats().is_leader).ok_or("no leader")?;
+        let follower = (leader + 1 + self.draw.below(all.end as u64 - 1) as usize) % all.end;
+        let any = self.draw.below(all.end as u64) as usize;
+        let slow_sync = Duration::from_millis(250 + self.draw.below(251));
+        let mut victim = None;
+        match ailment {
+            Ailment::SlowDisk => {
+                self.machines[follower].disk().set_sync_time(slow_sync);
+                self.pass(8_000)?;
+                let index = self.raft(leader).applied_index();
+                self.within(500, "it keeps up", |it| it.raft(follower).applied_index() >= index)?;
+            }
+            Ailment::HungFollower => self.hang(*victim.insert(follower))?,
+            Ailment::HungLeader => self.hang(*victim.insert(leader))?,
+            Ailment::CutLink => {
+                self.sim.partition(name(leader), name(follower));
+                self.expect_out(*victim.insert(follower), Sickness::NoLease)?;
+                self.sim.repair(name(leader), name(follower));
+            }
+            Ailment::Isolation => self.isolate(*victim.insert(any))?,
+            Ailment::SlowElection => self.elect_slowly(leader, slow_sync)?,
+            Ailment::AllHung => {
+                self.machines.iter().for_each(|it| it.disk().set_sync_time(Duration::MAX));
+                self.pass(30_000)?;
+                if !self.are_all_ready() {
+                    return Err("a node has given up its lease".to_owned());
+                }
+            }
+        }
+        for machine in all {
+            self.machines[machine].disk().set_sync_time(FAST_SYNC);
+            self.pass(300)?;
+        }
+        self.within(20_000, "all are ready again", Self::are_all_ready)?;
+        self.expect_commits(None)?;
+        if self.were_sick != BTreeSet::from_iter(victim) {
+            return Err(format!("{:?} let their clients go, not {victim:?}", self.were_sick));
+        }
+        Ok(())
+    }
+
+    fn hang(&mut self, victim: usize) -> Result<(), String> {
+        let (node, other) = (self.raft(victim).node_id(), self.raft(self.others(victim)[0]));
+        self.machines[victim].disk().set_sync_time(Duration::MAX);
+        self.expect_out(victim, Sickness::HungDisk)?;
+        if other.voters().len() < self.machines.len() {
+            self.within(15_000, "the learner takes the vote", |_| !other.voters().contains(&node))?;
+        }
+        Ok(())
+    }
+
+    fn isolate(&mut self, victim: usize) -> Result<(), String> {
+        self.others(victim).into_iter().for_each(|it| self.sim.partition(name(victim), name(it)));
+        self.pass(15_000)?;
+        if !self.were_sick.is_empty() {
+            return Err("a node has let its clients go without the setting".to_owned());
+        }
+        (0..self.machines.len())
+            .for_each(|it| self.raft(it).set_isolation_timeout(Duration::from_secs(5)));
+        self.expect_out(victim, Sickness::Isolated)?;
+        self.others(victim).into_iter().for_each(|it| self.sim.repair(name(victim), name(it)));
+        Ok(())
+    }
+
+    fn elect_slowly(&mut self, leader: usize, sync_time: Duration) -> Result<(), String> {
+        let (others, term) = (self.others(leader), self.raft(leader).stats().term);
+        self.machines.iter().for_each(|it| it.disk().set_sync_time(sync_time));
+        self.pass(1_000)?;
+        others.iter().for_each(|other| self.sim.hold(name(leader), name(*other)));
+        self.pass(2_000)?;
+        if self.draw.below(2) == 0 {
+            self.expect_commits(Some(leader))?;
+        }
+        others.iter().for_each(|other| self.sim.release(name(leader), name(*other)));
+        self.expect_commits(None)?;
+        match self.raft(leader).stats().term - term {
+            1..=4 => Ok(()),
+            elections => Err(format!("{elections} elections")),
+        }
+    }
+
+    /// The victim lets its clients go and counts as dead, while the others work.
+    fn expect_out(&mut self, victim: usize, sickness: Sickness) -> Result<(), String> {
+        let (sick, other) = (self.raft(victim), self.raft(self.others(victim)[0]));
+        let is_out = |_: &Self| *sick.sickness().borrow() == Some(sickness);
+        self.within(15_000, "the node lets its clients go", is_out)?;
+        self.within(5_000, "it is dead", |_| other.view().alive(sick.node_id()).is_none())?;
+        self.expect_commits(Some(victim))?;
+        self.within(0, "it stays out", is_out)
+    }
+
+    fn expect_commits(&mut self, except: Option<usize>) -> Result<(), String> {
+        let working = (0..self.machines.len()).filter(|it| Some(*it) != except);
+        let rafts: Vec<_> = working.map(|it| self.raft(it)).collect();
+        let index = rafts.iter().map(|raft| raft.applied_index()).max().unwrap_or(0) + 10;
+        self.within(20_000, "changes commit", |_| rafts.iter().all(|it| it.applied_index() > index))
+    }
+
+    fn within(&mut self, ms: u64, what: &str, holds: impl Fn(&Self) -> bool) -> Result<(), String> {
+        let deadline = self.sim.elapsed() + Duration::from_millis(ms);
+        while !holds(self) {
+            if self.sim.elapsed() >= deadline {
+                return Err(format!("waited in vain until {what}"));
+            }
+            self.pass(40)?;
+        }
+        Ok(())
+    }
+
+    fn pass(&mut self, ms: u64) -> Result<(), String> {
+        for _ in 0..ms / TICK.as_millis() as u64 {
+            self.sim.step().map_err(|error| error.to_string())?;
+            let is_sick = |raft: Arc<Raft>| raft.sickness().borrow().is_some();
+            let sick = self.machines.iter().filter(|it| it.raft().is_some_and(is_sick));
+            self.were_sick.extend(sick.map(|it| it.number));
+        }
+        Ok(())
+    }
+
+    fn are_all_ready(&self) -> bool {
+        let is_ready = |raft: Arc<Raft>| *raft.status().borrow() == Status::Ready;
+        self.machines.iter().all(|machine| machine.raft().is_some_and(is_ready))
+    }
+
+    fn others(&self, machine: usize) -> Vec<usize> {
+        (0..self.machines.len()).filter(|other| *other != machine).collect()
+    }
+
+    fn raft(&self, machine: usize) -> Arc<Raft> {
+        self.machines[machine].raft().expect("no process ends")
+    }
+}
