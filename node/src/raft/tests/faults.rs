@@ -172,6 +172,13 @@ async fn draining_leader_transfers_leadership_and_loses_no_change() {
     let receipts: Vec<_> = (0..500)
         .map(|round| leaving.raft.proposals().propose(packet(&round.to_string())))
         .collect();
+    leaving.raft.announce_drain().await;
+    let id = leaving.raft.node_id();
+    nodes[0]
+        .view("it is draining", |view| {
+            view.node(id).is_some_and(|row| row.status == NodeStatus::Draining)
+        })
+        .await;
     leaving.raft.drain().await;
     for receipt in receipts {
         assert_eq!(receipt.await, Ok(Outcome::Applied));
@@ -179,12 +186,6 @@ async fn draining_leader_transfers_leadership_and_loses_no_change() {
     assert_eq!(leaving.raft.proposals().propose(packet("late")).await, Err(ProposeError::Draining));
     assert!(!leaving.raft.stats().is_leader, "it has handed over");
     leader(&nodes).await;
-    let id = leaving.raft.node_id();
-    nodes[0]
-        .view("it is draining", |view| {
-            view.node(id).is_some_and(|row| row.status == NodeStatus::Draining)
-        })
-        .await;
     leaving.kill().await;
     eventually("all packets are there", || outputs.texts().len() == 500).await;
 }
