@@ -93,7 +93,7 @@ help: ## Lists these commands.
 	@$(call help_group,\nMeasure,$(HELP_MEASURE),none)
 	@$(call help_group,\nOther,.*,$(HELP_USE)|$(HELP_DEVELOP)|$(HELP_MEASURE)|.*-test|reference)
 
-setup: web $(JS_INSTALLED) $(PY_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) $(LAUNCHERS_INSTALLED) $(CHROMIUM) $(HAPROXY) ## Installs what the tests need: npm and Python packages, Chromium, HAProxy.
+setup: web $(JS_INSTALLED) $(PY_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) $(LAUNCHERS_INSTALLED) $(CHROMIUM) $(HAPROXY) workers-tools ## Installs what the tests need: npm and Python packages, Chromium, HAProxy, Redis.
 
 web: $(WEB_INSTALLED)
 
@@ -382,7 +382,7 @@ workers-check: $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## Format, lints and
 	cd workers && .venv/bin/mypy --strict $(addprefix ../cluster-tests/compare/,nodes.py growth.py charts.py)
 
 workers-tools:
-	@command -v openssl > /dev/null || $(call debian,openssl)
+	@hash openssl redis-server 2> /dev/null || $(call debian,openssl redis-server)
 
 workers-test: programs workers-tools released-binaries $(WORKERS_INSTALLED) $(LAUNCHERS_INSTALLED) $(CHROMIUM) ## Workers for Node.js and Python on real clusters, under load and with restarts.
 	cd workers && FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla npm test --silent

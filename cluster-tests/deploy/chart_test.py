@@ -136,6 +136,12 @@ class Chart(unittest.TestCase):
             self.assertIn({"name": "FLOTILLA_COMPATIBILITY", "value": "0.1.2"}, pod(objects, owner)["containers"][0]["env"])
         check_settings(self, *node(objects, OWN_SECRET))
 
+    def test_workers_get_standby_emits_only_if_it_is_chosen(self):
+        for flags, wanted in (([], []), (["--set=workers.standbyEmits=local"], ["local"])):
+            objects = rendered({"workers": WORKERS, "existingSecret": "mine", "settings": {"gateway.placement": "single"}}, *flags)
+            variables = pod(objects, "Deployment flotilla-workers")["containers"][0]["env"]
+            self.assertEqual([each["value"] for each in variables if each["name"] == "FLOTILLA_STANDBY_EMITS"], wanted)
+
     def test_secrets_stand_only_in_secrets(self):
         keys = ["cluster.secret", "admin.token", "gateway.keys", "push.keys", "auth.secrets", "session.secrets", "admin_ui.password"]
         secrets = {key: new_secret() for key in keys}

@@ -108,6 +108,12 @@ declare module "socket.io" {
     onPresence(handler: (events: PresenceEvent[]) => unknown): this;
 
     /**
+     * False for a standby of the placement `single`, and for a worker without a link. Without a cluster, it is true.
+     * It changes while the process runs, so ask each time.
+     */
+    isActive(): boolean;
+
+    /**
      * Begins to take clients, and resolves when the first link stands. Rejects if the nodes refuse the worker.
      * A server with an HTTP server starts by itself when that listens.
      */

@@ -4,9 +4,8 @@
 const { readFileSync, realpathSync } = require("node:fs");
 const Module = require("node:module");
 const { dirname, join } = require("node:path");
-const flotilla = require("./index");
 const { expectServer } = require("./lib/idle-process");
-const { replacementFor, warnOfFirstProtocol } = require("./lib/old-versions");
+const { warnOfOldEmitter } = require("./lib/old-senders");
 const { defaults } = require("./lib/options");
 const { handOverBeforeListeners } = require("./lib/shutdown");
 
@@ -14,6 +13,9 @@ const { handOverBeforeListeners } = require("./lib/shutdown");
 const MAIN_FILE = /[\\/]node_modules[\\/]socket\.io[\\/](dist|lib)[\\/]index\.js$/;
 /** The main file of Socket.IO 0.9. */
 const OLDEST_MAIN_FILE = /[\\/]node_modules[\\/]socket\.io[\\/]lib[\\/]socket\.io\.js$/;
+const IN_BUNDLE =
+  "@flotilla/socket.io/register cannot replace socket.io inside a bundle. Mark socket.io and @flotilla/socket.io as external, " +
+  'or remove register and import "@flotilla/socket.io" in place of "socket.io"';
 
 /** The name in the nearest `package.json` above the main script. */
 function packageName() {
@@ -40,17 +42,54 @@ defaults.application = packageName;
 handOverBeforeListeners();
 expectServer();
 
-// The copy that this package builds on is loaded already. For `import`, Node.js has kept its first `exports`.
-const loaded = /** @type {NodeJS.Module} */ (require.cache[require.resolve("socket.io")]);
-loaded.exports.Server = flotilla.Server;
-loaded.exports = flotilla;
+/** The main file of the copy that this package builds on. A bundle may have none. */
+function findOwnCopy() {
+  try {
+    return require.resolve("socket.io");
+  } catch {
+    return "";
+  }
+}
 
-// For other copies, `require` and `import` both end at the main file.
-/** @type {{ load(file: string): void }} */
+const ownCopy = findOwnCopy();
+/** Nothing if another loader than that of Node.js runs this file, as in a bundle. */
+const packageFile = module instanceof Module && !process.versions.bun ? join(__dirname, "index.js") : undefined;
+let hasBegunPackage = false;
+
+/** @param {any} flotilla the exports of this package */
+function replaceOwnCopy(flotilla) {
+  /** @type {any} */
+  const copy = require.cache?.[ownCopy];
+  if (!copy) throw new Error(IN_BUNDLE);
+  const original = copy.exports;
+  // For `import`, Node.js may have kept the first `exports`.
+  original.Server = flotilla.Server;
+  // The hooks of OpenTelemetry and Sentry keep the exports in the module, under a symbol.
+  for (const key of ["exports", ...Object.getOwnPropertySymbols(copy)])
+    if (copy[key] === original) copy[key] = flotilla;
+}
+
+// Socket.IO is loaded as late as possible, because an instrumentation patches only the files that are loaded after it.
+if (!packageFile || !ownCopy || require.cache[ownCopy]?.loaded) replaceOwnCopy(require("./index"));
+
+// `require` and `import` both end at the main file.
+/** @type {{ exports: unknown, load(file: string): void }} */
 const prototype = /** @type {any} */ (Module.prototype);
 const { load } = prototype;
 prototype.load = function (file) {
-  if (OLDEST_MAIN_FILE.test(file)) warnOfFirstProtocol(dirname(dirname(file)));
-  if (!MAIN_FILE.test(file)) return load.call(this, file);
-  Object.assign(this, { filename: file, exports: replacementFor(dirname(dirname(file)), flotilla), loaded: true });
+  if (file !== ownCopy && (MAIN_FILE.test(file) || OLDEST_MAIN_FILE.test(file))) {
+    const flotilla = require("./index");
+    const { replacementFor, warnOfFirstProtocol } = require("./lib/old-versions");
+    const folder = dirname(dirname(file));
+    if (MAIN_FILE.test(file))
+      return void Object.assign(this, { filename: file, exports: replacementFor(folder, flotilla), loaded: true });
+    warnOfFirstProtocol(folder);
+  }
+  warnOfOldEmitter(file);
+  hasBegunPackage ||= file === packageFile;
+  load.call(this, file);
+  if (file === packageFile) replaceOwnCopy(this.exports);
+  // The package loads this copy itself, and has no exports until it has finished.
+  else if (file === ownCopy && (!hasBegunPackage || require.cache[String(packageFile)]?.loaded))
+    replaceOwnCopy(require("./index"));
 };

@@ -193,6 +193,8 @@ export class Site {
         NODE_OPTIONS: `--require ${JSON.stringify(join(packages, "node/register.js"))}`,
         PYTHONPATH: join(packages, "python"),
         FLOTILLA_HANDOVER: setup.handover,
+        // It acts only with `single`, and must never cost a client an emit of the active worker.
+        FLOTILLA_STANDBY_EMITS: "local",
         PORT: new URL(url).port,
         NAMESPACE: setup.namespace,
         ...workaroundsOf(setup),

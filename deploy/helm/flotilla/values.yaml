@@ -62,6 +62,8 @@ workers:
   args: []
   # The port of its own HTTP server, if it has pages. The Ingress sends all other paths there.
   port: null
+  # With gateway.placement single: `local` keeps the emits of a standby's timers from clients. Choose `cluster` if standbys take jobs from a queue.
+  standbyEmits: ""
   extraEnv: []
   extraEnvFrom: []
   extraVolumes: []

@@ -2,6 +2,7 @@
 "use strict";
 
 const { Adapter } = require("socket.io-adapter");
+const { debug } = require("./debug");
 const { flagBits, wholeMilliseconds } = require("./handle");
 const { readMembers } = require("./members");
 const { encode } = require("./payload");
@@ -116,7 +117,7 @@ class ClusterAdapter extends Adapter {
    * @returns {string | undefined} a frame up to the end of its target, unless no socket can match
    */
   #target(kind, options) {
-    const isLocal = options.flags?.local;
+    const isLocal = options.flags?.local || (kind === "emit" && this.#worker.standbyEmits.isMuted);
     const rooms = isLocal ? this.#ownSockets(options).map(({ id }) => id) : roomNames(options.rooms);
     if (isLocal && rooms.length === 0) return undefined;
     const fields = [kind, this.nsp.name, rooms, roomNames(options.except)];
@@ -133,7 +134,11 @@ class ClusterAdapter extends Adapter {
   #emit(target, packet, options, ask = 0, timeout = 0) {
     const { flags = {} } = options;
     const { json, attachments } = encode(packet.data);
-    this.#worker.write(`${target},${json},${attachments.length},${flagBits(flags)},${ask},${timeout}]`, attachments);
+    if (debug.enabled) debug("broadcasting event %s to %s]", json, target);
+    this.#worker.writeEffect(
+      `${target},${json},${attachments.length},${flagBits(flags)},${ask},${timeout}]`,
+      attachments,
+    );
     // Without such listeners, a broadcast costs the worker nothing for each recipient.
     if (!this.#worker.hasOutgoingListeners) return;
     packet.nsp = this.nsp.name;
@@ -164,15 +169,28 @@ class ClusterAdapter extends Adapter {
   /** @type {Adapter["broadcastWithAck"]} */
   broadcastWithAck(packet, options, reportClients, ack) {
     const servers = this.#worker.workerCount;
+    // Socket.IO expects one report for each server. Without them it reports a timeout, with the answers so far.
+    const report = (/** @type {number} */ answers) => {
+      for (let i = 0; i < servers; i++) reportClients(i === 0 ? answers : 0);
+    };
+    this.askClients(packet, options, report, ack);
+  }
+
+  /**
+   * @param {Packet} packet
+   * @param {BroadcastOptions} options
+   * @param {(answers: number) => void} complete called if all clients have answered in time
+   * @param {(value: unknown) => void} ack
+   */
+  askClients(packet, options, complete, ack) {
     let answers = 0;
     /** @param {unknown[]} args */
     const answer = (args) => {
       answers += 1;
       ack(args[0]);
     };
-    // Socket.IO expects one report for each server. Without them it reports a timeout, with the answers so far.
     const end = (/** @type {boolean} */ isComplete) => {
-      for (let i = 0; isComplete && i < servers; i++) reportClients(i === 0 ? answers : 0);
+      if (isComplete) complete(answers);
     };
     const target = this.#target("emit", options);
     if (target === undefined) return end(true);
@@ -202,6 +220,12 @@ class ClusterAdapter extends Adapter {
     return new Set((await this.fetchSockets({ rooms })).map(({ id }) => id));
   }
 
+  /** As in the Redis adapter, the ids of the sockets are rooms too. */
+  async allRooms() {
+    const sockets = await this.fetchSockets({ rooms: new Set() });
+    return new Set(sockets.flatMap(({ rooms }) => roomNames(rooms)));
+  }
+
   /** @type {Adapter["addSockets"]} */
   addSockets(options, rooms) {
     this.#change("sockets_join", options, roomNames(rooms), () => super.addSockets(options, rooms));
@@ -227,7 +251,7 @@ class ClusterAdapter extends Adapter {
     const { local, session } = options.flags ?? {};
     // This worker's copy of a session can be old, so the cluster alone applies a filter.
     if (local || !session) changeOwnSockets();
-    if (!local) this.#worker.write(`${this.#target(kind, options)},${JSON.stringify(argument)}]`);
+    if (!local) this.#worker.writeEffect(`${this.#target(kind, options)},${JSON.stringify(argument)}]`);
   }
 
   /** @type {Adapter["serverSideEmit"]} */

@@ -5,8 +5,9 @@ const { setTimeout: delay } = require("node:timers/promises");
 const { Connection } = require("./engine");
 const { SocketHandle, Stage } = require("./handle");
 const { Link } = require("./link");
+const { recoverySetting } = require("./node-settings");
 const { SESSIONS_FIX } = require("./options");
-const { PROBE_EVENT } = require("./server-events");
+const { PAST_ADAPTER_EVENT, PROBE_EVENT } = require("./server-events");
 const { ACTIVE_EVENT } = require("./standby");
 const { warn } = require("./warnings");
 
@@ -68,6 +69,8 @@ class Dispatcher {
   hasSessions = false;
   /** @type {"dialling" | "serving" | "drained" | "released"} */
   state = "dialling";
+  /** @type {string | undefined} why this worker has refused the node */
+  objection;
   #hasPlacement = false;
   /** By the last frame `lease`. */
   #isChosen = false;
@@ -107,6 +110,7 @@ class Dispatcher {
 
   /** @param {any[]} frame */
   receive(frame) {
+    if (this.objection) return;
     const forSocket = SOCKET_FRAMES[frame[0]];
     if (!forSocket) return this.#otherFrames[frame[0]]?.(frame);
     const handle = this.handles.get(frame[1]);
@@ -116,6 +120,11 @@ class Dispatcher {
   /** @type {Record<string, (frame: any[]) => void>} */
   #otherFrames = {
     welcome: ([, welcome]) => {
+      const recovery = this.#worker.options.keepsAdapter && recoverySetting(welcome.settings);
+      if (recovery) {
+        this.objection = `FLOTILLA_ADAPTER=keep does not work with ${recovery} of the node at ${this.url.host}: a client would recover without the packets of old servers. Remove that setting until the move is complete`;
+        return this.link.fail({ reason: this.objection });
+      }
       this.state = "serving";
       this.#sweeps ??= setInterval(() => this.#sweep(), SWEEP_INTERVAL_MS).unref();
       this.maxDataBytes = welcome.max_data_bytes;
@@ -127,6 +136,7 @@ class Dispatcher {
     },
     lease: ([, , isActive]) => {
       this.#isChosen = isActive === true;
+      if (this.stoppedAt === 0) this.#worker.noteRole();
       this.#worker.standby.leased();
     },
     workers: ([, count]) => {
@@ -182,23 +192,30 @@ class Dispatcher {
     if (reconnects && this.stoppedAt !== 0 && !this.#connections.has(c)) return;
     const connection = this.#connections.get(c) ?? new Connection(engine, this, c, details);
     this.#connections.set(c, connection);
+    if (!this.#isChosen && this.isActive) this.#worker.noteRole();
     const handle = new SocketHandle(this, connection, { number, id, namespace, stage, auth, rooms, data, session });
-    if (reconnects && stage === Stage.RECOVERED && handle.isHandedOver) handle.reconnect();
+    // With a kept adapter, a connected socket has missed the packets of old servers while it had no worker.
+    if (reconnects && handle.isHandedOver && (stage === Stage.RECOVERED || options.keepsAdapter)) handle.reconnect();
     else if (connection.readyState !== "open" && stage !== Stage.NEW) handle.reconnect();
     else connection.connect(handle, { ...auth });
   }
 
   /** @param {any[]} frame */
   #serverEvent([, name, args, q]) {
+    const isWrapped = args[0] === PAST_ADAPTER_EVENT;
+    const namespace = this.#worker.server._nsps.get(name);
+    if (isWrapped && (this.#worker.options.keepsAdapter || !namespace))
+      return q === 0 ? undefined : this.link.send("server_answer", q, [[]]);
+    if (isWrapped) args.shift();
     let isAnswered = false;
     /** @param {unknown} value */
     const answer = (value) => {
-      if (!isAnswered) this.link.send("server_answer", q, [value]);
+      if (!isAnswered) this.link.send("server_answer", q, [isWrapped ? [value] : value]);
       isAnswered = true;
     };
     if (args[0] === PROBE_EVENT) return answer(true);
     if (args[0] === ACTIVE_EVENT) return answer(this.#worker.standby.answer());
-    this.#worker.server._nsps.get(name)?._onServerSideEmit(q === 0 ? args : [...args, answer]);
+    namespace?._onServerSideEmit(q === 0 ? args : [...args, answer]);
   }
 
   /**

@@ -1,6 +1,7 @@
 // The link's side of one socket: its admission, the packets in both directions, its `data`, and its end.
 "use strict";
 
+const { debug } = require("./debug");
 const { PacketType } = require("./engine");
 const { encode } = require("./payload");
 const { PendingAcks } = require("./pending-acks");
@@ -146,7 +147,8 @@ class SocketHandle {
       this.#pendingAcks.add(ack, this.link.readAt);
     }
     this.touch();
-    this.socket.onevent({ type: PacketType.EVENT, data: args, id: ack === 0 ? undefined : ack });
+    if (debug.enabled) debug("got event %j from %s", args, this.id);
+    this.socket.onevent({ type: PacketType.EVENT, nsp: this.namespace, data: args, id: ack === 0 ? undefined : ack });
   }
 
   /**
@@ -163,6 +165,7 @@ class SocketHandle {
     connection.writtenAt = link.step;
     this.touch();
     const { json, attachments } = encode(packet.data);
+    if (debug.enabled) debug("sending %s %s to %s", packet.type === PacketType.ACK ? "ack" : "event", json, this.id);
     const fields = `${this.number},${json},${attachments.length}`;
     if (packet.type === PacketType.ACK) {
       this.#pendingAcks.delete(packet.id);

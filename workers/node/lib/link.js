@@ -235,6 +235,11 @@ class Link {
     this.#bytes = 0;
   }
 
+  /** @param {Failure} failure */
+  fail(failure) {
+    this.#ws.fail(failure);
+  }
+
   async close() {
     this.flush();
     this.#ws.close();

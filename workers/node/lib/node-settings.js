@@ -166,4 +166,11 @@ function differingSettings(options, namespaces, settings) {
   return Array.from(sections, ([section, lines]) => [`[${section}]`, ...lines].join("\n")).join("\n\n");
 }
 
-module.exports = { differingSettings };
+/**
+ * @param {Table} settings of a node
+ * @returns {string | undefined} the key of a setting that enables recovery
+ */
+const recoverySetting = (settings = {}) =>
+  Object.keys(settings).find((key) => key.endsWith(".recovery") && settings[key]);
+
+module.exports = { differingSettings, recoverySetting };

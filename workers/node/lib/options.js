@@ -65,6 +65,19 @@ function role() {
   return value;
 }
 
+function keepsAdapter() {
+  const value = variable("FLOTILLA_ADAPTER");
+  if (value && value !== "keep") throw new Error(`FLOTILLA_ADAPTER is "${value}". Set it to keep, or remove it`);
+  return value === "keep";
+}
+
+function standbyEmits() {
+  const value = variable("FLOTILLA_STANDBY_EMITS");
+  if (value && value !== "local" && value !== "cluster")
+    throw new Error(`FLOTILLA_STANDBY_EMITS is "${value}". Set it to local or cluster`);
+  return value;
+}
+
 /**
  * The worker's own variable outranks the setting `compatibility` of its node.
  * @param {{ compatibility?: string | null }} welcome
@@ -93,7 +106,7 @@ function readOptions(options) {
     localPaths = variable("FLOTILLA_LOCAL_PATHS")?.split(/\s*,\s*/) ?? [],
     name = variable("FLOTILLA_WORKER_NAME") ?? `${hostname().slice(0, 50)}-${process.pid}`,
     tls = tlsOfEnvironment(),
-    handover = variable("FLOTILLA_HANDOVER") ?? defaults.handover,
+    handover = variable("FLOTILLA_HANDOVER") ?? (keepsAdapter() ? "reconnect" : defaults.handover),
     // `FLOTILLA_DRAIN_TIMEOUT` is a setting of the nodes.
     drainTimeout = Number(variable("FLOTILLA_WORKER_DRAIN_TIMEOUT") ?? 5000),
     ...unknown
@@ -108,6 +121,11 @@ function readOptions(options) {
   if (typeof application !== "string") throw new Error('Set flotilla.application to a name, such as "chat"');
   if (!["seamless", "reconnect"].includes(handover))
     throw new Error('Set FLOTILLA_HANDOVER (or the option flotilla.handover) to "seamless" or "reconnect"');
+  if (keepsAdapter() && handover === "seamless") {
+    throw new Error(
+      'FLOTILLA_ADAPTER=keep needs the handover "reconnect": between two workers, a client would miss the packets of old servers. Remove FLOTILLA_HANDOVER (or the option flotilla.handover)',
+    );
+  }
   if (!Number.isFinite(drainTimeout) || drainTimeout < 0) {
     throw new Error(
       "Set FLOTILLA_WORKER_DRAIN_TIMEOUT (or the option flotilla.drainTimeout) to a number of milliseconds, such as 5000",
@@ -135,6 +153,8 @@ function readOptions(options) {
     tls,
     handover,
     drainTimeout,
+    keepsAdapter: keepsAdapter(),
+    standbyEmits: standbyEmits(),
   };
 }
 
@@ -149,6 +169,7 @@ module.exports = {
   allowsSeveralServers,
   defaults,
   isChosenServer,
+  keepsAdapter,
   readOptions,
   role,
   tlsOfEnvironment,

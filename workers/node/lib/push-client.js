@@ -97,7 +97,7 @@ class PushClient {
   constructor(options) {
     const {
       url = variable("FLOTILLA_PUSH_URL") ?? "",
-      key = variable("FLOTILLA_PUSH_KEY") ?? "",
+      key = variable("FLOTILLA_PUSH_KEY"),
       tls = tlsOfEnvironment(),
       timeout = Number(variable("FLOTILLA_PUSH_TIMEOUT") ?? 30_000),
       ...unknown
@@ -109,13 +109,14 @@ class PushClient {
       .split(",")
       .map(baseUrl)
       .map((base) => ({ base, agent: new (base.protocol === "https:" ? https : http).Agent(agentOptions) }));
-    if (typeof key !== "string" || !/^[ -~]+$/.test(key.trim()))
+    // A node for development has no keys.
+    if (key !== undefined && (typeof key !== "string" || !/^[ -~]+$/.test(key.trim())))
       throw new Error(`The key is missing or invalid. ${KEY_FIX}`);
     if (typeof timeout !== "number" || !(timeout >= 0 && timeout <= MAX_TIMEOUT_MS))
       throw new Error(
         `Set FLOTILLA_PUSH_TIMEOUT (or the option timeout) to a number of milliseconds, up to ${MAX_TIMEOUT_MS}`,
       );
-    this.#key = key.trim();
+    this.#key = key?.trim();
     this.#timeout = timeout;
     this.#turn = randomInt(this.#nodes.length);
   }
@@ -129,7 +130,7 @@ class PushClient {
    */
   async post(name, body, isKeyed, calledAt) {
     const headers = {
-      authorization: `Bearer ${this.#key}`,
+      ...(this.#key && { authorization: `Bearer ${this.#key}` }),
       "content-type": "application/json",
       ...(isKeyed && { "idempotency-key": randomUUID() }),
     };

@@ -8,6 +8,8 @@ const { warn } = require("./warnings");
 
 /** The package answers this event itself. That tells a handler that gives no answer from a worker that is out of reach. */
 const PROBE_EVENT = "$flotilla:probe";
+/** Wraps an event that the workers with a kept adapter get from there. The answer is a list of no value or one. */
+const PAST_ADAPTER_EVENT = "$flotilla:past-adapter";
 /** Shortly before the node gives a question up, after 5 s. */
 const PROBE_AFTER_MS = 4000;
 
@@ -48,6 +50,14 @@ class ServerEvents {
   }
 
   /**
+   * Reaches only the workers without FLOTILLA_ADAPTER=keep. Both kinds run during the last deployment of a move.
+   * @type {ServerEvents["emit"]}
+   */
+  emitPastAdapter(namespace, args, callback) {
+    this.emit(namespace, [PAST_ADAPTER_EVENT, ...args], callback && ((error, lists) => callback(error, lists.flat())));
+  }
+
+  /**
    * @param {string} namespace
    * @param {unknown[]} args
    * @param {(isComplete: boolean, answers: unknown[], code?: string) => void} end
@@ -83,4 +93,4 @@ class ServerEvents {
   }
 }
 
-module.exports = { PROBE_EVENT, ServerEvents };
+module.exports = { PAST_ADAPTER_EVENT, PROBE_EVENT, ServerEvents };

@@ -4,9 +4,11 @@
 const { ClusterAdapter } = require("./adapter");
 const { identityParser } = require("./engine");
 const { noteServer, noteStart } = require("./idle-process");
+const { KeptAdapter } = require("./kept-adapter");
 const { addLocalSessions } = require("./local-sessions");
 const { watchNestHandlers } = require("./nestjs");
 const official = require("./official");
+const { warnOfOldEmitter } = require("./old-senders");
 const { isChosenServer, readOptions, role } = require("./options");
 const { ClientProxy } = require("./proxy");
 const { filteringAdapters } = require("./session-api");
@@ -33,7 +35,7 @@ function createWorker(flotilla) {
 function clusterOptions(worker) {
   // Socket.IO calls it with `new`, which an arrow function does not allow.
   function adapter(/** @type {unknown} */ namespace) {
-    return new ClusterAdapter(namespace, worker);
+    return new (worker.options.keepsAdapter ? KeptAdapter : ClusterAdapter)(namespace, worker);
   }
   return { adapter, parser: identityParser };
 }
@@ -71,7 +73,14 @@ class Server extends official.Server {
   adapter(...args) {
     // The constructor of Socket.IO sets the first adapter, before this class has its fields.
     if (args.length === 0 || !super.adapter() || !this.#worker) return super.adapter(...args);
-    warn("The adapter is ignored, because the cluster does its work. Remove it");
+    if (this.#worker.options.keepsAdapter) {
+      this.#worker.oldAdapter = args[0];
+      for (const namespace of this._nsps.values()) namespace.adapter.keep(args[0]);
+    } else {
+      warn(
+        "The adapter is ignored, because the cluster does its work. Remove it. If other servers or emitters still use it, they reach no client here: set FLOTILLA_ADAPTER=keep",
+      );
+    }
     return this;
   }
 
@@ -86,6 +95,10 @@ class Server extends official.Server {
   /** @param {unknown} filter */
   session(filter) {
     return this.sockets.session(filter);
+  }
+
+  isActive() {
+    return this.#worker?.standby.isActive ?? true;
   }
 
   /** @param {import("./presence").Handler} handler */
@@ -120,6 +133,11 @@ class Server extends official.Server {
     httpServer.on("listening", start);
     httpServer.on("close", () => worker.stop());
     if (httpServer.listening) start();
+    // With @socket.io/sticky, only the primary process listens. This listener is the only trace of `setupWorker(io)`.
+    worker.engine.on("newListener", (event, listener) => {
+      if (event === "connection" && String(listener).includes("sticky:connection"))
+        setImmediate(() => worker.isStopped || this.#start("it has called setupWorker() of @socket.io/sticky"));
+    });
   }
 
   /** @param {unknown[]} args */
@@ -138,6 +156,7 @@ class Server extends official.Server {
   #start(why) {
     if (!this.#worker || role() === "job") return Promise.resolve();
     noteStart(why);
+    Object.keys(require.cache ?? {}).forEach(warnOfOldEmitter);
     return this.#worker.start();
   }
 

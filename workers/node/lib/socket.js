@@ -101,8 +101,12 @@ class Socket extends official.Socket {
    * @param {Function} listener
    */
   once(event, listener) {
+    // `off` does not find a listener that an instrumentation has wrapped.
+    let hasRun = false;
     /** @param {unknown[]} args */
     const counted = (...args) => {
+      if (hasRun) return undefined;
+      hasRun = true;
       this.off(event, counted);
       return handleOf(this).call(listener, this, args);
     };

@@ -16,6 +16,7 @@ const { Questions } = require("./questions");
 const { ServerEvents } = require("./server-events");
 const { unwatchProcess, watchProcess, workers } = require("./shutdown");
 const { Standby } = require("./standby");
+const { StandbyEmits } = require("./standby-emits");
 const { warn, warnOnce } = require("./warnings");
 
 const MAX_BACKLOG_BYTES = 16 * 1024 * 1024;
@@ -24,6 +25,11 @@ const MAX_REDIAL_MS = 1000;
 const LINK_WAIT_MS = 5000;
 /** The close code for a cluster that runs another application. All its nodes would say the same. */
 const OTHER_APPLICATION = 4409;
+/** An application may listen before it has connected to Redis. */
+const ADAPTER_WAIT_MS = 10_000;
+const NO_ADAPTER =
+  "FLOTILLA_ADAPTER is keep, but the application has set no adapter, so its clients would miss the packets of old servers. " +
+  "Call io.adapter() before the server listens, or remove the variable";
 const JOB_EMITS =
   "A broadcast reaches nobody, because FLOTILLA_ROLE is job. A job emits with @flotilla/socket.io/emitter";
 const TWO_SERVERS =
@@ -68,6 +74,10 @@ class Worker {
   serverEvents = new ServerEvents(this);
   /** @type {Standby} */
   standby = new Standby(this);
+  /** @type {StandbyEmits} */
+  standbyEmits = new StandbyEmits(this);
+  /** @type {unknown} with FLOTILLA_ADAPTER=keep: the argument of `io.adapter()` */
+  oldAdapter;
   workerCount = 1;
   hasOutgoingListeners = false;
   /** @type {any} the Socket.IO server, whose private methods have no types */
@@ -156,7 +166,11 @@ class Worker {
 
   /** @param {AbortSignal} signal */
   async #keepLinked(signal) {
-    const { urls } = this.options;
+    const { urls, keepsAdapter } = this.options;
+    for (let waited = 0; keepsAdapter && !this.oldAdapter && !signal.aborted; waited += 50) {
+      if (waited >= ADAPTER_WAIT_MS) throw new Error(NO_ADAPTER);
+      await delay(50);
+    }
     let failures = 0;
     /** @type {Set<URL>} One node alone may refuse because it lags behind a change of the settings. */
     const refusing = new Set();
@@ -179,11 +193,11 @@ class Worker {
         continue;
       }
       turn += 1;
-      const fault = misconfiguration(url, failure, this.options.application);
+      const fault = dispatcher.objection ?? misconfiguration(url, failure, this.options.application);
       const isNewFault = fault !== undefined && !refusing.has(given);
       if (fault) refusing.add(given);
       else refusing.delete(given);
-      const isLasting = refusing.size === urls.length || failure.status === OTHER_APPLICATION;
+      const isLasting = refusing.size === urls.length || failure.status === OTHER_APPLICATION || dispatcher.objection;
       if (isLasting && !this.#clientAddress) throw new Error(fault);
       if (isNewFault || (dispatcher.state !== "released" && failures <= urls.length)) {
         warn(
@@ -206,18 +220,31 @@ class Worker {
     this.#clientAddress = { node, path: path.replace(/\/$/, "") };
     this.#compareSettings(url, welcome);
     this.engine.isFailureFinal = actsLike012(welcome);
-    this.#backlogBytes = 0;
-    const backlog = this.#backlog.splice(0);
-    const known = backlog.filter(([frame]) => this.#dispatcher?.hasSessions || !frame.startsWith('["where"'));
-    if (known.length < backlog.length)
-      warn(
-        `Calls with a session filter were dropped, because the node at ${url.host} has no sessions for workers. ${SESSIONS_FIX}`,
-      );
-    for (const [frame, attachments] of known) this.write(frame, attachments);
+    this.standbyEmits.linked(welcome);
+    this.#sendBacklog();
     this.fetches.retry();
     this.presence.linked(welcome);
     this.standby.linked(welcome);
     this.#events.emit("linked");
+  }
+
+  /** Called when a lease or a connection has shown whether this worker is active. */
+  noteRole() {
+    this.standbyEmits.noteRole();
+    this.#sendBacklog();
+  }
+
+  #sendBacklog() {
+    if (this.#backlog.length === 0 || this.standbyEmits.mustWait) return;
+    this.#backlogBytes = 0;
+    const { isMuted } = this.standbyEmits;
+    const backlog = this.#backlog.splice(0).filter(([frame]) => !isMuted || frame.startsWith('["server_emit"'));
+    const known = backlog.filter(([frame]) => this.#dispatcher?.hasSessions || !frame.startsWith('["where"'));
+    if (known.length < backlog.length)
+      warn(
+        `Calls with a session filter were dropped, because the node at ${this.#dispatcher?.url.host} has no sessions for workers. ${SESSIONS_FIX}`,
+      );
+    for (const [frame, attachments] of known) this.write(frame, attachments);
   }
 
   /**
@@ -225,7 +252,10 @@ class Worker {
    * @param {import("./link").Welcome} welcome
    */
   #compareSettings({ host }, { path, settings }) {
-    const namespaces = [...this.server._nsps.keys()];
+    const { keepsAdapter } = this.options;
+    if (keepsAdapter && this.givenOptions.connectionStateRecovery)
+      warnOnce("recovery", "connectionStateRecovery has no effect for moved clients while FLOTILLA_ADAPTER is keep");
+    const namespaces = keepsAdapter ? [] : [...this.server._nsps.keys()];
     const toml = differingSettings(this.givenOptions, namespaces, {
       ...settings,
       "engine.path": path.replace(/\/$/, ""),
@@ -260,6 +290,25 @@ class Worker {
       warnOnce("job", JOB_EMITS);
       return false;
     }
+    return this.#store(frame, attachments);
+  }
+
+  /**
+   * Like `write`, for a frame that clients notice: a broadcast, or a change of a target.
+   * @param {string} frame
+   */
+  writeEffect(frame, attachments = NO_ATTACHMENTS) {
+    const { standbyEmits } = this;
+    standbyEmits.noteEmit();
+    if (standbyEmits.mustWait) this.#store(frame, attachments);
+    else if (!standbyEmits.isMuted) this.write(frame, attachments);
+  }
+
+  /**
+   * @param {string} frame
+   * @param {readonly Buffer[]} attachments
+   */
+  #store(frame, attachments) {
     if (this.#backlogBytes > MAX_BACKLOG_BYTES) return false;
     this.#backlog.push([frame, attachments]);
     this.#backlogBytes += frameBytes(frame, attachments);

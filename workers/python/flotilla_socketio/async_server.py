@@ -121,6 +121,7 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
         process.announce(reason)
         outermost.connect(self)
         try:
+            bridge.join_queue()
             await self._uplink.serve(bridge.nodes)
         except ConfigurationError as error:
             process.fail(error)
@@ -177,7 +178,10 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
     ) -> None:
         """With `session`, a client's session must also have each of these keys with an equal value."""
         rooms = target_rooms(to, room)
-        if emitter := self._pushing():
+        if kept := self._kept(rooms, namespace, session, ignore_queue):
+            await kept.emit(event, data, namespace or "/", rooms, skip_sid, callback)
+            await self._pace(kept.bridge)
+        elif emitter := self._pushing():
             await asyncio.to_thread(emitter.emit, event, data, namespace, rooms, skip_sid, callback, session=session)
         elif bridge := self.bridge:
             bridge.emit(event, data, namespace or "/", rooms, skip_sid, callback, ignore_queue, session)
@@ -200,7 +204,9 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
     async def enter_room(
         self, sid: str | None, room: Any, namespace: str | None = None, *, session: Filter | None = None
     ) -> None:
-        if emitter := self._pushing():
+        if kept := self._kept(sid, namespace, session):
+            await kept.change_room("join", sid, room, namespace or "/")
+        elif emitter := self._pushing():
             await asyncio.to_thread(emitter.enter_room, sid, namespace, room, session=session)
         elif self.bridge:
             self.bridge.change_room("join", sid, room, namespace or "/", session)
@@ -211,7 +217,9 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
     async def leave_room(
         self, sid: str | None, room: Any, namespace: str | None = None, *, session: Filter | None = None
     ) -> None:
-        if emitter := self._pushing():
+        if kept := self._kept(sid, namespace, session):
+            await kept.change_room("leave", sid, room, namespace or "/")
+        elif emitter := self._pushing():
             await asyncio.to_thread(emitter.leave_room, sid, namespace, room, session=session)
         elif self.bridge:
             self.bridge.change_room("leave", sid, room, namespace or "/", session)
@@ -220,7 +228,9 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
                 await super().leave_room(one, room, namespace)
 
     async def close_room(self, room: Any, namespace: str | None = None) -> None:
-        if emitter := self._pushing():
+        if kept := self._kept(room, namespace, None):
+            await kept.close_room(room, namespace or "/")
+        elif emitter := self._pushing():
             await asyncio.to_thread(emitter.close_room, room, namespace)
         elif self.bridge:
             self.bridge.close_room(room, namespace or "/")
@@ -235,7 +245,9 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
         *,
         session: Filter | None = None,
     ) -> None:
-        if emitter := self._pushing():
+        if kept := self._kept(sid, namespace, session, ignore_queue):
+            await kept.disconnect(sid, namespace or "/")
+        elif emitter := self._pushing():
             await asyncio.to_thread(emitter.disconnect, sid, namespace, session=session)
         elif self.bridge:
             await self.bridge.disconnect(sid, namespace or "/", session)

@@ -7,24 +7,34 @@ from flotilla_worker.session import Filter, checked_filter, is_same
 
 from . import process
 from .bridge import Bridge, Runner
+from .kept_manager import KeptManager, is_queue
 from .launch import launch
 from .options import option_warnings
 from .proxy import client_url
 from .queues import has_push
 from .sessions import Session
-from .settings import has_cluster, log, session_keys
+from .settings import has_cluster, keeps_adapter, log, session_keys
 from .versions import version_warnings
+
+
+def is_kept_emitter(manager: Any) -> bool:
+    return keeps_adapter() and is_queue(manager) and manager.write_only
 
 
 def prepare(options: dict[str, Any]) -> dict[str, Any]:
     """Returns the options for the class of python-socketio."""
     if isinstance(options.get("client_manager"), Emitter | AsyncEmitter):
         return {**options, "client_manager": None}
+    if is_kept_emitter(options.get("client_manager")):
+        return options
     if not has_cluster():
         log.warning("FLOTILLA_URL is not set, so python-socketio serves the clients itself")
         return options
-    if options.get("client_manager") is not None:
-        log.warning("the message queue of client_manager is not used: the cluster replaces it")
+    if options.get("client_manager") is not None and not keeps_adapter():
+        log.warning(
+            "the message queue of client_manager is not used: the cluster replaces it. If other servers or emitters "
+            "still use it, they reach no client here: set FLOTILLA_ADAPTER=keep"
+        )
     return {**options, "client_manager": None}
 
 
@@ -39,6 +49,8 @@ class BaseServer:
 
     def _open_emitter(self, manager: object) -> bool:
         """Returns whether the server is only there to emit, as one with a write-only manager is."""
+        if is_kept_emitter(manager):
+            return True
         emitter = manager.blocking if isinstance(manager, AsyncEmitter) else manager
         if isinstance(emitter, Emitter):
             self._emitter = emitter
@@ -47,6 +59,15 @@ class BaseServer:
         if self._emitter and not self._emitter.json:
             self._emitter.json = self.packet_class.json  # type: ignore[attr-defined]
         return self._emitter is not None and self._emitter is emitter
+
+    def _kept(
+        self, to: object, namespace: str | None, session: Filter | None, ignore_queue: bool = False
+    ) -> KeptManager | None:
+        """The kept manager, if a call also concerns old servers. These would take a filter for "everybody"."""
+        bridge = self.bridge
+        if not (bridge and bridge.kept) or ignore_queue or session is not None or bridge.emits.is_muted:
+            return None
+        return None if to in ([], (), set()) or bridge.registry.get(to, namespace or "/") else bridge.kept
 
     def _pushing(self) -> Emitter | None:
         """A process that imports the application but serves nobody, such as a task queue, has no link."""
@@ -98,6 +119,10 @@ class BaseServer:
         if self.bridge:
             return self.bridge.transport(sid, namespace)
         return super().transport(sid, namespace)  # type: ignore[misc, no-any-return]
+
+    def is_active(self) -> bool:
+        """False for a standby of the placement "single", and for a worker without a link. True without a cluster."""
+        return self.bridge.standby.is_active if self.bridge else True
 
     def epoch(self, sid: str, namespace: str | None = None) -> int | None:
         """A number that grows with each move of this client's placement key. A database can refuse late writes by it.

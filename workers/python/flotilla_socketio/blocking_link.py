@@ -54,6 +54,7 @@ class BlockingUplink:
             stream.socket.settimeout(NODE_WAIT)
             websocket.send(nodes.hello())
             frames = read_frames(websocket)
+            nodes.check(frames[0][1])
             nodes.linked()
             BlockingLink(self, websocket, url, frames).serve()
 

@@ -5,7 +5,6 @@ from collections.abc import Callable, Hashable
 from contextvars import Context, copy_context
 from typing import Any, Protocol
 
-from flotilla_worker.backlog import Backlog
 from flotilla_worker.codec import arguments, encode
 from flotilla_worker.members import Members
 from flotilla_worker.namespaces import Namespaces
@@ -13,18 +12,22 @@ from flotilla_worker.outbox import Outbox
 from flotilla_worker.payload import Payload, encode_frame, frame_with_args, room_name, room_names, socket_frame
 from flotilla_worker.presence import Presence
 from flotilla_worker.session import Filter, checked_filter, filtered, has_sessions, require_sessions
-from flotilla_worker.settings import Nodes
+from flotilla_worker.settings import ConfigurationError, Nodes
+from flotilla_worker.standby_emits import StandbyEmits
 
 from .contexts import inherit, running_context
 from .dispatcher import Dispatcher, Job
+from .kept_manager import NO_QUEUE, KeptManager, is_queue, object_to_recovery
 from .middleware import Replay
 from .options import node_settings
 from .proxy import ClientPort
 from .registry import Registry
 from .sessions import Session
-from .settings import log, reconnects_at_handover, session_keys
+from .settings import keeps_adapter, log, reconnects_at_handover, session_keys
 from .socket import Socket, current
 from .standby import Standby
+
+MAX_IDS_IN_FRAME = 1000
 
 
 class Runner(Protocol):
@@ -59,11 +62,21 @@ class Bridge:
         self.standby = Standby(self)
         self.presence = Presence(log, can_await=server.is_asyncio_based())
         self.members = Members(lambda: self.is_started and not self.has_ended)
+        self.emits = StandbyEmits(log)
+        manager = options.get("client_manager")
+        self.kept = KeptManager(self, manager) if keeps_adapter() and is_queue(manager) else None
         self._options = options
         self._dispatcher: Dispatcher | None = None
         self._asks = itertools.count(1)
-        self._backlog = Backlog(log)
         self._warnings: set[str] = set()
+
+    def join_queue(self) -> None:
+        """Called before the first link. Raises `ConfigurationError`."""
+        if self.kept:
+            self.nodes.objection = object_to_recovery
+            self.kept.listen()
+        elif keeps_adapter():
+            raise ConfigurationError(NO_QUEUE)
 
     def add_start_context(self) -> None:
         """Lets handlers also see the caller's context variables. The caller is the web server, and never a request."""
@@ -84,7 +97,7 @@ class Bridge:
             dispatcher = self._dispatcher = Dispatcher(self, outbox, welcome)
             self.standby.note_link(welcome, local_host)
             self.client_port = ClientPort.of(url, welcome)
-            self._backlog.move_to(outbox)
+            self.emits.note_link(welcome, outbox)
         self.presence.note_link(welcome)
         self.members.note_link(welcome, outbox)
         log.info("linked to the node %s", welcome["node"])
@@ -121,12 +134,6 @@ class Bridge:
 
     def encode(self, args: tuple[object, ...]) -> Payload:
         return encode(args, self.server.packet_class.json)
-
-    def _write(self, frame: Payload) -> None:
-        """Sends a frame that any node can carry out. The caller holds the lock."""
-        if self._dispatcher:
-            return self._dispatcher.outbox.write(frame)
-        self._backlog.add(frame)
 
     def _filtered(self, frame: Payload, session: Filter | None) -> Payload:
         if session is None:
@@ -173,7 +180,7 @@ class Bridge:
         self.server.logger.info('emitting event "%s" to %s [%s]', event, to or "all", namespace)
         rooms, skip = None if to is None else room_names(to), [] if skip_sid is None else room_names(skip_sid)
         # A handler that waits for an answer would never end without it.
-        if (self._is_muted() and not callback) or rooms == []:
+        if (self._is_muted() and not callback) or rooms == [] or self.emits.is_muted:
             return
         args = self.encode((event, *arguments(data)))
         with self.registry.lock:
@@ -187,6 +194,23 @@ class Bridge:
                 self._send(one, args, callback)
             else:
                 self._broadcast(namespace, rooms or [], skip, args, callback, None)
+
+    def emit_to_own(
+        self, sockets: list[Socket], event: str, data: object, callback: Callable[..., object] | None
+    ) -> None:
+        """For sockets of one namespace. Those that are connected share a frame."""
+        args = self.encode((event, *arguments(data)))
+        with self.registry.lock:
+            sids = []
+            for socket in sockets:
+                if socket.outbox.is_closed:
+                    continue
+                if callback or socket.held is not None:
+                    self._send(socket, args, callback)
+                else:
+                    sids.append(socket.sid)
+            for start in range(0, len(sids), MAX_IDS_IN_FRAME):
+                self._broadcast(sockets[0].namespace, sids[start : start + MAX_IDS_IN_FRAME], [], args, None, None)
 
     def _ask(self, callback: Callable[..., object] | None, asked: Socket | None = None) -> int:
         if not callback:
@@ -220,7 +244,7 @@ class Bridge:
         frame = frame_with_args(("emit", namespace, rooms, skip), args, (0, self._ask(callback), 0))
         frame = self._filtered(frame, session)
         if not self._hold(caller, frame):
-            self._write(frame)
+            self.emits.write(frame)
 
     def _reaches_early(self, socket: Socket, rooms: list[str], session: Filter | None) -> bool:
         """Whether python-socketio would send an emit of the `connect` handler to the new socket, too."""
@@ -256,7 +280,7 @@ class Bridge:
     def _select(self, kind: str, sid: object, namespace: str, session: Filter | None, last: object) -> None:
         """For a socket of another worker, or for those of a filter."""
         rooms = [] if sid is None and session is not None else [room_name(sid)]
-        self._write(self._filtered(encode_frame(kind, namespace, rooms, [], last), session))
+        self.emits.write(self._filtered(encode_frame(kind, namespace, rooms, [], last), session))
 
     def close_room(self, room: object, namespace: str) -> None:
         names = [room_name(room)]
@@ -267,7 +291,7 @@ class Bridge:
                 self.registry.leave(socket, room)
             frame = encode_frame("sockets_leave", namespace, names, [], names)
             if not self._hold(current.get(), frame):
-                self._write(frame)
+                self.emits.write(frame)
 
     async def disconnect(self, sid: object, namespace: str, session: Filter | None) -> None:
         with self.registry.lock:

@@ -18,7 +18,7 @@ from flotilla_worker.presence import Batch
 from flotilla_worker.refusals import NodeWarning
 from flotilla_worker.session import has_sessions
 from flotilla_worker.settings import acts_like_0_1_2, drain_seconds
-from flotilla_worker.socket import HANDOVER, NEW
+from flotilla_worker.socket import HANDOVER, NEW, RECOVERED
 
 from .contexts import inherit, inherit_from_middleware
 from .environ import is_origin_allowed
@@ -87,14 +87,17 @@ class Dispatcher:
                     self._receive_for(socket, frame)
             case ["connect", _, connection, *_]:
                 self._bridge.nodes.namespaces.report()
+                self._bridge.emits.note_role(True)
                 keys = self._bridge.session_keys if self.has_sessions else frozenset()
                 with self._registry.lock:
                     self._add(Socket(self.outbox, frame, keys, self._connections.get(connection, [])))
             case ["lease", _, is_active, *_]:
                 self._is_chosen = is_active is True
+                self._bridge.emits.note_role(self._is_chosen)
                 self._bridge.standby.note_lease()
             case ["workers", count, *_]:
                 self._bridge.standby.note_workers(count)
+                self._bridge.emits.worker_count = count
             case ["server_event", _, [event, *_], question, *_] if event == ACTIVE_EVENT and question:
                 self.outbox.send("server_answer", question, [self._bridge.standby.answer()])
             case ["presence", question, events, *_]:
@@ -174,7 +177,9 @@ class Dispatcher:
         return server.namespaces == "*" or any(name in names for names in known)
 
     def _add(self, socket: Socket) -> None:
-        if socket.is_taken_over and self._bridge.reconnects:
+        # With a kept queue, a connected socket has missed the packets of old servers while it had no worker.
+        has_gap = self._bridge.kept and socket.stage not in (NEW, RECOVERED)
+        if has_gap or (socket.is_taken_over and self._bridge.reconnects):
             return self._reconnect(socket)
         # Without a verdict, a new connection waits for the release, and then goes to the next worker.
         if self._last_early_event is not None and not socket.siblings:
@@ -256,10 +261,12 @@ class Dispatcher:
             try:
                 result = await trigger(socket.sid, socket.environ, auth)
             except TypeError as error:
-                # The parameter for `auth` is optional.
-                if socket.auth or not lacks_parameter(error):
+                # The parameter for `auth` is optional. python-socketio tries without it after any `TypeError`.
+                if socket.auth:
                     raise
                 result = await trigger(socket.sid, socket.environ)
+                if not lacks_parameter(error):
+                    self._bridge.warn_once("second connect", f"the handler of 'connect' ran twice, after {error!r}")
         except RefusedError as error:
             return dict(error.error_args)
         except ConnectionRefusedError as error:
@@ -382,6 +389,7 @@ class Dispatcher:
 
     def prepare_release(self) -> None:
         self._has_let_go = True
+        self._bridge.emits.note_release()
         sockets = list(self._sockets.values())
         self._touched.update(sockets)
         if self._bridge.reconnects:

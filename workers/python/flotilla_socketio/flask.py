@@ -150,6 +150,10 @@ class SocketIO(flask_socketio.SocketIO):  # type: ignore[misc]
         """See `Server.members`. As for `emit` of this class, the default is the main namespace."""
         return self.server.members(to, room, namespace, **options)  # type: ignore[no-any-return]
 
+    def is_active(self) -> bool:
+        """See `Server.is_active`."""
+        return self.server is not None and self.server.is_active()
+
     def epoch(self, sid: str, namespace: str | None = None) -> int | None:
         """See `Server.epoch`."""
         return self.server.epoch(sid, namespace)  # type: ignore[no-any-return]

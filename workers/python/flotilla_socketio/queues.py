@@ -10,7 +10,7 @@ from socketio.async_pubsub_manager import AsyncPubSubManager  # type: ignore[imp
 
 from flotilla_worker import AsyncEmitter, Emitter
 
-from .settings import has_cluster, log
+from .settings import has_cluster, keeps_adapter, log
 
 NAMES = ("RedisManager", "KombuManager", "KafkaManager", "ZmqManager", "AsyncRedisManager", "AsyncAioPikaManager")
 # The methods of a manager that publish, and those of an emitter that replace them.
@@ -30,10 +30,14 @@ def has_push() -> bool:
     return bool(os.environ.get("FLOTILLA_PUSH_URL"))
 
 
+def replaces_queues() -> bool:
+    return (has_cluster() or has_push()) and not keeps_adapter()
+
+
 def has_no_readers(manager: Any) -> bool:
     """Whether the manager only publishes, to servers that have moved to the cluster."""
     only_publishes = getattr(manager, "write_only", False) or getattr(manager, "server", None) is None
-    return only_publishes and (has_cluster() or has_push())
+    return only_publishes and replaces_queues()
 
 
 def stand_in(original: type) -> type:
@@ -42,7 +46,7 @@ def stand_in(original: type) -> type:
 
     def create(cls: type, *args: Any, **options: Any) -> object:
         is_write_only = options.get("write_only", args[2] if len(args) > 2 else False)
-        if cls.__bases__ != (original,) or not (has_cluster() or has_push()):
+        if cls.__bases__ != (original,) or not replaces_queues():
             return object.__new__(cls)
         if is_write_only:
             return new_emitter(options.get("json"))

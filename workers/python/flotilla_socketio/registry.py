@@ -2,6 +2,7 @@
 
 import threading
 from collections import Counter
+from collections.abc import Iterable
 from typing import Any
 
 from flotilla_worker.payload import room_name
@@ -83,6 +84,14 @@ class Registry:
                 self.mirror(socket, name, False)
             for name in names:
                 self.mirror(socket, name, True)
+
+    def participants(self, namespace: str, rooms: Iterable[object]) -> list[Socket]:
+        """Looks rooms up as python-socketio does, where the room `None` has all sockets."""
+        with self.lock:
+            index = self._server.manager.rooms.get(namespace, {})
+            # A socket has the room `7` after its own join, but "7" after a join by another worker.
+            sids = {sid for room in rooms for key in {room, room_name(room)} for sid in index.get(key, ())}
+            return [socket for sid in sids if (socket := self.get(sid, namespace))]
 
     def members(self, namespace: str, rooms: list[str] | None) -> list[Socket]:
         """The sockets in any of `rooms`, or all for `None`."""

@@ -28,8 +28,20 @@ def session_keys() -> frozenset[str]:
     return frozenset(key.strip() for key in os.environ.get("FLOTILLA_SESSION_KEYS", "").split(",")) - {""}
 
 
+def keeps_adapter() -> bool:
+    value = os.environ.get("FLOTILLA_ADAPTER", "").strip()
+    if value not in ("", "keep"):
+        raise ConfigurationError(f"FLOTILLA_ADAPTER is {value!r}. Set it to keep, or remove it")
+    return value == "keep"
+
+
 def reconnects_at_handover() -> bool:
-    handover = os.environ.get("FLOTILLA_HANDOVER") or default_handover
+    handover = os.environ.get("FLOTILLA_HANDOVER") or ("reconnect" if keeps_adapter() else default_handover)
     if handover not in ("seamless", "reconnect"):
         raise ConfigurationError(f"FLOTILLA_HANDOVER is {handover!r}. Set it to seamless or reconnect")
+    if keeps_adapter() and handover == "seamless":
+        raise ConfigurationError(
+            'FLOTILLA_ADAPTER=keep needs the handover "reconnect": between two workers, a client would miss the '
+            "packets of old servers. Remove FLOTILLA_HANDOVER"
+        )
     return handover == "reconnect"

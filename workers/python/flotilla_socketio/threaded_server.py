@@ -71,6 +71,7 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
         self.has_run = True
         process.announce(reason)
         try:
+            bridge.join_queue()
             self._uplink.serve(bridge.nodes)
         except ConfigurationError as error:
             process.fail(error)
@@ -117,7 +118,10 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
     ) -> None:
         """With `session`, a client's session must also have each of these keys with an equal value."""
         rooms = target_rooms(to, room)
-        if emitter := self._pushing():
+        if kept := self._kept(rooms, namespace, session, ignore_queue):
+            run_blocking(kept.emit(event, data, namespace or "/", rooms, skip_sid, callback))
+            self._pace(kept.bridge)
+        elif emitter := self._pushing():
             emitter.emit(event, data, namespace, rooms, skip_sid, callback, session=session)
         elif bridge := self.bridge:
             bridge.emit(event, data, namespace or "/", rooms, skip_sid, callback, ignore_queue, session)
@@ -136,7 +140,9 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
     def enter_room(
         self, sid: str | None, room: Any, namespace: str | None = None, *, session: Filter | None = None
     ) -> None:
-        if emitter := self._pushing():
+        if kept := self._kept(sid, namespace, session):
+            run_blocking(kept.change_room("join", sid, room, namespace or "/"))
+        elif emitter := self._pushing():
             emitter.enter_room(sid, namespace, room, session=session)
         elif self.bridge:
             self.bridge.change_room("join", sid, room, namespace or "/", session)
@@ -147,7 +153,9 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
     def leave_room(
         self, sid: str | None, room: Any, namespace: str | None = None, *, session: Filter | None = None
     ) -> None:
-        if emitter := self._pushing():
+        if kept := self._kept(sid, namespace, session):
+            run_blocking(kept.change_room("leave", sid, room, namespace or "/"))
+        elif emitter := self._pushing():
             emitter.leave_room(sid, namespace, room, session=session)
         elif self.bridge:
             self.bridge.change_room("leave", sid, room, namespace or "/", session)
@@ -156,7 +164,9 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
                 super().leave_room(one, room, namespace)
 
     def close_room(self, room: Any, namespace: str | None = None) -> None:
-        if emitter := self._pushing():
+        if kept := self._kept(room, namespace, None):
+            run_blocking(kept.close_room(room, namespace or "/"))
+        elif emitter := self._pushing():
             emitter.close_room(room, namespace)
         elif self.bridge:
             self.bridge.close_room(room, namespace or "/")
@@ -171,7 +181,9 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
         *,
         session: Filter | None = None,
     ) -> None:
-        if emitter := self._pushing():
+        if kept := self._kept(sid, namespace, session, ignore_queue):
+            run_blocking(kept.disconnect(sid, namespace or "/"))
+        elif emitter := self._pushing():
             emitter.disconnect(sid, namespace, session=session)
         elif self.bridge:
             run_blocking(self.bridge.disconnect(sid, namespace or "/", session))

@@ -14,6 +14,7 @@ from .refusals import NodeWarning
 from .session import has_sessions
 from .settings import acts_like_0_1_2, log
 from .socket import HANDOVER, NEW, Socket
+from .standby_emits import StandbyEmits
 
 Handler = Callable[..., object]
 # A client must not be able to call these handlers by sending an event.
@@ -40,6 +41,7 @@ class Dispatcher:
         on_end: Callable[[], None],
         presence: Presence,
         members: Members,
+        emits: StandbyEmits,
     ) -> None:
         self.outbox = outbox
         self.has_sessions = has_sessions(welcome)
@@ -49,6 +51,7 @@ class Dispatcher:
         self._handlers = handlers
         self._spawn = spawn
         self._on_end = on_end
+        self._emits = emits
         self._presence, self._members = presence, members
         presence.note_link(welcome)
         members.note_link(welcome, outbox)
@@ -63,7 +66,12 @@ class Dispatcher:
                 number in self._sockets
             ):
                 self._receive_for(self._sockets[number], frame)
+            case ["lease", _, is_active, *_]:
+                self._emits.note_role(is_active is True)
+            case ["workers", count, *_]:
+                self._emits.worker_count = count
             case ["connect", number, connection, _, _, stage, *_]:
+                self._emits.note_role(True)
                 socket = self._sockets[number] = Socket(self.outbox, self.questions, frame, self.has_sessions)
                 self._spawn(self._admit(socket, connection, stage))
             case ["namespace", question, name, *_]:
@@ -186,6 +194,7 @@ class Dispatcher:
         return True
 
     def prepare_release(self) -> None:
+        self._emits.note_release()
         self._touched.update(self._sockets.values())
         if self._reports_handover:
             self.save_data()

@@ -175,6 +175,7 @@ class Uplink:
             frames = await asyncio.wait_for(read_frames(websocket), NODE_WAIT)
             if self._is_stopping:
                 return
+            nodes.check(frames[0][1])
             nodes.linked()
             open_receiver = functools.partial(self._open_receiver, url, websocket.local_address[0])
             self._link = Link(websocket, frames[0][1], open_receiver, self._tasks)

@@ -6,7 +6,7 @@ import os
 import platform
 import random
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -25,6 +25,10 @@ log = logging.getLogger("flotilla_worker")
 
 class ConfigurationError(Exception):
     """A setting is wrong or a node lacks a feature, so another attempt cannot help."""
+
+
+class UnfitNodeError(ConnectionError):
+    """The worker refuses a node because of its settings."""
 
 
 def worker_name() -> str:
@@ -69,6 +73,8 @@ class Nodes:
 
     def __init__(self, namespaces: Namespaces, url: str | None = None, key: str | None = None) -> None:
         self.namespaces = namespaces
+        # Gets a `welcome`, and returns why the worker cannot use that node.
+        self.objection: Callable[[dict[str, Any]], str | None] = lambda _welcome: None
         urls = [link_url(part) for part in (url or os.environ.get("FLOTILLA_URL", "")).split(",")]
         key = (key or os.environ.get("FLOTILLA_KEY", "")).strip()
         if not (key.isascii() and key.isprintable()):
@@ -92,6 +98,10 @@ class Nodes:
         abilities = {"lease": True, "presence": True, "namespaces": self.namespaces.for_hello()}
         return to_json({"version": 1, "name": worker_name(), "application": application, **abilities})
 
+    def check(self, welcome: dict[str, Any]) -> None:
+        if objection := self.objection(welcome):
+            raise UnfitNodeError(objection)
+
     def linked(self) -> None:
         self._failures, self._was_linked = 0, True
         self._logged_faults.clear()
@@ -102,7 +112,7 @@ class Nodes:
         fault = misconfiguration(node, error)
         (self._refusing.add if fault else self._refusing.discard)(url)
         is_lasting = len(self._refusing) == self._count or close_code(error) == OTHER_APPLICATION
-        if is_lasting and not self._was_linked:
+        if (is_lasting or isinstance(error, UnfitNodeError)) and not self._was_linked:
             raise ConfigurationError(fault) from None
         self._failures += 1
         if fault and fault not in self._logged_faults:
@@ -118,6 +128,8 @@ def close_code(error: BaseException) -> int | None:
 
 
 def misconfiguration(node: str, error: BaseException) -> str | None:
+    if isinstance(error, UnfitNodeError):
+        return str(error)
     if isinstance(error, InvalidStatus) and error.response.status_code == 401:
         return f"The node at {node} refused the key. {KEY_FIX}"
     if isinstance(error, InvalidStatus) and error.response.status_code in (200, 400, 404):

@@ -2,11 +2,9 @@
 
 import asyncio
 import signal
-import threading
 from collections.abc import Callable, Iterable
 from typing import Any, TypeVar
 
-from .backlog import Backlog
 from .dispatcher import Dispatcher, Handler
 from .fetches import Fetches, Rows
 from .link import Uplink
@@ -17,6 +15,7 @@ from .payload import Payload, encode_args, encode_frame, frame_with_args, room_n
 from .presence import P, Presence, check_handler
 from .session import Filter, filtered, require_sessions
 from .settings import Nodes, log
+from .standby_emits import StandbyEmits
 
 H = TypeVar("H", bound=Handler)
 Rooms = str | int | Iterable[str | int]
@@ -34,10 +33,8 @@ class Worker:
         self._dispatcher: Dispatcher | None = None
         self._fetches = Fetches(self.linked)
         self._is_serving = False
-        self._backlog = Backlog(log)
+        self._emits = StandbyEmits(log)
         self._presence, self._members = Presence(log, can_await=True), Members(lambda: self._is_serving)
-        # Keeps the frames of other threads behind the backlog.
-        self._lock = threading.Lock()
 
     def on(self, event: str, namespace: str = "/") -> Callable[[H], H]:
         """Registers a function or a coroutine function. It gets the socket and the arguments, and returns the ack."""
@@ -151,20 +148,21 @@ class Worker:
             raise ValueError(f"A namespace starts with a slash: /{namespace}")
         rooms = [] if to is None else room_names(to)
         if rooms or to is None:
-            self._write(encode_frame(kind, namespace, rooms, room_names(skip), last), session)
+            self._write(encode_frame(kind, namespace, rooms, room_names(skip), last), session, kind == "fetch")
         return bool(rooms) or to is None
 
-    def _write(self, frame: Payload, session: Filter | None) -> None:
+    def _write(self, frame: Payload, session: Filter | None, is_query: bool = False) -> None:
         if session is not None:
             frame = filtered(frame, session)
         self._require_serving()
-        with self._lock:
-            dispatcher = self._dispatcher
-            if not dispatcher or dispatcher.outbox.is_closed:
-                return self._backlog.add(frame)
-            if session is not None:
-                require_sessions(dispatcher.has_sessions)
-            dispatcher.outbox.write(frame)
+        dispatcher = self._dispatcher
+        if session is not None and dispatcher and not dispatcher.outbox.is_closed:
+            require_sessions(dispatcher.has_sessions)
+        (dispatcher.outbox if dispatcher and is_query else self._emits).write(frame)
+
+    def is_active(self) -> bool:
+        """False for a standby of the placement "single", and for a worker without a link."""
+        return self._emits.is_active
 
     def stop(self) -> None:
         """Makes `serve` hand the clients over and return."""
@@ -187,11 +185,17 @@ class Worker:
 
     def _open(self, _url: str, _local_host: str, welcome: dict[str, Any], outbox: Outbox) -> Dispatcher:
         dispatcher = Dispatcher(
-            outbox, welcome, self._handlers, self._uplink.spawn, self.linked.clear, self._presence, self._members
+            outbox,
+            welcome,
+            self._handlers,
+            self._uplink.spawn,
+            self.linked.clear,
+            self._presence,
+            self._members,
+            self._emits,
         )
-        with self._lock:
-            self._backlog.move_to(outbox)
-            self._dispatcher = dispatcher
+        self._emits.note_link(welcome, outbox)
+        self._dispatcher = dispatcher
         self._namespaces.note_link(welcome, outbox)
         self.linked.set()
         return dispatcher

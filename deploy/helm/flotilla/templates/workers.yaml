@@ -13,6 +13,9 @@
   {{- /* The nodes pass it on, too, but only with the first link. */}}
   {{- $env = append $env (dict "name" "FLOTILLA_COMPATIBILITY" "value" .) }}
 {{- end }}
+{{- with $workers.standbyEmits }}
+  {{- $env = append $env (dict "name" "FLOTILLA_STANDBY_EMITS" "value" .) }}
+{{- end }}
 {{- $keys := dict }}
 {{- range $name, $key := dict "FLOTILLA_KEY" "gateway-key" "FLOTILLA_PUSH_KEY" "push-key" }}
   {{- with get $plan.callerRefs $key }}

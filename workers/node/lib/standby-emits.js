@@ -1,0 +1,49 @@
+// With the placement "single", decides whether the broadcasts and changes of this worker reach the cluster.
+"use strict";
+
+const { warnOnce } = require("./warnings");
+
+const STANDBY_EMITS =
+  "This standby has sent an emit or a change to the clients of the active worker. " +
+  "If that comes from its own memory, as in a timer, set FLOTILLA_STANDBY_EMITS=local. " +
+  "If clients must get it, as for jobs from a shared queue, set FLOTILLA_STANDBY_EMITS=cluster";
+
+class StandbyEmits {
+  #isSingle = false;
+  /** By the last lease. A standby stays one while it has no link. */
+  #isStandby = false;
+  #worker;
+
+  /** @param {import("./worker").Worker} worker */
+  constructor(worker) {
+    this.#worker = worker;
+  }
+
+  /** @param {import("./link").Welcome} welcome */
+  linked({ placement }) {
+    this.#isSingle = placement === "single";
+    this.#isStandby &&= this.#isSingle;
+  }
+
+  noteRole() {
+    this.#isStandby = this.#isSingle && !this.#worker.hasSingleKey;
+  }
+
+  get isMuted() {
+    return this.#isStandby && this.#worker.options.standbyEmits === "local";
+  }
+
+  /** A worker that is new, or has let its clients go, learns its role only from the first lease of its next link. */
+  get mustWait() {
+    const worker = this.#worker;
+    return this.#isSingle && worker.options.standbyEmits === "local" && !this.#isStandby && !worker.hasSingleKey;
+  }
+
+  noteEmit() {
+    const { options, workerCount } = this.#worker;
+    // The only worker is about to become active.
+    if (this.#isStandby && !options.standbyEmits && workerCount > 1) warnOnce("standby emits", STANDBY_EMITS);
+  }
+}
+
+module.exports = { StandbyEmits };

@@ -1,0 +1,159 @@
+"""With FLOTILLA_ADAPTER=keep, a worker also stays a member of the application's message queue, such as Redis.
+
+Each call goes to the cluster and to the queue. A call from the queue goes only to this worker's sockets.
+"""
+
+import math
+import time
+import uuid
+from collections.abc import Callable, Coroutine
+from contextvars import ContextVar
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import socketio  # type: ignore[import-untyped]
+from socketio.async_pubsub_manager import AsyncPubSubManager  # type: ignore[import-untyped]
+
+from flotilla_worker import ConfigurationError
+
+from .settings import log
+from .threads import run_blocking
+
+if TYPE_CHECKING:
+    from .bridge import Bridge
+
+Message = dict[str, Any]
+Callback = Callable[..., object] | None
+
+# The copy of a call for old servers has this key. They ignore the key, and workers drop such a copy.
+SERVED = "flotilla_served"
+REPORT_SECONDS = 60
+NO_QUEUE = (
+    "FLOTILLA_ADAPTER is keep, but the server has no message queue, so its clients would miss the packets of old "
+    "servers. Pass it the client_manager or message_queue of those servers, or remove the variable"
+)
+
+# Whether the manager is publishing such a copy.
+is_served = ContextVar("flotilla_is_served", default=False)
+
+
+def is_queue(manager: object) -> bool:
+    return isinstance(manager, socketio.PubSubManager | AsyncPubSubManager)
+
+
+def object_to_recovery(welcome: dict[str, Any]) -> str | None:
+    for key, value in welcome.get("settings", {}).items():
+        if key.endswith(".recovery") and value:
+            return (
+                f"FLOTILLA_ADAPTER=keep does not work with {key} of the node {welcome['node']}: a client would recover "
+                "without the packets of old servers. Remove that setting until the move is complete"
+            )
+    return None
+
+
+class KeptManager:
+    """The application's manager still writes and reads all messages, because their format depends on its version."""
+
+    def __init__(self, bridge: "Bridge", manager: Any) -> None:
+        self.bridge, self._manager = bridge, manager
+        self._reported_at = -math.inf
+        # An application's factory can give one manager to several servers in turn.
+        self._class = getattr(manager, "_flotilla_class", type(manager))
+        # In the new class, this base comes between `PubSubManager` and `Manager`, and so gets the decoded emits.
+        plain = socketio.AsyncManager if bridge.server.is_asyncio_based() else socketio.Manager
+        base = type("OwnSockets", (plain,), {"emit": self._as_method(self._deliver)})
+        calls = ("emit", "enter_room", "leave_room", "close_room", "disconnect")
+        members = {f"_handle_{call}": self._as_method(self._receive) for call in calls}
+        members |= {"_publish": staticmethod(self._mark_and_publish), "_flotilla_class": self._class}
+        manager.__class__ = type(self._class.__name__, (self._class, base), members)
+        manager.set_server(bridge.server)
+
+    def _as_method(self, work: Callable[..., Coroutine[Any, Any, None]]) -> object:
+        if self.bridge.server.is_asyncio_based():
+            return staticmethod(work)
+        return staticmethod(lambda *args, **options: run_blocking(work(*args, **options)))
+
+    def listen(self) -> None:
+        # Forked workers would share the id, and take each other's messages for their own.
+        self._manager.host_id = uuid.uuid4().hex
+        try:
+            self._manager.initialize()
+        except RuntimeError as error:
+            raise ConfigurationError(f"FLOTILLA_ADAPTER is keep, but the message queue fails: {error}") from error
+
+    async def _receive(self, message: Message) -> None:
+        if is_served.get() or message.get(SERVED) or not self._is_worker:
+            return
+        if time.monotonic() - self._reported_at >= REPORT_SECONDS:
+            self._reported_at = time.monotonic()
+            log.warning("an old server or emitter still sends, so FLOTILLA_ADAPTER=keep is still needed")
+        bridge, sid, room = self.bridge, message.get("sid"), message.get("room")
+        namespace = message.get("namespace") or "/"
+        match message["method"]:
+            case "emit":
+                await bridge.runner.call(self._class._handle_emit, self._manager, message)
+            case "close_room":
+                for socket in bridge.registry.participants(namespace, [room]):
+                    bridge.change_room("leave", socket.sid, room, namespace, None)
+            case "disconnect" if bridge.registry.get(sid, namespace):
+                await bridge.disconnect(sid, namespace, None)
+            case "enter_room" | "leave_room" as call if bridge.registry.get(sid, namespace):
+                bridge.change_room("join" if call == "enter_room" else "leave", sid, room, namespace, None)
+
+    async def _deliver(
+        self,
+        event: str,
+        data: object,
+        namespace: str | None,
+        room: object = None,
+        skip_sid: object = None,
+        callback: Callback = None,
+        **_others: object,
+    ) -> None:
+        rooms = room if isinstance(room, list | tuple) else [room]
+        skip = skip_sid if isinstance(skip_sid, list) else [skip_sid]
+        sockets = self.bridge.registry.participants(namespace or "/", rooms)
+        # An emit to all must not reach a client that `connect` may still refuse.
+        sockets = [socket for socket in sockets if socket.sid not in skip and (socket.has_verdict or room is not None)]
+        if sockets:
+            self.bridge.emit_to_own(sockets, event, data, callback)
+
+    @property
+    def _is_worker(self) -> bool:
+        """Any other process, such as a job, acts as an old server: it reaches moved clients through their workers."""
+        return self.bridge.is_started and not self.bridge.has_ended
+
+    def _mark_and_publish(self, message: Message) -> object:
+        return self._class._publish(self._manager, message | {SERVED: True} if is_served.get() else message)
+
+    async def _publish(self, call: str, *args: object, **options: object) -> None:
+        token = is_served.set(self._is_worker)
+        try:
+            await self.bridge.runner.call(partial(getattr(self._manager, call), *args, **options))
+        finally:
+            is_served.reset(token)
+
+    async def emit(self, event: str, data: object, namespace: str, to: Any, skip: object, callback: Callback) -> None:
+        def answer(*args: object) -> object:
+            # The client has moved, so no answer will come through the queue.
+            self._manager.callbacks.pop(to, None)
+            return callback and callback(*args)
+
+        if self._is_worker:
+            self.bridge.emit(event, data, namespace, to, skip, answer if callback else None, False, None)
+        await self._publish("emit", event, data, namespace, room=to, skip_sid=skip, callback=callback)
+
+    async def change_room(self, kind: str, sid: object, room: object, namespace: str) -> None:
+        if self._is_worker:
+            self.bridge.change_room(kind, sid, room, namespace, None)
+        await self._publish("enter_room" if kind == "join" else "leave_room", sid, namespace, room)
+
+    async def close_room(self, room: object, namespace: str) -> None:
+        if self._is_worker:
+            self.bridge.close_room(room, namespace)
+        await self._publish("close_room", room, namespace)
+
+    async def disconnect(self, sid: object, namespace: str) -> None:
+        if self._is_worker:
+            await self.bridge.disconnect(sid, namespace, None)
+        await self._publish("disconnect", sid, namespace)

@@ -1,0 +1,86 @@
+"""With the placement "single", decides whether the broadcasts and changes of this worker reach the cluster."""
+
+import logging
+import os
+import threading
+from typing import Any
+
+from .backlog import Backlog
+from .outbox import Outbox
+from .payload import Payload
+from .settings import ConfigurationError
+
+STANDBY_EMITS = (
+    "this standby has sent an emit or a change to the clients of the active worker. If that comes from its own memory, "
+    "as in a timer, set FLOTILLA_STANDBY_EMITS=local. If clients must get it, as for jobs from a shared queue, set "
+    "FLOTILLA_STANDBY_EMITS=cluster"
+)
+
+
+class StandbyEmits:
+    """Sends, stores or drops each such frame. Any thread may call it."""
+
+    def __init__(self, log: logging.Logger) -> None:
+        choice = os.environ.get("FLOTILLA_STANDBY_EMITS", "").strip()
+        if choice not in ("", "local", "cluster"):
+            raise ConfigurationError(f"FLOTILLA_STANDBY_EMITS is {choice!r}. Set it to local or cluster")
+        self.worker_count = 1
+        self._is_local, self._should_warn = choice == "local", not choice
+        self._log = log
+        self._backlog = Backlog(log)
+        self._outbox: Outbox | None = None
+        self._is_single = self._has_key = self._has_let_go = False
+        # By the last lease. A standby stays one while it has no link.
+        self._is_standby = False
+        # A signal handler can emit while its thread holds the lock.
+        self._lock = threading.RLock()
+
+    @property
+    def is_active(self) -> bool:
+        return self._outbox is not None and not self._outbox.is_closed and (self._has_key or not self._is_single)
+
+    @property
+    def is_muted(self) -> bool:
+        return self._is_standby and self._is_local
+
+    def _open_outbox(self) -> Outbox | None:
+        if self._outbox and not self._outbox.is_closed and (not self._is_local or self.is_active):
+            return self._outbox
+        return None
+
+    def note_link(self, welcome: dict[str, Any], outbox: Outbox) -> None:
+        with self._lock:
+            self._outbox, self._is_single = outbox, welcome.get("placement") == "single"
+            self._has_key = self._has_let_go = False
+            self._is_standby &= self._is_single
+            self._settle_backlog()
+
+    def note_role(self, has_key: bool) -> None:
+        """Called for each lease and each new socket."""
+        with self._lock:
+            # The active worker loses the key only with its sockets, or with its link.
+            if self._is_single and not self._has_key and not self._has_let_go:
+                self._has_key, self._is_standby = has_key, not has_key
+                self._settle_backlog()
+
+    def note_release(self) -> None:
+        """Only the first lease of the next link shows whether this worker is still the active one."""
+        with self._lock:
+            self._has_key, self._has_let_go = False, True
+
+    def _settle_backlog(self) -> None:
+        if self.is_muted:
+            self._backlog = Backlog(self._log)
+        elif outbox := self._open_outbox():
+            self._backlog.move_to(outbox)
+
+    def write(self, frame: Payload) -> None:
+        with self._lock:
+            # The only worker is about to become active.
+            if self._is_standby and self._should_warn and self.worker_count > 1:
+                self._should_warn = False
+                self._log.warning("%s", STANDBY_EMITS)
+            if outbox := self._open_outbox():
+                outbox.write(frame)
+            elif not self.is_muted:
+                self._backlog.add(frame)

@@ -1,0 +1,17 @@
+// With @socket.io/sticky, only the primary process listens, and passes connections to its child.
+"use strict";
+
+const cluster = require("node:cluster");
+const { setupMaster, setupWorker } = require("@socket.io/sticky");
+
+const http = require("node:http").createServer();
+if (cluster.isPrimary) {
+  setupMaster(http);
+  cluster.setupPrimary({ serialization: "advanced" });
+  cluster.fork().once("message", () => http.listen(0, "127.0.0.1"));
+} else {
+  const io = require("socket.io")(http);
+  setupWorker(io);
+  io.on("connection", (socket) => socket.on("echo", (text, ack) => ack(text)));
+  process.send("ready");
+}

@@ -1,0 +1,3 @@
+"use strict";
+
+require("./shop")(require("socket.io")());

@@ -1,0 +1,94 @@
+// What applications bring along: tracing, DEBUG, bundlers, @socket.io/sticky, an old emitter, and a hidden TypeError.
+
+import assert from "node:assert/strict";
+import { join } from "node:path";
+import { test } from "node:test";
+import { build } from "esbuild";
+import { ask, connect } from "./lib/clients.mjs";
+import { path, startCluster, within } from "./lib/cluster.mjs";
+import { launch } from "./lib/launch.mjs";
+
+const [REGISTER, TRACING] = [path("node/register.js"), path("test/apps/traced/tracing.js")];
+
+async function outputOf(running) {
+  await within("the end of a process", running.ended, () => running.output);
+  return running.output;
+}
+
+for (const [flag, file] of [
+  ["--require", "app.js"],
+  ["--import", "app.mjs"],
+]) {
+  for (const [order, preloads] of Object.entries({
+    "before register": [TRACING, REGISTER],
+    "after register": [REGISTER, TRACING],
+    "before register and the package": [TRACING, REGISTER, path("node/index.js")],
+  })) {
+    test(`${file}: tracing ${order} has all spans, and DEBUG shows the events`, async (t) => {
+      const cluster = await startCluster(t, 1);
+      const command = ["node", ...preloads.flatMap((preload) => [flag, preload]), path(`test/apps/traced/${file}`)];
+      const app = launch(t, command, { DEBUG: "socket.io*" }, cluster);
+      await app.says(/becomes a worker/);
+      const client = await connect(t, cluster.nodes[0].url);
+      await ask(client, "order");
+      await ask(client, "order");
+      await app.stop("SIGKILL");
+      const spans = (event) => app.output.split(`span ${event}\n`).length - 1;
+      assert.deepEqual(["connection", "order", "ordered", "welcome"].map(spans), [1, 4, 2, 1], app.output);
+      assert.match(
+        app.output,
+        /got event \["order"\][^]*sending event \["welcome"\][^]*broadcasting event \["ordered"\]/,
+      );
+    });
+  }
+}
+
+test("register inside a bundle says what to do, and works if socket.io is external", async (t) => {
+  const outfile = join((await startCluster(t, 1)).directory, "bundle.cjs");
+  const contents = 'require("./node/register"); console.log(typeof require("socket.io")().session)';
+  const run = async (external, env) => {
+    await build({
+      stdin: { contents, resolveDir: path("") },
+      bundle: true,
+      platform: "node",
+      logLevel: "error",
+      outfile,
+      external,
+    });
+    return outputOf(launch(t, ["node", outfile], env));
+  };
+  const installed = { NODE_PATH: path("node_modules") };
+  for (const env of [{}, installed]) assert.match(await run([], env), /^Error: .* inside a bundle. Mark socket.io/m);
+  assert.match(await run(["socket.io"], installed), /^function$/m);
+});
+
+test("a child of @socket.io/sticky takes the clients of the nodes and of the primary's port", async (t) => {
+  const cluster = await startCluster(t, 1);
+  const app = launch(t, ["node", "--require", REGISTER, "sticky.js"], {}, cluster);
+  for (const url of [cluster.nodes[0].url, await app.url()])
+    for (const transports of [["websocket"], ["polling"]])
+      assert.equal(await ask(await connect(t, url, { transports }), "echo", 7), 7);
+});
+
+test("a job that loads the Redis emitter gets a warning, unless the adapter is kept", async (t) => {
+  const command = ["node", "--require", REGISTER, "--eval", 'require("@socket.io/redis-emitter")'];
+  const { nodes } = await startCluster(t, 1);
+  const run = (FLOTILLA_ADAPTER) =>
+    outputOf(launch(t, command, { FLOTILLA_URL: nodes[0].workersUrl, FLOTILLA_ADAPTER }));
+  assert.match(await run(""), /redis-emitter, whose emits reach no client/);
+  assert.doesNotMatch(await run("keep"), /redis-emitter/);
+});
+
+test("a connect handler runs again after a TypeError, as in python-socketio", async (t) => {
+  const cluster = await startCluster(t, 1);
+  const program = `
+import time, flotilla_socketio
+sio, values = flotilla_socketio.Server(async_mode="threading"), [1, None]
+sio.on("connect", lambda sid, environ, auth=None: 1 + values.pop())
+sio.start()
+time.sleep(600)`;
+  const app = launch(t, ["python", "-c", program], {}, cluster);
+  await app.says(/becomes a worker/);
+  await connect(t, cluster.nodes[0].url);
+  await app.says(/ran twice, after TypeError/);
+});
