@@ -3,6 +3,10 @@
 # Nodes with the same labels `cluster`, `namespace` and `job` count as one cluster. Only `job` must be set. The rules find
 # every cluster that has answered within the last day. The job `flotilla` is expected even if it has never answered: if
 # yours has another name, change it in the first two rules.
+#
+# A faulty node's own metrics can be frozen, so several rules read those of the leader. A replaced leader may still report
+# to lead. The rules recognise it by its term, which is below the median. They repeat this condition, because recording rules
+# would collide if several releases of the chart share one Prometheus.
 groups:
   - name: flotilla
     rules:
@@ -26,14 +30,47 @@ groups:
         labels: { severity: page }
         annotations: { summary: "no node of the cluster answers, or Prometheus finds none" }
       - alert: FlotillaVoterDown
-        # `min`, because a node that is cut off sees all others as down. A node that has not joined yet knows no voters.
+        # Without a leader, `min` counts: a node that is cut off sees all others as down. A node that has not joined knows no voters.
         expr: |
-          min by (cluster, namespace, job) (flotilla_members_down{role="voter"} and flotilla_members{role="voter"} > 0) > 0
+          max by (cluster, namespace, job) (
+            flotilla_members_down{role="voter"} and ignoring (role) flotilla_raft_is_leader == 1
+            unless ignoring (role) flotilla_raft_term < on (cluster, namespace, job) group_left () quantile by (cluster, namespace, job) (0.5, flotilla_raft_term)
+          ) > 0
+          or min by (cluster, namespace, job) (flotilla_members_down{role="voter"} and flotilla_members{role="voter"} > 0) > 0
         for: 3m
         labels: { severity: page }
         annotations: { summary: "voters that are down: {{ $value }}. Without a majority of its voters, the cluster has no quorum" }
+      - alert: FlotillaNodeExcluded
+        # Counts the nodes that answer, because the cluster forgets a silent learner. FlotillaVoterDown covers the voters.
+        expr: |
+          count by (cluster, namespace, job) (flotilla_raft_is_leader) - max by (cluster, namespace, job) (
+            sum without (role) (flotilla_members) - ignoring (role) flotilla_members_down{role="learner"}
+            and flotilla_raft_is_leader == 1
+            unless flotilla_raft_term < on (cluster, namespace, job) group_left () quantile by (cluster, namespace, job) (0.5, flotilla_raft_term)
+          ) > 0
+        for: 3m
+        labels: { severity: page }
+        annotations: { summary: "nodes that run, but are no live members: {{ $value }}. Check their disks and their links to the leader" }
+      - alert: FlotillaDiskHangs
+        expr: flotilla_raft_open_sync_seconds > 10
+        for: 30s
+        labels: { severity: page }
+        annotations: { summary: "{{ $labels.instance }} has waited {{ $value | humanizeDuration }} for its disk" }
+      - alert: FlotillaCrashLoop
+        # Three restarts can be planned: a change of keys takes three rollouts.
+        expr: changes(process_start_time_seconds[15m]) > 3 and last_over_time(flotilla_raft_is_leader[15m])
+        labels: { severity: page }
+        annotations: { summary: "{{ $labels.instance }} has restarted {{ $value }} times in 15 minutes" }
       - alert: FlotillaNoLeader
-        expr: sum by (cluster, namespace, job) (flotilla_raft_is_leader) != 1
+        # A leader with an old term still counts if more nodes answer than it has members: it leads a second cluster.
+        expr: |
+          sum by (cluster, namespace, job) (
+            flotilla_raft_is_leader unless (
+              flotilla_raft_term < on (cluster, namespace, job) group_left () quantile by (cluster, namespace, job) (0.5, flotilla_raft_term)
+              unless sum without (role) (flotilla_members)
+                < on (cluster, namespace, job) group_left () count by (cluster, namespace, job) (flotilla_raft_is_leader)
+            )
+          ) != 1
         for: 30s
         labels: { severity: page }
         annotations: { summary: "no leader, or more than one node reports to lead. Joins, logins and replicated emits fail" }
@@ -108,6 +145,47 @@ groups:
         for: 2m
         labels: { severity: ticket }
         annotations: { summary: "{{ $labels.instance }} lacks {{ $value }} log entries that are older than a minute" }
+      - alert: FlotillaMemberLags
+        # More than four of ten minutes, in place of `for`: the lag is 0 while the cluster is idle or the member is down.
+        expr: |
+          count_over_time(max by (cluster, namespace, job) (
+            flotilla_members_lag_seconds > 0.15 and flotilla_raft_is_leader == 1
+            unless flotilla_raft_term < on (cluster, namespace, job) group_left () quantile by (cluster, namespace, job) (0.5, flotilla_raft_term)
+          )[10m:15s]) > 16
+        labels: { severity: ticket }
+        annotations: { summary: "a member takes 200 ms or more to store log entries. Its disk or its link to the leader is slow" }
+      - alert: FlotillaMemberFlaps
+        # Restarts and scaling also change the number of members that are down.
+        expr: |
+          max by (cluster, namespace, job) (
+            changes(flotilla_members_down[15m]) > 5 and changes(flotilla_members[15m]) == 0
+            and ignoring (role) flotilla_raft_is_leader == 1
+          )
+          unless on (cluster, namespace, job) time() - process_start_time_seconds < 20 * 60
+        labels: { severity: ticket }
+        annotations: { summary: "a member keeps dropping out of the cluster without a restart. Check its disk and its network" }
+      - alert: FlotillaClockWrong
+        # A node's own value adds its name. Up to 0.1.3, nodes report only the difference.
+        expr: |
+          abs(flotilla_clock_offset_seconds or flotilla_clock_difference_seconds) > 5
+          or on (cluster, namespace, job) max by (cluster, namespace, job) (
+            flotilla_members_clock_offset_seconds > 5 and flotilla_raft_is_leader == 1
+            unless flotilla_raft_term < on (cluster, namespace, job) group_left () quantile by (cluster, namespace, job) (0.5, flotilla_raft_term)
+          )
+        for: 2m
+        labels: { severity: ticket }
+        annotations: { summary: "the clock of {{ or $labels.instance \"a member\" }} is {{ $value | humanizeDuration }} from the cluster's time" }
+      - alert: FlotillaSnapshotDamaged
+        # `increase` misses what a node has counted before its first scrape.
+        expr: |
+          increase(flotilla_raft_snapshots_damaged_total[1h]) > 0
+          or (flotilla_raft_snapshots_damaged_total > 0 unless time() - process_start_time_seconds > 3600)
+        labels: { severity: ticket }
+        annotations: { summary: "{{ $labels.instance }} has found a damaged snapshot file. Check its disk" }
+      - alert: FlotillaTornWrite
+        expr: flotilla_raft_torn_writes_total > 0 unless time() - process_start_time_seconds > 3600
+        labels: { severity: ticket }
+        annotations: { summary: "{{ $labels.instance }} has dropped a half-written record at its start. Its machine has crashed or lost power" }
       - alert: FlotillaRecoveryWindowShort
         expr: min by (cluster, namespace, job) (flotilla_recovery_window_coverage_ratio) < 0.95
         for: 10m
@@ -115,7 +193,11 @@ groups:
         annotations: { summary: "a recovery window covers only {{ $value | humanizePercentage }} of its max_age. Raise its max_bytes" }
       - alert: FlotillaPresenceBacklog
         # The leader's value, because a node that is cut off keeps an old copy of the queue.
-        expr: max by (cluster, namespace, job) (flotilla_presence_queue_age_seconds and flotilla_raft_is_leader == 1) > 60
+        expr: |
+          max by (cluster, namespace, job) (
+            flotilla_presence_queue_age_seconds and flotilla_raft_is_leader == 1
+            unless flotilla_raft_term < on (cluster, namespace, job) group_left () quantile by (cluster, namespace, job) (0.5, flotilla_raft_term)
+          ) > 60
         for: 3m
         labels: { severity: ticket }
         annotations: { summary: "the backend is {{ $value | humanizeDuration }} behind the events of presence. Its list of users is old" }
@@ -125,12 +207,18 @@ groups:
         labels: { severity: ticket }
         annotations: { summary: "{{ $labels.instance }} cannot load auth.jwks, and uses the keys that it had" }
       - alert: FlotillaSlowDisk
-        expr: histogram_quantile(0.99, rate(flotilla_raft_proposal_duration_seconds_bucket[5m])) > 0.1
+        expr: |
+          histogram_quantile(0.9, rate(flotilla_raft_sync_duration_seconds_bucket[5m])) > 0.1
+          or histogram_quantile(0.99, rate(flotilla_raft_proposal_duration_seconds_bucket[5m])) > 0.1
         for: 5m
         labels: { severity: ticket }
-        annotations: { summary: "commits take {{ $value | humanizeDuration }} on {{ $labels.instance }}. The usual cause is a slow disk" }
+        annotations: { summary: "syncs or commits take {{ $value | humanizeDuration }} on {{ $labels.instance }}. The usual cause is a slow disk" }
       - alert: FlotillaLeaderChanges
-        expr: increase(flotilla_raft_leader_changes_total[15m]) > 3
+        # Each restart excuses one more change.
+        expr: |
+          increase(flotilla_raft_leader_changes_total[15m]) > 3
+          unless increase(flotilla_raft_leader_changes_total[15m])
+            <= on (cluster, namespace, job) group_left () 3 + sum by (cluster, namespace, job) (changes(process_start_time_seconds[20m]))
         labels: { severity: ticket }
         annotations: { summary: "{{ $labels.instance }} saw {{ $value | printf \"%.0f\" }} changes of leader in 15 minutes" }
       - alert: FlotillaRelaysFail

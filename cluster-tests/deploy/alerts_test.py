@@ -1,13 +1,12 @@
 """Each alert of deploy/alerts.yml, with `promtool test rules`: exactly which alerts fire for a fault, and for which cluster."""
 
+import json
 import re
 import shutil
 import subprocess
 import tempfile
 import unittest
 from pathlib import Path
-
-import yaml
 
 ROOT = Path(__file__).resolve().parents[2]
 RULES = ROOT / "deploy/alerts.yml"
@@ -20,6 +19,8 @@ VOTERS, LEARNERS = 'flotilla_members{role="voter"}', 'flotilla_members{role="lea
 VOTERS_DOWN, LEARNERS_DOWN = 'flotilla_members_down{role="voter"}', 'flotilla_members_down{role="learner"}'
 EXPIRY = 'flotilla_certificate_expiry_timestamp_seconds{setting="listen.tls.certificate"}'
 COVERAGE = "flotilla_recovery_window_coverage_ratio"
+LEADS, TERM, STARTED = "flotilla_raft_is_leader", "flotilla_raft_term", "process_start_time_seconds"
+MEMBERS_LAG, MEMBERS_CLOCK = "flotilla_members_lag_seconds", "flotilla_members_clock_offset_seconds"
 NEWER_THAN_0_1_1 = [VOTERS, LEARNERS, VOTERS_DOWN, LEARNERS_DOWN, EXPIRY, COVERAGE, "flotilla_gateway_enabled"]
 
 # A series has a value for each minute. Faults begin at minute FAULT.
@@ -42,7 +43,7 @@ def growing(step):
 def healthy(count=3):
     """The series of each node of a cluster. The first node leads, and the first three vote."""
     values = {"up": 1, "flotilla_peers_up": count - 1, VOTERS: 3, LEARNERS: count - 3, VOTERS_DOWN: 0, LEARNERS_DOWN: 0}
-    values |= {"flotilla_workers": 0, "flotilla_gateway_enabled": 0, EXPIRY: 60 * DAY, COVERAGE: 1}
+    values |= {"flotilla_workers": 0, "flotilla_gateway_enabled": 0, EXPIRY: 60 * DAY, COVERAGE: 1, TERM: 2, STARTED: -DAY}
     node = {name: steady(value) for name, value in values.items()}
     node |= {"flotilla_raft_commit_index": growing(100), "flotilla_raft_applied_index": growing(100)}
     return [{**node, "flotilla_raft_is_leader": steady(int(number == 0))} for number in range(count)]
@@ -62,6 +63,19 @@ def lose(nodes, count, *, discovered):
             node["up"] = then(1, 0)
     change(nodes[:-count], {"flotilla_peers_up": then(len(nodes) - 1, len(nodes) - 1 - count)})
     return nodes
+
+
+def replace_leader(nodes):
+    """The second node takes over. The series of the first one do not show that."""
+    change(nodes[1:], {TERM: then(2, 3)})
+    nodes[1][LEADS] = then(0, 1)
+    return nodes
+
+
+def slow(histogram):
+    """From the fault on, all observations are between 0.1 and 1 s."""
+    count = then(0, *range(1, MINUTES))
+    return {f'{histogram}_bucket{{le="{bound}"}}': values for bound, values in {"0.1": steady(0), "1": count, "+Inf": count}.items()}
 
 
 def of_0_1_1(nodes):
@@ -97,7 +111,7 @@ class Alerts(unittest.TestCase):
         ]
         test = {"interval": "1m", "input_series": series, "promql_expr_test": tests}
         with tempfile.NamedTemporaryFile("w", suffix=".yml") as file:
-            yaml.safe_dump({"rule_files": [str(RULES)], "tests": [test]}, file)
+            json.dump({"rule_files": [str(RULES)], "tests": [test]}, file)
             file.flush()
             ran = subprocess.run(["promtool", "test", "rules", file.name], capture_output=True, text=True, timeout=120)
         self.assertEqual(ran.returncode, 0, ran.stdout + ran.stderr)
@@ -195,10 +209,96 @@ class Alerts(unittest.TestCase):
         self.check_one_node({"flotilla_raft_commit_index": stuck, "flotilla_raft_applied_index": stuck}, {5: "FallsBehind"})
 
     def test_commits_are_slow(self):
-        slow = then(0, *range(1, MINUTES))
-        buckets = {"0.1": steady(0), "1": slow, "+Inf": slow}
-        series = {f'flotilla_raft_proposal_duration_seconds_bucket{{le="{bound}"}}': values for bound, values in buckets.items()}
-        self.check_one_node(series, {7: "SlowDisk"})
+        self.check_one_node(slow("flotilla_raft_proposal_duration_seconds"), {7: "SlowDisk"})
+
+    def test_follower_has_a_slow_disk_whether_it_reports_that_or_not(self):
+        nodes = healthy()
+        nodes[0][MEMBERS_LAG] = then(0.1, *[0.2, 0.3, 0] * 4)
+        self.check(nodes, {3: "", 8: "MemberLags", 20: ""})
+        nodes[2].update(slow("flotilla_raft_sync_duration_seconds"))
+        self.check(nodes, {8: "MemberLags SlowDisk"})
+
+    def test_disk_of_a_follower_hangs_whether_it_reports_that_or_not(self):
+        nodes = healthy()
+        change(nodes[:2], {VOTERS_DOWN: then(0, 1)})
+        self.check(nodes, {3: "VoterDown"})
+        nodes[2]["flotilla_raft_open_sync_seconds"] = then(0, *growing(60)[1:])
+        self.check(nodes, {1: "DiskHangs", 3: "DiskHangs VoterDown"})
+
+    def test_only_the_leader_misses_a_voter(self):
+        nodes = healthy()
+        nodes[0].update({VOTERS_DOWN: then(0, 1), "flotilla_peers_up": then(2, 1)})
+        self.check(nodes, {3: "VoterDown PeersMissing"})
+
+    def test_frozen_learner_is_reported_also_after_the_cluster_has_forgotten_it(self):
+        nodes = healthy(4)
+        change(nodes[:3], {LEARNERS: then(1, *[1] * 10, 0), LEARNERS_DOWN: then(0, *[1] * 10, 0)})
+        self.check(nodes, {2: "", 3: "NodeExcluded", 20: "NodeExcluded"})
+
+    def test_frozen_leader_is_replaced_and_its_values_do_not_count(self):
+        nodes = replace_leader(healthy())
+        change(nodes[1:], {VOTERS_DOWN: then(0, 1)})
+        nodes[0].update(dict.fromkeys([MEMBERS_LAG, MEMBERS_CLOCK, "flotilla_presence_queue_age_seconds"], then(0, 90)))
+        self.check(nodes, {2: "", 8: "VoterDown"})
+        nodes[1][LEADS] = steady(0)
+        self.check(nodes, {2: "NoLeader"})
+
+    def test_isolated_leader_loses_its_vote_to_a_learner(self):
+        nodes = replace_leader(healthy(4))
+        nodes[0][VOTERS_DOWN] = then(0, 2)
+        change(nodes[1:], {LEARNERS_DOWN: then(0, 1)})
+        self.check(nodes, {5: "NodeExcluded"})
+
+    def test_candidate_with_a_higher_term_does_not_hide_the_leader(self):
+        self.check_one_node({TERM: then(2, 9)}, {5: ""})
+
+    def test_two_clusters_with_different_terms_have_the_same_labels(self):
+        nodes = change(healthy() + change(healthy(), {TERM: steady(7)}), {"flotilla_peers_up": steady(2)})
+        self.check(nodes, {-1: "NoLeader NodeExcluded PeersMissing"})
+
+    def test_elections_fail_while_all_disks_are_slow(self):
+        nodes = change(healthy(), {**slow("flotilla_raft_sync_duration_seconds"), TERM: then(2, *growing(60)[1:])})
+        nodes[0][LEADS] = then(1, 0)
+        self.check(nodes, {1: "NoLeader", 7: "NoLeader SlowDisk"})
+
+    def test_member_drops_out_again_and_again(self):
+        nodes = healthy()
+        change(nodes[:2], {VOTERS_DOWN: then(0, *[1, 0] * 10)})
+        self.check(nodes, {3: "", 7: "MemberFlaps"})
+
+    def test_node_crashes_and_is_back_before_each_scrape(self):
+        starts = {STARTED: then(-DAY, *growing(60)[FAULT:])}
+        self.check_one_node(starts, {2: "", 4: "CrashLoop"})
+        self.check([starts], {4: ""}, {"job": "database"})
+
+    def test_rolling_restart_that_always_hits_the_leader_is_silent(self):
+        nodes = healthy()
+        for number, node in enumerate(nodes):
+            away = FAULT + 2 * number
+            changes = then(0, 1, 1, 2, 2, 3)
+            node[TERM] = [2 + count for count in changes]
+            node[LEADS] = [int(count % 3 == number) for count in changes]
+            # After its start, a node also counts the leader that it finds.
+            node["flotilla_raft_leader_changes_total"] = [9 + n for n in changes[:away]] + [n - number for n in changes[away:]]
+            node[STARTED] = [-DAY if minute < away else 60 * away for minute in range(MINUTES)]
+            node.update({VOTERS_DOWN: then(0, *[1, 0] * 3), MEMBERS_LAG: then(0, *[0, 2] * 3, 0)})
+            node.update({name: [*values[:away], 0 if name == "up" else None, *values[away + 1 :]] for name, values in node.items()})
+        self.check(nodes, {minute: "" for minute in range(26)})
+
+    def test_clock_is_wrong_in_the_view_of_its_node_or_of_the_leader(self):
+        for number, series, seconds in [(1, "flotilla_clock_offset_seconds", -600), (1, "flotilla_clock_difference_seconds", 600), (0, MEMBERS_CLOCK, 600)]:
+            nodes = healthy()
+            nodes[number][series] = then(1, *[seconds] * 4, 0)
+            self.check(nodes, {1: "", 3: "ClockWrong", 4: ""})
+
+    def test_node_starts_after_a_torn_write(self):
+        # The previous process had started in the same way, so the counter does not grow.
+        self.check_one_node({"flotilla_raft_torn_writes_total": steady(1), STARTED: then(-DAY, 60 * FAULT)}, {0: "TornWrite", 62: ""})
+
+    def test_node_finds_a_damaged_snapshot(self):
+        counter = "flotilla_raft_snapshots_damaged_total"
+        self.check_one_node({counter: then(0, 1)}, {0: "SnapshotDamaged", 62: ""})
+        self.check_one_node({counter: then(None, 1), STARTED: then(-DAY, 60 * FAULT)}, {0: "SnapshotDamaged"})
 
     def test_keys_of_the_provider_do_not_load(self):
         failing = {"flotilla_jwks_failing": then(0, 1)}
