@@ -153,6 +153,10 @@ class Chart(unittest.TestCase):
             self.assertEqual(environment[f"FLOTILLA_{key.replace('.', '__').upper()}"], secret)
         check_settings(self, environment)
 
+    def test_template_sets_no_isolation_timeout_unasked(self):
+        for flags in ([], ["--set=settings.cluster.isolation_timeout=off"]):
+            self.assertNotIn("FLOTILLA_CLUSTER__ISOLATION_TIMEOUT", node(rendered({}, *flags))[0])
+
     def test_template_generates_no_secret(self):
         values = {"settings": {"apps": "push"}}
         self.assertEqual(contents(rendered(values).values()), {})

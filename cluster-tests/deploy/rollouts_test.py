@@ -195,6 +195,28 @@ class Rollouts(unittest.TestCase):
             with self.subTest(reason), self.assertRaisesRegex(HelmError, reason):
                 self.upgrade(values)
 
+    def check_isolation_timeouts(self, *steps):
+        for values, expected in steps:
+            self.upgrade(values)
+            self.assertEqual(self.variable("CLUSTER__ISOLATION_TIMEOUT"), expected, values)
+
+    def test_new_installation_keeps_its_isolation_timeout(self):
+        self.check_isolation_timeouts(
+            ({}, "30s"),
+            ({"settings": {"cluster": {"isolation_timeout": "1m"}}}, "1m"),
+            ({"settings": {"cluster.isolation_timeout": False}}, None),
+            ({"image": {"tag": "0.1.3"}}, None),
+            ({"image": {"tag": "mine"}}, "30s"),
+        )
+
+    def test_upgraded_release_gets_no_isolation_timeout_unasked(self):
+        self.upgrade({}, chart=released_chart("0.1.3", self.enterContext(tempfile.TemporaryDirectory())))
+        self.check_isolation_timeouts(({}, None), ({"settings": {"cluster.isolation_timeout": "30s"}}, "30s"), ({}, None))
+
+    def test_image_of_unknown_version_gets_only_a_note_on_the_isolation_timeout(self):
+        self.assertIn("isolation_timeout=30s", self.upgrade({"image": {"tag": "2.0.0"}}))
+        self.assertIsNone(self.variable("CLUSTER__ISOLATION_TIMEOUT"))
+
     def test_installed_cluster_is_not_renamed(self):
         self.upgrade({})
         with self.assertRaisesRegex(HelmError, "Set fullnameOverride=flotilla,"):

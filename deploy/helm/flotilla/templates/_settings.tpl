@@ -53,6 +53,31 @@
   {{- $_ := set $plan "ports" (ternary $ports (omit $ports "gateway") (has "gateway" $apps)) }}
 {{- end }}
 
+{{/*
+Gives a new installation a default for cluster.isolation_timeout. The headless Service keeps the default for later upgrades,
+because operators delete the StatefulSet to resize volumes. Without an API server, an upgrade looks like an installation.
+Nodes before 0.1.4 refuse the setting, and a tag of the user's own does not tell the version.
+*/}}
+{{- define "flotilla.planIsolation" }}
+  {{- $key := "cluster.isolation_timeout" }}
+  {{- $settings := .plan.settings }}
+  {{- $tag := .Values.image.tag | default .Chart.AppVersion | toString }}
+  {{- $version := regexFind `^v?\d+\.\d+\.\d+` $tag | trimPrefix "v" }}
+  {{- $service := lookup "v1" "Service" .Release.Namespace (print (include "flotilla.fullname" .) "-nodes") }}
+  {{- $default := dig "metadata" "annotations" "flotilla/default-isolation-timeout" "" $service }}
+  {{- $isNew := and (not $service) (not .plan.installed) (lookup "apps/v1" "StatefulSet" .Release.Namespace "") }}
+  {{- if and $isNew (eq $version .Chart.AppVersion) }}{{ $default = "30s" }}{{ end }}
+  {{- $_ := set .plan "defaultIsolationTimeout" $default }}
+  {{- if hasKey $settings $key }}
+    {{- /* YAML reads a bare `off` as false. */}}
+    {{- if has (get $settings $key) (list "off" "false" "") }}{{ $_ := unset $settings $key }}{{ end }}
+  {{- else if and $default (not (regexMatch `^0\.1\.[0-3]$` $version)) }}
+    {{- $_ := set $settings $key $default }}
+  {{- else }}
+    {{- $_ := set .plan "lacksIsolationTimeout" (not (has (include "flotilla.variable" $key) .plan.extraVariables)) }}
+  {{- end }}
+{{- end }}
+
 {{/* Adds the settings of a table. Nested tables come last, so that they override the defaults, which have dots. */}}
 {{- define "flotilla.flatten" }}
   {{- $plan := .plan }}
