@@ -398,7 +398,7 @@ push-test: programs push-tools $(JS_INSTALLED) $(CHROMIUM) ## The HTTP API and t
 
 .PHONY: packages-tools shellcheck-tools packages-check packages-test
 packages-tools:
-	@hash lintian ip curl openssl 2> /dev/null || $(call debian,lintian iproute2 curl openssl)
+	@hash lintian ip curl jq openssl 2> /dev/null || $(call debian,lintian iproute2 curl jq openssl)
 
 shellcheck-tools:
 	@command -v shellcheck > /dev/null || $(call debian,shellcheck)

@@ -16,6 +16,7 @@ import { until } from "../lib/until.mjs";
 const path = (name) => fileURLToPath(new URL(name, import.meta.url));
 const PAGE = readFileSync(path("../../../docs/production.md"), "utf8");
 const BLOCKS = [...PAGE.matchAll(/^```sh\n(.*?)^```/gms)].map(([, text]) => text);
+const RUNBOOK = readFileSync(path("../../../docs/runbook.md"), "utf8");
 // For one block. Installing packages and restarting three machines take a while on a busy machine.
 const PATIENCE = 180_000;
 const UNSHARE = ["--pid", "--fork", "--mount-proc", "--kill-child"];
@@ -123,6 +124,17 @@ test("docs/production.md leads from three empty machines to production", { skip:
     await paste(change);
     await shows(/changed 7 /);
     assert.equal(await paste("for N in $N1 $N2 $N3; do ssh -n root@$N grep -c changed /opt/chat/app.js; done"), "1\n1\n1\n");
+  });
+
+  await t.test("the runbook brings back a node with damaged data, whose directory is a link", async () => {
+    const onSecond = (commands) => paste(`ssh root@$N2 bash -e <<'END'\n${commands}\nEND`);
+    await onSecond("test -L /var/lib/flotilla; systemctl stop flotilla");
+    assert.ok(JSON.parse(await onSecond(/flotilla inspect .*/.exec(RUNBOOK)[0])).index > 0);
+    await onSecond("for file in /var/lib/flotilla/log/*.wal; do echo damage | dd of=$file bs=1 seek=200 conv=notrunc; done; systemctl start flotilla");
+    await eventually("ssh -n root@$N2 tail /run/flotilla.log", /is damaged/);
+    await onSecond(/^## Replace damaged data$.*?^```sh\n(.*?)^```/ms.exec(RUNBOOK)[1]);
+    await paste("ready $N2");
+    await eventually("ssh -n root@$N1 flotilla status", /(^10\.0\.0\.\d +(leader|voter) +alive .*\n){3}/m);
   });
 
   await t.test("a lost machine raises an alert, and the others serve", async () => {
