@@ -2,13 +2,16 @@
 
 import { setTimeout as delay } from "node:timers/promises";
 import { newKey, sign } from "./provider.mjs";
-import { hasWebhook, hasWorkers } from "./setups.mjs";
+import { assertNobodyIsClosed, untilServed } from "./serving.mjs";
+import { hasCurrentNodes, hasWebhook, hasWorkers } from "./setups.mjs";
+import { statusOf } from "./site.mjs";
 
 /**
  * @typedef {object} Kind
  * @property {(setup: import("./setups.mjs").Setup) => unknown} [fits] whether the set-up allows it
  * @property {Record<string, unknown[]>} [values] the seed picks one of each list for `run`
  * @property {number} [weight] how often it is drawn as an action, or as the second fault of a step. The default is 1
+ * @property {boolean} [isAlone] whether its step has no second fault
  * @property {(round: import("./round.mjs").Round, values: any) => unknown} run for a fault, resolves when the fault is over
  */
 
@@ -31,6 +34,20 @@ function rotate({ site, provider }) {
   provider.rotate();
   site.cutClients();
 }
+
+/** These faults are never the second of a step: two of them could take the quorum, and wait for each other. */
+const LASTING = { fits: hasCurrentNodes, weight: 0 };
+
+/** After these seconds, a node that is cut off has no lease. */
+const LEASE = 4;
+
+/** Longer than a node needs to give up on its disk and close its clients. */
+const LONG_HANG = 18;
+
+const sickNode = ["leader", "follower", "workersNode"];
+const nodeIn = ({ roles }, role) => roles[role] ?? roles.otherFollower;
+
+const delaySyncs = (node, seconds, during) => node.suffer(`syncs of ${seconds} s`, () => node.machine.delaySyncs(seconds, during));
 
 /** `roles` has the nodes and the worker as they were before the step. @type {Record<string, Kind>} */
 export const FAULTS = {
@@ -64,6 +81,55 @@ export const FAULTS = {
   },
   // Clients that move during another fault make two nodes speak of one socket.
   "the connections are cut": { weight: 5, run: ({ site }) => site.cutClients() },
+
+  "a disk is slow": {
+    ...LASTING,
+    values: { node: sickNode, sync: [0.2, 0.5, 5], seconds: [3, 10] },
+    run: (round, { node, sync, seconds }) => delaySyncs(nodeIn(round, node), sync, () => wait(seconds).then(() => untilServed(round))),
+  },
+  "a disk hangs": {
+    ...LASTING,
+    values: { node: sickNode },
+    run(round, { node }) {
+      const sick = nodeIn(round, node);
+      const isUnhealthy = async () => (await fetch(`http://${sick.addresses.admin}/healthz`)).status === 503;
+      return delaySyncs(sick, Infinity, async () => {
+        await round.site.until(`a failing /healthz of ${sick.id}`, isUnhealthy, () => statusOf(sick));
+        await untilServed(round);
+      });
+    },
+  },
+  "all disks hang": {
+    ...LASTING,
+    isAlone: true,
+    run: (round) => assertNobodyIsClosed(round, () => Promise.all(round.site.nodes.map((node) => delaySyncs(node, Infinity, () => wait(LONG_HANG))))),
+  },
+  "a link to the leader stays cut": {
+    ...LASTING,
+    values: { node: ["follower", "workersNode"] },
+    run(round, { node }) {
+      const { leader, follower } = round.roles;
+      const sick = nodeIn(round, node) === leader ? follower : nodeIn(round, node);
+      const hasOtherLeader = async () => (await statusOf(leader)).members?.some(({ name, role }) => role === "leader" && name !== leader.id);
+      return round.site.partition([sick], [leader], LEASE, () => untilServed(round, hasOtherLeader));
+    },
+  },
+  "a node stays isolated": {
+    ...LASTING,
+    fits: ({ isolation }) => isolation,
+    values: { node: sickNode },
+    run: (round, { node }) => round.site.partition([nodeIn(round, node)], round.site.nodes, LEASE, () => untilServed(round)),
+  },
+  "a clock is wrong": {
+    ...LASTING,
+    values: { node: sickNode, offset: [-600, 7200], seconds: [3, 8] },
+    run: (round, { node, offset, seconds }) => nodeIn(round, node).machine.shiftClock(offset, () => wait(seconds).then(() => untilServed(round))),
+  },
+  "a power cut tears a write": {
+    fits: hasCurrentNodes,
+    values: { node, sectors: [1, 9] },
+    run: ({ roles }, { node, sectors }) => roles[node].restart("SIGKILL", 0, () => roles[node].machine.tearWrite(sectors)),
+  },
 
   "all workers restart slowly": { fits: hasWorkers, values: { signal }, run: ({ site }, { signal }) => restart(site.workers, signal, 9) },
   "a worker is restarted": { fits: hasWorkers, values: { signal }, run: ({ roles }, { signal }) => roles.worker.restart(signal, 0) },

@@ -34,6 +34,7 @@ export class Round {
   /** @param {number} seed */
   constructor(seed) {
     Object.assign(this, { seed, setup: drawSetup(seed), directory: path(`../target/comeback-test/${seed}`) });
+    if (this.isAllReleased) this.setup.isolation = undefined;
     this.site = new Site(this);
     this.users = new Users(this);
     this.backend = new Backend(this);
@@ -69,7 +70,7 @@ export class Round {
   }
 
   async #step(step, isLast) {
-    const faults = drawFaults(this.seed, this.setup, step);
+    const faults = drawFaults(this.seed, { ...this.setup, ...(this.isAllReleased && { releasedNodes: true }) }, step);
     this.roles = await this.site.roles();
     this.history.add("step", { faults, isLast });
     let turn = 0;

@@ -45,7 +45,7 @@ export function drawFaults(seed, setup, step) {
   const second = pick(`${label} second`, kinds, (kind) => FAULTS[kind].weight ?? 1);
   const after = pick(`${label} after`, ["never", 0, 0.3, 2]);
   const faults = [{ ...withValues(`${label} first`, FAULTS, first), after: 0 }];
-  return after === "never" ? faults : [...faults, { ...withValues(`${label} second`, FAULTS, second), after }];
+  return after === "never" || FAULTS[first].isAlone ? faults : [...faults, { ...withValues(`${label} second`, FAULTS, second), after }];
 }
 
 /** @param {number} seed @param {Setup} setup @param {number} step @param {number} turn */

@@ -8,6 +8,9 @@ export const hasWorkers = ({ handlers }) => handlers === "node" || handlers === 
 /** @param {Setup} setup */
 export const hasWebhook = ({ handlers, presence }) => handlers === "webhook" || Boolean(presence);
 
+/** @param {Setup} setup */
+export const hasCurrentNodes = ({ releasedNodes }) => !releasedNodes;
+
 /** Whether sessions have `user`. @param {Setup} setup */
 export const hasSessions = ({ tokens, presence }) => Boolean(tokens || presence);
 
@@ -44,6 +47,7 @@ export const CHOICES = {
   // With these two, the first, third and fifth process are of the last release.
   releasedWorkers: { values: SWITCH, fits: hasWorkers },
   releasedNodes: { values: SWITCH },
+  isolation: { values: SWITCH, fits: hasCurrentNodes, settings: () => ({ "cluster.isolation_timeout": "10s" }) },
   compatibility: { values: [false, "0.1.2"] },
   namespace: { values: ["/", "/recoverable"] },
   recovery: { values: SWITCH, settings: (_, { namespace }) => ({ [`namespaces.${namespace}.recovery.max_age`]: `${MAX_AGE}ms` }) },

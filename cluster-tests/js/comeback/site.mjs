@@ -12,6 +12,7 @@ import { startBalancer } from "../lib/haproxy.mjs";
 import { PATIENCE, until } from "../lib/until.mjs";
 import { KEY } from "../push/push.mjs";
 import { workaroundsOf } from "./known.mjs";
+import { Machine, buildShim } from "./machine.mjs";
 import { startNetwork } from "./network.mjs";
 import { MAX_AGE, hasWorkers, settingsOf } from "./setups.mjs";
 
@@ -53,24 +54,26 @@ class Service {
   }
 
   /** Two faults of one program take turns. */
-  #suffer(signal, fault) {
+  suffer(cause, fault) {
     return (this.#lastFault = this.#lastFault.then(() => {
-      this.history.add("trouble", { part: this.part, name: this.process.name, cause: signal });
+      this.history.add("trouble", { part: this.part, name: this.process.name, cause });
       return fault();
     }));
   }
 
-  restart(signal, seconds) {
-    return this.#suffer(signal, async () => {
+  /** @param {string} signal @param {number} seconds @param {() => void} [whileDown] */
+  restart(signal, seconds, whileDown) {
+    return this.suffer(signal, async () => {
       this.#signalled.add(this.process);
       await this.process.stop(signal);
+      whileDown?.();
       await delay(seconds * 1000);
       this.#start();
     });
   }
 
   pause(seconds) {
-    return this.#suffer("SIGSTOP", async () => {
+    return this.suffer("SIGSTOP", async () => {
       this.process.child.kill("SIGSTOP");
       await delay(seconds * 1000);
       this.process.child.kill("SIGCONT");
@@ -87,7 +90,8 @@ class Service {
   }
 }
 
-const statusOf = (node) => fetch(`http://${node.addresses.admin}/status`).then((response) => response.json()).catch(() => ({}));
+/** Resolves to an empty object if the node does not answer. */
+export const statusOf = (node) => fetch(`http://${node.addresses.admin}/status`).then((response) => response.json()).catch(() => ({}));
 
 function isLinked(node, worker) {
   const lines = node.process.output.split("\n").filter((line) => line.includes(`worker="${worker.process.name}"`));
@@ -150,13 +154,15 @@ export class Site {
 
   #startNodes(all, settings) {
     const released = this.#isReleased("releasedNodes", 0) && `${execFileSync(here("../../released/binary.sh"), [LAST_RELEASE.commit])}`.trim();
+    const shim = buildShim(this.directory);
     for (const [at, { proxy, ...addresses }] of all.entries()) {
       const id = `n${at + 1}`;
       const isReleased = this.#isReleased("releasedNodes", at);
+      const machine = new Machine(shim, join(this.directory, id));
       const args = Object.entries({
         ...Object.fromEntries(Object.entries(addresses).map(([port, address]) => [`${port}.address`, address])),
         "node.name": id,
-        data_dir: join(this.directory, id),
+        data_dir: machine.dataDir,
         "cluster.advertise": proxy,
         "cluster.seeds": all.map(({ proxy }) => proxy),
         "gateway.keys": this.#cluster.key,
@@ -166,8 +172,8 @@ export class Site {
         ...settings,
       }).flatMap(([key, value]) => ["--set", `${key}=${value}`]);
       const env = this.setup.compatibility && !isReleased ? { FLOTILLA_COMPATIBILITY: this.setup.compatibility } : {};
-      const node = this.run("node", id, (name) => this.#watch(name, new Process(isReleased ? released : FLOTILLA, args, env)));
-      this.nodes.push(Object.assign(node, { addresses, proxy, url: `http://${addresses.listen}`, workersUrl: `ws://${addresses.gateway}` }));
+      const node = this.run("node", id, (name) => this.#watch(name, new Process(isReleased ? released : FLOTILLA, args, { ...env, ...machine.env })));
+      this.nodes.push(Object.assign(node, { machine, addresses, proxy, url: `http://${addresses.listen}`, workersUrl: `ws://${addresses.gateway}` }));
     }
   }
 
@@ -224,13 +230,14 @@ export class Site {
     this.#network.breakAt(this.entrances);
   }
 
-  /** No node of `some` reaches one of `others`. Clients and workers still reach all. */
-  async partition(some, others, seconds) {
+  /** No node of `some` reaches one of `others`. Clients and workers still reach all. `during` runs after the `seconds`, and prolongs the partition. */
+  async partition(some, others, seconds, during) {
     this.history.add("trouble", { part: "node", name: some.map(({ id }) => id).join(), cause: "partition" });
     const pairs = some.flatMap((one) => others.flatMap((other) => (one === other ? [] : [[one, other], [other, one]])));
     this.#partitions.add(pairs);
     this.#applyPartitions();
     await delay(seconds * 1000);
+    await during?.();
     this.#partitions.delete(pairs);
     this.#applyPartitions();
   }

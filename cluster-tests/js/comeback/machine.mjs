@@ -1,0 +1,60 @@
+// The disk and the clock of one node.
+
+import { execFileSync } from "node:child_process";
+import { appendFileSync, readdirSync, statSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { fileURLToPath } from "node:url";
+import { crc32 } from "node:zlib";
+
+/** The fields of `faults` in machine.c. */
+const [SYNC, CLOCK] = [0, 1];
+
+const [SECTOR_BYTES, HEAD_BYTES] = [512, 12];
+
+/** Compiles machine.c, and returns the path of the library. @param {string} directory */
+export function buildShim(directory) {
+  const library = join(directory, "machine.so");
+  execFileSync("cc", ["-shared", "-fPIC", "-Wall", "-o", library, fileURLToPath(new URL("machine.c", import.meta.url)), "-ldl"]);
+  return library;
+}
+
+export class Machine {
+  #faults = new Float64Array(2);
+
+  /** @param {string} shim @param {string} dataDir */
+  constructor(shim, dataDir) {
+    this.dataDir = dataDir;
+    this.env = { LD_PRELOAD: shim, MACHINE_FAULTS: `${dataDir}.faults` };
+    writeFileSync(this.env.MACHINE_FAULTS, this.#faults);
+  }
+
+  #set(field, value) {
+    this.#faults[field] = value;
+    // The node has mapped the file, and would crash if it were truncated.
+    writeFileSync(this.env.MACHINE_FAULTS, this.#faults, { flag: "r+" });
+  }
+
+  /** @param {number} seconds `Infinity` is a hung disk @param {() => Promise<unknown>} during */
+  delaySyncs(seconds, during) {
+    this.#set(SYNC, seconds);
+    return during().finally(() => this.#set(SYNC, 0));
+  }
+
+  /** @param {number} seconds @param {() => Promise<unknown>} during */
+  shiftClock(seconds, during) {
+    this.#set(CLOCK, seconds);
+    return during().finally(() => this.#set(CLOCK, 0));
+  }
+
+  /** Appends a record to the log of a stopped node. It has its full length, but its last sectors are zeros. @param {number} sectors */
+  tearWrite(sectors) {
+    const directory = join(this.dataDir, "log");
+    const file = join(directory, readdirSync(directory).filter((name) => name.endsWith(".wal")).sort().at(-1));
+    const written = SECTOR_BYTES - (statSync(file).size % SECTOR_BYTES);
+    const record = Buffer.alloc(written + sectors * SECTOR_BYTES, "unsynced");
+    record.writeUInt32LE(record.length - HEAD_BYTES, 0);
+    record.writeUInt32LE(crc32(record.subarray(0, 4)), 4);
+    record.writeUInt32LE(crc32(record.subarray(HEAD_BYTES)), 8);
+    appendFileSync(file, record.fill(0, written));
+  }
+}
