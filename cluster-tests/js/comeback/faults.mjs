@@ -2,7 +2,7 @@
 
 import { setTimeout as delay } from "node:timers/promises";
 import { newKey, sign } from "./provider.mjs";
-import { assertNobodyIsClosed, untilServed } from "./serving.mjs";
+import { assertNobodyIsClosed, connectIdle, untilServed } from "./serving.mjs";
 import { hasCurrentNodes, hasWebhook, hasWorkers } from "./setups.mjs";
 import { statusOf } from "./site.mjs";
 
@@ -42,7 +42,7 @@ const LASTING = { fits: hasCurrentNodes, weight: 0 };
 const LEASE = 4;
 
 /** Longer than a node needs to give up on its disk and close its clients. */
-const LONG_HANG = 18;
+const LONG_HANG = 15;
 
 const sickNode = ["leader", "follower", "workersNode"];
 const nodeIn = ({ roles }, role) => roles[role] ?? roles.otherFollower;
@@ -85,17 +85,22 @@ export const FAULTS = {
   "a disk is slow": {
     ...LASTING,
     values: { node: sickNode, sync: [0.2, 0.5, 5], seconds: [3, 10] },
-    run: (round, { node, sync, seconds }) => delaySyncs(nodeIn(round, node), sync, () => wait(seconds).then(() => untilServed(round))),
+    async run(round, { node, sync, seconds }) {
+      const sick = nodeIn(round, node);
+      const idle = await connectIdle(round, sick);
+      await delaySyncs(sick, sync, () => wait(seconds).then(() => untilServed(round, idle)));
+    },
   },
   "a disk hangs": {
     ...LASTING,
     values: { node: sickNode },
-    run(round, { node }) {
+    async run(round, { node }) {
       const sick = nodeIn(round, node);
-      const isUnhealthy = async () => (await fetch(`http://${sick.addresses.admin}/healthz`)).status === 503;
-      return delaySyncs(sick, Infinity, async () => {
-        await round.site.until(`a failing /healthz of ${sick.id}`, isUnhealthy, () => statusOf(sick));
-        await untilServed(round);
+      const idle = await connectIdle(round, sick);
+      await delaySyncs(sick, Infinity, async () => {
+        // At first, the node still serves from its memory.
+        await round.site.until(`an unready ${sick.id}`, async () => !(await statusOf(sick)).ready, () => statusOf(sick));
+        await untilServed(round, idle);
       });
     },
   },
@@ -107,23 +112,35 @@ export const FAULTS = {
   "a link to the leader stays cut": {
     ...LASTING,
     values: { node: ["follower", "workersNode"] },
-    run(round, { node }) {
+    async run(round, { node }) {
       const { leader, follower } = round.roles;
       const sick = nodeIn(round, node) === leader ? follower : nodeIn(round, node);
       const hasOtherLeader = async () => (await statusOf(leader)).members?.some(({ name, role }) => role === "leader" && name !== leader.id);
-      return round.site.partition([sick], [leader], LEASE, () => untilServed(round, hasOtherLeader));
+      const idle = await connectIdle(round, sick);
+      await round.site.partition([sick], [leader], LEASE, () => untilServed(round, idle, hasOtherLeader));
     },
   },
   "a node stays isolated": {
     ...LASTING,
     fits: ({ isolation }) => isolation,
     values: { node: sickNode },
-    run: (round, { node }) => round.site.partition([nodeIn(round, node)], round.site.nodes, LEASE, () => untilServed(round)),
+    async run(round, { node }) {
+      const sick = nodeIn(round, node);
+      const idle = await connectIdle(round, sick);
+      await round.site.partition([sick], round.site.nodes, LEASE, () => untilServed(round, idle));
+    },
   },
   "a clock is wrong": {
     ...LASTING,
     values: { node: sickNode, offset: [-600, 7200], seconds: [3, 8] },
-    run: (round, { node, offset, seconds }) => nodeIn(round, node).machine.shiftClock(offset, () => wait(seconds).then(() => untilServed(round))),
+    run(round, { node, offset, seconds }) {
+      const sick = nodeIn(round, node);
+      return sick.machine.shiftClock(offset, async () => {
+        await wait(seconds);
+        // This client connects during the fault, so the node must accept a new token.
+        await untilServed(round, await connectIdle(round, sick));
+      });
+    },
   },
   "a power cut tears a write": {
     fits: hasCurrentNodes,

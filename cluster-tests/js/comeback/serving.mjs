@@ -5,6 +5,28 @@ import { io } from "socket.io-client";
 import { read } from "./history.mjs";
 
 /** @import { Round } from "./round.mjs" */
+/** @import { Socket } from "socket.io-client" */
+
+const ACK_TIMEOUT = 5000;
+
+const getsAck = (client) => client.timeout(ACK_TIMEOUT).emitWithAck("echo").then(() => true, () => false);
+
+/**
+ * Connects a client that only its node disconnects. Tabs also leave a faulty node through actions and expiring tokens, which would hide a bug.
+ * @param {Round} round @param {{id: string, url: string}} node @returns {Promise<Socket>}
+ */
+export async function connectIdle({ setup, site, provider }, { id, url }) {
+  const query = { user: "visitor", team: "visitors" };
+  let refusal;
+  async function attempt() {
+    const auth = { token: await provider?.issue({ ...query, seconds: 600 }) };
+    const client = io(url + setup.namespace, { forceNew: true, reconnection: false, transports: ["websocket"], query, auth });
+    refusal = await new Promise((resolve) => client.on("connect", resolve).on("connect_error", resolve).io.on("close", resolve));
+    if (client.connected && (await getsAck(client))) return client;
+    client.close();
+  }
+  return site.until(`a new client at ${id}`, attempt, () => `${refusal}`);
+}
 
 /**
  * What a tab has lacked from the time `since` on.
@@ -24,10 +46,10 @@ function needsOf({ tabs, calls, notes }, name, since, canMove) {
 }
 
 /**
- * Waits until each tab has got an ack for a new event, and a new note.
- * @param {Round} round @param {() => Promise<unknown>} [isOver] whether the fault has ended by itself
+ * Waits until each tab has got an ack for a new event, and a new note. The idle client needs the same, unless its node closes it.
+ * @param {Round} round @param {Socket} idle @param {() => Promise<unknown>} [isOver] whether the fault has ended by itself
  */
-export async function untilServed({ history, setup, site, users, backend }, isOver) {
+export async function untilServed({ history, setup, site, users, backend }, idle, isOver) {
   // A client in Python keeps its address. The balancer does not read /readyz, so it keeps sending polls to the faulty node.
   const canMove = ({ client, profile }) => (setup.balancer ? !profile.transports.includes("polling") : Boolean(client));
   const since = history.now();
@@ -42,22 +64,29 @@ export async function untilServed({ history, setup, site, users, backend }, isOv
     return waiting.length === 0 || (await isOver?.()) || delay(500);
   }
   await site.until("service during the fault", probe, () => waiting.map(({ tab, needs }) => `${tab.name} gets no ${needs.join(" and no ")}`));
+
+  let hasNote = false;
+  idle.on("msg", () => (hasNote = true));
+  async function probeIdle() {
+    if (!idle.connected || (await isOver?.())) return true;
+    if (hasNote) return getsAck(idle);
+    backend.emit(idle.id);
+    await delay(300);
+  }
+  await site.until("the faulty node to serve or close its idle client", probeIdle, () => ({ hasNote }));
+  idle.close();
 }
 
 /**
- * Fails if a node closes a client before the cluster is whole again. Actions disconnect the tabs, so each node gets an idle client.
+ * Fails if a node closes a client before the cluster is whole again.
  * @param {Round} round @param {() => Promise<unknown>} fault
  */
-export async function assertNobodyIsClosed({ setup, site, provider }, fault) {
-  const query = { user: "visitor", team: "visitors" };
-  const auth = { token: await provider?.issue({ ...query, seconds: 600 }) };
-  const clients = site.nodes.map(({ url }) => io(url + setup.namespace, { forceNew: true, transports: ["websocket"], query, auth }));
-  const isServed = (client) => client.timeout(3000).emitWithAck("echo").then(() => true, () => false);
-  for (const client of clients) await site.until("an idle client at each node", () => isServed(client));
-  const closed = [];
-  for (const [at, client] of clients.entries()) client.on("disconnect", (reason) => closed.push(`${site.nodes[at].id} (${reason})`));
+export async function assertNobodyIsClosed(round, fault) {
+  const { site } = round;
+  const clients = await Promise.all(site.nodes.map((node) => connectIdle(round, node)));
   await fault();
   await site.untilWhole();
-  if (closed.length > 0) throw new Error(`all nodes had the same fault, but these have closed a client: ${closed.join(", ")}`);
+  const closing = site.nodes.filter((_, at) => !clients[at].connected).map(({ id }) => id);
+  if (closing.length > 0) throw new Error(`all nodes had the same fault, but these have closed a client: ${closing.join(", ")}`);
   for (const client of clients) client.close();
 }
