@@ -1,6 +1,4 @@
 // The known bugs that fail no round. A round names those that it has met. Delete an entry together with its bug, or with its release.
-//
-// No rule looks for these yet: clients that stay at a sick node while its fault lasts.
 
 import { troublesAround } from "./history.mjs";
 import { hasWorkers } from "./setups.mjs";
