@@ -392,7 +392,7 @@ push-tools:
 	@hash php go curl openssl 2> /dev/null && php -r 'exit(extension_loaded("pdo_sqlite") ? 0 : 1);' || \
 		$(call debian,php-cli php-sqlite3 golang-go curl openssl)
 
-push-test: programs push-tools $(JS_INSTALLED) $(CHROMIUM) ## The HTTP API and tokens on real clusters, and the programs in docs/push.md and docs/presence.md.
+push-test: programs released-binaries push-tools $(JS_INSTALLED) $(CHROMIUM) ## The HTTP API and tokens on real clusters, and the programs in docs/push.md and docs/presence.md.
 	php -l docs/examples/backend.php && diff docs/examples/backend.go <(gofmt docs/examples/backend.go)
 	FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla npm --prefix $(JS) run --silent push
 

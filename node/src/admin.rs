@@ -27,6 +27,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, info};
 
+use crate::apps::diagnostics::Diagnostics;
 use crate::net::{Admission, GuardedAcceptor, http_server};
 use crate::telemetry::Exporter;
 use crate::transport::skip_proxy_header;
@@ -62,6 +63,7 @@ pub struct Admin {
     healthy: Box<Check>,
     drain: CancellationToken,
     operations: Option<Box<dyn Operations>>,
+    diagnostics: Option<Diagnostics>,
     token: Option<AdminToken>,
 }
 
@@ -78,6 +80,9 @@ const LAST_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest body of a request. It is the name or the id of a node.
 const MAX_BODY_BYTES: usize = 256;
 
+/// The longest body of `/explain` and `/watch`.
+const MAX_QUERY_BYTES: usize = 1 << 20;
+
 impl Admin {
     /// `ready` returns the reason if the node does not serve clients. It is called for each
     /// request, and must be quick. `drain` is cancelled when an operator asks the node to stop.
@@ -92,6 +97,7 @@ impl Admin {
             healthy: Box::new(|| Ok(())),
             drain,
             operations: None,
+            diagnostics: None,
             token: None,
         }
     }
@@ -99,6 +105,12 @@ impl Admin {
     /// Also serves `/status`, `/leave` and `/remove`.
     pub fn with_operations(mut self, operations: impl Operations) -> Self {
         self.operations = Some(Box::new(operations));
+        self
+    }
+
+    /// Also serves `/explain` and `/watch`.
+    pub(crate) fn with_diagnostics(mut self, diagnostics: Diagnostics) -> Self {
+        self.diagnostics = Some(diagnostics);
         self
     }
 
@@ -163,6 +175,11 @@ impl Admin {
         let service = service_fn(|request: Request<Incoming>| async move {
             let (head, body) = request.into_parts();
             let path = head.uri.path();
+            if let Some(diagnostics) = &self.diagnostics
+                && matches!(path, "/explain" | "/watch")
+            {
+                return Ok(self.diagnose(diagnostics, &head, from, body).await);
+            }
             let waits = head.method == Method::POST && matches!(path, "/leave" | "/remove");
             let Some(operations) = self.operations.as_deref().filter(|_| waits) else {
                 return Ok::<_, Infallible>(self.answer(&head, from));
@@ -228,6 +245,31 @@ impl Admin {
         }
     }
 
+    /// These requests show users and their data, so they need the same permission as a change.
+    async fn diagnose(
+        &self,
+        diagnostics: &Diagnostics,
+        head: &Parts,
+        from: Source,
+        body: Incoming,
+    ) -> Response<Full<Bytes>> {
+        if head.method != Method::POST {
+            return not_allowed("POST");
+        }
+        if let Err(denied) = self.check(head, from, false) {
+            return refuse(denied);
+        }
+        let body = Limited::new(body, MAX_QUERY_BYTES).collect();
+        let Ok(Ok(body)) = tokio::time::timeout(HEADER_TIMEOUT, body).await else {
+            return plain(StatusCode::BAD_REQUEST, "send a body of at most 1 MiB\n");
+        };
+        let answer = match head.uri.path() {
+            "/explain" => diagnostics.explain(&body.to_bytes()).await,
+            _ => diagnostics.watch(&body.to_bytes()).await,
+        };
+        answer.map_or_else(|reason| plain(StatusCode::CONFLICT, reason + "\n"), json_response)
+    }
+
     /// Checks a request that changes something. See [`access::check`].
     fn check(
         &self,
@@ -240,11 +282,7 @@ impl Admin {
 
     fn report(&self) -> Response<Full<Bytes>> {
         let report = self.operations.as_ref().map(|operations| operations.report());
-        let json = serde_json::to_string_pretty(&report).expect("a report is plain values");
-        let mut response = plain(StatusCode::OK, json + "\n");
-        let format = HeaderValue::from_static("application/json");
-        response.headers_mut().insert(CONTENT_TYPE, format);
-        response
+        json_response(serde_json::to_string_pretty(&report).expect("a report is plain values"))
     }
 
     /// Drains the node, and answers once it has left its cluster, or stops without that.
@@ -308,6 +346,12 @@ fn plain(status: StatusCode, text: impl Into<Bytes>) -> Response<Full<Bytes>> {
     *response.status_mut() = status;
     let format = HeaderValue::from_static("text/plain; charset=utf-8");
     response.headers_mut().insert(CONTENT_TYPE, format);
+    response
+}
+
+fn json_response(json: String) -> Response<Full<Bytes>> {
+    let mut response = plain(StatusCode::OK, json + "\n");
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
 }
 

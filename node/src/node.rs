@@ -26,6 +26,7 @@ use tracing::{info, warn};
 
 use crate::adapter::{Encoder, OutboxLimits};
 use crate::admin::Admin;
+use crate::apps::diagnostics::Diagnostics;
 use crate::apps::gateway::Gateway;
 use crate::apps::push::{ClientEvents, PushPort};
 use crate::auth::USER_KEY;
@@ -354,6 +355,9 @@ impl Node {
         let admin = Admin::new(exporter, move || ready.readiness(), self.drain_requested.clone());
         let operations = NodeOperations { name: self.config.base.node.name.clone(), admin_view };
         let admin = admin.with_health(move || healthy.health()).with_operations(operations);
+        let has_admin_ui = self.config.base.apps.contains(&App::Admin);
+        let is_dev = self.config.development.is_some();
+        let admin = admin.with_diagnostics(Diagnostics::new(&self.io, has_admin_ui, is_dev));
         Arc::new(admin.with_token(self.config.base.admin_options.token.clone()))
     }
 }

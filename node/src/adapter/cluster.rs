@@ -21,6 +21,7 @@ use super::local::recipient::Recipient;
 use super::namespace::Adapter;
 use super::node_messages::inbound_budget::{InboundBudget, report_dropped};
 use super::node_messages::questions::Questions;
+use super::observer::ObserverSlot;
 use super::packets::emit_flags::DeliveryMode;
 use super::packets::encoder::Encoder;
 use super::packets::list_cache::ListCache;
@@ -45,6 +46,7 @@ pub struct Cluster {
     presence_rooms: OnceLock<PresenceRooms>,
     acts_as_0_1_2: AtomicBool,
     pub(super) member_lists: ListCache,
+    pub(crate) observer: ObserverSlot,
     adapters: RwLock<HashMap<Namespace, Arc<Adapter>, FixedState>>,
     /// Shared by the broadcasts of other nodes that wait for the delivery task of any namespace.
     broadcast_budget: InboundBudget,
@@ -85,6 +87,7 @@ impl Cluster {
             presence_rooms: OnceLock::new(),
             acts_as_0_1_2: AtomicBool::new(false),
             member_lists: ListCache::default(),
+            observer: ObserverSlot::default(),
             adapters: RwLock::default(),
             broadcast_budget: InboundBudget::default(),
             postponed_ends: Mutex::default(),

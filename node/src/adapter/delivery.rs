@@ -23,6 +23,7 @@ use super::acks::Requester;
 use super::local::room_membership::Plane;
 use super::namespace::fan_out::{Outgoing, OutgoingEvents};
 use super::namespace::{Adapter, InboundBroadcast};
+use super::observer::SocketChange;
 use super::packets::emit_flags::EmitFlags;
 use super::tickets::{Redeemed, RedeemedTickets, has_ticket};
 use crate::peers::Broadcast;
@@ -239,16 +240,19 @@ fn handle_effect(adapter: &Arc<Adapter>, position: LogPosition, effect: Effect) 
             return adapter.send_lists(&socket, watched, OutgoingEvents::default());
         }
         Effect::Joined { socket, rooms, .. } => {
+            adapter.report_change(&socket, SocketChange::Joined(&rooms));
             adapter.local.commit_rooms(&socket, &rooms, RoomAction::Join);
             let watched = adapter.watched_rooms(&rooms);
             return adapter.send_lists(&socket, watched, OutgoingEvents::default());
         }
         Effect::Left { socket, rooms, .. } => {
+            adapter.report_change(&socket, SocketChange::Left(&rooms));
             adapter.local.commit_rooms(&socket, &rooms, RoomAction::Leave)
         }
         Effect::Disconnect { socket, close, .. } => adapter.disconnect_local(&socket, close),
         Effect::Close { socket, motive, .. } => adapter.close_connection(&socket, motive),
         Effect::SessionChanged { socket, value, .. } => {
+            adapter.report_change(&socket, SocketChange::Session(&value));
             adapter.local.set_session(&socket, value);
             if let Some(listener) = adapter.session_listener.get() {
                 listener(socket);

@@ -14,6 +14,7 @@
 //! - `delivery`: the task that acts on committed changes of one namespace.
 //! - `cluster`: all adapters of this node, and what they share.
 //! - `postponed_ends`: the ends of sockets that `cluster` must propose again.
+//! - `observer`: the hooks for the command `watch`.
 //! - `node_messages`: questions and notices between nodes.
 
 mod acks;
@@ -22,6 +23,7 @@ mod delivery;
 mod local;
 mod namespace;
 mod node_messages;
+mod observer;
 mod packets;
 mod postponed_ends;
 mod recovery;
@@ -40,6 +42,9 @@ pub use namespace::Adapter;
 pub use namespace::sockets::ConnectSession;
 pub(crate) use namespace::sockets::MAX_ROOM_NAME_BYTES;
 pub use node_messages::questions::{InboundQuestion, Reply};
+pub(crate) use observer::{
+    Activity, EmitOutcome, FinishEmit, OBSERVER_NAMESPACE, Observer, RefusedConnect, SocketChange,
+};
 pub(crate) use packets::deflated_frames::Deflate;
 pub use packets::emit_flags::{DeliveryMode, EmitFlags};
 pub use packets::encoded::Encoded;

@@ -15,6 +15,7 @@ declare_counters! {
             Disconnect = "disconnect",
             SetSession = "set_session",
             Sockets = "sockets",
+            Rooms = "rooms",
             Batch = "batch",
             Token = "token",
             Revoke = "revoke",

@@ -12,12 +12,13 @@ use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::runtime::Builder;
 
 use super::terminal::{Failure, print_warnings};
 use crate::admin::{ClusterReport, MemberReport};
-use crate::config::{Args, AskedNode, FullConfig, SettingsReport};
+use crate::config::{AdminToken, Args, AskedNode, FullConfig, SettingsReport};
 
 /// The program's own changes of the settings, which may set the admin port or its token.
 pub(super) type Configure<'a> = &'a dyn Fn(&mut FullConfig);
@@ -61,8 +62,6 @@ pub(super) fn remove(
     Ok(io::stdout().write_all(answer.as_bytes())?)
 }
 
-/// Sends a request to the node, and returns the answer. Fails with the reason of the node if it
-/// refuses the request.
 fn ask(
     node: &AskedNode,
     configure: Configure<'_>,
@@ -71,41 +70,72 @@ fn ask(
     body: &str,
     limit: Duration,
 ) -> Result<String, Failure> {
-    let args = Args { config: node.config.clone(), ..Args::default() };
-    let settings = SettingsReport::read_for_command(&args)?.changed_by(configure);
-    let mut token_warnings = settings.warnings();
-    token_warnings.retain(|warning| warning.contains("admin.token"));
-    let config = settings.into_config().base;
-    let address = match &node.admin {
-        Some(host) if !host.contains(':') || host.ends_with(']') => {
-            format!("{host}:{}", config.admin.address.port())
-        }
-        Some(address) => address.clone(),
-        None => reachable(config.admin.address).to_string(),
-    };
-    let mut request = Request::builder().uri(path).header(HOST, &address);
-    if let Some(token) = config.admin_options.token.filter(|_| method == Method::POST) {
-        request = request.header(AUTHORIZATION, token.authorization());
-    }
-    let request = request.method(method).header(CONNECTION, "close");
-    let request = request.body(Full::new(Bytes::from(body.to_owned())))?;
+    AdminClient::new(node, configure)?.send(method, path, body, limit)
+}
 
-    let runtime = Builder::new_current_thread().enable_all().build()?;
-    let answered =
-        runtime.block_on(async { tokio::time::timeout(limit, exchange(&address, request)).await });
-    let (status, text) = match answered {
-        Ok(Ok(answer)) => answer,
-        Ok(Err(error)) => {
-            return Err(format!("no node answers at {address} (see --admin): {error}").into());
+/// Sends requests to the admin port of one node.
+pub(super) struct AdminClient {
+    address: String,
+    token: Option<AdminToken>,
+    token_warnings: Vec<String>,
+}
+
+impl AdminClient {
+    pub(super) fn new(node: &AskedNode, configure: Configure<'_>) -> Result<Self, Failure> {
+        let args = Args { config: node.config.clone(), ..Args::default() };
+        let settings = SettingsReport::read_for_command(&args)?.changed_by(configure);
+        let mut token_warnings = settings.warnings();
+        token_warnings.retain(|warning| warning.contains("admin.token"));
+        let config = settings.into_config().base;
+        let address = match &node.admin {
+            Some(host) if !host.contains(':') || host.ends_with(']') => {
+                format!("{host}:{}", config.admin.address.port())
+            }
+            Some(address) => address.clone(),
+            None => reachable(config.admin.address).to_string(),
+        };
+        Ok(Self { address, token: config.admin_options.token, token_warnings })
+    }
+
+    pub(super) fn post(&self, path: &str, body: &Value) -> Result<String, Failure> {
+        self.send(Method::POST, path, &body.to_string(), TIMEOUT)
+    }
+
+    /// Returns the answer. Fails with the reason of the node if it refuses the request.
+    fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: &str,
+        limit: Duration,
+    ) -> Result<String, Failure> {
+        let Self { address, token, token_warnings } = self;
+        let mut request = Request::builder().uri(path).header(HOST, address);
+        if let Some(token) = token.as_ref().filter(|_| method == Method::POST) {
+            request = request.header(AUTHORIZATION, token.authorization());
         }
-        Err(_elapsed) => return Err(format!("the node at {address} does not answer").into()),
-    };
-    match status {
-        StatusCode::NOT_FOUND => Err(format!("the node at {address} has an older version").into()),
-        status if status.is_success() => Ok(text),
-        _ => {
-            print_warnings(&token_warnings);
-            Err(text.trim().into())
+        let request = request.method(method).header(CONNECTION, "close");
+        let request = request.body(Full::new(Bytes::from(body.to_owned())))?;
+
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let answered = runtime
+            .block_on(async { tokio::time::timeout(limit, exchange(address, request)).await });
+        let (status, text) = match answered {
+            Ok(Ok(answer)) => answer,
+            Ok(Err(error)) => {
+                return Err(format!("no node answers at {address} (see --admin): {error}").into());
+            }
+            Err(_elapsed) => return Err(format!("the node at {address} does not answer").into()),
+        };
+        match status {
+            StatusCode::NOT_FOUND => {
+                Err(format!("the node at {address} has an older version").into())
+            }
+            status if status.is_success() => Ok(text),
+            _ => {
+                print_warnings(token_warnings);
+                Err(text.trim().into())
+            }
         }
     }
 }

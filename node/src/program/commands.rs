@@ -8,7 +8,7 @@ use tokio::runtime::Builder;
 
 use super::admin_commands::{self, Configure};
 use super::terminal::{Failure, print_warnings, program_name, random_digits};
-use super::{manual, push_command, token_command};
+use super::{explain_command, manual, push_command, token_command, watch_command};
 use crate::config::{Args, AskedNode, Command, ConfigError, DevFlags, SettingsReport};
 use crate::raft;
 
@@ -25,6 +25,10 @@ enum ProgramCommand {
     },
     /// Call the HTTP API of a node: emit to clients, list them, or sign a token
     Push(push_command::PushCall),
+    /// Say how many sockets an emit would reach, and why it would miss a user. Sends nothing
+    Explain(explain_command::ExplainFlags),
+    /// Print what happens to a user, a room, a socket or an event, on all nodes
+    Watch(watch_command::WatchFlags),
     /// Check the token of a client against the settings of a node
     #[command(subcommand)]
     Token(token_command::TokenCommand),
@@ -98,6 +102,8 @@ pub(super) fn run(
                 ProgramCommand::Dev(_) => unreachable!("the first arm has this command"),
                 ProgramCommand::Leave { node } => admin_commands::leave(&node, configure),
                 ProgramCommand::Push(call) => push_command::push(call),
+                ProgramCommand::Explain(flags) => explain_command::explain(flags, configure),
+                ProgramCommand::Watch(flags) => watch_command::watch(flags, configure),
                 ProgramCommand::Token(command) => {
                     let (_, flags) = flags.subcommand().expect("clap has found this command");
                     let mut settings = read(flags)?;

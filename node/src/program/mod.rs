@@ -2,10 +2,12 @@
 
 mod admin_commands;
 mod commands;
+mod explain_command;
 mod manual;
 mod push_command;
 mod terminal;
 mod token_command;
+mod watch_command;
 
 use std::error::Error;
 use std::fmt;

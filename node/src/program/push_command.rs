@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 #[command(after_help = "The key comes from the environment variable FLOTILLA_PUSH_KEY.\n\n\
     Example:\n  flotilla push emit '{\"to\": {\"rooms\": [\"news\"]}, \"event\": \"hello\"}'")]
 pub(super) struct PushCall {
-    /// emit, ask, join, leave, disconnect, reconnect, set_session, sockets, members,
+    /// emit, ask, join, leave, disconnect, reconnect, set_session, sockets, rooms, members,
     /// reset_presence, batch, token or revoke
     call: String,
     /// The body. With `-` it is read from standard input

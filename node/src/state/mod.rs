@@ -56,6 +56,7 @@ pub use change::{
     Rooms, SocketClaim, SocketUp,
 };
 pub use lookup::SocketView;
+pub(crate) use lookup::room_sizes::RoomSize;
 pub use lookup::select::NodeIds;
 pub use nodes::{Node, NodeStatus};
 pub(crate) use presence::queue::{EventQueue, MAX_BATCH_EVENTS, MemberChange, QueuedEvent};

@@ -1,6 +1,7 @@
 //! The interface between the transport and the code that handles messages. `server/connection/`
 //! implements it for Socket.IO.
 
+use std::fmt::Display;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -60,6 +61,8 @@ pub trait ConnectionHandler: Send + 'static {
     }
     /// The connection has ended. This is the last call.
     fn handle_close(&mut self, reason: CloseReason);
+    /// Called just before [`handle_close`](Self::handle_close), with the cause that the log shows.
+    fn note_close_cause(&self, _reason: CloseReason, _cause: &dyn Display) {}
 }
 
 /// Creates a [`ConnectionHandler`] for each new connection.

@@ -45,6 +45,7 @@ use crate::adapter::acks::ack_collectors::AnswersFuture;
 use crate::adapter::cluster::AckReport;
 use crate::adapter::local::recipient::Recipient;
 use crate::adapter::local::room_membership::Plane;
+use crate::adapter::observer::{Activity, EmitOutcome, FinishEmit};
 use crate::adapter::packets::emit_flags::{DeliveryMode, EmitFlags};
 use crate::adapter::packets::encoded::Encoded;
 use crate::peers::{Broadcast, Message};
@@ -80,6 +81,9 @@ impl Adapter {
 
     /// Passes a client's ack to the node that waits for it.
     pub fn handle_ack(&self, recipient: &Recipient, id: u64, payload: Payload) {
+        self.cluster
+            .observer
+            .tell(|it| it.handle_activity(recipient.id, Activity::ClientAck(id, &payload)));
         if let Some(requester) = recipient.take_pending_ack(id) {
             self.cluster.report_ack(requester, AckReport::Answer(recipient.id, payload));
         }
@@ -101,6 +105,12 @@ impl Adapter {
     }
 
     fn send_packet(self: &Arc<Self>, packet: Change) -> Receipt {
+        if let Change::Packet(it) = &packet
+            && let Some(finish) =
+                self.cluster.observer.begin_emit(&self.name, &it.target, &it.payload)
+        {
+            return self.send_observed(it.target.clone(), packet, finish);
+        }
         if self.deliver_without_log(&packet) {
             Receipt::done_yielding()
         } else {
@@ -108,9 +118,41 @@ impl Adapter {
         }
     }
 
+    /// Like `send_packet`, and reports the outcome.
+    #[cold]
+    fn send_observed(
+        self: &Arc<Self>,
+        target: Target,
+        packet: Change,
+        finish: FinishEmit,
+    ) -> Receipt {
+        if self.deliver_without_log(&packet) {
+            finish(EmitOutcome::Committed);
+            return Receipt::done_yielding();
+        }
+        let pending = PendingPacketGuard {
+            adapter: self.clone(),
+            number: self.pending_packets.begin(target),
+        };
+        let (waiter, receipt) = Receipt::pending();
+        let waiter = waiter.before_result(move |answer| {
+            drop(pending);
+            finish(match answer {
+                Ok(_) => EmitOutcome::Committed,
+                Err(error) => EmitOutcome::Failed(error.to_string()),
+            });
+        });
+        self.cluster.raft.proposals().enqueue_with(packet, waiter);
+        receipt
+    }
+
     /// Delivers to this node's sockets at once, and sends the packet to the other nodes that may
     /// have a matching socket.
     fn emit_direct(&self, target: Target, payload: Payload, flags: EmitFlags, ack: Option<u64>) {
+        if let Some(finish) = self.cluster.observer.begin_emit(&self.name, &target, &payload) {
+            let local = self.local_sockets(&target);
+            finish(EmitOutcome::Direct { local, is_local_only: flags.local });
+        }
         let raft = &self.cluster.raft;
         let me = raft.node_id();
         let requester = ack.map(|key| Requester { node: me, key });

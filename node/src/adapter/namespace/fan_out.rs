@@ -74,7 +74,8 @@ impl Adapter {
             // arguments, and looks for an offset only in the last one.
             let stamped = requester.is_none().then(|| self.stamper().stamp(position, payload));
             let payload = stamped.as_deref().unwrap_or(payload);
-            let listening = self.push_to_sockets(Outgoing { payload, ..outgoing });
+            let listening =
+                self.push_to_sockets(Outgoing { payload, ..outgoing }, outgoing.payload);
             return OutgoingEvents(
                 listening.into_iter().map(|recipient| (recipient, payload.clone())).collect(),
             );
@@ -136,16 +137,21 @@ impl Adapter {
         let rooms: Vec<&[ByteString]> = parts.iter().map(|part| part.rooms.as_slice()).collect();
         let excluding = Target { rooms: Rooms::new(), ..target.clone() };
         let kept = self.kept_at(outgoing);
+        let observer = self.cluster.observer.active();
         self.local.visit_parts(&rooms, &excluding, plane, kept, |recipient, part, is_last| {
             let is_last = marks.completes_packet(&recipient.id, is_last);
             let packet = encoded[part][usize::from(is_last)].get_or_insert_with(|| {
                 let payload = stamp.of_part(&parts[part], is_last);
                 self.encode_event(None, &payload, flags)
             });
-            if flags.volatile {
-                recipient.outbox.push_volatile(packet.clone());
+            let pushed = if flags.volatile {
+                recipient.outbox.push_volatile(packet.clone())
             } else {
-                recipient.outbox.push(packet.clone());
+                recipient.outbox.push(packet.clone())
+            };
+            if let Some(observer) = &observer {
+                let (pushed, event) = ([(recipient.id, pushed)], &parts[part].payload);
+                observer.handle_delivery(&pushed, Some(target), event, flags.volatile);
             }
             if any_outgoing_listeners && recipient.has_outgoing_listeners() {
                 events.add(recipient, parts[part].payload.clone());
@@ -156,30 +162,40 @@ impl Adapter {
 
     /// Pushes a packet to this node's sockets that match `target`. It is encoded once for all of
     /// them. Returns the recipients that have outgoing listeners.
-    fn push_to_sockets(&self, outgoing: Outgoing<'_>) -> Vec<Arc<Recipient>> {
+    fn push_to_sockets(&self, outgoing: Outgoing<'_>, unstamped: &Payload) -> Vec<Arc<Recipient>> {
         let Outgoing { target, payload, plane, flags, requester, .. } = outgoing;
         let volatile = flags.volatile;
         let ack_id = requester.map(|_| self.next_ack_id.fetch_add(1, Ordering::Relaxed));
         let mut encoded = None;
         let mut sent = 0;
         let mut forgotten = Vec::new();
-        let any_outgoing_listeners = self.any_outgoing_listeners();
-        let mut listening = Vec::new();
+        let is_observed = self.cluster.observer.is_active();
+        // One test for each recipient covers both rare cases.
+        let is_reported = is_observed || self.any_outgoing_listeners();
+        let (mut listening, mut observed) = (Vec::new(), Vec::new());
         self.local.visit_recipients(target, plane, self.kept_at(outgoing), |recipient| {
             let packet = encoded.get_or_insert_with(|| self.encode_event(ack_id, payload, flags));
             if let (Some(requester), Some(id)) = (requester, ack_id) {
                 forgotten.extend(recipient.add_pending_ack(id, requester));
                 sent += 1;
             }
-            if volatile {
-                recipient.outbox.push_volatile(packet.clone());
+            let pushed = if volatile {
+                recipient.outbox.push_volatile(packet.clone())
             } else {
-                recipient.outbox.push(packet.clone());
-            }
-            if any_outgoing_listeners && recipient.has_outgoing_listeners() {
-                listening.push(recipient.clone());
+                recipient.outbox.push(packet.clone())
+            };
+            if is_reported {
+                if is_observed {
+                    observed.push((recipient.id, pushed));
+                }
+                if recipient.has_outgoing_listeners() {
+                    listening.push(recipient.clone());
+                }
             }
         });
+        if is_observed && let Some(observer) = self.cluster.observer.get() {
+            observer.handle_delivery(&observed, Some(target), unstamped, volatile);
+        }
         for requester in forgotten {
             self.cluster.report_ack(requester, AckReport::Dropped);
         }

@@ -25,6 +25,7 @@ use super::local::phase::Phase;
 use super::local::recipient::Recipient;
 use super::local::room_membership::Plane;
 use super::node_messages::inbound_budget::Reservation;
+use super::observer::SocketChange;
 use super::packets::emit_flags::DeliveryMode;
 use super::packets::encoded::Encoded;
 use super::packets::encoder::Encoder;
@@ -222,6 +223,14 @@ impl Adapter {
 
     pub(super) fn propose(&self, change: Change) -> Receipt {
         self.cluster.raft.proposals().enqueue(change)
+    }
+
+    pub(super) fn report_change(&self, socket: &SocketId, change: SocketChange<'_>) {
+        self.cluster.observer.tell(|observer| {
+            if let Some(recipient) = self.local.get(socket) {
+                observer.handle_change(&self.name, &recipient, change);
+            }
+        });
     }
 
     /// Whether any socket has listeners for outgoing events.

@@ -52,6 +52,7 @@ use crate::adapter::local::socket_rules::{
     AcceptTime, ConnectStep, EndStep, accept_time, accepts_at_commit, connect_step, end_step,
     must_propose_while_fenced,
 };
+use crate::adapter::observer::SocketChange;
 use crate::adapter::packets::emit_flags::DeliveryMode;
 use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::recovery::Recovery;
@@ -263,6 +264,11 @@ impl Adapter {
         let mut connecting = self.connecting();
         // If the connection has ended, the socket's end is proposed already.
         let Some(socket) = connecting.remove(&(*id, NO_CLAIM)) else { return };
+        self.cluster.observer.tell(|observer| {
+            let (session, is_recovered) = (session.as_deref(), false);
+            let change = SocketChange::Connected { rooms, session, is_recovered };
+            observer.handle_change(&self.name, &socket.recipient, change);
+        });
         if !accepts_at_commit(socket.recipient.phase()) {
             if let Some(session) = session {
                 self.local.set_session(id, session);

@@ -28,7 +28,8 @@ impl Adapter {
         for room in watched {
             let Some(recipient) = self.local.get(socket) else { break };
             let EncodedList { payload, packet } = self.list_of(room);
-            recipient.outbox.push(packet);
+            let pushed = [(*socket, recipient.outbox.push(packet))];
+            self.cluster.observer.tell(|it| it.handle_delivery(&pushed, None, &payload, false));
             if recipient.has_outgoing_listeners() {
                 events.add(&recipient, payload);
             }

@@ -8,6 +8,7 @@ use super::inbound_budget::report_dropped;
 use super::questions::{InboundQuestion, Reply};
 use crate::adapter::acks::ack_collectors::AnswersFuture;
 use crate::adapter::cluster::Cluster;
+use crate::adapter::observer::OBSERVER_NAMESPACE;
 use crate::peers::{Message, Question};
 use crate::state::{Namespace, NodeId};
 
@@ -28,6 +29,14 @@ impl Cluster {
         let reservation = self.questions.budget.reserve(question.bytes());
         // If `reply` is dropped, the asking node learns that there is no answer.
         let reply = Reply { peers: self.peers.clone(), to: from, request, reservation };
+        if namespace == OBSERVER_NAMESPACE {
+            if let (Some(observer), Question::ServerEvent(question)) =
+                (self.observer.get(), question)
+            {
+                observer.answer(question, reply);
+            }
+            return;
+        }
         match self.questions.sender.try_reserve() {
             Ok(slot) if reply.reservation.is_some() => {
                 slot.send(InboundQuestion { from, namespace, question, reply });

@@ -36,6 +36,7 @@ use crate::adapter::local::sent_packets::SentPackets;
 use crate::adapter::local::socket_rules::{AcceptTime, may_recover};
 use crate::adapter::namespace::Adapter;
 use crate::adapter::namespace::fan_out::OutgoingEvents;
+use crate::adapter::observer::{Activity, RefusedConnect, SocketChange};
 use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::packets::projection::Projection;
 use crate::engineio::ServerCause;
@@ -215,6 +216,11 @@ impl Adapter {
             return OutgoingEvents::default();
         }
         metrics::RECOVERIES.recovered.add(1);
+        self.cluster.observer.tell(|observer| {
+            let (session, is_recovered) = (value.as_deref(), true);
+            let change = SocketChange::Connected { rooms: &rooms, session, is_recovered };
+            observer.handle_change(&self.name, recipient, change);
+        });
         let Replayed { events, range } =
             self.replay(recipient, &backlog, missed, socket.partial_packet);
         recipient.set_session(session);
@@ -237,6 +243,8 @@ impl Adapter {
         let (socket, claim) = (recipient.id, recipient.claim);
         metrics::RECOVERIES.refused.add(1);
         RecoveryRefusal::Outbox.counter().add(1);
+        let refused = RefusedConnect::recovery(&self.name, socket, None, RecoveryRefusal::Outbox);
+        self.cluster.observer.tell(|observer| observer.handle_refusal(refused));
         tracing::debug!(%socket, reason = RecoveryRefusal::Outbox.as_str(), "recovery refused");
         let detached = Change::SocketDetached { socket, claim, data: data.map(Into::into) };
         self.cluster.propose_socket_end(detached, EndUrgency::Urgent);
@@ -343,6 +351,8 @@ impl Adapter {
                 self.missed_parts(recipient.id, &packet, backlog, last_key);
             if gets_packet || !parts.is_empty() {
                 range = Some((range.map_or(position, |(first, _)| first), position));
+                let replayed = Activity::Replayed(&packet.payload);
+                self.cluster.observer.tell(|it| it.handle_activity(recipient.id, replayed));
             }
             for part in parts {
                 recipient.outbox.push(self.encode(Kind::Event, None, &part));

@@ -3,6 +3,7 @@
 pub mod admin_ui;
 #[doc(hidden)]
 pub mod conformance;
+pub(crate) mod diagnostics;
 pub mod gateway;
 mod keys;
 pub(crate) mod presence;

@@ -8,7 +8,7 @@ use bytestring::ByteString;
 
 use crate::state::SocketId;
 
-const PREFIX: &str = "flotilla:room:";
+pub(crate) const PREFIX: &str = "flotilla:room:";
 
 fn is_id(room: &str) -> bool {
     room.parse::<SocketId>().is_ok()

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use tracing::{debug, error};
 
 use super::login::{Login, log_in};
-use crate::adapter::{Claim, ConnectSession, Encoded, Phase};
+use crate::adapter::{Claim, ConnectSession, Encoded, Phase, RefusedConnect};
 use crate::engineio::{DISCONNECTS_TARGET, Revision, ServerCause};
 use crate::errors::ErrorKind;
 use crate::metrics::{self, RecoveryRefusal};
@@ -239,6 +239,9 @@ async fn register_socket(
 /// The client then gets a new socket.
 fn refuse_recovery(socket: &Socket, reason: RecoveryRefusal) {
     reason.counter().add(1);
+    let refused =
+        RefusedConnect::recovery(socket.namespace_name(), socket.id(), socket.raw_auth(), reason);
+    socket.cluster().observer.tell(|observer| observer.handle_refusal(refused));
     debug!(socket = %socket.id(), reason = reason.as_str(), "recovery refused");
     if socket.adapter().refuse_claim(socket.recipient()) {
         socket.recipient().outbox.nudge();
@@ -329,6 +332,9 @@ fn reject(socket: &Socket, error: &ConnectError) {
     // The phase changes before the answer is sent, because the client may connect again at once.
     if socket.recipient().advance(Phase::Rejected) {
         log_refusal(&socket.handshake().sid, socket.namespace_name(), error);
+        let refused =
+            RefusedConnect::new(socket.namespace_name(), socket.raw_auth(), &error.message);
+        socket.cluster().observer.tell(|observer| observer.handle_refusal(refused));
         let outbox = &socket.recipient().outbox;
         let json = match outbox.revision() {
             Revision::V4 => error.to_json(),

@@ -11,6 +11,7 @@
 
 use serde_json::json;
 
+use crate::adapter::Activity;
 use crate::metrics;
 use crate::server::base::event_values::EventError;
 use crate::server::handlers::ack::{Ack, AckGuard};
@@ -88,6 +89,11 @@ fn handle(name: &str, context: &Context<'_>) {
     }
     let fallbacks = if is_handled { 0 } else { handlers.fallbacks.iter().count() };
     let handler_count = shared.len() + own.len() + fallbacks + handlers.companions.len();
+    if handler_count == 0
+        && let Occasion::Event { payload, .. } = context.occasion
+    {
+        socket.report(Activity::EventDropped(payload, "no handler has this event"));
+    }
     let answered = (handler_count > 1).then(AckOnce::default);
     let context = match &answered {
         Some(answered) => &context.answered_once(answered),

@@ -21,6 +21,7 @@ mod renewal;
 mod socket_phases;
 mod waiting_handlers;
 
+use std::fmt::Display;
 use std::sync::Arc;
 
 use bytestring::ByteString;
@@ -37,7 +38,7 @@ use super::namespace::dynamic::ParentSearch;
 use super::namespace::namespace_table::NamespaceGuard;
 use super::objects::server_object::Io;
 use super::objects::socket_object::{SharedConnection, Socket};
-use crate::adapter::{Adapter, Outbox};
+use crate::adapter::{Activity, Adapter, Outbox};
 use crate::engineio::{CloseReason, DISCONNECTS_TARGET, Message, ServerCause, TransportKind};
 use crate::limits::RateUsage;
 use crate::socketio::{InNamespace, NamespaceMap, Output, Payload};
@@ -177,21 +178,25 @@ impl ConnectionSockets {
             self.sockets.iter_mut().for_each(|entry| entry.events.allow_for(pause, now));
         }
         let Some(entry) = self.sockets.get_mut(namespace) else { return };
+        entry.socket.report(Activity::Event(payload, ack_id));
         if !entry.socket.is_connected() {
-            return;
+            return entry.socket.report(Activity::EventDropped(payload, "the socket has ended"));
         }
         if let Some(id) = ack_id
             && !entry.socket.recipient().admit_event(id)
         {
             debug!(sid = %self.shared.handshake.sid, "event refused while draining");
+            entry.socket.report(Activity::EventDropped(payload, "the node is draining"));
             return dispatch::refuse_while_draining(&entry.socket, id);
         }
         if let Some(rate) = self.io.event_rate()
             && !entry.events.admit(rate, Instant::now())
         {
+            entry.socket.report(Activity::EventDropped(payload, "beyond limits.event_rate"));
             return dispatch::refuse_rate_limited(&entry.socket, ack_id);
         }
         if HandlerLoad::of(&self.outbox).refuses_events(self.outbox.is_input_held()) {
+            entry.socket.report(Activity::EventDropped(payload, "too many handlers wait"));
             return dispatch::refuse_overloading(&entry.socket, ack_id);
         }
         let Some(name) = payload.event_name() else { return };
@@ -304,6 +309,12 @@ impl ConnectionHandler for ConnectionSockets {
 
     fn socket_ids(&self) -> Vec<SocketId> {
         self.sockets.iter().map(|entry| entry.socket.id()).collect()
+    }
+
+    fn note_close_cause(&self, reason: CloseReason, cause: &dyn Display) {
+        for entry in self.sockets.iter() {
+            entry.socket.report(Activity::Disconnected(Reason::of(reason), Some(cause)));
+        }
     }
 
     fn handle_close(&mut self, reason: CloseReason) {

@@ -7,7 +7,7 @@ use bytestring::ByteString;
 use super::connect::{connect_error, log_refusal};
 use super::phase_steps::Handled;
 use super::{ConnectionSockets, SocketEntry, connect};
-use crate::adapter::{Claim, Recipient};
+use crate::adapter::{Claim, Recipient, RefusedConnect};
 use crate::auth::Credentials;
 use crate::engineio::{Revision, ServerCause};
 use crate::limits::RateUsage;
@@ -92,13 +92,16 @@ impl ConnectionSockets {
     fn handle_without_parent(&mut self, name: &str, auth: Option<ByteString>) {
         match self.io.enter_namespace_without_parent(name) {
             Some((namespace, guard)) => self.connect_to(namespace, guard, auth),
-            None => self.refuse_invalid(name),
+            None => self.refuse_invalid(name, auth.as_deref()),
         }
     }
 
-    fn refuse_invalid(&mut self, name: &str) {
+    fn refuse_invalid(&mut self, name: &str, auth: Option<&str>) {
         metrics::CONNECTS_REFUSED.invalid_namespace.add(1);
-        self.refuse(name, &ConnectError::new("Invalid namespace"));
+        let error = ConnectError::new("Invalid namespace");
+        let refused = RefusedConnect::new(name, auth, &error.message);
+        self.io.cluster().observer.tell(|observer| observer.handle_refusal(refused));
+        self.refuse(name, &error);
     }
 
     /// Refuses a CONNECT that exceeds a limit. `max` is the limit of namespaces.

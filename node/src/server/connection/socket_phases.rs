@@ -13,7 +13,7 @@ use tracing::debug;
 
 use super::phase_steps::{Handled, PhaseStep};
 use super::{ConnectionSockets, SocketEntry};
-use crate::adapter::{Adapter, Recipient};
+use crate::adapter::{Activity, Adapter, Recipient};
 use crate::engineio::{DISCONNECTS_TARGET, ServerCause};
 use crate::server::base::event_values::Reason;
 use crate::server::handlers::handler;
@@ -154,6 +154,9 @@ impl ConnectionSockets {
 
     /// Ends the socket in `namespace` permanently: its client cannot recover it.
     pub(super) fn end_socket(&mut self, namespace: &str, reason: &'static str) {
+        if let Some(entry) = self.sockets.get(namespace) {
+            entry.socket.report(Activity::Disconnected(reason, None));
+        }
         self.end_socket_with(namespace, reason, Adapter::leave_namespace);
     }
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde_json::json;
 
+use crate::adapter::Activity;
 use crate::server::base::event_values::Args;
 use crate::server::broadcast::receipts::EmitError;
 use crate::server::objects::handler_call::{AckOnce, Occasion};
@@ -116,6 +117,7 @@ impl Ack {
                 adapter.encoder().pieces(Kind::Ack, adapter.name(), Some(id), json, attachments);
             let recipient = socket.recipient().clone();
             recipient.note_ack(id);
+            socket.report(Activity::Ack(id, json, attachments));
             adapter.push_ack(&recipient, packet, self.guard);
         }
     }

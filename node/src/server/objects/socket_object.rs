@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::handler_call::{BoxEventMiddleware, BoxHandler};
 use super::namespace_object::{NamespaceHandle, NamespaceInner};
 use super::server_object::Io;
-use crate::adapter::{Adapter, Cluster, Phase, PidBinding, Recipient};
+use crate::adapter::{Activity, Adapter, Cluster, Phase, PidBinding, Recipient};
 use crate::auth::{Credentials, Rights};
 use crate::server::base::handshake_details::HandshakeDetails;
 use crate::server::base::listeners::{EventListeners, Listeners};
@@ -209,6 +209,12 @@ impl Socket {
 
     pub(crate) fn cluster(&self) -> &Arc<Cluster> {
         self.0.io.cluster()
+    }
+
+    /// Tells the operators who watch this socket.
+    #[inline]
+    pub(crate) fn report(&self, activity: Activity<'_>) {
+        self.cluster().observer.tell(|observer| observer.handle_activity(self.id(), activity));
     }
 
     pub(in crate::server) fn own(&self) -> Option<MutexGuard<'_, OwnState>> {

@@ -34,7 +34,7 @@ use super::objects::handler_call::HandlerFuture;
 use super::objects::socket_object::{
     CollectedRooms, MiddlewareRooms, PreviousSocket, Socket, SocketInner,
 };
-use crate::adapter::{Claim, Phase, SocketHandler};
+use crate::adapter::{Activity, Claim, Phase, SocketHandler};
 use crate::engineio::Revision;
 use crate::errors::ErrorKind;
 use crate::metrics;
@@ -396,6 +396,7 @@ impl Socket {
             let adapter = self.adapter();
             let packet = adapter.encoder().packet(Kind::Ack, adapter.name(), Some(id), payload);
             self.recipient().note_ack(id);
+            self.report(Activity::Ack(id, &[&payload.json], &payload.attachments));
             self.recipient().outbox.push_own(packet);
         }
     }

@@ -2,12 +2,14 @@
 
 mod filter_hint;
 mod lost_sessions;
+pub(super) mod room_sizes;
 pub(super) mod select;
 
 use super::State;
 use super::change::feature_level::FeatureLevel;
 use super::change::id::{Pid, SessionId, SocketBits, SocketId};
 use super::change::login::{RightHash, UserHash};
+use super::change::target::Target;
 use super::change::{Change, Incarnation, Namespace, NodeId, Owner};
 use super::nodes::Node;
 use super::presence::Presence;
@@ -95,6 +97,12 @@ impl State {
     /// All sockets, in an order that is the same on every node.
     pub fn sockets(&self) -> impl Iterator<Item = SocketView<'_>> {
         self.sockets.iter().filter_map(|(id, row)| self.view_of(id, row))
+    }
+
+    /// Like [`matching`](Self::matching), with the detached sockets.
+    pub(crate) fn selected(&self, namespace: &str, target: &Target) -> Vec<SocketView<'_>> {
+        let ids = self.select(namespace, target);
+        ids.iter().filter_map(|id| self.view_of(id, self.sockets.get(id)?)).collect()
     }
 
     /// The number of sockets that a node has, in all namespaces.

@@ -226,6 +226,14 @@ impl SocketTable {
         self.namespaces.get(namespace).into_iter().flat_map(|row| row.rooms.iter())
     }
 
+    pub(super) fn rooms_from<'a>(
+        &'a self,
+        namespace: &str,
+        first: &'a str,
+    ) -> impl Iterator<Item = (&'a str, &'a RoomRow)> {
+        self.namespaces.get(namespace).into_iter().flat_map(move |row| row.rooms.iter_from(first))
+    }
+
     pub(super) fn rooms_len(&self) -> usize {
         self.namespaces.values().map(|row| row.rooms.len()).sum()
     }

@@ -10,6 +10,7 @@
 //!
 //! For a join or a leave, `State::apply_room_action` updates the state and creates the effect.
 
+use std::ops::Bound;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
@@ -90,6 +91,14 @@ impl RoomTable {
         self.rooms.iter().map(|(name, room)| (&**name, &**room))
     }
 
+    pub(in crate::state) fn iter_from(
+        &self,
+        first: &str,
+    ) -> impl Iterator<Item = (&str, &RoomRow)> {
+        let rooms = self.rooms.range::<_, str>((Bound::Included(first), Bound::Unbounded));
+        rooms.map(|(name, room)| (&**name, &**room))
+    }
+
     pub(in crate::state) fn len(&self) -> usize {
         self.rooms.len()
     }
@@ -114,6 +123,10 @@ impl RoomRow {
             RoomMembers::Few(few) => few.len(),
             RoomMembers::Many(many) => many.len(),
         }
+    }
+
+    pub(in crate::state) fn len_at(&self, node: NodeId) -> usize {
+        self.nodes.0.iter().find(|(at, _)| *at == node).map_or(0, |(_, count)| *count as usize)
     }
 
     pub(in crate::state) fn nodes(&self) -> impl Iterator<Item = NodeId> {

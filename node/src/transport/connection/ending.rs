@@ -79,7 +79,10 @@ impl ConnectionTask {
             self.handle_last_input(cause).await;
         }
         self.stage = ConnectionStage::Closed;
-        self.call_handler(|handler| handler.handle_close(reason));
+        self.call_handler(|handler| {
+            handler.note_close_cause(reason, &cause);
+            handler.handle_close(reason);
+        });
         let Self { mut transport, outbox, registration, handler, .. } = *self;
         drop(handler);
         if let ActiveTransport::Polling(polling) = &mut transport

@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::engineio::decode;
 use crate::server::HandshakeDetails;
 
-const HIDDEN: &str = "(hidden)";
+pub(crate) const HIDDEN: &str = "(hidden)";
 
 /// A header or a parameter is hidden if its name has one of these texts, in any case.
 const SECRET_NAMES: [&str; 14] = [
@@ -29,13 +29,15 @@ const SECRET_NAMES: [&str; 14] = [
 /// How the header of a JSON Web Token begins: `{"` and a letter, in Base64.
 const JWT_START: &str = "eyJ";
 
+pub(crate) fn is_secret_name(name: &str) -> bool {
+    let lower_case = name.to_ascii_lowercase();
+    SECRET_NAMES.iter().any(|part| lower_case.contains(part))
+}
+
 /// `session_parameter` is the setting `session.query_parameter`, if the node has sessions.
 pub(super) fn hide_credentials(handshake: &mut HandshakeDetails, session_parameter: Option<&str>) {
     let is_secret = |name: &str, value: &str| {
-        let lower_case = name.to_ascii_lowercase();
-        session_parameter == Some(name)
-            || SECRET_NAMES.iter().any(|part| lower_case.contains(part))
-            || value.contains(JWT_START)
+        session_parameter == Some(name) || is_secret_name(name) || value.contains(JWT_START)
     };
     handshake.auth = Value::Null;
     handshake.url = hide_in_url(&handshake.url, is_secret);

@@ -13,7 +13,7 @@ const MAX_ENTRIES: usize = 10_000;
 const MAX_BYTES: usize = 8 << 20;
 
 #[derive(Debug)]
-pub(super) struct Journal {
+pub(crate) struct Journal {
     /// Keeps a reader from using the cursor of another journal.
     id: u64,
     /// How many texts were ever added.
@@ -24,18 +24,18 @@ pub(super) struct Journal {
 
 /// How far a reader has come in a journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct JournalCursor {
+pub(crate) struct JournalCursor {
     journal: u64,
     read: u64,
 }
 
 impl Journal {
     /// Creates an empty journal. `id` must differ from that of every other journal.
-    pub(super) fn new(id: u64) -> Self {
+    pub(crate) fn new(id: u64) -> Self {
         Self { id, added: 0, entries: VecDeque::new(), bytes: 0 }
     }
 
-    pub(super) fn push(&mut self, entry: String) {
+    pub(crate) fn push(&mut self, entry: String) {
         self.added += 1;
         self.bytes += entry.len();
         self.entries.push_back(entry);
@@ -46,18 +46,18 @@ impl Journal {
     }
 
     /// The cursor of a reader that has read everything.
-    pub(super) fn end(&self) -> JournalCursor {
+    pub(crate) fn end(&self) -> JournalCursor {
         JournalCursor { journal: self.id, read: self.added }
     }
 
     /// Whether the reader can continue: one of its cursors is for this journal, and all texts that
     /// it has not read are still here.
-    pub(super) fn can_continue(&self, cursors: &[JournalCursor]) -> bool {
+    pub(crate) fn can_continue(&self, cursors: &[JournalCursor]) -> bool {
         self.first_unread(cursors).is_some()
     }
 
     /// Returns what the reader has not read yet. `None` if it cannot continue.
-    pub(super) fn unread(&self, cursors: &[JournalCursor]) -> Option<Vec<String>> {
+    pub(crate) fn unread(&self, cursors: &[JournalCursor]) -> Option<Vec<String>> {
         let first = self.first_unread(cursors)?;
         Some(self.entries.range(first..).cloned().collect())
     }

@@ -12,8 +12,8 @@
 
 mod admin_commands;
 mod config;
-mod hidden_values;
-mod journal;
+pub(super) mod hidden_values;
+pub(crate) mod journal;
 mod login;
 mod recorder;
 mod server_stats;

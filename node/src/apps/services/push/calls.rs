@@ -8,7 +8,7 @@ use bytes::Bytes;
 use bytestring::ByteString;
 use http::{HeaderMap, HeaderValue};
 use serde_json::{Map, Value};
-use smallvec::SmallVec;
+use smallvec::{SmallVec, smallvec};
 
 use super::call_error::CallError;
 use super::config::Scope;
@@ -41,6 +41,8 @@ const MAX_LIFETIME_SECONDS: u32 = 366 * 24 * 3600;
 #[derive(Debug)]
 pub(super) enum Call {
     Write(Recipients, Write),
+    CountedEmit(Recipients, Write),
+    Rooms(Recipients, RoomPage),
     Batch(Vec<(Recipients, Write)>),
     Ask { to: Recipients, event: Payload, timeout: Duration },
     Sockets { to: Recipients, limit: usize, after: Option<SocketId> },
@@ -78,6 +80,14 @@ pub(super) struct Recipients {
     pub(super) names_namespace: bool,
 }
 
+#[derive(Debug)]
+pub(super) struct RoomPage {
+    pub(super) prefix: String,
+    /// The page has no room with a lesser name.
+    pub(super) first: String,
+    pub(super) limit: usize,
+}
+
 /// The room and the user with which a page of members has ended.
 #[derive(Debug)]
 pub(super) struct LastMember(pub(super) String, pub(super) String);
@@ -101,7 +111,8 @@ impl Call {
         let json = std::str::from_utf8(body)
             .map_err(|_| CallError::bad("the body must be JSON in UTF-8"))?;
         let read: ReadWrite = match name {
-            CallName::Emit => emit,
+            CallName::Emit => return emit_call(json),
+            CallName::Rooms => return room_page(json),
             CallName::Join => join,
             CallName::Leave => leave,
             CallName::Disconnect => disconnect,
@@ -127,6 +138,8 @@ impl Call {
         };
         match self {
             Self::Write(to, write) => [part(to, write)].into(),
+            Self::CountedEmit(to, _) => smallvec![(Scope::Emit, Some(to)), (Scope::Read, None)],
+            Self::Rooms(to, _) => [(Scope::Read, Some(to))].into(),
             Self::Batch(writes) => writes.iter_mut().map(|(to, write)| part(to, write)).collect(),
             Self::Ask { to, .. } => [(Scope::Emit, Some(to))].into(),
             Self::Sockets { to, .. } | Self::Members { to, .. } => [(Scope::Read, Some(to))].into(),
@@ -145,13 +158,18 @@ pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<&HeaderValue
 }
 
 fn emit(json: &str) -> Result<(Recipients, Write), CallError> {
-    let [to, event, args, attachments, volatile] =
-        fields(json, ["to", "event", "args", "attachments", "volatile"])?;
-    let to = recipients(to)?;
-    Ok((
-        to,
-        Write::Emit { event: payload(event, args, attachments)?, is_volatile: volatile.flag()? },
-    ))
+    match emit_call(json)? {
+        Call::Write(to, write) => Ok((to, write)),
+        _ => Err(CallError::bad("works only in a single emit; leave it out").within("count")),
+    }
+}
+
+fn emit_call(json: &str) -> Result<Call, CallError> {
+    let [to, event, args, attachments, volatile, count] =
+        fields(json, ["to", "event", "args", "attachments", "volatile", "count"])?;
+    let (to, event) = (recipients(to)?, payload(event, args, attachments)?);
+    let emit = Write::Emit { event, is_volatile: volatile.flag()? };
+    Ok(if count.flag()? { Call::CountedEmit(to, emit) } else { Call::Write(to, emit) })
 }
 
 fn join(json: &str) -> Result<(Recipients, Write), CallError> {
@@ -228,6 +246,28 @@ fn sockets(json: &str) -> Result<Call, CallError> {
     })
 }
 
+fn room_page(json: &str) -> Result<Call, CallError> {
+    let [name, prefix, limit, after] = fields(json, ["namespace", "prefix", "limit", "after"])?;
+    let name = name.optional(namespace)?;
+    let to = Recipients {
+        names_namespace: name.is_some(),
+        namespace: name.unwrap_or(Namespace::from_static("/")),
+        target: None,
+        is_for_everyone: false,
+    };
+    let first = |json| {
+        let bytes = URL_SAFE_NO_PAD.decode(text(json)?).ok();
+        let name = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
+        name.ok_or_else(|| CallError::bad("must be the `next` of the previous page"))
+    };
+    let page = RoomPage {
+        prefix: prefix.optional(text)?.unwrap_or_default(),
+        first: after.optional(first)?.unwrap_or_default(),
+        limit: limit.number(1, MAX_ITEMS as u32)?.unwrap_or(DEFAULT_PAGE) as usize,
+    };
+    Ok(Call::Rooms(to, page))
+}
+
 fn members(json: &str) -> Result<Call, CallError> {
     let [to, limit, after] = fields(json, ["to", "limit", "after"])?;
     let read = |json| {
@@ -300,7 +340,7 @@ fn token(json: &str) -> Result<Call, CallError> {
 }
 
 /// A forgotten or empty target must not reach everybody, as it would in Socket.IO.
-fn recipients(to: Field<'_>) -> Result<Recipients, CallError> {
+pub(super) fn recipients(to: Field<'_>) -> Result<Recipients, CallError> {
     let unclear = || {
         let problem = "must say who is meant: with \"rooms\": [\"a\"], \"session\": {\"user\": \"7\"} or \"everyone\": true";
         CallError::new(ErrorCode::BadTarget, problem)

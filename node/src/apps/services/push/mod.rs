@@ -3,7 +3,7 @@
 //! - `config`: the section `[push]`
 //! - `call_error`, `fields`, `calls`: read the body of a call. No I/O
 //! - `permissions`: what a key may do
-//! - `writes`, `reads`: carry a call out
+//! - `writes`, `reads`, `counts`: carry a call out
 //! - `push_port`, `body_reader`: HTTP, keys and limits
 //! - `push_clients`: the application `push`, for a cluster without handlers or workers
 //! - `client_events`: passes the events of its clients to the webhook
@@ -15,6 +15,7 @@ mod call_error;
 mod calls;
 mod client_events;
 mod config;
+mod counts;
 mod fields;
 mod permissions;
 mod push_clients;
@@ -36,7 +37,7 @@ use crate::limits::WarningLimit;
 use crate::metrics::push_metrics::{CallName, ErrorCode, FILTER_HINTS};
 use crate::raft::Status;
 use crate::server::{Io, room_names};
-use crate::state::Target;
+use crate::state::{Namespace, Target};
 use call_error::CallError;
 use calls::{Call, Recipients};
 use permissions::{Permissions, Served};
@@ -86,6 +87,20 @@ pub fn parse_for_fuzzer(name: u8, body: &[u8]) -> bool {
     Call::parse(names[usize::from(name) % names.len()], body).is_ok()
 }
 
+/// Reads the `to` of a call. The target is `None` for nobody. The last value is the error with
+/// which push would refuse it, although an application could emit to it.
+pub(super) fn read_target(
+    io: &Io,
+    json: &str,
+) -> Result<(Namespace, Option<Target>, Option<String>), String> {
+    let to = calls::recipients(fields::Field::new("to", Some(json)));
+    let mut to = to.map_err(|error| error.to_string())?;
+    let push = Push { io: io.clone(), max_keys: 0, has_push_app: false, gateway: None };
+    // With a hint in place, the check neither counts nor logs another one.
+    let checked = push.check(&mut to, &Permissions::default(), &mut Some(String::new()));
+    Ok((to.namespace, to.target, checked.err().map(|error| error.to_string())))
+}
+
 impl Push {
     /// `once` is the idempotency key and the digest of the call.
     async fn run(
@@ -109,6 +124,8 @@ impl Push {
         caller.check_reach(&call, self.served())?;
         let answer = match call {
             Call::Write(to, write) => self.write(to, write, once).await,
+            Call::CountedEmit(to, emit) => self.emit_and_count(to, emit, once).await,
+            Call::Rooms(to, page) => self.rooms(to, page).await,
             // No scope was checked, so it must not even store its idempotency key.
             Call::Batch(writes) if writes.is_empty() => Ok(Answer::default()),
             Call::Batch(writes) => self.write_all(writes, once, is_batch).await,

@@ -117,6 +117,7 @@ impl Permissions {
             && served.io.cluster().raft().read_state(|state| state.sockets_len() > 0);
         let checked = match call {
             Call::Write(to, write) => self.check_write(to, write, served),
+            Call::CountedEmit(to, _) | Call::Rooms(to, _) => self.check_filter(to, served),
             Call::Batch(writes) => writes.iter().enumerate().try_for_each(|(at, (to, write))| {
                 let checked = self.check_write(to, write, served);
                 checked.map_err(|error| error.within(format_args!("calls[{at}]")))

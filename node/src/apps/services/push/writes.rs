@@ -6,7 +6,7 @@
 use super::call_error::CallError;
 use super::calls::{Recipients, Write};
 use super::{Answer, Push};
-use crate::adapter::EmitFlags;
+use crate::adapter::{EmitFlags, EmitOutcome, FinishEmit};
 use crate::apps::services::presence;
 use crate::metrics::CLIENT_LIMITS;
 use crate::metrics::push_metrics::{ErrorCode, REPEATS};
@@ -85,6 +85,7 @@ impl Push {
             );
             return Err(CallError::new(ErrorCode::Upgrading, problem));
         }
+        let observed = self.begin_emits(&changes);
         let mut receipts = raft.proposals().enqueue_all(changes)?.into_iter();
         if let Some(once) = once
             && let Some(first) = receipts.next()
@@ -92,6 +93,8 @@ impl Push {
             match first.result().await? {
                 Outcome::KnownKey { digest } if digest == once.digest => {
                     REPEATS.add(1);
+                    let why = "not sent again, because its Idempotency-Key is known";
+                    observed.into_iter().for_each(|finish| finish(EmitOutcome::Failed(why.into())));
                     return Ok(Answer::default().with("repeated", true));
                 }
                 Outcome::KnownKey { .. } => {
@@ -121,6 +124,7 @@ impl Push {
                 );
             }
         }
+        observed.into_iter().for_each(|finish| finish(EmitOutcome::Committed));
         Ok(answer)
     }
 
@@ -162,6 +166,16 @@ impl Push {
             return Err(CallError::new(ErrorCode::TooManyRevocations, problem));
         }
         Ok(before_ms)
+    }
+
+    /// These packets pass no adapter, which would tell the observer.
+    fn begin_emits(&self, changes: &[Change]) -> Vec<FinishEmit> {
+        let Some(observer) = self.io.cluster().observer.active() else { return Vec::new() };
+        let begin = |change: &Change| {
+            let Change::Packet(packet) = change else { return None };
+            observer.clone().begin_emit(&packet.namespace, &packet.target, &packet.payload)
+        };
+        changes.iter().filter_map(begin).collect()
     }
 
     /// `None` if the write is for nobody.

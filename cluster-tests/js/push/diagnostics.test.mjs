@@ -1,0 +1,139 @@
+// docs/missing-messages.md: the commands `explain` and `watch`, the call `rooms`, `count`, and the log of `dev`.
+
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { test } from "node:test";
+import { Cluster, FLOTILLA, Process, path } from "../../../workers/test/lib/cluster.mjs";
+import { serve } from "../../../workers/test/lib/servers.mjs";
+import { call, connect, heardBy, note, ok, open, start, tokenFor } from "./push.mjs";
+
+/** @typedef {{ addresses: { admin: string } }} Node */
+
+const TOKEN = "the-token-of-the-operator";
+const USER = { session: { user: "7" } };
+
+/** @type {(node: Node, args: string[], env?: object) => Process} */
+const run = (node, args, env = { FLOTILLA_ADMIN__TOKEN: TOKEN }) => new Process(FLOTILLA, [...args, "--admin", node.addresses.admin], env);
+
+/** @type {(running: Process, pattern: RegExp) => Promise<unknown>} */
+const prints = (running, pattern) => running.until(String(pattern), () => pattern.test(running.output));
+
+/** @type {(t: import("node:test").TestContext, node: Node, covered: number, ...args: string[]) => Promise<Process>} */
+async function watch(t, node, covered, ...args) {
+  const watching = run(node, ["watch", ...args]);
+  t.after(() => watching.stop("SIGKILL"));
+  await watching.until("all nodes", () => watching.output.split("watching").length > covered);
+  return watching;
+}
+
+test("on three nodes with push", async (t) => {
+  const nodes = await start(t, 3, { "admin.token": TOKEN });
+  const [first, second, third] = nodes;
+  const client = await connect(t, third, { sub: "7", rooms: ["news", "order:1", "order:2"] });
+  // After this write, the first node knows the client.
+  await heardBy(first, [client]);
+
+  await t.test("explain and watch name each mistake in a target", async (t) => {
+    const watching = await watch(t, second, 3, "--user", "7", "--event", "note");
+    for (const [to, cause] of [
+      [{ rooms: ["nwes"] }, /not in the room \["nwes"\]/],
+      [{ namespace: "/kept", ...USER }, /in another namespace/],
+      [{ session: { user: 7 } }, /the string "7" for "user", not the number 7/],
+      [{ rooms: ["news"], session: { team: 3 } }, /lacks the key "team"/],
+      [{ rooms: ["news"], except: ["order:1"] }, /excluded by except: "order:1"/],
+    ]) {
+      await explains(to, "7", cause);
+      assert.equal((await ok(first, "emit", { ...note(to, "private"), count: true })).recipients, 0);
+      await prints(watching, cause);
+    }
+    await explains({ rooms: ["nwes"] }, "8", /0 sockets.*did you mean "news".*"8" is offline/s);
+    await explains(note(USER, 1), "7", /1 socket.*would reach the user/s);
+    assert.equal((await ok(first, "emit", { ...note(USER, "private"), count: true })).recipients, 1);
+    await prints(watching, /n3 deliver/);
+    assert.doesNotMatch(watching.output, /private/);
+    assert.deepEqual(await heardBy(first, [client]), [["private"]]);
+  });
+
+  /** @type {(to: object, user: string, pattern: RegExp) => Promise<void>} */
+  async function explains(to, user, pattern) {
+    const command = run(first, ["explain", JSON.stringify(to), "--user", user]);
+    assert.equal(await command.ended, 0, command.output);
+    assert.match(command.output, pattern);
+  }
+
+  await t.test("rooms come in pages", async () => {
+    const page = await ok(first, "rooms", { prefix: "order:", limit: 1 });
+    assert.deepEqual(page.rooms, [{ room: "order:1", sockets: 1, offline: 0 }]);
+    const rest = await ok(first, "rooms", { prefix: "order:", after: page.next });
+    assert.deepEqual(rest, { rooms: [{ room: "order:2", sockets: 1, offline: 0 }], next: null });
+    assert.equal((await call(first, "batch", { calls: [{ emit: { ...note(USER, 1), count: true } }] })).status, 400);
+  });
+
+  await t.test("both commands need the token of the operator", async () => {
+    for (const args of [["watch", "--user", "7"], ["explain", "{}"]]) {
+      const command = run(first, args, {});
+      assert.equal(await command.ended, 1);
+      assert.match(command.output, /admin\.token/);
+    }
+  });
+
+  await t.test("watch follows a recovery, and prints neither tokens nor control characters", async (t) => {
+    const watching = await watch(t, first, 3, "--user", "9", "--payloads", "--json");
+    const page = await connect(t, second, { sub: "9" }, "/kept");
+    const [to, token] = [{ namespace: "/kept", rooms: ["user:9"] }, await tokenFor(first, { sub: "9" })];
+    await page.emitWithAck("flotilla:token", token);
+    await ok(first, "emit", note(to, { text: `\u001b\u009b ${token}`, password: "private" }));
+    await heardBy(first, [page]);
+    page.io.reconnection(false).engine.close();
+    await prints(watching, /"disconnect".*"why"/);
+    await ok(first, "emit", note(to, "missed"));
+    page.connect();
+    for (const kind of ["connect", "event", "ack", "emit", "deliver", "recover", "replay"]) await prints(watching, RegExp(`"kind":"${kind}"`));
+    assert.ok(watching.output.includes("\\u001b\\u009b (hidden)"));
+    assert.doesNotMatch(watching.output, /private|eyJ[\w-]{20}/);
+  });
+
+  await t.test("a watch that is not read delays no client, and says that it has skipped", async (t) => {
+    const watching = await watch(t, first, 3, "--room", "news");
+    watching.child.kill("SIGSTOP");
+    await ok(first, "batch", { calls: Array(250).fill({ emit: note({ rooms: ["news"] }, 1) }) });
+    assert.equal((await heardBy(first, [client]))[0].length, 250);
+    watching.child.kill("SIGCONT");
+    await prints(watching, /n1 skipped/);
+  });
+});
+
+test("watch explains the emit of a worker, and names a released node as not covered", async (t) => {
+  const released = execFileSync(path("../cluster-tests/released/binary.sh"), ["2e9e23e7"], { encoding: "utf8" }).trim();
+  const cluster = new Cluster([released]);
+  t.after(() => cluster.stop());
+  const [, node, other] = (await cluster.start(3)).nodes;
+  const watching = await watch(t, other, 2, "--user", "7", "--event", "note");
+  await prints(watching, /n1 not_covered.*version 0\.1\.3/);
+  await node.until("sessions for workers", async () => (await node.status()).feature_level >= 3);
+  const io = await serve(t, cluster, { node });
+  io.on("connection", (socket) => {
+    socket.setSession({ user: 7 });
+    socket.join("news");
+    for (const room of ["nwes", "news"]) io.to(room).emit("note");
+  });
+  open(t, other.url, {});
+  for (const line of [/n3 join/, /n2 emit.*not in the room/, /n2 emit.*reached=true/, /n3 deliver/]) await prints(watching, line);
+});
+
+test("flotilla dev logs only the emits that reach nobody", async (t) => {
+  const cwd = mkdtempSync(join(tmpdir(), "flotilla-diagnostics-"));
+  const ports = ["listen", "admin", "push", "gateway"].flatMap((port) => ["--set", `${port}.address=127.0.0.1:0`]);
+  const dev = new Process(FLOTILLA, ["dev", "--no-workers", ...ports], {}, { cwd });
+  t.after(() => dev.stop("SIGKILL").then(() => rmSync(cwd, { recursive: true })));
+  await prints(dev, /ready for development/);
+  const addresses = JSON.parse(readFileSync(join(cwd, ".flotilla/addresses.json"), "utf8"));
+  const node = { addresses, url: `http://${addresses.listen}` };
+  await connect(t, node, { sub: "7", rooms: ["news"] });
+  for (const room of ["news", "nwes"]) await ok(node, "emit", note({ rooms: [room] }, 1));
+  await prints(dev, /emit reached nobody.*nwes.*did you mean/);
+  assert.equal(dev.output.match(/reached nobody/g).length, 1);
+});

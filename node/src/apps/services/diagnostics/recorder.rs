@@ -1,0 +1,354 @@
+//! Keeps the watches of this node, and notes in each what concerns its subject.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use arc_swap::ArcSwap;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+use tracing::info;
+
+use super::recording::{
+    Budget, Emit, Entry, Lines, NodeLines, Recording, WatchFilter, WatchRequest, WatchedSocket,
+};
+use super::redaction::{self, name, names};
+use super::subject::{Subject, user_of};
+use crate::adapter::{
+    Activity, EmitOutcome, FinishEmit, Observer, Pushed, Recipient, RefusedConnect, Reply,
+    SocketChange,
+};
+use crate::apps::services::admin_ui;
+use crate::limits::WarningLimit;
+use crate::server::Io;
+use crate::socketio::Payload;
+use crate::state::{Namespace, SocketId, State, Target, USER_KEY};
+
+const MAX_WATCHES: usize = 16;
+
+/// A watch ends this long after its last poll.
+const KEEP_WATCH: Duration = Duration::from_secs(15);
+
+static UNHEARD: WarningLimit = WarningLimit::new();
+
+pub(super) struct Recorder {
+    io: Io,
+    has_admin_ui: bool,
+    logs_unheard: bool,
+    watches: ArcSwap<Vec<Arc<Watch>>>,
+    /// Held while `watches` changes.
+    changing: Mutex<()>,
+}
+
+struct Watch {
+    id: u64,
+    filter: WatchFilter,
+    last_poll: Mutex<Instant>,
+    /// Hooks wait for this lock. Take no other one under it.
+    recording: Mutex<Recording>,
+    lines: Mutex<Lines>,
+}
+
+/// A panic in a watch must not spread to the deliveries.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Recorder {
+    pub(super) fn start(io: &Io, has_admin_ui: bool, logs_unheard: bool) -> Arc<Self> {
+        let (watches, changing) = Default::default();
+        let recorder =
+            Arc::new(Self { io: io.clone(), has_admin_ui, logs_unheard, watches, changing });
+        io.cluster().observer.set(Arc::<Self>::downgrade(&recorder));
+        io.cluster().observer.set_active(logs_unheard);
+        recorder
+    }
+
+    /// Returns the new lines of a watch. The first poll starts it.
+    pub(super) async fn poll(self: Arc<Self>, request: WatchRequest) -> Result<NodeLines, String> {
+        let (watch, is_new) = self.find_or_add(&request)?;
+        let polled = tokio::task::spawn_blocking(move || {
+            let mut lines = watch.lines.try_lock().map_err(|_| "it is busy".to_owned())?;
+            if is_new {
+                self.add_present_sockets(&watch);
+            }
+            let entries = lock(&watch.recording).take_entries();
+            Ok(lines.add_and_read(entries, &request))
+        });
+        polled.await.map_err(|error| error.to_string())?
+    }
+
+    fn find_or_add(self: &Arc<Self>, request: &WatchRequest) -> Result<(Arc<Watch>, bool), String> {
+        self.change_watches(|watches| {
+            if let Some(watch) = watches.iter().find(|watch| watch.id == request.id) {
+                *lock(&watch.last_poll) = Instant::now();
+                return Ok((watch.clone(), false));
+            }
+            if watches.len() == MAX_WATCHES {
+                return Err(format!("it has {MAX_WATCHES} watches already; end one"));
+            }
+            let watch = Arc::new(Watch {
+                id: request.id,
+                filter: request.filter.clone(),
+                last_poll: Mutex::new(Instant::now()),
+                recording: Mutex::default(),
+                lines: Mutex::new(Lines::new()),
+            });
+            info!(watch = watch.id, payloads = watch.filter.payloads, "watch started");
+            watches.push(watch.clone());
+            self.io.cluster().spawn(self.clone().end_when_idle(watch.clone()));
+            Ok((watch, true))
+        })
+    }
+
+    async fn end_when_idle(self: Arc<Self>, watch: Arc<Watch>) {
+        let end = || *lock(&watch.last_poll) + KEEP_WATCH;
+        while Instant::now() < end() {
+            tokio::time::sleep_until(end()).await;
+        }
+        self.change_watches(|watches| watches.retain(|other| other.id != watch.id));
+        info!(watch = watch.id, "watch ended");
+    }
+
+    fn change_watches<T>(&self, change: impl FnOnce(&mut Vec<Arc<Watch>>) -> T) -> T {
+        let _changing = lock(&self.changing);
+        let mut watches = Vec::clone(&self.watches.load());
+        let result = change(&mut watches);
+        self.io.cluster().observer.set_active(self.logs_unheard || !watches.is_empty());
+        self.watches.store(Arc::new(watches));
+        result
+    }
+
+    fn add_present_sockets(&self, watch: &Watch) {
+        let state = self.io.cluster().view();
+        for socket in watch.filter.subject.iter().flat_map(|subject| subject.sockets(&state)) {
+            let (id, name) = (socket.id(), socket.namespace());
+            let namespace = self.io.namespace(name).filter(|_| !self.is_hidden(name));
+            if let Some(recipient) = namespace.and_then(|it| it.adapter.local_recipient(&id)) {
+                let watched = watched(name, &recipient, user_of(&state, &socket));
+                let mut recording = lock(&watch.recording);
+                recording.sockets.insert(id, watched);
+                recording.add_for(id, Budget::Changes, "online", |entry| {
+                    entry.with(json!({"rooms": names(socket.rooms())}))
+                });
+            }
+        }
+    }
+
+    /// The packets of the admin UI have its sessions, and copies of the packets of all clients.
+    fn is_hidden(&self, namespace: &str) -> bool {
+        self.has_admin_ui && namespace == admin_ui::NAMESPACE
+    }
+
+    fn user_in_state(&self, socket: SocketId) -> Option<Value> {
+        self.io.cluster().raft().read_state(|state| user_of(state, &state.socket(socket)?).cloned())
+    }
+}
+
+fn socket_fields(namespace: &str, socket: Option<SocketId>, user: Option<&Value>) -> Value {
+    let user = user.map(|user| redaction::session_value(USER_KEY, user));
+    json!({"socket": socket, "user": user, "namespace": name(namespace)})
+}
+
+fn watched(namespace: &str, socket: &Arc<Recipient>, user: Option<&Value>) -> WatchedSocket {
+    let fields = socket_fields(namespace, Some(socket.id), user);
+    WatchedSocket { recipient: Arc::downgrade(socket), fields }
+}
+
+/// The `sub` of the token in a client's `auth`. It is not verified.
+fn claimed_user(auth: &str) -> Option<Value> {
+    let auth: Value = serde_json::from_str(auth).ok()?;
+    let claims = URL_SAFE_NO_PAD.decode(auth["token"].as_str()?.split('.').nth(1)?).ok()?;
+    serde_json::from_slice::<Value>(&claims).ok()?.get("sub").cloned()
+}
+
+fn log_if_unheard(emit: &Emit, event: &Payload) {
+    let is_empty = |state: &State| state.selected(&emit.namespace, &emit.target).is_empty();
+    let is_unheard = match &emit.outcome {
+        EmitOutcome::Committed => is_empty(&emit.after) && is_empty(&emit.before),
+        EmitOutcome::Direct { local, .. } => local.is_empty() && is_empty(&emit.after),
+        EmitOutcome::Failed(_) => false,
+    };
+    if !is_unheard {
+        return;
+    }
+    let event = name(&event.event_name().unwrap_or_default());
+    let mut line = json!({"event": event, "to": redaction::target(&emit.target)});
+    if UNHEARD.admit(&format!("{}{line}", emit.namespace)) {
+        line["why"] = emit.explain(None).notes.join("; ").into();
+        redaction::hide_tokens(&mut line);
+        let (event, why) = (line["event"].as_str(), line["why"].as_str().unwrap_or_default());
+        info!(target: "flotilla::emits", namespace = &*emit.namespace, event, to = %line["to"], %why, "emit reached nobody");
+    }
+}
+
+impl Observer for Recorder {
+    fn handle_change(
+        &self,
+        namespace: &Namespace,
+        socket: &Arc<Recipient>,
+        change: SocketChange<'_>,
+    ) {
+        let id = socket.id;
+        let (kind, rooms, session) = match change {
+            SocketChange::Connected { rooms, session, is_recovered } => {
+                (if is_recovered { "recover" } else { "connect" }, Some(rooms), session)
+            }
+            SocketChange::Joined(rooms) => ("join", Some(rooms), None),
+            SocketChange::Left(rooms) => ("leave", Some(rooms), None),
+            SocketChange::Session(session) => ("session", None, Some(session)),
+        };
+        let user = session.and_then(|session| session.object.get(USER_KEY));
+        for watch in self.watches.load().iter().filter(|_| !self.is_hidden(namespace)) {
+            let Some(subject) = &watch.filter.subject else { continue };
+            let has_room = subject.is_among(rooms.unwrap_or_default());
+            let is_named = has_room || subject.is_user(user) || subject.is_socket(id);
+            let ends = match change {
+                SocketChange::Left(_) => has_room,
+                SocketChange::Session(_) => matches!(subject, Subject::User(_)) && !is_named,
+                _ => false,
+            };
+            let stored = (is_named && session.is_none()).then(|| self.user_in_state(id)).flatten();
+            let mut recording = lock(&watch.recording);
+            if is_named || (session.is_some() && recording.sockets.contains_key(&id)) {
+                recording.sockets.insert(id, watched(namespace, socket, user.or(stored.as_ref())));
+            }
+            recording.add_for(id, Budget::Changes, kind, |entry| {
+                let keys = session.map(|session| names(session.object.keys()));
+                entry.with(json!({"rooms": rooms.map(names), "session_keys": keys}))
+            });
+            if ends {
+                recording.sockets.remove(&id);
+            }
+        }
+    }
+
+    fn handle_activity(&self, socket: SocketId, activity: Activity<'_>) {
+        let (kind, budget, event) = match activity {
+            Activity::Event(event, _) => ("event", Budget::Packets, Some(event)),
+            Activity::EventDropped(event, _) => ("drop", Budget::Packets, Some(event)),
+            Activity::Replayed(event) => ("replay", Budget::Packets, Some(event)),
+            Activity::Ack(..) => ("ack", Budget::Packets, None),
+            Activity::ClientAck(..) => ("client_ack", Budget::Packets, None),
+            Activity::Disconnected(..) => ("disconnect", Budget::Changes, None),
+        };
+        for watch in self.watches.load().iter() {
+            let filter = &watch.filter;
+            let is_shown = match event {
+                Some(event) => filter.shows_event(event),
+                None => filter.event.is_none() || matches!(budget, Budget::Changes),
+            };
+            if !is_shown {
+                continue;
+            }
+            lock(&watch.recording).add_for(socket, budget, kind, |entry| match activity {
+                Activity::Event(event, id) => {
+                    entry.with_event(event, filter).with(json!({"ack": id}))
+                }
+                Activity::EventDropped(event, why) => {
+                    entry.with_event(event, filter).with(json!({"why": why}))
+                }
+                Activity::Replayed(event) => entry.with_event(event, filter),
+                Activity::Ack(id, pieces, attachments) => {
+                    let (json, attachments) = (pieces.concat().into(), attachments.to_vec());
+                    entry.with_ack(id, &Payload { json, attachments }, filter)
+                }
+                Activity::ClientAck(id, ack) => entry.with_ack(id, ack, filter),
+                Activity::Disconnected(reason, cause) => {
+                    entry.with(json!({"reason": reason, "why": cause.map(ToString::to_string)}))
+                }
+            });
+        }
+    }
+
+    fn handle_refusal(&self, refused: RefusedConnect<'_>) {
+        let RefusedConnect { namespace, socket, auth, is_recovery, reason } = refused;
+        let user = socket.and_then(|id| self.user_in_state(id)).or_else(|| claimed_user(auth?));
+        for watch in self.watches.load().iter() {
+            let Some(subject) = &watch.filter.subject else { continue };
+            let is_member = |id| {
+                let raft = self.io.cluster().raft();
+                raft.read_state(|state| {
+                    state.socket(id).is_some_and(|it| subject.is_among(it.rooms()))
+                })
+            };
+            if subject.is_user(user.as_ref())
+                || socket.is_some_and(|id| subject.is_socket(id) || is_member(id))
+            {
+                lock(&watch.recording).add(Budget::Changes, || {
+                    Entry::new(if is_recovery { "not_recovered" } else { "refused" })
+                        .with(socket_fields(namespace, socket, user.as_ref()))
+                        .with(json!({"why": name(reason)}))
+                });
+            }
+        }
+    }
+
+    fn handle_delivery(
+        &self,
+        sockets: &[(SocketId, Pushed)],
+        target: Option<&Target>,
+        event: &Payload,
+        is_volatile: bool,
+    ) {
+        for watch in self.watches.load().iter().filter(|watch| watch.filter.shows_event(event)) {
+            let mut recording = lock(&watch.recording);
+            for &(socket, pushed) in sockets {
+                let (kind, why) = match pushed {
+                    Pushed::Queued => ("deliver", None),
+                    Pushed::Dropped if is_volatile => {
+                        ("drop", Some("the emit is volatile, and the client is not ready"))
+                    }
+                    Pushed::Dropped => ("drop", Some("the connection is closing")),
+                };
+                recording.add_for(socket, Budget::Packets, kind, |entry| {
+                    let more = json!({"to": target.map(redaction::target), "why": why});
+                    entry.with_event(event, &watch.filter).with(more)
+                });
+            }
+        }
+    }
+
+    fn begin_emit(
+        self: Arc<Self>,
+        namespace: &Namespace,
+        target: &Target,
+        event: &Payload,
+    ) -> Option<FinishEmit> {
+        let all = self.watches.load();
+        let watches: Vec<_> =
+            all.iter().filter(|watch| watch.filter.shows_emit(target, event)).cloned().collect();
+        if (watches.is_empty() && !self.logs_unheard) || self.is_hidden(namespace) {
+            return None;
+        }
+        let (namespace, target, event) = (namespace.clone(), target.clone(), event.clone());
+        let (time, before) = (SystemTime::now(), self.io.cluster().view());
+        Some(Box::new(move |outcome| {
+            let after = self.io.cluster().view();
+            let emit = Arc::new(Emit { namespace, target, outcome, before, after });
+            if self.logs_unheard {
+                log_if_unheard(&emit, &event);
+            }
+            for watch in watches {
+                lock(&watch.recording).add(Budget::Emits, || {
+                    let mut entry = Entry::new("emit")
+                        .with(json!({"namespace": name(&emit.namespace)}))
+                        .with_event(&event, &watch.filter)
+                        .with(json!({"to": redaction::target(&emit.target)}));
+                    (entry.time, entry.emit) = (time, Some(emit.clone()));
+                    entry
+                });
+            }
+        }))
+    }
+
+    fn answer(self: Arc<Self>, question: Payload, reply: Reply) {
+        // A later version may ask in another way. Such a question gets no answer.
+        let Ok(request) = serde_json::from_str(question.args().text()) else { return };
+        self.io.clone().cluster().spawn(async move {
+            let lines = self.poll(request).await;
+            reply.send(Payload::ack(&json!(lines).to_string(), Vec::new()));
+        });
+    }
+}

@@ -1,0 +1,65 @@
+//! The command `explain`, which says whom an emit would reach.
+
+use std::io;
+
+use clap::builder::NonEmptyStringValueParser;
+use serde_json::{Value, json};
+
+use super::admin_commands::{AdminClient, Configure};
+use super::terminal::{Failure, print_escaped};
+use crate::apps::diagnostics::{ExplainRequest, Explanation, Subject};
+use crate::config::AskedNode;
+
+#[derive(clap::Args)]
+#[command(after_help = "Example:\n  flotilla explain '{\"rooms\": [\"news\"]}' --user 7")]
+pub(super) struct ExplainFlags {
+    /// The `to` of a push, or its whole body. With `-` it is read from standard input
+    target: String,
+    /// Also say why the emit would miss this user
+    #[arg(long, conflicts_with = "socket", value_parser = NonEmptyStringValueParser::new())]
+    user: Option<String>,
+    /// Also say why the emit would miss this socket
+    #[arg(long, value_name = "ID", allow_hyphen_values = true)]
+    socket: Option<String>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    node: AskedNode,
+}
+
+pub(super) fn explain(flags: ExplainFlags, configure: Configure<'_>) -> Result<(), Failure> {
+    let text = if flags.target == "-" { io::read_to_string(io::stdin())? } else { flags.target };
+    let body: Value =
+        serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| {
+            format!("the target must be JSON, such as '{{\"rooms\": [\"news\"]}}': {error}")
+        })?;
+    let who = if flags.user.is_some() { "user" } else { "socket" };
+    let subject = flags.user.map(Subject::User).or_else(|| flags.socket.map(Subject::Socket));
+    let request = ExplainRequest { to: body.get("to").unwrap_or(&body).to_string(), subject };
+    let answer = AdminClient::new(&flags.node, configure)?.post("/explain", &json!(request))?;
+    let lines = match flags.json {
+        true => vec![answer.trim_end().to_owned()],
+        false => describe(&serde_json::from_str(&answer)?, who),
+    };
+    Ok(lines.iter().try_for_each(|line| print_escaped(line))?)
+}
+
+fn describe(explanation: &Explanation, who: &str) -> Vec<String> {
+    let Explanation { recipients, offline, notes, reached, sockets } = explanation;
+    let plural = if *recipients == 1 { "" } else { "s" };
+    let mut lines = vec![format!("The emit would reach {recipients} socket{plural}.")];
+    if *offline > 0 {
+        lines.push(format!("- offline sockets that get it if they recover: {offline}"));
+    }
+    lines.extend(notes.iter().map(|note| format!("- {note}")));
+    lines.extend(
+        reached.map(|it| format!("It would {} the {who}.", if it { "reach" } else { "miss" })),
+    );
+    for socket in sockets {
+        let node = socket.node.as_ref().map(|node| format!(" at {node}")).unwrap_or_default();
+        let why = if socket.reasons.is_empty() { "reached" } else { &socket.reasons.join("; ") };
+        lines.push(format!("- socket {}{node}: {why}", socket.id));
+    }
+    lines
+}

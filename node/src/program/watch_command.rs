@@ -1,0 +1,141 @@
+//! The command `watch`, which prints what happens to a user, a room or a socket on all nodes.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime};
+
+use clap::ArgGroup;
+use clap::builder::NonEmptyStringValueParser;
+use serde_json::{Value, json};
+
+use super::admin_commands::{AdminClient, Configure};
+use super::terminal::{Failure, print_escaped};
+use crate::apps::admin_ui::journal::JournalCursor;
+use crate::apps::diagnostics::{
+    NodeLines, NodeReport, Subject, WatchFilter, WatchRequest, timestamp,
+};
+use crate::config::AskedNode;
+use crate::random;
+use crate::state::NodeId;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(clap::Args)]
+#[command(
+    group(ArgGroup::new("subject").args(["user", "room", "socket"])),
+    group(ArgGroup::new("any").args(["user", "room", "socket", "event"]).multiple(true).required(true)),
+    after_help = "Example:\n  flotilla watch --user 7 --event paid"
+)]
+pub(super) struct WatchFlags {
+    /// The sockets whose session has this user
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+    user: Option<String>,
+    /// The sockets in this room, in any namespace
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+    room: Option<String>,
+    /// The socket with this id
+    #[arg(long, value_name = "ID", allow_hyphen_values = true)]
+    socket: Option<String>,
+    /// Leave out other events. Show each emit of this one, and why it misses the user or socket
+    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    event: Option<String>,
+    /// Show the arguments of events and acks, without tokens
+    #[arg(long)]
+    payloads: bool,
+    /// Print each line as a JSON object
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    node: AskedNode,
+}
+
+/// Runs until a signal or a closed pipe ends it. Only a failure of the first poll is an error.
+pub(super) fn watch(flags: WatchFlags, configure: Configure<'_>) -> Result<(), Failure> {
+    let WatchFlags { user, room, socket, event, payloads, json, node } = flags;
+    let subjects = [user.map(Subject::User), room.map(Subject::Room), socket.map(Subject::Socket)];
+    let filter = WatchFilter { subject: subjects.into_iter().flatten().next(), event, payloads };
+    let mut request = WatchRequest { id: random::number(), filter, cursors: Vec::new() };
+    let client = AdminClient::new(&node, configure)?;
+    let mut nodes = BTreeMap::<NodeId, WatchedNode>::new();
+    loop {
+        let time = timestamp(SystemTime::now());
+        let (reports, absence) = match client.post("/watch", &json!(request)) {
+            Ok(answer) => (serde_json::from_str(&answer)?, "it has left the cluster".to_owned()),
+            Err(failure) if nodes.is_empty() => return Err(failure),
+            Err(failure) => (Vec::<NodeReport>::new(), failure.to_string()),
+        };
+        let mut answers = BTreeMap::new();
+        for NodeReport { id, name, lines } in reports {
+            nodes.entry(id).or_default().name = name;
+            answers.insert(id, lines);
+        }
+        let (mut notices, mut lines) = (Vec::new(), Vec::new());
+        for (id, node) in &mut nodes {
+            let answer = answers.remove(id).unwrap_or_else(|| Err(absence.clone()));
+            notices.extend(node.update(&answer).into_iter().map(|it| node.complete(it, &time)));
+            for line in answer.iter().flat_map(|answer| &answer.lines) {
+                lines.push(node.complete(serde_json::from_str(line)?, &time));
+            }
+        }
+        lines.sort_by(|a, b| a["time"].as_str().cmp(&b["time"].as_str()));
+        for line in notices.iter().chain(&lines) {
+            print_escaped(&if json { line.to_string() } else { as_text(line) })?;
+        }
+        request.cursors = nodes.values().filter_map(|node| node.cursor).collect();
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+#[derive(Default)]
+struct WatchedNode {
+    name: String,
+    cursor: Option<JournalCursor>,
+    /// `None` before the first poll.
+    is_covered: Option<bool>,
+}
+
+impl WatchedNode {
+    /// Returns the lines that tell of a change in coverage, or of a gap.
+    fn update(&mut self, answer: &Result<NodeLines, String>) -> Vec<Value> {
+        let mut notices = Vec::new();
+        if self.is_covered.replace(answer.is_ok()) != Some(answer.is_ok()) {
+            notices.push(match answer {
+                Ok(_) => json!({"kind": "watching"}),
+                Err(why) => json!({"kind": "not_covered", "why": why}),
+            });
+        }
+        if let Ok(answer) = answer
+            && self.cursor.replace(answer.cursor).is_some()
+            && !answer.continues
+        {
+            let why = "the node has restarted, or its lines were not fetched in time";
+            notices.push(json!({"kind": "skipped", "why": why}));
+        }
+        notices
+    }
+
+    /// Puts the time and the node first. A line of the node keeps its own time.
+    fn complete(&self, fields: Value, time: &str) -> Value {
+        let mut line = json!({"time": time, "node": self.name});
+        if let (Value::Object(line), Value::Object(fields)) = (&mut line, fields) {
+            line.extend(fields);
+        }
+        line
+    }
+}
+
+/// Values stay JSON, so that `7` differs from `"7"`. The sentence `why` comes last.
+fn as_text(line: &Value) -> String {
+    let field = |name: &str| line[name].as_str().unwrap_or_default();
+    let time = field("time").get("2000-01-01T".len().."2000-01-01T00:00:00.000".len());
+    let mut text = format!("{} {} {:10}", time.unwrap_or_default(), field("node"), field("kind"));
+    for (name, value) in line.as_object().into_iter().flatten() {
+        let is_default = name == "namespace" && value == "/";
+        if !is_default && !["time", "node", "kind", "why"].contains(&name.as_str()) {
+            text += &format!(" {name}={value}");
+        }
+    }
+    if !field("why").is_empty() {
+        text += &format!(" ({})", field("why"));
+    }
+    text.trim_end().to_owned()
+}
