@@ -50,7 +50,7 @@ export class Backend {
     this.#disturbance = {};
   }
 
-  /** Responds to each try of a note with its emit and its key, as docs/presence.md says. */
+  /** Responds to each try of a note with its emit and its key, as docs/webhooks.md says. */
   #onEvent({ event, socket, args: [room, message] }, response) {
     if (event !== "room") return this.#answer(response, {});
     this.history.add("request", { socket, note: message.note });

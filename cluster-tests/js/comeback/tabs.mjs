@@ -12,9 +12,9 @@ import { path } from "../../../workers/test/lib/cluster.mjs";
 const ACK_TIMEOUT = 3000;
 const [CONNECT, EVENT, ACK] = [0, 2, 3];
 
-const MANUAL = readFileSync(path("../docs/push.md"), "utf8");
+const MANUAL = readFileSync(path("../docs/authentication.md"), "utf8");
 const sample = (heading) => new RegExp(`^#+ ${heading}$.*?^\`\`\`js\n(.*?)^\`\`\``, "ms").exec(MANUAL)[1];
-const PAGES = { expiring: sample("Expiry"), renewed: `${sample("Expiry")}${sample("A new token on the connection")}return renew;` };
+const PAGES = { expiring: sample("Token expiry"), renewed: `${sample("Token expiry")}${sample("Refresh a token without reconnecting")}return renew;` };
 
 function readToken(token) {
   const { rooms, issued, iat } = decodeJwt(token);
@@ -134,7 +134,7 @@ class Tab {
   }
 }
 
-/** The official client. With tokens, it runs the code of docs/push.md. */
+/** The official client. With tokens, it runs the code of docs/authentication.md. */
 export class JavaScriptTab extends Tab {
   /** The members of each watched room. */
   #lists = new Map();

@@ -1,8 +1,8 @@
-// docs/push.md, as a newcomer follows it. Only the ports differ.
+// docs/push.md and docs/authentication.md, as a newcomer follows them. Only the ports differ.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { describe, test } from "node:test";
@@ -11,7 +11,8 @@ import { FLOTILLA, Process, path } from "../../../workers/test/lib/cluster.mjs";
 import { openBrowser } from "../lib/pages.mjs";
 
 const GUIDE = readFileSync(path("../docs/push.md"), "utf8");
-const blocks = (language) => [...GUIDE.matchAll(new RegExp(`^\`\`\`${language}\\n(.*?)^\`\`\``, "gms"))].map(([, text]) => text);
+const AUTHENTICATION = readFileSync(path("../docs/authentication.md"), "utf8");
+const blocks = (language, page = GUIDE) => [...page.matchAll(new RegExp(`^\`\`\`${language}\\n(.*?)^\`\`\``, "gms"))].map(([, text]) => text);
 
 describe("the guide to push", () => {
   const open = openBrowser();
@@ -27,7 +28,7 @@ describe("the guide to push", () => {
     t.after(() => node.stop("SIGKILL").then(() => rmSync(cwd, { recursive: true })));
     await node.until("the message that it is ready", () => node.output.includes("ready for development"));
     const { listen, push } = JSON.parse(readFileSync(join(cwd, ".flotilla/addresses.json"), "utf8"));
-    const block = (language, at = 0) => blocks(language)[at].replaceAll("127.0.0.1:7001", push).replaceAll("127.0.0.1:3001", listen);
+    const block = (language, at = 0, page = GUIDE) => blocks(language, page)[at].replaceAll("127.0.0.1:7001", push).replaceAll("127.0.0.1:3001", listen);
     const env = { ...process.env, PATH: `${dirname(FLOTILLA)}:${process.env.PATH}`, FLOTILLA_PUSH_KEY: "none", FLOTILLA_PUSH_URL: push };
     const run = async (command, ...args) => (await promisify(execFile)(command, args, { cwd, env })).stdout.trim();
 
@@ -54,6 +55,16 @@ describe("the guide to push", () => {
     for (const token of tokens) await visit(address.replace(/#.*/, `#${token}`));
 
     assert.match(await run(FLOTILLA, "token", "check", tokens[0]), /user:7/);
-    for (const text of blocks("toml")) await run(FLOTILLA, "--check-config", "--config", file("more.toml", text));
+    for (const text of blocks("toml", GUIDE + AUTHENTICATION)) await run(FLOTILLA, "--check-config", "--config", file("more.toml", text));
+
+    await t.test("the guide to authentication admits a client to its rooms, and logs the pages out", async () => {
+      assert.equal(block("sh", 0, AUTHENTICATION), block("sh"));
+      symlinkSync(path("../cluster-tests/js/node_modules"), join(cwd, "node_modules"));
+      assert.equal(await run(process.execPath, file("login.mjs", block("js", 0, AUTHENTICATION))), block("text", 0, AUTHENTICATION).trim());
+      assert.equal(await run("bash", "-c", block("sh", 1, AUTHENTICATION)), "{}");
+      await shows(page, /paid\nconnected/);
+      assert.equal(await run("bash", "-c", block("sh", 2, AUTHENTICATION)), "{}");
+      await shows(page, "revoked");
+    });
   });
 });

@@ -53,8 +53,8 @@ describe("on three nodes", () => {
   after(() => Promise.all(ends.map((end) => end())));
 
   test("the client of the manual outlives its tokens in two namespaces, without a disconnect", async (t) => {
-    const manual = readFileSync(path("../docs/push.md"), "utf8");
-    const sample = ["Expiry", "A new token on the connection"].map((heading) => new RegExp(`### ${heading}\n.*?\`\`\`js\n(.*?)\`\`\``, "s").exec(manual)[1]).join("");
+    const manual = readFileSync(path("../docs/authentication.md"), "utf8");
+    const sample = ["Token expiry", "Refresh a token without reconnecting"].map((heading) => new RegExp(`## ${heading}\n.*?\`\`\`js\n(.*?)\`\`\``, "s").exec(manual)[1]).join("");
     const run = new Function("io", "fetch", "console", `${sample}return socket;`);
     const firstExpiry = now() + 10;
     const clients = await Promise.all(["websocket", "polling"].map(async (transport, at) => {

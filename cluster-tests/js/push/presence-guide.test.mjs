@@ -1,4 +1,4 @@
-// docs/presence.md, as a newcomer follows it, with `flotilla dev` and on three nodes. Only the ports and the timeouts differ.
+// docs/presence.md and docs/webhooks.md, as a newcomer follows them, with `flotilla dev` and on three nodes. Only the ports and the timeouts differ.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -20,13 +20,15 @@ function blocks(page, language) {
   return [...found].map(([, text]) => text);
 }
 
-const [SETTINGS] = blocks("presence", "toml");
+const [SETTINGS] = blocks("webhooks", "toml");
 /** The page's commands carry no key. */
 const PRODUCTION = blocks("push", "toml")[0].replace(/^keys = .*$/m, "");
-const [START_NODE, START_BACKEND, PRINT_PAGES, ASK_FOR_FRIENDS, RESET] = blocks("presence", "sh");
+const [START_NODE, START_BACKEND, PRINT_PAGES, RESET] = blocks("webhooks", "sh");
+const ASK_FOR_FRIENDS = blocks("presence", "sh")[2];
 const example = (file) => readFileSync(path(`../docs/examples/${file}`), "utf8");
 const BACKEND = example("backend.php");
-const [CORE, ONLINE, MAIL] = blocks("presence", "php");
+const [CORE, MAIL] = blocks("webhooks", "php");
+const [ONLINE] = blocks("presence", "php");
 const [PUSH] = /^.*?^}\n/ms.exec(blocks("push", "php")[0]);
 const [SECRET] = /whsec_\w+/.exec(SETTINGS);
 const OTHER_SECRET = `whsec_${"A".repeat(32)}`;
@@ -70,9 +72,9 @@ class Folder {
     return node;
   }
 
-  async startDevNode() {
+  async startDevNode(settings = SETTINGS) {
     await this.#chooseBackendAddress();
-    this.write("presence.toml", SETTINGS);
+    this.write("presence.toml", settings);
     const ports = ["listen", "admin", "push"].map((port) => `--set=${port}.address=127.0.0.1:0`);
     const node = this.#startNode([...START_NODE.trim().split(" ").slice(1), ...ports]);
     await node.until("the message that it is ready", () => node.output.includes("ready for development"));
@@ -180,10 +182,20 @@ describe("the guide to presence", () => {
 
   test("shows a part of the example", () => assert.ok(BACKEND.includes(CORE)));
 
+  test("pages show who is online without a backend", async (t) => {
+    assert.deepEqual(blocks("presence", "sh").slice(0, 2), [START_NODE, PRINT_PAGES]);
+    const folder = new Folder(t);
+    await folder.startDevNode(blocks("presence", "toml")[0]);
+    folder.write("index.html", blocks("presence", "html")[0]);
+    const context = await open(t);
+    const pages = await Promise.all((await folder.pages()).map((address) => visit(context, address)));
+    for (const page of pages) await shows(page, "#online", /^2 online: Ann, Bob$/);
+  });
+
   test("with flotilla dev, pages, PHP and the webhook show who is online", async (t) => {
     const folder = new Folder(t);
     await folder.startDevNode();
-    folder.write("index.html", blocks("presence", "html")[0]);
+    folder.write("index.html", blocks("webhooks", "html")[0]);
     folder.write("backend.php", BACKEND);
     folder.write("push.php", PUSH);
     folder.write("online.php", ONLINE);
@@ -201,7 +213,7 @@ describe("the guide to presence", () => {
       const folder = new Folder(t);
       // As during a change of the secret.
       await folder.startNodes({ "presence.grace": "1s", "webhook.secrets": `${OTHER_SECRET},${SECRET}` });
-      folder.write("index.html", blocks("presence", "html")[0]);
+      folder.write("index.html", blocks("webhooks", "html")[0]);
       folder.write(file, example(file));
       if (build) await folder.run(...build);
       const backend = await folder.startBackend(command);
@@ -259,7 +271,7 @@ describe("the guide to presence", () => {
     const folder = new Folder(t);
     await folder.startNodes({ "presence.grace": "1h", "webhook.events": "say,inbox,read" });
     let patched = BACKEND;
-    for (const hunk of blocks("presence", "diff")[0].split(" …\n")) {
+    for (const hunk of blocks("webhooks", "diff")[0].split(" …\n")) {
       const lines = hunk.replace(/^./gm, "");
       const [anchor] = /.*\n/.exec(lines);
       assert.ok(BACKEND.includes(anchor), anchor);
@@ -269,7 +281,7 @@ describe("the guide to presence", () => {
     folder.write("mail.php", MAIL);
     folder.write("push.php", PUSH);
     folder.write("send.php", `${/^.*?^}\n/ms.exec(BACKEND)[0]}require 'mail.php';\nsend_mail($argv[1], $argv[2]);\n`);
-    folder.write("index.html", `${blocks("presence", "html")[0]}<script>${blocks("presence", "js")[0]}</script>`);
+    folder.write("index.html", `${blocks("webhooks", "html")[0]}<script>${blocks("webhooks", "js")[0]}</script>`);
     await folder.startBackend();
     const send = (user, text) => folder.run("php", "send.php", user, text);
     const [node] = folder.nodes;

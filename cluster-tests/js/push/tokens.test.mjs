@@ -73,7 +73,7 @@ test("a token that becomes valid a little later lets its client in then", async 
 
 test("the client of the manual outlasts the troubles of its token route, and stops after a logout", async (t) => {
   const [node] = await start(t, 1);
-  const sample = /### Expiry.*?```js\n(.*?)```/s.exec(readFileSync(new URL("../../../docs/push.md", import.meta.url), "utf8"))[1];
+  const sample = /## Token expiry.*?```js\n(.*?)```/s.exec(readFileSync(new URL("../../../docs/authentication.md", import.meta.url), "utf8"))[1];
   const answers = [
     async () => new Response("<h1>Bad Gateway</h1>", { status: 502 }),
     () => Promise.reject(new TypeError("fetch failed")),

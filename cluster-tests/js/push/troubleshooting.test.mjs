@@ -212,7 +212,7 @@ describe("the page for clients that do not connect", () => {
     const token = await tokenFor(node, { sub: "7" });
     await stops("is a namespace", open(t, `${node.url}/chat`, { token }));
     await stops("Pass `auth", open(t, node.url, {}, { query: { token }, extraHeaders: { authorization: `Bearer ${token}` } }));
-    await stops("another text", open(t, node.url, { token: JSON.stringify({ token }) }));
+    await stops("some other string", open(t, node.url, { token: JSON.stringify({ token }) }));
     await stops("not in `auth.secrets`", open(t, node.url, { token: await sign({ aud: "shop" }, "another-secret-0123456789abcdefg") }));
     await stops("name the claim", open(t, node.url, { token: await sign({ aud: "bank" }) }));
     await stops("a function that gets", open(t, node.url, { token: await sign({ aud: "shop", exp: 1 }) }));
