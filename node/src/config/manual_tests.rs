@@ -1,4 +1,4 @@
-//! Holds the table in docs/settings.md to the declarations. With `UPDATE_MANUAL=1`, writes it.
+//! Holds the tables in docs/settings.md to the declarations. With `UPDATE_MANUAL=1`, writes them.
 
 use std::fs;
 
@@ -11,6 +11,29 @@ use super::{Args, FullConfig};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/settings.md");
 const HEAD: &str = "| Key | Default | Flag | Meaning | Bounds |\n| --- | --- | --- | --- | --- |\n";
+const MARK: &str = "<!-- A test writes these tables from node/src/config/table.rs. -->\n";
+
+/// The first key of each table, and the table's heading.
+const TABLES: &[(&str, &str)] = &[
+    ("apps", "General"),
+    ("node.name", "Node"),
+    ("listen.address", "Ports for clients and operators"),
+    ("limits.connection_rate", "Rates"),
+    ("cluster.address", "Cluster"),
+    ("outbox.max_bytes", "Outboxes"),
+    ("raft.durability", "Raft"),
+    ("engine.path", "Engine.IO: transports and heartbeats"),
+    ("socketio.connect_timeout", "Socket.IO"),
+    ("session.sources", "Sessions"),
+    ("namespaces", "Namespaces"),
+    ("log.filter", "Logging"),
+    ("admin_ui.username", "Admin UI"),
+    ("gateway.address", "Gateway for workers"),
+    ("push.address", "Push: the HTTP API"),
+    ("auth.namespaces", "Token authentication"),
+    ("presence.rooms", "Presence"),
+    ("webhook.url", "Webhook"),
+];
 
 fn default_of(setting: &Setting, value: &Value) -> String {
     let text = match value {
@@ -58,14 +81,20 @@ fn row(setting: &Setting) -> String {
         .replace("|  |", "| |")
 }
 
+/// The heading and the head of the table that begins with this setting, if one does.
+fn table_start(setting: &Setting) -> String {
+    let table = TABLES.iter().find(|(first, _)| *first == setting.key);
+    table.map(|(_, heading)| format!("\n### {heading}\n\n{HEAD}")).unwrap_or_default()
+}
+
 #[test]
 fn manual_has_the_row_of_each_declaration() {
     let page = fs::read_to_string(PAGE).unwrap();
-    let (before, rest) = page.split_once(HEAD).unwrap();
-    let (found, after) = rest.split_at(rest.find("\n\n").unwrap() + 1);
-    let rows: String = SETTINGS.iter().map(row).collect();
+    let (before, rest) = page.split_once(MARK).unwrap();
+    let (found, after) = rest.split_at(rest.find("\n## ").unwrap());
+    let rows: String = SETTINGS.iter().flat_map(|it| [table_start(it), row(it)]).collect();
     if std::env::var_os("UPDATE_MANUAL").is_some() {
-        return fs::write(PAGE, format!("{before}{HEAD}{rows}{after}")).unwrap();
+        return fs::write(PAGE, format!("{before}{MARK}{rows}{after}")).unwrap();
     }
     let differing = rows.lines().zip(found.lines()).find(|(row, found)| row != found);
     assert!(rows == found, "run this test with UPDATE_MANUAL=1: {differing:#?}");

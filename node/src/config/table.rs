@@ -21,9 +21,10 @@ settings! {
     "data_dir" => base.data_dir;
     /// Time for load balancers to notice that [the node stops](deploy.md#stopping-a-node)
     "drain_delay" => base.drain_delay, bounds = "up to 1 day";
-    /// Time limit for stopping, counted from the end of `drain_delay`
+    /// Time limit for a graceful shutdown, counted from the end of `drain_delay`
     "drain_timeout" => base.drain_timeout, bounds = "up to 1 day";
-    /// Clients that leave in a second. Without it, they leave evenly over half of `drain_timeout`
+    /// Connections that a shutdown closes in a second. By default, they close evenly over half of
+    /// `drain_timeout`
     "drain_rate" => base.drain_rate, bounds = "1 to 1000000";
     /// Release whose [behaviour](upgrading.md#behaviour-of-012) the application expects. The same on
     /// every node
@@ -66,7 +67,7 @@ settings! {
         bounds = "16 to 256 printable ASCII characters, no spaces",
         read = Some(|config, value| assign(&mut config.base.admin_options.token, value));
 
-    /// New connections that the node accepts in a second: [rates](#rates)
+    /// New connections that the node accepts in a second: [rates](#rate-limiting)
     "limits.connection_rate" => base.limits.connection_rate, bounds = "1 to 1000000";
     /// New connections that the node accepts from one address in a second
     "limits.address_rate" => base.limits.address_rate, bounds = "1 to 1000000";
@@ -88,7 +89,7 @@ settings! {
     /// A node that is silent for this long is declared dead
     "cluster.lease" => base.cluster.lease,
         bounds = "`1s` to `1h`; at least twice `raft.election_timeout_max`";
-    /// A node that [reaches no majority](guarantees.md#a-node-is-sick) of the voters for this long
+    /// A node that [reaches no majority](guarantees.md#a-node-is-unhealthy) of the voters for this long
     /// closes its connections
     "cluster.isolation_timeout" => isolation_timeout: Option<Duration> = None,
         bounds = "`1s` to 1 day",
@@ -108,7 +109,7 @@ settings! {
     "cluster.allow_plain" => base.cluster.allow_plain,
         bounds = "needs `cluster.secret` or `cluster.tls`";
 
-    /// Bytes that may wait for one client: [outboxes](#outboxes)
+    /// Bytes that may wait for one client: [outboxes](#slow-clients-and-backpressure)
     "outbox.max_bytes" => base.outbox.max_bytes, bounds = "at least `engine.max_payload_bytes`";
     /// Packets that may wait for one client
     "outbox.max_packets" => base.outbox.max_packets, bounds = "at least 16";
@@ -161,7 +162,7 @@ settings! {
     "engine.add_trailing_slash" => base.engine.add_trailing_slash;
     /// Time between two pings
     "engine.ping_interval" => base.engine.ping_interval, bounds = "up to 1 day";
-    /// Time for the answer to a ping. After it the connection is closed
+    /// Time for a client to respond to a ping, before the node closes the connection
     "engine.ping_timeout" => base.engine.ping_timeout, bounds = "up to 1 day";
     /// Time limit for an upgrade from polling to WebSocket
     "engine.upgrade_timeout" => base.engine.upgrade_timeout, bounds = "up to 1 day";
@@ -177,7 +178,7 @@ settings! {
     "engine.cors_origins" => base.engine.cors_origins;
     /// All [CORS options](#cors). Overrides `engine.cors_origins`
     "engine.cors" => base.engine.cors;
-    /// Refuse pages of [foreign origins](#foreign-pages) on every transport
+    /// Refuse pages of [foreign origins](#origin-check) on every transport
     "engine.check_origin" => base.engine.check_origin;
     /// Set a [cookie](#cookie-of-the-connection) with the connection's id
     "engine.cookie" => base.engine.cookie;
@@ -214,7 +215,7 @@ settings! {
     "session.required" => base.session.required;
     /// How long an unused session is kept. A change applies to new sessions
     "session.max_age" => base.session.max_age, bounds = "`1s` to 1 year";
-    /// Largest JSON text of a session. Longer writes fail. Applies without `session.sources` too
+    /// Largest size of a session as JSON. Larger writes fail. Applies without `session.sources` too
     "session.max_bytes" => base.session.max_bytes, bounds = "64 to 8388608";
     /// [Memory for all sessions](#memory-for-sessions) of the cluster, on each node
     "session.max_total_bytes" => max_session_total_bytes: u64 = DEFAULT_TOTAL_BYTES,
@@ -224,8 +225,8 @@ settings! {
     "session.auth_field" => base.session.auth_field;
     /// For the source `query`: parameter with the token, or with a whole cookie header
     "session.query_parameter" => base.session.query_parameter, bounds = "no parameter of Engine.IO";
-    /// Session keys that emits often filter by. With push, tokens or workers, `user` is always one.
-    /// May differ between nodes
+    /// Session keys that emits often filter by. With push, tokens or workers, `user` is always
+    /// indexed. May differ between nodes
     "session.index" => base.session.index, bounds = "up to 64 keys";
     /// For the source `cookie`: name of the cookie
     "session.cookie.name" => base.session.cookie.name;
@@ -264,21 +265,21 @@ settings! {
     /// Directory of the page: `ui/dist` of the npm package `@socket.io/admin-ui`
     "admin_ui.dir" => base.admin_ui.dir, default = "the page in the program";
 
-    /// For the application [`gateway`](#gateway): address for workers
+    /// For the application `gateway`: address for [workers](workers.md#nodes-for-workers)
     "gateway.address" => base.gateway.address,
         bounds = "loopback, unless `gateway.keys` is set",
         port = Some(6001);
-    /// Keys of workers, each as it is or as `sha256:<hex>`
+    /// Keys with which workers authenticate, in plain text or as `sha256:<hex>`
     "gateway.keys" => base.gateway.keys, bounds = "at least 16 characters of ASCII, no spaces";
-    /// The next worker also gets the events that a lost worker has handled but not answered
+    /// Retry an event at the next worker if a failed worker has handled it but sent no ack
     "gateway.redeliver" => base.gateway.redeliver;
     /// A worker that sends nothing for this long is lost. It gets four pings in this time
     "gateway.worker_timeout" => base.gateway.worker_timeout, bounds = "at most a day";
-    /// How long a new client [waits for a worker](#gateway)
+    /// How long a new client [waits for a worker](worker-failures.md#no-worker)
     "gateway.no_worker_timeout" => base.gateway.no_worker_timeout, bounds = "at most a day";
     /// Workers with a link to this node
     "gateway.max_workers" => base.gateway.max_workers, bounds = "at least 1";
-    /// Frames that a worker has not handled yet: [limits](#gateway)
+    /// Frames that a worker has not handled yet: [limits](limits.md)
     "gateway.max_pending_frames" => base.gateway.max_pending_frames, bounds = "at least 1";
     /// The same limit in bytes
     "gateway.max_pending_bytes" => base.gateway.max_pending_bytes, bounds = "at least 1";
@@ -290,7 +291,7 @@ settings! {
     "gateway.max_message_bytes" => base.gateway.max_message_bytes, bounds = "at most 16 MiB";
     /// Largest `socket.data` that is kept for the next worker. Beyond it, the worker gets a warning
     "gateway.max_data_bytes" => base.gateway.max_data_bytes, bounds = "at least 1";
-    /// Which clients [must have the same worker](#placement). The same on every node
+    /// Which clients [must have the same worker](worker-placement.md). The same on every node
     "gateway.placement" => placement: Option<Placement> = None,
         bounds = "`single`, `namespace`, `query:NAME` or `cookie:NAME`";
 
@@ -299,17 +300,17 @@ settings! {
         bounds = "loopback, unless `push.keys` is set",
         port = Some(7001),
         default = "off";
-    /// [Keys of callers](push.md#keys), each as it is, as `sha256:<hex>`, or as a table
+    /// [API keys](push.md#keys) of backends: in plain text, as `sha256:<hex>`, or as a table
     "push.keys" => push.keys, bounds = "at least 16 characters of ASCII, no spaces";
     /// Largest body of a call
     "push.max_body_bytes" => push.max_body_bytes, bounds = "1 KiB to 24 MiB";
-    /// Connections of callers that have shown a key
+    /// Authenticated connections of backends
     "push.max_connections" => push.max_connections, bounds = "1 to 1000000";
     /// Idempotency keys of the last 5 minutes, in the whole cluster. See
-    /// [sizing](performance.md#sizing)
+    /// [sizing](sizing.md)
     "push.max_keys" => push.max_keys, bounds = "1 to 100000000";
 
-    /// Namespaces whose clients need a [token](push.md#tokens). `"*"` is all but that of the admin
+    /// Namespaces whose clients need a [token](authentication.md#tokens). `"*"` is all but that of the admin
     /// UI
     "auth.namespaces" => auth.namespaces, bounds = "not with `session.sources`";
     /// Secrets for tokens with HS256, HS384 or HS512. The first signs, all verify
@@ -331,7 +332,8 @@ settings! {
             assign_texts(&mut it.auth.audience, &mut it.auth.more_audiences, value)
         }),
         listed = |it| listed_texts(it.auth.audience.as_deref(), &it.auth.more_audiences);
-    /// Values that each token must have, as `claim=value`. Of several for one claim, it needs one
+    /// Values that each token must have, as `claim=value`. Several values for one claim are
+    /// alternatives
     "auth.required_claims" => auth.required_claims;
     /// [Claims](providers.md#claims) that become keys of the session, as `claim` or `key=claim`
     "auth.session_claims" => auth.session_claims;
@@ -344,7 +346,7 @@ settings! {
     /// Longest token
     "auth.max_token_bytes" => auth.max_token_bytes, bounds = "1 KiB to 256 KiB";
     /// Refuse tokens that are valid for longer, from `iat` to `exp`.
-    /// [Revocations](push.md#revoke-tokens) are kept for this time
+    /// [Revocations](authentication.md#revoke-tokens) are kept for this time
     "auth.max_lifetime" => auth.max_lifetime, bounds = "`1s` to 366 days";
     /// How far the provider [backdates `iat`](providers.md#microsoft-entra-id)
     "auth.iat_offset" => auth.iat_offset, bounds = "whole seconds, up to `1h`";
@@ -367,10 +369,10 @@ settings! {
     "presence.grace" => presence_grace: Duration = Duration::from_secs(10),
         bounds = "up to `1h`",
         is_valid = |config| config.presence_grace.as_secs_f64() <= 3600.0;
-    /// Who hears `joined` and `left`: `webhook` or `application`
+    /// Who receives `joined` and `left`: `webhook` or `application`
     "presence.notify" => presence_notify: Option<PresenceNotify> = None, default = "nobody";
 
-    /// The backend's address for [presence and the events of clients](presence.md)
+    /// The backend's URL for [webhooks](webhooks.md): presence and the events of clients
     "webhook.url" => webhook_url: Option<String> = None,
         listed = |config| config.webhook_url.as_deref().map(without_credentials).into();
     /// Secrets of Standard Webhooks. Each one signs every request

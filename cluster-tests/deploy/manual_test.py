@@ -1,0 +1,19 @@
+"""A node accepts the configuration files that the manual shows."""
+
+import re
+import tempfile
+import unittest
+
+from deployment import ROOT, check_settings
+
+
+class Samples(unittest.TestCase):
+    def test_node_accepts_each_sample(self):
+        for page in ("settings.md", "guarantees.md"):
+            samples = re.findall(r"```toml\n(.*?)```", (ROOT / "docs" / page).read_text(), re.DOTALL)
+            self.assertTrue(samples, page)
+            for sample in samples:
+                with self.subTest(sample), tempfile.NamedTemporaryFile("w", suffix=".toml") as file:
+                    file.write(sample)
+                    file.flush()
+                    check_settings(self, {}, ["--config", file.name])
