@@ -133,7 +133,7 @@ class Reference:
         if about := " ".join(filter(None, [schema.get("description"), *rules(schema)])):
             yield about
         if rows := [*self.rows(schema, in_answer)]:
-            yield table(["Field of the answer" if in_answer else "Field", "Type", "Meaning"], rows)
+            yield table(["Field of the response" if in_answer else "Field", "Type", "Meaning"], rows)
         for example in schema.get("examples", []):
             yield f"```json\n{json.dumps(example)}\n```"
 

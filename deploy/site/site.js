@@ -48,6 +48,7 @@ function showFirstMatch() {
 function allowBreaks(table) {
   for (const code of table.querySelectorAll("td code")) {
     const name = code.textContent ?? "";
+    code.classList.toggle("flag", /^--[\w-]+$/.test(name));
     const longest = code.closest("td")?.cellIndex === 0 ? 28 : 14;
     // A child is the mark of a search.
     if (name.length <= longest || code.children.length > 0) continue;

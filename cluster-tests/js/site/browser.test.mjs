@@ -42,10 +42,39 @@ test("the search finds settings, metrics, error codes and types, also by a part 
   await search(page, "max_data_bytes", "docs/settings.html");
   await search(page, "flotilla_connections_closed_total", "docs/metrics.html");
   await search(page, "connections_closed", "docs/metrics.html");
-  await search(page, "BadToken", "docs/push.html");
+  await search(page, "BadToken", "docs/authentication.html");
   await search(page, "TooManyRevocations", "docs/http-api.html");
   await search(page, "FullConfig", "docs/rust-api.html");
   await search(page, "load balancer", "docs/balancer.html");
+});
+
+/** Words that readers know from other servers, and the page that explains each. */
+const USUAL_TERMS = {
+  authentication: "authentication",
+  backpressure: "settings",
+  backup: "deploy",
+  benchmark: "when-to-choose",
+  configuration: "settings",
+  "environment variables": "workers",
+  failover: "how-it-works",
+  "graceful shutdown": "deploy",
+  "health check": "deploy",
+  "high availability": "deploy",
+  "horizontal scaling": "how-it-works",
+  "key rotation": "authentication",
+  liveness: "deploy",
+  "message ordering": "guarantees",
+  monitoring: "runbook",
+  "rate limiting": "settings",
+  retry: "push",
+  "rolling upgrade": "upgrading",
+  "sticky sessions": "balancer",
+  "zero downtime": "worker-deployments",
+};
+
+test("the search finds each topic by its usual name", async (t) => {
+  const page = await openSearch(t);
+  for (const [term, name] of Object.entries(USUAL_TERMS)) await search(page, term, `docs/${name}.html`);
 });
 
 test("a result of the search shows its row of a long table", async (t) => {

@@ -9,12 +9,16 @@ use regex::Regex;
 use super::architecture::sources;
 
 /// Pages whose inline code is in other languages, or names internals.
-const OTHER_PAGES: [&str; 7] = [
+const OTHER_PAGES: [&str; 11] = [
     "ARCHITECTURE.md",
     "formats.md",
     "node.md",
     "python.md",
     "workers.md",
+    "worker-deployments.md",
+    "worker-placement.md",
+    "worker-failures.md",
+    "from-redis.md",
     "performance.md",
     "runbook.md",
 ];
