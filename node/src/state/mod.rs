@@ -57,6 +57,7 @@ pub use change::{
 };
 pub use lookup::SocketView;
 pub(crate) use lookup::room_sizes::RoomSize;
+pub(crate) use lookup::select::MANY_SOCKETS;
 pub use lookup::select::NodeIds;
 pub use nodes::{Node, NodeStatus};
 pub(crate) use presence::queue::{EventQueue, MAX_BATCH_EVENTS, MemberChange, QueuedEvent};

@@ -233,7 +233,9 @@ class ClusterAdapter extends Adapter {
 
   /** @type {Adapter["delSockets"]} */
   delSockets(options, rooms) {
-    this.#change("sockets_leave", options, roomNames(rooms), () => super.delSockets(options, rooms));
+    // Only members can leave, so the other sockets of the namespace need no visit.
+    const members = options.rooms.size > 0 ? options : { ...options, rooms: new Set(rooms) };
+    this.#change("sockets_leave", options, roomNames(rooms), () => super.delSockets(members, rooms));
   }
 
   /** @type {Adapter["disconnectSockets"]} */

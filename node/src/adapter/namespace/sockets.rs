@@ -397,11 +397,7 @@ impl Adapter {
 
     pub fn leave_matching(&self, target: Target, mut rooms: Rooms) -> Receipt {
         rooms.retain(|room| self.may_have_members(room));
-        self.propose(Change::LeaveMatching {
-            namespace: self.name.clone(),
-            target: target.into(),
-            rooms,
-        })
+        self.propose(Change::leave_matching(self.name.clone(), target, rooms))
     }
 
     /// Calls `listener` for each change in this node's rooms from now on, in order, in a task of

@@ -4,6 +4,7 @@
 //! change has a sequence number within its node's incarnation. The state therefore applies each
 //! change once and in order.
 
+mod cost;
 pub(super) mod effect;
 pub(super) mod ended;
 mod logins;

@@ -209,6 +209,23 @@ pub(crate) enum Change {
     },
 }
 
+/// Longer lists of rooms are not repeated as the target, or the change could become too large.
+const MAX_REPEATED_BYTES: usize = 256 << 10;
+
+impl Change {
+    /// A [`LeaveMatching`](Self::LeaveMatching). Only members can leave a room, so a target without
+    /// rooms gets the rooms to leave. The nodes then need not visit the whole namespace.
+    pub(crate) fn leave_matching(namespace: Namespace, mut target: Target, rooms: Rooms) -> Self {
+        let bytes: usize = rooms.iter().map(|room| room.len()).sum();
+        if target.rooms.is_empty() && !target.is_by_id() && bytes <= MAX_REPEATED_BYTES {
+            // If there is nothing to leave, any room will do. An empty list would mean everybody.
+            target.rooms =
+                if rooms.is_empty() { [ByteString::new()].into() } else { rooms.clone() };
+        }
+        Self::LeaveMatching { namespace, target: target.into(), rooms }
+    }
+}
+
 /// What a node tells the cluster about itself when it registers.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeUp {

@@ -115,6 +115,11 @@ impl State {
         self.sessions.get(&id.to_bits())
     }
 
+    /// The value of a session as a JSON object.
+    pub(crate) fn session_text(&self, id: SessionId) -> &str {
+        self.session(id).map_or("{}", |row| &row.value.text)
+    }
+
     /// The session if a client can come back to it: it outlives its sockets and has not expired.
     pub fn kept_session(&self, id: SessionId, now_ms: u64) -> Option<&Session> {
         let bits = id.to_bits();
@@ -183,6 +188,10 @@ impl State {
     /// The node's incarnation. None if the node is down or unknown.
     pub fn alive(&self, node: NodeId) -> Option<Incarnation> {
         self.nodes.alive(node)
+    }
+
+    pub(crate) fn has_sockets(&self) -> bool {
+        self.sockets().next().is_some()
     }
 
     pub fn sockets_len(&self) -> usize {

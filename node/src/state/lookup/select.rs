@@ -1,5 +1,8 @@
 //! Finds the sockets that a target matches, and the nodes that have them.
 
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
 use bytestring::ByteString;
 use serde_json::{Map, Value};
 use smallvec::SmallVec;
@@ -9,22 +12,51 @@ use crate::state::change::feature_level::FeatureLevel;
 use crate::state::change::id::{SocketBits, SocketId};
 use crate::state::change::target::Target;
 use crate::state::change::{NodeId, Owner};
+use crate::state::sockets::rooms::RoomMembers;
 use crate::state::sockets::{SocketRow, is_own_room};
 
 /// The nodes of a target, sorted and without duplicates. In most cases there are few.
 pub type NodeIds = SmallVec<[NodeId; 4]>;
+
+/// To visit more sockets than this takes milliseconds. Such work must not run on a thread that
+/// serves clients or sends heartbeats.
+pub(crate) const MANY_SOCKETS: usize = 2000;
 
 impl State {
     /// The connected sockets that match a target, in an order that is the same on every node.
     /// Detached sockets are left out here, but packets and changes for matching sockets include
     /// them.
     pub fn matching(&self, namespace: &str, target: &Target) -> Vec<SocketId> {
-        let is_connected = |id: &SocketBits| {
-            let owner = self.sockets.get(id).and_then(|row| self.owner_of(id, row));
-            owner.is_some_and(|owner| owner != Owner::NOBODY)
+        self.matching_page(namespace, target, None, usize::MAX)
+    }
+
+    /// The first `limit` of the [`matching`](Self::matching) sockets whose ids follow `after`.
+    pub(crate) fn matching_page(
+        &self,
+        namespace: &str,
+        target: &Target,
+        after: Option<SocketId>,
+        limit: usize,
+    ) -> Vec<SocketId> {
+        let is_match = |id: &SocketBits| {
+            self.sockets.get(id).is_some_and(|row| {
+                self.owner_of(id, row) != Some(Owner::NOBODY) && self.passes(id, row, target)
+            })
         };
-        let selected = self.select(namespace, target).into_iter();
-        selected.filter(is_connected).map(SocketId::from_bits).collect()
+        let candidates = self.candidates(namespace, target, after.map(|id| id.to_bits()), limit);
+        candidates.filter(is_match).take(limit).map(SocketId::from_bits).collect()
+    }
+
+    /// Whether a target matches any socket, also a detached one.
+    pub(crate) fn selects_any(&self, namespace: &str, target: &Target) -> bool {
+        self.candidates(namespace, target, None, 1)
+            .any(|id| self.sockets.get(&id).is_some_and(|row| self.passes(&id, row, target)))
+    }
+
+    /// About how many sockets a selection visits. Counts no further than [`MANY_SOCKETS`].
+    pub(crate) fn selection_cost(&self, namespace: &str, target: &Target) -> usize {
+        let members = self.members_len_of(namespace, target).min(MANY_SOCKETS);
+        self.indexed_sockets(target).map_or(members, |indexed| indexed.take(members).count())
     }
 
     /// The nodes that have members of a room. After a restart, a node without members can be in
@@ -70,36 +102,15 @@ impl State {
     }
 
     /// The socket whose id is the room's name.
-    fn own_room(&self, namespace: &str, room: &str) -> Option<(SocketBits, &SocketRow)> {
+    pub(super) fn own_room(&self, namespace: &str, room: &str) -> Option<(SocketBits, &SocketRow)> {
         let id = room.parse::<SocketId>().ok()?.to_bits();
         let row = self.sockets.get(&id)?;
         (*row.scope.namespace == *namespace).then_some((id, row))
     }
 
+    /// All sockets that match a target, in the order of their ids.
     pub(in crate::state) fn select(&self, namespace: &str, target: &Target) -> Vec<SocketBits> {
-        if target.rooms.is_empty() {
-            if let Some(selected) = self.select_indexed(namespace, target) {
-                return selected;
-            }
-            return self
-                .sockets
-                .iter()
-                .filter(|(_, row)| *row.scope.namespace == *namespace)
-                .filter(|(id, row)| self.passes(id, row, target))
-                .map(|(id, _)| *id)
-                .collect();
-        }
-        let mut selected: Vec<SocketBits> = Vec::new();
-        for room in &target.rooms {
-            if !self.selects_by_id(target)
-                && let Some(room) = self.sockets.room(namespace, room)
-            {
-                selected.extend(room.members());
-            }
-            selected.extend(self.own_room(namespace, room).map(|(id, _row)| id));
-        }
-        selected.sort_unstable();
-        selected.dedup();
+        let mut selected: Vec<_> = self.candidates(namespace, target, None, usize::MAX).collect();
         if !target.except.is_empty() || target.filter.is_some() || !self.ended.is_empty() {
             selected
                 .retain(|id| self.sockets.get(id).is_some_and(|row| self.passes(id, row, target)));
@@ -112,20 +123,85 @@ impl State {
         self.feature_level >= FeatureLevel::SECOND && target.is_by_id()
     }
 
-    /// Selects the sockets of a target without rooms by the session index. None if the filter uses
-    /// no indexed key.
-    fn select_indexed(&self, namespace: &str, target: &Target) -> Option<Vec<SocketBits>> {
-        let candidates = self.sessions.indexed(target.filter.as_ref()?)?;
-        let is_match = |id: &&SocketBits| {
-            self.sockets.get(id).is_some_and(|row| {
-                *row.scope.namespace == *namespace && self.passes(id, row, target)
-            })
+    /// The members of the target's rooms whose ids follow `after`, in order and each once. Members
+    /// that the filter excludes may be missing. `wanted` is the number of matches that the caller
+    /// needs, and only decides whether the session index is used.
+    fn candidates(
+        &self,
+        namespace: &str,
+        target: &Target,
+        after: Option<SocketBits>,
+        wanted: usize,
+    ) -> impl Iterator<Item = SocketBits> {
+        let (single, mut sets) = match self.indexed_members(namespace, target, wanted) {
+            Some(indexed) => (indexed, Vec::new()),
+            None => {
+                let by_id = target.rooms.iter().filter_map(|room| self.own_room(namespace, room));
+                let sets = self.member_sets(namespace, target).map(|set| set.after(after));
+                (by_id.map(|(id, _row)| id).collect(), sets.collect())
+            }
         };
-        let sockets = candidates.flat_map(|session| self.sessions.sockets_of(session));
-        let mut selected: Vec<SocketBits> = sockets.filter(is_match).copied().collect();
-        // Sorted, so that the order is the same without an index.
-        selected.sort_unstable();
-        Some(selected)
+        // The heap has the single sockets, and the next socket of each set with that set's index.
+        let single = single.into_iter().filter(|id| Some(*id) > after).map(|id| (id, None));
+        let heads =
+            sets.iter_mut().enumerate().filter_map(|(at, set)| Some((*set.next()?, Some(at))));
+        let mut heap: BinaryHeap<_> = single.chain(heads).map(Reverse).collect();
+        let merged = std::iter::from_fn(move || {
+            let Reverse((id, set)) = heap.pop()?;
+            if let Some(next) = set.and_then(|at| sets[at].next()) {
+                heap.push(Reverse((*next, set)));
+            }
+            Some(id)
+        });
+        let mut last = None;
+        merged.filter(move |id| last.replace(*id) != Some(*id))
+    }
+
+    /// The members of each room of the target. Without rooms, the sockets of the namespace.
+    fn member_sets(&self, namespace: &str, target: &Target) -> impl Iterator<Item = &RoomMembers> {
+        let rooms = if self.selects_by_id(target) { &[][..] } else { &target.rooms };
+        let rooms = rooms.iter().filter_map(|room| self.sockets.room(namespace, room));
+        let everyone = target.rooms.is_empty().then(|| self.sockets.of_namespace(namespace));
+        rooms.map(|room| room.member_set()).chain(everyone.flatten())
+    }
+
+    /// An upper bound: each name of a room may also be the id of a socket.
+    fn members_len_of(&self, namespace: &str, target: &Target) -> usize {
+        self.member_sets(namespace, target).map(RoomMembers::len).sum::<usize>()
+            + target.rooms.len()
+    }
+
+    /// The sockets of all namespaces that may match the filter. None if it has no indexed key.
+    fn indexed_sockets(&self, target: &Target) -> Option<impl Iterator<Item = &SocketBits>> {
+        let sessions = self.sessions.indexed(target.filter.as_ref()?)?;
+        Some(sessions.flat_map(|session| self.sessions.sockets_of(session)))
+    }
+
+    /// The members of the target's rooms that the session index finds, in no order. None if it is
+    /// cheaper to read the rooms.
+    fn indexed_members(
+        &self,
+        namespace: &str,
+        target: &Target,
+        wanted: usize,
+    ) -> Option<Vec<SocketBits>> {
+        let indexed = self.indexed_sockets(target).filter(|_| !self.selects_by_id(target))?;
+        // The index must be read to its end, because it is not sorted by socket. With n sockets in
+        // the index, the rooms give the wanted matches after about `members * wanted / n` sockets.
+        let members = self.members_len_of(namespace, target);
+        let most = members.saturating_mul(wanted).isqrt().min(members) / target.rooms.len().max(1);
+        let mut found: Vec<SocketBits> = indexed.take(most + 1).copied().collect();
+        if found.len() > most {
+            return None;
+        }
+        found.retain(|id| {
+            let is_in = |room: &ByteString| {
+                self.sockets.joined_name(id, room).is_some() || is_own_room(id, room)
+            };
+            self.sockets.get(id).is_some_and(|row| *row.scope.namespace == *namespace)
+                && (target.rooms.is_empty() || target.rooms.iter().any(is_in))
+        });
+        Some(found)
     }
 
     /// Whether a socket has not ended with its incarnation, is not excluded, and matches the

@@ -15,7 +15,7 @@ use super::change::login::UserHash;
 use super::change::{Namespace, Owner};
 use joined_rooms::JoinedRooms;
 use owner_index::OwnerIndex;
-use rooms::{RoomRow, RoomTable};
+use rooms::{RoomMembers, RoomRow, RoomTable};
 
 /// The row of one socket. Every node stores the rows of all sockets, so rows must be small. Ids
 /// are stored as bits, and equal values are shared between rows.
@@ -62,6 +62,8 @@ struct NamespaceRow {
     /// One scope for each owner that has sockets in this namespace, with the number of these
     /// sockets. Sorted by owner.
     scopes: SmallVec<[(Arc<SocketScope>, u32); 3]>,
+    /// Lets a target without rooms skip the sockets of other namespaces.
+    members: RoomMembers,
     rooms: RoomTable,
 }
 
@@ -84,8 +86,9 @@ impl SocketTable {
         }
         let (name, row) =
             self.namespaces.get_key_value_mut(namespace).expect("a missing key was inserted above");
-        let name = name.clone();
-        let scope = Arc::make_mut(row).add_to_scope(name, owner);
+        let (name, row) = (name.clone(), Arc::make_mut(row));
+        row.members.insert(id);
+        let scope = row.add_to_scope(name, owner);
         let rooms = JoinedRooms::default();
         self.rows.insert(id, SocketRow { pid, session, scope, rooms });
         self.by_owner.insert(owner, &id);
@@ -103,6 +106,7 @@ impl SocketTable {
         for name in row.rooms.iter() {
             namespace.rooms.leave(name, id, owner);
         }
+        namespace.members.remove(id);
         namespace.remove_from_scope(owner);
         if namespace.scopes.is_empty() {
             self.namespaces.remove(&row.scope.namespace);
@@ -215,6 +219,16 @@ impl SocketTable {
 
     pub(super) fn len(&self) -> usize {
         self.rows.len()
+    }
+
+    pub(super) fn of_namespace(&self, namespace: &str) -> Option<&RoomMembers> {
+        self.namespaces.get(namespace).map(|row| &row.members)
+    }
+
+    /// The number of sockets in a namespace that have no owner.
+    pub(super) fn detached_len(&self, namespace: &str) -> usize {
+        let mut scopes = self.namespaces.get(namespace).into_iter().flat_map(|row| &row.scopes);
+        scopes.find(|(scope, _)| scope.owner == Owner::NOBODY).map_or(0, |(_, len)| *len as usize)
     }
 
     pub(super) fn room(&self, namespace: &str, room: &str) -> Option<&RoomRow> {

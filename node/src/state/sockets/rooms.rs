@@ -111,18 +111,15 @@ impl RoomRow {
     }
 
     pub(in crate::state) fn members(&self) -> impl Iterator<Item = &SocketBits> {
-        let (few, many) = match &self.members {
-            RoomMembers::Few(few) => (Some(few.iter()), None),
-            RoomMembers::Many(many) => (None, Some(many.iter())),
-        };
-        few.into_iter().flatten().chain(many.into_iter().flatten())
+        self.members.after(None)
+    }
+
+    pub(in crate::state) fn member_set(&self) -> &RoomMembers {
+        &self.members
     }
 
     pub(in crate::state) fn len(&self) -> usize {
-        match &self.members {
-            RoomMembers::Few(few) => few.len(),
-            RoomMembers::Many(many) => many.len(),
-        }
+        self.members.len()
     }
 
     pub(in crate::state) fn len_at(&self, node: NodeId) -> usize {
@@ -137,7 +134,7 @@ impl RoomRow {
 /// A sorted set of sockets. Most rooms are small, and a tree would need several times as much
 /// memory.
 #[derive(Clone, Debug, PartialEq)]
-enum RoomMembers {
+pub(in crate::state) enum RoomMembers {
     /// Up to [`FEW`] sockets.
     Few(SmallVec<[SocketBits; 1]>),
     Many(OrdSet<SocketBits>),
@@ -156,6 +153,26 @@ impl Default for RoomMembers {
 }
 
 impl RoomMembers {
+    pub(in crate::state) fn len(&self) -> usize {
+        match self {
+            Self::Few(few) => few.len(),
+            Self::Many(many) => many.len(),
+        }
+    }
+
+    /// The sockets whose ids are greater than `last`, in order.
+    pub(in crate::state) fn after(
+        &self,
+        last: Option<SocketBits>,
+    ) -> impl Iterator<Item = &SocketBits> {
+        let range = (last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        let (few, many) = match self {
+            Self::Few(few) => (&few[few.partition_point(|id| Some(*id) <= last)..], None),
+            Self::Many(many) => (&[][..], Some(many.range(range))),
+        };
+        few.iter().chain(many.into_iter().flatten())
+    }
+
     fn contains(&self, socket: &SocketBits) -> bool {
         match self {
             Self::Few(few) => few.binary_search(socket).is_ok(),
@@ -163,7 +180,7 @@ impl RoomMembers {
         }
     }
 
-    fn insert(&mut self, socket: SocketBits) {
+    pub(super) fn insert(&mut self, socket: SocketBits) {
         match self {
             Self::Few(few) => {
                 if let Err(at) = few.binary_search(&socket) {
@@ -179,7 +196,7 @@ impl RoomMembers {
         }
     }
 
-    fn remove(&mut self, socket: &SocketBits) {
+    pub(super) fn remove(&mut self, socket: &SocketBits) {
         match self {
             Self::Few(few) => {
                 if let Ok(at) = few.binary_search(socket) {

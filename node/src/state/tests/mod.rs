@@ -10,6 +10,7 @@ mod model;
 mod presence;
 mod recovery;
 mod rights;
+mod selection;
 
 use bytestring::ByteString;
 use serde_json::json;

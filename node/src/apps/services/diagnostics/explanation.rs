@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::redaction::{name, names, session_value};
 use super::subject::Subject;
 use crate::server::room_names::{name_for_worker, to_select};
-use crate::state::{SessionFilter, SocketView, State, Target, USER_KEY};
+use crate::state::{RoomSize, SessionFilter, SocketView, State, Target, USER_KEY};
 
 /// How many sockets of the subject, and how many rooms of the target, are explained.
 const MAX_EXPLAINED: usize = 20;
@@ -45,13 +45,12 @@ impl Explanation {
         target: &Target,
         subject: Option<&Subject>,
     ) -> Self {
-        let selected = state.selected(namespace, target);
-        let offline = selected.iter().filter(|socket| socket.is_detached()).count();
+        let RoomSize { connected: recipients, detached: offline } =
+            state.target_size(namespace, target);
         let mut notes = empty_places(state, namespace, target);
-        if selected.is_empty() {
+        if recipients + offline == 0 {
             notes.extend(narrowing(state, namespace, target));
         }
-        let recipients = selected.len() - offline;
         let mut explanation = Self { recipients, offline, notes, ..Self::default() };
         if let Some(subject) = subject {
             explanation.add_subject(state, namespace, target, subject);
@@ -87,7 +86,7 @@ fn absence(state: &State, subject: &Subject) -> String {
             .to_owned();
     };
     let has_users = state.sessions().any(|(_, row)| row.value.object.contains_key(USER_KEY));
-    if has_users || state.sockets_len() == 0 {
+    if has_users || !state.has_sockets() {
         return format!("user {} is offline: no socket has this user", name(user));
     }
     format!(
@@ -160,7 +159,7 @@ fn empty_places(state: &State, namespace: &str, target: &Target) -> Vec<String> 
     }
     let note = |room: &str| {
         let only = Target { rooms: to_select(vec![room.into()]).into(), ..Target::default() };
-        let has_members = |namespace: &str| !state.selected(namespace, &only).is_empty();
+        let has_members = |namespace: &str| state.selects_any(namespace, &only);
         if has_members(namespace) {
             return None;
         }
@@ -184,7 +183,7 @@ fn empty_places(state: &State, namespace: &str, target: &Target) -> Vec<String> 
 fn narrowing(state: &State, namespace: &str, target: &Target) -> Option<String> {
     let mut wider = target.clone();
     wider.except.truncate(usize::from(target.is_by_id()));
-    if !state.selected(namespace, &wider).is_empty() {
+    if state.selects_any(namespace, &wider) {
         return Some(format!("except {} excludes all recipients", names(target.excluded_rooms())));
     }
     let filter = wider.filter.take()?;

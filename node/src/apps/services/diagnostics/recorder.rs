@@ -164,7 +164,7 @@ fn claimed_user(auth: &str) -> Option<Value> {
 }
 
 fn log_if_unheard(emit: &Emit, event: &Payload) {
-    let is_empty = |state: &State| state.selected(&emit.namespace, &emit.target).is_empty();
+    let is_empty = |state: &State| !state.selects_any(&emit.namespace, &emit.target);
     let is_unheard = match &emit.outcome {
         EmitOutcome::Committed => is_empty(&emit.after) && is_empty(&emit.before),
         EmitOutcome::Direct { local, .. } => local.is_empty() && is_empty(&emit.after),

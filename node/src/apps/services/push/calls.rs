@@ -45,10 +45,18 @@ pub(super) enum Call {
     Rooms(Recipients, RoomPage),
     Batch(Vec<(Recipients, Write)>),
     Ask { to: Recipients, event: Payload, timeout: Duration },
-    Sockets { to: Recipients, limit: usize, after: Option<SocketId> },
+    Sockets { to: Recipients, page: SocketPage },
     Members { to: Recipients, limit: usize, after: Option<LastMember> },
     Token { claims: Map<String, Value>, lifetime: Duration },
     ResetPresence,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SocketPage {
+    pub(super) limit: usize,
+    pub(super) after: Option<SocketId>,
+    /// Whether the response has `total` and `users`.
+    pub(super) counts: bool,
 }
 
 /// A call that can be part of a batch.
@@ -235,15 +243,14 @@ fn ask(json: &str) -> Result<Call, CallError> {
 }
 
 fn sockets(json: &str) -> Result<Call, CallError> {
-    let [to, limit, after] = fields(json, ["to", "limit", "after"])?;
+    let [to, limit, after, count] = fields(json, ["to", "limit", "after", "count"])?;
     let id = |json| {
         text(json)?.parse().map_err(|_| CallError::bad("must be the `next` of the previous page"))
     };
-    Ok(Call::Sockets {
-        to: recipients(to)?,
-        limit: limit.number(0, MAX_ITEMS as u32)?.unwrap_or(DEFAULT_PAGE) as usize,
-        after: after.optional(id)?,
-    })
+    let to = recipients(to)?;
+    let limit = limit.number(0, MAX_ITEMS as u32)?.unwrap_or(DEFAULT_PAGE) as usize;
+    let page = SocketPage { limit, after: after.optional(id)?, counts: count.flag_or(true)? };
+    Ok(Call::Sockets { to, page })
 }
 
 fn room_page(json: &str) -> Result<Call, CallError> {

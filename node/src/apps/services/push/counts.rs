@@ -27,7 +27,8 @@ impl Push {
             return Ok(answer);
         }
         let state = self.io.cluster().view();
-        let count = move || target.map_or(0, |target| state.matching(&namespace, &target).len());
+        let count =
+            move || target.map_or(0, |target| state.target_size(&namespace, &target).connected);
         // The emit has happened, so a stopping node must not respond with an error.
         Ok(match tokio::task::spawn_blocking(count).await {
             Ok(count) => answer.with("recipients", count),

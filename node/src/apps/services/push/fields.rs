@@ -117,9 +117,13 @@ impl<'a> Field<'a> {
 
     /// False if the field is missing.
     pub(super) fn flag(self) -> Result<bool, CallError> {
+        self.flag_or(false)
+    }
+
+    pub(super) fn flag_or(self, default: bool) -> Result<bool, CallError> {
         let flag = self
             .optional(|json| json.parse().map_err(|_| CallError::bad("must be true or false")))?;
-        Ok(flag.unwrap_or(false))
+        Ok(flag.unwrap_or(default))
     }
 
     pub(super) fn number(self, min: u32, max: u32) -> Result<Option<u32>, CallError> {

@@ -3,7 +3,7 @@
 //! - `config`: the section `[push]`
 //! - `call_error`, `fields`, `calls`: read the body of a call. No I/O
 //! - `permissions`: what a key may do
-//! - `writes`, `reads`, `counts`: carry a call out
+//! - `writes`, `reads`, `counts`, `socket_pages`: carry a call out
 //! - `push_port`, `body_reader`: HTTP, keys and limits
 //! - `push_clients`: the application `push`, for a cluster without handlers or workers
 //! - `client_events`: passes the events of its clients to the webhook
@@ -21,6 +21,8 @@ mod permissions;
 mod push_clients;
 mod push_port;
 mod reads;
+mod recent_counts;
+mod socket_pages;
 #[cfg(test)]
 mod tests;
 mod writes;
@@ -41,6 +43,7 @@ use crate::state::{Namespace, Target};
 use call_error::CallError;
 use calls::{Call, Recipients};
 use permissions::{Permissions, Served};
+use recent_counts::RecentCounts;
 
 pub(crate) use client_events::ClientEvents;
 pub use config::{PushConfig, PushKey, Scope};
@@ -56,6 +59,7 @@ struct Push {
     max_keys: u32,
     has_push_app: bool,
     gateway: Option<Arc<Gateway>>,
+    recent_counts: Arc<RecentCounts>,
 }
 
 /// The answer to a call that has succeeded.
@@ -95,7 +99,13 @@ pub(super) fn read_target(
 ) -> Result<(Namespace, Option<Target>, Option<String>), String> {
     let to = calls::recipients(fields::Field::new("to", Some(json)));
     let mut to = to.map_err(|error| error.to_string())?;
-    let push = Push { io: io.clone(), max_keys: 0, has_push_app: false, gateway: None };
+    let push = Push {
+        io: io.clone(),
+        max_keys: 0,
+        has_push_app: false,
+        gateway: None,
+        recent_counts: Arc::default(),
+    };
     // With a hint in place, the check neither counts nor logs another one.
     let checked = push.check(&mut to, &Permissions::default(), &mut Some(String::new()));
     Ok((to.namespace, to.target, checked.err().map(|error| error.to_string())))
@@ -134,7 +144,7 @@ impl Push {
                 "ask cannot be repeated safely; leave the Idempotency-Key out, or use emit",
             )),
             Call::Ask { to, event, timeout } => self.ask(to, event, timeout).await,
-            Call::Sockets { to, limit, after } => self.sockets(caller, to, limit, after).await,
+            Call::Sockets { to, page } => self.sockets(caller, to, page).await,
             Call::Members { to, limit, after } => self.members(&to, limit, after.as_ref()),
             Call::ResetPresence => self.reset_presence().await,
             Call::Token { claims, lifetime } => self.token(caller, claims, lifetime),

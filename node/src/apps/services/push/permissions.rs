@@ -84,7 +84,7 @@ impl Permissions {
     fn has_namespaces_of_workers(&self, gateway: &Gateway, io: &Io) -> bool {
         let named = gateway.worker_namespaces();
         io.cluster().raft().read_state(|state| match named {
-            WorkerNamespaces::Unknown => state.sockets_len() == 0,
+            WorkerNamespaces::Unknown => !state.has_sockets(),
             WorkerNamespaces::Only(names) => {
                 names.iter().all(|name| self.has(name))
                     && state.namespaces().all(|name| self.has(name))
@@ -114,7 +114,7 @@ impl Permissions {
         let is_unknown = |it: &Gateway| it.worker_namespaces() == WorkerNamespaces::Unknown;
         let may_pass_later = self.has("/")
             && served.gateway.is_some_and(is_unknown)
-            && served.io.cluster().raft().read_state(|state| state.sockets_len() > 0);
+            && served.io.cluster().raft().read_state(|state| state.has_sockets());
         let checked = match call {
             Call::Write(to, write) => self.check_write(to, write, served),
             Call::CountedEmit(to, _) | Call::Rooms(to, _) => self.check_filter(to, served),

@@ -97,7 +97,13 @@ impl PushPort {
         let keys: Value = indexed_keys.iter().map(|key| json!({"required": [key]})).collect();
         Self {
             description: OPENAPI.replace(INDEXED_KEYS, &keys.to_string()).into(),
-            push: Push { io: io.clone(), max_keys: config.max_keys, has_push_app, gateway },
+            push: Push {
+                io: io.clone(),
+                max_keys: config.max_keys,
+                has_push_app,
+                gateway,
+                recent_counts: Arc::default(),
+            },
             keys: ArcSwap::from_pointee(permissions(&config)),
             anybody: Arc::default(),
             permits: Arc::new(Semaphore::new(config.max_connections)),

@@ -1,6 +1,5 @@
-//! Carries out the calls that answer with data: `ask`, `sockets`, `members` and `token`.
+//! Carries out the calls that answer with data: `ask`, `members` and `token`.
 
-use std::collections::HashSet;
 use std::future::poll_fn;
 use std::time::Duration;
 
@@ -21,7 +20,7 @@ use crate::metrics::push_metrics::ErrorCode;
 use crate::server::MemberLists;
 use crate::server::room_names::name_for_worker;
 use crate::socketio::Payload;
-use crate::state::{SocketId, SocketView, State};
+use crate::state::{SocketId, State};
 
 /// `ask` ends at this number of answers, or at this size of them.
 const MAX_ANSWERS: usize = 1000;
@@ -53,24 +52,6 @@ impl Push {
         }
         let encoded = format!("\"answers\":[{}],", answers.join(","));
         Ok(Answer { encoded, ..Answer::default() }.with("complete", is_complete))
-    }
-
-    pub(super) async fn sockets(
-        &self,
-        caller: &Permissions,
-        to: Recipients,
-        limit: usize,
-        after: Option<SocketId>,
-    ) -> Result<Answer, CallError> {
-        self.require_member(true)?;
-        let shows_sessions = caller.has_sessions_of(&to.namespace, self.served());
-        let state = self.io.cluster().view();
-        // A namespace may have a million sockets, and this thread serves clients.
-        let page = tokio::task::spawn_blocking(move || {
-            let ids = to.target.map(|target| state.matching(&to.namespace, &target));
-            page(&state, &ids.unwrap_or_default(), limit, after, shows_sessions)
-        });
-        page.await.map_err(|_cancelled| ErrorKind::Draining.into())
     }
 
     pub(super) fn members(
@@ -151,34 +132,4 @@ async fn collect(
             return is_complete;
         }
     }
-}
-
-/// `ids` are in the order of their bits. Without `shows_sessions`, a session has only its user.
-fn page(
-    state: &State,
-    ids: &[SocketId],
-    limit: usize,
-    after: Option<SocketId>,
-    shows_sessions: bool,
-) -> Answer {
-    let session =
-        |socket: SocketView<'_>| state.session(socket.session()).map(|row| &row.value.object);
-    let users = ids.iter().filter_map(|id| session(state.socket(*id)?)?.get(USER_KEY));
-    let users: HashSet<&Value> = users.filter(|user| !user.is_null()).collect();
-    let rest =
-        &ids[after.map_or(0, |after| ids.partition_point(|id| id.to_bits() <= after.to_bits()))..];
-    let shown = &rest[..limit.min(rest.len())];
-    let row = |socket: SocketView<'_>| {
-        let rooms: Vec<_> = socket.rooms().map(name_for_worker).collect();
-        let mut session = session(socket).cloned().unwrap_or_default();
-        session.retain(|key, _| shows_sessions || key == USER_KEY);
-        json!({"id": socket.id(), "rooms": rooms, "session": session})
-    };
-    let sockets: Value = shown.iter().filter_map(|id| state.socket(*id)).map(row).collect();
-    let next = shown.last().filter(|_| shown.len() < rest.len());
-    Answer::default()
-        .with("total", ids.len())
-        .with("users", users.len())
-        .with("sockets", sockets)
-        .with("next", json!(next))
 }

@@ -220,9 +220,7 @@ impl Push {
                 target: target.into(),
                 rooms: without_duplicates(stored(rooms)),
             },
-            Write::Leave(rooms) => {
-                Change::LeaveMatching { namespace, target: target.into(), rooms: stored(rooms) }
-            }
+            Write::Leave(rooms) => Change::leave_matching(namespace, target, stored(rooms)),
             Write::Disconnect { close } => {
                 Change::DisconnectMatching { namespace, target: target.into(), close }
             }

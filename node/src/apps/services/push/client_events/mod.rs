@@ -76,6 +76,7 @@ impl ClientEvents {
                 io: io.clone(),
                 max_keys: config.max_keys,
                 has_push_app: true,
+                recent_counts: Arc::default(),
                 gateway: None,
             },
             webhook,

@@ -1,0 +1,39 @@
+//! Estimates whether a proposal takes long to apply.
+
+use crate::state::State;
+use crate::state::change::Change;
+use crate::state::change::login::user_hash;
+use crate::state::lookup::select::MANY_SOCKETS;
+
+impl State {
+    /// Whether these changes may visit [`MANY_SOCKETS`]. A socket counts once for each room that it
+    /// joins or leaves. The result may differ between nodes, so it must not decide an outcome.
+    pub(crate) fn takes_long(&self, changes: &[Change]) -> bool {
+        // An earlier join may have filled the rooms that a later change selects.
+        let (mut total, mut widest_join) = (0, 0);
+        changes.iter().any(|change| {
+            let visited =
+                |namespace, target| self.selection_cost(namespace, target).max(widest_join);
+            total += match change {
+                Change::JoinMatching { namespace, target, rooms } => {
+                    widest_join = visited(namespace, target);
+                    widest_join * rooms.len().max(1)
+                }
+                Change::LeaveMatching { namespace, target, rooms } => {
+                    visited(namespace, target) * rooms.len().max(1)
+                }
+                Change::DisconnectMatching { namespace, target, .. }
+                | Change::ReconnectMatching { namespace, target } => visited(namespace, target),
+                Change::SessionMerge(merge) if change.is_wide() => {
+                    visited(&merge.namespace, &merge.target)
+                }
+                Change::Revoke(revoke) => {
+                    self.sockets.of_user(user_hash(&revoke.user)).take(MANY_SOCKETS).count()
+                }
+                Change::WindowKeys(_) => self.sockets.len(),
+                _ => 0,
+            };
+            total >= MANY_SOCKETS
+        })
+    }
+}
