@@ -1,12 +1,15 @@
 //! The state machine that openraft drives: applies entries, takes snapshots and installs them.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 use std::{io, mem};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
+use tokio::time::Instant;
 use tracing::{error, info, warn};
 
 use super::apply_outputs::ApplyOutputs;
@@ -14,13 +17,14 @@ use super::compaction::SnapshotSize;
 use super::effect_batch::EffectBatch;
 use super::view::SharedState;
 use crate::metrics;
+use crate::net::Progress;
 use crate::raft::base::types::{
     Entry, LogId, ProposalResult, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
 };
 use crate::raft::network::wire::decode_proposal;
 use crate::raft::storage::log::SyncWaiter;
 use crate::raft::storage::snapshot_files::{Snapshots, decode_state};
-use crate::state::open::{Applied, Change};
+use crate::state::open::{Applied, Change, Proposal};
 use crate::state::{LogPosition, Owner, State, Verdict};
 
 /// How many entries are applied, at most, before their effects are handed over. Each batch
@@ -30,6 +34,9 @@ const MAX_BATCH: usize = 32;
 /// After the entry that completes this many changes, heartbeats get a turn. They share the thread.
 /// They also get one after each entry that may visit many sockets.
 const CHANGES_WITHOUT_PAUSE: usize = 1024;
+
+/// How often an entry that takes long reports that it is still being applied.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Changes the replicated state, and knows the last entry that was applied. openraft's apply task
 /// owns it.
@@ -50,6 +57,7 @@ pub(crate) struct StateMachine {
     changes_in_a_row: usize,
     sync_waiter: Option<SyncWaiter>,
     snapshot_size: SnapshotSize,
+    progress: Vec<Progress>,
 }
 
 impl StateMachine {
@@ -69,6 +77,7 @@ impl StateMachine {
             changes_in_a_row: 0,
             sync_waiter: None,
             snapshot_size: SnapshotSize::default(),
+            progress: Vec::new(),
         }
     }
 
@@ -83,8 +92,14 @@ impl StateMachine {
         Self { sync_waiter, ..self }
     }
 
+    /// An entry that takes long counts as a transfer that moves, for each of these. So other changes
+    /// wait instead of timing out, and the lag does not count as a sickness.
+    pub(crate) fn reporting_to(self, progress: Vec<Progress>) -> Self {
+        Self { progress, ..self }
+    }
+
     /// Applies one entry, and adds its results to `batch`.
-    fn apply_entry(
+    async fn apply_entry(
         &mut self,
         entry: &Entry,
         batch: &mut EffectBatch,
@@ -97,63 +112,122 @@ impl StateMachine {
                 self.view.change(|state| state.advance_to(index));
                 self.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
             }
+            // A proposal that cannot be read stops the node: a newer version wrote it, or it is
+            // damaged. If the node skipped it, its state would differ from that of the other nodes.
             EntryPayload::Normal(data) => {
-                self.apply_proposal(index, data.0.clone(), batch, &mut result)?;
+                let mut proposal = decode_proposal(&data.0)?;
+                let last_seq =
+                    |node| self.view.read_state(|state| Some(state.node(node)?.last_seq));
+                self.outputs.planted.renumber(&mut proposal, last_seq);
+                result = if self.view.read_state(|state| state.takes_long(&proposal.changes)) {
+                    Box::pin(self.apply_on_other_thread(index, proposal, batch)).await?
+                } else {
+                    self.apply_here(index, proposal, batch)
+                };
             }
         }
         self.applied = Some(entry.log_id);
         Ok(result)
     }
 
-    /// Applies a proposal. A proposal that cannot be read stops the node: a newer version wrote
-    /// it, or it is damaged. If the node skipped it, its state would differ from that of the other
-    /// nodes.
-    fn apply_proposal(
+    fn apply_here(
         &mut self,
         index: u64,
-        bytes: Bytes,
+        proposal: Proposal,
         batch: &mut EffectBatch,
-        result: &mut ProposalResult,
-    ) -> io::Result<()> {
-        let mut proposal = decode_proposal(&bytes)?;
-        let last_seq = |node| self.view.read_state(|state| Some(state.node(node)?.last_seq));
-        self.outputs.planted.renumber(&mut proposal, last_seq);
-        let first_seq = proposal.first_seq;
-        let proposer = Owner { node: proposal.node, incarnation: proposal.incarnation };
-        if proposal.changes.iter().any(|change| matches!(change, Change::NodeDraining)) {
-            batch.note_changed_peers();
-        }
+    ) -> ProposalResult {
         let level = self.view.agreed_level().get();
         let is_step = |change: &Change| change.is_cleanup_step(level);
         let is_wide = proposal.changes.iter().any(|change| change.is_wide() && !is_step(change));
         if is_wide || proposal.changes.iter().any(is_step) {
             self.changes_in_a_row += CHANGES_WITHOUT_PAUSE;
         }
+        let head = ProposalHead::of(index, &proposal);
         let apply = |state: &mut State| state.apply_logged(index, proposal, &mut self.changes);
         let verdict = if is_wide { self.view.change_copy(apply) } else { self.view.change(apply) };
-        match verdict {
-            Verdict::Applied { .. } => {}
-            Verdict::Refused { .. } => result.refused = true,
-            Verdict::Gap { expected } => {
-                let node = proposer.node;
-                let name =
-                    self.view.read_state(|state| Some(state.node(node)?.up.name.to_string()));
-                error!(node, name, first_seq, expected, "a node's proposals have a gap");
-                result.refused = true;
-            }
-        }
         self.changes_in_a_row += self.changes.len();
-        self.outputs.own_packets.unpack(proposer, &mut self.changes);
-        for mut change in self.changes.drain(..) {
-            self.outputs.planted.shift_backlog(&mut change.effects);
-            let position = LogPosition::of(index, first_seq, change.seq);
-            batch.add(&self.outputs, &self.view, position, proposer, change);
-        }
-        Ok(())
+        head.add_results(&self.outputs, &self.view, verdict, &mut self.changes, batch)
+    }
+
+    /// This thread goes on with heartbeats and leases meanwhile. Later entries wait.
+    async fn apply_on_other_thread(
+        &mut self,
+        index: u64,
+        proposal: Proposal,
+        batch: &mut EffectBatch,
+    ) -> io::Result<ProposalResult> {
+        // The packets of earlier entries need not wait.
+        mem::take(batch).deliver(&self.outputs, &self.view).await;
+        let (outputs, view) = (self.outputs.clone(), self.view.clone());
+        // The last copy of the old state frees its rows. That must not be the copy of a reader.
+        let before = view.load();
+        let mut applying = pin!(self.snapshots.run(move || {
+            let (head, mut changes) = (ProposalHead::of(index, &proposal), Vec::new());
+            let verdict =
+                view.change_copy(|state| state.apply_logged(index, proposal, &mut changes));
+            let mut batch = EffectBatch::begin(&outputs);
+            (head.add_results(&outputs, &view, verdict, &mut changes, &mut batch), batch)
+        }));
+        let result;
+        (result, *batch) = loop {
+            match tokio::time::timeout(PROGRESS_INTERVAL, &mut applying).await {
+                Ok(applied) => break applied?,
+                Err(_elapsed) => self.progress.iter().for_each(|it| it.note(Instant::now())),
+            }
+        };
+        self.snapshots.drop_later(before);
+        self.changes_in_a_row += CHANGES_WITHOUT_PAUSE;
+        Ok(result)
     }
 
     fn meta(&self) -> SnapshotMeta {
         SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() }
+    }
+}
+
+/// What is still needed of a proposal after the state has consumed it.
+struct ProposalHead {
+    index: u64,
+    proposer: Owner,
+    first_seq: u64,
+    begins_drain: bool,
+}
+
+impl ProposalHead {
+    fn of(index: u64, proposal: &Proposal) -> Self {
+        Self {
+            index,
+            proposer: Owner { node: proposal.node, incarnation: proposal.incarnation },
+            first_seq: proposal.first_seq,
+            begins_drain: proposal.changes.iter().any(|it| matches!(it, Change::NodeDraining)),
+        }
+    }
+
+    /// Moves the results of the proposal from `changes` into `batch`.
+    fn add_results(
+        self,
+        outputs: &ApplyOutputs,
+        view: &SharedState,
+        verdict: Verdict,
+        changes: &mut Vec<Applied>,
+        batch: &mut EffectBatch,
+    ) -> ProposalResult {
+        let Self { index, proposer, first_seq, begins_drain } = self;
+        if begins_drain {
+            batch.note_changed_peers();
+        }
+        if let Verdict::Gap { expected } = verdict {
+            let node = proposer.node;
+            let name = view.read_state(|state| Some(state.node(node)?.up.name.to_string()));
+            error!(node, name, first_seq, expected, "a node's proposals have a gap");
+        }
+        outputs.own_packets.unpack(proposer, changes);
+        for mut change in changes.drain(..) {
+            outputs.planted.shift_backlog(&mut change.effects);
+            let position = LogPosition::of(index, first_seq, change.seq);
+            batch.add(outputs, view, position, proposer, change);
+        }
+        ProposalResult { refused: !matches!(verdict, Verdict::Applied { .. }) }
     }
 }
 
@@ -200,11 +274,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                     && let Some(item) = chunk.next()
                 {
                     let (entry, responder) = item?;
-                    let result = self.apply_entry(&entry, &mut batch).inspect_err(|error| {
-                        let index = entry.log_id.index;
-                        // Only the first failure matters.
-                        let _ = outputs.failure.set(format!("log entry {index}: {error}"));
-                    })?;
+                    let result =
+                        self.apply_entry(&entry, &mut batch).await.inspect_err(|error| {
+                            let index = entry.log_id.index;
+                            // Only the first failure matters.
+                            let _ = outputs.failure.set(format!("log entry {index}: {error}"));
+                        })?;
                     answers.extend(responder.map(|responder| (responder, result)));
                 }
                 batch.deliver(&outputs, &self.view).await;

@@ -3,6 +3,8 @@
 //! While the log is busy with large entries, changes wait for them instead of failing. While a
 //! node is busy with a large parcel, the others keep the parcels that it will need next. Nodes
 //! learn of the transfers of others when they renew their leases.
+//!
+//! An entry that takes long to apply counts as both, because it delays changes and fetches too.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};

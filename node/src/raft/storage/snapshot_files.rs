@@ -105,6 +105,13 @@ impl Snapshots {
             Self::Simulated(_) => Ok(work()),
         }
     }
+
+    /// Drops a large value on another thread, and does not wait for that.
+    pub(crate) fn drop_later(&self, value: impl Send + 'static) {
+        if !matches!(self, Self::Simulated(_)) {
+            tokio::task::spawn_blocking(move || drop(value));
+        }
+    }
 }
 
 async fn blocking<T: Send + 'static>(

@@ -9,3 +9,4 @@ mod membership;
 mod mistakes;
 mod restarts;
 mod storage;
+mod wide_changes;

@@ -61,7 +61,9 @@ pub(in crate::raft) async fn start_consensus(
     if let Storage::Directory { path, .. } = storage {
         check_log_mark(path, identity.node, log_end).map_err(storage_error)?;
     }
+    let transfers = &client_pool.transfers;
     let machine = StateMachine::new(view.clone(), outputs.clone(), snapshots)
+        .reporting_to(vec![transfers.log.clone(), transfers.own_slow_fetch.clone()])
         .with_sync_waiter(sync_waiter.clone());
     let (gauge, snapshot_size) = (log.gauge(), machine.snapshot_size());
     let disk = log.disk_times();
